@@ -1,7 +1,6 @@
 # Prometheus alert rules for kv. They assume that Prometheus scrapes every node (`kv serve --metrics`).
 #
-# List this file under `rule_files` in prometheus.yml, and adjust the thresholds that have a comment. The tests in
-# tests/it/alerts.rs and faults.rs inject each fault, and check that its alert fires.
+# List this file under `rule_files` in prometheus.yml, and adjust the thresholds that have a comment.
 groups:
   - name: kv
     rules:

@@ -12,6 +12,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::outcome::printable;
+
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 pub(crate) const BARE_CARRIAGE_RETURN: &str =
     r"a carriage return alone is not a line end: convert the input with tr '\r' '\n'";
@@ -214,19 +216,6 @@ pub fn escape(bytes: &[u8]) -> String {
         }
         for byte in chunk.invalid() {
             push_byte(&mut text, *byte);
-        }
-    }
-    text
-}
-
-/// Escapes the control characters of a message, which may quote input, so that a terminal does not interpret them.
-pub fn printable(message: &str) -> String {
-    let mut text = String::with_capacity(message.len());
-    for c in message.chars() {
-        if c.is_control() {
-            text.extend(c.escape_default());
-        } else {
-            text.push(c);
         }
     }
     text

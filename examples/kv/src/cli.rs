@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use openconsensus_service::cli::EXIT_CODES;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use cli_common::compact::{self, CompactArgs};
 use openconsensus::ClusterId;
@@ -18,15 +19,10 @@ use crate::outcome::{Exit, Result, say};
 use crate::tls::TlsArgs;
 use crate::{bench, certs, commands, demo, export, import, log, migrate, repair, serve, status};
 
-const EXIT_CODES: &str = "\
-Exit codes:
-  0  done
-  1  done with a negative result (key absent, comparison failed, malformed line), or a local error
-  2  the command line is wrong
-  3  no node could serve the request in time; nothing has happened
-  4  outcome unknown: it may have happened, or may happen still
-  5  refused: nothing has happened, and the same request will be refused again
-  6  the node has stopped because its disk, its state machine or one of its loops failed";
+pub use openconsensus_service::cli::parse_seconds;
+
+/// How a client command reaches the cluster.
+pub type ClientArgs = openconsensus_service::cli::ClientArgs<crate::KvProgram>;
 
 /// A replicated key-value store: node, client and tool
 #[derive(Debug, Parser)]
@@ -102,64 +98,6 @@ enum Command {
         /// The shell
         shell: clap_complete::Shell,
     },
-}
-
-/// How a client command reaches the cluster.
-#[derive(Clone, Debug, Args)]
-pub struct ClientArgs {
-    /// Addresses of nodes; one reachable node is enough
-    #[arg(
-        long,
-        env = "KV_ENDPOINTS",
-        value_name = "HOST:PORT,...",
-        value_delimiter = ',',
-        required = true,
-        value_parser = |text: &str| parse_address(text.trim())
-    )]
-    endpoints: Vec<String>,
-    /// Deadline of a request in seconds, including retries
-    #[arg(long, env = "KV_TIMEOUT", default_value = "10", value_name = "SECONDS", value_parser = parse_seconds)]
-    timeout: Duration,
-    /// The cluster name in the nodes' certificates. Only used with TLS
-    #[arg(long, env = "KV_CLUSTER", default_value = "kv")]
-    cluster: String,
-    /// Use only nodes of the cluster with this id, which `kv status` prints. Restore and recovery change it
-    #[arg(long, env = "KV_CLUSTER_ID", value_name = "ID", value_parser = parse_id)]
-    cluster_id: Option<ClusterId>,
-    #[command(flatten)]
-    tls: TlsArgs,
-}
-
-impl ClientArgs {
-    /// A client of that cluster.
-    ///
-    /// # Errors
-    ///
-    /// The certificates cannot be used.
-    pub fn client(&self) -> Result<Client> {
-        let tls = self.tls.tls(&self.cluster, false)?;
-        let options = ClientOptions { timeout: self.timeout, tls, ..ClientOptions::default() };
-        let client = Client::new(self.endpoints.clone(), options);
-        Ok(self.cluster_id.map(|id| client.with_cluster_id(id)).unwrap_or(client))
-    }
-
-    /// The first node that was named.
-    pub fn first_endpoint(&self) -> &str {
-        self.endpoints.first().map_or("", String::as_str)
-    }
-}
-
-/// Seconds as a decimal number.
-///
-/// # Errors
-///
-/// When it is not one, or out of range.
-pub fn parse_seconds(text: &str) -> std::result::Result<Duration, String> {
-    let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is not a number of seconds"))?;
-    if !(0.001..=86_400.0).contains(&seconds) {
-        return Err(format!("{text} s is out of range: from 0.001 to 86400"));
-    }
-    Ok(Duration::from_secs_f64(seconds))
 }
 
 /// Runs the program to its end.

@@ -29,7 +29,7 @@ pub(crate) fn stream_value_bytes_max(request: &ApplyRequest) -> usize {
 
 /// Keeps long previous values in the responses to commands without a session. Such responses are not stored, so they may
 /// depend on how a replica batches entries.
-pub(crate) struct FullResponses<F>(pub(crate) WatchedKv<F>);
+pub struct FullResponses<F>(pub(crate) WatchedKv<F>);
 
 impl<F: Fn(&Range<Index>, KeyChanges) + Send + 'static> Application<Kv> for FullResponses<F> {
     fn tables(&self) -> Vec<StateTable> {

@@ -15,109 +15,17 @@ mod codec;
 pub(crate) use codec::LimitedCodec;
 pub use codec::OPERATIONS_MAX;
 pub use generated::*;
+pub use openconsensus_service::proto::{Fallible as Answer, failure, Failure, BeginSessionRequest, Session, Consistency, BackupRequest, BackupPart, StatusRequest, StatusResponse, NodeStatus, NodeHealth, Fault, Latency, Queues, Membership, Member, PeerStatus, PeerError, Counters, AddMemberRequest, PromoteMembersRequest, RemoveMembersRequest, DemoteMembersRequest, MoveMemberRequest, ReplaceMemberRequest, MemberResponse, TransferRequest, TransferResponse, SnapshotRequest, SnapshotResponse, PurgeRequest, PurgeResponse, CampaignRequest, CampaignResponse, PauseRequest, ForgetLeaderRequest, ConfigRequest, ConfigResponse, DoneResponse};
 
 /// The schema as an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!("../proto/kv.v1.binpb");
 
-/// An answer that may carry a [`Failure`] in place of what was asked for.
-pub trait Answer {
-    /// Takes the failure out, if there is one.
-    fn take_failure(&mut self) -> Option<Failure>;
-
-    /// Looks whether there is one.
-    fn failure(&self) -> Option<&Failure>;
-}
-
-macro_rules! answers {
-    ($($answer:ty),+ $(,)?) => {
-        $(impl Answer for $answer {
-            fn take_failure(&mut self) -> Option<Failure> {
-                self.failure.take()
-            }
-
-            fn failure(&self) -> Option<&Failure> {
-                self.failure.as_ref()
-            }
-        })+
-    };
-}
-
-answers!(
-    ApplyResponse,
-    GetResponse,
-    ScanPage,
-    WatchAnswer,
-    BackupPart,
-    ChecksumResponse,
-    MemberResponse,
-    TransferResponse,
-    SnapshotResponse,
-    PurgeResponse,
-    CampaignResponse,
-    DoneResponse,
-    ConfigResponse
-);
-
-impl Answer for StatusResponse {
-    fn take_failure(&mut self) -> Option<Failure> {
-        None
-    }
-
-    fn failure(&self) -> Option<&Failure> {
-        None
-    }
-}
+openconsensus_service::fallible!(ApplyResponse, GetResponse, ScanPage, WatchAnswer, ChecksumResponse);
 
 /// A message of the protocol lacks something that it must have: it was made by another program, or a newer one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the message names no {0} that this version knows")]
 pub struct Incomplete(pub &'static str);
-
-impl Answer for Session {
-    fn take_failure(&mut self) -> Option<Failure> {
-        None
-    }
-
-    fn failure(&self) -> Option<&Failure> {
-        None
-    }
-}
-
-impl From<SessionId> for Session {
-    fn from(SessionId { after, random }: SessionId) -> Self {
-        Self { after, random, oldest_open: 0 }
-    }
-}
-
-impl From<SessionWrite> for Session {
-    fn from(SessionWrite { session: SessionId { after, random }, oldest_open, .. }: SessionWrite) -> Self {
-        Self { after, random, oldest_open }
-    }
-}
-
-impl From<Session> for SessionId {
-    fn from(Session { after, random, .. }: Session) -> Self {
-        Self { after, random }
-    }
-}
-
-/// Commands with the numbers that their session has given them.
-pub(crate) fn in_session(
-    session: Session,
-    numbers: &[u64],
-    commands: Vec<kv::Command>,
-) -> Result<Commands<kv::Kv>, String> {
-    if numbers.len() != commands.len() {
-        return Err(format!("a session has {} numbers for {} commands", numbers.len(), commands.len()));
-    }
-    let mut in_session = Commands::default();
-    for (number, command) in numbers.iter().zip(commands) {
-        let Session { oldest_open, .. } = session;
-        in_session
-            .push(command, Some(SessionWrite { session: session.into(), number: *number, oldest_open }));
-    }
-    Ok(in_session)
-}
 
 impl From<Freshness> for get_request::Freshness {
     fn from(freshness: Freshness) -> Self {
@@ -140,16 +48,6 @@ impl From<get_request::Freshness> for Freshness {
             }
             get_request::Freshness::WithinMs(age) => Self::Within(Duration::from_millis(age)),
             get_request::Freshness::Entry(index) => Self::Entry(index),
-        }
-    }
-}
-
-impl From<Consistency> for Freshness {
-    fn from(consistency: Consistency) -> Self {
-        match consistency {
-            Consistency::Linearizable => Self::Latest,
-            Consistency::Lease => Self::LatestByLease,
-            Consistency::Local => Self::Local,
         }
     }
 }

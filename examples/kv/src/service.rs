@@ -1,62 +1,35 @@
-//! The server of the client protocol: each call turns into one of [`Raft`], and its error into a [`Failure`].
+//! Serves `kv.proto`: the calls on keys and values here, and the administration calls through the service crate.
 
-mod backup;
 mod changes;
-mod control;
-mod failures;
-mod health;
-mod intake;
-mod outcomes;
-mod outgoing;
 mod pages;
 mod room;
-mod status;
 mod streams;
 
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use openconsensus::{ChangeMembershipError, Freshness, Index, LogId, MembershipChange, Raft};
+use openconsensus::{Freshness, Index, Raft};
 use openconsensus_memstore::kv::{self, Kv};
-use openconsensus_network_grpc::{GrpcNetwork, Tls};
+use openconsensus_network_grpc::GrpcNetwork;
 use openconsensus_redb::kv::KvReader;
+use openconsensus_service::Program;
+use openconsensus_service::in_session;
+use openconsensus_service::server::failures::{IntoFailure, not_ready, refused};
+use openconsensus_service::server::outgoing::{Answers, only};
+use openconsensus_service::server::{AdminService, Held};
 use openconsensus_store_common::reserve::Reserve;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::address::parse_reachable;
-use crate::legacy;
 use crate::proto::kv_server::Kv as KvProtocol;
 use crate::proto::{self, Answer, Failure};
 use crate::settings::Settings;
-pub use changes::Changes;
-use failures::{IntoFailure, not_ready, refused};
-use health::HealthTracker;
-use intake::Held;
-pub use intake::{Guarded, Intake};
-pub use outcomes::Outcomes;
-use outgoing::{Answers, Outgoing};
+use crate::{KvProgram, legacy};
 use pages::Scans;
-pub use status::DiskBytes;
+
+pub use changes::Changes;
+pub use openconsensus_service::server::{DiskBytes, Guarded, Intake, NodeInfo, Outcomes};
 
 type Answered<T> = Result<Response<T>, Status>;
-
-/// What the service tells of the node beside its metrics.
-#[derive(Clone, Debug)]
-pub struct NodeInfo {
-    /// The name of the cluster.
-    pub cluster: String,
-    /// Where peers reach this node.
-    pub address: String,
-    /// Where its files are.
-    pub data_dir: PathBuf,
-    /// Where its log is: a folder or a file.
-    pub log: PathBuf,
-    /// The room that is set aside on its disk.
-    pub reserve: Arc<Reserve>,
-    /// When it was started.
-    pub started: Instant,
-}
 
 /// Serves the client protocol of one node.
 #[derive(Debug)]
@@ -65,12 +38,7 @@ pub struct KvService {
     reader: KvReader,
     scans: Scans,
     changes: Arc<Changes>,
-    network: GrpcNetwork<Kv>,
-    info: NodeInfo,
-    settings: Settings,
-    outcomes: Outcomes,
-    health: Arc<HealthTracker>,
-    tls: Option<Tls>,
+    admin: Arc<AdminService<Kv>>,
 }
 
 impl KvService {
@@ -87,49 +55,23 @@ impl KvService {
         info: NodeInfo,
         settings: Settings,
     ) -> Self {
-        let scans = Scans::new(reader.clone(), scan_time_max);
-        Self {
-            health: HealthTracker::start(raft.metrics()),
-            raft,
-            reader,
-            scans,
-            changes,
-            network,
-            info,
-            settings,
-            outcomes: Outcomes::default(),
-            tls: None,
-        }
-    }
+        let admin = AdminService::new(KvProgram::PROFILE, raft, network, info, settings);
+Self::with_admin(Arc::new(admin), (reader, changes), scan_time_max)
+}
 
-    /// Reports the faults of `tls` in the node's status.
-    pub(crate) fn with_tls(self, tls: Option<Tls>) -> Self {
-        Self { tls, ..self }
-    }
+pub(crate) fn with_admin(admin: Arc<AdminService<Kv>>, (reader, changes): (KvReader, Arc<Changes>), scan_time_max: Duration) -> Self {
+let scans = Scans::new(reader.clone(), admin.turns().clone(), scan_time_max);
+Self { raft: admin.raft().clone(), reader, scans, changes, admin }
+}
 
-    /// How the requests that it serves end.
+/// How the requests that it serves end.
     pub fn outcomes(&self) -> Outcomes {
-        self.outcomes.clone()
+        self.admin.outcomes().clone()
     }
 
     fn answer<A: Answer>(&self, call: &'static str, answer: A) -> Answered<A> {
-        self.outcomes.count(call, &answer);
+        self.admin.outcomes().count(call, &answer);
         Ok(Response::new(answer))
-    }
-
-    async fn change(&self, change: MembershipChange<Kv>) -> Answered<proto::MemberResponse> {
-        self.answer("member", self.answer_change(self.raft.change_membership(change, None).await))
-    }
-
-    fn answer_change(&self, changed: Result<LogId, ChangeMembershipError<Kv>>) -> proto::MemberResponse {
-        match changed {
-            Ok(log_id) => proto::MemberResponse { index: log_id.index, ..Default::default() },
-            // It was added, which is what was asked for first.
-            Err(error @ ChangeMembershipError::StillCatchingUp { .. }) => {
-                proto::MemberResponse { note: Some(error.to_string()), ..Default::default() }
-            }
-            Err(error) => proto::MemberResponse { failure: Some(error.into_failure()), ..Default::default() },
-        }
     }
 
     /// After it this node has what a read must see: the entry at the index that is returned.
@@ -213,13 +155,13 @@ impl KvProtocol for KvService {
     type WatchStream = Answers<proto::WatchAnswer>;
 
     async fn begin_session(&self, _: Request<proto::BeginSessionRequest>) -> Answered<proto::Session> {
-        Ok(Response::new(self.raft.new_session().into()))
+        Ok(Response::new(self.admin.begin_session()))
     }
 
     async fn apply(&self, request: Request<proto::ApplyRequest>) -> Answered<proto::ApplyResponse> {
         // Its room, until it is answered.
         let _held = Held::of(request.extensions());
-        let response = apply(&self.raft, &self.info.reserve, request.into_inner()).await;
+        let response = apply(&self.raft, &self.admin.info().reserve, request.into_inner()).await;
         self.answer("apply", legacy::limit(response, legacy::VALUE_BYTES_MAX))
     }
 
@@ -228,7 +170,7 @@ impl KvProtocol for KvService {
         requests: Request<Streaming<proto::ApplyRequest>>,
     ) -> Answered<Answers<proto::ApplyResponse>> {
         let held = Held::of(requests.extensions());
-        let (raft, reserve, outcomes) = (self.raft.clone(), self.info.reserve.clone(), self.outcomes.clone());
+        let (raft, reserve, outcomes) = (self.raft.clone(), self.admin.info().reserve.clone(), self.admin.outcomes().clone());
         Ok(Response::new(streams::answer_all(raft, reserve, requests.into_inner(), held, outcomes)))
     }
 
@@ -247,7 +189,7 @@ impl KvProtocol for KvService {
             Err(failure) => Err(failure),
         };
         let page = proto::ScanPage { failure: begun.as_ref().err().cloned(), items: Vec::new() };
-        self.outcomes.count("scan", &page);
+        self.admin.outcomes().count("scan", &page);
         Ok(Response::new(begun.unwrap_or_else(|_| only(page))))
     }
 
@@ -255,7 +197,7 @@ impl KvProtocol for KvService {
         let request = request.into_inner();
         let after = self.changes.start_index(&self.raft, request.after).await;
         let answer = proto::WatchAnswer { failure: after.as_ref().err().cloned(), ..Default::default() };
-        self.outcomes.count("watch", &answer);
+        self.admin.outcomes().count("watch", &answer);
         Ok(Response::new(match after {
             Ok(after) => self.changes.watch(request, after, self.raft.clone()),
             Err(_) => only(answer),
@@ -263,157 +205,74 @@ impl KvProtocol for KvService {
     }
 
     async fn backup(&self, request: Request<proto::BackupRequest>) -> Answered<Self::BackupStream> {
-        let begun = match self.confirm(request.get_ref().consistency()).await {
-            Ok(upto) => self.scans.backup(&self.raft, upto).await,
-            Err(failure) => Err(failure),
-        };
-        let part = begun.as_ref().err().cloned().map(backup::no_backup).unwrap_or_default();
-        self.outcomes.count("backup", &part);
-        Ok(Response::new(begun.unwrap_or_else(|_| only(part))))
-    }
+        Ok(Response::new(self.admin.backup(request.into_inner()).await))
+}
 
-    async fn status(&self, _: Request<proto::StatusRequest>) -> Answered<proto::StatusResponse> {
-        let (disk, faults) = tokio::join!(DiskBytes::of(&self.info), status::tls_faults(self.tls.as_ref()));
-        let metrics = self.raft.metrics().latest();
-        let mut status = status::node_status(&metrics, &self.info, &self.network, disk);
-        status.conditions.extend(faults);
-        self.health.add_to(&mut status);
-        Ok(Response::new(proto::StatusResponse { status: Some(status) }))
-    }
-
-    async fn checksum(&self, _: Request<proto::ChecksumRequest>) -> Answered<proto::ChecksumResponse> {
+async fn checksum(&self, _: Request<proto::ChecksumRequest>) -> Answered<proto::ChecksumResponse> {
         let failed = |failure| proto::ChecksumResponse { failure: Some(failure), ..Default::default() };
         self.answer("checksum", self.scans.checksum().await.unwrap_or_else(failed))
     }
 
-    async fn add_member(&self, request: Request<proto::AddMemberRequest>) -> Answered<proto::MemberResponse> {
-        let proto::AddMemberRequest { id, address, wait_ms } = request.into_inner();
-        if let Err(failure) = check_address(&address) {
-            return self
-                .answer("member", proto::MemberResponse { failure: Some(failure), ..Default::default() });
-        }
-        let wait = (0 < wait_ms).then(|| Duration::from_millis(wait_ms));
-        self.answer("member", self.answer_change(self.raft.add_learner(id, address, wait).await))
-    }
-
-    async fn promote_members(
-        &self,
-        request: Request<proto::PromoteMembersRequest>,
-    ) -> Answered<proto::MemberResponse> {
-        let ids = request.into_inner().ids.into_iter().collect();
-        self.change(MembershipChange::Promote(ids)).await
-    }
-
-    async fn remove_members(
-        &self,
-        request: Request<proto::RemoveMembersRequest>,
-    ) -> Answered<proto::MemberResponse> {
-        let ids = request.into_inner().ids.into_iter().collect();
-        self.change(MembershipChange::Remove(ids)).await
-    }
-
-    async fn demote_members(
-        &self,
-        request: Request<proto::DemoteMembersRequest>,
-    ) -> Answered<proto::MemberResponse> {
-        let ids = request.into_inner().ids.into_iter().collect();
-        self.change(MembershipChange::Demote(ids)).await
-    }
-
-    async fn move_member(
-        &self,
-        request: Request<proto::MoveMemberRequest>,
-    ) -> Answered<proto::MemberResponse> {
-        let proto::MoveMemberRequest { id, address } = request.into_inner();
-        if let Err(failure) = check_address(&address) {
-            return self
-                .answer("member", proto::MemberResponse { failure: Some(failure), ..Default::default() });
-        }
-        self.change(MembershipChange::UpdateNodes([(id, address)].into())).await
-    }
-
-    async fn replace_member(
-        &self,
-        request: Request<proto::ReplaceMemberRequest>,
-    ) -> Answered<proto::MemberResponse> {
-        let proto::ReplaceMemberRequest { old, id, address, wait_ms } = request.into_inner();
-        if let Err(failure) = check_address(&address) {
-            return self
-                .answer("member", proto::MemberResponse { failure: Some(failure), ..Default::default() });
-        }
-        let wait = Duration::from_millis(wait_ms);
-        self.answer("member", self.answer_change(self.raft.replace(old, id, address, wait).await))
-    }
-
-    async fn transfer(&self, request: Request<proto::TransferRequest>) -> Answered<proto::TransferResponse> {
-        let answer = match self.raft.transfer_leadership(request.into_inner().target).await {
-            Ok(leader) => proto::TransferResponse { failure: None, leader },
-            Err(error) => proto::TransferResponse { failure: Some(error.into_failure()), leader: 0 },
-        };
-        self.answer("transfer", answer)
-    }
-
-    async fn snapshot(&self, _: Request<proto::SnapshotRequest>) -> Answered<proto::SnapshotResponse> {
-        let answer = match self.raft.snapshot().await {
-            Ok(meta) => {
-                let (index, term) = (meta.last.index, meta.last.term);
-                proto::SnapshotResponse { failure: None, index, term, size_bytes: meta.size_bytes }
-            }
-            Err(error) => {
-                proto::SnapshotResponse { failure: Some(error.into_failure()), ..Default::default() }
-            }
-        };
-        self.answer("snapshot", answer)
-    }
-
-    async fn purge(&self, request: Request<proto::PurgeRequest>) -> Answered<proto::PurgeResponse> {
-        let answer = match control::purge(&self.raft, request.into_inner().upto).await {
-            Ok(purged) => proto::PurgeResponse { failure: None, index: purged.index, term: purged.term },
-            Err(failure) => proto::PurgeResponse { failure: Some(failure), ..Default::default() },
-        };
-        self.answer("purge", answer)
-    }
-
-    async fn campaign(&self, request: Request<proto::CampaignRequest>) -> Answered<proto::CampaignResponse> {
-        let wait = Duration::from_millis(request.into_inner().wait_ms);
-        let answer = match control::campaign(&self.raft, wait).await {
-            Ok(term) => proto::CampaignResponse { failure: None, term },
-            Err(failure) => proto::CampaignResponse { failure: Some(failure), term: 0 },
-        };
-        self.answer("campaign", answer)
-    }
-
-    async fn pause_elections(&self, request: Request<proto::PauseRequest>) -> Answered<proto::DoneResponse> {
-        let paused = control::pause_elections(&self.raft, request.into_inner().pause).await;
-        self.answer("pause", proto::DoneResponse { failure: paused.err() })
-    }
-
-    async fn pause_heartbeats(&self, request: Request<proto::PauseRequest>) -> Answered<proto::DoneResponse> {
-        let paused = control::pause_heartbeats(&self.raft, request.into_inner().pause).await;
-        self.answer("pause", proto::DoneResponse { failure: paused.err() })
-    }
-
-    async fn forget_leader(&self, _: Request<proto::ForgetLeaderRequest>) -> Answered<proto::DoneResponse> {
-        let failure = self.raft.forget_leader().await.err().map(IntoFailure::into_failure);
-        self.answer("forget_leader", proto::DoneResponse { failure })
-    }
-
-    async fn config(&self, request: Request<proto::ConfigRequest>) -> Answered<proto::ConfigResponse> {
-        let changed = self.settings.change(&self.raft, request.into_inner().changes);
-        let failure = changed.err().map(refused);
-        self.answer("config", proto::ConfigResponse { failure, values: self.settings.values() })
-    }
+    async fn status(&self, _: Request<proto::StatusRequest>) -> Answered<proto::StatusResponse> {
+ Ok(Response::new(self.admin.status().await))
 }
 
-/// A stream of one answer.
-fn only<T>(answer: T) -> Answers<T> {
-    let (outgoing, answers) = Outgoing::new(0);
-    outgoing.end_with(Ok(answer));
-    answers
+async fn add_member(&self, request: Request<proto::AddMemberRequest>) -> Answered<proto::MemberResponse> {
+ Ok(Response::new(self.admin.add_member(request.into_inner()).await))
 }
 
-fn check_address(address: &str) -> Result<(), Failure> {
-    parse_reachable(address).map(drop).map_err(refused)
+async fn promote_members(&self, request: Request<proto::PromoteMembersRequest>) -> Answered<proto::MemberResponse> {
+ Ok(Response::new(self.admin.promote_members(request.into_inner()).await))
+}
+
+async fn remove_members(&self, request: Request<proto::RemoveMembersRequest>) -> Answered<proto::MemberResponse> {
+ Ok(Response::new(self.admin.remove_members(request.into_inner()).await))
+}
+
+async fn demote_members(&self, request: Request<proto::DemoteMembersRequest>) -> Answered<proto::MemberResponse> {
+ Ok(Response::new(self.admin.demote_members(request.into_inner()).await))
+}
+
+async fn move_member(&self, request: Request<proto::MoveMemberRequest>) -> Answered<proto::MemberResponse> {
+ Ok(Response::new(self.admin.move_member(request.into_inner()).await))
+}
+
+async fn replace_member(&self, request: Request<proto::ReplaceMemberRequest>) -> Answered<proto::MemberResponse> {
+ Ok(Response::new(self.admin.replace_member(request.into_inner()).await))
+}
+
+async fn transfer(&self, request: Request<proto::TransferRequest>) -> Answered<proto::TransferResponse> {
+ Ok(Response::new(self.admin.transfer(request.into_inner()).await))
+}
+
+async fn snapshot(&self, _: Request<proto::SnapshotRequest>) -> Answered<proto::SnapshotResponse> {
+ Ok(Response::new(self.admin.snapshot().await))
+}
+
+async fn purge(&self, request: Request<proto::PurgeRequest>) -> Answered<proto::PurgeResponse> {
+ Ok(Response::new(self.admin.purge(request.into_inner()).await))
+}
+
+async fn campaign(&self, request: Request<proto::CampaignRequest>) -> Answered<proto::CampaignResponse> {
+ Ok(Response::new(self.admin.campaign(request.into_inner()).await))
+}
+
+async fn pause_elections(&self, request: Request<proto::PauseRequest>) -> Answered<proto::DoneResponse> {
+ Ok(Response::new(self.admin.pause_elections(request.into_inner()).await))
+}
+
+async fn pause_heartbeats(&self, request: Request<proto::PauseRequest>) -> Answered<proto::DoneResponse> {
+ Ok(Response::new(self.admin.pause_heartbeats(request.into_inner()).await))
+}
+
+async fn forget_leader(&self, _: Request<proto::ForgetLeaderRequest>) -> Answered<proto::DoneResponse> {
+ Ok(Response::new(self.admin.forget_leader().await))
+}
+
+async fn config(&self, request: Request<proto::ConfigRequest>) -> Answered<proto::ConfigResponse> {
+ Ok(Response::new(self.admin.config(request.into_inner()).await))
+}
+
 }
 
 #[cfg(test)]
@@ -437,11 +296,4 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_member_is_added_only_where_peers_can_reach_it() {
-        assert_eq!(check_address("h:1"), Ok(()));
-        for wrong in ["h", "h:0", "0.0.0.0:1", "http://h:1"] {
-            assert_eq!(check_address(wrong).unwrap_err().kind(), proto::failure::Kind::Refused, "{wrong}");
-        }
     }
-}

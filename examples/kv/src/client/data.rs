@@ -1,10 +1,13 @@
 //! The calls that write and read pairs.
 
+use std::num::NonZero;
+use openconsensus::NumberedWrite;
+use openconsensus_service::client::{Part, Parts, Safety, Stub, Target};
+use tonic::Status;
 use openconsensus::Freshness;
-use tonic::{Status, Streaming};
 
-use super::call::{self, Safety, Target};
-use super::{Client, ClientError, Command, Response};
+
+use super::{Client, ClientError, Command, Response, generated};
 use crate::proto;
 
 impl Client {
@@ -36,6 +39,18 @@ impl Client {
     pub async fn apply_at_once(&self, command: Command) -> Result<Response, ClientError> {
         let mut responses = self.apply_in_session(vec![command.into()], true).await?;
         responses.pop().ok_or_else(|| unknown("the response is empty"))
+    }
+
+    pub(super) async fn apply_in_session(&self, commands: Vec<proto::Command>, no_wait: bool) -> Result<Vec<Response>, ClientError> {
+        let Some(count) = NonZero::new(commands.len()) else { return Ok(Vec::new()) };
+        let send = |node, session, numbers| send_apply(node, session, numbers, commands.clone(), no_wait);
+        responses(self.write_once(count, send).await?, count.get())
+    }
+
+    /// Retries a write that a session has numbered. `None` if that session has expired and nothing was applied.
+    pub(super) async fn apply_numbered(&self, write: NumberedWrite<'_>, command: &proto::Command) -> Result<Option<Vec<Response>>, ClientError> {
+        let send = |node, session, numbers| send_apply(node, session, numbers, vec![command.clone()], false);
+        self.write_numbered(&[write], send).await?.map(|response| responses(response, 1)).transpose()
     }
 
     /// The value of `key`, linearizably: it contains every write that was acknowledged before the call.
@@ -178,116 +193,28 @@ impl Client {
         .await
     }
 
-    /// The whole state at one moment, through the node at `endpoint`, as the bytes of a file that
-    /// [`Backup`](openconsensus_redb::Backup) reads. It contains every write that was acknowledged before.
-    ///
-    /// # Errors
-    ///
-    /// `Unavailable` when that node could not confirm in time that it has them all.
-    pub async fn backup(&self, endpoint: &str) -> Result<BackupParts, ClientError> {
-        self.backup_at(Target::Only(endpoint), proto::Consistency::Linearizable).await
     }
-
-    /// As [`backup`](Self::backup), but what the node has, without asking any other: it may be old.
-    ///
-    /// # Errors
-    ///
-    /// `Unavailable` when the node does not respond in time.
-    pub async fn backup_local(&self, endpoint: &str) -> Result<BackupParts, ClientError> {
-        self.backup_at(Target::Only(endpoint), proto::Consistency::Local).await
-    }
-
-    /// As [`backup`](Self::backup), from the first endpoint that can serve it.
-    pub(crate) async fn backup_from_any(&self) -> Result<BackupParts, ClientError> {
-        // A backup attempt may use the whole timeout, so a short call first skips the endpoints that hang.
-        self.call(self.plan(Target::Any, Safety::Read), |mut node| async move {
-            node.status(proto::StatusRequest {}).await
-        })
-        .await?;
-        self.backup_at(Target::Any, proto::Consistency::Linearizable).await
-    }
-
-    async fn backup_at(
-        &self,
-        target: Target<'_>,
-        consistency: proto::Consistency,
-    ) -> Result<BackupParts, ClientError> {
-        let request = proto::BackupRequest { consistency: consistency.into() };
-        self.call(self.plan(target, Safety::LongRead), |mut node| async move {
-            Parts::begin(node.backup(request).await?).await
-        })
-        .await
-    }
-}
-
-/// A stream whose first part has come, so that it is known to have begun.
-#[derive(Debug)]
-pub struct Parts<P> {
-    first: Option<P>,
-    rest: Streaming<P>,
-}
-
-impl<P: proto::Answer + Default> Parts<P> {
-    pub(super) async fn begin(
-        stream: tonic::Response<Streaming<P>>,
-    ) -> Result<tonic::Response<Self>, Status> {
-        let (metadata, mut rest, extensions) = stream.into_parts();
-        let first = rest.message().await?.unwrap_or_default();
-        Ok(tonic::Response::from_parts(metadata, Self { first: Some(first), rest }, extensions))
-    }
-
-    pub(super) async fn next_part(&mut self) -> Result<Option<P>, ClientError> {
-        let broken = |last: String| ClientError::Unavailable { waited_ms: 0, last };
-        let part = match self.first.take() {
-            Some(part) => Some(part),
-            None => self.rest.message().await.map_err(|status| broken(call::describe(&status)))?,
-        };
-        let Some(mut part) = part else { return Ok(None) };
-        match part.take_failure() {
-            Some(failure) => Err(ClientError::Failed(failure.text)),
-            None => Ok(Some(part)),
-        }
-    }
-}
 
 /// The pages of a scan.
 pub type ScanPages = Parts<proto::ScanPage>;
 
-impl ScanPages {
-    /// The next page; `None` when there are no more keys.
-    ///
-    /// # Errors
-    ///
-    /// `Unavailable` when the connection breaks, `Failed` when the node ends the scan, because it has taken too long or was
-    /// not read: start again, at the last key or at the first.
-    pub async fn next(&mut self) -> Result<Option<Vec<(String, Vec<u8>)>>, ClientError> {
-        let page = self.next_part().await?;
-        Ok(page.map(|page| page.items.into_iter().map(|item| (item.key, item.value)).collect()))
+impl Part for proto::ScanPage {
+    type Item = Vec<(String, Vec<u8>)>;
+
+    fn into_item(self) -> Self::Item {
+        self.items.into_iter().map(|item| (item.key, item.value)).collect()
     }
 }
 
-/// The bytes of a backup, in their order.
-pub type BackupParts = Parts<proto::BackupPart>;
-
-impl BackupParts {
-    /// Some more of them; `None` at the end.
-    ///
-    /// # Errors
-    ///
-    /// `Unavailable` when the connection breaks, `Failed` when the node ends the backup: begin another one.
-    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, ClientError> {
-        Ok(self.next_part().await?.map(|part| part.data))
-    }
+async fn send_apply(node: Stub, session: proto::Session, numbers: Vec<u64>, commands: Vec<proto::Command>, no_wait: bool) -> Result<tonic::Response<proto::ApplyResponse>, Status> {
+    generated(node).apply(proto::ApplyRequest { commands, no_wait, session: Some(session), numbers }).await
 }
 
-impl<P: proto::Answer> proto::Answer for Parts<P> {
-    fn take_failure(&mut self) -> Option<proto::Failure> {
-        self.first.as_mut().and_then(proto::Answer::take_failure)
+fn responses(response: proto::ApplyResponse, commands: usize) -> Result<Vec<Response>, ClientError> {
+    if response.responses.len() != commands {
+        return Err(unknown(format!("{} responses to {commands} commands", response.responses.len())));
     }
-
-    fn failure(&self) -> Option<&proto::Failure> {
-        self.first.as_ref().and_then(proto::Answer::failure)
-    }
+    response.responses.into_iter().map(Response::try_from).collect::<Result<_, _>>().map_err(unknown)
 }
 
 fn unknown(reason: impl ToString) -> ClientError {

@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::call::{Safety, Target};
-use super::data::Parts;
+
+
+use openconsensus_service::client::{Parts, Safety, Target};
 use super::{Client, ClientError};
 use crate::proto::{self, ChangedEntry};
 
@@ -27,7 +28,7 @@ impl Client {
     /// order, also across failovers. Without `after`, it starts from the state at the first call of
     /// [`next`](Watcher::next).
     ///
-    /// An index is valid in one cluster only. To resume in another process, store [`cluster_id`](Self::cluster_id) with
+    /// An index is valid in one cluster only. To resume in another process, store [`cluster_id`](openconsensus_service::client::Connection::cluster_id) with
     /// it, and use [`with_cluster_id`](Self::with_cluster_id).
     pub fn watch(&self, start: &str, end: Option<&str>, after: Option<u64>) -> Watcher<'_> {
         let request = proto::WatchRequest { start: start.to_owned(), end: end.map(str::to_owned), after };
@@ -61,7 +62,7 @@ impl Watcher<'_> {
                 Ok(Ok(None) | Err(_)) | Err(_) => {
                     self.answers = None;
                     if let Some(address) = self.client.address_for(Target::Any) {
-                        self.client.connections.avoid(&address);
+                        self.client.avoid(&address);
                     }
                 }
             }

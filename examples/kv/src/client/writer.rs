@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use openconsensus_service::client::Target;
 use futures::future::OptionFuture;
 use openconsensus::SessionWrite;
 use tokio::sync::{mpsc, oneshot};
@@ -10,8 +11,8 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::call::Target;
-use super::{Client, ClientError, Command, Response};
+
+use super::{Client, ClientError, Command, Response, generated};
 use crate::proto;
 use crate::proto::failure::Kind;
 
@@ -72,13 +73,13 @@ impl Writer {
             Ok(None) | Err(_) => true,
         };
         // Alone it finds the leader, is sent again for as long as there is time, and learns its own fault.
-        let alone = self.client.until(deadline);
+        let alone = Client::from(self.client.until(deadline));
         let command = proto::Command::from(command);
         let applied = match alone.timeout() {
             Duration::ZERO => {
                 Err(ClientError::Unavailable { waited_ms: 0, last: "no response in time".into() })
             }
-            _ => alone.apply_numbered(&[write], vec![command.clone()], false).await,
+            _ => alone.apply_numbered(write, &command).await,
         };
         match applied {
             Ok(Some(mut responses)) => {
@@ -88,7 +89,7 @@ impl Writer {
             Ok(None) if is_open => Err(ClientError::Unknown { reason: "the session is over".into() }),
             Err(error) if is_open => Err(ClientError::Unknown { reason: error.to_string() }),
             Ok(None) => {
-                let responses = self.client.until(deadline).apply_in_session(vec![command], false).await;
+                let responses = Client::from(self.client.until(deadline)).apply_in_session(vec![command], false).await;
                 responses.map(|mut responses| responses.remove(0))
             }
             Err(error) => Err(error),
@@ -157,15 +158,14 @@ impl Task {
     async fn open(&self) -> Option<Open> {
         let address = self.client.address_for(Target::Leader)?;
         let opening = async {
-            let pin = self.client.identity.pin_for(Target::Leader);
-            let mut node = self.client.connections.node(&address, pin, Target::Leader).await.ok()?;
-            let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
+            let mut node = generated(self.client.stub(&address, Target::Leader).await.ok()?);
+let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
             let answers = node.apply_stream(ReceiverStream::new(outgoing)).await.ok()?.into_inner();
             Some((requests, answers))
         };
-        let opened = tokio::time::timeout(self.client.options.connect_timeout, opening).await;
+        let opened = tokio::time::timeout(self.client.options().connect_timeout, opening).await;
         let Ok(Some((requests, answers))) = opened else {
-            self.client.connections.avoid(&address);
+            self.client.avoid(&address);
             return None;
         };
         Some(Open { address, since: Instant::now(), requests, answers, under_way: VecDeque::new() })
@@ -175,7 +175,7 @@ impl Task {
     async fn carry(&mut self, mut open: Open) {
         let mut is_good = true;
         loop {
-            is_good &= !self.client.connections.is_old(open.since);
+            is_good &= !self.client.is_old(open.since);
             if is_good && open.under_way.len() < REQUESTS_MAX && !self.next.is_empty() {
                 let (request, waiting) = self.next_request();
                 if !waiting.is_empty() {
@@ -209,7 +209,7 @@ impl Task {
                 Event::Answered(Ok(Some(answer))) => is_good &= self.take_answer(&mut open, answer),
                 // Of what was under way nobody knows what became.
                 Event::Answered(Ok(None) | Err(_)) | Event::Silent => {
-                    return self.client.connections.avoid(&open.address);
+                    return self.client.avoid(&open.address);
                 }
             }
         }
@@ -245,12 +245,12 @@ impl Task {
                 nothing_happened(waiting);
             }
             match failure.leader_address {
-                Some(leader) if leader != open.address => self.client.connections.remember_leader(&leader),
-                Some(_) | None => self.client.connections.avoid(&open.address),
+                Some(leader) if leader != open.address => self.client.remember_leader(&leader),
+                Some(_) | None => self.client.avoid(&open.address),
             }
             return false;
         }
-        self.client.connections.remember_leader(&open.address);
+        self.client.remember_leader(&open.address);
         if answer.responses.len() != waiting.len() {
             return false;
         }

@@ -15,7 +15,7 @@ use super::{Origin, TermArgs, found, say_next};
 use crate::address::parse_reachable;
 use crate::migrate;
 use crate::outcome::{Exit, Failure, Result, say};
-use crate::serve::fencing::Targets;
+use openconsensus_service::node::fencing::Targets;
 use crate::serve::{Stores, open_stores};
 
 const READ_BYTES_MAX: u64 = 1 << 20;

@@ -12,7 +12,7 @@ use openconsensus_redb::RedbLog;
 use openconsensus_wal::WalLog;
 
 /// The log of a node. One type for both, so that all that works with logs is compiled once.
-pub(crate) enum Log {
+pub enum Log {
     Wal(WalLog<Kv, PostcardCodec>),
     Redb(RedbLog<Kv>),
 }
@@ -86,7 +86,7 @@ impl RaftLogStorage<Kv> for Log {
 
 /// Reads the log of a node.
 #[derive(Clone)]
-pub(crate) enum LogReader {
+pub enum LogReader {
     Wal(<WalLog<Kv, PostcardCodec> as RaftLogStorage<Kv>>::Reader),
     Redb(<RedbLog<Kv> as RaftLogStorage<Kv>>::Reader),
 }

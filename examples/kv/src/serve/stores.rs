@@ -1,16 +1,21 @@
 //! The stores of a node in its data folder: which log it has, and that log and state belong together.
 
 use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
 use std::path::{Path, PathBuf};
 
+use openconsensus::{Index, PostcardCodec};
+use openconsensus_service::store::{Opened, Store, StoreOptions, has_supplied_store};
 use clap::ValueEnum;
 use openconsensus_memstore::kv::Kv;
-use openconsensus_redb::kv::KvApplication;
+use openconsensus_redb::kv::{KeyChanges, KvApplication, KvReader, WatchedKv};
 use openconsensus_redb::{Application, Identity, Options, RedbStateMachine};
-use openconsensus_store_common::files;
-use openconsensus_store_common::reserve::Reserve;
 use openconsensus_wal::{WalLog, WalOptions, inspect};
 
+use crate::legacy::FullResponses;
+use crate::service::Changes;
 use super::log::Log;
 use crate::migrate;
 use crate::outcome::{Failure, Result};
@@ -71,28 +76,44 @@ impl LogStore {
 /// What a node has stored.
 pub(crate) struct Stores<A: Application<Kv>> {
     pub(crate) log: Log,
-    pub(crate) store: LogStore,
+    
     pub(crate) state_machine: RedbStateMachine<Kv, A>,
 }
 
-/// Creates the data directory, and a disk reserve to activate once the stores have opened.
-///
-/// # Errors
-///
-/// The folder cannot be made or written to.
-pub(super) fn reserve(data_dir: &Path, bytes: u64) -> Result<Reserve> {
-    files::create_dir(data_dir).map_err(Failure::refused)?;
-    Reserve::open_deferred(data_dir, bytes).map_err(|error| no_reserve(data_dir, &error))
+/// The stores of a `kv` node: its pairs in redb, and either kind of log.
+#[derive(Debug)]
+pub struct KvStore {
+    /// The log of a new node.
+    pub(crate) log: Option<LogStore>,
+    /// How long a scan may hold a view of the state.
+    pub(crate) scan_time_max: Duration,
 }
 
-pub(super) fn no_reserve(data_dir: &Path, error: &io::Error) -> Failure {
-    Failure::refused(format!("cannot reserve disk space in {}: {error}", data_dir.display()))
-}
+type OnChanges = Box<dyn Fn(&Range<Index>, KeyChanges) + Send>;
 
-/// Limits of the state that fit to what is set aside. A snapshot leaves the room that deletes need, and needs no more than that.
-pub(super) fn state_options(reserve: &Reserve) -> Options {
-    let default = Options::default();
-    Options { free_bytes_min: reserve.free_bytes_min().unwrap_or(default.free_bytes_min), ..default }
+impl Store for KvStore {
+    type Types = Kv;
+    type Codec = PostcardCodec;
+    type Log = Log;
+    type StateMachine = RedbStateMachine<Kv, FullResponses<OnChanges>>;
+    type Reader = (KvReader, Arc<Changes>);
+
+    fn exists(&self, dir: &Path) -> Result<bool> {
+        Ok(LogStore::of(dir)?.is_some() || has_supplied_store(dir)?)
+    }
+
+    fn open(&self, dir: &Path, identity: &Identity, settings: &StoreOptions) -> Result<Opened<Self>> {
+        let changes = Arc::new(Changes::default());
+        let recorded = changes.clone();
+        let on_changes: OnChanges = Box::new(move |entries, changed| recorded.add(entries, changed));
+        let mut options = Options::default();
+        options.free_bytes_min = settings.free_bytes_min.unwrap_or(options.free_bytes_min);
+        let (application, wal) = (FullResponses(WatchedKv(on_changes)), settings.wal(WalOptions::default()));
+        let Stores { log, state_machine } = open(dir, identity, application, self.log, &wal, &options)?;
+        let reader = KvReader::new(&state_machine);
+        changes.begin_behind(reader.last_applied().map_err(Failure::refused)?.index);
+        Ok((log, state_machine, (reader, changes)))
+    }
 }
 
 /// Opens what the node has in its data folder, or makes it when there is nothing. Never makes an empty log beside a state
@@ -134,7 +155,7 @@ pub(crate) fn open<A: Application<Kv>>(
                 .options(options.clone())
                 .open_in_redb(application)
                 .map_err(rejected)?;
-            Ok(Stores { log: Log::Redb(log), store, state_machine })
+            Ok(Stores { log: Log::Redb(log), state_machine })
         }
         LogStore::Wal => {
             let opened = openconsensus_redb::StoresBuilder::new(data_dir, identity)
@@ -142,7 +163,7 @@ pub(crate) fn open<A: Application<Kv>>(
                 .options(options.clone())
                 .open(application);
             let (log, state_machine) = opened.map_err(rejected)?;
-            Ok(Stores { log: Log::Wal(log), store, state_machine })
+            Ok(Stores { log: Log::Wal(log), state_machine })
         }
     }
 }
@@ -158,7 +179,7 @@ pub(crate) fn open_without_log(data_dir: &Path, identity: &Identity) -> Result<S
     let log = WalLog::open(LogStore::Wal.path(data_dir), identity, &WalOptions::default());
     Ok(Stores {
         log: Log::Wal(log.map_err(Failure::refused)?),
-        store: LogStore::Wal,
+        
         state_machine: state_machine.map_err(Failure::refused)?,
     })
 }

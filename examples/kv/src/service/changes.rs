@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::failures::{IntoFailure, not_ready, refused};
-use super::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
-use super::streams::stopped;
+use openconsensus_service::server::failures::{IntoFailure, not_ready, refused};
+use openconsensus_service::server::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
+use openconsensus_service::server::stopped;
 use crate::proto::{ChangedEntry, ChangedKey, Failure, WatchAnswer, WatchRequest};
 
 /// Changes of so many bytes are remembered.
@@ -208,7 +208,7 @@ impl Changes {
             after = answer.upto;
             if answer.entries.is_empty() && Instant::now() < due {
                 tokio::select! {
-                    () = &mut stopped => return None,
+                    _ = &mut stopped => return None,
                     () = tokio::time::sleep_until(due) => {}
                     _ = last.changed() => {}
                 }

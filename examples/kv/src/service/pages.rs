@@ -1,14 +1,13 @@
 //! Scans in pages: one view of the state, read on other threads, a page ahead of the client at most.
 
 use std::ops::Bound;
-use std::sync::Arc;
 use std::time::Duration;
 
+use openconsensus_service::server::Turns;
 use openconsensus_redb::kv::{KvReader, KvView};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::failures::{failed as ended, not_ready};
-use super::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
+use openconsensus_service::server::failures::{failed as ended, not_ready};
+use openconsensus_service::server::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
 use crate::format::escape;
 use crate::proto::{ChecksumResponse, Failure, KeyValue, ScanPage, ScanRequest};
 
@@ -18,13 +17,6 @@ const PAGE_BYTES: usize = 256 << 10;
 /// and at most so many keys.
 const PAGE_KEYS_MAX: usize = 4096;
 
-/// The most scans and checksums at a time. As long as one is under way, the database cannot use the room of older values
-/// again, and some pages are in memory.
-const SCANS_MAX: usize = 16;
-
-/// How long another one waits for its turn before it is refused.
-const TURN_MAX: Duration = Duration::from_secs(1);
-
 /// The pages of a scan, as they are read.
 pub(super) type Pages = Answers<ScanPage>;
 
@@ -32,28 +24,19 @@ pub(super) type Pages = Answers<ScanPage>;
 #[derive(Debug)]
 pub(super) struct Scans {
     reader: KvReader,
-    turns: Arc<Semaphore>,
+    turns: Turns,
     /// How long one scan may last.
     time_max: Duration,
 }
 
 impl Scans {
-    pub(super) fn new(reader: KvReader, time_max: Duration) -> Self {
-        Self { reader, turns: Arc::new(Semaphore::new(SCANS_MAX)), time_max }
-    }
-
-    pub(super) async fn turn(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        match tokio::time::timeout(TURN_MAX, self.turns.clone().acquire_owned()).await {
-            Ok(turn) => turn.map_err(not_ready),
-            Err(_) => Err(not_ready(format!(
-                "{SCANS_MAX} scans are running on this node, as many as may be: try again, or ask another node"
-            ))),
-        }
+    pub(super) fn new(reader: KvReader, turns: Turns, time_max: Duration) -> Self {
+        Self { reader, turns, time_max }
     }
 
     /// Scans the state as it is now.
     pub(super) async fn scan(&self, request: ScanRequest) -> Result<Pages, Failure> {
-        let turn = self.turn().await?;
+        let turn = self.turns.acquire().await?;
         let view = self.reader.fresh_view().await.map_err(not_ready)?;
         let (outgoing, pages) = Outgoing::new(1);
         let time_max = self.time_max;
@@ -85,7 +68,7 @@ impl Scans {
 
     /// The checksum of the state as it is now.
     pub(super) async fn checksum(&self) -> Result<ChecksumResponse, Failure> {
-        let turn = self.turn().await?;
+        let turn = self.turns.acquire().await?;
         let view = self.reader.fresh_view().await.map_err(not_ready)?;
         let read = move || {
             let _turn = turn;

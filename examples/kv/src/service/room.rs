@@ -3,7 +3,7 @@
 use openconsensus_memstore::kv::Command;
 use openconsensus_store_common::reserve::{Reserve, Room};
 
-use super::failures::refused;
+use openconsensus_service::server::failures::refused;
 use crate::proto::Failure;
 
 /// Refuses what would let the data grow while the disk is nearly full, and everything when it is full.

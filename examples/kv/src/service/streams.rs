@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use openconsensus_service::server::stopped;
 use futures::{Stream, StreamExt};
 use openconsensus::Raft;
 use openconsensus_memstore::kv::Kv;
@@ -10,9 +11,9 @@ use openconsensus_store_common::reserve::Reserve;
 use tonic::Status;
 
 use super::apply;
-use super::intake::Held;
-use super::outcomes::Outcomes;
-use super::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
+use openconsensus_service::server::Held;
+use openconsensus_service::server::Outcomes;
+use openconsensus_service::server::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
 use crate::legacy;
 use crate::proto::{ApplyRequest, ApplyResponse};
 
@@ -65,12 +66,3 @@ pub(super) fn answer_all(
     answers
 }
 
-/// Resolves when the node has stopped: a stream that nobody ends must not hold up the end of the process.
-pub(super) async fn stopped(raft: Raft<Kv>) {
-    let mut watch = raft.metrics();
-    drop(raft);
-    let mut metrics = watch.latest();
-    while metrics.fatal.is_none() {
-        metrics = watch.changed().await;
-    }
-}

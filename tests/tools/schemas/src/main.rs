@@ -18,11 +18,20 @@ use tonic_prost_build::Builder;
 /// Generated files and their contents.
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
+/// The types of `admin.proto` that `kv.proto` declares too, so that its clients need only one file.
+const SHARED_WITH_KV: &[&str] = &["Failure", "BeginSessionRequest", "Session", "Consistency", "BackupRequest", "BackupPart", "StatusRequest", "StatusResponse", "NodeStatus", "NodeHealth", "Fault", "Latency", "Queues", "Membership", "Member", "PeerStatus", "PeerError", "Counters", "AddMemberRequest", "PromoteMembersRequest", "RemoveMembersRequest", "DemoteMembersRequest", "MoveMemberRequest", "ReplaceMemberRequest", "MemberResponse", "TransferRequest", "TransferResponse", "SnapshotRequest", "SnapshotResponse", "PurgeRequest", "PurgeResponse", "CampaignRequest", "CampaignResponse", "PauseRequest", "ForgetLeaderRequest", "ConfigRequest", "ConfigResponse", "DoneResponse"];
+
 fn generate() -> Result<Files, Box<dyn Error>> {
     let builder = tonic_prost_build::configure;
     // `Bytes` fields are slices of the received frame, so decoding copies no payload.
     let raft = builder().bytes(".").codec_path("crate::codec::RequestCodec");
     let mut kv = builder().btree_map(".").codec_path("crate::proto::LimitedCodec");
+    for name in SHARED_WITH_KV {
+        kv = kv.extern_path(format!(".kv.v1.{name}"), format!("::openconsensus_service::proto::{name}"));
+    }
+    // The service crate routes its calls itself, which compiles faster.
+    let messages = || builder().build_client(false).build_server(false);
+    let mut admin = messages().btree_map(".");
     // The CLI also prints these messages as JSON.
     let derive = "#[derive(serde::Serialize, serde::Deserialize)]";
     for message in [
@@ -35,9 +44,8 @@ fn generate() -> Result<Files, Box<dyn Error>> {
         "Latency",
         "Queues",
         "NodeHealth",
-        "Fault",
-    ] {
-        kv = kv.message_attribute(format!(".kv.v1.{message}"), derive);
+        "Fault", "ReplicaDigest",] {
+        admin = admin.message_attribute(format!(".openconsensus.admin.v1.{message}"), derive);
     }
     Ok(vec![
         compile("network-grpc/proto", "openconsensus/v1/raft.proto", "openconsensus.v1.rs", raft)?,
@@ -47,7 +55,9 @@ fn generate() -> Result<Files, Box<dyn Error>> {
             "openconsensus.extension.v1.rs",
             builder(),
         )?,
-        compile("examples/kv/proto", "kv.proto", "kv.v1.rs", kv)?,
+        compile("service/proto", "admin.proto", "openconsensus.admin.v1.rs", admin)?,
+describe("service/proto", "admin.proto", "openconsensus.admin.v1.binpb")?,
+compile("examples/kv/proto", "kv.proto", "kv.v1.rs", kv)?,
         describe("examples/kv/proto", "kv.proto", "kv.v1.binpb")?,
         compile("examples/shards/proto", "shards.proto", "shards.v1.rs", builder().bytes("."))?,
         compile("examples/shards/proto", "api.proto", "shards.api.v1.rs", builder())?,

@@ -1,0 +1,157 @@
+# Prometheus alert rules for %name%. They assume that Prometheus scrapes every node (`%name% serve --metrics`).
+#
+# List this file under `rule_files` in prometheus.yml, and adjust the thresholds that have a comment.
+groups:
+  - name: %name%
+    rules:
+      # 1 for each unhealthy node, with the labels fault, cause and remedy. The leader's view covers a node that cannot be scraped.
+      - record: %prefix%:node_fault
+        expr: |
+          max without (instance, peer) (
+            label_replace(
+              (openconsensus_fault == 1 or openconsensus_peer_fault == 1)
+                * ignoring (peer, cause, remedy) group_left (cause, remedy) openconsensus_fault_info,
+              "node", "$1", "peer", "(.+)"
+            )
+          )
+      - alert: %Name%NoLeader
+        expr: openconsensus_condition{condition="leaderless"} == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: Node {{ $labels.node }} has no leader
+          description: If this fires on all nodes, the cluster accepts no writes. Start the nodes that are down. If all are running, check the links between them.
+      - alert: %Name%MemberSilent
+        expr: openconsensus_peer_active == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.peer }} does not respond to its leader
+          description: The cluster continues without it, but may not survive the loss of another node. Start it, or check the link to it.
+      - alert: %Name%MemberReplaced
+        expr: openconsensus_peer_replaced == 1
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: Node {{ $labels.peer }} has lost some or all of its data
+          description: It was started with an empty directory, or from an old copy of it. It counts toward no quorum, and it does not recover by itself. Replace it under a new id with `%name% member replace`.
+      - alert: %Name%ReplicaDiverged
+        expr: openconsensus_replica_diverged == 1
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: The data of node {{ $labels.node }} differs from that of other nodes
+          description: It may serve wrong values, and would copy them to new nodes as the leader. Stop it, keep its directory, and run `%name% member replace`. If this fires on a majority of the nodes, no replica is known to be correct, so back up each node first.
+      - alert: %Name%StrangerSpeaks
+        expr: increase(openconsensus_messages_refused_total[5m]) > 0 or increase(%prefix%_calls_refused_total[5m]) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.node }} receives messages addressed to another node
+          description: It has lost its data, or the sender has a wrong address, cluster name or certificate. `%name% status` names the sender.
+      - alert: %Name%DiskNearlyFull
+        # In bytes. Set it above the amount that is written before an operator can respond.
+        expr: %prefix%_disk_free_bytes < 2e9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The disk of node {{ $labels.node }} has {{ $value | humanize1024 }}B free
+          description: Enlarge it, or remove other files from it. `%name% snapshot` and then `%name% purge` shorten the log.
+      - alert: %Name%DiskReserveInUse
+        expr: %prefix%_disk_reserve_in_use == 1
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: The disk of node {{ $labels.node }} is full
+          description: The node is using its disk reserve. If it leads, it rejects puts and accepts deletes. Enlarge the disk, or remove other files from it.
+      - alert: %Name%ApplyLags
+        # The range keeps the timer running while a node alternates between slow and stalled.
+        expr: max_over_time(%prefix%:node_fault{fault=~"apply_.*"}[1m])
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Node {{ $labels.node }} is unhealthy: {{ $labels.cause }}'
+          description: 'Its reads wait, and so do writes if it leads. Remedy: {{ $labels.remedy }}.'
+      - alert: %Name%LogLags
+        # Brief lag is normal under load. Allow for the time that a snapshot transfer takes.
+        expr: %prefix%:node_fault{fault="log_lagging"}
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Node {{ $labels.node }} is unhealthy: {{ $labels.cause }}'
+          description: 'The cluster may not survive the loss of another node. Remedy: {{ $labels.remedy }}.'
+      - alert: %Name%NodeUnhealthy
+        # A stalled or slow disk, failing snapshots, slow commits, a wrong address, and any other fault that has no rule of its own.
+        expr: max_over_time(%prefix%:node_fault{fault!~"apply_.*|log_lagging|unreachable|data_lost"}[1m])
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Node {{ $labels.node }} is unhealthy: {{ $labels.cause }}'
+          description: '`%name% status` and its log have the details. Remedy: {{ $labels.remedy }}.'
+      - alert: %Name%WritesSlow
+        # In seconds. Set it to the latency that your clients tolerate.
+        expr: rate(openconsensus_write_seconds_sum{stage="whole"}[5m]) / rate(openconsensus_write_seconds_count{stage="whole"}[5m]) > 0.5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Writes take {{ $value | humanizeDuration }} on average
+          description: '`%name% status` shows which stage takes the time. If it is `stable`, check the disk of the leader. If it is `committed`, check the disks and links of the followers.'
+      - alert: %Name%OutcomesUnknown
+        expr: increase(%prefix%_requests_total{outcome="unknown"}[5m]) > 10
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: Writes on node {{ $labels.node }} end with an unknown outcome
+          description: A leader lost leadership with writes in flight. Check for crashed nodes, failed links and stalled disks.
+      - alert: %Name%ClockLeaps
+        expr: increase(openconsensus_clock_jumps_total[10m]) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: The clock of node {{ $labels.node }} has stopped or jumped
+          description: Lease reads depend on clocks. A detected jump ends the lease, and an undetected one can cause a stale read. Check the clock source and time synchronization of the machine.
+      - alert: %Name%ElectionsPaused
+        expr: openconsensus_condition{condition="elections_paused"} == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Elections are paused on node {{ $labels.node }}
+          description: An operator paused them. If that is no longer needed, run `%name% elections resume`.
+      - alert: %Name%CertificateExpiring
+        expr: %prefix%_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: The certificate of node {{ $labels.node }} expires in {{ $value | humanizeDuration }}
+          description: Peers and clients will then reject the node. Replace its certificate and key; no restart is needed.
+      - alert: %Name%CaExpiring
+        expr: %prefix%_tls_ca_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: The CA of node {{ $labels.node }} expires in {{ $value | humanizeDuration }}
+          description: Add a new CA to every CA file, including those of clients. Then replace all certificates.
+      - alert: %Name%TlsReloadFailed
+        expr: %prefix%_tls_reload_failed == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.node }} cannot use its TLS files
+          description: Its log has the reason. It may still be using its previous certificate, so fix the files before a restart.

@@ -1,0 +1,52 @@
+//! The flags and subcommands of a service, on clap.
+
+mod client;
+mod control;
+mod member;
+mod serve;
+mod status;
+mod tls;
+
+use std::time::Duration;
+
+use crate::Program;
+
+pub use client::ClientArgs;
+pub use control::{
+    CampaignArgs, ConfigArgs, ForgetLeaderArgs, NodeArgs, PauseArgs, PurgeArgs, SnapshotArgs, campaign, config, elections, forget_leader, heartbeats, purge, snapshot,
+};
+pub use member::{MemberArgs, TransferArgs, member, transfer};
+pub use serve::ServeArgs;
+pub use status::{StatusArgs, status, table};
+pub use tls::TlsArgs;
+
+/// The meaning of each exit code, for the end of a help text.
+pub const EXIT_CODES: &str = "\
+Exit codes:
+  0  done
+  1  done with a negative result (key absent, comparison failed, malformed line), or a local error
+  2  the command line is wrong
+  3  no node could serve the request in time; nothing has happened
+  4  outcome unknown: it may have happened, or may happen still
+  5  refused: nothing has happened, and the same request will be refused again
+  6  the node has stopped because its disk, its state machine or one of its loops failed";
+
+/// Seconds as a decimal number.
+///
+/// # Errors
+///
+/// When it is not one, or out of range.
+pub fn parse_seconds(text: &str) -> Result<Duration, String> {
+    let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is not a number of seconds"))?;
+    if !(0.001..=86_400.0).contains(&seconds) {
+        return Err(format!("{text} s is out of range: from 0.001 to 86400"));
+    }
+    Ok(Duration::from_secs_f64(seconds))
+}
+
+/// The program's environment variable with this suffix, such as `KV_ENDPOINTS`.
+///
+/// The name is leaked, because clap needs a static string. That happens once for each flag when the command line is parsed.
+fn env_name<P: Program>(suffix: &str) -> &'static str {
+    format!("{}_{suffix}", P::PROFILE.prefix().to_uppercase()).leak()
+}

@@ -1,0 +1,68 @@
+//! The flags of every command that calls a cluster.
+
+use std::time::Duration;
+
+use clap::Args;
+use openconsensus::ClusterId;
+use openconsensus_network_grpc::cluster::parse_id;
+
+use super::{TlsArgs, env_name, parse_seconds};
+use crate::Program;
+use crate::address::parse_address;
+use crate::client::{Admin, ClientOptions, Connection};
+use crate::process::outcome::Result;
+
+/// How a client command reaches the cluster.
+#[derive(Clone, Debug, Args)]
+pub struct ClientArgs<P: Program> {
+    /// Addresses of nodes; one reachable node is enough
+    #[arg(
+        long,
+        env = env_name::<P>("ENDPOINTS"),
+        value_name = "HOST:PORT,...",
+        value_delimiter = ',',
+        required = true,
+        value_parser = |text: &str| parse_address(text.trim())
+    )]
+    endpoints: Vec<String>,
+    /// Deadline of a request in seconds, including retries
+    #[arg(long, env = env_name::<P>("TIMEOUT"), default_value = "10", value_name = "SECONDS", value_parser = parse_seconds)]
+    timeout: Duration,
+    /// The cluster name in the nodes' certificates. Only used with TLS
+    #[arg(long, env = env_name::<P>("CLUSTER"), default_value = P::PROFILE.name())]
+    cluster: String,
+    /// Use only nodes of the cluster with this id, which `status` prints. Restore and recovery change it
+    #[arg(long, env = env_name::<P>("CLUSTER_ID"), value_name = "ID", value_parser = parse_id)]
+    cluster_id: Option<ClusterId>,
+    #[command(flatten)]
+    tls: TlsArgs<P>,
+}
+
+impl<P: Program> ClientArgs<P> {
+    /// An administration client of that cluster.
+    ///
+    /// # Errors
+    ///
+    /// The certificates cannot be used.
+    pub fn admin(&self) -> Result<Admin> {
+        let tls = self.tls.tls(&self.cluster, false)?;
+        let options = ClientOptions { timeout: self.timeout, tls, ..ClientOptions::default() };
+        let client = Admin::from(Connection::new(P::PROFILE, self.endpoints.clone(), options));
+        Ok(self.cluster_id.map(|id| client.with_cluster_id(id)).unwrap_or(client))
+    }
+
+    /// The program's own client of that cluster.
+    ///
+    /// # Errors
+    ///
+    /// The certificates cannot be used.
+    pub fn client(&self) -> Result<P::Client> {
+        Ok(Connection::clone(&*self.admin()?).into())
+    }
+
+    /// The first node that was named.
+    pub fn first_endpoint(&self) -> &str {
+        self.endpoints.first().map_or("", String::as_str)
+    }
+}
+

@@ -1,0 +1,205 @@
+//! `serve`: runs a node until a signal stops it.
+
+use std::io;
+use std::num::NonZero;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use openconsensus::NodeOptions;
+use tokio::runtime::{Builder, Runtime};
+
+use super::TlsArgs;
+use crate::address::{NodeList, parse_address, parse_port};
+use crate::node::plan;
+use crate::process::outcome::{self, Exit, Result};
+use crate::process::signals::Signals;
+use crate::settings::ConfigArgs;
+use crate::{Node, NodeBuilder, Service};
+
+/// `serve`.
+#[derive(Clone, Debug, Args)]
+pub struct ServeArgs<P: Service> {
+    /// The node id: a number that this cluster has never used for another node
+    #[arg(long)]
+    id: u64,
+    /// Listen address; port 0 picks a free port. HOST:PORT/HOST:PORT separates peers from clients: use that form
+    /// wherever this node's address is given
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+    listen: String,
+    /// Allow non-loopback addresses without TLS. Any client that reaches the port controls the cluster. If TLS is
+    /// required, this affects only the read-only ports of `--metrics` and `--dashboard`
+    #[arg(long)]
+    insecure: bool,
+    /// The data directory; created if missing
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// The size of a WAL segment. There are at least two. Default: 64 MiB, or 4 MiB for a state in memory
+#[arg(long, value_name = "BYTES")]
+log_segment_bytes: Option<u64>,
+/// Maximum bytes of log to retain for lagging peers, and of a follower's unapplied log. It must exceed what is
+    /// written during one snapshot transfer. Default: about a quarter of the free disk space
+    #[arg(long, value_name = "BYTES")]
+    log_hold_bytes: Option<u64>,
+    /// Disk space to reserve, capped at a quarter of the disk. A nearly full node releases it for deletes, and rejects
+    /// writes that add data. Four times `--uncommitted-bytes` is enough; 0 disables it
+    #[arg(long, default_value_t = plan::DISK_RESERVE_BYTES, value_name = "BYTES")]
+    disk_reserve_bytes: u64,
+    /// The cluster name. Peers with another name are rejected
+    #[arg(long, default_value = P::PROFILE.name())]
+    cluster: String,
+    /// The address that peers and clients use, if it differs from --listen
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+    advertise: Option<String>,
+    /// Bootstrap a cluster with these members. Pass the same list to all of them. Ignored if the directory has data
+    #[arg(long, value_name = "1=HOST:PORT,...", conflicts_with = "join")]
+    init: Option<NodeList>,
+    /// Start empty and wait for `member add`. Ignored if the directory has data
+    #[arg(long)]
+    join: bool,
+    /// Override these peers' addresses in the membership: after all addresses have changed, or for tunnels and proxies
+    #[arg(long, value_name = "2=HOST:PORT,...")]
+    peer_via: Option<NodeList>,
+    /// Threads for clients and peers; disk I/O has its own. Default: one per core, but one on two cores
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    threads: Option<u16>,
+    /// Serve /metrics (Prometheus) and /health without TLS; port 0 picks a free port. A non-loopback address needs
+    /// `--insecure`
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
+    metrics: Option<String>,
+    /// Serve the cluster dashboard without TLS; port 0 picks a free port. A non-loopback address needs `--insecure`
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
+    dashboard: Option<String>,
+    /// How often the leader checks that all nodes have the same data; 0 disables it. Each check scans every node's state
+    #[arg(long, default_value_t = plan::COMPARE_INTERVAL.as_secs(), value_name = "SECONDS")]
+    compare_interval_seconds: u64,
+    /// Print the line that begins with `ready` as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten, next_help_heading = "Timeouts and limits")]
+    config: ConfigArgs,
+    /// Maximum client connections, lowered to fit the open-file limit. Peers do not count
+    #[arg(
+        long,
+        help_heading = "Limits for clients",
+        default_value_t = plan::CLIENT_CONNECTIONS,
+        value_name = "N",
+        value_parser = clap::value_parser!(u64).range(1..=1_000_000)
+    )]
+    client_connections: u64,
+    /// Maximum bytes of pending requests across all clients; further requests wait
+    #[arg(long, help_heading = "Limits for clients", default_value_t = plan::REQUEST_BYTES, value_name = "BYTES")]
+    request_bytes: u64,
+    #[command(flatten)]
+    tls: TlsArgs<P>,
+    /// Also accept and make plaintext connections, while a cluster switches to TLS. A non-loopback address needs
+    /// `--insecure`
+    #[arg(long, requires = "tls_cert", help_heading = "TLS")]
+    tls_optional: bool,
+    /// Restrict administration, other than `status`, to certificates with the name admin.CLUSTER.openconsensus
+    #[arg(long, requires = "tls_cert", help_heading = "TLS")]
+    tls_require_admin: bool,
+}
+
+impl<P: Service> ServeArgs<P> {
+    /// The runtime of a node.
+    ///
+    /// # Errors
+    ///
+    /// The threads cannot be started.
+    pub fn runtime(&self) -> io::Result<Runtime> {
+        let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
+        // On one thread, tasks run in the order in which they were woken: a connection writes the answers to all requests
+        // that have become ready together, and nobody is woken to share the work. On two processors a second thread takes
+        // from the disk's threads and from the clients more than it gives.
+        let by_default = if processors <= 2 { 1 } else { processors };
+        let mut builder = match self.threads.map_or(by_default, usize::from) {
+            1 => Builder::new_current_thread(),
+            threads => {
+                let mut builder = Builder::new_multi_thread();
+                builder.worker_threads(threads);
+                builder
+            }
+        };
+        builder.enable_all().build()
+    }
+
+    /// A builder with the settings of these flags.
+    ///
+    /// # Errors
+    ///
+    /// The TLS files are invalid, or a flag needs a feature that is off.
+    pub fn builder(&self, store: impl Into<P::Store>) -> Result<NodeBuilder<P>> {
+        let options = self.log_hold_bytes.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max);
+        let mut builder = NodeBuilder::new(store, &self.cluster, &self.data_dir, &self.listen)
+            .config_args(self.config.clone())
+            .node_options(options)
+            .disk_reserve_bytes(self.disk_reserve_bytes)
+            .client_connections_max(self.client_connections)
+            .request_bytes_max(self.request_bytes)
+            .compare_interval(Duration::from_secs(self.compare_interval_seconds))
+            .peer_addresses(self.peer_via.clone().unwrap_or_default().0)
+            .id(self.id);
+        if let Some(members) = &self.init {
+            builder = builder.initial_members(members.0.clone());
+        } else if self.join {
+            builder = builder.wait_to_be_added();
+        }
+        let plan = &mut builder.plan;
+        plan.advertise.clone_from(&self.advertise);
+        plan.log_segment_bytes = self.log_segment_bytes;
+        plan.tls = self.tls.tls(&self.cluster, self.tls_optional)?;
+        plan.require_admin = self.tls_require_admin;
+        plan.insecure = self.insecure;
+        plan.metrics.clone_from(&self.metrics);
+        plan.dashboard.clone_from(&self.dashboard);
+        Ok(builder)
+    }
+
+    /// Starts the node, announces it on standard output, and runs it until SIGTERM or SIGINT.
+    ///
+    /// # Errors
+    ///
+    /// Why it could not start, or stopped by itself.
+    pub async fn run(&self, builder: NodeBuilder<P>) -> Result<Exit> {
+        let mut signals = Signals::new()?;
+        let node = builder.start().await?;
+        self.announce(&node);
+        let stopped = tokio::select! {
+            biased;
+            failure = node.failed() => Err(failure),
+            signal = signals.next() => Ok(signal),
+        };
+        match &stopped {
+            Ok(signal) => tracing::info!("{signal}: stopping"),
+            Err(failure) => signals.limit_shutdown(failure),
+        }
+        node.shutdown().await;
+        stopped.map(|_| Exit::Done)
+    }
+
+    /// Prints the one line on standard output, for which scripts wait.
+    fn announce(&self, node: &Node<P>) {
+        let (id, cluster, listen, address) = (node.id(), &self.cluster, node.listen_address(), node.address());
+        let dashboard = node.dashboard_address().map(|address| format!("http://{address}/"));
+        let metrics = node.metrics_address().map(|address| format!("http://{address}/metrics"));
+        outcome::announce(if self.json {
+            serde_json::json!({
+                "event": "ready",
+                "id": id,
+                "cluster": cluster,
+                "listen": listen,
+                "address": address,
+                "dashboard": dashboard,
+                "metrics": metrics,
+            })
+            .to_string()
+        } else {
+            format!(
+                "ready: node {id} of cluster {cluster} at {address}, listening on {listen}{}{}",
+                dashboard.map_or_else(String::new, |url| format!(", dashboard at {url}")),
+                metrics.map_or_else(String::new, |url| format!(", metrics at {url}"))
+            )
+        });
+    }
+}

@@ -1,0 +1,231 @@
+//! `status`: prints the status of every member.
+
+use std::time::Duration;
+
+use clap::Args;
+use comfy_table::{LineStyle, Table, TableStyle};
+use openconsensus_network_grpc::cluster::format_id;
+
+use super::ClientArgs;
+use crate::Program;
+use crate::client::status::{ClusterStatus, MemberStatus, cluster_status, remarks};
+use crate::process::outcome::{Exit, Result, say};
+use crate::proto::NodeStatus;
+
+/// `status`.
+#[derive(Clone, Debug, Args)]
+pub struct StatusArgs<P: Program> {
+    #[command(flatten)]
+    client: ClientArgs<P>,
+    /// Print the full status of every node as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Shows the members.
+///
+/// # Errors
+///
+/// When no endpoint answers.
+pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
+    let client = args.client.admin()?;
+    let patience = client.timeout().min(Duration::from_secs(2));
+    let cluster = cluster_status(&client, patience).await?;
+    let cluster_id = client.cluster_id().map(format_id);
+    if args.json {
+        let mut json = P::amend_status(serde_json::json!(cluster));
+        json["cluster_id"] = cluster_id.into();
+        json["faults"] = serde_json::json!(cluster.faults());
+        say!("{json}")?;
+    } else {
+        say!("{}", table(&cluster).trim_fmt())?;
+        if let Some(id) = cluster_id {
+            say!("\ncluster id: {id}")?;
+        }
+        if let Some(status) = cluster.leader_status() {
+            if !status.latencies.is_empty() {
+                say!("\n{}\n", latency_table(status).trim_fmt())?;
+            }
+            say!("{}", queue_line(status))?;
+        }
+        for line in remarks(&cluster) {
+            say!("{line}")?;
+        }
+    }
+    // Without a leader the cluster takes no writes: worth a code of its own to a script.
+    Ok(if cluster.leader.is_some() { Exit::Done } else { Exit::Negative })
+}
+
+/// A line under the header, and no other.
+const UNDER_HEADER: TableStyle =
+    TableStyle::new().header_separator(LineStyle::none().fill('─').junction('─'));
+
+/// A row for each member.
+pub fn table(cluster: &ClusterStatus) -> Table {
+    let mut table = Table::new();
+    table.load_style(UNDER_HEADER);
+    table.set_header([
+        "node",
+        "address",
+        "member",
+        "role",
+        "term",
+        "last",
+        "committed",
+        "applied",
+        "lag",
+        "snapshot",
+        "log",
+        "state",
+        "health",
+    ]);
+    let last = cluster.leader_status().map(|status| status.last_index);
+    let lag = |applied| last.map_or("?".into(), |last| last.saturating_sub(applied).to_string());
+    for one @ MemberStatus { member, status, error: _ } in &cluster.members {
+        let start = [member.id.to_string(), member.address.clone(), member.kind.clone()];
+        let rest = match status {
+            None => {
+                let peer = cluster.peer(member.id).filter(|peer| peer.active);
+                let reported = peer.and_then(|peer| peer.health.as_ref()?.applied_index);
+                let [applied, lag] =
+                    reported.map_or(["-".into(), "-".into()], |applied| [applied.to_string(), lag(applied)]);
+                ["unreachable", "-", "-", "-", &applied, &lag, "-", "-", "-"].map(str::to_owned)
+            }
+            Some(s) => [
+                s.role.clone(),
+                s.term.to_string(),
+                s.last_index.to_string(),
+                s.committed_index.to_string(),
+                s.applied_index.to_string(),
+                lag(s.applied_index),
+                s.snapshot_index.to_string(),
+                size(s.log_bytes),
+                size(s.state_bytes),
+            ],
+        };
+        let is_known = status.as_ref().is_some_and(|status| status.health.is_some());
+        let health =
+            cluster.faults_of(one).next().map_or(if is_known { "ok" } else { "-" }, |fault| &fault.name);
+        table.add_row(start.into_iter().chain(rest).chain([health.to_owned()]));
+    }
+    table
+}
+
+/// How long things take on the leader, from which it can be seen where writes are slow.
+fn latency_table(status: &NodeStatus) -> Table {
+    let mut table = Table::new();
+    table.load_style(UNDER_HEADER);
+    let of = format!("node {} since its start", status.id);
+    table.set_header([of.as_str(), "count", "mean", "p50", "p99", "max"]);
+    for latency in &status.latencies {
+        let times = [latency.mean_ns, latency.p50_ns, latency.p99_ns, latency.max_ns].map(time);
+        table.add_row([latency.what.clone(), latency.count.to_string()].into_iter().chain(times));
+    }
+    table
+}
+
+/// What waits on the leader.
+fn queue_line(status: &NodeStatus) -> String {
+    let queues = status.queues.unwrap_or_default();
+    format!(
+        "waiting on node {}: {} admitted, {} uncommitted, {} received, {} to apply; {} writers, {} readers",
+        status.id,
+        size(queues.admitted_bytes),
+        size(queues.uncommitted_bytes),
+        size(queues.received_bytes),
+        size(queues.apply_backlog_bytes),
+        queues.writers_waiting,
+        queues.reads_under_way,
+    )
+}
+
+fn time(ns: u64) -> String {
+    let (unit, name) = match ns {
+        0..1_000 => return format!("{ns} ns"),
+        1_000..1_000_000 => (1e3, "µs"),
+        1_000_000..1_000_000_000 => (1e6, "ms"),
+        _ => (1e9, "s"),
+    };
+    format!("{:.1} {name}", ns as f64 / unit)
+}
+
+fn size(bytes: u64) -> String {
+    let (unit, name) = match bytes {
+        0..0x400 => return format!("{bytes} B"),
+        0x400..0x10_0000 => (1 << 10, "KiB"),
+        0x10_0000..0x4000_0000 => (1 << 20, "MiB"),
+        0x4000_0000..0x100_0000_0000 => (1 << 30, "GiB"),
+        _ => (1_u64 << 40, "TiB"),
+    };
+    format!("{:.2} {name}", bytes as f64 / unit as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{Member, PeerStatus};
+
+    fn member(id: u64, role: &str, term: u64, last: u64, applied: u64) -> MemberStatus {
+        let status = NodeStatus {
+            id,
+            role: role.into(),
+            term,
+            last_index: last,
+            applied_index: applied,
+            ..NodeStatus::default()
+        };
+        let member = Member { id, address: format!("h:{id}"), kind: "voter".into() };
+        MemberStatus { member, status: Some(status), error: None }
+    }
+
+    #[test]
+    fn lag_is_counted_from_the_leaders_last_entry() {
+        let mut down = member(3, "follower", 0, 0, 0);
+        down.status = None;
+        down.error = Some("unreachable: connection refused".into());
+        let cluster = ClusterStatus {
+            leader: Some(1),
+            members: vec![member(1, "leader", 2, 10, 10), member(2, "follower", 2, 9, 7), down],
+        };
+        let rows: Vec<Vec<String>> = table(&cluster)
+            .row_iter()
+            .map(|row| row.cell_iter().map(|cell| cell.content()).collect())
+            .collect();
+        assert_eq!(rows[0][8], "0");
+        assert_eq!(rows[1][8], "3");
+        assert_eq!(rows[2][3], "unreachable");
+        assert_eq!(remarks(&cluster), ["node 3: unreachable: connection refused"]);
+
+        let mut cluster = cluster;
+        let leader = cluster.members[0].status.as_mut().unwrap();
+        leader.peers = [2, 3].map(|id| PeerStatus { id, ..PeerStatus::default() }).to_vec();
+        assert_eq!(
+            remarks(&cluster),
+            [
+                "node 2 does not respond to the leader",
+                "node 3 does not respond to the leader: unreachable: connection refused",
+            ]
+        );
+    }
+
+    #[test]
+    fn times_are_told_in_the_unit_that_suits_them() {
+        assert_eq!(
+            [0, 999, 1_000, 15_360, 5_300_000, 2_000_000_000].map(time),
+            ["0 ns", "999 ns", "1.0 µs", "15.4 µs", "5.3 ms", "2.0 s"]
+        );
+    }
+
+    #[test]
+    fn sizes_are_told_in_the_unit_that_suits_them() {
+        let sizes = [0, 1023, 1536, 5 << 20, 3 << 30, 7 << 40].map(size);
+        assert_eq!(sizes, ["0 B", "1023 B", "1.50 KiB", "5.00 MiB", "3.00 GiB", "7.00 TiB"]);
+    }
+
+    #[test]
+    fn a_cluster_without_a_leader_says_so() {
+        let cluster = ClusterStatus { leader: None, members: vec![member(1, "follower", 2, 10, 10)] };
+        assert_eq!(remarks(&cluster), ["no leader has responded"]);
+        assert!(table(&cluster).to_string().contains('?'));
+    }
+}

@@ -1,0 +1,123 @@
+//! `Connection`: the state that the clones of a client share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::call::{Plan, Safety, Target};
+use super::connections::{Connections, Stub};
+use super::identity::Identity;
+use super::session::CurrentSession;
+use super::ClientOptions;
+use crate::Profile;
+
+/// The link to one cluster, on which all clients are built. It finds the leader, retries, and numbers the writes of a session.
+///
+/// Clones share connections, the session and the leader hint. Calls run concurrently.
+#[derive(Clone, Debug)]
+pub struct Connection {
+    pub(super) connections: Arc<Connections>,
+    pub(super) identity: Arc<Identity>,
+    pub(super) session: Arc<CurrentSession>,
+    pub(super) unknown_attempts: Arc<AtomicU64>,
+    pub(super) options: ClientOptions,
+ pub(super) profile: Profile,
+}
+
+impl Connection {
+    /// A client that reaches the cluster through `endpoints`, each a `host:port`. One reachable endpoint is enough: it
+    /// names the leader, and proxies calls if the client cannot connect there. The first call connects, and is `Refused`
+    /// if the endpoints belong to different clusters.
+    pub fn new(profile: Profile, endpoints: Vec<String>, options: ClientOptions) -> Self {
+        Self {
+            connections: Arc::new(Connections::new(endpoints, &options, profile.forward_key)),
+            identity: Arc::default(),
+            session: Arc::default(),
+            unknown_attempts: Arc::default(),
+            options, profile, } }
+
+    /// The same client, whose calls may take `timeout` each.
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { options: ClientOptions { timeout, ..self.options.clone() }, ..self.clone() }
+}
+
+/// The same client, whose attempts may each take the whole timeout: for calls that no other node can serve.
+    #[cfg(feature = "cli")]
+ pub(crate) fn without_attempt_timeout(mut self) -> Self {
+        self.options.attempt_timeout = Duration::MAX;
+        self
+    }
+
+    /// How long one call may take.
+    pub fn timeout(&self) -> Duration {
+        self.options.timeout
+    }
+
+    /// The same client, which counts its unknown attempts separately.
+    pub fn with_own_count(self) -> Self {
+        Self { unknown_attempts: Arc::default(), ..self }
+    }
+
+    /// How many write attempts had an unknown outcome, in this client and its clones.
+    pub fn unknown_attempts(&self) -> u64 {
+        self.unknown_attempts.load(Ordering::Relaxed)
+    }
+
+    /// How long one node may take to answer.
+    pub fn attempt_timeout(&self) -> Duration {
+        self.options.attempt_timeout.min(self.options.timeout)
+    }
+
+    /// The endpoints that it was made with.
+    pub fn endpoints(&self) -> &[String] {
+        self.connections.endpoints()
+    }
+
+    /// The program that the client belongs to.
+    pub fn profile(&self) -> Profile {
+        self.profile
+    }
+
+    /// The options that it was made with.
+    pub fn options(&self) -> &ClientOptions {
+        &self.options
+    }
+
+    /// Connects to `address`, for a stream that the caller manages itself.
+    ///
+    /// # Errors
+    ///
+    /// The connection failed, so nothing was sent.
+    pub async fn stub(&self, address: &str, target: Target<'_>) -> Result<Stub, Status> {
+        self.connections.node(address, self.identity.pin_for(target), target).await
+    }
+
+    /// Records that `address` leads, or that another node said so.
+    pub fn remember_leader(&self, address: &str) {
+        self.connections.remember_leader(address);
+    }
+
+    /// Records that `address` could not serve a request, so that the next call tries another node.
+    pub fn avoid(&self, address: &str) {
+        self.connections.avoid(address);
+    }
+
+    /// Whether to reopen a stream that was opened at `since`, so that certificates are verified again.
+    pub fn is_old(&self, since: Instant) -> bool {
+        self.connections.is_old(since)
+    }
+
+    /// The plan of a call that may take the client's timeout.
+    pub fn plan<'a>(&self, target: Target<'a>, safety: Safety) -> Plan<'a> {
+        Plan {
+            target,
+            safety,
+            timeout: self.options.timeout,
+            needs_leader: !matches!(target, Target::Once(_)),
+        }
+    }
+}
+

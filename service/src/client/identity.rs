@@ -1,0 +1,106 @@
+//! Which cluster a client talks to.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use openconsensus::ClusterId;
+use openconsensus_network_grpc::cluster::{ClusterPin, format_id, id_in};
+use tokio::time::{Instant, timeout_at};
+
+use super::call::Target;
+use super::{Connection, ClientError};
+
+
+/// How long the endpoint check waits after the first response, in addition to that response's latency.
+const GRACE: Duration = Duration::from_millis(250);
+
+/// Shared by the clones of a client.
+#[derive(Debug, Default)]
+pub(super) struct Identity {
+    pin: ClusterPin,
+    is_explicit: bool,
+    is_checked: AtomicBool,
+}
+
+impl Identity {
+    /// The pin for a call. Administration of a single node must also work outside the cluster, for example before the
+    /// node joins, so only an explicit id restricts it.
+    pub(super) fn pin_for(&self, target: Target<'_>) -> ClusterPin {
+        match target {
+            Target::Once(_) if !self.is_explicit => ClusterPin::default(),
+            Target::Leader | Target::Any | Target::Only(_) | Target::Once(_) => self.pin.clone(),
+        }
+    }
+}
+
+impl Connection {
+    /// A client that uses only the cluster `id`, and skips endpoints of other clusters.
+    ///
+    /// Without this, a client stays with the cluster that responds first. After a restore or recovery its calls are
+    /// `Refused`: create a new client.
+    #[must_use]
+    pub fn with_cluster_id(&self, id: ClusterId) -> Self {
+        let identity = Identity { pin: ClusterPin::new(id), is_explicit: true, is_checked: true.into() };
+        Self { identity: identity.into(), ..Self::new(self.profile, self.endpoints().to_vec(), self.options.clone()) }
+    }
+
+    /// The cluster id, once it is known.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.identity.pin.id()
+    }
+
+    /// Checks that the endpoints belong to one cluster. Calls to a single node skip this check.
+    ///
+    /// # Errors
+    ///
+    /// `Refused` if they do not.
+    pub async fn check(&self) -> Result<(), ClientError> {
+        self.check_endpoints(Target::Any).await
+    }
+
+    /// Before the first call, verifies that the endpoints that respond promptly belong to one cluster, and skips
+    /// the others.
+    pub(super) async fn check_endpoints(&self, target: Target<'_>) -> Result<(), ClientError> {
+        let has_one_node = matches!(target, Target::Once(_)) || self.endpoints().len() < 2;
+        if has_one_node || self.identity.is_checked.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let started = Instant::now();
+        let mut deadline = started + self.attempt_timeout().min(self.timeout() / 4);
+        let mut probes: FuturesUnordered<_> =
+            self.endpoints().iter().map(|address| self.probe(address)).collect();
+        let (mut members, mut responsive) = (Vec::new(), Vec::new());
+        while let Ok(Some(probe)) = timeout_at(deadline, probes.next()).await {
+            let Some((address, id)) = probe else { continue };
+            responsive.push(address);
+            deadline = deadline.min(Instant::now() + started.elapsed() + GRACE);
+            members.extend(id.map(|id| (address, id)));
+        }
+        if members.windows(2).any(|pair| pair[0].1 != pair[1].1) {
+            members.sort();
+            let list: Vec<_> =
+                members.iter().map(|(address, id)| format!("{address} is in {}", format_id(*id))).collect();
+            return Err(ClientError::Refused(format!(
+                "the endpoints belong to different clusters: {}; correct --endpoints, or choose one with --cluster-id",
+                list.join(", ")
+            )));
+        }
+        if let Some((address, id)) = members.first() {
+            self.identity
+                .pin
+                .observe(*id)
+                .map_err(|wrong| ClientError::Refused(format!("{address}: {wrong}")))?;
+        }
+        self.connections.prefer(&responsive);
+        self.identity.is_checked.fetch_or(!responsive.is_empty(), Ordering::Release);
+        Ok(())
+    }
+
+    
+    async fn probe<'a>(&self, address: &'a str) -> Option<(&'a str, Option<ClusterId>)> {
+        let node = self.connections.node(address, ClusterPin::default(), Target::Any).await.ok()?;
+        let response = self.ping(node).await.ok()?;
+        Some((address, id_in(response.metadata())))
+    }
+}

@@ -1,0 +1,115 @@
+//! Exactly-once writes, retried until a response arrives.
+
+use std::num::NonZero;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tonic::{Request, Response, Status};
+use openconsensus::{NumberedWrite, SessionNumbers};
+use tokio::time::Instant;
+
+use super::call::{Safety, Target};
+use super::{Connection, ClientError, Stub};
+use crate::proto::failure::Kind;
+use crate::proto::{self, Fallible};
+
+/// The session that all clones of a client write in.
+#[derive(Debug, Default)]
+pub(super) struct CurrentSession(Mutex<Option<Arc<SessionNumbers>>>);
+
+impl CurrentSession {
+    fn lock(&self) -> MutexGuard<'_, Option<Arc<SessionNumbers>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The session, if it can have further writes.
+    fn get(&self) -> Option<Arc<SessionNumbers>> {
+        self.lock().clone().filter(|session| session.has_room())
+    }
+
+    /// `session` takes the place of `before`, unless another one has.
+    fn replace(&self, before: Option<&Arc<SessionNumbers>>, session: Option<Arc<SessionNumbers>>) {
+        let mut current = self.lock();
+        if current.as_ref().map(Arc::as_ptr) == before.map(Arc::as_ptr) {
+            *current = session;
+        }
+    }
+}
+
+impl Connection {
+    /// The session of this client. Begins one if there is none that can have further writes.
+    ///
+    /// # Errors
+    ///
+    /// `Unavailable` if no node responds in time.
+    pub async fn session(&self) -> Result<Arc<SessionNumbers>, ClientError> {
+        let before = self.session.lock().clone();
+        if let Some(session) = self.session.get() {
+            return Ok(session);
+        }
+        let (plan, path) = (self.plan(Target::Any, Safety::Read), self.admin_path("BeginSession"));
+let begun: proto::Session = self.unary(plan, &path, Request::new(proto::BeginSessionRequest {})).await?;
+let session = Arc::new(SessionNumbers::new(begun.into()));
+        self.session.replace(before.as_ref(), Some(session.clone()));
+        // Of several that have begun at the same time the first one is used.
+        Ok(self.session.get().unwrap_or(session))
+    }
+
+    /// Writes `count` commands exactly once. `send` makes one attempt, with the session and one sequence number per command.
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientError`].
+    pub async fn write_once<R, F, Fut>(&self, count: NonZero<usize>, send: F) -> Result<R, ClientError>
+    where
+        R: Fallible,
+        F: Fn(Stub, proto::Session, Vec<u64>) -> Fut,
+        Fut: Future<Output = Result<Response<R>, Status>>,
+    {
+let deadline = Instant::now() + self.timeout();
+        // A session may have ended unnoticed. Then nothing was carried out, and another one begins.
+        for _ in 0..2 {
+            let client = self.until(deadline);
+            let session = client.session().await?;
+            let writes: Vec<_> = (0..count.get()).map(|_| session.begin()).collect();
+            let applied = self.until(deadline).write_numbered(&writes, &send).await?;
+            if let Some(responses) = applied {
+                return Ok(responses);
+            }
+            self.session.replace(Some(&session), None);
+        }
+        Err(ClientError::Failed(
+            "two sessions of this client were over at once: the cluster has too many".into(),
+        ))
+    }
+
+    /// The same client, whose calls end at the deadline.
+    pub fn until(&self, deadline: Instant) -> Self {
+        self.with_timeout(deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// As [`write_once`](Self::write_once), for writes that one [`session`](Self::session) has numbered. Returns `None` if the
+    /// session has expired and nothing was applied.
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientError`].
+    ///
+    /// # Panics
+    ///
+    /// If `writes` is empty.
+    pub async fn write_numbered<R, F, Fut>(&self, writes: &[NumberedWrite<'_>], send: F) -> Result<Option<R>, ClientError>
+    where
+        R: Fallible,
+        F: Fn(Stub, proto::Session, Vec<u64>) -> Fut,
+        Fut: Future<Output = Result<Response<R>, Status>>,
+    {
+        let numbers: Vec<u64> = writes.iter().map(|write| write.name().number).collect();
+        let attempt = |node| send(node, writes[0].name().into(), numbers.clone());
+        let response = self.call(self.plan(Target::Leader, Safety::Once), attempt).await?;
+        if let Some(failure) = response.failure() {
+            debug_assert_eq!(failure.kind(), Kind::SessionOver, "a call returns no other failure");
+            return Ok(None);
+        }
+        Ok(Some(response))
+    }
+}

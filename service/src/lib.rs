@@ -1,0 +1,42 @@
+//! Turns a state machine into an operable service.
+//!
+#![doc = include_str!("../README.md")]
+#![forbid(unsafe_code)]
+// The print macros panic on a closed pipe.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
+pub mod address;
+pub mod alerts;
+mod application;
+#[cfg(feature = "cli")]
+pub mod cli;
+pub mod client;
+#[cfg(feature = "dashboard")]
+pub mod dashboard;
+pub mod grpc;
+pub mod http;
+pub mod metrics;
+pub mod node;
+pub mod process;
+mod profile;
+pub mod proto;
+pub mod server;
+pub mod settings;
+pub mod store;
+mod tls;
+
+pub use application::Application;
+pub use client::{Admin, ClientError, ClientOptions};
+pub use node::{Leader, Node, NodeBuilder, NodeHandle, Service};
+pub use openconsensus::{Freshness, Stamp};
+pub use openconsensus_network_grpc::Services;
+#[cfg(feature = "tls")]
+pub use openconsensus_network_grpc::{Tls, TlsConfig};
+#[cfg(feature = "snapshot-store")]
+pub use openconsensus_snapshot_store::State;
+pub use openconsensus_store_state::BoxError;
+pub use process::outcome::{Exit, Failure as Error};
+pub use profile::{Profile, Program};
+#[cfg(feature = "snapshot-store")]
+pub use store::InMemory;
+pub use store::{NodeTypes, Store};

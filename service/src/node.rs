@@ -1,0 +1,178 @@
+//! One node of a service: its stores, ports and background tasks.
+
+mod builder;
+mod compare;
+mod exposition;
+pub mod fencing;
+mod files;
+mod handle;
+mod initialize;
+mod leader;
+mod limits;
+pub(crate) mod plan;
+mod ports;
+mod proxy;
+mod readiness;
+mod start;
+mod usage;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use openconsensus::Raft;
+use openconsensus_network_grpc::Services;
+use tokio::task::JoinSet;
+
+use crate::http::Telling;
+use crate::process::outcome::{Failure, Result};
+use crate::server::stopped;
+use crate::{NodeTypes, Program, Store};
+
+pub use builder::NodeBuilder;
+pub use handle::NodeHandle;
+pub use leader::Leader;
+
+/// How long a stopping leader tries to transfer leadership.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A program that runs nodes. Every [`Application`](crate::Application) is one. Implement it yourself only for a gRPC protocol that
+/// replaces the typed client.
+pub trait Service: Program + Sized {
+    /// Opens the log and the state machine.
+    type Store: Store;
+
+    /// The encoded `FileDescriptorSet`s of [`services`](Self::services), for server reflection.
+    const DESCRIPTORS: &'static [&'static [u8]] = &[];
+
+    /// The gRPC services for clients, besides the administration service.
+    fn services(node: &NodeHandle<Self>) -> Services;
+}
+
+/// The [`TypeConfig`](openconsensus::TypeConfig) of a service.
+pub type Types<P> = <<P as Service>::Store as Store>::Types;
+
+/// A running node. It dereferences to its [`NodeHandle`].
+///
+/// Call [`shutdown`](Self::shutdown) to stop it. Dropping it closes its ports and ends its tasks, without a leadership transfer.
+#[must_use = "the node stops when this is dropped"]
+pub struct Node<P: Service> {
+    handle: NodeHandle<P>,
+    serving: ports::Serving,
+    metrics: Option<Telling>,
+    dashboard: Option<Telling>,
+    supervisor: Supervisor,
+}
+
+impl<P: Service> Node<P> {
+    /// Describes a node of `cluster` that keeps its data in `data_dir` and listens on `address`.
+    pub fn builder(cluster: impl Into<String>, data_dir: impl Into<PathBuf>, address: impl Into<String>) -> NodeBuilder<P>
+    where
+        P::Store: Default,
+    {
+        NodeBuilder::new(P::Store::default(), cluster, data_dir, address)
+    }
+
+    /// The bound address. It differs from the requested one if that has port 0 or a host name.
+    pub fn listen_address(&self) -> &str {
+        self.serving.address()
+    }
+
+    /// The bound address of the [metrics](NodeBuilder::metrics).
+    pub fn metrics_address(&self) -> Option<SocketAddr> {
+        self.metrics.as_ref().map(Telling::address)
+    }
+
+    /// The bound address of the dashboard.
+    pub fn dashboard_address(&self) -> Option<SocketAddr> {
+        self.dashboard.as_ref().map(Telling::address)
+    }
+
+    /// Resolves when the node stops by itself: its store or a task has failed, it cannot bootstrap, or it was fenced. Cancel-safe.
+    pub async fn failed(&self) -> Failure {
+        self.supervisor.failure.clone().await
+    }
+
+    /// Transfers leadership if this node leads, responds to pending calls, closes the stores and frees the ports.
+    pub async fn shutdown(mut self) {
+        self.supervisor.task.shutdown().await;
+        let raft = self.handle.raft();
+        if raft.metrics().latest().fatal.is_none() && self.supervisor.failure.clone().now_or_never().is_none() {
+            leave(raft).await;
+        }
+        raft.shutdown().await;
+        self.serving.shutdown().await;
+    }
+}
+
+impl<P: Service> Deref for Node<P> {
+    type Target = NodeHandle<P>;
+
+    fn deref(&self) -> &NodeHandle<P> {
+        &self.handle
+    }
+}
+
+impl<P: Service> fmt::Debug for Node<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Node").field(&self.handle).finish()
+    }
+}
+
+/// The background tasks of a node. A task that returns an error or panics stops the node.
+type Tasks = JoinSet<Result<()>>;
+
+/// Stops the node at the first failure, whether or not the application awaits [`Node::failed`].
+struct Supervisor {
+    task: JoinSet<()>,
+    failure: Shared<BoxFuture<'static, Failure>>,
+}
+
+impl Supervisor {
+    fn start<C: NodeTypes>(raft: Raft<C>, mut tasks: Tasks) -> Self {
+        let (report, failure) = tokio::sync::oneshot::channel();
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let failure = tokio::select! {
+                biased;
+                failure = first_failure(&mut tasks) => failure,
+                fatal = stopped(raft.clone()) => Failure::fatal(format!("the node has stopped: {fatal}")),
+            };
+            drop(tasks);
+            // Before the shutdown, which a stalled disk can block.
+            let _ = report.send(failure);
+            raft.shutdown().await;
+        });
+        let failure = async move {
+            match failure.await {
+                Ok(failure) => failure,
+                Err(_shutting_down) => std::future::pending().await,
+            }
+        };
+        Self { task, failure: failure.boxed().shared() }
+    }
+}
+
+async fn first_failure(tasks: &mut Tasks) -> Failure {
+    while let Some(ended) = tasks.join_next().await {
+        match ended {
+            Ok(Ok(())) => {}
+            Ok(Err(failure)) => return failure,
+            Err(error) => return Failure::fatal(format!("the node has stopped: {error}")),
+        }
+    }
+    std::future::pending().await
+}
+
+async fn leave<C: NodeTypes>(raft: &Raft<C>) {
+    match tokio::time::timeout(TRANSFER_TIMEOUT, raft.leave()).await {
+        Ok(Ok(None)) => {}
+        Ok(Ok(Some(leader))) => tracing::info!("node {leader} leads now"),
+        Ok(Err(error)) => tracing::warn!("leaving without a new leader: {error}"),
+        Err(_) => tracing::warn!("leaving without a new leader: the leadership transfer timed out"),
+    }
+}

@@ -1,0 +1,203 @@
+//! `NodeBuilder`: the settings of a node.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use openconsensus::{Config, NodeOptions};
+use openconsensus_network_grpc::Services;
+
+use super::leader::LeaderTask;
+use super::plan::{Origin, Plan};
+use super::{Leader, Node, NodeHandle, Service, start};
+use crate::address::NodeList;
+use crate::process::outcome::Result;
+use crate::settings::{ConfigArgs, Settings};
+
+type MakeServices<P> = Box<dyn Fn(&NodeHandle<P>) -> Services + Send + Sync>;
+
+/// Describes a node, and starts it. [`start`](Self::start) checks all settings.
+#[must_use = "a builder starts nothing until `start` is called"]
+pub struct NodeBuilder<P: Service> {
+    pub(crate) plan: Plan,
+    pub(super) store: Arc<P::Store>,
+    pub(super) services: Vec<MakeServices<P>>,
+    pub(super) descriptors: Vec<&'static [u8]>,
+    pub(super) leader_tasks: Vec<LeaderTask<P>>,
+}
+
+impl<P: Service> NodeBuilder<P> {
+    /// As [`Node::builder`], for a store that has no default or other options.
+    ///
+    /// `address` is `host:port`, or `host:port/host:port` to give clients a separate port.
+    pub fn new(store: impl Into<P::Store>, cluster: impl Into<String>, data_dir: impl Into<PathBuf>, address: impl Into<String>) -> Self {
+        Self {
+            plan: Plan::new(P::PROFILE, cluster.into(), data_dir.into(), address.into()),
+            store: Arc::new(store.into()),
+            services: Vec::new(),
+            descriptors: Vec::new(),
+            leader_tasks: Vec::new(),
+        }
+    }
+
+    /// Sets the node id, which this cluster must never have used for another node.
+    pub fn id(mut self, id: u64) -> Self {
+        self.plan.id = Some(id);
+        self
+    }
+
+    /// Bootstraps a cluster with these members, unless the directory has data. Give all of them the same list.
+    pub fn initial_members(mut self, members: impl IntoIterator<Item = (u64, String)>) -> Self {
+        self.plan.origin = Origin::First(NodeList(members.into_iter().collect()));
+        self
+    }
+
+    /// Lets an empty node start, and wait until an operator adds it.
+    pub fn wait_to_be_added(mut self) -> Self {
+        self.plan.origin = Origin::Joins;
+        self
+    }
+
+    /// Sets the address that peers and clients use, if it differs from the one that the node listens on.
+    pub fn advertise(mut self, address: impl Into<String>) -> Self {
+        self.plan.advertise = Some(address.into());
+        self
+    }
+
+    /// Overrides the addresses that the membership has for these peers.
+    pub fn peer_addresses(mut self, addresses: impl IntoIterator<Item = (u64, String)>) -> Self {
+        self.plan.peer_via = NodeList(addresses.into_iter().collect());
+        self
+    }
+
+    /// Sets the timeouts and limits of Raft. `forward_writes` is ignored: only the leader can check its disk space.
+    pub fn config(mut self, config: Config) -> Self {
+        self.plan.config = Config { forward_writes: false, ..config };
+        self.plan.args = None;
+        self
+    }
+
+    /// As [`config`](Self::config), from command-line flags.
+    pub fn config_args(mut self, args: ConfigArgs) -> Self {
+        self.plan.config = args.config();
+        self.plan.args = Some(args);
+        self
+    }
+
+    /// Sets the further options of Raft.
+    pub fn node_options(mut self, options: NodeOptions) -> Self {
+        self.plan.node_options = options;
+        self
+    }
+
+    /// Sets the size of a WAL segment.
+    pub fn log_segment_bytes(mut self, bytes: u64) -> Self {
+        self.plan.log_segment_bytes = Some(bytes);
+        self
+    }
+
+    /// Reserves disk space that keeps a nearly full node running. The default is 256 MiB, and 0 disables it.
+    pub fn disk_reserve_bytes(mut self, bytes: u64) -> Self {
+        self.plan.disk_reserve_bytes = bytes;
+        self
+    }
+
+    /// Limits the connections of clients. The default is 1000.
+    pub fn client_connections_max(mut self, connections: u64) -> Self {
+        self.plan.client_connections = connections;
+        self
+    }
+
+    /// Limits the bytes of all pending requests. Further requests wait. The default is 256 MiB.
+    pub fn request_bytes_max(mut self, bytes: u64) -> Self {
+        self.plan.request_bytes = bytes;
+        self
+    }
+
+    /// Requires mutual TLS from peers and clients.
+    #[cfg(feature = "tls")]
+    pub fn tls(mut self, tls: crate::Tls) -> Self {
+        self.plan.tls = Some(tls);
+        self
+    }
+
+    /// Restricts administration, other than status, to certificates with the admin name. Needs [`tls`](Self::tls).
+    #[cfg(feature = "tls")]
+    pub fn require_admin_certificates(mut self) -> Self {
+        self.plan.require_admin = true;
+        self
+    }
+
+    /// Allows ports without TLS on addresses other than loopback.
+    pub fn insecure(mut self) -> Self {
+        self.plan.insecure = true;
+        self
+    }
+
+    /// Serves Prometheus metrics and the health checks at `address`, without TLS.
+    pub fn metrics(mut self, address: impl Into<String>) -> Self {
+        self.plan.metrics = Some(address.into());
+        self
+    }
+
+    /// Serves the dashboard at `address`, without TLS.
+    #[cfg(feature = "dashboard")]
+    pub fn dashboard(mut self, address: impl Into<String>) -> Self {
+        self.plan.dashboard = Some(address.into());
+        self
+    }
+
+    /// Sets how often the leader compares the replicas. The default is an hour, and zero disables it.
+    pub fn compare_interval(mut self, interval: Duration) -> Self {
+        self.plan.compare_interval = interval;
+        self
+    }
+
+    /// Serves the application's own gRPC services on the client port: `.services(|node| Services::default().with(server))`.
+    ///
+    /// They get the node's TLS, connection limit and cluster id check. [`NodeHandle::manage`] adds its request limit.
+    pub fn services(mut self, services: impl Fn(&NodeHandle<P>) -> Services + Send + Sync + 'static) -> Self {
+        self.services.push(Box::new(services));
+        self
+    }
+
+    /// Adds an encoded `FileDescriptorSet` to server reflection. An invalid one makes `start` panic.
+    pub fn descriptors(mut self, descriptors: &'static [u8]) -> Self {
+        self.descriptors.push(descriptors);
+        self
+    }
+
+    /// Runs `task` in each term that this node leads, once it has applied all entries of earlier terms.
+    ///
+    /// The task is dropped when the node steps down or stops; tasks that it has spawned are not. A partitioned leader steps down
+    /// late, so two nodes may run the task briefly: change the state only with [`Leader::write`]. A panic stops the node.
+    pub fn leader_task<F>(mut self, task: impl Fn(Leader<P>) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.leader_tasks.push(Arc::new(move |leader| task(leader).boxed()));
+        self
+    }
+
+    /// Opens the stores and ports, and starts the node on the current tokio runtime. It returns before the node has found its
+    /// cluster. After that node has shut down, the builder can start it again.
+    ///
+    /// # Errors
+    ///
+    /// A setting is invalid, a port is in use, or the data directory is foreign, corrupt, locked or fenced.
+    pub async fn start(&self) -> Result<Node<P>> {
+        start::start(self).await
+    }
+
+    pub(super) fn settings(&self) -> Settings {
+        self.plan.args.clone().map_or_else(|| Settings::of(&self.plan.config), Settings::new)
+    }
+}
+
+impl<P: Service> fmt::Debug for NodeBuilder<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("NodeBuilder").field(&self.plan).finish()
+    }
+}

@@ -1,0 +1,22 @@
+//! Compares the replicas periodically.
+
+use crate::NodeTypes;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use openconsensus::Raft;
+
+/// The least time that a comparison may take, however short the interval.
+const TIMEOUT_MIN: Duration = Duration::from_secs(600);
+
+/// Runs a comparison after each `interval` in which this node turns out to lead. An interval of zero runs none.
+pub(super) async fn every<C: NodeTypes>(interval: Duration, raft: Raft<C>) -> Infallible {
+    if interval.is_zero() {
+        return std::future::pending().await;
+    }
+    loop {
+        tokio::time::sleep(interval).await;
+        // The library logs the result and sets the metrics. The call fails only on a node that does not lead.
+        drop(raft.compare_replicas(interval.max(TIMEOUT_MIN)).await);
+    }
+}

@@ -1,0 +1,64 @@
+//! What Prometheus is told of a node, and whoever watches over it: whether it is well.
+
+use std::sync::{Mutex, PoisonError};
+
+use crate::NodeTypes;
+use crate::metrics::Scrape;
+use hyper::StatusCode;
+use openconsensus::Raft;
+use openconsensus::export::MetricsExporter;
+use crate::tls::Tls;
+use serde_json::json;
+
+use super::readiness::Health;
+use super::usage::Usage;
+use crate::http::{Pages, Reply, reply, text};
+use crate::server::DiskBytes;
+
+const PLACES: &str = "the metrics are at /metrics, and at /health whether the node is well\n";
+
+/// What is told of one node.
+pub(super) struct Exposition<C: NodeTypes> {
+    raft: Raft<C>,
+    exporter: Mutex<MetricsExporter>,
+    usage: Usage,
+    tls: Option<Tls>,
+}
+
+impl<C: NodeTypes> Pages for Exposition<C> {
+    async fn at(&self, path: &str) -> Reply {
+        match path {
+            "/metrics" => {
+                let mut scrape = self.collect(self.usage.disk().await);
+                if let Some(tls) = &self.tls {
+                    self.usage.add_tls(&mut scrape, self.raft.id(), &tls.status().await);
+                }
+                text(StatusCode::OK, scrape.encode())
+            }
+            "/health" => self.health().await,
+            "/" => text(StatusCode::OK, PLACES),
+            _ => text(StatusCode::NOT_FOUND, PLACES),
+        }
+    }
+}
+
+impl<C: NodeTypes> Exposition<C> {
+    pub(super) fn new(raft: Raft<C>, usage: Usage, tls: Option<Tls>) -> Self {
+        Self { raft, exporter: Mutex::new(MetricsExporter::new()), usage, tls }
+    }
+
+    /// Runs the exporter for each scrape, so that the samples are the latest that the node has published.
+    fn collect(&self, disk: DiskBytes) -> Scrape {
+        let mut exporter = self.exporter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scrape = Scrape::default();
+        let metrics = scrape.record(|| exporter.record_latest(&self.raft.metrics()));
+        self.usage.add_to(&mut scrape, metrics.id, disk);
+        scrape
+    }
+
+    async fn health(&self) -> Reply {
+        let health = Health::check(self.raft.clone(), self.tls.clone()).await;
+        let status = if health.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        reply(status, "application/json", format!("{}\n", json!(health)))
+    }
+}

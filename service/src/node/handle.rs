@@ -1,0 +1,91 @@
+//! `NodeHandle`: the access that services and tasks have to their node.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::sync::Arc;
+
+use openconsensus::Raft;
+use openconsensus_network_grpc::Services;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::server::NamedService;
+
+use super::proxy::{Proxy, Upstream};
+use super::{Service, Types};
+use crate::Store;
+use crate::server::{AdminService, Intake};
+
+/// A handle of a running node. Cheap to clone.
+pub struct NodeHandle<P: Service>(pub(super) Arc<Parts<P>>);
+
+pub(super) struct Parts<P: Service> {
+    pub(super) store: Arc<P::Store>,
+    pub(super) reader: <P::Store as Store>::Reader,
+    pub(super) admin: Arc<AdminService<Types<P>>>,
+    pub(super) upstream: Arc<Upstream<Types<P>>>,
+    pub(super) intake: Intake,
+    pub(super) request_bytes_max: usize,
+}
+
+impl<P: Service> NodeHandle<P> {
+    /// The node id.
+    pub fn id(&self) -> u64 {
+        self.raft().id()
+    }
+
+    /// The address that peers and clients use.
+    pub fn address(&self) -> &str {
+        &self.0.admin.info().address
+    }
+
+    /// The Raft node. A follower rejects writes and membership changes instead of forwarding them.
+    pub fn raft(&self) -> &Raft<Types<P>> {
+        self.0.admin.raft()
+    }
+
+    /// The store that the node was built with.
+    pub fn store(&self) -> &P::Store {
+        &self.0.store
+    }
+
+    /// Reads the local state. For a linearizable read, call [`Raft::read`] first.
+    pub fn reader(&self) -> &<P::Store as Store>::Reader {
+        &self.0.reader
+    }
+
+    /// The administration service.
+    pub fn admin(&self) -> &Arc<AdminService<Types<P>>> {
+        &self.0.admin
+    }
+
+    /// The size limit of a request, for the `max_decoding_message_size` of a generated server.
+    pub fn request_bytes_max(&self) -> usize {
+        self.0.request_bytes_max
+    }
+
+    /// Wraps `service`, so that its requests count towards the node's [byte limit](super::NodeBuilder::request_bytes_max), and
+    /// followers proxy its `leader_only` methods for clients that cannot reach the leader.
+    ///
+    /// A request counts until its extensions are dropped. A method with a stream of requests must release each with
+    /// [`Held::take`](crate::server::Held::take), or it blocks the node's other large requests.
+    pub fn manage<S>(&self, service: S, leader_only: &'static [&'static str]) -> Services
+    where
+        S: tonic::codegen::Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>,
+        S: NamedService + Clone + Send + Sync + 'static,
+    {
+        let limited = self.0.intake.clone().before(service);
+        Services::default().with(Proxy::new(limited, self.0.upstream.clone(), leader_only))
+    }
+}
+
+impl<P: Service> Clone for NodeHandle<P> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<P: Service> fmt::Debug for NodeHandle<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeHandle").field("id", &self.id()).field("address", &self.address()).finish()
+    }
+}

@@ -1,0 +1,68 @@
+//! Bootstraps a cluster from a list of ids and addresses.
+
+use openconsensus::{InitializeError, JoinError, Raft};
+
+use crate::NodeTypes;
+use super::plan::{Origin, Plan, check_own_entry};
+use crate::address::NodeList;
+use crate::process::outcome::{Failure, Result};
+
+/// The list to bootstrap from, if the node is empty and has one. Otherwise it logs what the node waits for.
+pub(super) fn members_to_bootstrap<C: NodeTypes>(raft: &Raft<C>, address: &str, plan: &Plan) -> Result<Option<NodeList>> {
+    let (id, metrics) = (raft.id(), raft.metrics().latest());
+    if metrics.last.index != 0 {
+        match metrics.membership.membership.node(id) {
+            Some(known) if known != address => {
+                tracing::warn!("the members know node {id} at {known}, but it is at {address}");
+            }
+            Some(_) => {}
+            None => tracing::warn!("node {id} is not a member, as far as its log tells"),
+        }
+        return Ok(None);
+    }
+    match &plan.origin {
+        Origin::First(list) => return check_own_entry(id, Some(address), list).map(|()| Some(list.clone())),
+        Origin::Joins => tracing::info!("waiting to be added: {} member add {id}={address}", plan.profile.name),
+        Origin::Restarts => tracing::warn!("the log is empty: waiting for a leader that has node {id} as a member"),
+    }
+    Ok(None)
+}
+
+/// Initializes the cluster if this node has the lowest id of the first members; the others wait for it. So the same
+/// command line starts each of them, in any order, and only one makes the first entry.
+///
+/// An empty folder of the lowest id may also mean that its disk was lost. The others say then that they belong to a cluster,
+/// and nothing is initialized.
+pub(super) async fn initialize<C: NodeTypes>(raft: &Raft<C>, list: &NodeList) -> Result<()> {
+    match list.0.keys().next() {
+        Some(lowest) if *lowest == raft.id() => {}
+        Some(lowest) => {
+            tracing::info!("node {lowest} initializes the cluster");
+            return Ok(());
+        }
+        None => return Err(Failure::usage("--init names no node")),
+    }
+    let mut told = String::new();
+    loop {
+        let news = match raft.initialize(list.0.clone()).await {
+            // A leader may have found this node meanwhile.
+            Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => return Ok(()),
+            Err(InitializeError::Join(JoinError::Silent { nodes, .. })) => {
+                format!("bootstrap is waiting for these nodes to start: {nodes:?}")
+            }
+            Err(InitializeError::Join(JoinError::Refused { reason, .. })) => {
+                format!("bootstrap is blocked until this is corrected: {reason}")
+            }
+            Err(error @ InitializeError::Incomplete { .. }) => {
+                tracing::warn!("{error}");
+                return Ok(());
+            }
+            Err(InitializeError::Fatal(fatal)) => return Err(Failure::fatal(fatal)),
+            Err(error) => return Err(Failure::refused(error)),
+        };
+        if told != news {
+            tracing::info!("{news}");
+            told = news;
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The settings of a node, and the checks that need no change to its files.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use openconsensus::{Config, NodeOptions};
+use openconsensus_wal::WalOptions;
+
+use crate::Profile;
+use crate::address::{NodeList, has_any_port, is_any_host, is_reachable, parse_address, split};
+use crate::process::outcome::{Failure, Result};
+use crate::process::{data_dir, new_directory};
+use crate::settings::ConfigArgs;
+use crate::tls::{self, Tls};
+
+pub(crate) const DISK_RESERVE_BYTES: u64 = 256 << 20;
+pub(crate) const CLIENT_CONNECTIONS: u64 = 1000;
+pub(crate) const REQUEST_BYTES: u64 = 256 << 20;
+pub(crate) const COMPARE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// What an interrupted first start can leave in a directory that has no store yet.
+const FIRST_FILES: &[&str] = &["reserve", "snapshots", "log"];
+
+/// How an empty node becomes a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// It is one of the initial members.
+    First(NodeList),
+    /// It waits to be added.
+    Joins,
+    /// It must not be empty.
+    Restarts,
+}
+
+/// The settings of a node that do not depend on its types.
+#[derive(Clone, Debug)]
+pub(crate) struct Plan {
+    pub(super) profile: Profile,
+    pub(super) id: Option<u64>,
+    pub(super) cluster: String,
+    pub(super) listen: String,
+    pub(crate) advertise: Option<String>,
+    pub(super) data_dir: PathBuf,
+    pub(crate) log_segment_bytes: Option<u64>,
+    pub(super) disk_reserve_bytes: u64,
+    pub(super) origin: Origin,
+    pub(super) peer_via: NodeList,
+    pub(super) config: Config,
+    /// The flags from which `config` was derived, if any.
+    pub(super) args: Option<ConfigArgs>,
+    pub(super) node_options: NodeOptions,
+    pub(super) client_connections: u64,
+    pub(super) request_bytes: u64,
+    pub(crate) tls: Option<Tls>,
+    pub(crate) require_admin: bool,
+    pub(crate) insecure: bool,
+    pub(crate) metrics: Option<String>,
+    pub(crate) dashboard: Option<String>,
+    pub(super) compare_interval: Duration,
+}
+
+impl Plan {
+    pub(super) fn new(profile: Profile, cluster: String, data_dir: PathBuf, listen: String) -> Self {
+        Self {
+            profile,
+            id: None,
+            cluster,
+            listen,
+            advertise: None,
+            data_dir,
+            log_segment_bytes: None,
+            disk_reserve_bytes: DISK_RESERVE_BYTES,
+            origin: Origin::Restarts,
+            peer_via: NodeList::default(),
+            config: ConfigArgs::default().config(),
+            args: Some(ConfigArgs::default()),
+            node_options: NodeOptions::default(),
+            client_connections: CLIENT_CONNECTIONS,
+            request_bytes: REQUEST_BYTES,
+            tls: None,
+            require_admin: false,
+            insecure: false,
+            metrics: None,
+            dashboard: None,
+            compare_interval: COMPARE_INTERVAL,
+        }
+    }
+
+    /// Returns the node id, and the advertised address unless that depends on the bound port.
+    pub(super) fn check(&self, has_store: impl FnOnce(&Path) -> Result<bool>) -> Result<(u64, Option<String>)> {
+        self.config.clone().validate().map_err(|error| Failure::usage(format!("configuration: {error}")))?;
+        if self.cluster.is_empty() {
+            return Err(Failure::usage("--cluster is empty: give the cluster a name"));
+        }
+        if let Some(segment_bytes) = self.log_segment_bytes {
+            let wal = WalOptions { segment_bytes, ..WalOptions::default() };
+            wal.check().map_err(|error| Failure::usage(format!("--log-segment-bytes: {error}")))?;
+        }
+        let id = self.id.ok_or_else(|| Failure::usage("the node has no id"))?;
+        match &self.tls {
+            Some(tls) => tls::check_names(tls, id)?,
+            None if self.require_admin => return Err(Failure::usage("admin certificates need TLS")),
+            None => {}
+        }
+        for address in self.advertise.iter().chain([&self.listen]) {
+            parse_address(address).map_err(Failure::usage)?;
+        }
+        let advertise = own_address(&self.listen, self.advertise.clone())?;
+        new_directory::check_complete(&self.data_dir)?;
+        if !has_store(&self.data_dir)? {
+            data_dir::check_unused(&self.data_dir, FIRST_FILES)?;
+            self.check_first_start(id, advertise.as_deref())?;
+        }
+        Ok((id, advertise))
+    }
+
+    fn check_first_start(&self, id: u64, advertise: Option<&str>) -> Result<()> {
+        match &self.origin {
+            Origin::First(list) => check_own_entry(id, advertise, list),
+            Origin::Joins => Ok(()),
+            Origin::Restarts => Err(Failure::usage(format!(
+                "{} has no data: start a new cluster with --init 1=HOST:PORT,2=HOST:PORT,..., or add this node \
+                 to one with --join; if it had data, this is the wrong directory",
+                self.data_dir.display()
+            ))),
+        }
+    }
+}
+
+/// Where others reach this node. `None`: where it turns out to listen.
+fn own_address(listen: &str, advertise: Option<String>) -> Result<Option<String>> {
+    let advertise = advertise.or_else(|| (!has_any_port(listen)).then(|| listen.to_owned()));
+    let address = advertise.as_deref().unwrap_or(listen);
+    if is_any_host(address) || advertise.is_some() && !is_reachable(address) {
+        return Err(Failure::usage(format!(
+            "peers cannot connect to {address}: name a host and a port that they can reach with --advertise"
+        )));
+    }
+    if split(address).1.is_some() != split(listen).1.is_some() {
+        return Err(Failure::usage(
+            "--listen and --advertise do not fit together: name one port in both, or in both one for peers and one for clients",
+        ));
+    }
+    Ok(advertise)
+}
+
+/// A first member must be in the list, under the address at which the others will look for it.
+///
+/// # Errors
+///
+/// What does not fit, and what would.
+pub(super) fn check_own_entry(id: u64, advertise: Option<&str>, list: &NodeList) -> Result<()> {
+    let ids: Vec<String> = list.0.keys().map(u64::to_string).collect();
+    let Some(listed) = list.0.get(&id) else {
+        return Err(Failure::usage(format!(
+            "--init names nodes {} and not this one, node {id}: name every first member, or start with --join",
+            ids.join(", ")
+        )));
+    };
+    match advertise {
+        Some(own) if own == listed => Ok(()),
+        Some(own) => Err(Failure::usage(format!(
+            "--init says that node {id} is at {listed}, but this node is at {own}: correct the list, or --listen, or \
+             say --advertise {listed}"
+        ))),
+        None => Err(Failure::usage(format!(
+            "--init says that node {id} is at {listed}, but --listen takes any free port: listen on that of {listed}, \
+             or say --advertise {listed}"
+        ))),
+    }
+}
+

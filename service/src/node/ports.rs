@@ -1,0 +1,102 @@
+//! The ports and connections of a node, with TLS or without.
+
+use openconsensus::EntryCodec;
+use futures::future::join_all;
+use openconsensus_network_grpc::{self as grpc, GrpcConfig, GrpcNetwork, GrpcServer, GrpcService, Services};
+
+use crate::tls;
+use crate::NodeTypes;
+use super::plan::Plan;
+use crate::address;
+use crate::process::outcome::{Failure, Result};
+
+/// The flow-control window on a port without peers. A connection buffers twice as much.
+const CLIENT_WINDOW_BYTES: u64 = 4 << 20;
+
+/// Ports that are taken, and on which nobody is served yet.
+pub(super) struct Ports {
+    address: String,
+    peers: GrpcServer,
+    /// `None` where they share the port of the peers.
+    clients: Option<GrpcServer>,
+}
+
+/// Ports on which peers and clients are served.
+pub(super) struct Serving {
+    address: String,
+    servers: Vec<grpc::Serving>,
+}
+
+impl Ports {
+    /// Takes the ports that the operator has named.
+    pub(super) async fn take(plan: &Plan) -> Result<Self> {
+        let (peers, clients) = address::split(&plan.listen);
+        let peers = bind(peers, plan).await?;
+        let mut address = peers.local_addr().to_string();
+        let clients = match clients {
+            Some(clients) => Some(bind(clients, plan).await?),
+            None => None,
+        };
+        if let Some(clients) = &clients {
+            address = format!("{address}/{}", clients.local_addr());
+        }
+        Ok(Self { address, peers, clients })
+    }
+
+    /// Where this node listens.
+    pub(super) fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Serves peers, and clients with `services`.
+    pub(super) fn serve<C: NodeTypes, K: EntryCodec<C>>(self, config: &GrpcConfig, service: GrpcService<C, K>, services: Services) -> Serving {
+        let servers = match self.clients {
+            None => vec![self.peers.serve(service, Some(services))],
+            Some(clients) => {
+                let config = GrpcConfig { stream_window_bytes: CLIENT_WINDOW_BYTES, ..config.clone() };
+                vec![clients.serve_clients(&config, services), self.peers.serve(service, None)]
+            }
+        };
+        Serving { address: self.address, servers }
+    }
+}
+
+impl Serving {
+    /// Where this node listens.
+    pub(super) fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Frees the ports, when the calls under way have ended or their time is over.
+    pub(super) async fn shutdown(self) {
+        join_all(self.servers.into_iter().map(grpc::Serving::shutdown)).await;
+    }
+}
+
+/// Takes a port. Where nobody has to speak TLS, only this machine can reach it, unless the operator wants it otherwise.
+async fn bind(address: &str, plan: &Plan) -> Result<GrpcServer> {
+    let server = GrpcServer::bind(address).await.map_err(Failure::refused)?;
+    let is_open = plan.tls.as_ref().is_none_or(tls::is_optional);
+    if is_open && !plan.insecure && !server.local_addr().ip().is_loopback() {
+        return Err(Failure::usage(format!(
+            "other machines can reach {address}, and without TLS any client there controls the cluster: give \
+             --tls-cert, --tls-key and --tls-ca (`{} certs` makes some to try it out) and not --tls-optional, or say \
+             --insecure where the network is trusted", plan.profile.name
+        )));
+    }
+    Ok(match &plan.tls {
+        Some(tls) => tls::secure_server(server, tls),
+        None => server,
+    })
+}
+
+/// The way to the peers.
+pub(super) fn network<C: NodeTypes, K: EntryCodec<C>>(plan: &Plan, id: u64, config: GrpcConfig) -> Result<GrpcNetwork<C, K>> {
+let network = match &plan.tls {
+Some(tls) => tls::secure_network(config, tls, id)?,
+None => GrpcNetwork::new(config, id).map_err(Failure::refused)?,
+};
+let overrides = plan.peer_via.0.clone();
+    let resolve = move |peer, _: &str| overrides.get(&peer).map(|via| address::split(via).0.to_owned());
+    Ok(network.with_resolver(resolve))
+}

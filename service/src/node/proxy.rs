@@ -1,0 +1,126 @@
+//! Proxies calls for clients that cannot reach the leader, for example through a port-forward.
+//!
+//! The library's write forwarding is not used: it would bypass the leader's checks of disk space and request bytes, and
+//! does not cover status or waiting for a learner.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use openconsensus::Raft;
+use openconsensus_network_grpc::cluster::{CLUSTER_ID_KEY, format_id};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service, http};
+use tonic::server::NamedService;
+use tonic::transport::Channel;
+
+use crate::Profile;
+use crate::proto::{ADMIN_SERVICE, FORWARD_KEY};
+use crate::server::LEADER_ONLY;
+use crate::NodeTypes;
+use super::plan::Plan;
+use crate::address::{NodeList, for_clients, split};
+use crate::client::{Connections, describe, is_not_sent};
+
+/// Wraps a client service, and acts on requests with the metadata [`FORWARD_KEY`].
+#[derive(Clone)]
+pub(super) struct Proxy<C: NodeTypes, S> {
+    local: S,
+    upstream: Arc<Upstream<C>>,
+    leader_only: &'static [&'static str],
+}
+
+/// The connections to the other members, shared by all services.
+pub(super) struct Upstream<C: NodeTypes> {
+    raft: Raft<C>,
+    profile: Profile,
+    overrides: NodeList,
+    connections: Connections,
+}
+
+impl<C: NodeTypes, S> Proxy<C, S> {
+    pub(super) fn new(local: S, upstream: Arc<Upstream<C>>, leader_only: &'static [&'static str]) -> Self {
+        Self { local, upstream, leader_only }
+    }
+}
+
+impl<C: NodeTypes, S: NamedService> NamedService for Proxy<C, S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<C: NodeTypes, S> Service<http::Request<Body>> for Proxy<C, S>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible, Future: Send>,
+    S: Clone + Send + 'static,
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.local.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        let Some(address) = self.upstream.route(&mut request, self.leader_only) else {
+            return Box::pin(self.local.call(request));
+        };
+        let Self { mut local, upstream, .. } = self.clone();
+        Box::pin(async move {
+            let Ok(channel) = upstream.connections.channel(&address).await else {
+                poll_fn(|context| local.poll_ready(context)).await?;
+                return local.call(request).await;
+            };
+            Ok(forward(channel, request).await.unwrap_or_else(|error| {
+                upstream.connections.disconnect(&address);
+                let status = Status::from_error(error.into());
+                let text = format!("forwarding to {address} failed: {}", describe(&status));
+                let status = if is_not_sent(&status) {
+                    Status::failed_precondition(text)
+                } else {
+                    Status::unavailable(text)
+                };
+                status.into_http()
+            }))
+        })
+    }
+}
+
+impl<C: NodeTypes> Upstream<C> {
+    pub(super) fn new(raft: Raft<C>, plan: &Plan) -> Arc<Self> {
+        let connections = Connections::between_nodes(plan.tls.clone());
+        Arc::new(Self { raft, profile: plan.profile, overrides: plan.peer_via.clone(), connections })
+    }
+
+    /// The member to forward `request` to, if any. Removes the forwarding metadata, so a request takes one hop at most.
+    fn route(&self, request: &mut http::Request<Body>, leader_only: &[&str]) -> Option<String> {
+let [standard, own] = [FORWARD_KEY, self.profile.forward_key].map(|key| request.headers_mut().remove(key));
+let wanted = standard.or(own)?;
+        let metrics = self.raft.metrics().latest();
+        let membership = &metrics.membership.membership;
+        let (id, address) = membership.nodes().iter().find(|(id, address)| {
+            wanted == for_clients(address) || wanted == "leader" && metrics.leader == Some(**id)
+        })?;
+        let (service, method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
+let is_admin = [ADMIN_SERVICE, self.profile.admin_service].contains(&service);
+let needs_leader = leader_only.contains(&method) || is_admin && LEADER_ONLY.contains(&method);
+let is_eligible = is_admin && method == "Status" || needs_leader && metrics.leader == Some(*id);
+if *id == metrics.id || !is_eligible {
+            return None;
+        }
+        request.headers_mut().insert(CLUSTER_ID_KEY, format_id(membership.cluster()).parse().ok()?);
+        // An override of only the peer port says nothing about a separate client port.
+        let covers_clients = |via: &&String| split(via).1.is_some() || split(address).1.is_none();
+        Some(self.overrides.0.get(id).filter(covers_clients).unwrap_or(address).clone())
+    }
+}
+
+async fn forward(
+    mut channel: Channel,
+    request: http::Request<Body>,
+) -> Result<http::Response<Body>, tonic::transport::Error> {
+    poll_fn(|context| channel.poll_ready(context)).await?;
+    channel.call(request).await
+}

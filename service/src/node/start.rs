@@ -1,0 +1,175 @@
+//! Starts a node: checks, ports, stores, Raft, services and background tasks, in that order.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::FutureExt;
+use futures::future::ready;
+use openconsensus::{Raft, StartError, TokioRuntime};
+use openconsensus_network_grpc::Services;
+use openconsensus_network_grpc::cluster::ClusterGuard;
+use openconsensus_store_common::files;
+use openconsensus_store_common::reserve::Reserve;
+use tonic::codegen::Service as _;
+
+use super::exposition::Exposition;
+use super::handle::Parts;
+use super::limits::Limits;
+use super::plan::Plan;
+use super::ports::{self, Ports};
+use super::proxy::Upstream;
+use super::readiness::Health;
+use super::usage::Usage;
+use super::{Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, compare, fencing, initialize, leader};
+use crate::grpc::add_standard_services;
+use crate::grpc::raw::RawServer;
+use crate::http::{Port, Telling};
+use crate::process::outcome::{Failure, Result};
+use crate::server::{AdminService, NodeInfo, access};
+use crate::store::{Identity, Opened, StoreOptions};
+use crate::{Store, proto};
+
+pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {
+    let plan = &builder.plan;
+    let (id, advertise) = plan.check(|dir| builder.store.exists(dir))?;
+    let limits = Limits::new(plan)?;
+    fencing::check_not_fenced(&plan.data_dir)?;
+    let targets = fencing::Targets::load(&plan.data_dir)?;
+    // The ports come first, so that a second start of the same node does not touch its files.
+    let ports = Ports::take(plan).await?;
+    let metrics = Port::bind(plan.metrics.as_deref(), "metrics", plan.insecure).await?;
+    let dashboard = Port::bind(plan.dashboard.as_deref(), "the dashboard", plan.insecure).await?;
+    let address = advertise.unwrap_or_else(|| ports.address().to_owned());
+
+    let ((log, state, reader), reserve) = open(builder.store.clone(), plan, id).await?;
+    let transport = limits.transport(&plan.cluster);
+    let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;
+    let (config, options) = (plan.config.clone(), plan.node_options.clone());
+    let started = Raft::start_with(id, config, TokioRuntime, network.clone(), log, state, options);
+    let raft = started.await.map_err(start_failure)?;
+
+    let info = node_info(plan, address, reserve);
+    let admin = AdminService::new(P::PROFILE, raft.clone(), network.clone(), info.clone(), builder.settings());
+    let usage = Usage::new(P::PROFILE, info, Box::new(network.clone()), admin.outcomes().clone());
+    let handle = NodeHandle::<P>(Arc::new(Parts {
+        store: builder.store.clone(),
+        reader,
+        admin: Arc::new(admin.with_tls(plan.tls.clone())),
+        upstream: Upstream::new(raft.clone(), plan),
+        intake: limits.intake(),
+        request_bytes_max: limits.request_bytes_max,
+    }));
+    let mut tasks = Tasks::new();
+    let services = client_services(builder, &handle, &mut tasks);
+    let serving = ports.serve(&transport, network.service(raft.clone()), services);
+    let pages = (|| {
+        spawn_tasks(builder, &handle, targets, &mut tasks)?;
+        let metrics = metrics.map(|port| port.serve(Exposition::new(raft.clone(), usage, plan.tls.clone())));
+        let dashboard = dashboard.map(|port| serve_dashboard(port, plan, &handle, &mut tasks));
+        Ok((metrics.transpose()?, dashboard.transpose()?))
+    })();
+    match pages {
+        Ok((metrics, dashboard)) => {
+            Ok(Node { handle, serving, metrics, dashboard, supervisor: Supervisor::start(raft, tasks) })
+        }
+        Err(failure) => {
+            raft.shutdown().await;
+            serving.shutdown().await;
+            Err(failure)
+        }
+    }
+}
+
+/// Opens the stores and the disk reserve.
+async fn open<S: Store>(store: Arc<S>, plan: &Plan, id: u64) -> Result<(Opened<S>, Reserve)> {
+    let (dir, identity) = (plan.data_dir.clone(), Identity::new(&plan.cluster, id));
+    let (reserve_bytes, segment_bytes) = (plan.disk_reserve_bytes, plan.log_segment_bytes);
+    let opened = tokio::task::spawn_blocking(move || {
+        let no_reserve =
+            |error: io::Error| Failure::refused(format!("cannot reserve disk space in {}: {error}", dir.display()));
+        files::create_dir(&dir).map_err(Failure::refused)?;
+        // Before the stores: on a full disk, the reserve is the only space that they can get.
+        let reserve = Reserve::open_deferred(&dir, reserve_bytes).map_err(no_reserve)?;
+        let options = StoreOptions { segment_bytes, free_bytes_min: reserve.free_bytes_min() };
+        let opened = store.open(&dir, &identity, &options)?;
+        reserve.activate().map_err(no_reserve)?;
+        Ok((opened, reserve))
+    });
+    opened.await.map_err(|error| Failure::fatal(format!("the files could not be opened: {error}")))?
+}
+
+fn node_info(plan: &Plan, address: String, reserve: Reserve) -> NodeInfo {
+    let redb_log = plan.data_dir.join("log.redb");
+    NodeInfo {
+        cluster: plan.cluster.clone(),
+        address,
+        data_dir: plan.data_dir.clone(),
+        log: if redb_log.exists() { redb_log } else { plan.data_dir.join("log") },
+        reserve: Arc::new(reserve),
+        started: Instant::now(),
+    }
+}
+
+fn start_failure(error: StartError) -> Failure {
+    match error {
+        StartError::Config(error) => Failure::usage(format!("configuration: {error}")),
+        error => Failure::refused(error),
+    }
+}
+
+/// The services of the client port.
+fn client_services<P: Service>(builder: &NodeBuilder<P>, node: &NodeHandle<P>, tasks: &mut Tasks) -> Services {
+    let plan = &builder.plan;
+    let admin = node.manage(RawServer::new(node.admin().clone(), node.request_bytes_max()), &[]);
+    let own = builder.services.iter().map(|services| services(node));
+    let services = own.fold(P::services(node).merge(admin), Services::merge);
+    let names = services.names().collect();
+
+    let guard = ClusterGuard::for_node(node.raft());
+    let (fence_service, fenced) = guard.fence_service();
+    let data_dir = plan.data_dir.clone();
+    tasks.spawn(fenced.map(move |successor| Err(fencing::mark_fenced(&data_dir, successor))));
+    let mut services = services.intercept(move |request, next| guard.protect(next).call(request)).with(fence_service);
+    if plan.require_admin {
+        services = services.intercept(|request, mut next| match access::check(&P::PROFILE, &request) {
+            Ok(()) => next.call(request),
+            Err(status) => ready(Ok(status.into_http())).boxed(),
+        });
+    }
+
+    let (raft, tls) = (node.raft().clone(), plan.tls.clone());
+    let is_ready = move || Health::check(raft.clone(), tls.clone()).map(|health| health.is_ready()).boxed();
+    let descriptors = [P::DESCRIPTORS, &[proto::DESCRIPTORS], &builder.descriptors].concat();
+    add_standard_services(services, names, &descriptors, Arc::new(is_ready))
+}
+
+fn spawn_tasks<P: Service>(builder: &NodeBuilder<P>, node: &NodeHandle<P>, targets: fencing::Targets, tasks: &mut Tasks) -> Result<()> {
+    let (plan, raft) = (&builder.plan, node.raft().clone());
+    if let Some(members) = initialize::members_to_bootstrap(&raft, node.address(), plan)? {
+        let raft = raft.clone();
+        tasks.spawn(async move { initialize::initialize(&raft, &members).await });
+    }
+    tasks.spawn(targets.fence(ClusterGuard::for_node(&raft), plan.tls.clone()).map(|never| match never {}));
+    tasks.spawn(compare::every(plan.compare_interval, raft).map(|never| match never {}));
+    for task in &builder.leader_tasks {
+        tasks.spawn(leader::run(node.clone(), task.clone()).map(Ok));
+    }
+    Ok(())
+}
+
+#[cfg(feature = "dashboard")]
+fn serve_dashboard<P: Service>(port: Port, plan: &Plan, node: &NodeHandle<P>, tasks: &mut Tasks) -> Result<Telling> {
+    use crate::dashboard::{Dashboard, Timeline};
+
+    let timeline = Arc::new(Timeline::default());
+    let (followed, metrics) = (timeline.clone(), node.raft().metrics());
+    tasks.spawn(async move { followed.follow(metrics).map(Ok).await });
+    let (host, endpoints) = (format!("node {}", node.id()), vec![node.address().to_owned()]);
+    port.serve(Dashboard::new(P::PROFILE, host, endpoints, plan.tls.clone(), timeline))
+}
+
+#[cfg(not(feature = "dashboard"))]
+fn serve_dashboard<P: Service>(_: Port, _: &Plan, _: &NodeHandle<P>, _: &mut Tasks) -> Result<Telling> {
+    Err(Failure::usage("this program was built without the feature `dashboard`"))
+}

@@ -1,0 +1,157 @@
+//! The metrics of a node's resource use, client requests and certificates.
+
+use std::fs;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::Profile;
+use crate::tls::TlsStatus;
+use crate::metrics::Scrape;
+
+use openconsensus_store_common::reserve::Room;
+
+use crate::server::{DiskBytes, NetworkStatus, NodeInfo, Outcomes};
+
+/// Where it is read from.
+pub(super) struct Usage {
+profile: Profile,
+    info: NodeInfo,
+    network: Box<dyn NetworkStatus>,
+    outcomes: Outcomes,
+}
+
+impl Usage {
+    pub(super) fn new(profile: Profile, info: NodeInfo, network: Box<dyn NetworkStatus>, outcomes: Outcomes) -> Self {
+        Self { profile, info, network, outcomes }
+    }
+
+    /// What its files take.
+    pub(super) async fn disk(&self) -> DiskBytes {
+        DiskBytes::of(&self.info).await
+    }
+
+    pub(super) fn add_to(&self, scrape: &mut Scrape, node: u64, disk: DiskBytes) {
+        let id = node.to_string();
+        let label = ("node", id.as_str());
+        let version = [label, ("version", self.profile.version)];
+        scrape.gauge(&self.name("build_info"), "1, with the version of the program", &version, 1.0);
+        let DiskBytes { log, state, snapshots, free } = disk;
+        for (part, bytes) in [("log", log), ("state", state), ("snapshots", snapshots)] {
+            scrape.gauge(&self.name("disk_bytes"), "Size of the node's files", &[label, ("part", part)], bytes as f64);
+        }
+        let is_in_use = self.info.reserve.room() != Room::Enough;
+        let gauges = [
+            (self.name("disk_free_bytes"), "Free disk space, excluding the reserve", free),
+            (self.name("disk_reserve_in_use"),
+                "1 while the disk is nearly full and the node stores no more data, else 0",
+                Some(is_in_use.into()),
+            ),
+            ("process_resident_memory_bytes".into(), "Resident memory", resident_bytes()),
+            ("process_open_fds".into(), "Open files and connections", open_files()),
+        ];
+        add_gauges(scrape, node, &gauges);
+        scrape.counter(
+            &self.name("calls_refused_total"),
+            "Calls from other nodes that were rejected: wrong address, cluster name, version or certificate",
+            &[label],
+            self.network.refused_calls().count as f64,
+        );
+        self.outcomes.add_to(scrape, node); }
+
+fn name(&self, suffix: &str) -> String {
+format!("{}_{suffix}", self.profile.prefix())
+}
+
+
+/// Adds the gauges of a node with TLS.
+pub(super) fn add_tls(&self, scrape: &mut Scrape, node: u64, status: &TlsStatus) {
+    let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let has_failed = status.error.is_some() || status.reload_error.is_some();
+    let gauges = [
+        (self.name("tls_certificate_expiry_timestamp_seconds"),
+            "When the node's certificate expires",
+            Some(seconds(status.certificate_expires)),
+        ),
+        (self.name("tls_ca_expiry_timestamp_seconds"), "When its CA expires", status.ca_expires.map(seconds)),
+        (self.name("tls_reload_failed"),
+            "1 while a TLS file is invalid, expired or revoked, else 0",
+            Some(has_failed.into()),
+        ),
+    ];
+    add_gauges(scrape, node, &gauges);
+}
+
+}
+
+/// Adds each (name, help, value) whose value is known.
+fn add_gauges(scrape: &mut Scrape, node: u64, gauges: &[(String, &str, Option<u64>)]) {
+    for (name, help, value) in gauges {
+        if let Some(value) = value {
+            scrape.gauge(name, help, &[("node", &node.to_string())], *value as f64);
+        }
+    }
+}
+
+/// `None` where the system does not say.
+fn resident_bytes() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    Some(kib << 10)
+}
+
+/// `None` where the system does not say.
+fn open_files() -> Option<u64> {
+    Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::time::Instant;
+
+    use openconsensus_memstore::kv::Kv;
+    use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork};
+    use openconsensus_store_common::reserve::Reserve;
+
+    use super::*;
+
+    /// A node that took no more data said so in its status and its log, where no alarm looks.
+    #[tokio::test]
+    async fn the_metrics_say_how_much_room_is_left_and_whether_the_reserve_is_in_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let free = Arc::new(AtomicU64::new(1 << 30));
+        let seen = free.clone();
+        let reserve = Reserve::open_with(dir.path(), 1 << 20, move |_| Ok(seen.load(Ordering::SeqCst)));
+        let info = NodeInfo {
+            cluster: "kv".into(),
+            address: "h:1".into(),
+            data_dir: dir.path().into(),
+            log: dir.path().join("log"),
+            reserve: Arc::new(reserve.unwrap()),
+            started: Instant::now(),
+        };
+        let network = GrpcNetwork::<Kv>::new(GrpcConfig::new("kv"), 7).unwrap();
+        let usage = Usage::new(Profile::new("kv", "1"), info, Box::new(network), Outcomes::default());
+        let disk = usage.disk().await;
+        let in_use = || {
+            let mut scrape = Scrape::default();
+            usage.add_to(&mut scrape, 7, disk);
+            let text = scrape.encode();
+            let value = |name: &str| {
+                let series = format!("{name}{{node=\"7\"}} ");
+                let line = text.lines().find_map(|line| line.strip_prefix(series.as_str()));
+                line.unwrap_or_else(|| panic!("{name} is not in {text}")).parse::<u64>().unwrap()
+            };
+            assert!(0 < value("kv_disk_free_bytes"));
+            value("kv_disk_reserve_in_use")
+        };
+        assert_eq!(in_use(), 0);
+        free.store(1 << 17, Ordering::SeqCst);
+        usage.info.reserve.look().unwrap();
+        assert_eq!(in_use(), 1);
+        free.store(1 << 30, Ordering::SeqCst);
+        usage.info.reserve.look().unwrap();
+        assert_eq!(in_use(), 0);
+    }
+}

@@ -1,0 +1,12 @@
+//! The behaviour of a command-line process: exit codes, logging, signals, and crash-safe output files.
+
+pub mod atomic_file;
+pub mod data_dir;
+pub mod logging;
+pub mod new_directory;
+pub mod outcome;
+pub mod program;
+pub mod progress;
+pub mod signals;
+pub mod stderr;
+mod watchdog;

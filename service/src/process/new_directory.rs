@@ -1,0 +1,216 @@
+//! Fills a new data directory completely or not at all.
+//!
+//! The directory may be a mount point, which cannot be renamed and whose parent may be read-only. So its content is built in a
+//! subdirectory. Renaming that subdirectory commits; its entries are then moved up, which [`check_complete`] resumes after a crash.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use openconsensus_store_common::files;
+
+use super::outcome::{Failure, Result};
+
+const INCOMPLETE: &str = "restore.incomplete";
+const COMPLETE: &str = "restore.complete";
+/// What a new ext4 volume contains.
+pub const LOST_AND_FOUND: &str = "lost+found";
+
+/// A data directory under construction. Dropping it removes what it has created.
+#[derive(Debug)]
+pub struct NewDirectory {
+    target: PathBuf,
+    staging: PathBuf,
+    has_created_target: bool,
+    _lock: Option<File>,
+}
+
+impl NewDirectory {
+    /// Claims `target`, and discards what an interrupted attempt has left there.
+    ///
+    /// # Errors
+    ///
+    /// `target` is not empty, is in use, or cannot be created.
+    pub fn create(target: &Path) -> Result<Self> {
+        Self::claim(target)
+            .map_err(|error| Failure::refused(format!("cannot make {}: {error}", target.display())))
+    }
+
+    fn claim(target: &Path) -> io::Result<Self> {
+        let has_created_target = !target.try_exists()?;
+        files::create_dir(target).map_err(io::Error::other)?;
+        let lock = lock(target)?;
+        for entry in fs::read_dir(target)? {
+            let name = entry?.file_name();
+            if name != LOST_AND_FOUND && name != INCOMPLETE {
+                return Err(io::Error::other("it exists and is not empty; name a new directory"));
+            }
+        }
+        let staging = target.join(INCOMPLETE);
+        if staging.try_exists()? {
+            fs::remove_dir_all(&staging)?;
+        }
+        files::create_dir(&staging).map_err(io::Error::other)?;
+        Ok(Self { target: target.into(), staging, has_created_target, _lock: lock })
+    }
+
+    /// Where to build the content.
+    pub fn path(&self) -> &Path {
+        &self.staging
+    }
+
+    /// Durably copies those of the files and directories `names` that exist in `from`. The copies are private.
+    ///
+    /// # Errors
+    ///
+    /// Those of the file system.
+    pub fn copy(&self, from: &Path, names: &[&str]) -> Result<()> {
+        for name in names {
+            let from = from.join(name);
+            copy(&from, &self.staging.join(name))
+                .map_err(|error| Failure::refused(format!("cannot copy {}: {error}", from.display())))?;
+        }
+        Ok(())
+    }
+
+    /// Publishes the content, whose files the caller has fsynced and closed.
+    ///
+    /// # Errors
+    ///
+    /// Those of the file system.
+    pub fn finish(mut self) -> Result<()> {
+        files::sync_dir(&self.staging)?;
+        files::rename(&self.staging, &self.target.join(COMPLETE))?;
+        self.has_created_target = false;
+        Ok(move_up(&self.target)?)
+    }
+}
+
+impl Drop for NewDirectory {
+    fn drop(&mut self) {
+        // The next attempt removes what is left.
+        let _ = fs::remove_dir_all(&self.staging);
+        if self.has_created_target {
+            let _ = fs::remove_dir(&self.target);
+        }
+    }
+}
+
+/// Call this before opening the stores in `data_dir`. It finishes a restore that was interrupted after its commit.
+///
+/// # Errors
+///
+/// A restore is running, or was interrupted before its commit. The directory would otherwise look like that of a new node.
+pub fn check_complete(data_dir: &Path) -> Result<()> {
+    let dir = data_dir.display();
+    if data_dir.join(INCOMPLETE).exists() {
+        return Err(Failure::refused(format!(
+            "a restore or recovery into {dir} has not finished: if it was interrupted, run it again"
+        )));
+    }
+    if !data_dir.join(COMPLETE).exists() {
+        return Ok(());
+    }
+    lock(data_dir)
+        .and_then(|_lock| move_up(data_dir))
+        .map_err(|error| Failure::refused(format!("cannot finish the restore into {dir}: {error}")))
+}
+
+fn move_up(target: &Path) -> io::Result<()> {
+    // A killed process may have left the commit, or the last move, unsynced.
+    files::sync_dir(target)?;
+    let complete = target.join(COMPLETE);
+    for entry in fs::read_dir(&complete)?.collect::<io::Result<Vec<_>>>()? {
+        let to = target.join(entry.file_name());
+        if to.try_exists()? {
+            return Err(io::Error::other(format!("{} exists already", to.display())));
+        }
+        files::rename(&entry.path(), &to)?;
+    }
+    fs::remove_dir(complete)?;
+    files::sync_dir(target)
+}
+
+/// `None` where directories cannot be locked.
+fn lock(directory: &Path) -> io::Result<Option<File>> {
+    let Ok(file) = File::open(directory) else { return Ok(None) };
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Err(io::Error::other("another process is using it")),
+        Err(TryLockError::Error(_)) => Ok(None),
+    }
+}
+
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_dir() {
+        files::create_dir(to).map_err(io::Error::other)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            if name != LOST_AND_FOUND {
+                copy(&from.join(&name), &to.join(&name))?;
+            }
+        }
+        files::sync_dir(to)
+    } else if from.try_exists()? {
+        // `fs::copy` would keep the mode of the source.
+        let mut copy = files::private().create_new(true).open(to)?;
+        io::copy(&mut File::open(from)?, &mut copy)?;
+        copy.sync_all()
+    } else {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(dir: &Path) -> Vec<String> {
+        let entries = fs::read_dir(dir).unwrap();
+        let mut names: Vec<_> =
+            entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn an_attempt_that_crashed_before_its_commit_blocks_the_server_but_not_the_next_attempt() {
+        let volume = tempfile::tempdir().unwrap();
+        let volume = volume.path();
+        fs::create_dir(volume.join(LOST_AND_FOUND)).unwrap();
+        fs::create_dir_all(volume.join(INCOMPLETE).join("stale")).unwrap();
+        assert!(check_complete(volume).unwrap_err().text.contains("run it again"));
+        let new = NewDirectory::create(volume).unwrap();
+        fs::write(new.path().join("state"), "").unwrap();
+        #[cfg(unix)]
+        assert!(NewDirectory::create(volume).unwrap_err().text.contains("another process"));
+        new.finish().unwrap();
+        check_complete(volume).unwrap();
+        assert!(NewDirectory::create(volume).unwrap_err().text.contains("not empty"));
+        assert_eq!(names(volume), [LOST_AND_FOUND, "state"]);
+    }
+
+    #[test]
+    fn an_attempt_that_crashed_after_its_commit_is_finished_without_overwriting() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        fs::create_dir(dir.join(COMPLETE)).unwrap();
+        fs::write(dir.join(COMPLETE).join("state"), "restored").unwrap();
+        fs::write(dir.join("state"), "other").unwrap();
+        assert!(check_complete(dir).unwrap_err().text.contains("exists already"));
+        fs::rename(dir.join("state"), dir.join("log")).unwrap();
+        check_complete(dir).unwrap();
+        assert_eq!(names(dir), ["log", "state"]);
+    }
+
+    #[test]
+    fn a_failed_attempt_removes_only_what_it_created() {
+        let dir = tempfile::tempdir().unwrap();
+        for target in [&dir.path().join("new"), dir.path()] {
+            let new = NewDirectory::create(target).unwrap();
+            fs::write(new.path().join("state"), "").unwrap();
+            drop(new);
+            assert!(names(dir.path()).is_empty());
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Restricts administration to the holders of an admin certificate.
+
+use openconsensus_network_grpc::cluster::FenceService;
+use openconsensus_network_grpc::is_admin;
+use tonic::Status;
+use tonic::codegen::http::Request;
+use tonic::server::NamedService;
+
+use super::admin::RESTRICTED;
+use crate::Profile;
+use crate::proto::ADMIN_SERVICE;
+
+/// Rejects a restricted call from a client without an admin certificate.
+pub(crate) fn check<B>(profile: &Profile, request: &Request<B>) -> Result<(), Status> {
+    if is_restricted(profile, request.uri().path()) && !is_admin(request.extensions()) {
+        return Err(Status::permission_denied("this call needs an admin certificate"));
+    }
+    Ok(())
+}
+
+/// Routers take the service from the first segment of the path, and the method from the last.
+fn is_restricted(profile: &Profile, path: &str) -> bool {
+    let service = path.split('/').nth(1).unwrap_or_default();
+    let method = path.rsplit('/').next().unwrap_or_default();
+    let is_admin_service = [ADMIN_SERVICE, profile.admin_service].contains(&service);
+    service == FenceService::NAME || is_admin_service && RESTRICTED.contains(&method)
+}

@@ -1,0 +1,329 @@
+//! `AdminService`: serves `admin.proto` on one node.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openconsensus::{ChangeMembershipError, EntryCodec, LogId, MembershipChange, Raft};
+use openconsensus_network_grpc::{GrpcNetwork, RefusedCalls};
+use tonic::Status;
+
+use super::failures::{IntoFailure, refused};
+use super::health::HealthTracker;
+use super::outgoing::{Answers, only};
+use super::{DiskBytes, NodeInfo, Outcomes, Turns, backup, control, status};
+use crate::address::parse_reachable;
+use crate::grpc::raw::{Methods, Responses, decode, streaming, unary, unknown_method};
+use crate::proto::{self, Failure, Fallible};
+use crate::settings::Settings;
+use crate::tls::Tls;
+use crate::{NodeTypes, Profile};
+
+/// The methods that only the leader serves, and that a follower may therefore proxy.
+pub(crate) const LEADER_ONLY: &[&str] = &["AddMember", "PromoteMembers", "RemoveMembers", "DemoteMembers", "MoveMember", "ReplaceMember", "Compare"];
+
+/// The methods that may need an admin certificate: all but `BeginSession` and `Status`.
+pub(super) const RESTRICTED: &[&str] = &["Backup", "Compare", "AddMember", "PromoteMembers", "RemoveMembers", "DemoteMembers", "MoveMember", "ReplaceMember", "Transfer", "Snapshot", "Purge", "Campaign", "PauseElections", "PauseHeartbeats", "ForgetLeader", "Config"];
+
+/// The part of the peer network that status and metrics report, without its codec.
+pub(crate) trait NetworkStatus: Send + Sync {
+    fn refused_calls(&self) -> RefusedCalls;
+
+    fn last_error(&self, peer: u64) -> Option<String>;
+}
+
+impl<C: NodeTypes, K: EntryCodec<C>> NetworkStatus for GrpcNetwork<C, K> {
+    fn refused_calls(&self) -> RefusedCalls {
+        self.refused_calls()
+    }
+
+    fn last_error(&self, peer: u64) -> Option<String> {
+        self.last_error(peer).map(|error| error.to_string())
+    }
+}
+
+/// Serves the administration protocol. Every [`Node`](crate::Node) has one.
+pub struct AdminService<C: NodeTypes> {
+    profile: Profile,
+    raft: Raft<C>,
+    network: Box<dyn NetworkStatus>,
+    info: NodeInfo,
+    settings: Settings,
+    outcomes: Outcomes,
+    turns: Turns,
+    health: Arc<HealthTracker<C>>,
+    tls: Option<Tls>,
+}
+
+impl<C: NodeTypes> AdminService<C> {
+    /// For a server that is not built with [`NodeBuilder`](crate::NodeBuilder).
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    pub fn new<K: EntryCodec<C>>(profile: Profile, raft: Raft<C>, network: GrpcNetwork<C, K>, info: NodeInfo, settings: Settings) -> Self {
+        Self {
+            health: HealthTracker::start(raft.metrics()),
+            profile,
+            raft,
+            network: Box::new(network),
+            info,
+            settings,
+            outcomes: Outcomes::new(profile),
+            turns: Turns::default(),
+            tls: None,
+        }
+    }
+
+    /// Reports the faults of `tls` in the node's status.
+    pub(crate) fn with_tls(self, tls: Option<Tls>) -> Self {
+        Self { tls, ..self }
+    }
+
+    /// The node.
+    pub fn raft(&self) -> &Raft<C> {
+        &self.raft
+    }
+
+    /// Its names and files.
+    pub fn info(&self) -> &NodeInfo {
+        &self.info
+    }
+
+    /// The request counters of all its services.
+    pub fn outcomes(&self) -> &Outcomes {
+        &self.outcomes
+    }
+
+    /// The limit on concurrent reads of the whole state.
+    pub fn turns(&self) -> &Turns {
+        &self.turns
+    }
+
+    fn counted<R: Fallible>(&self, call: &'static str, response: R) -> R {
+        self.outcomes.count(call, &response);
+        response
+    }
+
+    async fn change(&self, change: MembershipChange<C>) -> proto::MemberResponse {
+        self.counted("member", member_response(self.raft.change_membership(change, None).await))
+    }
+
+    /// Serves `BeginSession`.
+    pub fn begin_session(&self) -> proto::Session {
+        self.raft.new_session().into()
+    }
+
+    /// Serves `Backup`.
+    pub async fn backup(&self, request: proto::BackupRequest) -> Answers<proto::BackupPart> {
+        let begun = backup::send(&self.raft, &self.turns, request.consistency().into()).await;
+        let part = begun.as_ref().err().cloned().map(backup::no_backup).unwrap_or_default();
+        let part = self.counted("backup", part);
+        begun.unwrap_or_else(|_| only(part))
+    }
+
+    /// Serves `Compare`.
+    pub async fn compare(&self, request: proto::CompareRequest) -> proto::CompareResponse {
+        let compared = control::compare(&self.raft, Duration::from_millis(request.wait_ms)).await;
+        let failed = |failure| proto::CompareResponse { failure: Some(failure), ..Default::default() };
+        self.counted("compare", compared.unwrap_or_else(failed))
+    }
+
+    /// Serves `Status`.
+    pub async fn status(&self) -> proto::StatusResponse {
+        let (disk, faults) = tokio::join!(DiskBytes::of(&self.info), status::tls_faults(self.tls.as_ref()));
+        let metrics = self.raft.metrics().latest();
+        let mut status = status::node_status(&metrics, &self.info, &self.profile, &*self.network, disk);
+        status.conditions.extend(faults);
+        self.health.add_to(&mut status);
+        proto::StatusResponse { status: Some(status) }
+    }
+
+    /// Serves `AddMember`.
+    pub async fn add_member(&self, request: proto::AddMemberRequest) -> proto::MemberResponse {
+        let proto::AddMemberRequest { id, address, wait_ms } = request;
+        if let Err(failure) = check_address(&address) {
+            return self
+                .counted("member", proto::MemberResponse { failure: Some(failure), ..Default::default() });
+        }
+        let wait = (0 < wait_ms).then(|| Duration::from_millis(wait_ms));
+        self.counted("member", member_response(self.raft.add_learner(id, address, wait).await))
+    }
+
+    /// Serves `PromoteMembers`.
+    pub async fn promote_members(&self, request: proto::PromoteMembersRequest) -> proto::MemberResponse {
+        let ids = request.ids.into_iter().collect();
+        self.change(MembershipChange::Promote(ids)).await
+    }
+
+    /// Serves `RemoveMembers`.
+    pub async fn remove_members(&self, request: proto::RemoveMembersRequest) -> proto::MemberResponse {
+        let ids = request.ids.into_iter().collect();
+        self.change(MembershipChange::Remove(ids)).await
+    }
+
+    /// Serves `DemoteMembers`.
+    pub async fn demote_members(&self, request: proto::DemoteMembersRequest) -> proto::MemberResponse {
+        let ids = request.ids.into_iter().collect();
+        self.change(MembershipChange::Demote(ids)).await
+    }
+
+    /// Serves `MoveMember`.
+    pub async fn move_member(&self, request: proto::MoveMemberRequest) -> proto::MemberResponse {
+        let proto::MoveMemberRequest { id, address } = request;
+        if let Err(failure) = check_address(&address) {
+            return self
+                .counted("member", proto::MemberResponse { failure: Some(failure), ..Default::default() });
+        }
+        self.change(MembershipChange::UpdateNodes([(id, address)].into())).await
+    }
+
+    /// Serves `ReplaceMember`.
+    pub async fn replace_member(&self, request: proto::ReplaceMemberRequest) -> proto::MemberResponse {
+        let proto::ReplaceMemberRequest { old, id, address, wait_ms } = request;
+        if let Err(failure) = check_address(&address) {
+            return self
+                .counted("member", proto::MemberResponse { failure: Some(failure), ..Default::default() });
+        }
+        let wait = Duration::from_millis(wait_ms);
+        self.counted("member", member_response(self.raft.replace(old, id, address, wait).await))
+    }
+
+    /// Serves `Transfer`.
+    pub async fn transfer(&self, request: proto::TransferRequest) -> proto::TransferResponse {
+        let response = match self.raft.transfer_leadership(request.target).await {
+            Ok(leader) => proto::TransferResponse { failure: None, leader },
+            Err(error) => proto::TransferResponse { failure: Some(error.into_failure()), leader: 0 },
+        };
+        self.counted("transfer", response)
+    }
+
+    /// Serves `Snapshot`.
+    pub async fn snapshot(&self) -> proto::SnapshotResponse {
+        let response = match self.raft.snapshot().await {
+            Ok(meta) => {
+                let (index, term) = (meta.last.index, meta.last.term);
+                proto::SnapshotResponse { failure: None, index, term, size_bytes: meta.size_bytes }
+            }
+            Err(error) => {
+                proto::SnapshotResponse { failure: Some(error.into_failure()), ..Default::default() }
+            }
+        };
+        self.counted("snapshot", response)
+    }
+
+    /// Serves `Purge`.
+    pub async fn purge(&self, request: proto::PurgeRequest) -> proto::PurgeResponse {
+        let response = match control::purge(&self.raft, request.upto).await {
+            Ok(purged) => proto::PurgeResponse { failure: None, index: purged.index, term: purged.term },
+            Err(failure) => proto::PurgeResponse { failure: Some(failure), ..Default::default() },
+        };
+        self.counted("purge", response)
+    }
+
+    /// Serves `Campaign`.
+    pub async fn campaign(&self, request: proto::CampaignRequest) -> proto::CampaignResponse {
+        let wait = Duration::from_millis(request.wait_ms);
+        let response = match control::campaign(&self.raft, wait).await {
+            Ok(term) => proto::CampaignResponse { failure: None, term },
+            Err(failure) => proto::CampaignResponse { failure: Some(failure), term: 0 },
+        };
+        self.counted("campaign", response)
+    }
+
+    /// Serves `PauseElections`.
+    pub async fn pause_elections(&self, request: proto::PauseRequest) -> proto::DoneResponse {
+        let paused = control::pause_elections(&self.raft, request.pause).await;
+        self.counted("pause", proto::DoneResponse { failure: paused.err() })
+    }
+
+    /// Serves `PauseHeartbeats`.
+    pub async fn pause_heartbeats(&self, request: proto::PauseRequest) -> proto::DoneResponse {
+        let paused = control::pause_heartbeats(&self.raft, request.pause).await;
+        self.counted("pause", proto::DoneResponse { failure: paused.err() })
+    }
+
+    /// Serves `ForgetLeader`.
+    pub async fn forget_leader(&self) -> proto::DoneResponse {
+        let failure = self.raft.forget_leader().await.err().map(IntoFailure::into_failure);
+        self.counted("forget_leader", proto::DoneResponse { failure })
+    }
+
+    /// Serves `Config`.
+    pub async fn config(&self, request: proto::ConfigRequest) -> proto::ConfigResponse {
+        let changed = self.settings.change(&self.raft, request.changes);
+        let failure = changed.err().map(refused);
+        self.counted("config", proto::ConfigResponse { failure, values: self.settings.values() })
+    }
+}
+
+impl<C: NodeTypes> Methods for AdminService<C> {
+    const NAME: &'static str = proto::ADMIN_SERVICE;
+
+    async fn call(&self, method: &str, request: Bytes) -> Result<Responses, Status> {
+        Ok(match method {
+            "BeginSession" => unary(&self.begin_session()),
+            "Backup" => streaming(self.backup(decode(request)?).await),
+            "Compare" => unary(&self.compare(decode(request)?).await),
+"Status" => unary(&self.status().await),
+"AddMember" => unary(&self.add_member(decode(request)?).await),
+"PromoteMembers" => unary(&self.promote_members(decode(request)?).await),
+"RemoveMembers" => unary(&self.remove_members(decode(request)?).await),
+"DemoteMembers" => unary(&self.demote_members(decode(request)?).await),
+"MoveMember" => unary(&self.move_member(decode(request)?).await),
+"ReplaceMember" => unary(&self.replace_member(decode(request)?).await),
+"Transfer" => unary(&self.transfer(decode(request)?).await),
+"Snapshot" => unary(&self.snapshot().await),
+"Purge" => unary(&self.purge(decode(request)?).await),
+"Campaign" => unary(&self.campaign(decode(request)?).await),
+"PauseElections" => unary(&self.pause_elections(decode(request)?).await),
+"PauseHeartbeats" => unary(&self.pause_heartbeats(decode(request)?).await),
+"ForgetLeader" => unary(&self.forget_leader().await),
+"Config" => unary(&self.config(decode(request)?).await),
+            _ => return Err(unknown_method(method)),
+        })
+    }
+}
+
+impl<C: NodeTypes> fmt::Debug for AdminService<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AdminService").field("info", &self.info).finish_non_exhaustive()
+    }
+}
+
+fn member_response<C: NodeTypes>(changed: Result<LogId, ChangeMembershipError<C>>) -> proto::MemberResponse {
+        match changed {
+            Ok(log_id) => proto::MemberResponse { index: log_id.index, ..Default::default() },
+            // It was added, which is what was asked for first.
+            Err(error @ ChangeMembershipError::StillCatchingUp { .. }) => {
+                proto::MemberResponse { note: Some(error.to_string()), ..Default::default() }
+            }
+            Err(error) => proto::MemberResponse { failure: Some(error.into_failure()), ..Default::default() },
+        }
+    }
+
+    fn check_address(address: &str) -> Result<(), Failure> {
+    parse_reachable(address).map(drop).map_err(refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_method_that_is_not_public_is_restricted() {
+        let lines = include_str!("../../proto/admin.proto").lines();
+        let methods = lines.filter_map(|line| line.strip_prefix("  rpc ")?.split('(').next());
+        let public: Vec<_> = methods.filter(|method| !RESTRICTED.contains(method)).collect();
+        assert_eq!(public, ["BeginSession", "Status"]);
+    }
+
+    #[test]
+    fn a_member_is_added_only_where_peers_can_reach_it() {
+        assert_eq!(check_address("h:1"), Ok(()));
+        for wrong in ["h", "h:0", "0.0.0.0:1", "http://h:1"] {
+            assert_eq!(check_address(wrong).unwrap_err().kind(), proto::failure::Kind::Refused, "{wrong}");
+        }
+    }
+}

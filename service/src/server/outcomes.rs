@@ -1,0 +1,80 @@
+//! How many requests of clients have ended how.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::Profile;
+use crate::metrics::Scrape;
+
+use crate::proto::failure::Kind;
+use crate::proto::{Fallible, Failure};
+
+/// Counts answers since the start of the node. Clones count together.
+#[derive(Clone, Debug, Default)]
+pub struct Outcomes {
+    profile: Profile,
+    counts: Arc<Mutex<BTreeMap<&'static str, BTreeMap<&'static str, u64>>>>,
+}
+
+impl Outcomes {
+    pub(super) fn new(profile: Profile) -> Self {
+        Self { profile, counts: Arc::default() }
+    }
+
+    /// Counts an answer to `call`.
+    pub fn count<A: Fallible>(&self, call: &'static str, answer: &A) {
+        let outcome = answer.failure().map_or("done", outcome);
+        let mut calls = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        // All outcomes begin at 0 together: Prometheus does not see that a counter grows which begins at 12.
+        let outcomes = calls.entry(call).or_insert_with(|| OUTCOMES.map(|outcome| (outcome, 0)).into());
+        *outcomes.entry(outcome).or_default() += 1;
+    }
+
+    /// Adds the counts to `scrape`.
+    pub fn add_to(&self, scrape: &mut Scrape, node: u64) {
+        let (node, name) = (node.to_string(), format!("{}_requests_total", self.profile.prefix()));
+        for (call, outcomes) in &*self.counts.lock().unwrap_or_else(PoisonError::into_inner) {
+            for (outcome, count) in outcomes {
+                let labels = [("node", node.as_str()), ("call", call), ("outcome", outcome)];
+                scrape.counter(&name, "Client requests, by outcome", &labels, *count as f64);
+            }
+        }
+    }
+
+    /// Appends the counts as Prometheus samples, without a header.
+    #[deprecated(note = "use `add_to`")]
+    pub fn write(&self, node: u64, text: &mut String) {
+        let mut scrape = Scrape::default();
+        self.add_to(&mut scrape, node);
+        text.extend(scrape.encode().split_inclusive('\n').filter(|line| !line.starts_with('#')));
+    }
+}
+
+const OUTCOMES: [&str; 11] = [
+    "done",
+    "not_leader",
+    "dropped",
+    "unknown",
+    "too_large",
+    "stopped",
+    "refused",
+    "not_ready",
+    "failed",
+    "busy",
+    "session_over",
+];
+
+fn outcome(failure: &Failure) -> &'static str {
+    match failure.kind() {
+        Kind::NotLeader => "not_leader",
+        Kind::Dropped => "dropped",
+        Kind::Unknown | Kind::Unspecified => "unknown",
+        Kind::TooLarge => "too_large",
+        Kind::Stopped => "stopped",
+        Kind::Refused => "refused",
+        Kind::NotReady => "not_ready",
+        Kind::Failed => "failed",
+        Kind::Busy => "busy",
+        Kind::SessionOver => "session_over",
+    }
+}

@@ -1,0 +1,333 @@
+//! What a node says of itself.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use openconsensus::{ClusterId, Histograms, PeerMetrics, RaftMetrics, RoleName, Standing, Stranger};
+use openconsensus_network_grpc::RefusedCalls;
+use openconsensus_store_state::StoreKind;
+use openconsensus_store_common::reserve::{Reserve, Room};
+use openconsensus_store_common::room::free_bytes;
+
+use crate::NodeTypes;
+use super::{NetworkStatus, NodeInfo};
+use crate::Profile;
+use crate::tls::Tls;
+use crate::proto::{Counters, Latency, Member, Membership, NodeStatus, PeerError, PeerStatus, Queues};
+
+/// Everything but the health, which [`HealthTracker`](super::health::HealthTracker) adds.
+pub(super) fn node_status<C: NodeTypes>(
+    metrics: &RaftMetrics<C>,
+    info: &NodeInfo, profile: &Profile, network: &dyn NetworkStatus,
+    disk: DiskBytes,
+) -> NodeStatus {
+    NodeStatus {
+        id: metrics.id,
+        cluster: info.cluster.clone(),
+        address: info.address.clone(),
+        version: profile.version.into(),
+        uptime_ms: u64::try_from(info.started.elapsed().as_millis()).unwrap_or(u64::MAX),
+        role: metrics.role.to_string(),
+        term: metrics.term,
+        voted_for: metrics.voted_for,
+        leader: metrics.leader,
+        last_index: metrics.last.index,
+        last_term: metrics.last.term,
+        stable_index: metrics.stable,
+        committed_index: metrics.committed,
+        applied_index: metrics.applied.index,
+        snapshot_index: metrics.snapshot.index,
+        purged_index: metrics.purged.index,
+        membership: Some(membership(metrics)),
+        peers: peers(metrics),
+        tail_bytes: metrics.tail_bytes,
+        log_bytes: disk.log,
+        state_bytes: disk.state,
+        snapshot_bytes: disk.snapshots,
+        counters: Some(counters(metrics)),
+        fatal: metrics.fatal.as_ref().map(ToString::to_string),
+        peer_errors: peer_errors(metrics, network),
+        latencies: latencies(metrics),
+        queues: Some(queues(metrics)),
+        quorum_contact_ms: metrics.quorum_contact_ms,
+        leader_contact_ms: metrics.leader_contact_ms,
+        standing: metrics.standing.to_string(),
+        conditions: conditions(metrics, &info.reserve, network),
+        lease_ms: metrics.lease_ms,
+        stranger: metrics.stranger.map(|stranger| stranger.id),
+        // While a node gets the log of a cluster, it may come upon an earlier one there.
+        cluster_id: (metrics.standing != Standing::Outsider)
+            .then(|| metrics.membership.membership.cluster().to_string()),
+        health: None,
+    }
+}
+
+/// What an operator should know of a node beside its numbers.
+fn conditions<C: NodeTypes>(metrics: &RaftMetrics<C>, reserve: &Reserve, network: &dyn NetworkStatus) -> Vec<String> {
+    let conditions = [
+        (metrics.elections_paused, "its elections are paused"),
+        (metrics.heartbeats_paused, "its heartbeats are paused"),
+        (metrics.disk_stalled, "its disk hangs"),
+        (metrics.is_building_snapshot, "it builds a snapshot"),
+        (metrics.is_installing_snapshot, "it installs a snapshot"),
+        (metrics.standing == Standing::Removed, "it was removed from the cluster"),
+    ];
+    let holds = conditions.into_iter().filter(|(holds, _)| *holds).map(|(_, what)| what.to_owned());
+    let room = (reserve.room() != Room::Enough).then(|| reserve.to_string());
+    // Only a leader can refuse what clients write.
+    let leads = metrics.role == RoleName::Leader;
+    let room = room.map(|room| match leads {
+        true => room,
+        false => format!(
+            "{room}; the leader may have more room and go on, until this node has none left and stops"
+        ),
+    });
+    holds
+        .chain(metrics.transfer_to.map(|to| format!("it hands over to node {to}")))
+        .chain(room)
+        .chain(impostors(metrics))
+        .chain(refused_calls(network))
+        .collect()
+}
+
+/// What is wrong with the node's own certificate, key or CA file.
+pub(super) async fn tls_faults(tls: Option<&Tls>) -> Vec<String> {
+    let Some(tls) = tls else { return Vec::new() };
+    let Ok(status) = tokio::time::timeout(DISK_PATIENCE, tls.status()).await else { return Vec::new() };
+    let invalid = status.error.map(|error| format!("its TLS files are invalid: {error}"));
+    let stale =
+        status.reload_error.map(|error| format!("TLS reload failed, so it uses the previous files: {error}"));
+    invalid.into_iter().chain(stale).collect()
+}
+
+/// Callers that were not even listened to.
+fn refused_calls(network: &dyn NetworkStatus) -> Option<String> {
+    let RefusedCalls { count, last, .. } = network.refused_calls();
+    Some(format!("{} ({count} such calls since its start)", last?))
+}
+
+/// Nodes that are not who they should be, as this one sees it. None of that is mended by itself.
+fn impostors<C: NodeTypes>(metrics: &RaftMetrics<C>) -> impl Iterator<Item = String> {
+    let peers = members(metrics).filter_map(|(id, peer)| match peer.other_cluster {
+        Some(cluster) => Some(format!(
+            "a node of cluster {cluster} responds at the address of node {id}: correct the address{}",
+            id_mismatch(cluster, metrics.membership.membership.cluster())
+        )),
+        None => peer.replaced.then(|| format!("node {id} has lost its data, or some of it: {REPLACE}")),
+    });
+    let stranger = metrics.stranger.map(|stranger| {
+        let why = mistake(&stranger, metrics.membership.membership.cluster());
+        format!("it has rejected {} messages, the last of them of {why}", metrics.counters.messages_refused)
+    });
+    peers.chain(stranger)
+}
+
+/// Both ids in full: a mistyped one may differ only in its last digits.
+fn id_mismatch(theirs: ClusterId, ours: ClusterId) -> String {
+    format!(
+        " (cluster id {:032x} is not {:032x}; after a migration, check --cluster-id)",
+        theirs.bits(),
+        ours.bits()
+    )
+}
+
+/// What is wrong with a node whose messages are refused in cluster `ours`, and what is to be done.
+fn mistake<C: NodeTypes>(stranger: &Stranger<C>, ours: ClusterId) -> String {
+    let Stranger { id, recipient, is_impossible } = stranger;
+    let theirs = recipient.cluster;
+    if *is_impossible {
+        format!("node {id}, and no cluster can have come to what they say: stop that node")
+    } else if ours.is_none() || theirs.is_none() || theirs == ours {
+        format!("node {id}, and for data that this node does not have: {REPLACE}")
+    } else {
+        format!(
+            "node {id} of cluster {theirs}, which takes this node for one of its own: correct the address there, or stop \
+             that cluster if this one has taken its place{}",
+            id_mismatch(theirs, ours)
+        )
+    }
+}
+
+const REPLACE: &str = "replace it, under a new id";
+
+fn membership<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Membership {
+    let membership = &metrics.membership.membership;
+    let kind = |id: u64| match (membership.voters().contains(&id), membership.outgoing_voters().contains(&id))
+    {
+        (true, _) => "voter",
+        (false, true) => "voter (leaving)",
+        (false, false) => "learner",
+    };
+    Membership {
+        index: metrics.membership.log_id.index,
+        joint: membership.is_joint(),
+        members: membership
+            .nodes()
+            .iter()
+            .map(|(id, address)| Member { id: *id, address: address.clone(), kind: kind(*id).into() })
+            .collect(),
+    }
+}
+
+/// The peers of a leader without those that were removed: these are only told so.
+fn members<C: NodeTypes>(metrics: &RaftMetrics<C>) -> impl Iterator<Item = (&u64, &PeerMetrics)> {
+    metrics.peers.iter().filter(|(id, _)| metrics.membership.membership.is_member(**id))
+}
+
+fn peers<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Vec<PeerStatus> {
+    members(metrics)
+        .map(|(id, peer)| PeerStatus {
+            id: *id,
+            progress: peer.progress.to_string(),
+            matched_index: peer.matched,
+            next_index: peer.next,
+            lag_entries: peer.lag_entries,
+            inflight_appends: peer.inflight_appends,
+            active: peer.active,
+            lag_bytes: peer.lag_bytes,
+            inflight_bytes: peer.inflight_bytes,
+            contact_ms: peer.contact_ms,
+            replaced: peer.replaced,
+            health: None,
+        })
+        .collect()
+}
+
+fn latencies<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Vec<Latency> {
+    let Histograms { writes, reads, disk, apply } = &*metrics.histograms;
+    let all = [
+        ("write.queued", &writes.queued),
+        ("write.stable", &writes.stable),
+        ("write.committed", &writes.committed),
+        ("write.applied", &writes.applied),
+        ("write.whole", &writes.whole),
+        ("read.by_round", &reads.by_round),
+        ("read.by_lease", &reads.by_lease),
+        ("disk.save_hard_state", &disk.save_hard_state),
+        ("disk.append", &disk.append),
+        ("disk.truncate", &disk.truncate),
+        ("disk.purge", &disk.purge),
+        ("apply", &apply.call),
+    ];
+    let happened = all.into_iter().filter(|(_, histogram)| 0 < histogram.count());
+    happened
+        .map(|(what, histogram)| Latency {
+            what: what.into(),
+            count: histogram.count(),
+            mean_ns: histogram.mean(),
+            p50_ns: histogram.p50(),
+            p99_ns: histogram.p99(),
+            max_ns: histogram.max(),
+            sum_ns: histogram.sum(),
+        })
+        .collect()
+}
+
+fn queues<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Queues {
+    let queues = &metrics.queues;
+    Queues {
+        admitted_bytes: queues.admitted_bytes,
+        writers_waiting: queues.writers_waiting,
+        uncommitted_bytes: queues.uncommitted_bytes,
+        received_bytes: queues.received_bytes,
+        apply_backlog_bytes: queues.apply_backlog_bytes,
+        reads_under_way: queues.reads_under_way,
+        requests_under_way: queues.requests_under_way,
+    }
+}
+
+/// Of members only: what went wrong with a node that is none any more is of no interest.
+fn peer_errors<C: NodeTypes>(metrics: &RaftMetrics<C>, network: &dyn NetworkStatus) -> Vec<PeerError> {
+    let members = metrics.membership.membership.nodes().keys();
+    members.filter_map(|id| Some(PeerError { id: *id, text: network.last_error(*id)? })).collect()
+}
+
+fn counters<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Counters {
+    let counters = &metrics.counters;
+    Counters {
+        elections_started: counters.elections_started,
+        elections_won: counters.elections_won,
+        truncations: counters.truncations,
+        snapshots_built: counters.snapshots_built,
+        snapshots_installed: counters.snapshots_installed,
+        snapshots_sent: counters.snapshots_sent,
+        commands_appended: counters.commands_appended,
+        catch_up_reads: counters.catch_up_reads,
+        messages_refused: counters.messages_refused,
+    }
+}
+
+/// How long the disk may take to say how large files are. One that hangs must not keep a node from telling so.
+const DISK_PATIENCE: Duration = Duration::from_millis(500);
+
+/// What the files of a node take; 0 where the disk does not say so in time.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskBytes {
+    /// The log.
+    pub log: u64,
+    /// The keys and values.
+    pub state: u64,
+    /// The snapshots.
+    pub snapshots: u64,
+    /// The room that is left on the disk of the data folder, if it says so in time. What is set aside is not in it.
+    pub free: Option<u64>,
+}
+
+impl DiskBytes {
+    /// As it is now. Looked up on another thread: a disk that hangs must not hold up heartbeats.
+    pub async fn of(info: &NodeInfo) -> Self {
+        let info = info.clone();
+        let looking = tokio::task::spawn_blocking(move || Self::look(&info));
+        match tokio::time::timeout(DISK_PATIENCE, looking).await {
+            Ok(found) => found.unwrap_or_default(),
+            Err(_) => Self::default(),
+        }
+    }
+
+    fn look(info: &NodeInfo) -> Self {
+        Self {
+            log: tree_bytes(&info.log),
+            state: STATE_MARKERS.iter().map(|name| tree_bytes(&info.data_dir.join(name))).sum(),
+            snapshots: tree_bytes(&info.data_dir.join("snapshots")),
+            free: free_bytes(&info.data_dir).ok(),
+        }
+    }
+}
+
+/// The file or directory that holds the state, for each supplied store.
+pub(crate) const STATE_MARKERS: [&str; 3] = [StoreKind::Redb.marker(), StoreKind::Fjall.marker(), StoreKind::Snapshot.marker()];
+
+/// The size of a file, or of all files below a directory. Missing and unreadable ones count as 0.
+fn tree_bytes(path: &Path) -> u64 {
+    let Ok(entries) = fs::read_dir(path) else { return fs::metadata(path).map_or(0, |meta| meta.len()) };
+    let entries = entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_symlink()));
+    entries.map(|entry| tree_bytes(&entry.path())).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use openconsensus::{Recipient, StoreId};
+
+    use super::*;
+
+    /// One node had sent a term that no cluster comes to. The status told people to replace the node that had refused it.
+    #[test]
+    fn each_reason_to_refuse_messages_has_a_cure_of_its_own() {
+        let (ours, theirs, store) = (ClusterId::new(7 << 96), ClusterId::new(8 << 96), StoreId::new(1));
+        let of = |cluster, is_impossible| Stranger {
+            id: 3,
+            recipient: Recipient { cluster, store, group: 0 },
+            is_impossible,
+        };
+        for (stranger, ours, says) in [
+            (of(ours, true), ours, "stop that node"),
+            (of(ours, false), ours, "replace it, under a new id"),
+            (of(theirs, false), ClusterId::NONE, "replace it, under a new id"),
+            (of(theirs, false), ours, "node 3 of cluster 00000008, which takes this node for one of its own"),
+        ] {
+            let said = mistake(&stranger, ours);
+            assert!(said.contains(says), "{stranger:?}: {said}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! `Store`: how a node opens its log and state machine, and the supplied implementations.
+
+#[cfg(feature = "fjall")]
+mod fjall;
+#[cfg(feature = "snapshot-store")]
+mod memory;
+#[cfg(feature = "redb")]
+mod redb;
+
+use std::io;
+use std::path::Path;
+
+use openconsensus::{EntryCodec, Index, RaftLogStorage, RaftStateMachine, TypeConfig};
+use openconsensus_store_common::files;
+use openconsensus_store_state::SendConfig;
+use openconsensus_wal::WalOptions;
+
+use crate::Error;
+
+#[cfg(feature = "fjall")]
+pub use self::fjall::Fjall;
+#[cfg(feature = "redb")]
+pub use self::redb::Redb;
+#[cfg(feature = "snapshot-store")]
+pub use memory::InMemory;
+pub use openconsensus_store_common::Identity;
+
+/// A [`TypeConfig`] with numeric ids and `host:port` addresses. Implemented automatically.
+pub trait NodeTypes: SendConfig + TypeConfig<NodeId = u64, Node = String> {}
+
+impl<C: SendConfig + TypeConfig<NodeId = u64, Node = String>> NodeTypes for C {}
+
+/// Opens the log and the state machine of a node in its data directory. The methods may block.
+pub trait Store: Send + Sync + 'static {
+    /// The commands and responses.
+    type Types: NodeTypes;
+
+    /// Encodes entries, in the log and between peers.
+    type Codec: EntryCodec<Self::Types>;
+
+    /// The log.
+    type Log: RaftLogStorage<Self::Types>;
+
+    /// The state machine. Exactly-once writes need one that [stores sessions](RaftStateMachine::sessions).
+    type StateMachine: RaftStateMachine<Self::Types>;
+
+    /// Reads the state while the node applies commands.
+    type Reader: Clone + Send + Sync + 'static;
+
+    /// Whether `dir` holds a store. If not, the node accepts only a directory without foreign files.
+    ///
+    /// # Errors
+    ///
+    /// The directory is unreadable, or must not be used.
+    fn exists(&self, dir: &Path) -> Result<bool, Error>;
+
+    /// Opens the store in `dir`, or creates it. It must reject the store of another `identity`.
+    ///
+    /// # Errors
+    ///
+    /// The store is corrupt, locked or foreign. It must stay unchanged.
+    fn open(&self, dir: &Path, identity: &Identity, options: &StoreOptions) -> Result<Opened<Self>, Error>;
+}
+
+/// The result of [`Store::open`].
+pub type Opened<S> = (<S as Store>::Log, <S as Store>::StateMachine, <S as Store>::Reader);
+
+/// A store that can serve the queries of an [`Application`](crate::Application).
+pub trait Queryable: Store {
+    /// The state at one log index.
+    type View;
+
+    /// Calls `read` with the current state, and returns its result and the index of the last entry in that state.
+    ///
+    /// # Errors
+    ///
+    /// The state is closed or unreadable.
+    fn read<T>(reader: &Self::Reader, read: impl FnOnce(&Self::View) -> T) -> io::Result<(T, Index)>;
+}
+
+/// The operator's settings that concern a store.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct StoreOptions {
+    /// The size of a WAL segment. `None` for the store's default.
+    pub segment_bytes: Option<u64>,
+    /// The disk space that snapshots must leave free. `None` for the store's default.
+    pub free_bytes_min: Option<u64>,
+}
+
+impl StoreOptions {
+    /// `default` with the operator's segment size.
+    pub fn wal(&self, default: WalOptions) -> WalOptions {
+        WalOptions { segment_bytes: self.segment_bytes.unwrap_or(default.segment_bytes), ..default }
+    }
+}
+
+/// Whether `dir` has the state of a supplied store or a write-ahead log. Opening then reports what is missing or foreign.
+///
+/// # Errors
+///
+/// The directory is unreadable.
+pub fn has_supplied_store(dir: &Path) -> Result<bool, Error> {
+    for marker in crate::server::STATE_MARKERS {
+        if files::len(&dir.join(marker)).map_err(Error::refused)?.is_some() {
+            return Ok(true);
+        }
+    }
+    let log = dir.join("log");
+    openconsensus_wal::inspect::exists(&log)
+        .map_err(|error| Error::refused(format!("cannot read {}: {error}", log.display())))
+}
