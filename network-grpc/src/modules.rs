@@ -24,13 +24,14 @@ pub use connection::client_dialer::Dialer;
 pub use connection::connector::{ByteStream, Connector};
 pub use connection::endpoint::{AddressError, Endpoint};
 pub use network::{GrpcNetwork, NewNetworkError};
+pub use receive::admission::is_admin;
 pub use receive::listener::{BindError, GrpcServer, Serving};
 pub use receive::raft_service::GrpcService;
 pub use receive::rejections::RefusedCalls;
-pub use receive::router::Services;
+pub use receive::router::{Next, Services};
 pub use send::peer::{PeerError, PeerErrorKind, PeerStatus};
 #[cfg(feature = "tls")]
-pub use tls::{Subject, Tls, TlsConfig, TlsError, TlsStatus};
+pub use tls::{Subject, Tls, TlsConfig, TlsError, TlsStatus, admin_dns_name};
 pub use wire::versions::{WIRE_VERSION, WIRE_VERSIONS};
 
 pub use openconsensus::{CodecError, EntryCodec, PostcardCodec, Receiver};

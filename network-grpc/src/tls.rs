@@ -37,7 +37,7 @@ use files::Loaded;
 
 pub(crate) use accept::{Credentials, Transport, accept};
 pub use files::TlsError;
-pub use names::Subject;
+pub use names::{Subject, admin_dns_name};
 pub use status::TlsStatus;
 
 /// An open connection is closed if rereading the files for its verification takes longer.
@@ -127,6 +127,8 @@ impl TlsConfig {
 #[derive(Clone)]
 pub struct Tls {
     shared: Arc<Shared>,
+    /// Not in `shared`, so that setting it cannot weaken the checks of an existing clone.
+    has_shared_node_identity: bool,
 }
 
 struct Shared {
@@ -152,7 +154,26 @@ impl Tls {
         names::check_label("cluster", &config.cluster).map_err(TlsError::Name)?;
         let loaded = Arc::new(Loaded::read(&config)?);
         let state = Mutex::new(State { loaded, load_error: None });
-        Ok(Self { shared: Arc::new(Shared { config, tcp: TcpConnector::default(), state }) })
+        let shared = Arc::new(Shared { config, tcp: TcpConnector::default(), state });
+        Ok(Self { shared, has_shared_node_identity: false })
+    }
+
+    /// Requires only [`Subject::AnyNode`] of peers, in both directions, instead of the name with their id. Use it where ids are
+    /// generated after the certificates are issued.
+    ///
+    /// The holder of any node's certificate can then act as any node of the cluster. The gRPC handshake and the store ids still detect
+    /// a wrong node at an address, and the certificate of a client or admin is still rejected.
+    ///
+    /// The setting applies to the returned value and its clones. Earlier clones share the loaded files and the
+    /// [`status`](Self::status) with it, but stay strict, so call this before you pass the value to the server and the network.
+    #[must_use]
+    pub fn with_shared_node_identity(self) -> Self {
+        Self { has_shared_node_identity: true, ..self }
+    }
+
+    /// Whether [`with_shared_node_identity`](Self::with_shared_node_identity) applies to this value.
+    pub fn has_shared_node_identity(&self) -> bool {
+        self.has_shared_node_identity
     }
 
     /// The configuration.
@@ -164,12 +185,22 @@ impl Tls {
     /// otherwise the node starts, and its peers reject every call. An issuer that the CA file lacks only logs a warning, because the
     /// peers may have other CA files.
     ///
+    /// The [admin name](admin_dns_name) passes for [`Subject::Client`]. With a shared node identity, both node subjects check what
+    /// peers then require: the name of [`Subject::AnyNode`], for server and client authentication.
+    ///
     /// # Errors
     ///
     /// [`TlsError::Content`], with the reason.
     pub fn check_own(&self, subject: Subject<'_>) -> Result<(), TlsError> {
+        const BOTH: &[Side] = &[Side::Server, Side::Client];
+        let (subject, sides): (_, &[Side]) = match subject {
+            Subject::Node(id) => (self.peer_subject(id), BOTH),
+            Subject::AnyNode if self.has_shared_node_identity => (subject, BOTH),
+            Subject::AnyNode => (subject, &[Side::Server]),
+            Subject::Client => (subject, &[Side::Client]),
+        };
         let loaded = self.state().loaded.clone();
-        loaded.check_own(self.config(), subject)
+        loaded.check_own(self.config(), subject, sides)
     }
 
     /// Connects a client of the application's own services to the node at `endpoint`, whose scheme must be `http`. The channel
@@ -194,6 +225,11 @@ impl Tls {
 
     pub(crate) fn age_max(&self) -> Duration {
         Duration::from_millis(self.config().connection_age_ms_max)
+    }
+
+    /// What the certificate of node `id` must name.
+    fn peer_subject<'a>(&self, id: &'a str) -> Subject<'a> {
+        if self.has_shared_node_identity { Subject::AnyNode } else { Subject::Node(id) }
     }
 
     /// Reloads the files, and returns the configuration for a new connection.
@@ -300,7 +336,7 @@ enum OpenError {
 #[async_trait]
 impl Connector for Tls {
     async fn connect(&self, id: &str, address: &str) -> io::Result<Box<dyn ByteStream>> {
-        self.connect_to(Subject::Node(id), address).await
+        self.connect_to(self.peer_subject(id), address).await
     }
 
     fn connection_age_max(&self) -> Option<Duration> {
@@ -314,6 +350,9 @@ impl Connector for Tls {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").field("config", self.config()).finish_non_exhaustive()
+        f.debug_struct("Tls")
+            .field("config", self.config())
+            .field("has_shared_node_identity", &self.has_shared_node_identity)
+            .finish_non_exhaustive()
     }
 }

@@ -136,8 +136,8 @@ impl Caller {
         }
     }
 
-    /// Marks the request's connection as a client connection. Fails if its certificate is not a client's, or the client
-    /// limit is reached.
+    /// Marks the request's connection as a client connection. Fails if its certificate is neither a client's nor an
+    /// admin's, or the client limit is reached.
     pub(crate) fn admit_client(request: &mut Extensions) -> Result<(), Status> {
         let Some(caller) = request.get::<Arc<Self>>().cloned() else { return Ok(()) };
         caller.credentials.check_client()?;
@@ -155,6 +155,19 @@ impl Caller {
         request.insert(caller.address.clone());
         Ok(())
     }
+}
+
+/// Whether the caller of an application's service may make admin calls, given the extensions of its HTTP or tonic request.
+///
+/// True only if the connection uses TLS, and its verified certificate has the name `admin.CLUSTER.openconsensus` or
+/// `node.CLUSTER.openconsensus`. Nodes count because they make such calls for each other, though a node's certificate needs the
+/// client name too to reach an application's service.
+///
+/// False on a plaintext connection, also where TLS is optional or the feature `tls` is off, and on a connection that no
+/// [`GrpcServer`](crate::GrpcServer) accepted. The names are checked once per connection, which is closed if its certificate expires
+/// or is revoked.
+pub fn is_admin(extensions: &Extensions) -> bool {
+    extensions.get::<Arc<Caller>>().is_some_and(|caller| caller.credentials.is_admin())
 }
 
 /// An admitted connection, which holds its slot until it is dropped.

@@ -1,5 +1,6 @@
 //! `Services`, the application's gRPC services, and the router that dispatches calls by service name.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::{poll_fn, ready};
@@ -43,6 +44,51 @@ impl Services {
         self
     }
 
+    /// Adds the services of `other`, with their middleware. If both have a service of one name, that of `self` is served.
+    #[must_use]
+    pub fn merge(mut self, other: Self) -> Self {
+        self.by_name.extend(other.by_name);
+        self
+    }
+
+    /// The names of the services, such as `shop.v1.Shop`: each once, in the order in which they were added.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+        let mut seen = BTreeSet::new();
+        self.by_name.iter().map(|(name, _)| *name).filter(move |name| seen.insert(*name))
+    }
+
+    /// Wraps the services added so far in middleware, which responds to each request itself or passes it to [`Next`]. Services that
+    /// are added or merged later are not wrapped. The middleware added last runs first.
+    ///
+    /// ```
+    /// use openconsensus_network_grpc::{Services, is_admin};
+    /// use tonic::Status;
+    ///
+    /// fn restrict_to_admins(services: Services) -> Services {
+    ///     services.intercept(|request, next| {
+    ///         if is_admin(request.extensions()) {
+    ///             return next.call(request);
+    ///         }
+    ///         Box::pin(async { Ok(Status::permission_denied("this call needs an admin certificate").into_http()) })
+    ///     })
+    /// }
+    /// ```
+    #[must_use]
+    pub fn intercept(
+        mut self,
+        middleware: impl Fn(http::Request<Body>, Next) -> BoxFuture<http::Response<Body>, Infallible>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Self {
+        let middleware = Arc::new(middleware);
+        for (_, handler) in &mut self.by_name {
+            let (middleware, next) = (middleware.clone(), Next(handler.clone()));
+            *handler = Arc::new(move |request| middleware(request, next.clone()));
+        }
+        self
+    }
+
     /// The service that a request's path names. `/shop.v1.Shop/Buy` belongs to `shop.v1.Shop`.
     fn find_handler(&self, request: &Request) -> Option<&Handler> {
         let name = request.uri().path().split('/').nth(1)?;
@@ -53,6 +99,38 @@ impl Services {
 impl fmt::Debug for Services {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.by_name.iter().map(|(name, _)| name)).finish()
+    }
+}
+
+/// The service that the middleware of [`Services::intercept`] wraps. It is a tower [`Service`] that is always ready. Cheap to clone.
+#[derive(Clone)]
+pub struct Next(Handler);
+
+impl Next {
+    /// Passes a request to the service.
+    pub fn call(&self, request: http::Request<Body>) -> BoxFuture<http::Response<Body>, Infallible> {
+        (self.0)(request)
+    }
+}
+
+impl Service<Request> for Next {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    /// The handler waits until the service is ready.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request) -> ResponseFuture {
+        (self.0)(request)
+    }
+}
+
+impl fmt::Debug for Next {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Next").finish_non_exhaustive()
     }
 }
 

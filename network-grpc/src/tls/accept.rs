@@ -37,6 +37,14 @@ pub(crate) struct Credentials {
     tls: Option<Tls>,
     /// Unset on a plaintext connection.
     chain: OnceLock<Vec<CertificateDer<'static>>>,
+    /// Unset on a plaintext connection.
+    access: OnceLock<Access>,
+}
+
+/// What a certificate's names allow in the application's services. They are checked in the handshake, so that no call parses it.
+struct Access {
+    as_client: Result<(), String>,
+    is_admin: bool,
 }
 
 /// Wraps an accepted socket. The credentials are filled in when the handshake completes.
@@ -45,7 +53,8 @@ pub(crate) fn accept(
     tls: Option<&Tls>,
     rejections: &Arc<Rejections>,
 ) -> (Transport, Arc<Credentials>) {
-    let credentials = Arc::new(Credentials { tls: tls.cloned(), chain: OnceLock::new() });
+    let credentials =
+        Arc::new(Credentials { tls: tls.cloned(), chain: OnceLock::new(), access: OnceLock::new() });
     let transport = match tls {
         None => Transport::Plain(stream),
         Some(tls) => Transport::Handshaking(Box::pin(handshake(
@@ -80,7 +89,12 @@ async fn handshake(
         }
         explained
     })?;
-    if let Some(chain @ [_, ..]) = stream.get_ref().1.peer_certificates() {
+    if let Some(chain @ [leaf, ..]) = stream.get_ref().1.peer_certificates() {
+        let cluster = &tls.config().cluster;
+        credentials.access.get_or_init(|| Access {
+            as_client: names::check_certificate(leaf, Subject::Client, cluster),
+            is_admin: names::is_admin(leaf, cluster),
+        });
         credentials.chain.get_or_init(|| chain.to_vec());
     }
     Ok(Transport::Encrypted(Box::new(stream)))
@@ -110,22 +124,29 @@ impl Credentials {
         }
     }
 
-    /// Rejects a caller whose certificate does not name node `id` of this cluster.
+    /// Rejects a caller whose certificate does not name node `id` of this cluster, or any node if they share an identity.
     pub(crate) fn check_node(&self, id: &str) -> Result<(), Status> {
-        self.check(Subject::Node(id))
-    }
-
-    /// Rejects a caller whose certificate does not name a client of this cluster.
-    pub(crate) fn check_client(&self) -> Result<(), Status> {
-        self.check(Subject::Client)
-    }
-
-    fn check(&self, subject: Subject<'_>) -> Result<(), Status> {
         self.check_encrypted()?;
         let (Some(tls), Some(chain)) = (&self.tls, self.chain.get()) else { return Ok(()) };
-        names::check_certificate(&chain[0], subject, &tls.config().cluster)
-            .map_err(|reason| Status::unauthenticated(format!("the caller is rejected: {reason}")))
+        names::check_certificate(&chain[0], tls.peer_subject(id), &tls.config().cluster)
+            .map_err(|reason| rejected(&reason))
     }
+
+    /// Rejects a caller whose certificate does not name a client or admin of this cluster.
+    pub(crate) fn check_client(&self) -> Result<(), Status> {
+        self.check_encrypted()?;
+        let Some(access) = self.access.get() else { return Ok(()) };
+        access.as_client.as_ref().copied().map_err(|reason| rejected(reason))
+    }
+
+    /// Whether the caller has a certificate that names an admin or a node of this cluster.
+    pub(crate) fn is_admin(&self) -> bool {
+        self.access.get().is_some_and(|access| access.is_admin)
+    }
+}
+
+fn rejected(reason: &str) -> Status {
+    Status::unauthenticated(format!("the caller is rejected: {reason}"))
 }
 
 impl Transport {

@@ -39,6 +39,10 @@ impl Credentials {
     pub(crate) fn check_client(&self) -> Result<(), Status> {
         Ok(())
     }
+
+    pub(crate) fn is_admin(&self) -> bool {
+        false
+    }
 }
 
 pub(crate) fn accept(

@@ -107,13 +107,13 @@ impl Loaded {
         checked.map(|()| Arc::new(new)).map_err(|reason| content(&config.cert, reason))
     }
 
-    /// Whether the local certificate is valid for `subject`.
-    pub(super) fn check_own(&self, config: &TlsConfig, subject: Subject<'_>) -> Result<(), TlsError> {
-        let sides: &[Side] = match subject {
-            Subject::Node(_) => &[Side::Server, Side::Client],
-            Subject::AnyNode => &[Side::Server],
-            Subject::Client => &[Side::Client],
-        };
+    /// Whether the local certificate is valid for `subject` on each of `sides`, which must not be empty.
+    pub(super) fn check_own(
+        &self,
+        config: &TlsConfig,
+        subject: Subject<'_>,
+        sides: &[Side],
+    ) -> Result<(), TlsError> {
         names::check_certificate(&self.identity.leaf.der, subject, &config.cluster)
             .and_then(|()| sides.iter().try_for_each(|side| self.identity.check(&self.trust, *side)))
             .map_err(|reason| content(&config.cert, reason))?;

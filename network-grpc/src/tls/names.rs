@@ -17,13 +17,16 @@ use tokio_rustls::rustls::server::ParsedCertificate;
 /// ```
 ///
 /// A node's certificate needs both node names, and the client name too if it is also used for client calls. If it has an
-/// extended key usage, that must allow both server and client authentication.
+/// extended key usage, that must allow both server and client authentication. With a
+/// [shared node identity](crate::Tls::with_shared_node_identity), it needs no name with an id.
+///
+/// Admins have [a name of their own](admin_dns_name).
 #[doc(alias = "SAN")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject<'a> {
     /// The node with this id. Peers verify this name.
     Node(&'a str),
-    /// Any node of the cluster. Clients verify this name.
+    /// Any node of the cluster. Clients verify this name, and so do peers with a shared node identity.
     AnyNode,
     /// A client of the application's own services.
     Client,
@@ -45,20 +48,56 @@ impl Subject<'_> {
             Self::AnyNode => "node".into(),
             Self::Client => "client".into(),
         };
-        let name = format!("{role}.{cluster}.openconsensus");
-        DnsName::try_from(name.as_str())
-            .map_err(|_| format!("the name {name} is too long for a certificate"))?;
-        Ok(name)
+        role_name(&role, cluster)
     }
 }
 
-/// Checks that a certificate names `subject`. The error lists the names that it has instead.
+/// The DNS name in an admin's certificate. Its holder is admitted as a client, and passes [`is_admin`](crate::is_admin). It is never
+/// accepted as a peer.
+///
+/// ```
+/// use openconsensus_network_grpc::admin_dns_name;
+///
+/// assert_eq!(admin_dns_name("orders").unwrap(), "admin.orders.openconsensus");
+/// ```
+///
+/// # Errors
+///
+/// The cluster name is too long or contains invalid characters.
+pub fn admin_dns_name(cluster: &str) -> Result<String, String> {
+    check_label("cluster", cluster)?;
+    role_name("admin", cluster)
+}
+
+fn role_name(role: &str, cluster: &str) -> Result<String, String> {
+    let name = format!("{role}.{cluster}.openconsensus");
+    DnsName::try_from(name.as_str()).map_err(|_| format!("the name {name} is too long for a certificate"))?;
+    Ok(name)
+}
+
+/// Checks that a certificate names `subject`. An admin is a client too. The error lists the names that it has instead.
 pub(super) fn check_certificate(
     certificate: &CertificateDer<'_>,
     subject: Subject<'_>,
     cluster: &str,
 ) -> Result<(), String> {
-    let name = ServerName::try_from(subject.dns_name(cluster)?).map_err(|error| error.to_string())?;
+    match check_name(certificate, subject.dns_name(cluster)?) {
+        Err(_) if subject == Subject::Client && has_admin_name(certificate, cluster) => Ok(()),
+        checked => checked,
+    }
+}
+
+/// Whether a certificate names an admin or a node.
+pub(super) fn is_admin(certificate: &CertificateDer<'_>, cluster: &str) -> bool {
+    has_admin_name(certificate, cluster) || check_certificate(certificate, Subject::AnyNode, cluster).is_ok()
+}
+
+fn has_admin_name(certificate: &CertificateDer<'_>, cluster: &str) -> bool {
+    admin_dns_name(cluster).and_then(|name| check_name(certificate, name)).is_ok()
+}
+
+fn check_name(certificate: &CertificateDer<'_>, name: String) -> Result<(), String> {
+    let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
     ParsedCertificate::try_from(certificate)
         .and_then(|certificate| verify_server_name(&certificate, &name))
         .map_err(|error| error.to_string())
@@ -91,5 +130,8 @@ mod tests {
         }
         assert!(Subject::Node("1").dns_name(&"a".repeat(51)).is_err());
         assert!(Subject::Node("1").dns_name("a-").is_err(), "a DNS label must not end with a hyphen");
+        for cluster in ["", "A", "a.b", "*", "a-"] {
+            assert!(admin_dns_name(cluster).is_err(), "{cluster:?}");
+        }
     }
 }
