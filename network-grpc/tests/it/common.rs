@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "every test file uses its own part")]
 
+pub(crate) mod probe;
 pub(crate) mod tunnel;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -8,6 +8,7 @@ mod links;
 mod messages;
 mod owner;
 mod resolver;
+mod services;
 mod snapshots;
 mod streams;
 #[cfg(feature = "tls")]

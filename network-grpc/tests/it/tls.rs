@@ -5,6 +5,7 @@ mod chains;
 mod clients;
 mod renewal;
 mod revocation;
+mod roles;
 
 use std::fs;
 use std::path::{Path, PathBuf};
