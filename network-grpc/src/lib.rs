@@ -65,7 +65,8 @@
 //! retransmits. An append that exceeds a request is split.
 //!
 //! An application may serve its clients on the same port. Client connections are limited and peers do not count towards that limit, so
-//! peers can always connect. A connection that makes no call is closed.
+//! peers can always connect. A connection that makes no call is closed. [`Services`] holds the application's services, and can wrap them in
+//! middleware.
 //!
 //! # Security
 //!
@@ -93,9 +94,15 @@
 //! | `node-3.counters.openconsensus` | node 3 of the cluster `counters`; peers verify this name |
 //! | `node.counters.openconsensus` | every node of that cluster; clients verify this name |
 //! | `client.counters.openconsensus` | a client of the application's own services |
+//! | `admin.counters.openconsensus` | a client that may also make admin calls |
 //!
-//! The wrong node at an address fails the TLS handshake. Changed files are reloaded without a restart, and open connections are
-//! verified again periodically. See `Tls`, `TlsConfig` and `TlsStatus`.
+//! A service restricts its admin calls with [`is_admin`], which admins and nodes pass. A client or admin is never accepted as a peer.
+//!
+//! If node ids are generated, `Tls::with_shared_node_identity` makes peers verify `node.counters.openconsensus` instead of the name
+//! with the id. Any node's certificate can then act as any node.
+//!
+//! The wrong node at an address fails the TLS handshake or, with a shared node identity, the gRPC handshake. Changed files are
+//! reloaded without a restart, and open connections are verified again periodically. See `Tls`, `TlsConfig` and `TlsStatus`.
 //!
 //! For another transport, such as a tunnel, implement [`Connector`]. [`GrpcService::into_server`] adds the service to any tonic
 //! server, and [`GrpcService::with_check`] verifies callers' ids against their certificates there.
