@@ -158,7 +158,7 @@ enum Command {
     Demo(DemoArgs),
 }
 
-/// How a command reaches the store.
+/// The flags that connect a command to the store.
 #[derive(Clone, Debug, Args)]
 pub struct StoreArgs {
     /// Host addresses; one reachable host is enough
@@ -171,8 +171,8 @@ pub struct StoreArgs {
         value_parser = parse_port
     )]
     hosts: Vec<String>,
-    /// Start no retry of a request after so many seconds, from 0.001 to 86400. A write that got no response is resent for at most 50 s.
-    /// Default: 10, and 60 for import, export, backup and restore once the store has responded
+    /// Start no retry of a request after this many seconds, from 0.001 to 86400. A write that got no response is resent
+    /// for at most 50 s. Default: 10, and 60 for import, export, backup and restore once the store has responded
     #[arg(long, env = "SHARDS_TIMEOUT", value_name = "SECONDS", value_parser = parse_seconds)]
     timeout: Option<Duration>,
     #[command(flatten)]
@@ -189,7 +189,7 @@ struct MapArgs {
 }
 
 impl StoreArgs {
-    /// A client of that store.
+    /// Creates a client with these flags.
     ///
     /// # Errors
     ///
@@ -225,7 +225,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Runs the program to its end.
+/// Runs the command, and returns the process's exit code.
 pub fn main(cli: Cli) -> ExitCode {
     let filter = if matches!(cli.command, Command::Serve(_)) { "info" } else { "warn" };
     let mut runtime = runtime(&cli.command);
@@ -322,7 +322,7 @@ async fn wish(store: &StoreArgs, wish: &Wish) -> Result<()> {
     }
 }
 
-/// All that is known of the store.
+/// Fetches the status of all hosts and regions from the directory.
 pub(crate) async fn status(client: &Client<TokioRuntime, Grpc>) -> Result<Status> {
     Ok(Status::of(&client.overview().await?))
 }

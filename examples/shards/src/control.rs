@@ -86,7 +86,7 @@ pub(crate) struct Process {
 /// A host's view of the health of replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Heartbeat {
-    /// Of its own replicas, and of the followers of those that lead.
+    /// The faults of its own replicas, and of the followers of its leaders.
     pub(crate) faults: Faults,
     /// Its log or database has recently been stalled or slow.
     pub(crate) is_recovering: bool,

@@ -1,4 +1,5 @@
-//! The page that shows a store, and the data for which it asks once a second. The directory is asked only while somebody looks.
+//! The web dashboard, and the JSON that it polls once a second. The host queries the directory only while a browser
+//! polls.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Also bounds attempts in flight, and the wait for other viewers' requests.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Shows a store to whoever asks.
+/// Serves the page and its data.
 pub(crate) struct Dashboard {
     client: Client<TokioRuntime, Grpc>,
     latest: Latest,
@@ -42,7 +43,7 @@ impl Pages for Dashboard {
         match path {
             "/" => reply(StatusCode::OK, "text/html; charset=utf-8", include_str!("dashboard.html")),
             "/store.json" => match self.data().await {
-                Ok(told) => reply(StatusCode::OK, "application/json", told),
+                Ok(json) => reply(StatusCode::OK, "application/json", json),
                 Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
             },
             _ => text(StatusCode::NOT_FOUND, "the page is at /, and its data at /store.json\n"),

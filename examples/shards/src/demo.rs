@@ -1,4 +1,5 @@
-//! `shards demo`: hosts as processes of this machine, which import, split, move, die and come back, while money moves between accounts in all regions.
+//! `shards demo`: runs hosts as local processes through an import, splits, moves and host failures, while clients
+//! transfer money between accounts.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -18,13 +19,15 @@ use crate::load::Bank;
 use crate::protocol::{Request, Wish};
 use crate::status::Status;
 
-/// How many hosts there are. One more joins them later.
+/// The initial number of hosts. One more joins later.
 const HOSTS: usize = 5;
 
-/// How many clients move money, and how many import.
-const TELLERS: u64 = 8;
+/// How many clients transfer money.
+const BANK_CLIENTS: u64 = 8;
+
+/// How many clients import keys.
 const IMPORTERS: u64 = 8;
-const PAIRS_AT_ONCE: u64 = 500;
+const BATCH_PAIRS: u64 = 500;
 
 /// How long the demo waits for each condition and request.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,21 +47,21 @@ pub struct DemoArgs {
     keep: Option<PathBuf>,
 }
 
-/// What was seen.
+/// The results of the demo's checks.
 #[derive(Default)]
 struct Report {
-    wrong: Vec<String>,
+    violations: Vec<String>,
     audits: u64,
 }
 
 impl Report {
     fn check(&mut self, is_right: bool, what: impl Into<String>) {
         if !is_right {
-            self.wrong.push(what.into());
+            self.violations.push(what.into());
         }
     }
 
-    /// Looks whether all money is there.
+    /// Checks that the total balance is unchanged.
     async fn audit(&mut self, bank: &Bank, when: &str) -> Result<()> {
         let is_right = bank.is_right().await?;
         self.audits += 1;
@@ -67,17 +70,17 @@ impl Report {
     }
 }
 
-fn say(begun: Instant, what: impl std::fmt::Display) -> Result<()> {
-    write_line(format_args!("{:6.1} s  {what}", begun.elapsed().as_secs_f64()))
+fn log(started: Instant, what: impl std::fmt::Display) -> Result<()> {
+    write_line(format_args!("{:6.1} s  {what}", started.elapsed().as_secs_f64()))
 }
 
-/// Runs it. The exit code is 1 if anything was lost.
+/// Runs the demo. The exit code is 1 if a check fails.
 pub(crate) async fn run(args: DemoArgs) -> Result<Exit> {
     let temporary = tempfile::tempdir()?;
-    let folder = args.keep.clone().unwrap_or_else(|| temporary.path().to_owned());
-    kv::process::claim_empty_folder(&folder)?;
-    let mut hosts = Cluster::new(&std::env::current_exe()?, &folder, "host", HOSTS as u64 + 1)?;
-    let result = show(&args, &mut hosts).await;
+    let dir = args.keep.clone().unwrap_or_else(|| temporary.path().to_owned());
+    kv::process::claim_empty_folder(&dir)?;
+    let mut hosts = Cluster::new(&std::env::current_exe()?, &dir, "host", HOSTS as u64 + 1)?;
+    let result = run_scenario(&args, &mut hosts).await;
     if result.is_err() {
         // Before the error, so that the error is the last line on the terminal.
         cli_common::stderr::line(format_args!("{}", hosts.log_tails().trim_start()));
@@ -99,31 +102,31 @@ fn start(hosts: &mut Cluster, id: u64, args: &DemoArgs) -> Result<()> {
     Ok(host.start(&serve)?)
 }
 
-async fn show(args: &DemoArgs, hosts: &mut Cluster) -> Result<Exit> {
-    let (begun, mut report) = (Instant::now(), Report::default());
+async fn run_scenario(args: &DemoArgs, hosts: &mut Cluster) -> Result<Exit> {
+    let (started, mut report) = (Instant::now(), Report::default());
     start(hosts, 1, args)?;
     let client = Grpc::default().client(hosts.addresses()[..HOSTS].to_vec()).with_timeout(TIMEOUT);
     until("the first host", async || Ok(client.get(b"").await.is_ok())).await?;
     (2..=HOSTS as u64).try_for_each(|id| start(hosts, id, args))?;
     until("all hosts to join", async || Ok(status(&client).await?.hosts.len() == HOSTS)).await?;
-    say(begun, format_args!("{HOSTS} hosts run, and one region has all keys"))?;
+    log(started, format_args!("{HOSTS} hosts run, and one region has all keys"))?;
 
     let bank = Bank::open(client.clone()).await?;
-    let mut tellers = JoinSet::new();
-    for name in 0..TELLERS {
+    let mut bank_clients = JoinSet::new();
+    for id in 0..BANK_CLIENTS {
         let bank = bank.clone();
-        tellers.spawn(async move { (name, bank.serve(name).await) });
+        bank_clients.spawn(async move { (id, bank.serve(id).await) });
     }
     let import = tokio::spawn(import(client.clone(), args.keys));
 
-    tokio::time::sleep(Duration::from_secs(3)).await; // lets the import get on
+    tokio::time::sleep(Duration::from_secs(3)).await; // lets the import make progress
     report.audit(&bank, "while keys are imported").await?;
     hosts.get_mut(2)?.kill().await?;
-    say(begun, "host 2 is killed")?;
+    log(started, "host 2 is killed")?;
     report.audit(&bank, "without host 2").await?;
     import.await.map_err(Failure::negative)??;
-    say(
-        begun,
+    log(
+        started,
         format_args!(
             "{} keys are imported, into {} regions",
             args.keys,
@@ -131,60 +134,63 @@ async fn show(args: &DemoArgs, hosts: &mut Cluster) -> Result<Exit> {
         ),
     )?;
     start(hosts, 2, args)?;
-    say(begun, "host 2 is back")?;
+    log(started, "host 2 is back")?;
 
     hosts.get_mut(3)?.pause()?;
-    say(begun, "host 3 is paused for 3 seconds")?;
-    tokio::time::sleep(Duration::from_secs(3)).await; // so long it stands still
+    log(started, "host 3 is paused for 3 seconds")?;
+    tokio::time::sleep(Duration::from_secs(3)).await; // the length of the pause
     report.audit(&bank, "while host 3 is paused").await?;
     hosts.get_mut(3)?.resume()?;
 
     start(hosts, HOSTS as u64 + 1, args)?;
     until("host 6 to join", async || Ok(status(&client).await?.hosts.len() == HOSTS + 1)).await?;
     client.ask_directory(|| Request::Wish(Wish::Leave(1, true))).await?;
-    say(begun, "host 6 joins, and host 1 is draining")?;
-    let has_left = async || {
+    log(started, "host 6 joins, and host 1 is draining")?;
+    let is_drained = async || {
         let hosts = status(&client).await?.hosts;
         Ok(hosts.iter().all(|host| host.id != 1 || host.regions == 0))
     };
-    until("host 1 to lose all regions", has_left).await?;
+    until("host 1 to drain", is_drained).await?;
     report.audit(&bank, "without host 1").await?;
     hosts.get_mut(1)?.kill().await?;
-    say(begun, "host 1 is drained and stopped")?;
+    log(started, "host 1 is drained and stopped")?;
 
     bank.close();
-    check(args, &client, &bank, tellers, (begun, report)).await
+    check(args, &client, &bank, bank_clients, (started, report)).await
 }
 
-/// Looks whether everything is there, and prints what was seen.
+/// Verifies all transactions and imported keys, and prints the results.
 async fn check(
     args: &DemoArgs,
     client: &Client<TokioRuntime, Grpc>,
     bank: &Bank,
-    mut tellers: JoinSet<(u64, (u64, u64))>,
-    (begun, mut report): (Instant, Report),
+    mut bank_clients: JoinSet<(u64, (u64, u64))>,
+    (started, mut report): (Instant, Report),
 ) -> Result<Exit> {
-    let (mut certain, mut open) = (0, 0);
-    while let Some(teller) = tellers.join_next().await {
-        let (name, done) = teller.map_err(Failure::negative)?;
+    let (mut committed, mut unknown) = (0, 0);
+    while let Some(result) = bank_clients.join_next().await {
+        let (id, done) = result.map_err(Failure::negative)?;
         report.check(
-            bank.has_all(name, done).await?,
-            format!("transactions of client {name} are lost, or were done twice"),
+            bank.has_all(id, done).await?,
+            format!("transactions of client {id} were lost or applied twice"),
         );
-        certain += done.0;
-        open += done.1;
+        committed += done.0;
+        unknown += done.1;
     }
     report.audit(bank, "at the end").await?;
     let found = count(client, args.keys).await?;
-    report.check(found == args.keys, format!("{found} of {} keys are there", args.keys));
+    report.check(found == args.keys, format!("{found} of {} keys were found", args.keys));
     let Status { regions, hosts, .. } = status(client).await?;
-    say(begun, format_args!("{certain} transactions, {open} of unknown outcome, {} audits", report.audits))?;
-    say(begun, format_args!("{found} keys in {} regions on {} hosts", regions.len(), hosts.len()))?;
-    for wrong in &report.wrong {
-        say(begun, format_args!("WRONG: {wrong}"))?;
+    log(
+        started,
+        format_args!("{committed} transactions, {unknown} of unknown outcome, {} audits", report.audits),
+    )?;
+    log(started, format_args!("{found} keys in {} regions on {} hosts", regions.len(), hosts.len()))?;
+    for violation in &report.violations {
+        log(started, format_args!("WRONG: {violation}"))?;
     }
-    say(begun, if report.wrong.is_empty() { "nothing is lost" } else { "the store has lost data" })?;
-    Ok(if report.wrong.is_empty() { Exit::Done } else { Exit::Negative })
+    log(started, if report.violations.is_empty() { "nothing is lost" } else { "the store has lost data" })?;
+    Ok(if report.violations.is_empty() { Exit::Done } else { Exit::Negative })
 }
 
 fn pair(number: u64) -> (Vec<u8>, Vec<u8>) {
@@ -193,9 +199,9 @@ fn pair(number: u64) -> (Vec<u8>, Vec<u8>) {
 
 async fn import(client: Client<TokioRuntime, Grpc>, keys: u64) -> Result<()> {
     let import = async |importer: u64| {
-        let first = (importer * PAIRS_AT_ONCE..keys).step_by((IMPORTERS * PAIRS_AT_ONCE) as usize);
+        let first = (importer * BATCH_PAIRS..keys).step_by((IMPORTERS * BATCH_PAIRS) as usize);
         for from in first {
-            let pairs = (from..keys.min(from + PAIRS_AT_ONCE)).map(pair);
+            let pairs = (from..keys.min(from + BATCH_PAIRS)).map(pair);
             client.put_all(pairs.map(|(key, value)| (key, Some(value))).collect()).await?;
         }
         Ok::<_, Failure>(())
@@ -203,7 +209,7 @@ async fn import(client: Client<TokioRuntime, Grpc>, keys: u64) -> Result<()> {
     try_join_all((0..IMPORTERS).map(import)).await.map(drop)
 }
 
-/// How many of the imported keys are there, with their values.
+/// Counts the imported keys that have their expected values.
 async fn count(client: &Client<TokioRuntime, Grpc>, keys: u64) -> Result<u64> {
     let found = client.scan(b"key", b"kez", usize::MAX).await?;
     let is_right = |(number, found): &(u64, (Vec<u8>, Vec<u8>))| *found == pair(*number);

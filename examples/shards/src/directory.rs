@@ -1,7 +1,8 @@
-//! `Directory`: what group 0 knows. Which regions there are and who keeps them, which hosts there are, which ids are free, and how late it is.
+//! `Directory`: the state of group 0, the placement driver. It holds region and host metadata, the id allocator and the
+//! timestamp oracle.
 //!
-//! The regions themselves are the truth, and the directory follows them: the leader of a region reports it when it has changed. What it is to
-//! do then says the [scheduler](crate::scheduler).
+//! The regions are the source of truth, and the directory may lag: each region's leader reports its changes. The
+//! [scheduler](crate::scheduler) then chooses the region's next step.
 
 use std::collections::BTreeMap;
 
@@ -11,31 +12,32 @@ use serde::{Deserialize, Serialize};
 use crate::region::{Key, Region};
 use crate::versions::{SPAN, Timestamp, from_millis};
 
-/// The group of the directory.
+/// The group id of the directory.
 pub const DIRECTORY: GroupId = 0;
 
-/// Hosts are called 1 to 999. The last three digits of a replica's id name its host.
+/// Host ids range from 1 to 999. A replica id modulo this is the id of its host.
 pub const HOSTS_MAX: u64 = 1000;
 
-/// A region, and who keeps it.
+/// A region and its replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("region info", "placement"))]
 pub struct Placed {
-    /// The region.
+    /// The key range and its version.
     pub region: Region,
-    /// Its replicas: whether each one votes.
+    /// Whether each replica is a voter, by replica id.
     pub replicas: BTreeMap<u64, bool>,
-    /// The entry of the log that says so. It grows with every change of the members.
+    /// The log index of this membership. It grows with every membership change.
     pub members_at: Index,
 }
 
-/// A host, as it has introduced itself.
+/// A host's registration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostInfo {
-    /// Where it is reached.
+    /// Its advertised address.
     pub address: String,
     /// Replicas of a region are kept in different zones where that is possible.
     pub zone: String,
-    /// It is to lose all that it has.
+    /// The host is draining: all its replicas are to move elsewhere.
     pub leaves: bool,
 }
 
@@ -43,48 +45,48 @@ pub struct HostInfo {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(alias("placement driver", "timestamp oracle"))]
 pub struct Directory {
-    /// By group. That of the directory itself is among them.
+    /// By group id, including the directory itself.
     pub regions: BTreeMap<GroupId, Placed>,
-    /// By number.
+    /// By host id.
     pub hosts: BTreeMap<u64, HostInfo>,
     next_id: u64,
-    /// The last time that was given to anybody.
+    /// The last timestamp that the oracle has issued.
     pub(crate) time: Timestamp,
 }
 
-/// A change of the directory.
+/// A command in the directory's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// A host introduces itself.
+    /// Registers or updates a host.
     Host(u64, HostInfo),
-    /// A region reports what it is.
+    /// Records a region's reported range and membership.
     Region(Placed),
-    /// Somebody needs so many ids that nobody has had.
+    /// Allocates this many unused ids.
     Ids(u64),
-    /// Somebody needs so many times, later than all that were given before.
+    /// Issues this many timestamps, each later than all earlier ones.
     Times(u64),
 }
 
-/// What comes of it.
+/// The response to a [`Command`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// It is done.
+    /// The command was applied.
     Done,
-    /// The directory knows better: this is newer, and overlaps.
+    /// The report was rejected as stale. This is the known region that supersedes it.
     Old(Placed),
-    /// The first of the ids. The others follow it.
+    /// The first of the consecutive ids.
     Ids(u64),
-    /// The first of the times. Each of the others is greater by 2.
+    /// The first timestamp. The others follow in steps of 2.
     Times(Timestamp),
 }
 
-/// The id of a replica on a host. `number` must never have been used.
+/// The id of a replica on `host`. `number` must never have been used.
 pub const fn replica_id(number: u64, host: u64) -> u64 {
     number * HOSTS_MAX + host
 }
 
 impl Placed {
-    /// Whether it says more than `other` about the same region. A version or a membership that is older says nothing.
+    /// Compares epochs: the range version or the membership is newer than in `other`, and neither is older.
     fn is_newer_than(&self, other: &Self) -> bool {
         let (new, old) = ((self.region.version, self.members_at), (other.region.version, other.members_at));
         old.0 <= new.0 && old.1 <= new.1 && old != new
@@ -102,7 +104,7 @@ impl Placed {
 }
 
 impl Directory {
-    /// Carries out a command that a leader has appended at `now`.
+    /// Applies a command whose entry has the log time `now`.
     pub(crate) fn apply(&mut self, now: LogTime, command: &Command) -> Answer {
         match command {
             Command::Host(id, info) => {
@@ -111,13 +113,13 @@ impl Directory {
             }
             Command::Region(placed) => self.report(placed),
             Command::Ids(count) => {
-                // Those below are for the first regions.
+                // Ids below 100 are reserved for bootstrap.
                 let first = self.next_id.max(100);
                 self.next_id = first + count;
                 Answer::Ids(first)
             }
             Command::Times(count) => {
-                // All are even.
+                // The oracle issues even timestamps; region leaders assign the odd ones.
                 let first = ((self.time / SPAN + 1) * SPAN).max(from_millis(now.as_millis()));
                 self.time = first + 2 * count.saturating_sub(1);
                 Answer::Times(first)
@@ -125,8 +127,8 @@ impl Directory {
         }
     }
 
-    /// Takes over what a region says of itself, unless something newer is known. Older regions that it overlaps are forgotten: until all parts
-    /// have reported, the keys between belong to nobody, which is better than a wrong answer.
+    /// Records a region's report unless it is stale, and drops the older regions that it overlaps. Until all their
+    /// successors have reported, some keys have no region, which is better than a wrong route.
     fn report(&mut self, placed: &Placed) -> Answer {
         let known = self.regions.get(&placed.region.id);
         if let Some(known) = known.filter(|known| !placed.is_newer_than(known)) {
@@ -151,12 +153,12 @@ impl Directory {
         Answer::Done
     }
 
-    /// The region that a key belongs to. `None` while it is being split, until both parts have reported.
+    /// The region that contains `key`. `None` after a split, until the key's half has reported.
     pub fn find(&self, key: &[u8]) -> Option<&Placed> {
         self.regions.values().find(|placed| placed.region.contains(key))
     }
 
-    /// All regions with keys, in the order of their keys.
+    /// All regions except the directory, by start key.
     pub fn map(&self) -> BTreeMap<&Key, &Placed> {
         let with_keys = self.regions.values().filter(|placed| placed.region.id != DIRECTORY);
         with_keys.map(|placed| (&placed.region.start, placed)).collect()
@@ -173,17 +175,18 @@ impl Directory {
         gaps
     }
 
-    /// Whether a replica is of no use any more, because it was replaced, or its region was joined to the one before it. `region` is what it knows, however
-    /// old that is, and `members_at` the entry of its log with the latest members.
+    /// Whether a replica is obsolete: it was removed, or its region was merged into the previous one. `region` is the
+    /// replica's own view, which may be stale, and `members_at` the log index of its latest membership.
+    #[doc(alias("is_obsolete"))]
     pub fn is_over(&self, replica: u64, region: &Region, members_at: Index) -> bool {
         let is_replaced = |now: &Placed| members_at < now.members_at && !now.replicas.contains_key(&replica);
-        // One that knows no members yet may be about to become one.
+        // A replica without a membership may be about to be added.
         let was_member = 0 < members_at;
-        was_member && self.regions.get(&region.id).is_some_and(is_replaced) || self.is_joined(region)
+        was_member && self.regions.get(&region.id).is_some_and(is_replaced) || self.is_merged(region)
     }
 
-    /// A region has its first key from its beginning to its end. So it is over as soon as another one has had that key at a later version.
-    fn is_joined(&self, region: &Region) -> bool {
+    /// A region keeps its start key for life. So it was merged if another region has that key at a later version.
+    fn is_merged(&self, region: &Region) -> bool {
         let has_its_keys = |other: &Placed| {
             let is_other = other.region.id != DIRECTORY && other.region.id != region.id;
             is_other && region.version < other.region.version && other.region.has(&region.start)
@@ -191,7 +194,7 @@ impl Directory {
         region.version != 0 && self.regions.values().any(has_its_keys)
     }
 
-    /// Where a host is reached.
+    /// The advertised address of a host.
     pub fn address(&self, host: u64) -> Option<&String> {
         self.hosts.get(&host).map(|info| &info.address)
     }
@@ -210,12 +213,12 @@ mod tests {
         directory.apply(LogTime::ZERO, &Command::Region(placed.clone())) == Answer::Done
     }
 
-    /// What is older in one thing is refused, even if it is newer in another.
+    /// A report is rejected if its version or its membership is older, even if the other is newer.
     #[test]
-    fn a_region_is_taken_over_when_nothing_about_it_is_old() {
+    fn rejects_report_with_stale_epoch() {
         let mut directory = Directory::default();
         let known = placed(7, ("a", "c"), 5, 5);
-        for (version, members_at, is_taken) in [
+        for (version, members_at, is_accepted) in [
             (5, 5, true),
             (5, 5, true),
             (4, 9, false),
@@ -227,7 +230,7 @@ mod tests {
             let next = placed(7, ("a", "c"), version, members_at);
             assert_eq!(
                 report(&mut directory, &next),
-                is_taken,
+                is_accepted,
                 "{version} {members_at} over {:?}",
                 directory.regions.get(&7)
             );
@@ -235,9 +238,9 @@ mod tests {
         assert!(!report(&mut directory, &known));
     }
 
-    /// A replica that is missing in a report is gone, and it may come back.
+    /// A report replaces the whole set of replicas.
     #[test]
-    fn the_replicas_of_a_region_are_those_of_its_latest_report() {
+    fn latest_report_replaces_replicas() {
         let mut directory = Directory::default();
         for (members_at, hosts) in [(1, 1..=3), (2, 1..=2), (3, 1..=3)] {
             let replicas: BTreeMap<u64, bool> = hosts.map(|host| (replica_id(4, host), true)).collect();
@@ -245,20 +248,20 @@ mod tests {
             assert!(report(&mut directory, &now));
             assert_eq!(directory.regions[&7].replicas, replicas);
         }
-        // All replicas that one knew have moved while its host was away. Nobody else could tell it that it is not needed any more.
+        // A replica that was removed while its host was down can learn that only from the directory.
         let Placed { region, .. } = placed(7, ("a", "c"), 5, 3);
         let [stays, is_gone] = [replica_id(4, 3), replica_id(4, 9)];
         assert!(directory.is_over(is_gone, &region, 2) && !directory.is_over(stays, &region, 2));
-        assert!(!directory.is_over(is_gone, &region, 3), "the directory may not have heard of it yet");
-        assert!(!directory.is_over(is_gone, &region, 0), "it is just being invited");
+        assert!(!directory.is_over(is_gone, &region, 3), "its addition may not be reported yet");
+        assert!(!directory.is_over(is_gone, &region, 0), "it is being added");
     }
 
     #[test]
-    fn thousands_of_regions_report_and_all_are_there() {
+    fn lists_thousands_of_reported_regions() {
         let mut directory = Directory::default();
         let regions = (0..2000_u64).map(|id| {
-            let borders = [id, id + 1].map(|border| format!("{border:04}"));
-            placed(1 + id, (&borders[0], &borders[1]), 1, 1)
+            let bounds = [id, id + 1].map(|bound| format!("{bound:04}"));
+            placed(1 + id, (&bounds[0], &bounds[1]), 1, 1)
         });
         let regions: Vec<Placed> = regions.collect();
         for round in 0..2 {
@@ -268,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_halves_of_a_region_report_in_any_order_and_until_both_have_the_rest_is_unknown() {
+    fn split_leaves_gap_until_both_halves_report() {
         for order in [[0, 1], [1, 0]] {
             let mut directory = Directory::default();
             assert!(report(&mut directory, &placed(7, ("", ""), 1, 1)));
@@ -287,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn after_many_splits_and_merges_each_key_is_in_one_region() {
+    fn each_key_has_one_region_after_splits_and_merges() {
         let mut directory = Directory::default();
         let mut regions = vec![Region::of_all_keys(1)];
         for number in 0..7_u8 {
@@ -310,15 +313,15 @@ mod tests {
         assert!(has_each_key_once(&directory));
         let ends: Vec<_> = directory.map().values().map(|placed| placed.region.end.clone()).collect();
         let starts: Vec<_> = directory.map().keys().skip(1).map(|start| (*start).clone()).collect();
-        assert_eq!(ends[..7], starts, "borders touch");
+        assert_eq!(ends[..7], starts, "the ranges are contiguous");
         for _ in 0..7 {
             let right = regions.remove(1).closed().unwrap();
             let joined = regions[0].joined(&right).unwrap();
             for region in [&right, &joined] {
                 let placed = Placed { region: region.clone(), replicas: BTreeMap::new(), members_at: 1 };
-                assert!(!directory.is_joined(&right) && report(&mut directory, &placed));
+                assert!(!directory.is_merged(&right) && report(&mut directory, &placed));
             }
-            assert!(directory.is_joined(&right) && !directory.is_joined(&joined));
+            assert!(directory.is_merged(&right) && !directory.is_merged(&joined));
             assert!(!report(
                 &mut directory,
                 &Placed { region: right, replicas: BTreeMap::new(), members_at: 9 }
@@ -330,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_and_times_are_given_once_and_times_grow_whatever_the_clock_does() {
+    fn ids_and_timestamps_increase_despite_clock_regression() {
         let mut directory = Directory::default();
         let mut apply = |ms, command| directory.apply(LogTime::from_millis(ms), &command);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Follows the replicas that leave a drained host.
+//! Tracks the progress of a drain.
 
 use std::time::Duration;
 

@@ -30,7 +30,7 @@ mod generated {
 /// How long a host may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most bytes of a question or an answer.
+/// The maximum size of a request or a response.
 const BYTES_MAX: usize = 64 << 20;
 
 /// The metadata key of a deployment id in hexadecimal: the sender's in a request, the host's in a rejection.
@@ -43,24 +43,24 @@ const CONTROL: [u8; 2] = [0x7f, 1];
 #[derive(Clone, Default)]
 pub struct Grpc {
     dialer: Dialer,
-    /// Other addresses at which hosts are reached.
-    detours: Arc<BTreeMap<String, String>>,
+    /// The address to dial instead of a host's advertised one.
+    overrides: Arc<BTreeMap<String, String>>,
     connections: Arc<Mutex<BTreeMap<String, ShardsClient<Channel>>>>,
 }
 
 impl Grpc {
-    /// With TLS, if there are certificates.
+    /// A transport that uses TLS if `tls` is given.
     pub fn new(tls: Option<Tls>) -> Self {
         Self { dialer: tls.into_iter().fold(Dialer::default(), Dialer::with_tls), ..Self::default() }
     }
 
-    /// Reaches these hosts at other addresses than their own.
+    /// Dials these hosts at other addresses than their advertised ones, such as tunnels or proxies.
     #[must_use]
-    pub fn via(self, detours: BTreeMap<String, String>) -> Self {
-        Self { detours: Arc::new(detours), ..self }
+    pub fn via(self, overrides: BTreeMap<String, String>) -> Self {
+        Self { overrides: Arc::new(overrides), ..self }
     }
 
-    /// A client of the store that begins with these hosts.
+    /// A client that discovers the store through these hosts.
     pub fn client(&self, hosts: Vec<String>) -> Client<TokioRuntime, Self> {
         Client::new(TokioRuntime, self.clone(), hosts)
     }
@@ -73,9 +73,9 @@ impl Grpc {
         if let Some(known) = self.connections().get(address) {
             return Ok(known.clone());
         }
-        let there = self.detours.get(address).map_or(address, String::as_str);
+        let target = self.overrides.get(address).map_or(address, String::as_str);
         let endpoint =
-            Endpoint::from_shared(format!("http://{there}")).map_err(|error| root_cause(&error))?;
+            Endpoint::from_shared(format!("http://{target}")).map_err(|error| root_cause(&error))?;
         let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true);
         let channel = tokio::time::timeout(CONNECT_TIMEOUT, self.dialer.connect(endpoint)).await;
         let channel = channel
@@ -195,7 +195,7 @@ impl fmt::Debug for Grpc {
     }
 }
 
-/// Answers what comes over gRPC.
+/// Passes gRPC requests to the server.
 struct Service<L>(Server<TokioRuntime, L, Grpc>);
 
 /// The service of a host, for [`Services`](openconsensus_network_grpc::Services).
@@ -205,8 +205,8 @@ pub(crate) fn service<L: Logs>(server: Server<TokioRuntime, L, Grpc>) -> ShardsS
 
 #[tonic::async_trait]
 impl<L: Logs> Shards for Service<L> {
-    async fn ask(&self, question: Call<Question>) -> Result<Response<Answer>, Status> {
-        let (metadata, _, Question { postcard }) = question.into_parts();
+    async fn ask(&self, call: Call<Question>) -> Result<Response<Answer>, Status> {
+        let (metadata, _, Question { postcard }) = call.into_parts();
         let undecodable = |error| Status::invalid_argument(format!("cannot decode the request: {error}"));
         let response = if let Some(control) = postcard.strip_prefix(&CONTROL) {
             let request = postcard::from_bytes(control).map_err(undecodable)?;

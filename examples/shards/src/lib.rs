@@ -16,17 +16,17 @@ pub mod client;
 mod clock;
 pub mod command;
 pub mod control;
+mod coordinator;
 mod dashboard;
 mod data_dir;
 pub mod demo;
-mod desk;
 pub mod directory;
 pub mod drain;
 mod faults;
 #[cfg(test)]
 mod golden;
 pub mod grpc;
-mod heat;
+mod hotspot;
 pub mod limits;
 pub mod load;
 mod merging;
@@ -49,7 +49,7 @@ pub mod versions;
 
 use openconsensus::TypeConfig;
 
-/// The types that the Raft groups of all regions have.
+/// The Raft type configuration of all regions and of the directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Shard;
 

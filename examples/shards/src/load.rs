@@ -1,4 +1,4 @@
-//! Clients that keep a store busy: for `shards bench`, and for the bank of the demonstration.
+//! Workloads: those of `shards bench`, and the bank of the demo.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,10 +15,10 @@ use crate::client::{Client, Error};
 use crate::grpc::Grpc;
 use crate::protocol::{Request, Wish};
 
-/// A client of hosts that are reached over gRPC.
+/// A client that connects over gRPC.
 pub type GrpcClient = Client<TokioRuntime, Grpc>;
 
-/// What clients do.
+/// A benchmark workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Work {
     /// Set a key
@@ -53,35 +53,36 @@ pub struct BenchArgs {
     duration: Duration,
 }
 
-/// Keys that are spread evenly, whatever their number.
+/// Hashes a number, so that any count of keys is spread evenly over the key space.
 fn key(number: u64) -> Vec<u8> {
     format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)).into_bytes()
 }
 
-/// Runs the clients, and prints how much they have done and how long it took.
+/// Runs the benchmark, and prints throughput and latency.
 pub(crate) async fn bench(args: BenchArgs) -> Result<Exit> {
     let client = args.store.client()?;
-    // One request ahead, so that a wrong address is an error.
+    // Fails early if the store is unreachable.
     client.get(b"").await?;
     let until = Instant::now() + args.duration;
     let run = async || {
-        let (mut times, mut failures) = (Vec::new(), Vec::new());
+        let (mut latencies, mut failures) = (Vec::new(), Vec::new());
         while Instant::now() < until {
             match work(&client, &args).await {
-                Ok(took) => times.push(took),
+                Ok(took) => latencies.push(took),
                 Err(error) => failures.push(error),
             }
         }
-        Ok::<_, Failure>((times, failures))
+        Ok::<_, Failure>((latencies, failures))
     };
-    // Each would take the splits of others for its own.
+    // With several clients, each would measure the others' splits too.
     let clients = if matches!(args.work, Work::Split) { 1 } else { args.clients };
     let done = try_join_all((0..clients).map(|_| run())).await?;
-    let (times, failures): (Vec<_>, Vec<_>) = done.into_iter().unzip();
-    let (mut times, failures) = (times.concat(), failures.concat());
-    times.sort_unstable();
-    let at = |share: f64| times.get((times.len() as f64 * share) as usize).copied().unwrap_or_default();
-    let per_second = times.len() as f64 / args.duration.as_secs_f64();
+    let (latencies, failures): (Vec<_>, Vec<_>) = done.into_iter().unzip();
+    let (mut latencies, failures) = (latencies.concat(), failures.concat());
+    latencies.sort_unstable();
+    let at =
+        |share: f64| latencies.get((latencies.len() as f64 * share) as usize).copied().unwrap_or_default();
+    let per_second = latencies.len() as f64 / args.duration.as_secs_f64();
     write_line(format_args!(
         "{per_second:.0} a second, median {:?}, 99 of 100 within {:?}, {} failed",
         at(0.5),
@@ -94,9 +95,9 @@ pub(crate) async fn bench(args: BenchArgs) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Does one thing, and returns how long it took.
+/// Performs one operation, and returns its latency.
 async fn work(client: &GrpcClient, args: &BenchArgs) -> Result<Duration, Error> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let key = || key(fastrand::u64(..args.keys));
     let value = || Some(vec![7; args.value_size]);
     match args.work {
@@ -110,40 +111,41 @@ async fn work(client: &GrpcClient, args: &BenchArgs) -> Result<Duration, Error> 
         }
         Work::Split => return split(client, &key(), value()).await,
     }
-    Ok(begun.elapsed())
+    Ok(started.elapsed())
 }
 
-/// Splits a region before a key, and returns how long the write to this key took that met the split.
+/// Splits a region before `key`, and returns the latency of the first write to that key that is redirected to the new
+/// region.
 async fn split(client: &GrpcClient, key: &[u8], value: Option<Vec<u8>>) -> Result<Duration, Error> {
     client.put(key, value.clone()).await?;
     let old = client.region(key);
     client.ask_directory(|| Request::Wish(Wish::Split(key.into()))).await?;
-    let given_up = Instant::now() + SPLIT_TIMEOUT;
-    while Instant::now() < given_up {
-        let begun = Instant::now();
+    let deadline = Instant::now() + SPLIT_TIMEOUT;
+    while Instant::now() < deadline {
+        let started = Instant::now();
         client.put(key, value.clone()).await?;
         if client.region(key) != old {
-            return Ok(begun.elapsed());
+            return Ok(started.elapsed());
         }
     }
     Err(Error::Unavailable("the region was not split".into()))
 }
 
-/// So long it waits for a split.
+/// How long the benchmark waits for a split.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Accounts between which clients move money. There is never more or less of it.
+/// Accounts between which clients transfer money. The total balance is invariant.
 #[derive(Clone, Debug)]
 pub struct Bank {
     client: GrpcClient,
-    is_over: Arc<AtomicBool>,
+    is_closed: Arc<AtomicBool>,
     moved: Arc<AtomicU64>,
 }
 
 const ACCOUNTS: u64 = 100;
-const EACH: u64 = 1000;
+const INITIAL_BALANCE: u64 = 1000;
 
-/// They are spread over all regions.
+/// The key of an account. Accounts are spread over the key space.
 fn account(number: u64) -> Vec<u8> {
     [key(number), b" account".to_vec()].concat()
 }
@@ -153,48 +155,50 @@ fn amount(value: Option<Vec<u8>>) -> u64 {
 }
 
 impl Bank {
-    /// Gives each account its first money.
+    /// Creates the accounts with their initial balance.
     ///
     /// # Errors
     ///
     /// As for [`Client::put_all`].
     pub async fn open(client: GrpcClient) -> Result<Self, Error> {
-        let accounts = (0..ACCOUNTS).map(|number| (account(number), Some(EACH.to_string().into_bytes())));
+        let accounts =
+            (0..ACCOUNTS).map(|number| (account(number), Some(INITIAL_BALANCE.to_string().into_bytes())));
         client.put_all(accounts.collect()).await?;
-        Ok(Self { client, is_over: Arc::default(), moved: Arc::default() })
+        Ok(Self { client, is_closed: Arc::default(), moved: Arc::default() })
     }
 
-    /// Moves money until the bank is closed. Returns how often it was certainly moved, and how often perhaps.
+    /// Runs transfers as client `name` until the bank is closed. Returns how many committed, and how many have an
+    /// unknown outcome.
     pub async fn serve(self, name: u64) -> (u64, u64) {
         let counter = format!("counter{name}").into_bytes();
-        let (mut certain, mut open) = (0, 0);
-        while !self.is_over.load(Ordering::Relaxed) {
-            match self.move_some(&counter).await {
-                Ok(()) => certain += 1,
-                Err(Error::Unknown) => open += 1,
-                // Nothing has happened.
+        let (mut committed, mut unknown) = (0, 0);
+        while !self.is_closed.load(Ordering::Relaxed) {
+            match self.transfer(&counter).await {
+                Ok(()) => committed += 1,
+                Err(Error::Unknown) => unknown += 1,
+                // The transaction had no effect.
                 Err(Error::Conflict(_) | Error::Unavailable(_)) => {}
             }
-            self.moved.store(self.moved.load(Ordering::Relaxed).max(certain), Ordering::Relaxed);
+            self.moved.store(self.moved.load(Ordering::Relaxed).max(committed), Ordering::Relaxed);
         }
-        (certain, open)
+        (committed, unknown)
     }
 
-    async fn move_some(&self, counter: &[u8]) -> Result<(), Error> {
+    async fn transfer(&self, counter: &[u8]) -> Result<(), Error> {
         let [from, to] = [0, 1].map(|_| account(fastrand::u64(..ACCOUNTS)));
         let mut transaction = self.client.begin().await?;
-        let (has, sum) = (amount(transaction.get(&from).await?), fastrand::u64(1..20));
-        if sum <= has {
-            transaction.put(&from, Some((has - sum).to_string().into_bytes()));
-            let has = amount(transaction.get(&to).await?);
-            transaction.put(&to, Some((has + sum).to_string().into_bytes()));
+        let (balance, sum) = (amount(transaction.get(&from).await?), fastrand::u64(1..20));
+        if sum <= balance {
+            transaction.put(&from, Some((balance - sum).to_string().into_bytes()));
+            let balance = amount(transaction.get(&to).await?);
+            transaction.put(&to, Some((balance + sum).to_string().into_bytes()));
         }
         let count = amount(transaction.get(counter).await?);
         transaction.put(counter, Some((count + 1).to_string().into_bytes()));
         transaction.commit().await.map(drop)
     }
 
-    /// Whether all money is there, at one moment.
+    /// Whether the total balance is correct in one snapshot.
     ///
     /// # Errors
     ///
@@ -205,21 +209,22 @@ impl Bank {
             let transaction = &transaction;
             async move { transaction.get(&account(number)).await.map(amount) }
         });
-        Ok(try_join_all(amounts).await?.into_iter().sum::<u64>() == ACCOUNTS * EACH)
+        Ok(try_join_all(amounts).await?.into_iter().sum::<u64>() == ACCOUNTS * INITIAL_BALANCE)
     }
 
-    /// Whether a client's transactions have all happened, and no others.
+    /// Whether client `name`'s counter matches the result of [`serve`](Self::serve): no transaction was lost or applied
+    /// twice.
     ///
     /// # Errors
     ///
     /// The request timed out.
-    pub async fn has_all(&self, name: u64, (certain, open): (u64, u64)) -> Result<bool, Error> {
+    pub async fn has_all(&self, name: u64, (committed, unknown): (u64, u64)) -> Result<bool, Error> {
         let count = amount(self.client.get(format!("counter{name}").as_bytes()).await?);
-        Ok((certain..=certain + open).contains(&count))
+        Ok((committed..=committed + unknown).contains(&count))
     }
 
-    /// Ends all clients after the transactions that they have begun.
+    /// Stops all clients after their current transactions.
     pub fn close(&self) {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.is_closed.store(true, Ordering::Relaxed);
     }
 }

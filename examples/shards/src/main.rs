@@ -1,4 +1,4 @@
-//! `shards`: host, client and tool of a sharded key-value store.
+//! `shards`: server, client and admin tool of a sharded key-value store.
 
 use std::process::ExitCode;
 

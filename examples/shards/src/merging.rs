@@ -1,11 +1,13 @@
-//! How a region gets the keys of the next region.
+//! Merges a region (right) into the previous one (left).
 //!
-//! The next region closes for good: from then on nobody reads or writes there, and at most old versions are still forgotten. So it does not matter who
-//! fetches what it has, or how often, or on which hosts the two regions are. One entry of the other region's log has all of it. That region takes it if the
-//! closed one is still its next, which is true once only.
+//! The right region closes permanently: it serves no more reads or writes, and only GC may still change its data. Any
+//! host can therefore fetch that data, any number of times, and the two regions need not share hosts. One entry in the
+//! left region's log carries all of it. The entry applies only while the closed region is still the next one, so at
+//! most once.
 //!
-//! Example: host 3 leads region 7, is told by region 8 all that it has, and dies. Another host leads region 7 and does the same. Should the entry of host 3
-//! arrive after all, the next region is 9 by then, and nothing happens.
+//! Example: host 3 leads region 7, fetches the data of region 8, proposes the entry and crashes. The next leader of
+//! region 7 completes the merge. If both entries commit, the later one finds that the next region is 9, and has no
+//! effect.
 
 use std::io;
 
@@ -19,7 +21,7 @@ use crate::scheduler::MERGED_BYTES_MAX;
 use crate::server::write;
 use crate::store::{Contents, Store};
 
-/// Closes a region, and returns what it has. `raft` leads it.
+/// Closes the region that `raft` leads, and returns its data.
 pub(crate) async fn close(raft: &Raft<Shard>, region: GroupId, store: &Store) -> Result<Reply, Failure> {
     write(raft, Command::Close { bytes_max: MERGED_BYTES_MAX }).await?;
     let contents = || {
@@ -31,27 +33,27 @@ pub(crate) async fn close(raft: &Raft<Shard>, region: GroupId, store: &Store) ->
     contents().map_err(|error: io::Error| Failure::Unavailable(error.to_string()))?.ok_or(Failure::NotHere)
 }
 
-/// Closes the region after another one, and gives that one its keys. `raft` leads that one.
+/// Closes the region `right`, and merges it into the previous region, which `raft` leads.
 pub(crate) async fn merge<R: AsyncRuntime, T: Transport>(
     client: &Client<R, T>,
     raft: &Raft<Shard>,
-    behind: GroupId,
+    right: GroupId,
     hosts: &[String],
 ) -> Result<(), String> {
-    let mut refusal = format!("region {behind} is unreachable");
+    let mut last_error = format!("region {right} is unreachable");
     for host in hosts {
-        let contents = match client.transport().ask(host, Request::Close(behind)).await {
+        let contents = match client.transport().ask(host, Request::Close(right)).await {
             Ok(Reply::Closed(contents)) => contents,
             Ok(reply) => return Err(format!("unexpected response: {reply:?}")),
             Err(failure) => {
-                refusal = failure.to_string();
+                last_error = failure.to_string();
                 continue;
             }
         };
-        // Asked for after the region is closed: nobody has read it at a later time.
+        // Fetched after the close, so it is later than every read of the closed region.
         let now = client.time().await.map_err(|error| error.to_string())?;
         let joined = write(raft, Command::Join { now, right: contents }).await;
         return joined.map(drop).map_err(|failure| failure.to_string());
     }
-    Err(refusal)
+    Err(last_error)
 }

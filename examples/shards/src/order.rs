@@ -1,4 +1,5 @@
-//! `Order`: what the directory asks of a region. The leader of the region carries it out. An order may come again, and then does no harm.
+//! `Order`: a scheduling step that the directory sends to a region's leader, like an operator in TiKV's PD. Orders are
+//! idempotent, because the directory repeats them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,59 +20,59 @@ use crate::protocol::Transport;
 use crate::region::Key;
 use crate::store::Store;
 
-/// A new replica gets so long for all data of its region.
+/// How long a new replica may take to catch up.
 const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How often the wait for a new replica checks whether it is stuck.
 const COPY_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Something that a region is to do.
+/// A scheduling step for a region's leader to execute.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(alias("operator"))]
 pub enum Order {
-    /// To get a replica, which is reached there.
+    /// Add the replica with this id and address.
     Add(u64, String),
-    /// To lose a replica.
+    /// Remove this replica.
     Remove(u64),
-    /// To get a replica in place of another one: the old one, the new one, and where that is reached.
+    /// Replace a replica: the old id, the new id and the new address.
     Replace(u64, u64, String),
-    /// To be led by this replica.
+    /// Transfer leadership to this replica.
     Lead(u64),
-    /// To get the keys of the next region, which is reached on these hosts.
+    /// Merge the next region, which has replicas at these addresses, into this one.
     Merge(GroupId, Vec<String>),
-    /// To become two.
+    /// Split the region in two.
     Split {
-        /// The version that it has. If it has another one, it is done.
+        /// The region's expected version. At any other version the order has no effect.
         version: u64,
-        /// The first key of the new region. `None`: where it halves the data.
+        /// The first key of the new region. `None` splits at the middle of the data.
         key: Option<Key>,
-        /// The new region.
+        /// The group id of the new region.
         group: GroupId,
-        /// For the ids of its replicas: nobody has used it.
+        /// An unused number, from which the new replicas' ids are derived.
         number: u64,
     },
 }
 
-/// The id of a replica that a split makes on a host. Others are even.
+/// The id of a replica that a split creates on `host`. Its number is odd, and that of every other replica is even.
 fn split_replica(number: u64, host: u64) -> u64 {
     replica_id(2 * number + 1, host)
 }
 
-/// The id of a replica that is added on a host.
+/// The id of a replica that a membership change adds on `host`.
 pub(crate) fn added_replica(number: u64, host: u64) -> u64 {
     replica_id(2 * number, host)
 }
 
-/// Whether a split makes the replica of this name, with its data, and nobody else.
+/// Whether only a split may create this replica, because it takes its data from the parent region.
 pub(crate) fn comes_from_split(id: u64) -> bool {
     id / HOSTS_MAX % 2 == 1
 }
 
-/// Also a replica that was to take the place of another one and does not have all data yet: this change ends that, and whoever it does not name would
-/// never vote.
+/// Makes all `nodes` voters. That includes a learner that is still catching up as a replacement: this change supersedes
+/// the replacement, so nothing else would promote it.
 ///
 /// A voter that shares its host with a newer replica is being rebuilt, and is left out.
-fn all_vote(nodes: BTreeMap<u64, String>) -> MembershipChange<Shard> {
+fn all_voters(nodes: BTreeMap<u64, String>) -> MembershipChange<Shard> {
     let newest: BTreeMap<u64, (u64, String)> =
         nodes.into_iter().map(|node| (node.0 % HOSTS_MAX, node)).collect();
     let nodes: BTreeMap<u64, String> = newest.into_values().collect();
@@ -82,21 +83,23 @@ impl fmt::Display for Order {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let host = |replica: &u64| replica % HOSTS_MAX;
         match self {
-            Self::Add(replica, _) => write!(f, "gets a replica on host {}", host(replica)),
-            Self::Remove(replica) => write!(f, "loses its replica on host {}", host(replica)),
+            Self::Add(replica, _) => write!(f, "is adding a replica on host {}", host(replica)),
+            Self::Remove(replica) => write!(f, "is removing its replica on host {}", host(replica)),
             Self::Replace(old, new, _) if host(old) == host(new) => {
-                write!(f, "rebuilds its replica on host {}", host(new))
+                write!(f, "is rebuilding its replica on host {}", host(new))
             }
-            Self::Replace(old, new, _) => write!(f, "moves from host {} to host {}", host(old), host(new)),
-            Self::Lead(replica) => write!(f, "is to be led by host {}", host(replica)),
-            Self::Merge(region, _) => write!(f, "gets the keys of region {region}"),
-            Self::Split { .. } => write!(f, "is split"),
+            Self::Replace(old, new, _) => {
+                write!(f, "is moving a replica from host {} to host {}", host(old), host(new))
+            }
+            Self::Lead(replica) => write!(f, "is transferring leadership to host {}", host(replica)),
+            Self::Merge(region, _) => write!(f, "is merging with region {region}"),
+            Self::Split { .. } => write!(f, "is splitting"),
         }
     }
 }
 
 impl Order {
-    /// The host that must be there for it.
+    /// The target host, which must be up for the order to complete.
     pub(crate) fn host(&self) -> Option<u64> {
         match self {
             Self::Add(id, _) | Self::Replace(_, id, _) | Self::Lead(id) => Some(id % HOSTS_MAX),
@@ -104,8 +107,8 @@ impl Order {
         }
     }
 
-    /// What a region has, and who leads it, when this is carried out.
-    pub(crate) fn expect(&self, replicas: &mut BTreeMap<u64, bool>, leader: &mut u64) {
+    /// Updates `replicas` and `leader` to what they will be once the order completes.
+    pub(crate) fn project(&self, replicas: &mut BTreeMap<u64, bool>, leader: &mut u64) {
         match self {
             Self::Add(id, _) => drop(replicas.insert(*id, true)),
             Self::Remove(id) => drop(replicas.remove(id)),
@@ -143,12 +146,12 @@ impl Order {
         }
     }
 
-    /// Carries it out. `raft` leads the region, and the directory knew its membership of index `members_at`.
+    /// Executes the order. `raft` leads the region, and the directory decided on its membership at index `members_at`.
     ///
     /// # Errors
     ///
-    /// Why it is not done, for people. It will come again if it is still wanted.
-    pub(crate) async fn carry_out<R: AsyncRuntime, T: Transport>(
+    /// A human-readable reason. The directory repeats the order if it still applies.
+    pub(crate) async fn execute<R: AsyncRuntime, T: Transport>(
         &self,
         raft: &Raft<Shard>,
         (region, members_at): (GroupId, Index),
@@ -163,7 +166,7 @@ impl Order {
             Self::Add(id, address) => {
                 let mut nodes = members.nodes().clone();
                 nodes.insert(*id, address.clone());
-                raft.change_membership(all_vote(nodes), Some(log_id))
+                raft.change_membership(all_voters(nodes), Some(log_id))
                     .await
                     .map(drop)
                     .map_err(|error| text(&error))
@@ -171,7 +174,7 @@ impl Order {
             Self::Remove(id) if members.is_member(*id) => {
                 let mut nodes = members.nodes().clone();
                 nodes.remove(id);
-                raft.change_membership(all_vote(nodes), Some(log_id))
+                raft.change_membership(all_voters(nodes), Some(log_id))
                     .await
                     .map(drop)
                     .map_err(|error| text(&error))
@@ -185,7 +188,7 @@ impl Order {
                 raft.transfer_leadership(Some(*id)).await.map(drop).map_err(|error| text(&error))
             }
             Self::Remove(_) | Self::Replace(..) => Ok(()),
-            Self::Merge(behind, hosts) => merge(client, raft, *behind, hosts).await,
+            Self::Merge(right, hosts) => merge(client, raft, *right, hosts).await,
             Self::Split { version, key, group, number } => {
                 let key = key.clone();
                 let border = store.read_in_background(move |view| {
@@ -212,7 +215,7 @@ impl Order {
                         Ok(())
                     }
                     Ok(_) => Ok(()),
-                    Err(refused) => Err(refused.to_string()),
+                    Err(rejection) => Err(rejection.to_string()),
                 }
             }
         }

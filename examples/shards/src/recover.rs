@@ -116,12 +116,12 @@ async fn build(dir: &Path, address: &str, pieces: &[Piece<'_>], issued: Timestam
         tables.put_time(time)
     };
     store.write(true, describe).await?;
-    let found = async |group| {
+    let bootstrap = async |group| {
         let (log, machine) = replicas.open(group, id).await?;
         recover_cluster(id, address.to_owned(), TokioRuntime, log, machine).await.map_err(Failure::fatal)
     };
-    found(FIRST_REGION).await?;
-    let deployment = DeploymentId::new(found(DIRECTORY).await?.bits());
+    bootstrap(FIRST_REGION).await?;
+    let deployment = DeploymentId::new(bootstrap(DIRECTORY).await?.bits());
     store.identify(Identity { deployment: Some(deployment), ..Identity::new(&TokioRuntime) }).await?;
     Ok(deployment)
 }

@@ -24,7 +24,7 @@ pub struct Blocker {
     pub region: Option<GroupId>,
     /// `false` if the region's state could not be established.
     pub certain: bool,
-    /// For people.
+    /// A human-readable explanation.
     pub reason: String,
 }
 
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_needed_while_another_voter_does_not_work() {
+    fn host_is_needed_while_another_voter_is_unhealthy() {
         let (mut overview, mut survey) = healthy();
         assert!((1..=4).all(|host| regions(host, &overview, &survey).is_empty()));
         survey.confirmed.get_mut(&2).unwrap().working.remove(&3);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_not_confirmed_blocks_every_host() {
+    fn unconfirmed_region_blocks_every_host() {
         let (mut overview, mut survey) = healthy();
         survey.confirmed.get_mut(&1).unwrap().replicas = None;
         survey.confirmed.remove(&2);

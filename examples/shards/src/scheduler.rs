@@ -1,7 +1,8 @@
-//! The scheduler: decides what a region is to do, so that all have enough replicas on hosts that live, and hosts have as much to do as others.
+//! The scheduler: chooses each region's next step, to keep all regions fully replicated on live hosts and to balance
+//! data and load.
 //!
-//! It is a function of what the directory knows, and remembers nothing. [`decide`] always says why, also if there is nothing to do: that is
-//! what `shards why` prints.
+//! It is a pure function of the directory's view. [`decide`] always gives a reason, even if it plans nothing; `shards
+//! why` prints it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,37 +19,39 @@ mod repair;
 
 use repair::repair;
 
-/// A host that has said nothing for so long gets no replicas and no leaderships.
-pub(crate) const SILENT: Duration = Duration::from_secs(3);
+/// A host that has been silent for this long receives no replicas and no leaderships.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// How long a host may be silent before it is down. A long election timeout means that the operator expects long pauses.
-pub(crate) fn silent_after(election_timeout_ms: u64) -> Duration {
-    SILENT.max(6 * Duration::from_millis(election_timeout_ms))
+pub(crate) fn down_after(election_timeout_ms: u64) -> Duration {
+    SILENCE_MAX.max(6 * Duration::from_millis(election_timeout_ms))
 }
 
-/// What each region counts with beside its data, so that hosts with many empty regions are not taken for empty.
-const BYTES_OF_REGION: u64 = 1 << 20;
+/// Added to each region's size, so that a host with many empty regions does not count as empty.
+const REGION_BASE_BYTES: u64 = 1 << 20;
 
-/// What each region counts with beside its requests in a second, so that hosts lead equally many if nobody asks for anything.
-const LOAD_OF_REGION: u64 = 64;
+/// Added to each region's requests per second, so that leaders are balanced in an idle store too.
+const REGION_BASE_LOAD: u64 = 64;
 
-/// A region that is joined to its neighbour has fewer bytes than these: they go into one entry of the neighbour's log.
+/// A region must be smaller than this to merge, because its data goes into one entry of its neighbour's log.
 pub(crate) const MERGED_BYTES_MAX: u64 = 1 << 20;
 
-/// What the scheduler is to reach.
+/// The scheduler's targets and thresholds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("scheduler config"))]
 pub struct Goals {
-    /// How many replicas a region has.
+    /// The replication factor.
     pub replicas: usize,
-    /// Regions with more bytes are split.
+    /// A region with more bytes is split.
     pub region_bytes_max: u64,
-    /// Regions with more requests in a second are split.
+    /// A region with more requests per second is split.
     pub region_load_max: u64,
-    /// A region that has been small for so long is joined to the one before it.
+    /// A region that has been small and idle for this long merges into the previous one.
     pub merge_after: Duration,
-    /// Replicas on a host that has been silent for so long are replaced.
+    /// The replicas of a host that has been silent for this long are replaced.
     pub gone_after: Duration,
-    /// For so long everybody can read what a key was. No transaction may take half of it, and no client may repeat a request for so long.
+    /// How long MVCC versions stay readable. A transaction must commit within half of it, and a client must stop
+    /// retrying a request before it ends.
     pub kept_for: Duration,
 }
 
@@ -65,50 +68,52 @@ impl Default for Goals {
     }
 }
 
-/// What the leader of a region reports, beside what the directory remembers.
+/// The part of a region leader's report that the directory keeps only in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("region heartbeat"))]
 pub struct Condition {
-    /// The replica that leads.
+    /// The leader's replica id.
     pub leader: u64,
-    /// Since when it does. What another one says of an earlier term is old.
+    /// The leader's term. The directory ignores a condition from an earlier term.
     pub term: Term,
-    /// The size of its data, about.
+    /// The approximate size of the region's data.
     pub bytes: u64,
-    /// It has a single key, and cannot be split.
+    /// The region has a single key, and cannot be split.
     pub has_one_key: bool,
-    /// How many requests it gets in a second, about.
+    /// Approximate requests per second.
     pub load: u64,
-    /// Where its requests are halved, if it has more than it should.
+    /// The key that would halve the load, if the load exceeds [`Goals::region_load_max`].
     pub hot: Option<Key>,
-    /// Replicas that do not have all of it.
+    /// The learners, which are still catching up.
     pub lagging: BTreeSet<u64>,
     /// Replicas that make no progress: they are unreachable or stalled, or have lost their data.
     pub silent: BTreeSet<u64>,
-    /// The start of the oldest transaction that has locked a key for long, if there is one.
+    /// The start timestamp of the oldest transaction with a long-held lock, if there is one.
     pub old_lock: Option<Timestamp>,
 }
 
-/// For how long something has been so.
+/// How long hosts, replicas and regions have been in states that trigger scheduling.
 #[derive(Clone, Debug, Default)]
 pub struct Ages {
-    /// Nobody has heard of a host.
+    /// How long each host has been silent.
     pub silent_hosts: BTreeMap<u64, Duration>,
-    /// The leader of a region has not heard of a replica.
+    /// How long each replica has been unhealthy, by region and replica id.
     pub silent_replicas: BTreeMap<(GroupId, u64), Duration>,
-    /// A region has been small, and nobody has used it.
+    /// How long each region has been small and idle.
     pub small_regions: BTreeMap<GroupId, Duration>,
 }
 
-/// All that is known at a moment.
+/// The scheduler's input: a snapshot of the directory's view.
 #[derive(Clone, Debug)]
+#[doc(alias("cluster view"))]
 pub struct Known {
     directory: Directory,
     regions: BTreeMap<GroupId, Condition>,
     ages: Ages,
     goals: Goals,
-    /// Whether small differences between hosts count too.
+    /// Whether balancing also evens out small differences between hosts.
     is_exact: bool,
-    /// How many bytes each host has, and how many requests it gets for the regions that it leads.
+    /// By host: the bytes of its replicas, and the requests per second of the regions that it leads.
     loads: BTreeMap<u64, (u64, u64)>,
     full_hosts: BTreeSet<u64>,
     /// Missing replicas that a new one can replace on the same host.
@@ -120,37 +125,37 @@ pub struct Known {
     recovering_hosts: BTreeSet<u64>,
 }
 
-/// What a region is to do next.
+/// A region's next step. The directory turns it into an [`Order`](crate::order::Order).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Plan {
-    /// To get a replica on this host.
+    /// Add a replica on this host.
     Add(u64),
-    /// To bring the data of this replica up to date and let it vote.
+    /// Promote this learner once it has caught up.
     Promote(u64),
-    /// To lose this replica.
+    /// Remove this replica.
     Remove(u64),
-    /// To get a replica on a host in place of another one: first the replica, then the host.
+    /// Replace a replica (first field) with a new one on a host (second field).
     Replace(u64, u64),
-    /// To be led by this replica.
+    /// Transfer leadership to this replica.
     Lead(u64),
-    /// To get the keys of the next region.
+    /// Merge the next region into this one.
     Merge,
-    /// To become two: before this key, or where it halves the data.
+    /// Split before this key, or at the middle of the data.
     Split(Option<Key>),
 }
 
-/// What a region is to do, and why.
+/// The scheduler's plan for a region, and its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// `None`: nothing.
+    /// `None` if there is nothing to do, or nothing can be done.
     pub plan: Option<Plan>,
-    /// For people.
+    /// A human-readable explanation.
     pub reason: String,
 }
 
 impl Known {
-    /// What is remembered, what leaders have reported last, for how long things have been so, and what is to be reached: with `is_exact` also that small
-    /// differences between hosts vanish.
+    /// Combines the directory's state with the leaders' latest reports. With `is_exact`, balancing also evens out small
+    /// differences between hosts.
     pub fn new(
         directory: Directory,
         regions: BTreeMap<GroupId, Condition>,
@@ -177,7 +182,7 @@ impl Known {
             placed.hosts().for_each(|host| loads.entry(host).or_default().0 += bytes);
         }
         for condition in known.regions.values() {
-            loads.entry(condition.leader % HOSTS_MAX).or_default().1 += LOAD_OF_REGION + condition.load;
+            loads.entry(condition.leader % HOSTS_MAX).or_default().1 += REGION_BASE_LOAD + condition.load;
         }
         known.loads = loads;
         known
@@ -220,17 +225,17 @@ impl Known {
         self.ages.silent_hosts.get(&host).copied().unwrap_or(Duration::MAX)
     }
 
-    /// Whether a host may get something.
-    fn is_well(&self, host: u64) -> bool {
-        self.silence(host) < SILENT
+    /// Whether a host may receive replicas and leaderships.
+    fn is_schedulable(&self, host: u64) -> bool {
+        self.silence(host) < SILENCE_MAX
             && !self.full_hosts.contains(&host)
             && self.host(host).is_some_and(|info| !info.leaves)
     }
 
-    /// Whether a host is to lose what it has, and why.
-    fn is_given_up(&self, host: u64) -> Option<&'static str> {
+    /// Why all replicas must move off a host, if they must.
+    fn eviction_cause(&self, host: u64) -> Option<&'static str> {
         match self.host(host) {
-            Some(info) if info.leaves => Some("leaves"),
+            Some(info) if info.leaves => Some("is draining"),
             _ if self.goals.gone_after <= self.silence(host) => Some("is gone"),
             _ if self.full_hosts.contains(&host) => Some("is full"),
             _ => None,
@@ -238,72 +243,73 @@ impl Known {
     }
 
     fn bytes(&self, region: GroupId) -> u64 {
-        BYTES_OF_REGION + self.regions.get(&region).map_or(0, |condition| condition.bytes)
+        REGION_BASE_BYTES + self.regions.get(&region).map_or(0, |condition| condition.bytes)
     }
 
-    /// How much data a host has.
-    fn data(&self, host: u64) -> u64 {
+    /// The weighted size of a host's replicas.
+    fn host_bytes(&self, host: u64) -> u64 {
         self.loads.get(&host).map_or(0, |(bytes, _)| *bytes)
     }
 
-    /// How many requests a host gets.
-    fn requests(&self, host: u64) -> u64 {
-        self.loads.get(&host).map_or(0, |(_, requests)| *requests)
+    /// The weighted load of the regions that a host leads.
+    fn host_load(&self, host: u64) -> u64 {
+        self.loads.get(&host).map_or(0, |(_, load)| *load)
     }
 
-    /// Whether something of this size should go from one host to another. For a small difference it would soon have to go back.
-    fn is_better(&self, size: u64, (here, there): (u64, u64), difference_min: u64) -> bool {
-        there + size + if self.is_exact { 0 } else { difference_min } < here
+    /// Whether moving `size` narrows the gap between two hosts by enough. Without `difference_min`, small fluctuations
+    /// would move it back.
+    fn is_worth_moving(&self, size: u64, (source, destination): (u64, u64), difference_min: u64) -> bool {
+        destination + size + if self.is_exact { 0 } else { difference_min } < source
     }
 
-    /// The host that should get a replica: in a zone where the region has none, if there is one, and with least to do. `without` is a replica that will
-    /// be gone. A sick host is the last choice.
+    /// The best host for a new replica: preferably in a zone that the region does not use, then the one with the least
+    /// data. A sick host is the last choice. `without` is a replica that the new one replaces.
     fn target(&self, placed: &Placed, without: Option<u64>) -> Option<u64> {
         let staying = || placed.replicas.keys().filter(|id| Some(**id) != without).map(|id| id % HOSTS_MAX);
         let zones: BTreeSet<&str> =
             staying().filter_map(|host| self.host(host)).map(|info| info.zone.as_str()).collect();
-        let free = self
+        let candidates = self
             .directory
             .hosts
             .iter()
-            .filter(|(id, _)| self.is_well(**id) && placed.hosts().all(|host| host != **id));
+            .filter(|(id, _)| self.is_schedulable(**id) && placed.hosts().all(|host| host != **id));
         let rank = |id: u64, zone: &str| {
-            (self.sick_hosts.contains_key(&id), zones.contains(zone), self.data(id), id)
+            (self.sick_hosts.contains_key(&id), zones.contains(zone), self.host_bytes(id), id)
         };
-        free.min_by_key(|(id, info)| rank(**id, &info.zone)).map(|(id, _)| *id)
+        candidates.min_by_key(|(id, info)| rank(**id, &info.zone)).map(|(id, _)| *id)
     }
 }
 
-/// Decides what a region is to do next, and says why.
+/// Chooses a region's next step, and gives the reason.
 pub fn decide(known: &Known, region: GroupId) -> Decision {
     let Some(placed) = known.directory.regions.get(&region) else {
-        return nothing(format!("region {region} is not known"));
+        return no_plan(format!("region {region} is not known"));
     };
     let Some(condition) = known.regions.get(&region) else {
-        return nothing("no leader has reported it yet".into());
+        return no_plan("no leader has reported it yet".into());
     };
     if placed.region.is_closed {
-        return nothing("it is merging into the previous region".into());
+        return no_plan("it is merging into the previous region".into());
     }
-    let behind = placed.region.next.and_then(|next| known.directory.regions.get(&next));
-    if let Some(behind) = behind.filter(|behind| behind.region.is_closed) {
-        return this(Plan::Merge, format!("region {} is closed for a merge", behind.region.id));
+    let right = placed.region.next.and_then(|next| known.directory.regions.get(&next));
+    if let Some(right) = right.filter(|right| right.region.is_closed) {
+        return with_plan(Plan::Merge, format!("region {} is closed for a merge", right.region.id));
     }
     let next = next_leader(known, placed, condition);
-    let leaving = placed.replicas.keys().filter_map(|id| Some((*id, known.is_given_up(id % HOSTS_MAX)?)));
-    let left = leaving.min_by_key(|(id, _)| !condition.silent.contains(id));
+    let leaving = placed.replicas.keys().filter_map(|id| Some((*id, known.eviction_cause(id % HOSTS_MAX)?)));
+    let evicted = leaving.min_by_key(|(id, _)| !condition.silent.contains(id));
     let decision = repair(known, placed, condition)
-        .or_else(|| Some(leave(known, placed, condition, left?, next)))
-        .or_else(|| count(known, placed, condition));
+        .or_else(|| Some(evict(known, placed, condition, evicted?, next)))
+        .or_else(|| check_replica_count(known, placed, condition));
     match decision {
         Some(decision) if decision.plan.is_some() => decision,
         // A lack of hosts must not block splits and merges.
         Some(blocked) => {
-            size(known, placed, condition).filter(|_| condition.lagging.is_empty()).unwrap_or(blocked)
+            check_size(known, placed, condition).filter(|_| condition.lagging.is_empty()).unwrap_or(blocked)
         }
-        None => size(known, placed, condition)
+        None => check_size(known, placed, condition)
             .or_else(|| balance(known, placed, condition, next))
-            .unwrap_or_else(|| nothing(describe_health(known, placed, condition))),
+            .unwrap_or_else(|| no_plan(describe_health(known, placed, condition))),
     }
 }
 
@@ -311,19 +317,19 @@ fn describe_health(known: &Known, placed: &Placed, condition: &Condition) -> Str
     let fault = |id: &u64| check_health(id % HOSTS_MAX, known.fault(placed.region.id, *id)).err();
     placed.replicas.keys().find_map(fault).unwrap_or_else(|| match condition.silent.first() {
         Some(id) => format!("its replica on host {} is unhealthy", id % HOSTS_MAX),
-        None => "all is well".into(),
+        None => "it is healthy and needs no change".into(),
     })
 }
 
-fn nothing(reason: String) -> Decision {
+fn no_plan(reason: String) -> Decision {
     Decision { plan: None, reason }
 }
 
-fn this(plan: Plan, reason: String) -> Decision {
+fn with_plan(plan: Plan, reason: String) -> Decision {
     Decision { plan: Some(plan), reason }
 }
 
-/// The healthy replica on the host that leads least. A recovering host is the last choice.
+/// The healthy voter on the host with the least leader load. A recovering host is the last choice.
 fn next_leader(known: &Known, placed: &Placed, condition: &Condition) -> Option<u64> {
     let may_lead = |(id, votes): &(&u64, &bool)| {
         **votes
@@ -331,106 +337,115 @@ fn next_leader(known: &Known, placed: &Placed, condition: &Condition) -> Option<
             && !condition.lagging.contains(*id)
             && !condition.silent.contains(*id)
             && known.fault(placed.region.id, **id).is_none()
-            && known.is_well(**id % HOSTS_MAX)
+            && known.is_schedulable(**id % HOSTS_MAX)
     };
-    let fit = placed.replicas.iter().filter(may_lead);
-    let rank = |host: u64| (known.recovering_hosts.contains(&host), known.requests(host));
-    fit.min_by_key(|(id, _)| rank(**id % HOSTS_MAX)).map(|(id, _)| *id)
+    let candidates = placed.replicas.iter().filter(may_lead);
+    let rank = |host: u64| (known.recovering_hosts.contains(&host), known.host_load(host));
+    candidates.min_by_key(|(id, _)| rank(**id % HOSTS_MAX)).map(|(id, _)| *id)
 }
 
-/// The host of a replica leaves, or is gone.
-fn leave(
+/// Moves a replica off a host that is draining, gone or full. A leader transfers its leadership first.
+fn evict(
     known: &Known,
     placed: &Placed,
     condition: &Condition,
-    (id, why): (u64, &str),
+    (id, cause): (u64, &str),
     next: Option<u64>,
 ) -> Decision {
     let (host, leads) = (id % HOSTS_MAX, id == condition.leader);
     if leads && let Some(next) = next {
-        return this(Plan::Lead(next), format!("host {host} leads it and {why}"));
+        return with_plan(Plan::Lead(next), format!("host {host} leads it and {cause}"));
     }
     if known.goals.replicas < placed.replicas.len() && !leads {
-        let works = |id: &u64| !condition.silent.contains(id) && known.silence(id % HOSTS_MAX) < SILENT;
+        let works = |id: &u64| !condition.silent.contains(id) && known.silence(id % HOSTS_MAX) < SILENCE_MAX;
         if works(&id) && placed.replicas.keys().filter(|id| works(id)).count() <= known.goals.replicas {
-            return nothing(format!(
-                "host {host} {why}, but its replica stays while another one is unhealthy"
+            return no_plan(format!(
+                "host {host} {cause}, but its replica stays while another one is unhealthy"
             ));
         }
-        return this(
+        return with_plan(
             Plan::Remove(id),
-            format!("host {host} {why}, and there are enough replicas without it"),
+            format!("host {host} {cause}, and there are enough replicas without it"),
         );
     }
     match known.target(placed, Some(id)) {
-        Some(target) => {
-            this(Plan::Replace(id, target), format!("host {host} {why}: host {target} takes its place"))
-        }
-        None => nothing(format!("host {host} {why}, and no other host can take its place")),
+        Some(target) => with_plan(
+            Plan::Replace(id, target),
+            format!("host {host} {cause}: moving its replica to host {target}"),
+        ),
+        None => no_plan(format!("host {host} {cause}, and no other host can take its replica")),
     }
 }
 
-/// Whether a region has too few or too many replicas.
-fn count(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decision> {
+/// Adds, promotes or removes a replica to reach the replication factor.
+fn check_replica_count(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decision> {
     let (has, wanted) = (placed.replicas.len(), known.goals.replicas);
     if has < wanted {
         return Some(match known.target(placed, None) {
-            Some(target) => {
-                this(Plan::Add(target), format!("it has {has} of {wanted} replicas: host {target} gets one"))
-            }
-            None => nothing(format!("it has {has} of {wanted} replicas, and no other host is available")),
+            Some(target) => with_plan(
+                Plan::Add(target),
+                format!("it has {has} of {wanted} replicas: adding one on host {target}"),
+            ),
+            None => no_plan(format!("it has {has} of {wanted} replicas, and no other host is available")),
         });
     }
     // The leader that added it may have lost its leadership before the promotion.
     if let Some(id) = condition.lagging.first().copied().or(placed.learners().next()) {
-        return Some(this(Plan::Promote(id), format!("replica {id} is catching up")));
+        return Some(with_plan(Plan::Promote(id), format!("replica {id} is catching up")));
     }
     if wanted < has {
         let others = placed.replicas.keys().filter(|id| **id != condition.leader);
         let is_sick = |id: u64| known.fault(placed.region.id, id).is_some();
-        let fullest = others
-            .max_by_key(|id| (condition.silent.contains(id), is_sick(**id), known.data(**id % HOSTS_MAX)))?;
-        return Some(this(Plan::Remove(*fullest), format!("it has more than {wanted} replicas")));
+        let fullest = others.max_by_key(|id| {
+            (condition.silent.contains(id), is_sick(**id), known.host_bytes(**id % HOSTS_MAX))
+        })?;
+        return Some(with_plan(Plan::Remove(*fullest), format!("it has more than {wanted} replicas")));
     }
     None
 }
 
-/// Whether a region has too much to do, or so little that it can get the keys of the next one.
-fn size(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decision> {
-    let (bytes, most) = (condition.bytes, known.goals.region_bytes_max);
-    if most < bytes && !condition.has_one_key {
-        return Some(this(Plan::Split(None), format!("it has {bytes} bytes; the limit is {most}")));
+/// Splits a large or hot region, or merges a small next region into this one.
+fn check_size(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decision> {
+    let (bytes, bytes_max) = (condition.bytes, known.goals.region_bytes_max);
+    if bytes_max < bytes && !condition.has_one_key {
+        return Some(with_plan(Plan::Split(None), format!("it has {bytes} bytes; the limit is {bytes_max}")));
     }
     if let Some(key) = &condition.hot {
         let reason = format!("it gets {} requests per second", condition.load);
-        return Some(this(Plan::Split(Some(key.clone())), reason));
+        return Some(with_plan(Plan::Split(Some(key.clone())), reason));
     }
     let next = placed.region.next?;
-    let behind = known.regions.get(&next)?.bytes;
+    let right = known.regions.get(&next)?.bytes;
     let is_small = known.ages.small_regions.get(&next).is_some_and(|time| known.goals.merge_after <= *time);
-    // Half of what it may have, so that it is not soon split again.
-    (is_small && bytes + behind < most / 2)
-        .then(|| this(Plan::Merge, format!("the next region, {next}, has only {behind} bytes")))
+    // At most half the split size, so that the merged region does not soon split again.
+    (is_small && bytes + right < bytes_max / 2)
+        .then(|| with_plan(Plan::Merge, format!("the next region, {next}, has only {right} bytes")))
 }
 
-/// Whether other hosts have less to do.
+/// Balances leaders, then zones, then data.
 fn balance(known: &Known, placed: &Placed, condition: &Condition, next: Option<u64>) -> Option<Decision> {
     let leader = condition.leader;
     let next = next.filter(|id| !known.recovering_hosts.contains(&(id % HOSTS_MAX)));
-    // A new leader of the directory has to hear everything from all hosts anew, and that for a load that comes and goes.
+    // The directory's leader stays: a new one needs full reports from all hosts, which a transient load does not
+    // justify.
     if let Some(next) = next.filter(|_| placed.region.id != DIRECTORY) {
-        let [here, there] = [leader, next].map(|id| known.requests(id % HOSTS_MAX));
-        if known.is_better(LOAD_OF_REGION + condition.load, (here, there), LOAD_OF_REGION + here / 4) {
+        let [source, destination] = [leader, next].map(|id| known.host_load(id % HOSTS_MAX));
+        if known.is_worth_moving(
+            REGION_BASE_LOAD + condition.load,
+            (source, destination),
+            REGION_BASE_LOAD + source / 4,
+        ) {
             let hosts = [leader, next].map(|id| id % HOSTS_MAX);
             let reason = format!("host {} has more load than host {}", hosts[0], hosts[1]);
-            return Some(this(Plan::Lead(next), reason));
+            return Some(with_plan(Plan::Lead(next), reason));
         }
     }
     let zones_without = |old: u64, new: u64| {
         let hosts = placed.hosts().filter(|host| *host != old).chain([new]);
         hosts.filter_map(|host| known.host(host)).map(|info| &info.zone).collect::<BTreeSet<_>>().len()
     };
-    // The leader stays: if it gave its leadership away to go, it would soon get that back, because its host has less to do then.
+    // Only followers move. A leader would have to transfer its leadership first, and leader balancing would then
+    // transfer it back.
     let mut moves = Vec::new();
     // While a replica is unhealthy, the quorum depends on the others.
     let is_unhealthy =
@@ -442,16 +457,22 @@ fn balance(known: &Known, placed: &Placed, condition: &Condition, next: Option<u
         moves.push((*id, from, to, zones_without(from, to).cmp(&zones_without(from, from))));
     }
     if let Some((id, from, to, _)) = moves.iter().find(|(.., zones)| zones.is_gt()) {
-        return Some(this(Plan::Replace(*id, *to), format!("host {to} is in another zone than host {from}")));
+        return Some(with_plan(
+            Plan::Replace(*id, *to),
+            format!("host {to} is in another zone than host {from}"),
+        ));
     }
     moves.retain(|(.., zones)| zones.is_eq());
-    let (id, from, to, _) = moves.into_iter().max_by_key(|(_, from, ..)| known.data(*from))?;
-    let [here, there] = [from, to].map(|host| known.data(host));
+    let (id, from, to, _) = moves.into_iter().max_by_key(|(_, from, ..)| known.host_bytes(*from))?;
+    let [source, destination] = [from, to].map(|host| known.host_bytes(host));
     let bytes = known.bytes(placed.region.id);
-    if !known.is_better(bytes, (here, there), bytes) {
+    if !known.is_worth_moving(bytes, (source, destination), bytes) {
         return None;
     }
-    Some(this(Plan::Replace(id, to), format!("host {from} has {here} bytes, and host {to} has {there}")))
+    Some(with_plan(
+        Plan::Replace(id, to),
+        format!("host {from} has {source} bytes, and host {to} has {destination}"),
+    ))
 }
 
 #[cfg(test)]

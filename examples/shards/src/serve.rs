@@ -27,10 +27,10 @@ use crate::scheduler::Goals;
 use crate::server::Server;
 use crate::store::{CACHE_MIB, Identity, Store};
 
-/// How many leaderships a host that stops gives away at a time.
-const HANDED_OVER_AT_ONCE: usize = 64;
+/// How many leadership transfers a graceful shutdown runs concurrently.
+const CONCURRENT_TRANSFERS_MAX: usize = 64;
 /// Leaves time to close the stores before [`Signals`] ends the process.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long an empty host listens for hosts of an existing deployment before it bootstraps.
 const BOOTSTRAP_DELAY: Duration = Duration::from_secs(1);
@@ -103,7 +103,7 @@ pub struct ServeArgs {
     tls: TlsArgs,
 }
 
-/// Runs a host until it is told to stop.
+/// Runs a host until it receives a stop signal.
 ///
 /// # Errors
 ///
@@ -111,7 +111,7 @@ pub struct ServeArgs {
 pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     let tls = args.tls.tls("shards", false)?;
     tls.iter().try_for_each(|tls| tls.check_own(Subject::AnyNode)).map_err(Failure::usage)?;
-    let page = Port::bind(args.dashboard.as_deref(), "the dashboard", args.insecure).await?;
+    let dashboard = Port::bind(args.dashboard.as_deref(), "the dashboard", args.insecure).await?;
     let monitor = Port::bind(args.metrics.as_deref(), "the metrics", args.insecure).await?;
     let port = GrpcServer::bind(&args.listen).await.map_err(Failure::refused)?;
     if tls.is_none() && !args.insecure && !port.local_addr().ip().is_loopback() {
@@ -150,11 +150,11 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
         }
         server.begin().await.map_err(Failure::refused)?;
     }
-    let page = page.map(|page| page.serve(Dashboard::new(server.gateway().clone()))).transpose()?;
+    let dashboard = dashboard.map(|port| port.serve(Dashboard::new(server.gateway().clone()))).transpose()?;
     let monitor = monitor.map(|port| port.serve(Monitor { server: server.clone(), tls })).transpose()?;
     let mut ready = format!("ready: host {} at {address}", args.id);
     ready.extend(monitor.as_ref().map(|port| format!(", metrics at http://{}/metrics", port.address())));
-    ready.extend(page.as_ref().map(|page| format!(", dashboard at http://{}/", page.address())));
+    ready.extend(dashboard.as_ref().map(|port| format!(", dashboard at http://{}/", port.address())));
     let mut signals = Signals::new()?;
     cli_common::outcome::announce(ready);
 
@@ -165,7 +165,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     };
     tracing::info!("stopping");
     match &exit {
-        Ok(_) => drop(tokio::time::timeout(HAND_OVER_TIMEOUT, host.hand_over(HANDED_OVER_AT_ONCE)).await),
+        Ok(_) => drop(tokio::time::timeout(TRANSFER_TIMEOUT, host.hand_over(CONCURRENT_TRANSFERS_MAX)).await),
         Err(failure) => signals.limit_shutdown(failure),
     }
     host.shutdown().await;
@@ -184,11 +184,11 @@ async fn start_host<L: Logs>(
         None => GrpcNetwork::new(config, args.id),
     };
     let network = network.map_err(Failure::refused)?;
-    let detours: BTreeMap<String, String> = args.peer_via.iter().cloned().collect();
+    let overrides: BTreeMap<String, String> = args.peer_via.iter().cloned().collect();
     let addresses = replicas.addresses().clone();
     let network = network.with_resolver(move |host, listed: &str| {
         let current = addresses.get(host);
-        detours.get(current.as_deref().unwrap_or(listed)).cloned().or(current)
+        overrides.get(current.as_deref().unwrap_or(listed)).cloned().or(current)
     });
     let Identity { store, deployment } = replicas.store().identify(Identity::new(&TokioRuntime)).await?;
     let nodes = args.log_hold_bytes.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max);

@@ -1,4 +1,5 @@
-//! `Server`: a host with its regions. Answers clients, carries out what the directory orders, and is the directory if it leads group 0.
+//! `Server`: a host and its replicas. It serves clients, executes the directory's orders, and acts as the placement
+//! driver while it leads group 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,9 +17,9 @@ use crate::Shard;
 use crate::client::Client;
 use crate::clock::Clock;
 use crate::command::{Answer, Command};
-use crate::desk::Desk;
+use crate::coordinator::Coordinator;
 use crate::directory::{DIRECTORY, HostInfo};
-use crate::heat::Heat;
+use crate::hotspot::LoadTracker;
 use crate::limits::invalid;
 use crate::merging::close;
 use crate::protocol::{Failure, Reply, Request, Transport};
@@ -44,15 +45,15 @@ mod writes;
 
 use control::Control;
 use data::DataPlane;
-use reporting::Led;
+use reporting::LedRegion;
 
-/// The group of the first region, which has all keys.
+/// The group id of the region that bootstrap creates for the whole key space.
 pub(crate) const FIRST_REGION: GroupId = 1;
 
-/// So long a request waits for the end of an election.
-const CANDIDACY_MAX: Duration = Duration::from_millis(50);
+/// How long a request waits for an election in progress.
+const ELECTION_WAIT_MAX: Duration = Duration::from_millis(50);
 
-/// A host that serves. Cheap to clone; all clones are one.
+/// A running host. Clones are cheap and share its state.
 pub struct Server<R, L, T> {
     inner: Arc<Inner<R, L, T>>,
 }
@@ -62,26 +63,27 @@ struct Inner<R, L, T> {
     info: HostInfo,
     replicas: Replicas<L>,
     runtime: R,
-    /// Asks the directory.
+    /// For requests to the directory and to other hosts.
     client: Client<R, T>,
     clocks: Mutex<BTreeMap<GroupId, Arc<Clock>>>,
     control: Control,
-    desk: Desk,
+    coordinator: Coordinator,
     goals: Goals,
-    /// The latest time that the directory has told, and what it was when this host looked for old locks last.
+    /// The latest timestamp that this host has received from the oracle.
     time: AtomicU64,
-    surveyed: AtomicU64,
-    /// What this host leads, and what it has reported of it.
-    led: Mutex<BTreeMap<GroupId, Led>>,
-    /// Regions of which a replica is here, and that have no leader.
+    /// The value of `time` at the last complete scan for old locks.
+    locks_scanned_at: AtomicU64,
+    /// The regions that this host leads, or has led since its last report.
+    led: Mutex<BTreeMap<GroupId, LedRegion>>,
+    /// Regions whose local replica has no leader, was removed or has failed.
     leaderless: Mutex<BTreeSet<GroupId>>,
-    heat: Heat,
-    /// Something about the groups of this host has changed since the last report.
+    load_tracker: LoadTracker,
+    /// Whether a local group has changed since the last report.
     has_changed: AtomicBool,
-    /// Held while [`note_changes`](Server::note_changes) waits for a timestamp.
-    noting: Arc<futures::lock::Mutex<()>>,
-    /// Whoever has something to tell the directory at once says so here.
-    news: Sender<()>,
+    /// Held while [`track_data_changes`](Server::track_data_changes) waits for a timestamp.
+    change_tracking: Arc<futures::lock::Mutex<()>>,
+    /// Triggers a report before the next interval.
+    report_trigger: Sender<()>,
     data: DataPlane,
 }
 
@@ -90,7 +92,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
-    /// Serves on a host that runs with these replicas. `directory` are hosts that keep the directory, or know who does.
+    /// Starts serving on `host`, which must run on `replicas`. `directory` lists addresses of hosts that have a
+    /// directory replica or can redirect to one.
     pub fn start(
         host: Host<Shard>,
         info: HostInfo,
@@ -105,10 +108,10 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let client = Client::new(runtime.clone(), transport, stored);
         client.learn_directory(directory);
         let control = Control::new(replicas.store(), &runtime);
-        let desk = Desk::new(replicas.directory(), goals);
+        let coordinator = Coordinator::new(replicas.directory(), goals);
         let (clocks, led) = (Mutex::default(), Mutex::default());
         let (data, queues) = DataPlane::new(&goals);
-        let (news, has_news) = channel(0);
+        let (report_trigger, triggers) = channel(0);
         let inner = Inner {
             host,
             info,
@@ -117,44 +120,45 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             client,
             clocks,
             control,
-            desk,
+            coordinator,
             goals,
             time: AtomicU64::new(0),
-            surveyed: AtomicU64::new(0),
+            locks_scanned_at: AtomicU64::new(0),
             led,
             leaderless: Mutex::default(),
-            heat: Heat::default(),
+            load_tracker: LoadTracker::default(),
             has_changed: AtomicBool::new(true),
-            noting: Arc::default(),
-            news,
+            change_tracking: Arc::default(),
+            report_trigger,
             data,
         };
         let server = Self { inner: Arc::new(inner) };
         server.start_control();
         queues.serve(&server);
         if let Some(born) = born {
-            runtime.spawn(server.clone().open_born(born));
+            runtime.spawn(server.clone().open_split_replicas(born));
         }
-        runtime.spawn(server.clone().watch());
-        runtime.spawn(server.clone().report_always(has_news));
+        runtime.spawn(server.clone().watch_groups());
+        runtime.spawn(server.clone().report_loop(triggers));
         server
     }
 
-    /// The number of the host.
+    /// The host id.
     pub fn id(&self) -> u64 {
         self.inner.host.id()
     }
 
-    /// The host.
+    /// The underlying Multi-Raft host.
     pub fn host(&self) -> &Host<Shard> {
         &self.inner.host
     }
 
-    /// Answers a client or another host.
+    /// Handles a request from a client or another host.
     ///
     /// # Errors
     ///
-    /// Why it was not done, see [`Failure`].
+    /// The request was rejected, or its outcome is unknown; see [`Failure`].
+    #[doc(alias("handle"))]
     pub async fn answer(&self, request: Request) -> Result<Reply, Failure> {
         match request {
             Request::Get { region: DIRECTORY, .. } => self.read_local_oracle().await.map(Reply::Time),
@@ -165,16 +169,16 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 close(&self.raft(region).await?, region, self.inner.replicas.store()).await
             }
             Request::Time => self.issue_timestamp().await.map(Reply::Time),
-            Request::Report(report) => self.take_report_without_id(report).await,
+            Request::Report(report) => self.handle_report_without_id(report).await,
             Request::Locate(_) | Request::Map | Request::Why(_) | Request::Wish(_) => {
                 let raft = self.directory()?;
                 self.check_registered()?;
-                self.inner.desk.answer(&raft, self.inner.runtime.now(), request).await
+                self.inner.coordinator.handle(&raft, self.inner.runtime.now(), request).await
             }
         }
     }
 
-    /// The replica of a region that is here. If a split has just made it, it may not have been opened yet.
+    /// The local replica of a region. Opens it if a split has just created it.
     async fn raft(&self, region: GroupId) -> Result<Raft<Shard>, Failure> {
         let Inner { host, replicas, .. } = &*self.inner;
         if let Some(raft) = host.get(region) {
@@ -188,7 +192,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         Ok(raft)
     }
 
-    /// The replica of the directory. Where there is none, whoever asks is sent to a host that has one.
+    /// The local directory replica, or a redirect to a host that has one.
     fn directory(&self) -> Result<Raft<Shard>, Failure> {
         let Inner { host, client, info, .. } = &*self.inner;
         host.get(DIRECTORY).ok_or_else(|| Failure::NotLeader(client.directory_but(&info.address)))
@@ -206,8 +210,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         lock(&self.inner.clocks).entry(region).or_default().clone()
     }
 
-    /// Finds out in which term this host leads a region, and how late it is.
-    async fn learn_term(&self, region: GroupId, raft: &Raft<Shard>) -> Result<(), Failure> {
+    /// Starts the region's clock for the term in which this host leads. Fails if it does not lead.
+    async fn start_clock(&self, region: GroupId, raft: &Raft<Shard>) -> Result<(), Failure> {
         let metrics = after_election(raft).await;
         if metrics.role != RoleName::Leader {
             let leader = metrics.leader.filter(|leader| *leader != raft.id());
@@ -217,7 +221,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let clock = self.clock(region);
         let now = match clock.inherited(metrics.term) {
             Some(latest) => latest,
-            // Asked for after it is known that this host leads: nobody can read from the leader before it any more.
+            // Fetched after this host has become leader, so it is later than every read that an earlier leader served.
             None => {
                 let now = self.inner.client.time().await;
                 now.map_err(|error| Failure::Unavailable(error.to_string()))?
@@ -227,28 +231,29 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         Ok(())
     }
 
-    /// Opens the replicas that splits make.
-    async fn open_born(self, mut born: UnboundedReceiver<Born>) {
+    /// Opens the replicas that splits create.
+    async fn open_split_replicas(self, mut born: UnboundedReceiver<Born>) {
         while let Some(Born { group, id, parent, term }) = born.next().await {
             self.clock(group).inherit(&self.clock(parent), term);
             let host = self.inner.host.clone();
             self.inner.runtime.spawn(async move {
                 if let Err(error) = host.open(group, id).await {
-                    tracing::error!(group, id, %error, "a new region cannot be opened");
+                    tracing::error!(group, id, %error, "cannot open the replica created by a split");
                 }
             });
         }
     }
 }
 
-/// Waits while a replica is a candidate, and returns what it knows then. The first leader of a new region is a candidate for a millisecond.
+/// Waits briefly while the replica is a candidate, then returns its metrics. The first leader of a new region is a
+/// candidate for about a millisecond.
 async fn after_election(raft: &Raft<Shard>) -> Arc<RaftMetrics<Shard>> {
-    let wait = raft.wait(CANDIDACY_MAX);
-    let is_over = wait.until("the election to be over", |metrics| metrics.role != RoleName::Candidate);
-    is_over.await.unwrap_or_else(|_| raft.metrics().latest())
+    let wait = raft.wait(ELECTION_WAIT_MAX);
+    let ended = wait.until("the election to end", |metrics| metrics.role != RoleName::Candidate);
+    ended.await.unwrap_or_else(|_| raft.metrics().latest())
 }
 
-/// Writes to the log of a region that this host leads.
+/// Proposes a command to a region that this host leads, and waits until it is applied.
 pub(crate) async fn write(raft: &Raft<Shard>, command: Command) -> Result<Answer, Failure> {
     match raft.write(command).await {
         Ok(response) => response.map_err(Failure::Refused),
@@ -256,10 +261,10 @@ pub(crate) async fn write(raft: &Raft<Shard>, command: Command) -> Result<Answer
             let other = leader.filter(|leader| leader.id != raft.id());
             Err(Failure::NotLeader(other.and_then(|leader| leader.node)))
         }
-        // A node that has stopped may have appended it before.
+        // A replica may have appended the entry before it failed.
         Err(WriteError::Unknown { .. } | WriteError::Fatal(_)) => Err(Failure::Unknown),
         Err(error @ WriteError::TooLarge { .. }) => Err(invalid(error)),
-        // It certainly has not happened, and may be sent again.
+        // The write had no effect, so the client can retry it.
         Err(WriteError::Dropped | WriteError::Transferring) => Err(Failure::NotLeader(None)),
         Err(error) => Err(Failure::Unavailable(error.to_string())),
     }

@@ -1,4 +1,4 @@
-//! `Status`: what people are shown of a store, as a table, as JSON, or on a page.
+//! `Status`: the view of a store that the command line, its JSON output and the dashboard show.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -38,15 +38,15 @@ pub(crate) struct Host {
     pub(crate) id: u64,
     address: String,
     zone: String,
-    /// It is to lose all that it has.
+    /// The host is draining or drained.
     leaves: bool,
-    /// How many regions have a replica there.
+    /// How many regions have a replica on it.
     pub(crate) regions: usize,
-    /// How many of these replicas do not have all data yet, and do not vote.
+    /// How many of these replicas are learners that are catching up.
     copying: usize,
     /// How many regions it leads.
     leads: usize,
-    /// The data of its replicas, about.
+    /// The approximate size of its replicas.
     bytes: u64,
     state: HostState,
     /// Listed replicas that do not run on it.
@@ -61,15 +61,15 @@ pub(crate) struct Host {
 #[derive(Debug, Serialize)]
 pub(crate) struct Region {
     id: GroupId,
-    /// The first key. Bytes that are no text are escaped.
+    /// The start key, with non-text bytes escaped.
     start: String,
-    /// The first key behind it; empty: there is none.
+    /// The end key, exclusive; empty for no end.
     end: String,
     bytes: u64,
-    /// The host that leads it, if one has said so.
+    /// The leader's host, if a live one has reported.
     leader: Option<u64>,
     hosts: Vec<u64>,
-    /// What it is doing, and why.
+    /// Its pending order, with the reason.
     doing: Option<String>,
     /// Hosts whose replica is missing or has a fault.
     unhealthy: Vec<u64>,
@@ -268,7 +268,7 @@ mod tests {
     use crate::scheduler::Condition;
 
     #[test]
-    fn what_hosts_have_is_the_sum_of_what_regions_have_on_them() {
+    fn host_totals_match_region_totals() {
         let mut map =
             Map { directory: Directory::default(), conditions: BTreeMap::new(), orders: BTreeMap::new() };
         for host in 1..=4 {
@@ -276,7 +276,7 @@ mod tests {
             map.directory.hosts.insert(host, info);
         }
         for region in 1..=8 {
-            // Three replicas each, and the last one is still copied.
+            // Three replicas each, of which the last is a learner.
             let hosts = (0..3).map(|place| 1 + (region + place) % 4);
             let replicas = hosts.zip([true, true, false]);
             let replicas: BTreeMap<_, _> =

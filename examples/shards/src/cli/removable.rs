@@ -1,4 +1,4 @@
-//! `shards removable`: prints whether a host can be taken away now.
+//! `shards removable`: prints whether a host can be stopped or wiped now.
 
 use std::time::{Duration, Instant};
 
@@ -27,13 +27,13 @@ pub(super) struct RemovableArgs {
 }
 
 pub(super) async fn run(RemovableArgs { store, host, wait, json }: RemovableArgs) -> Result<Exit> {
-    let (client, begun, mut shown) = (store.client()?, Instant::now(), None);
+    let (client, started, mut shown) = (store.client()?, Instant::now(), None);
     let blockers = loop {
         let blockers = client.removal_blockers(host).await;
         let blockers = blockers.unwrap_or_else(|error| vec![Blocker::unknown(None, error.to_string())]);
         // No retry corrects a wrong host id.
         let may_pass = |blocker: &&Blocker| blocker.region.is_some() || !blocker.certain;
-        let has_time = wait.is_some_and(|limit| limit.is_none_or(|limit| begun.elapsed() < limit));
+        let has_time = wait.is_some_and(|limit| limit.is_none_or(|limit| started.elapsed() < limit));
         let Some(first) = blockers.first().filter(|first| has_time && may_pass(first)) else {
             break blockers;
         };

@@ -1,10 +1,10 @@
-//! Each rule by an example.
+//! Tests each scheduling rule on a small cluster.
 
 use super::*;
 use crate::directory::replica_id;
 use crate::region::Region;
 
-/// What is known of some hosts and regions.
+/// The scheduler's input, in a form that tests can modify.
 struct World {
     directory: Directory,
     regions: BTreeMap<GroupId, Condition>,
@@ -60,8 +60,8 @@ impl World {
         self.decide(region).plan
     }
 
-    /// Does what was decided. Each new replica has a number of its own.
-    fn carry_out(&mut self, region: GroupId, plan: &Plan) {
+    /// Applies a plan. Each new replica gets an unused id.
+    fn apply(&mut self, region: GroupId, plan: &Plan) {
         let replicas = &mut self.directory.regions.get_mut(&region).unwrap().replicas;
         let number = 2 + replicas.keys().map(|id| id / HOSTS_MAX).max().unwrap_or_default();
         match plan {
@@ -88,21 +88,21 @@ impl World {
 }
 
 #[test]
-fn a_region_with_too_few_replicas_gets_one_on_the_emptiest_host_that_lives() {
+fn adds_missing_replica_on_emptiest_live_host() {
     let mut world = World::new(5);
     world.region(1, &[1, 2], 10);
     world.region(2, &[3, 4, 1], 500);
     assert_eq!(world.plan(1), Some(Plan::Add(5)));
-    world.ages.silent_hosts.insert(5, SILENT);
+    world.ages.silent_hosts.insert(5, SILENCE_MAX);
     assert_eq!(world.plan(1), Some(Plan::Add(3)));
-    world.ages.silent_hosts.insert(3, SILENT);
+    world.ages.silent_hosts.insert(3, SILENCE_MAX);
     world.info(4).leaves = true;
     assert_eq!(world.plan(1), None);
     assert!(world.decide(1).reason.contains("no other host"), "{:?}", world.decide(1));
 }
 
 #[test]
-fn a_region_with_too_many_replicas_loses_the_one_on_the_fullest_host_but_not_its_leader() {
+fn removes_surplus_follower_from_fullest_host() {
     let mut world = World::new(5);
     world.region(1, &[1, 2, 3, 4], 10);
     world.region(2, &[1, 3, 5], 1 << 30);
@@ -111,39 +111,39 @@ fn a_region_with_too_many_replicas_loses_the_one_on_the_fullest_host_but_not_its
 }
 
 #[test]
-fn a_host_that_leaves_gives_its_leaderships_away_and_then_its_replicas() {
+fn drain_moves_leaders_before_replicas() {
     let mut world = World::new(4);
     world.region(1, &[1, 2, 3], 10);
     world.info(1).leaves = true;
     let Some(Plan::Lead(next)) = world.plan(1) else { panic!("{:?}", world.decide(1)) };
     world.regions.get_mut(&1).unwrap().leader = next;
     assert_eq!(world.plan(1), Some(Plan::Replace(replica_id(1, 1), 4)));
-    // It gets nothing new.
+    // A draining host receives no new replica.
     world.region(2, &[2, 3], 10);
     assert_eq!(world.plan(2), Some(Plan::Add(4)));
 }
 
 #[test]
-fn a_replica_is_replaced_when_its_host_has_been_silent_for_long_and_not_before() {
+fn replaces_replica_only_once_its_host_is_gone() {
     let mut world = World::new(4);
     world.region(1, &[1, 2, 3], 10);
     world.ages.silent_hosts.insert(3, world.goals.gone_after - Duration::from_millis(1));
     assert_eq!(world.plan(1), None);
     world.ages.silent_hosts.insert(3, world.goals.gone_after);
     assert_eq!(world.plan(1), Some(Plan::Replace(replica_id(1, 3), 4)));
-    world.ages.silent_hosts.insert(4, SILENT);
+    world.ages.silent_hosts.insert(4, SILENCE_MAX);
     assert_eq!(world.plan(1), None);
 }
 
 #[test]
-fn a_region_moves_from_the_fullest_host_to_the_emptiest_where_that_pays() {
+fn moves_replica_only_if_that_reduces_imbalance() {
     let mut world = World::new(5);
     world.goals.region_bytes_max = u64::MAX;
     for region in 1..=6 {
         world.region(region, &[1 + region % 3, 1 + (region + 1) % 3, 1 + (region + 2) % 3], 100 << 20);
     }
     let Some(Plan::Replace(_, 4)) = world.plan(1) else { panic!("{:?}", world.decide(1)) };
-    // A difference of twice the region would bring it back.
+    // Moving a region here would only reverse the imbalance.
     let mut even = World::new(4);
     even.goals.region_bytes_max = u64::MAX;
     even.region(1, &[1, 2, 3], 100 << 20);
@@ -152,7 +152,7 @@ fn a_region_moves_from_the_fullest_host_to_the_emptiest_where_that_pays() {
 }
 
 #[test]
-fn replicas_stand_in_different_zones_where_that_is_possible() {
+fn new_replica_prefers_unused_zone() {
     let mut world = World::new(4);
     for (host, zone) in [(1, "a"), (2, "b"), (3, "a"), (4, "c")] {
         world.info(host).zone = zone.into();
@@ -164,9 +164,9 @@ fn replicas_stand_in_different_zones_where_that_is_possible() {
     assert_eq!(world.plan(1), Some(Plan::Add(3)));
 }
 
-/// A full host was relieved by the only one that stood in its zone: a fire there would have taken all.
+/// Balancing must not empty a zone, or the loss of the other zone would lose all replicas.
 #[test]
-fn replicas_stay_in_different_zones_when_hosts_are_balanced_and_go_there_when_one_comes() {
+fn balancing_keeps_and_improves_zone_spread() {
     let mut world = World::new(4);
     world.goals.region_bytes_max = u64::MAX;
     for (host, zone) in [(1, "north"), (2, "south"), (3, "south"), (4, "south")] {
@@ -182,7 +182,7 @@ fn replicas_stay_in_different_zones_when_hosts_are_balanced_and_go_there_when_on
 }
 
 #[test]
-fn leaderships_are_spread_but_not_for_a_small_difference() {
+fn leader_balancing_tolerates_small_differences() {
     for (here, there, is_moved) in [
         (1, 0, false),
         (3, 0, true),
@@ -203,18 +203,18 @@ fn leaderships_are_spread_but_not_for_a_small_difference() {
 }
 
 #[test]
-fn a_replica_gets_all_data_before_anything_else_is_done_and_a_large_region_is_split() {
+fn promotes_learner_before_splitting() {
     let mut world = World::new(3);
     world.region(1, &[1, 2, 3], 65 << 20);
     world.regions.get_mut(&1).unwrap().lagging.insert(replica_id(1, 2));
-    // Whoever began to add it may have lost the leadership meanwhile. It was never finished then.
+    // The leader that added the learner may have lost its leadership before the promotion.
     assert_eq!(world.plan(1), Some(Plan::Promote(replica_id(1, 2))));
     world.regions.get_mut(&1).unwrap().lagging.clear();
     assert_eq!(world.plan(1), Some(Plan::Split(None)));
 }
 
 #[test]
-fn a_region_on_a_host_that_nobody_has_heard_of_is_no_mistake() {
+fn tolerates_unknown_hosts_and_regions() {
     let mut world = World::new(2);
     world.region(1, &[1, 2, 77], 10);
     assert_eq!(world.plan(1), None);
@@ -223,12 +223,12 @@ fn a_region_on_a_host_that_nobody_has_heard_of_is_no_mistake() {
 }
 
 #[test]
-fn a_region_that_has_been_small_for_long_is_joined_to_the_one_before_it() {
+fn merges_small_region_into_previous_one() {
     let mut world = World::new(3);
     for (region, bytes) in [(1, 30 << 20), (2, 500), (3, 500), (4, 40 << 20), (5, 500)] {
         world.region(region, &[1 + region % 3, 1 + (region + 1) % 3, 1 + (region + 2) % 3], bytes);
     }
-    assert_eq!(world.plan(1), None, "nobody knows for how long");
+    assert_eq!(world.plan(1), None, "no region has been small for long enough");
     for region in 1..=5 {
         world.ages.small_regions.insert(region, world.goals.merge_after);
     }
@@ -239,11 +239,11 @@ fn a_region_that_has_been_small_for_long_is_joined_to_the_one_before_it() {
     world.directory.regions.get_mut(&2).unwrap().region.is_closed = true;
     assert_eq!([1, 2].map(|region| world.plan(region)), [Some(Plan::Merge), None]);
     world.regions.get_mut(&1).unwrap().bytes = 60 << 20;
-    assert_eq!(world.plan(1), Some(Plan::Merge), "nobody else can have the keys of region 2");
+    assert_eq!(world.plan(1), Some(Plan::Merge), "only region 1 can absorb the closed region");
 }
 
 #[test]
-fn a_region_with_many_requests_is_split_and_leads_where_there_are_few() {
+fn hot_region_splits_or_moves_its_leader() {
     let mut world = World::new(3);
     for (region, leader) in [(1, 1), (2, 1), (3, 2), (4, 3)] {
         world.region(region, &[leader, 1 + leader % 3, 1 + (leader + 1) % 3], 10);
@@ -255,14 +255,14 @@ fn a_region_with_many_requests_is_split_and_leads_where_there_are_few() {
     assert!(matches!(world.plan(1), Some(Plan::Lead(_))), "{:?}", world.decide(1));
     world.regions.get_mut(&1).unwrap().hot = Some(b"k".into());
     assert_eq!(world.plan(1), Some(Plan::Split(Some(b"k".into()))));
-    // It would be the same on another host.
+    // Moving the only loaded region would just move the hot spot.
     world.regions.get_mut(&2).unwrap().load = 0;
     world.regions.get_mut(&1).unwrap().hot = None;
     assert_eq!(world.plan(1), None, "{:?}", world.decide(1));
 }
 
 #[test]
-fn small_differences_between_hosts_vanish_when_an_operator_wants_it() {
+fn exact_balancing_evens_out_small_differences() {
     let mut world = World::new(3);
     for region in 1..=2 {
         world.region(region, &[1, 2, 3], 0);
@@ -275,12 +275,12 @@ fn small_differences_between_hosts_vanish_when_an_operator_wants_it() {
 }
 
 #[test]
-fn a_replica_that_does_not_answer_although_its_host_does_is_made_anew() {
+fn recreates_stuck_replica_on_live_host() {
     let mut world = World::new(3);
     world.region(1, &[1, 2, 3], 10);
     let silent = replica_id(1, 3);
     world.regions.get_mut(&1).unwrap().silent.insert(silent);
-    assert_eq!(world.plan(1), None, "perhaps it is only slow");
+    assert_eq!(world.plan(1), None, "the replica may still recover");
     world.ages.silent_replicas.insert((1, silent), world.goals.gone_after);
     assert_eq!(world.plan(1), Some(Plan::Remove(silent)));
     world.region(1, &[1, 2], 10);
@@ -322,10 +322,10 @@ fn a_drained_leader_prefers_a_healthy_successor_to_a_recovering_one_and_never_ta
 }
 
 #[test]
-fn where_the_fullest_host_cannot_give_the_emptiest_may_still_take() {
+fn balances_only_regions_that_the_emptiest_host_lacks() {
     let mut world = World::new(4);
     world.goals.region_bytes_max = u64::MAX;
-    // Regions 1 to 3 are on the emptiest host already, and there is no other.
+    // Regions 1 to 3 already have a replica on the emptiest host, and host 3 is no better.
     for (region, hosts) in [(1, [4, 1, 2]), (2, [1, 2, 4]), (3, [2, 4, 1])] {
         world.region(region, &hosts, 100 << 20);
     }
@@ -337,9 +337,9 @@ fn where_the_fullest_host_cannot_give_the_emptiest_may_still_take() {
     assert!(matches!(plans, [None, Some(Plan::Replace(_, 4))]), "{plans:?}");
 }
 
-/// Each order adds one replica at most, and removes one at most. And they come to an end: hosts once sent the same leadership round in circles.
+/// Each plan adds and removes at most one replica, and the scheduler reaches a fixed point instead of cycling.
 #[test]
-fn orders_change_one_replica_at_a_time_and_come_to_an_end() {
+fn plans_change_one_replica_at_a_time_and_converge() {
     for seed in 0..1000 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut world = World::new(random.u64(1..7));
@@ -359,7 +359,7 @@ fn orders_change_one_replica_at_a_time_and_come_to_an_end() {
         while let Some((region, plan)) = (0..=regions).find_map(|region| Some((region, world.plan(region)?)))
         {
             let before = world.directory.regions[&region].replicas.clone();
-            world.carry_out(region, &plan);
+            world.apply(region, &plan);
             let after = &world.directory.regions[&region].replicas;
             let gone = before.keys().filter(|id| !after.contains_key(id)).count();
             let new = after.keys().filter(|id| !before.contains_key(id)).count();

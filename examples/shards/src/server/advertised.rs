@@ -14,7 +14,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     /// Clients depend on the directory's addresses, so it lists a new one only after the host has responded there.
     pub(super) async fn check_address(&self, Sender { host, address, .. }: &Sender) -> Result<(), Failure> {
-        if self.inner.desk.address(*host).as_ref() == Some(address) {
+        if self.inner.coordinator.address(*host).as_ref() == Some(address) {
             return Ok(());
         }
         self.responds_at(*host, address).await.map_err(|cause| {
@@ -46,7 +46,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     pub(super) fn check_registered(&self) -> Result<(), Failure> {
         let error = lock(&self.inner.control.contact).address_error.clone();
         error
-            .filter(|_| !self.inner.desk.has_hosts())
+            .filter(|_| !self.inner.coordinator.has_hosts())
             .map_or(Ok(()), |error| Err(Failure::Unavailable(error)))
     }
 
@@ -54,7 +54,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         match self.inner.client.transport().control(address, Query::Hello(None)).await {
             Ok(Ok(Outcome::Hello { host: found, .. })) if found == host => Ok(()),
             Ok(Ok(Outcome::Hello { host: found, .. })) => Err(format!("host {found} responds there")),
-            Ok(_) => Err("the response is no greeting".to_owned()),
+            Ok(_) => Err("unexpected response".to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }

@@ -23,6 +23,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     /// # Errors
     ///
     /// The storage failed, or the host is empty and an existing deployment has contacted it.
+    #[doc(alias("bootstrap"))]
     pub async fn begin(&self) -> Result<(), String> {
         self.bootstrap().await.map_err(|error| error.to_string())
     }

@@ -1,7 +1,7 @@
 //! Proves that the regions which this host leads can commit, and which of their voters take part.
 //!
-//! Reports and heartbeats can be stale, above all those of quiesced regions. A voter that stores a new entry is alive, has a working disk and
-//! has the whole log.
+//! Reports and heartbeats can be stale, especially those of quiesced regions. A voter that stores a new entry is alive,
+//! has a working disk and has the whole log.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! A host's identity: how it acquires one, and how it checks that of requests and orders.
+//! A host's deployment identity: how the host acquires it, and checks it in requests and in responses to its reports.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,7 +27,7 @@ pub(super) struct Control {
     pub(super) observed: Mutex<Observed>,
 }
 
-/// What a host has heard from other hosts.
+/// The state of this host's contact with the directory and other hosts.
 #[derive(Default)]
 pub(super) struct Contact {
     /// When the directory last accepted a report.
@@ -40,7 +40,8 @@ pub(super) struct Contact {
     pub(super) error: Option<String>,
     /// Another live host has this host's id.
     pub(super) is_duplicate: bool,
-    /// That was so until a report gave up. A host that replaces a dead one is accepted before then.
+    /// Whether `is_duplicate` still held when a report ran out of retries. A host that replaces a dead one is accepted
+    /// before then.
     is_rejected: bool,
     /// Why the host has shut down, if another process runs under its id.
     pub(super) stopped_as_copy: Option<String>,
@@ -153,7 +154,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         theirs: Option<DeploymentId>,
         query: Query,
     ) -> Result<Outcome, Failure> {
-        let Inner { control, desk, info, replicas, runtime, .. } = &*self.inner;
+        let Inner { control, coordinator, info, replicas, runtime, .. } = &*self.inner;
         let (query, process) = match query {
             Query::Incarnation => {
                 return Ok(Outcome::Incarnation { host: self.id(), incarnation: self.process().incarnation });
@@ -182,13 +183,13 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             self.check_registered()?;
         }
         if let Query::Report(sender, ..) = &query {
-            desk.check_leader(&raft, runtime.now())?;
+            coordinator.check_leader(&raft, runtime.now())?;
             if let Some(other) = self.other_process(sender, process.as_ref()).await {
                 tracing::warn!(
                     host = sender.host,
                     running = other,
                     rejected = sender.address,
-                    "a host runs twice"
+                    "two processes have the same host id"
                 );
                 // Hosts of earlier releases know only `Duplicate`, which fails their health check.
                 return Ok(if process.is_some() {
@@ -199,7 +200,9 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             }
             self.check_address(sender).await?;
         }
-        desk.control(&raft, runtime.now(), own.ok_or(Failure::NotLeader(None))?, (query, process)).await
+        coordinator
+            .control(&raft, runtime.now(), own.ok_or(Failure::NotLeader(None))?, (query, process))
+            .await
     }
 
     /// Waits until the directory has rejected this host for the id of a live one, and returns the reason. If it kept running, it would take
@@ -218,18 +221,18 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
     }
 
-    pub(super) async fn take_report_without_id(&self, report: Report) -> Result<Reply, Failure> {
-        let Inner { client, desk, info, runtime, .. } = &*self.inner;
+    pub(super) async fn handle_report_without_id(&self, report: Report) -> Result<Reply, Failure> {
+        let Inner { client, coordinator, info, runtime, .. } = &*self.inner;
         let raft = self.directory()?;
-        desk.check_leader(&raft, runtime.now())?;
-        if let Err(rejection) = desk.admit_without_id(&report) {
+        coordinator.check_leader(&raft, runtime.now())?;
+        if let Err(rejection) = coordinator.admit_without_id(&report) {
             // Over a custom transport without control requests, no host can send an id.
             let probe = client.transport().control(&info.address, Query::Hello(None)).await;
             if !matches!(probe, Err(LinkError::Unsupported)) {
                 return Err(rejection);
             }
         }
-        desk.answer(&raft, runtime.now(), Request::Report(report)).await
+        coordinator.handle(&raft, runtime.now(), Request::Report(report)).await
     }
 
     /// The state of the deployment, if this host leads the directory.
@@ -305,7 +308,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
     }
 
-    /// Names the process, unless the directory's leader is too old for that.
+    /// Sends a report with this process's incarnation, or without it if the directory's leader runs an earlier release.
     async fn deliver_report(&self, address: &str, report: &Report, evidence: &Evidence) -> Delivery<Outcome> {
         let (link, report) = (self.inner.client.transport(), || Box::new(report.clone()));
         match link

@@ -1,4 +1,4 @@
-//! Tells a host that has moved or restarted from a second process on a copy of its data directory.
+//! Distinguishes a host that has moved or restarted from a second process on a copy of its data directory.
 //!
 //! Both have the same ids, so the only evidence is that the first process still responds. That one keeps the host id.
 
@@ -18,16 +18,16 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     /// The listed address of the sender's host, if another process with its id responds there.
     pub(super) async fn other_process(&self, sender: &Sender, process: Option<&Process>) -> Option<String> {
         // That host has another store. It may be an empty one that took the id, so the sender's replicas must keep running.
-        if self.inner.desk.duplicate_of(sender, self.inner.runtime.now()).is_some() {
+        if self.inner.coordinator.duplicate_of(sender, self.inner.runtime.now()).is_some() {
             return None;
         }
-        let listed = self.inner.desk.address(sender.host)?;
+        let listed = self.inner.coordinator.address(sender.host)?;
         if listed != sender.address {
             return self.still_runs_at(&listed, sender.host, &sender.address).await.then_some(listed);
         }
         // Copies that advertise the same address report in turn.
         let own = process?.incarnation;
-        self.inner.desk.incarnation(sender.host).filter(|previous| *previous != own)?;
+        self.inner.coordinator.incarnation(sender.host).filter(|previous| *previous != own)?;
         let Outcome::Incarnation { host, incarnation } = self.probe(&listed, Query::Incarnation).await?
         else {
             return None;

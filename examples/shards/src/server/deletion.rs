@@ -36,7 +36,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let host = self.inner.host.clone();
         self.inner.runtime.spawn(async move {
             if let Err(error) = host.remove(group, id).await {
-                tracing::error!(group, %error, "a replica cannot be removed");
+                tracing::error!(group, %error, "cannot delete the replica");
             }
         });
     }
@@ -51,7 +51,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     }
 
     /// Replicas that may be obsolete, for the directory to judge, each with its [`added_by`].
-    pub(super) fn doubtful(&self, view: &View) -> Vec<(u64, Region, Index)> {
+    pub(super) fn suspect_replicas(&self, view: &View) -> Vec<(u64, Region, Index)> {
         let leaderless = lock(&self.inner.leaderless).clone();
         let doubtful = view.replicas().unwrap_or_default().into_iter().filter_map(|(group, replica)| {
             let index = match self.inner.host.get(group) {

@@ -12,7 +12,7 @@ use crate::directory::HOSTS_MAX;
 use crate::faults::{Faults, affects_host, is_stall};
 use crate::protocol::Transport;
 use crate::replicas::Logs;
-use crate::scheduler::silent_after;
+use crate::scheduler::down_after;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -23,7 +23,7 @@ const RECOVERY_PERIOD: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(super) struct Observed {
     disk: Option<Disk>,
-    /// Of the local replicas, and of the followers of those that lead.
+    /// The faults of the local replicas, and of the followers of local leaders.
     faults: Faults,
     recovering_until: Option<Instant>,
     /// Local replicas that had failed at the last sample.
@@ -60,9 +60,9 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     fn contact_problem(&self) -> Option<String> {
         let Inner { control, host, runtime, .. } = &*self.inner;
         let timeout = host.nodes().first().map_or(0, |(_, raft)| raft.config().election_timeout_ms);
-        let is_recent = |at: Instant| runtime.now() < at + silent_after(timeout);
+        let is_recent = |at: Instant| runtime.now() < at + down_after(timeout);
         let contact = lock(&control.contact);
-        // A report may take long, but it must not fail.
+        // A slow report is no problem while heartbeats are accepted, but a failed one is.
         let is_reporting = contact.reported.is_some() && contact.error.is_none();
         if contact.reported.is_some_and(is_recent) || is_reporting && contact.heartbeat.is_some_and(is_recent)
         {

@@ -45,13 +45,13 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     }
 
     fn to_greet(&self, is_isolated: bool) -> BTreeSet<String> {
-        let Inner { client, control, desk, host, info, replicas, runtime, .. } = &*self.inner;
+        let Inner { client, control, coordinator, host, info, replicas, runtime, .. } = &*self.inner;
         let confirmed = replicas.addresses().all();
         let hints = std::mem::take(&mut lock(&control.contact).hints).into_iter();
         let unconfirmed = hints.filter(|(host, address)| confirmed.get(host) != Some(address));
         let mut addresses: BTreeSet<String> = unconfirmed.map(|(_, address)| address).collect();
         // If one of them was wiped, the greeting keeps it from bootstrapping.
-        addresses.extend(desk.overdue(runtime.now()));
+        addresses.extend(coordinator.overdue(runtime.now()));
         if is_isolated {
             if host.get(DIRECTORY).is_some() {
                 client.learn_directory(vec![info.address.clone()]);

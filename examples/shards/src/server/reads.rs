@@ -59,14 +59,14 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         is_wanted: impl Fn(&[u8]) -> bool,
     ) -> Result<(View, Replica), Failure> {
         let raft = self.raft(region).await?;
-        self.inner.heat.count(region, from);
+        self.inner.load_tracker.record(region, from);
         if at == LATEST {
             raft.read_with(Freshness::LatestByLease).await.map_err(read_failure)?;
         } else {
             // Only the leader knows which writes in flight may commit before `at`.
             let clock = self.clock(region);
             if clock.term().is_none() {
-                self.learn_term(region, &raft).await?;
+                self.start_clock(region, &raft).await?;
             }
             self.check_issued(at).await?;
             clock.read(at, from, is_wanted).await;

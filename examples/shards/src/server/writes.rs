@@ -73,14 +73,16 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         self.check_issued(timestamp).await?;
         // A batch counts once: an import is not a hot spot that splitting would relieve.
         if let Some(key) = command.keys().next() {
-            self.inner.heat.count(region, key);
+            self.inner.load_tracker.record(region, key);
         }
         match command {
             Command::Write { writer, after, is_transaction, writes, .. } => {
                 self.write_in_one_phase((region, raft), (writer, is_transaction), after, writes).await
             }
             Command::Collect { before } => self.collect_once(region, &raft, before).await,
-            Command::Lock { start, .. } if start < self.ago(self.inner.time.load(Ordering::Relaxed), 2) => {
+            Command::Lock { start, .. }
+                if start < self.retention_cutoff(self.inner.time.load(Ordering::Relaxed), 2) =>
+            {
                 Err(Refused::Transaction(Refusal::GivenUp).into())
             }
             Command::Commit { commit, .. } => {
@@ -100,7 +102,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     ) -> Result<Answer, Failure> {
         let clock = self.clock(region);
         if clock.term().is_none() {
-            self.learn_term(region, &raft).await?;
+            self.start_clock(region, &raft).await?;
         }
         let now = self.read_oracle().await?;
         // For a plain write, `after` only shortens the search for duplicates.
@@ -109,7 +111,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let writing = match stamp() {
             Some(writing) => writing,
             None => {
-                self.learn_term(region, &raft).await?;
+                self.start_clock(region, &raft).await?;
                 stamp().ok_or(Failure::NotLeader(None))?
             }
         };
@@ -147,7 +149,11 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     fn check_age(&self, region: GroupId, start: Timestamp, commit: Timestamp) -> Result<(), Failure> {
         let replica = self.inner.replicas.store().read().and_then(|view| view.replica(region));
         let collected = replica.map_err(store_failure)?.ok_or(Failure::NotHere)?.collected;
-        if start < self.ago(commit, 2).max(collected) { Err(invalid(TOO_OLD_TO_COMMIT)) } else { Ok(()) }
+        if start < self.retention_cutoff(commit, 2).max(collected) {
+            Err(invalid(TOO_OLD_TO_COMMIT))
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -1,6 +1,6 @@
-//! `Desk`: the leader of the directory at work. Takes reports, answers questions, and gives orders.
+//! `Coordinator`: the directory's leader. It receives reports, serves region lookups and issues the scheduler's orders.
 //!
-//! What it is told of leaders, sizes and living hosts it keeps in memory. Another leader of the directory asks for all of it anew.
+//! Leaders, region sizes and host liveness are kept only in memory. A new leader asks every host for a full report.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,21 +18,21 @@ use crate::order::{Order, added_replica};
 use crate::protocol::{Failure, Reply, Report, Request};
 use crate::region::Region;
 use crate::scheduler::{
-    Ages, Condition, Decision, Goals, Known, MERGED_BYTES_MAX, Plan, SILENT, decide, silent_after,
+    Ages, Condition, Decision, Goals, Known, MERGED_BYTES_MAX, Plan, SILENCE_MAX, decide, down_after,
 };
 use crate::server::write;
 use crate::versions::{Timestamp, from_millis};
 
+mod admin;
 mod hosts;
-mod wishes;
 
-/// An order is repeated for so long. Then something else may be better.
+/// How long an order is repeated before the scheduler decides again.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// So many regions may move data at the same time.
+/// How many regions may copy data to new replicas at a time.
 const MOVES_MAX: usize = 8;
 
-pub(crate) struct Desk {
+pub(crate) struct Coordinator {
     directory: Arc<RwLock<Directory>>,
     goals: Goals,
     state: Mutex<State>,
@@ -40,71 +40,72 @@ pub(crate) struct Desk {
 
 #[derive(Debug, Default)]
 struct State {
-    /// In which term it is told all this, and since when.
+    /// The term to which this state belongs. It is reset when the term changes.
     term: Term,
-    begun: Option<Instant>,
-    /// A host is down after so long without a report or heartbeat.
-    silent_after: Duration,
+    term_started: Option<Instant>,
+    /// How long a host may send no report or heartbeat before it is down.
+    down_after: Duration,
     /// The latest heartbeat of each host. Hosts of earlier releases send none.
     heartbeats: BTreeMap<u64, (Instant, Heartbeat)>,
-    /// When each host has reported last, and which time it had heard of. Only those are here that have told of all their regions: another one would seem
-    /// to have less to do than it has.
-    heard: BTreeMap<u64, (Instant, Timestamp)>,
+    /// The arrival time and the timestamp of each host's latest report. A host is listed only after a full report;
+    /// before that, the scheduler would underestimate its load.
+    last_reports: BTreeMap<u64, (Instant, Timestamp)>,
     hosts: BTreeMap<u64, hosts::Reported>,
     regions: BTreeMap<GroupId, Condition>,
-    /// Small regions that nobody uses, with their version, and since when that is so.
-    small: BTreeMap<GroupId, (u64, Instant)>,
-    /// Replicas that do not answer their leaders, and since when.
-    silent: BTreeMap<(GroupId, u64), Instant>,
-    orders: BTreeMap<GroupId, Given>,
-    /// What operators want.
-    wishes: BTreeMap<GroupId, Plan>,
-    /// Grows with everything that may lead to other orders.
+    /// Small, idle regions: their version, and since when they have been so at that version.
+    small_since: BTreeMap<GroupId, (u64, Instant)>,
+    /// Replicas that their leaders report as stuck, and since when.
+    stuck_since: BTreeMap<(GroupId, u64), Instant>,
+    orders: BTreeMap<GroupId, PendingOrder>,
+    /// Plans that operators have requested, and that are not yet issued as orders.
+    admin_plans: BTreeMap<GroupId, Plan>,
+    /// Counts the events that may change the scheduler's decisions.
     changes: u64,
-    /// For each host: what `changes` was when the orders for its regions were decided last, and when that was.
-    settled: BTreeMap<u64, (u64, Instant)>,
-    /// Until then hosts are to have as equally much to do as can be.
+    /// For each host, the value of `changes` and the time when its regions were last scheduled.
+    last_scheduled: BTreeMap<u64, (u64, Instant)>,
+    /// Until then, balancing tolerates no avoidable difference between hosts.
     exact_until: Option<Instant>,
 }
 
-/// An order that a region has got, and what it was then.
+/// An order in flight, with the region's placement and leader at the time it was issued.
 #[derive(Clone, Debug)]
-struct Given {
+struct PendingOrder {
     order: Order,
     at: Instant,
     before: (Placed, u64),
     reason: String,
 }
 
-impl Given {
+impl PendingOrder {
     /// A removal waits for the region's learner to catch up.
     fn moves_data(&self) -> bool {
         matches!(self.order, Order::Add(..) | Order::Replace(..)) || self.before.0.learners().next().is_some()
     }
 }
 
-impl fmt::Display for Given {
+impl fmt::Display for PendingOrder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.order, self.reason)
     }
 }
 
 impl State {
-    /// Notes since when a region has been small, with the same borders, and without requests; and which of its replicas are silent.
-    fn note_ages(&mut self, now: Instant, region: &Region, condition: &Condition) {
-        self.silent.retain(|(other, id), _| *other != region.id || condition.silent.contains(id));
+    /// Updates since when a region has been small and idle with the same range, and since when its replicas have been
+    /// stuck.
+    fn update_ages(&mut self, now: Instant, region: &Region, condition: &Condition) {
+        self.stuck_since.retain(|(other, id), _| *other != region.id || condition.silent.contains(id));
         for id in &condition.silent {
-            self.silent.entry((region.id, *id)).or_insert(now);
+            self.stuck_since.entry((region.id, *id)).or_insert(now);
         }
         if MERGED_BYTES_MAX <= condition.bytes || 0 < condition.load {
-            self.small.remove(&region.id);
-        } else if self.small.get(&region.id).is_none_or(|(version, _)| *version != region.version) {
-            self.small.insert(region.id, (region.version, now));
+            self.small_since.remove(&region.id);
+        } else if self.small_since.get(&region.id).is_none_or(|(version, _)| *version != region.version) {
+            self.small_since.insert(region.id, (region.version, now));
         }
     }
 }
 
-impl Desk {
+impl Coordinator {
     pub(crate) fn new(directory: Arc<RwLock<Directory>>, goals: Goals) -> Self {
         Self { directory, goals, state: Mutex::default() }
     }
@@ -117,7 +118,8 @@ impl Desk {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For all who need both. In the other order they could wait for each other for ever, with an entry between them that changes the directory.
+    /// Takes both locks in the required order. The opposite order can deadlock while the apply of an entry waits to
+    /// write the directory.
     fn state_and_directory(&self) -> (MutexGuard<'_, State>, RwLockReadGuard<'_, Directory>) {
         (self.state(), self.directory())
     }
@@ -132,14 +134,14 @@ impl Desk {
         }
         let mut state = self.state();
         if state.term != metrics.term {
-            let silent_after = silent_after(raft.config().election_timeout_ms);
-            *state = State { term: metrics.term, begun: Some(now), silent_after, ..State::default() };
+            let down_after = down_after(raft.config().election_timeout_ms);
+            *state = State { term: metrics.term, term_started: Some(now), down_after, ..State::default() };
         }
         Ok(())
     }
 
-    /// Answers what is for the directory. `raft` is the replica of it that is here.
-    pub(crate) async fn answer(
+    /// Handles a request for the directory. `raft` is the local directory replica.
+    pub(crate) async fn handle(
         &self,
         raft: &Raft<Shard>,
         now: Instant,
@@ -147,57 +149,61 @@ impl Desk {
     ) -> Result<Reply, Failure> {
         self.check_leader(raft, now)?;
         match request {
-            // Another replica may be behind for long, and lead the same client astray again and again.
+            // Only the leader serves lookups: a lagging follower would give a client the same stale route on every
+            // retry.
             Request::Locate(key) => self.locate(&key),
             Request::Map => Ok(Reply::Map(Box::new(self.map(now)))),
             Request::Why(region) => {
                 let state = self.state();
-                let given = state.orders.get(&region).map(Given::to_string);
-                Ok(Reply::Reason(given.unwrap_or_else(|| decide(&self.known(&state, now), region).reason)))
+                let pending = state.orders.get(&region).map(PendingOrder::to_string);
+                Ok(Reply::Reason(
+                    pending.unwrap_or_else(|| decide(&self.scheduler_input(&state, now), region).reason),
+                ))
             }
-            Request::Wish(wish) => self.note(raft, now, wish).await,
-            Request::Report(report) => self.take(raft, now, report).await,
+            Request::Wish(wish) => self.handle_admin_request(raft, now, wish).await,
+            Request::Report(report) => self.handle_report(raft, now, report).await,
             _ => Err(Failure::NotHere),
         }
     }
 
     fn locate(&self, key: &[u8]) -> Result<Reply, Failure> {
         let (state, directory) = self.state_and_directory();
-        let placed = directory.find(key).ok_or_else(is_being_split)?;
+        let placed = directory.find(key).ok_or_else(region_not_reported)?;
         Ok(Reply::Located(placed.region.clone(), addresses(&state, &directory, placed)))
     }
 
-    /// What will be when all orders that were given are carried out. Without that, all regions of a host that has too much would leave it at once.
-    fn known(&self, state: &State, now: Instant) -> Known {
+    /// The cluster as it will be once all pending orders complete. Otherwise the scheduler would move all regions off
+    /// an overloaded host at once.
+    fn scheduler_input(&self, state: &State, now: Instant) -> Known {
         let since = |at: Option<Instant>| at.map_or(Duration::MAX, |at| now.saturating_duration_since(at));
         let mut directory = self.directory().clone();
         let mut regions = state.conditions(&directory, now);
         let faults = state.faults(&directory, now);
         let silent_hosts = directory.hosts.keys().map(|host| {
             let silence = since(state.last_contact(*host));
-            // Before its first report, a host gets nothing.
-            let is_up = state.heard.contains_key(host) && !state.is_down(*host, now);
-            (*host, if is_up { Duration::ZERO } else { silence.max(SILENT) })
+            // A host is not schedulable before its first full report.
+            let is_up = state.last_reports.contains_key(host) && !state.is_down(*host, now);
+            (*host, if is_up { Duration::ZERO } else { silence.max(SILENCE_MAX) })
         });
         let recovering =
             directory.hosts.keys().copied().filter(|host| state.is_recovering(*host, now)).collect();
-        // Those that have something to do are left alone.
-        let small = state.small.iter().filter(|(region, _)| !state.orders.contains_key(region));
+        // A region with a pending order is not merged.
+        let small = state.small_since.iter().filter(|(region, _)| !state.orders.contains_key(region));
         let ages = Ages {
             silent_hosts: silent_hosts.collect(),
             silent_replicas: state.unhealthy_for(now),
             small_regions: small.map(|(region, (_, at))| (*region, since(Some(*at)))).collect(),
         };
-        for (region, given) in &state.orders {
+        for (region, pending) in &state.orders {
             if let (Some(placed), Some(condition)) =
                 (directory.regions.get_mut(region), regions.get_mut(region))
             {
-                given.order.expect(&mut placed.replicas, &mut condition.leader);
+                pending.order.project(&mut placed.replicas, &mut condition.leader);
             }
-            if let Order::Merge(behind, _) = &given.order
-                && let Some(behind) = directory.regions.get_mut(behind)
+            if let Order::Merge(right, _) = &pending.order
+                && let Some(right) = directory.regions.get_mut(right)
             {
-                behind.region.is_closed = true;
+                right.region.is_closed = true;
             }
         }
         let is_exact = state.exact_until.is_some_and(|until| now < until);
@@ -207,7 +213,12 @@ impl Desk {
             .with_health(faults, recovering)
     }
 
-    async fn take(&self, raft: &Raft<Shard>, now: Instant, report: Report) -> Result<Reply, Failure> {
+    async fn handle_report(
+        &self,
+        raft: &Raft<Shard>,
+        now: Instant,
+        report: Report,
+    ) -> Result<Reply, Failure> {
         let Report { host, info, regions, are_all, lost, doubtful, time } = report;
         let known = self.directory().hosts.get(&host).cloned();
         let info = HostInfo { leaves: known.as_ref().is_some_and(|known| known.leaves), ..info };
@@ -216,45 +227,46 @@ impl Desk {
         }
         let is_new = |placed: &&Placed| self.directory().regions.get(&placed.region.id) != Some(*placed);
         let new: Vec<Placed> = regions.iter().map(|(placed, _)| placed).filter(is_new).cloned().collect();
-        // In one round of the log: the host's request would time out during many.
+        // Proposed concurrently: one commit round per region would outlast the host's request.
         try_join_all(
             new.into_iter().map(|placed| write(raft, command::Command::Directory(Command::Region(placed)))),
         )
         .await?;
         let wants_all = {
             let mut state = self.state();
-            let wants_all = !are_all && !state.heard.contains_key(&host);
+            let wants_all = !are_all && !state.last_reports.contains_key(&host);
             if !wants_all {
-                state.heard.insert(host, (now, time));
+                state.last_reports.insert(host, (now, time));
             }
             state.changes += u64::from(wants_all || are_all || !regions.is_empty() || !lost.is_empty());
-            // Another host leads them now, and will say so.
+            // This host no longer leads these regions. Their new leaders will report them.
             let is_lost = |region: &GroupId| are_all || lost.contains(region);
             state
                 .regions
                 .retain(|region, condition| condition.leader % HOSTS_MAX != host || !is_lost(region));
             for (Placed { region, .. }, condition) in regions {
-                state.note_ages(now, &region, &condition);
+                state.update_ages(now, &region, &condition);
                 let known = state.regions.entry(region.id).or_default();
                 if known.term <= condition.term {
                     *known = condition;
                 }
             }
-            let State { small, silent, regions, .. } = &mut *state;
-            small.retain(|region, _| regions.contains_key(region));
-            silent.retain(|(region, _), _| regions.contains_key(region));
+            let State { small_since, stuck_since, regions, .. } = &mut *state;
+            small_since.retain(|region, _| regions.contains_key(region));
+            stuck_since.retain(|(region, _), _| regions.contains_key(region));
             wants_all
         };
-        let orders = self.orders(raft, now, host).await?;
+        let orders = self.schedule(raft, now, host).await?;
         let collect_before = self.collect_before(&self.state());
         let directory = self.directory();
-        let keepers = directory.regions.get(&directory::DIRECTORY).into_iter().flat_map(Placed::hosts);
-        let keepers = keepers.filter_map(|host| directory.address(host).cloned()).collect();
+        let directory_hosts =
+            directory.regions.get(&directory::DIRECTORY).into_iter().flat_map(Placed::hosts);
+        let directory_hosts = directory_hosts.filter_map(|host| directory.address(host).cloned()).collect();
         let over = doubtful.iter().filter(|(id, region, at)| directory.is_over(*id, region, *at));
         let over = over.map(|(id, region, _)| (region.id, *id));
         Ok(Reply::Orders {
             orders,
-            directory: keepers,
+            directory: directory_hosts,
             wants_all,
             over: over.collect(),
             time: directory.time,
@@ -262,24 +274,25 @@ impl Desk {
         })
     }
 
-    /// What keys were before this time may be forgotten. Nobody reads so far back, and no key is locked by an older transaction: to learn what
-    /// became of that, its primary key would have to be remembered.
+    /// The proposed GC safe point. It precedes every readable snapshot and the start of every transaction that still
+    /// holds a lock, because resolving a lock needs the versions of its primary key.
     ///
-    /// Each host says which locks are old, by the latest time that it had heard of. So nothing is forgotten while a host is silent.
+    /// A host's list of old locks is valid only as of the timestamp in its report, so GC does not advance while a host
+    /// with leaders is silent.
     fn collect_before(&self, state: &State) -> Timestamp {
         let regions = self.directory().regions.keys().copied().collect::<Vec<_>>();
         let kept_for = from_millis(self.goals.kept_for.as_millis() as u64);
         let before = regions.iter().map(|region| {
             let condition = state.regions.get(region)?;
-            let (_, time) = state.heard.get(&(condition.leader % HOSTS_MAX))?;
+            let (_, time) = state.last_reports.get(&(condition.leader % HOSTS_MAX))?;
             let before = time.saturating_sub(kept_for);
             Some(condition.old_lock.map_or(before, |start| start.min(before)))
         });
         before.min().flatten().unwrap_or(0)
     }
 
-    /// What the regions are to do that a host leads.
-    async fn orders(
+    /// Returns the orders for the regions that `host` leads: pending ones again, and new ones.
+    async fn schedule(
         &self,
         raft: &Raft<Shard>,
         now: Instant,
@@ -288,107 +301,117 @@ impl Desk {
         let mut orders = Vec::new();
         let mut led: Vec<GroupId> = {
             let mut state = self.state();
-            let is_settled = |(changes, at): &(u64, Instant)| *changes == state.changes && now < *at + SILENT;
-            let is_idle = state.orders.is_empty() && state.wishes.is_empty();
-            if is_idle && state.settled.get(&host).is_some_and(is_settled) {
+            let is_current =
+                |(changes, at): &(u64, Instant)| *changes == state.changes && now < *at + SILENCE_MAX;
+            let is_idle = state.orders.is_empty() && state.admin_plans.is_empty();
+            if is_idle && state.last_scheduled.get(&host).is_some_and(is_current) {
                 return Ok(orders);
             }
             let changes = state.changes;
-            state.settled.insert(host, (changes, now));
+            state.last_scheduled.insert(host, (changes, now));
             let led = state.regions.iter().filter(|(_, condition)| condition.leader % HOSTS_MAX == host);
             led.map(|(region, _)| *region).collect()
         };
-        self.forget_orders(now);
-        let mut known = self.known(&self.state(), now);
+        self.expire_orders(now);
+        let mut known = self.scheduler_input(&self.state(), now);
         known.sort_by_urgency(&mut led);
         for region in led {
-            let Some(before) = self.standing(region) else { continue };
+            let Some(before) = self.placement(region) else { continue };
             let next = {
                 let mut state = self.state();
-                if let Some(given) = state.orders.get(&region) {
-                    orders.push((region, given.order.clone()));
+                if let Some(pending) = state.orders.get(&region) {
+                    orders.push((region, pending.order.clone()));
                     continue;
                 }
                 // A transfer waits for its target to recover, such as from a partition that has just healed.
-                let waits = matches!(state.wishes.get(&region), Some(Plan::Lead(id)) if known.fault(region, *id).is_some());
-                let wish = if waits { None } else { state.wishes.remove(&region) };
+                let waits = matches!(state.admin_plans.get(&region), Some(Plan::Lead(id)) if known.fault(region, *id).is_some());
+                let wish = if waits { None } else { state.admin_plans.remove(&region) };
                 match wish {
                     Some(plan) => Some((plan, "requested by an operator".to_owned())),
                     None => {
                         let Decision { plan, reason } = decide(&known, region);
-                        let moves = state.orders.values().filter(|given| given.moves_data()).count();
-                        let may_be = |plan: &Plan| {
+                        let moves = state.orders.values().filter(|pending| pending.moves_data()).count();
+                        let is_within_limit = |plan: &Plan| {
                             moves < MOVES_MAX || !matches!(plan, Plan::Add(_) | Plan::Replace(..))
                         };
-                        plan.filter(may_be).map(|plan| (plan, reason))
+                        plan.filter(is_within_limit).map(|plan| (plan, reason))
                     }
                 }
             };
             let Some((plan, reason)) = next else { continue };
-            let order = self.order(raft, region, plan).await?;
+            let order = self.build_order(raft, region, plan).await?;
             let Some(order) = order else { continue };
             let mut state = self.state();
-            state.orders.insert(region, Given { order: order.clone(), at: now, before, reason });
-            known = self.known(&state, now);
+            state.orders.insert(region, PendingOrder { order: order.clone(), at: now, before, reason });
+            known = self.scheduler_input(&state, now);
             orders.push((region, order));
         }
         Ok(orders)
     }
 
-    /// Forgets orders that are carried out, or cannot be. One is carried out as soon as anything about its region has changed.
-    fn forget_orders(&self, now: Instant) {
+    /// Drops orders that have completed, timed out or lost their target. Any change of a region's placement or leader
+    /// counts as completion.
+    fn expire_orders(&self, now: Instant) {
         let (mut state, directory) = self.state_and_directory();
         let mut orders = std::mem::take(&mut state.orders);
         let faults = state.faults(&directory, now);
         let sick = faults.sick_hosts();
-        orders.retain(|region, given| {
-            let (placed, leader) = &given.before;
+        orders.retain(|region, pending| {
+            let (placed, leader) = &pending.before;
             let is_same = directory.regions.get(region) == Some(placed)
                 && state.regions.get(region).is_some_and(|condition| condition.leader == *leader);
-            let host = given.order.host();
-            let is_up = host.is_none_or(|host| state.heard.contains_key(&host) && !state.is_down(host, now));
-            let is_sick_target = matches!(given.order, Order::Lead(id)
+            let host = pending.order.host();
+            let is_up =
+                host.is_none_or(|host| state.last_reports.contains_key(&host) && !state.is_down(host, now));
+            let is_sick_target = matches!(pending.order, Order::Lead(id)
                 if sick.contains_key(&(id % HOSTS_MAX)) || faults.get(*region, id).is_some());
-            is_same && is_up && !is_sick_target && now < given.at + ORDER_TIMEOUT
+            is_same && is_up && !is_sick_target && now < pending.at + ORDER_TIMEOUT
         });
         state.orders = orders;
     }
 
-    /// What is known of a region, and who leads it.
-    fn standing(&self, region: GroupId) -> Option<(Placed, u64)> {
+    /// A region's placement and its leader.
+    fn placement(&self, region: GroupId) -> Option<(Placed, u64)> {
         let placed = self.directory().regions.get(&region).cloned()?;
         Some((placed, self.state().regions.get(&region)?.leader))
     }
 
-    /// Makes an order of a plan: with ids, and the addresses of hosts.
-    async fn order(&self, raft: &Raft<Shard>, region: GroupId, plan: Plan) -> Result<Option<Order>, Failure> {
+    /// Turns a plan into an order, by allocating ids and resolving host addresses.
+    async fn build_order(
+        &self,
+        raft: &Raft<Shard>,
+        region: GroupId,
+        plan: Plan,
+    ) -> Result<Option<Order>, Failure> {
         Ok(match plan {
             Plan::Remove(replica) => Some(Order::Remove(replica)),
             // An order that changes nothing would block the region's other orders until it times out.
-            Plan::Lead(replica) if self.standing(region).is_some_and(|(_, leader)| leader == replica) => None,
+            Plan::Lead(replica) if self.placement(region).is_some_and(|(_, leader)| leader == replica) => {
+                None
+            }
             Plan::Lead(replica) => Some(Order::Lead(replica)),
             Plan::Promote(replica) => self
                 .directory()
                 .address(replica % HOSTS_MAX)
                 .map(|address| Order::Add(replica, address.clone())),
             Plan::Add(host) => {
-                let number = ids(raft, 1).await?;
+                let number = allocate_ids(raft, 1).await?;
                 self.directory()
                     .address(host)
                     .map(|address| Order::Add(added_replica(number, host), address.clone()))
             }
             Plan::Replace(old, host) => {
-                let new = added_replica(ids(raft, 1).await?, host);
+                let new = added_replica(allocate_ids(raft, 1).await?, host);
                 self.directory().address(host).map(|address| Order::Replace(old, new, address.clone()))
             }
             Plan::Merge => {
                 let (state, directory) = self.state_and_directory();
                 let next = directory.regions.get(&region).and_then(|placed| placed.region.next);
-                let behind = next.and_then(|next| directory.regions.get(&next));
-                behind.map(|behind| Order::Merge(behind.region.id, addresses(&state, &directory, behind)))
+                let right = next.and_then(|next| directory.regions.get(&next));
+                right.map(|right| Order::Merge(right.region.id, addresses(&state, &directory, right)))
             }
             Plan::Split(key) => {
-                let first = ids(raft, 2).await?;
+                let first = allocate_ids(raft, 2).await?;
                 let version = self.directory().regions.get(&region).map(|placed| placed.region.version);
                 version.map(|version| Order::Split { version, key, group: first, number: first + 1 })
             }
@@ -396,13 +419,13 @@ impl Desk {
     }
 }
 
-fn is_being_split() -> Failure {
+fn region_not_reported() -> Failure {
     Failure::Unavailable(
         "no leader has reported the region of the key; it may be splitting or merging".into(),
     )
 }
 
-/// Where a region is reached: first the host that leads it.
+/// The addresses of a region's hosts, the leader's first.
 fn addresses(state: &State, directory: &Directory, placed: &Placed) -> Vec<String> {
     let leader = state.regions.get(&placed.region.id).map(|condition| condition.leader % HOSTS_MAX);
     let mut hosts: Vec<u64> = placed.hosts().collect();
@@ -410,8 +433,8 @@ fn addresses(state: &State, directory: &Directory, placed: &Placed) -> Vec<Strin
     hosts.into_iter().filter_map(|host| directory.address(host).cloned()).collect()
 }
 
-/// The first of some ids that nobody has had.
-async fn ids(raft: &Raft<Shard>, count: u64) -> Result<u64, Failure> {
+/// Allocates `count` consecutive unused ids, and returns the first.
+async fn allocate_ids(raft: &Raft<Shard>, count: u64) -> Result<u64, Failure> {
     match write(raft, command::Command::Directory(Command::Ids(count))).await? {
         Answer::Directory(directory::Answer::Ids(first)) => Ok(first),
         _ => Err(Failure::Unknown),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use openconsensus::{GroupId, Raft};
 
-use super::{Desk, is_being_split};
+use super::{Coordinator, region_not_reported};
 use crate::directory::{Command, DIRECTORY, HOSTS_MAX, HostInfo};
 use crate::faults::check_health;
 use crate::protocol::{Failure, Reply, Wish};
@@ -12,16 +12,21 @@ use crate::scheduler::{MERGED_BYTES_MAX, Plan};
 use crate::server::write;
 use crate::{Shard, command};
 
-/// After an operator has asked for it, the scheduler does away with small differences for so long.
-const BALANCE_TIME: Duration = Duration::from_secs(60);
+/// How long the scheduler evens out small differences after `shards balance`.
+const EXACT_BALANCE_PERIOD: Duration = Duration::from_secs(60);
 
 fn unknown(region: GroupId) -> String {
     format!("region {region} is not known")
 }
 
-impl Desk {
-    /// Notes what an operator wants, or answers why it cannot be.
-    pub(super) async fn note(&self, raft: &Raft<Shard>, now: Instant, wish: Wish) -> Result<Reply, Failure> {
+impl Coordinator {
+    /// Records an operator's request, or responds with the reason for rejecting it.
+    pub(super) async fn handle_admin_request(
+        &self,
+        raft: &Raft<Shard>,
+        now: Instant,
+        wish: Wish,
+    ) -> Result<Reply, Failure> {
         let planned = match wish {
             Wish::Leave(host, leaves) => {
                 let info = self.directory().hosts.get(&host).cloned();
@@ -35,15 +40,15 @@ impl Desk {
             }
             Wish::Balance => {
                 let mut state = self.state();
-                state.exact_until = Some(now + BALANCE_TIME);
+                state.exact_until = Some(now + EXACT_BALANCE_PERIOD);
                 state.changes += 1;
                 return Ok(Reply::Done);
             }
             Wish::Split(key) => {
                 let region = self.directory().find(&key).map(|placed| placed.region.clone());
-                let region = region.ok_or_else(is_being_split)?;
+                let region = region.ok_or_else(region_not_reported)?;
                 if region.start == key {
-                    // A region begins there already.
+                    // The key is already a region boundary.
                     return Ok(Reply::Done);
                 }
                 Ok((region.id, Plan::Split(Some(key))))
@@ -67,20 +72,20 @@ impl Desk {
         };
         Ok(match planned {
             Ok((region, plan)) => {
-                self.state().wishes.insert(region, plan);
+                self.state().admin_plans.insert(region, plan);
                 Reply::Done
             }
             Err(reason) => Reply::Reason(reason),
         })
     }
 
-    /// Whether a region can get the keys of the next region; if not, why.
+    /// Checks that a region can absorb the next one.
     fn check_merge(&self, region: GroupId) -> Result<(), String> {
         let (state, directory) = self.state_and_directory();
         let placed = directory.regions.get(&region).ok_or_else(|| unknown(region))?;
         let next = placed.region.next.ok_or_else(|| format!("region {region} is the last one"))?;
-        // Not known before it is reported. If it is too large, it refuses to close.
-        let bytes = state.regions.get(&next).map_or(0, |behind| behind.bytes);
+        // An unreported size counts as 0. That is safe, because a region that is too large rejects the close.
+        let bytes = state.regions.get(&next).map_or(0, |right| right.bytes);
         if bytes < MERGED_BYTES_MAX {
             return Ok(());
         }
@@ -89,7 +94,7 @@ impl Desk {
         ))
     }
 
-    /// Whether a host may get a replica or a leadership; if not, why.
+    /// Checks that a host may receive a replica or a leadership.
     fn check_target(&self, host: u64, now: Instant) -> Result<(), String> {
         let (state, directory) = self.state_and_directory();
         match directory.hosts.get(&host) {

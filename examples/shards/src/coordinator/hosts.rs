@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use openconsensus::{GroupId, HealthFault, Raft};
 
-use super::{Desk, State};
+use super::{Coordinator, State};
 use crate::Shard;
 use crate::control::{
     DeploymentId, Disk, Evidence, Heartbeat, HostHealth, HostState, Outcome, Overview, Process, Query,
@@ -78,7 +78,7 @@ impl State {
     pub(super) fn unhealthy_for(&self, now: Instant) -> BTreeMap<(GroupId, u64), Duration> {
         let mut ages = BTreeMap::new();
         let own = self.hosts.values().flat_map(|host| host.missing.iter().chain(&host.stalled));
-        for (replica, since) in self.silent.iter().chain(own) {
+        for (replica, since) in self.stuck_since.iter().chain(own) {
             let age: &mut Duration = ages.entry(*replica).or_default();
             *age = now.saturating_duration_since(*since).max(*age);
         }
@@ -91,24 +91,24 @@ impl State {
 
     /// The time of a host's latest report or heartbeat, or else the start of the term.
     pub(super) fn last_contact(&self, host: u64) -> Option<Instant> {
-        let report = self.heard.get(&host).map(|(at, _)| *at);
-        report.max(self.heartbeats.get(&host).map(|(at, _)| *at)).or(self.begun)
+        let report = self.last_reports.get(&host).map(|(at, _)| *at);
+        report.max(self.heartbeats.get(&host).map(|(at, _)| *at)).or(self.term_started)
     }
 
     pub(super) fn is_down(&self, host: u64, now: Instant) -> bool {
-        self.last_contact(host).is_some_and(|at| at + self.silent_after <= now)
+        self.last_contact(host).is_some_and(|at| at + self.down_after <= now)
     }
 
     fn heartbeat(&self, host: u64, now: Instant) -> Option<&Heartbeat> {
         let (at, heartbeat) = self.heartbeats.get(&host)?;
-        (now < *at + self.silent_after).then_some(heartbeat)
+        (now < *at + self.down_after).then_some(heartbeat)
     }
 
-    /// A new leader assumes so until the host's first heartbeat is overdue.
+    /// Whether a host has recently been sick. A new leader assumes so until the host's first heartbeat is overdue.
     pub(super) fn is_recovering(&self, host: u64, now: Instant) -> bool {
         match self.heartbeat(host, now) {
             Some(heartbeat) => heartbeat.is_recovering,
-            None => self.begun.is_some_and(|begun| now < begun + self.silent_after),
+            None => self.term_started.is_some_and(|at| now < at + self.down_after),
         }
     }
 
@@ -162,7 +162,7 @@ impl State {
         let reported = self.hosts.get(&host);
         let state = match reported {
             _ if self.is_down(host, now) => HostState::Down,
-            _ if !self.heard.contains_key(&host) => HostState::Unknown,
+            _ if !self.last_reports.contains_key(&host) => HostState::Unknown,
             Some(host) if host.is_full() => HostState::Full,
             Some(host) if host.is_wiped => HostState::Wiped,
             _ => HostState::Up,
@@ -183,7 +183,7 @@ fn addresses_in_use(directory: &Directory) -> BTreeMap<u64, String> {
     hosts.into_iter().filter_map(|host| Some((host, directory.address(host)?.clone()))).collect()
 }
 
-impl Desk {
+impl Coordinator {
     /// Handles a control request whose deployment id was checked.
     pub(crate) async fn control(
         &self,
@@ -211,7 +211,7 @@ impl Desk {
                         .hosts
                         .insert(host, Reported::new(old, (sender, process), evidence, &directory, now));
                 }
-                let reply = self.take(raft, now, *report).await?;
+                let reply = self.handle_report(raft, now, *report).await?;
                 Ok(Outcome::Orders(Box::new(reply), addresses_in_use(&self.directory())))
             }
             Query::Overview => Ok(Outcome::Overview(Box::new(self.overview(deployment, now)))),
@@ -225,12 +225,12 @@ impl Desk {
                 let (faulty, faults) = (overview.faulty.clone(), overview.faults.clone());
                 Ok(Outcome::Diagnosis(Box::new(overview), faulty, faults))
             }
-            Query::Heartbeat(sender, heartbeat) => self.take_heartbeat(now, &sender, heartbeat),
+            Query::Heartbeat(sender, heartbeat) => self.handle_heartbeat(now, &sender, heartbeat),
         }
     }
 
     /// Only a report registers a host or changes its address.
-    fn take_heartbeat(
+    fn handle_heartbeat(
         &self,
         now: Instant,
         sender: &Sender,
@@ -258,7 +258,7 @@ impl Desk {
 
     pub(super) fn map(&self, now: Instant) -> Map {
         let (state, directory) = self.state_and_directory();
-        let orders = state.orders.iter().map(|(region, given)| (*region, given.to_string())).collect();
+        let orders = state.orders.iter().map(|(region, pending)| (*region, pending.to_string())).collect();
         Map { directory: directory.clone(), conditions: state.conditions(&directory, now), orders }
     }
 
@@ -279,7 +279,7 @@ impl Desk {
     pub(crate) fn duplicate_of(&self, sender: &Sender, now: Instant) -> Option<String> {
         let state = self.state();
         let is_alive = |other: &&Reported| {
-            now < other.at + state.silent_after || state.heartbeat(sender.host, now).is_some()
+            now < other.at + state.down_after || state.heartbeat(sender.host, now).is_some()
         };
         let other = &state.hosts.get(&sender.host).filter(is_alive)?.sender;
         (other.store != sender.store && other.address != sender.address).then(|| other.address.clone())
@@ -293,7 +293,7 @@ impl Desk {
                 format!("the report of unknown host {} has no deployment id: upgrade that host", report.host);
             return Err(Failure::Unavailable(reason));
         }
-        // It was rolled back, and its evidence would go stale.
+        // The host was rolled back to an earlier release, so its evidence would go stale.
         state.hosts.remove(&report.host);
         Ok(())
     }
@@ -301,8 +301,9 @@ impl Desk {
     /// The addresses of hosts that have replicas and have missed a report. Empty unless this host receives the reports.
     pub(crate) fn overdue(&self, now: Instant) -> Vec<String> {
         let (state, directory) = self.state_and_directory();
-        let is_overdue = |host: &u64| state.heard.get(host).is_none_or(|(at, _)| *at + OVERDUE_AFTER < now);
-        if state.heard.keys().all(is_overdue) || !directory.hosts.keys().any(is_overdue) {
+        let is_overdue =
+            |host: &u64| state.last_reports.get(host).is_none_or(|(at, _)| *at + OVERDUE_AFTER < now);
+        if state.last_reports.keys().all(is_overdue) || !directory.hosts.keys().any(is_overdue) {
             return Vec::new();
         }
         let hosts = addresses_in_use(&directory).into_iter();
