@@ -53,7 +53,7 @@ impl Error {
     }
 }
 
-/// A client of the store. Cheap to clone; all clones are one.
+/// A client of the store. Clones are cheap and share their state.
 pub struct Client<R, T> {
     inner: Arc<Inner<R, T>>,
     timeout: Duration,
@@ -62,11 +62,11 @@ pub struct Client<R, T> {
 struct Inner<R, T> {
     runtime: R,
     transport: Link<T>,
-    /// Hosts that keep the directory, or know who does. The one that has answered last comes first.
+    /// Hosts that have a replica of the directory or can redirect to one. The last one that responded comes first.
     directory: Mutex<Vec<String>>,
     routes: Mutex<Routes>,
     random: Mutex<fastrand::Rng>,
-    /// The latest time that this client has heard of.
+    /// The greatest timestamp that this client has observed.
     latest: AtomicU64,
 }
 
@@ -75,7 +75,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<R: AsyncRuntime, T: Transport> Client<R, T> {
-    /// A client that begins with these hosts.
+    /// Creates a client that first contacts `hosts`.
     pub fn new(runtime: R, transport: T, hosts: Vec<String>) -> Self {
         let random = Mutex::new(fastrand::Rng::with_seed(runtime.seed()));
         let (directory, routes) = (Mutex::new(hosts), Mutex::default());
@@ -102,16 +102,16 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         &self.inner.transport
     }
 
-    /// Returns all that are known, if some of these were not.
+    /// Adds directory hosts. Returns all known ones if any of `hosts` was new.
     pub(crate) fn learn_directory(&self, hosts: Vec<String>) -> Option<Vec<String>> {
         let mut known = lock(&self.inner.directory);
         let new: Vec<String> = hosts.into_iter().filter(|host| !known.contains(host)).collect();
-        let is_news = !new.is_empty();
+        let has_new = !new.is_empty();
         known.extend(new);
-        is_news.then(|| known.clone())
+        has_new.then(|| known.clone())
     }
 
-    /// The host that has answered last for the directory, unless it is this one.
+    /// The directory host that responded last, other than `address`.
     pub(crate) fn directory_but(&self, address: &str) -> Option<String> {
         lock(&self.inner.directory).iter().find(|host| *host != address).cloned()
     }
@@ -131,12 +131,12 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         }
     }
 
-    /// The region that this client takes a key to be in.
+    /// The region of `key`, according to the route cache.
     pub(crate) fn region(&self, key: &[u8]) -> Option<GroupId> {
         lock(&self.inner.routes).find(key).map(|route| route.region.id)
     }
 
-    /// The route to a key.
+    /// The route to `key`, from the cache or else from the directory.
     async fn route(&self, key: &[u8]) -> Result<Route, Error> {
         if let Some(route) = lock(&self.inner.routes).find(key) {
             return Ok(route);
@@ -153,26 +153,28 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
 
     /// Changes the route to `key` if it is still the one that a request `used`. Otherwise the response to a concurrent request has changed it
     /// already, and a second change would discard the new route.
-    fn amend<V>(&self, key: &[u8], used: &Route, change: impl FnOnce(&mut Routes) -> V) -> Option<V> {
+    fn update_route<V>(&self, key: &[u8], used: &Route, change: impl FnOnce(&mut Routes) -> V) -> Option<V> {
         let mut routes = lock(&self.inner.routes);
         (routes.find(key).as_ref() == Some(used)).then(|| change(&mut routes))
     }
 
-    /// Corrects a route whose region has rejected some key, and is `now` this. Returns whether that revealed the route to `key`.
+    /// Corrects a route after its region rejected a key and described itself as `now`. Returns whether that revealed
+    /// the route to `key`.
     fn correct(&self, key: &[u8], used: &Route, now: &Region) -> bool {
         // The other keys of a batch may have been grouped by an older route.
         let is_current = now.contains(key) && now.end == used.region.end;
-        !is_current && self.amend(key, used, |routes| routes.correct(key, now)) == Some(true)
+        !is_current && self.update_route(key, used, |routes| routes.correct(key, now)) == Some(true)
     }
 
-    /// Asks the region of a key until it has answered, and settles what a transaction has locked. `request` is told the region. It may arrive more than
-    /// once, and must do no harm then. Returns what was refused for good, and also that some of many keys are in another region.
+    /// Sends a request to the region of `key`, retrying until it responds, and resolves the locks that block it.
+    /// `request` gets the region id and must be idempotent. The inner error is a final rejection, or `OtherRegion` for
+    /// a request with many keys.
     async fn ask<V>(
         &self,
         (key, has_many_keys): (&[u8], bool),
         in_doubt: &mut InDoubt,
         request: impl Fn(GroupId) -> Request,
-        take: impl Fn(Reply) -> Result<V, Error>,
+        parse: impl Fn(Reply) -> Result<V, Error>,
     ) -> Result<Result<V, Refused>, Error> {
         let mut attempts = self.attempts();
         let (mut last, mut resolved) = (String::new(), None);
@@ -182,13 +184,13 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             if let Some(host) = hosts.front() {
                 let timeout = attempts.response_timeout(host, sent);
                 match self.inner.transport.ask_within(timeout, host, request(region.id)).await {
-                    Ok(reply) => return take(reply).map(Ok),
+                    Ok(reply) => return parse(reply).map(Ok),
                     Err(
                         Failure::Locked(locked)
                         | Failure::Refused(Refused::Transaction(Refusal::Locked(locked))),
                     ) => {
                         last = format!("the key {} is locked", locked.key.escape_ascii());
-                        if self.settle(&locked, resolved == Some(locked.start)).await {
+                        if self.resolve_lock(&locked, resolved == Some(locked.start)).await {
                             resolved = Some(locked.start);
                             continue;
                         }
@@ -201,16 +203,16 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                         if is_corrected {
                             continue;
                         }
-                        last = format!("{region} has become {now}");
+                        last = format!("{region} has changed to {now}");
                     }
                     Err(Failure::NotHere) => {
-                        self.amend(key, &route, |routes| routes.forget(key));
+                        self.update_route(key, &route, |routes| routes.forget(key));
                         last = format!("{region} is not on host {host}");
                     }
                     Err(Failure::NotLeader(leader)) => {
                         last = self.transport().describe(host, format_args!("does not lead {region}"));
                         let is_known = leader.is_some();
-                        self.amend(key, &route, |routes| routes.turn(key, leader));
+                        self.update_route(key, &route, |routes| routes.turn(key, leader));
                         if is_known && attempts.skip_first_pause() {
                             continue;
                         }
@@ -221,7 +223,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                         in_doubt.note(&request(region.id), sent);
                         last = self.transport().describe(host, "no response");
                         attempts.note_timeout(host);
-                        self.amend(key, &route, |routes| routes.turn(key, None));
+                        self.update_route(key, &route, |routes| routes.turn(key, None));
                     }
                     Err(Failure::Unavailable(reason)) if reason.starts_with(INVALID) => {
                         return Err(in_doubt.error(Error::Unavailable(reason)));
@@ -229,7 +231,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     Err(Failure::Unavailable(reason)) => last = reason,
                 }
             }
-            if !self.may_try_again(&mut attempts).await {
+            if !self.back_off(&mut attempts).await {
                 return Err(in_doubt.error(Error::Unavailable(last)));
             }
         }
@@ -250,7 +252,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         in_doubt: &mut InDoubt,
         command: impl Fn() -> Command,
     ) -> Result<Result<Answer, Refused>, Error> {
-        let take = |reply| {
+        let parse = |reply| {
             let Reply::Changed(answer) = reply else { return Err(unexpected(&reply)) };
             if let Answer::Written(commit) = &answer {
                 self.inner.latest.fetch_max(*commit, Ordering::Relaxed);
@@ -259,10 +261,10 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         };
         let request = |region| Request::Change { region, command: command() };
         let has_many_keys = 1 < command().keys().count();
-        self.ask((key, has_many_keys), in_doubt, request, take).await
+        self.ask((key, has_many_keys), in_doubt, request, parse).await
     }
 
-    /// The value of a key.
+    /// Reads the latest value of a key.
     ///
     /// # Errors
     ///
@@ -273,13 +275,13 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
 
     async fn get_at(&self, key: &[u8], at: Timestamp) -> Result<Option<Value>, Error> {
         let request = |region| Request::Get { region, key: key.into(), at };
-        let take = |reply| {
+        let parse = |reply| {
             let Reply::Value(value, commit) = reply else { return Err(unexpected(&reply)) };
-            // What this client writes from now on is later: whoever sees that sees this too.
+            // Causality: this client's later writes commit after the version that it has read.
             self.inner.latest.fetch_max(commit, Ordering::Relaxed);
             Ok(value)
         };
-        self.ask((key, false), &mut InDoubt::default(), request, take).await?.map_err(refused)
+        self.ask((key, false), &mut InDoubt::default(), request, parse).await?.map_err(rejection_error)
     }
 
     /// Sets a key, or deletes it. Every read that starts after this returns sees the write.
@@ -291,7 +293,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         self.put_all(vec![(key.into(), value)]).await
     }
 
-    /// Pairs from `from` on and before `to`, in order, at most `limit`. All are as they were at one moment.
+    /// Reads at most `limit` pairs of `from..to` in key order, all from one snapshot.
     ///
     /// # Errors
     ///
@@ -317,11 +319,11 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
 }
 
 fn write_command((writer, is_transaction): (u64, bool), after: Timestamp, writes: &[Write]) -> Command {
-    // The host that leads the region says when, and in which term.
+    // The region's leader fills in the commit timestamp and the term.
     Command::Write { writer, after, is_transaction, commit: 0, term: 0, writes: writes.to_vec() }
 }
 
-fn refused(refused: Refused) -> Error {
+fn rejection_error(refused: Refused) -> Error {
     match refused {
         Refused::Transaction(refusal) => Error::Conflict(refusal),
         refused => Error::Unavailable(refused.to_string()),

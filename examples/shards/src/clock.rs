@@ -1,11 +1,11 @@
-//! `Clock`: says when writes take effect that need no transaction.
+//! `Clock`: chooses the commit timestamps of one-phase writes.
 //!
-//! Whoever has read a key at time 70 must find the same when it reads it at 70 again. So the leader of a region remembers the latest time at which
-//! somebody has read, and each write takes effect after it. And a reader waits for those writes to its keys that have begun and may take effect
-//! before its time.
+//! Snapshot reads must be repeatable: a second read of a key at timestamp 70 must return the same value. The region's
+//! leader therefore tracks the greatest read timestamp, and commits each write after it. A read in turn waits for the
+//! in-flight writes to its keys that may commit at or before its timestamp.
 //!
-//! A new leader does not know what was read before. It asks the directory how late it is: everybody has read before that. The first leader of a region
-//! that was split off mostly knows it, because it has led the region to which the keys belonged.
+//! A new leader does not know the earlier read timestamps, so it gets an upper bound from the timestamp oracle. The
+//! first leader of a split-off region can usually skip that, because its host led the parent region.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,29 +16,30 @@ use openconsensus::Term;
 use crate::region::Key;
 use crate::versions::{LATEST, SPAN, Timestamp};
 
-/// The clock of a region, on the host that leads it.
+/// A region's timestamp state on its leader's host.
 #[derive(Debug, Default)]
 pub(crate) struct Clock {
-    times: Mutex<Times>,
+    state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
-struct Times {
-    /// In which term this host leads, if it is known that it does.
+struct State {
+    /// The term in which this host is known to lead.
     term: Option<Term>,
-    /// The term in which this host is the first leader of the region, and when its keys were read last before that.
-    first: Option<(Term, Timestamp)>,
-    /// No read and no write was later.
+    /// The term in which this host is the first leader of a split-off region, and the parent's greatest timestamp at
+    /// the split.
+    inherited: Option<(Term, Timestamp)>,
+    /// An upper bound on the timestamps of all reads and writes.
     latest: Timestamp,
-    /// The keys of writes that have begun and have no answer, and when they take effect at the earliest.
+    /// The keys of in-flight writes, each with its minimum commit timestamp.
     writes: BTreeSet<(Key, Timestamp)>,
-    /// Readers who wait for a write.
+    /// Reads that wait for an in-flight write.
     waiting: Vec<oneshot::Sender<()>>,
 }
 
-/// A write that has begun. Keep it until there is an answer.
+/// A write that is in flight. Hold it until the write has a response.
 #[derive(Debug)]
-pub(crate) struct Writing {
+pub(crate) struct InFlightWrite {
     clock: Arc<Clock>,
     keys: Vec<Key>,
     pub(crate) term: Term,
@@ -46,103 +47,107 @@ pub(crate) struct Writing {
 }
 
 impl Clock {
-    fn lock(&self) -> MutexGuard<'_, Times> {
-        self.times.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A write begins that takes effect after some time. `None` if it is not known in which term this host leads, or how late it is.
+    /// Registers a write that commits later than `after`. `None` if this host is not known to lead, or needs a new
+    /// timestamp from the oracle.
     pub(crate) fn write(
         self: &Arc<Self>,
         after: Timestamp,
         keys: impl Iterator<Item = Key>,
-    ) -> Option<Writing> {
-        let mut times = self.lock();
-        let term = times.term?;
-        let latest = times.latest.max(after);
-        // Odd: the directory gives the others.
+    ) -> Option<InFlightWrite> {
+        let mut state = self.lock();
+        let term = state.term?;
+        let latest = state.latest.max(after);
+        // Odd, because the oracle issues the even timestamps.
         let commit = (latest + 1) | 1;
         if latest / SPAN != commit / SPAN {
             return None;
         }
-        times.latest = commit;
+        state.latest = commit;
         let keys: Vec<Key> = keys.collect();
-        times.writes.extend(keys.iter().map(|key| (key.clone(), commit)));
-        Some(Writing { clock: self.clone(), keys, term, commit })
+        state.writes.extend(keys.iter().map(|key| (key.clone(), commit)));
+        Some(InFlightWrite { clock: self.clone(), keys, term, commit })
     }
 
-    /// This host leads in `term`, and the time was `now` when that was known.
+    /// Records that this host leads in `term`. `now` is an upper bound on all earlier reads.
     pub(crate) fn begin(&self, term: Term, now: Timestamp) {
-        // At once: whoever sees the term takes the time for granted.
-        let mut times = self.lock();
-        times.term = Some(term);
-        times.latest = times.latest.max(now);
+        // Set both under one lock: a write that sees the term relies on the timestamp.
+        let mut state = self.lock();
+        state.term = Some(term);
+        state.latest = state.latest.max(now);
     }
 
-    /// The region gets keys of `old` by an entry of `term`. If this host has led `old` in that term, nobody has read them later than here, nor ever
-    /// will: a later leader of `old` answers nobody before it has applied that entry. Keys that `old` got from another region may have been read later there;
-    /// [`Replica::since`](crate::store::Replica) is about those.
+    /// Inherits the timestamp of the parent region `old`, which an entry of `term` has split. If this host led `old` in
+    /// that term, that timestamp bounds all past and future reads of these keys in `old`: a later leader of `old`
+    /// serves no request before it has applied the split. Keys that `old` gained by a merge may have been read later in
+    /// their former region; [`Replica::since`](crate::store::Replica) covers those.
     pub(crate) fn inherit(&self, old: &Self, term: Term) {
         let latest = {
             let old = old.lock();
             (old.term == Some(term)).then_some(old.latest)
         };
-        self.lock().first = latest.map(|latest| (term + 1, latest));
+        self.lock().inherited = latest.map(|latest| (term + 1, latest));
     }
 
-    /// When the keys of the region were read last before `term`, if that is known here. It is told once: whoever asks again needs a later time.
+    /// The inherited bound on reads before `term`, if there is one. Returns it only once, because a second call means
+    /// that the leader needs a later timestamp.
     pub(crate) fn inherited(&self, term: Term) -> Option<Timestamp> {
-        self.lock().first.take().filter(|(first, _)| *first == term).map(|(_, latest)| latest)
+        self.lock().inherited.take().filter(|(first_term, _)| *first_term == term).map(|(_, latest)| latest)
     }
 
-    /// Something takes effect at `time`. All that begins from now on is later.
+    /// Observes a commit timestamp. Writes that start from now on commit later.
     pub(crate) fn hear(&self, time: Timestamp) {
-        let mut times = self.lock();
-        times.latest = times.latest.max(time);
+        let mut state = self.lock();
+        state.latest = state.latest.max(time);
     }
 
-    /// Whether it is known that this host leads, in which term.
+    /// The term in which this host is known to lead.
     pub(crate) fn term(&self) -> Option<Term> {
         self.lock().term
     }
 
-    /// It is not known any more whether this host leads.
+    /// Records that this host may no longer lead in `term`.
     pub(crate) fn end(&self, term: Term) {
-        let mut times = self.lock();
-        if times.term == Some(term) {
-            times.term = None;
+        let mut state = self.lock();
+        if state.term == Some(term) {
+            state.term = None;
         }
     }
 
-    /// Somebody reads keys at a time. Returns when all that could still take effect before that has done so, or never will.
+    /// Registers a read at `at`. Returns when no in-flight write to the wanted keys can commit at or before that
+    /// timestamp.
     pub(crate) async fn read(&self, at: Timestamp, from: &[u8], is_wanted: impl Fn(&[u8]) -> bool) {
         loop {
             let waiting = {
-                let mut times = self.lock();
+                let mut state = self.lock();
                 if at != LATEST {
-                    times.latest = times.latest.max(at);
+                    state.latest = state.latest.max(at);
                 }
                 let mut writes =
-                    times.writes.range((from.to_vec(), 0)..).take_while(|(key, _)| is_wanted(key));
+                    state.writes.range((from.to_vec(), 0)..).take_while(|(key, _)| is_wanted(key));
                 if at == LATEST || !writes.any(|(_, commit)| *commit <= at) {
                     return;
                 }
                 let (waiting, done) = oneshot::channel();
-                times.waiting.push(waiting);
+                state.waiting.push(waiting);
                 done
             };
-            // Each write that ends wakes all of them.
+            // Every completed write wakes all waiting reads.
             let _ = waiting.await;
         }
     }
 }
 
-impl Drop for Writing {
+impl Drop for InFlightWrite {
     fn drop(&mut self) {
-        let mut times = self.clock.lock();
+        let mut state = self.clock.lock();
         for key in std::mem::take(&mut self.keys) {
-            times.writes.remove(&(key, self.commit));
+            state.writes.remove(&(key, self.commit));
         }
-        times.waiting.clear();
+        state.waiting.clear();
     }
 }
 
@@ -154,10 +159,10 @@ mod tests {
     use super::*;
     use crate::directory::{Answer, Command, Directory};
 
-    /// A client scanned a millisecond after a write was acknowledged, and did not find it: the directory counted the milliseconds, and the region
-    /// had counted its writes from there on.
+    /// A scan that starts in the same millisecond as an acknowledged write must see it, however many timestamps the
+    /// region has used.
     #[test]
-    fn who_asks_for_the_time_after_a_write_gets_a_later_one_even_if_the_clock_stands() {
+    fn oracle_timestamp_exceeds_earlier_commits_while_log_time_is_constant() {
         let mut directory = Directory::default();
         let mut time = || match directory.apply(LogTime::ZERO, &Command::Times(1)) {
             Answer::Times(first) => first,
@@ -178,9 +183,9 @@ mod tests {
         }
     }
 
-    /// The leader of a new region took the time that it had inherited again and again when it had used it up, and took no more writes.
+    /// A leader that reused the inherited timestamp after exhausting its span would accept no more writes.
     #[test]
-    fn the_first_leader_of_a_new_region_knows_once_how_late_it_is() {
+    fn split_off_region_inherits_timestamp_once() {
         let old = Clock::default();
         old.begin(3, 100);
         let clock = |term| {
@@ -188,25 +193,25 @@ mod tests {
             clock.inherit(&old, term);
             clock
         };
-        assert_eq!(clock(2).inherited(3), None, "another host has led the old region then");
+        assert_eq!(clock(2).inherited(3), None, "another host led the parent in that term");
         assert_eq!(clock(3).inherited(5), None, "another host has led the new region since");
         let new = clock(3);
         new.begin(4, new.inherited(4).unwrap());
         assert_eq!(new.write(0, std::iter::empty()).unwrap().commit, 101);
         while new.write(0, std::iter::empty()).is_some() {}
-        assert_eq!(new.inherited(4), None, "the directory knows a later time");
+        assert_eq!(new.inherited(4), None, "the next timestamp must come from the oracle");
     }
 
     #[test]
-    fn a_write_is_later_than_all_reads_and_a_read_waits_for_writes_to_its_keys() {
+    fn writes_commit_after_reads_and_reads_wait_for_in_flight_writes() {
         let clock = Arc::new(Clock::default());
-        assert!(clock.write(0, [b"a".into()].into_iter()).is_none(), "nobody knows who leads");
+        assert!(clock.write(0, [b"a".into()].into_iter()).is_none(), "the host is not known to lead");
         clock.begin(3, 100);
         let write = clock.write(0, [b"a".into(), b"b".into()].into_iter()).unwrap();
         assert_eq!((write.term, write.commit), (3, 101));
         let read = |at, key: &'static [u8]| clock.read(at, key, move |other| other == key);
         assert!(read(200, b"c").now_or_never().is_some());
-        assert!(read(LATEST, b"a").now_or_never().is_some(), "whoever wants the latest gets what is there");
+        assert!(read(LATEST, b"a").now_or_never().is_some(), "a read at LATEST does not wait");
         let mut waiting = Box::pin(read(200, b"a"));
         assert!(waiting.as_mut().now_or_never().is_none());
         drop(write);

@@ -1,4 +1,4 @@
-//! What the log of a region carries, and what comes of it.
+//! The commands in a region's log, and their responses.
 
 use std::collections::BTreeMap;
 
@@ -11,135 +11,137 @@ use crate::store::Contents;
 use crate::transaction::{Outcome, Refusal, Write};
 use crate::versions::Timestamp;
 
-/// An entry of the log of a region. Keys that do not belong to it are refused when it is applied, so a client whose map is old does no harm.
+/// A command in a region's log. Keys outside the region are rejected at apply time, so a stale route is harmless.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Writes keys at once. See [`Written`](Answer::Written).
+    /// Writes keys atomically, in one phase. The response is [`Written`](Answer::Written).
     Write {
-        /// Names the write, so that it is done once: the start of a transaction, or a random number.
+        /// Identifies the write for deduplication: a transaction's start timestamp, or a random number.
         writer: u64,
-        /// It takes effect after this time: the start of the transaction, or the latest time that the writer has heard of. Copies of it that were
-        /// done before are looked for from there on.
+        /// The write commits after this timestamp: the transaction's start, or the greatest one that the client has
+        /// observed. Deduplication searches only the later versions.
         after: Timestamp,
-        /// It is a transaction, and is refused if somebody has written since.
+        /// Whether it is a transaction, which is rejected if one of its keys has a version later than `after`.
         is_transaction: bool,
-        /// When it takes effect, or later: later than all that was read from the leader.
+        /// The minimum commit timestamp. It is greater than that of every read that the leader has served.
         commit: Timestamp,
-        /// The term of this leader. In another term the time is void.
+        /// The term of the leader that chose `commit`. The command is rejected if it is logged in another term.
         term: u64,
-        /// The keys.
+        /// The keys and their new values.
         writes: Vec<Write>,
     },
-    /// Locks keys for a transaction.
+    /// Prewrite: locks keys for a transaction, and stores their new values in the locks.
     #[doc(alias("prewrite"))]
     Lock {
-        /// The transaction.
+        /// The transaction's start timestamp.
         start: Timestamp,
-        /// The key that decides.
+        /// The primary key, whose lock decides the transaction.
         primary: Key,
-        /// The keys of this region, and what they are to become.
+        /// The transaction's writes in this region.
         writes: Vec<Write>,
     },
-    /// Commits keys that are locked.
+    /// Commits prewritten keys.
     Commit {
-        /// The transaction.
+        /// The transaction's start timestamp.
         start: Timestamp,
-        /// When it takes effect.
+        /// The commit timestamp.
         commit: Timestamp,
-        /// Its keys in this region.
+        /// The transaction's keys in this region.
         keys: Vec<Key>,
     },
-    /// Gives up a transaction for good.
+    /// Rolls back a transaction, and prevents it from locking these keys again.
     #[doc(alias("rollback"))]
     GiveUp {
-        /// The transaction.
+        /// The transaction's start timestamp.
         start: Timestamp,
-        /// Its keys in this region.
+        /// The transaction's keys in this region.
         keys: Vec<Key>,
     },
-    /// Finds out what has become of a transaction.
+    /// Checks a transaction's status at its primary key. Rolls it back unless it is committed or has an unexpired
+    /// primary lock.
+    #[doc(alias("check transaction status"))]
     LookAt {
-        /// The transaction.
+        /// The transaction's start timestamp.
         start: Timestamp,
-        /// The key that decides.
+        /// The primary key.
         primary: Key,
     },
-    /// Removes versions that nobody reads any more.
+    /// Removes MVCC versions that no snapshot needs.
     #[doc(alias("garbage collection"))]
     Collect {
-        /// Nobody reads at an earlier time.
+        /// The safe point: no read has an earlier timestamp.
         before: Timestamp,
     },
-    /// The first entry of the first region: these are its keys. It has no effect on a region that has keys.
+    /// Bootstraps the first region with its key range. It has no effect on an initialized region.
     Begin(Region),
     /// Splits the region.
     Split {
-        /// The region has this version. Otherwise it has been split already.
+        /// The expected region version. The command is rejected if the boundaries have changed since.
         version: u64,
         /// The first key of the new region.
         key: Key,
-        /// How many bytes are before it, about.
+        /// The approximate size of the data before `key`.
         bytes: u64,
         /// The group of the new region.
         group: GroupId,
-        /// A new replica beside each one that there is.
+        /// For each replica id, the id of the new region's replica on the same host.
         replicas: BTreeMap<u64, u64>,
-        /// The replica that leads the region. The one beside it leads the new region.
+        /// The region's leader. The new replica on its host leads the new region.
         leader: u64,
     },
-    /// The region gives up its keys for good, if it has fewer bytes than these.
+    /// Closes the region permanently to prepare a merge, if it is smaller than `bytes_max`.
     Close {
-        /// All that it has must fit into one entry of another log.
+        /// The size limit. All of the region's data must fit into one entry of the previous region's log.
         bytes_max: u64,
     },
-    /// The region gets the keys of the next region.
+    /// Merges the next region, which is closed, into this one.
     #[doc(alias("merge"))]
     Join {
-        /// Nobody has read those keys at a later time.
+        /// An upper bound on the timestamps at which the closed region's keys were read.
         now: Timestamp,
-        /// All that the other one had when it was closed.
+        /// The contents of the closed region.
         right: Box<Contents>,
     },
-    /// Changes the directory. Only its own group has these.
+    /// Changes the directory. Other groups reject it.
     Directory(directory::Command),
 }
 
-/// What has come of a command.
+/// The response to a command that succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// It is done.
+    /// The command was applied.
     Done,
-    /// The keys have their values from this time on.
+    /// The write committed at this timestamp.
     Written(Timestamp),
-    /// What has become of a transaction.
+    /// The status of a transaction.
     Became(Outcome),
-    /// So many versions were removed.
+    /// The number of versions that GC removed.
     Collected(u64),
-    /// The region was split into these.
+    /// The left and right regions after a split.
     Split(Region, Region),
-    /// What the directory says.
+    /// The directory's response.
     Directory(directory::Answer),
 }
 
-/// Why a command was refused. Nothing of it has happened.
+/// Why a command was rejected. It had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refused {
-    /// For reasons that lie in the transaction.
+    /// The transaction rules rejected it.
     #[error(transparent)]
     Transaction(#[from] Refusal),
-    /// A key belongs to another region. This is what the region is now.
+    /// A key belongs to another region. Carries this region's current state.
     #[error("a key is not in {0}")]
     OtherRegion(Region),
-    /// The leader has changed meanwhile. Send it again.
+    /// The leader changed before the command was logged. Retry it.
     #[error("the leader has changed")]
     OldTerm,
-    /// The members of the region are changing. Send it again later.
+    /// A membership change is in progress. Retry later.
     #[error("a membership change is in progress")]
     MembersChange,
-    /// It has too much data, or is the first region.
+    /// The region is too large to merge, or is the first one.
     #[error("the region cannot be merged: it is too large, or it is the first")]
     CannotClose,
-    /// It is for the directory, and this is another group, or the other way round.
+    /// A directory command was sent to a region, or the reverse.
     #[error("the command was sent to the wrong group")]
     OtherGroup,
 }
@@ -162,12 +164,12 @@ impl Command {
         }
     }
 
-    /// The start of the transaction for which it locks keys, if it does.
-    pub(crate) fn locks_for(&self) -> Option<Timestamp> {
+    /// The transaction's start timestamp, if this is a prewrite.
+    pub(crate) fn prewrite_start(&self) -> Option<Timestamp> {
         if let Self::Lock { start, .. } = self { Some(*start) } else { None }
     }
 
-    /// Its size, about.
+    /// The approximate size in the log.
     pub(crate) fn bytes(&self) -> u64 {
         let of_writes = |writes: &[Write]| writes.iter().map(Write::bytes).sum::<usize>();
         let of_keys = |keys: &[Key]| keys.iter().map(|key| 24 + key.len()).sum::<usize>();
@@ -176,7 +178,7 @@ impl Command {
             Self::Lock { primary, writes, .. } => primary.len() + of_writes(writes),
             Self::Commit { keys, .. } | Self::GiveUp { keys, .. } => of_keys(keys),
             Self::LookAt { primary: key, .. } | Self::Split { key, .. } => key.len() + 100,
-            // Tiny rows take twice as much in the log as they count with.
+            // Very small rows take up to twice their accounted size in the log.
             Self::Join { right, .. } => 2 * right.bytes() as usize,
             Self::Collect { .. } | Self::Begin(_) | Self::Close { .. } => 0,
             Self::Directory(_) => 500,

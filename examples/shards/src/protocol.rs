@@ -18,16 +18,16 @@ use crate::versions::{Locked, Pair, Timestamp, Value};
 /// A request to a host.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// The value of a key. Its region must be led by this host.
+    /// Reads a key. This host must lead its region.
     Get {
         /// The region.
         region: GroupId,
         /// The key.
         key: Key,
-        /// As it was at this time.
+        /// The read timestamp.
         at: Timestamp,
     },
-    /// Pairs of a region, in order. It must be led by this host.
+    /// Reads pairs of a region in key order. This host must lead the region.
     Scan {
         /// The region.
         region: GroupId,
@@ -35,139 +35,142 @@ pub enum Request {
         from: Key,
         /// The exclusive end of the range; empty for no end.
         to: Key,
-        /// As they were at this time.
+        /// The read timestamp.
         at: Timestamp,
-        /// At most so many.
+        /// The maximum number of pairs.
         limit: u64,
     },
-    /// Something for the log of a region, which must be led by this host. The host says when a [`Write`](Command::Write) takes effect.
+    /// Proposes a command to a region, which this host must lead. The host chooses the commit timestamp of a
+    /// [`Write`](Command::Write).
     Change {
         /// The region.
         region: GroupId,
-        /// What to do.
+        /// The command.
         command: Command,
     },
-    /// The region gives up its keys for good, and the answer has all of them. Its leader must be on this host.
+    /// Closes a region for a merge, and returns its contents. This host must lead the region.
     Close(GroupId),
-    /// To which region a key belongs, and who keeps it. Only hosts that keep the directory know.
+    /// Finds the region of a key and its hosts. Only hosts with a replica of the directory serve it.
     Locate(Key),
-    /// All that the directory knows.
+    /// Reads the directory's whole state.
     Map,
-    /// A time that is later than all that were given before.
+    /// Gets a new timestamp from the oracle, greater than all that it has issued.
     Time,
-    /// What a host does, from time to time.
+    /// A host's periodic report to the directory.
     Report(Report),
-    /// Why a region does what it does, or nothing.
+    /// Explains the scheduler's decision for a region.
     Why(GroupId),
-    /// An operator wants something.
+    /// An operator's request to the scheduler.
     Wish(Wish),
 }
 
-/// What a host says of itself.
+/// A host's heartbeat to the directory, with the state of the regions that it leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
-    /// The host.
+    /// The host's id.
     pub host: u64,
-    /// How it is reached, and where it stands.
+    /// Its address and zone.
     pub info: HostInfo,
-    /// The regions that it leads and that have changed since its last report, or all.
+    /// The regions that it leads: all of them, or those that have changed since its last report.
     pub regions: Vec<(Placed, Condition)>,
-    /// Whether these are all.
+    /// Whether `regions` is complete.
     pub are_all: bool,
-    /// Regions that it has led, and does not lead any more.
+    /// Regions that it no longer leads.
     pub lost: Vec<GroupId>,
-    /// Replicas without a leader, and those of regions that have given up their keys: perhaps they are over. For each, what it knows of its region, and which
-    /// entry has the latest members that it knows.
+    /// Replicas that may have been removed: those without a leader, and those of closed regions. Each has its id, its
+    /// view of the region, and the index of its latest membership.
     pub doubtful: Vec<(u64, Region, Index)>,
-    /// The latest time that it has heard of. What it says of old locks was true then.
+    /// The timestamp as of which the host has reported all old locks. The host lowers it to hold back GC for its
+    /// readers.
     pub time: Timestamp,
 }
 
-/// What an operator wants.
+/// An operator's request to the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wish {
-    /// The region of this key is to be split before it.
+    /// Splits the region of this key, which becomes the first key of the new region.
     Split(Key),
-    /// The region is to get the keys of the next region.
+    /// Merges the next region into this one.
     Merge(GroupId),
-    /// The region is to be led by this host, which has a replica.
+    /// Transfers the region's leadership to its replica on this host.
     Lead(GroupId, u64),
-    /// The replica of a region on the first host is to go to the second.
+    /// Moves the region's replica from the first host to the second.
     Move(GroupId, u64, u64),
-    /// The host is to lose all that it has, or may have something again.
+    /// Drains the host, or with `false` ends its drain.
     Leave(u64, bool),
-    /// Data and requests are to be spread over the hosts as evenly as can be, although small differences do no harm.
+    /// Spreads data and load over the hosts as evenly as possible, including differences that the scheduler otherwise
+    /// tolerates.
     Balance,
 }
 
-/// All that the directory knows.
+/// The directory's whole state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Map {
-    /// What it remembers.
+    /// The replicated state.
     pub directory: Directory,
-    /// What the leaders of regions have reported.
+    /// The latest report of each region's leader.
     pub conditions: BTreeMap<GroupId, Condition>,
-    /// What regions are doing, and why.
+    /// A description of each region's current order, with its reason.
     pub orders: BTreeMap<GroupId, String>,
 }
 
-/// What a host answers.
+/// A host's response.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Reply {
-    /// The value, if the key has one, and when it was written.
+    /// The value, if the key has one, and its commit timestamp.
     Value(#[serde(with = "serde_bytes")] Option<Value>, Timestamp),
-    /// Pairs, and the region that they are from.
+    /// A page of pairs, and the region that they are from.
     Pairs(Vec<Pair>, Region),
-    /// What has come of a command.
+    /// The response to a command.
     Changed(Answer),
-    /// All that a region had when it gave up its keys.
+    /// The contents of a closed region.
     Closed(Box<Contents>),
-    /// A region, and where its replicas are reached.
+    /// A region, and the addresses of its replicas.
     Located(Region, Vec<String>),
-    /// All that the directory knows.
+    /// The directory's whole state.
     Map(Box<Map>),
-    /// A time.
+    /// A timestamp from the oracle.
     Time(Timestamp),
-    /// What regions that the host leads are to do, and where the directory is.
+    /// The response to a [`Report`].
     Orders {
-        /// By region.
+        /// Orders for the regions that the host leads.
         orders: Vec<(GroupId, crate::order::Order)>,
-        /// Hosts that keep the directory.
+        /// The addresses of the directory's replicas.
         directory: Vec<String>,
-        /// The next report is to have all regions.
+        /// Whether the next report must include all regions.
         wants_all: bool,
-        /// Of the doubtful replicas, those that are over, by their regions.
+        /// The [doubtful](Report::doubtful) replicas that the host should delete, as region and replica id.
         over: Vec<(GroupId, u64)>,
-        /// The latest time that was given to anybody.
+        /// The latest timestamp that the oracle has issued.
         time: Timestamp,
-        /// What keys were before this time may be forgotten.
+        /// The proposed GC safe point.
         collect_before: Timestamp,
     },
-    /// For people.
+    /// A human-readable explanation.
     Reason(String),
-    /// It is done, or will be.
+    /// The request was executed or accepted.
     Done,
 }
 
-/// Why a host has not done what it was asked for.
+/// Why a request to a host failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Failure {
-    /// Another host leads, perhaps this one. Nothing has happened.
+    /// The host is not the leader. Carries the address to try next, if it knows one. The request had no effect.
     #[error("the leader was not reached{}", .0.as_ref().map_or_else(String::new, |address| format!("; try {address}")))]
     NotLeader(Option<String>),
-    /// The region has no replica here. Nothing has happened.
+    /// The host has no replica of the region. The request had no effect.
     #[error("the host has no replica of the region")]
     NotHere,
-    /// The command was refused. Nothing has happened.
+    /// The region rejected the command, which had no effect.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// A key cannot be read yet.
+    /// A transaction's lock blocks the read.
     #[error("the key {} is locked", .0.key.escape_ascii())]
     Locked(Locked),
-    /// It may have happened, or may happen still.
+    /// The request may have been applied, or may still be.
     #[error("outcome unknown")]
     Unknown,
-    /// It cannot be done now, for this reason. Nothing has happened.
+    /// The host cannot serve the request, for this reason. The request had no effect.
     #[error("{0}")]
     Unavailable(String),
 }

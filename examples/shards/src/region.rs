@@ -1,47 +1,47 @@
-//! `Region`: a range of keys, and the group that keeps it.
+//! `Region`: a key range and the Raft group that replicates it.
 
 use std::fmt;
 
 use openconsensus::GroupId;
 use serde::{Deserialize, Serialize};
 
-/// A key: any bytes. Keys are in the order of their bytes.
+/// A key. Keys are arbitrary bytes, in lexicographic order.
 pub type Key = Vec<u8>;
 
-/// A range of keys, and the Raft group that keeps it. Each key belongs to one region.
+/// A key range and the Raft group that replicates it. Each key belongs to one region.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(alias("shard", "range"))]
 pub struct Region {
-    /// Its group.
+    /// The id of its Raft group.
     pub id: GroupId,
-    /// The first key that belongs to it.
+    /// The inclusive start of its range.
     #[serde(with = "serde_bytes")]
     pub start: Key,
     /// The exclusive end of its range; empty for no end.
     #[serde(with = "serde_bytes")]
     pub end: Key,
-    /// The next region, if there is one. Only the region directly before another one names it here. After the two are joined no region names it, and
-    /// its number is never given again.
+    /// The id of the next region, if there is one. Only a region's direct predecessor refers to it. After they merge no
+    /// region does, and the id is never reused.
     pub next: Option<GroupId>,
-    /// Grows whenever its borders change. Of two regions that overlap, the one with the greater number is right. 0 is that of a replica which does
-    /// not know its region yet.
+    /// The region epoch, which increases whenever the boundaries change. Of two overlapping regions, the one with the
+    /// greater version is newer. It is 0 for an uninitialized replica.
     pub version: u64,
-    /// It has given up its keys for good. The region before it gets them.
+    /// Whether it is permanently closed, to be merged into the previous region.
     pub is_closed: bool,
 }
 
 impl Region {
-    /// The region that has all keys.
+    /// The region that covers the whole key space.
     pub fn of_all_keys(id: GroupId) -> Self {
         Self { id, version: 1, ..Self::default() }
     }
 
-    /// Whether `key` belongs to it.
+    /// Whether the region serves `key`: it is initialized, it is open, and `key` is in its range.
     pub fn contains(&self, key: &[u8]) -> bool {
         0 < self.version && !self.is_closed && self.has(key)
     }
 
-    /// Whether `key` is between its borders.
+    /// Whether `key` is in its range, even if the region is closed.
     pub fn has(&self, key: &[u8]) -> bool {
         self.start.as_slice() <= key && self.is_before_end(key)
     }
@@ -51,12 +51,12 @@ impl Region {
         self.end.is_empty() || key < self.end.as_slice()
     }
 
-    /// Whether there is a key that belongs to both.
+    /// Whether the two ranges share a key.
     pub fn overlaps(&self, other: &Self) -> bool {
         self.is_before_end(&other.start) && other.is_before_end(&self.start)
     }
 
-    /// The two regions that it becomes when it is split before `key`. `None` if one of them would have no keys.
+    /// The left and right regions after a split at `key`. `None` if either range would be empty.
     pub fn split(&self, key: &[u8], id: GroupId) -> Option<(Self, Self)> {
         let version = self.version + 1;
         let left = Self { end: key.into(), next: Some(id), version, ..self.clone() };
@@ -64,13 +64,14 @@ impl Region {
         (self.contains(key) && self.start != key).then_some((left, right))
     }
 
-    /// What it becomes when it gives up its keys. `None` if there is no region before it.
+    /// The region after closing it for a merge. `None` for the first region, which has no predecessor to merge into.
     pub fn closed(&self) -> Option<Self> {
         let is_first = self.start.is_empty();
         (!is_first).then(|| Self { version: self.version + 1, is_closed: true, ..self.clone() })
     }
 
-    /// What it becomes together with the next region, which has given up its keys. `None` if `right` is another one.
+    /// The region after merging `right` into it. `None` unless this region is open, and `right` is its closed
+    /// successor.
     pub fn joined(&self, right: &Self) -> Option<Self> {
         let version = self.version.max(right.version) + 1;
         let is_next = !self.is_closed && self.next == Some(right.id) && right.is_closed;
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_belongs_to_a_region_from_its_start_to_before_its_end_and_an_empty_end_is_infinity() {
+    fn range_is_half_open_and_empty_end_is_unbounded() {
         let some = region("b", "d");
         assert_eq!(
             ["a", "b", "c\u{7f}", "d"].map(|key| some.contains(key.as_bytes())),
@@ -109,11 +110,11 @@ mod tests {
         );
         assert!(region("b", "").contains(b"zzz") && !region("b", "").contains(b"a"));
         assert!(Region::of_all_keys(1).contains(b""));
-        assert!(!Region::default().contains(b"a"), "a replica that does not know its region has none");
+        assert!(!Region::default().contains(b"a"), "an uninitialized replica has no keys");
     }
 
     #[test]
-    fn the_halves_of_a_region_cover_exactly_what_it_had() {
+    fn split_halves_cover_original_range() {
         for whole in [region("b", "f"), region("", ""), region("b", "")] {
             let (left, right) = whole.split(b"d", 9).unwrap();
             assert_eq!(
@@ -124,12 +125,12 @@ mod tests {
             assert!(!left.overlaps(&right) && left.overlaps(&whole) && right.overlaps(&whole));
             assert_eq!((left.next, right.next), (Some(9), whole.next));
         }
-        assert!(region("b", "f").split(b"b", 9).is_none(), "one half would have no keys");
+        assert!(region("b", "f").split(b"b", 9).is_none(), "the left range would be empty");
         assert!(region("b", "f").split(b"f", 9).is_none());
     }
-    /// A message that came late would have joined the old data of a region a second time, when its neighbour had been split at the same key again.
+    /// A delayed merge command must not bring back old data after the merged region was split at the same key again.
     #[test]
-    fn a_region_is_joined_once_to_the_one_before_it_and_only_when_it_has_given_up_its_keys() {
+    fn only_closed_successor_merges_and_only_once() {
         let whole = region("b", "f");
         let (left, right) = whole.split(b"d", 9).unwrap();
         assert_eq!(left.joined(&right), None);
@@ -140,10 +141,7 @@ mod tests {
         assert!(joined.joined(&closed).is_none());
         let (left, right) = joined.split(b"d", 11).unwrap();
         assert!((&left.end, left.version) == (&closed.start, 7) && left.joined(&closed).is_none());
-        assert!(
-            closed.joined(&right.closed().unwrap()).is_none(),
-            "it has no keys to which others could be joined"
-        );
-        assert!(region("", "d").closed().is_none(), "nobody would get the keys");
+        assert!(closed.joined(&right.closed().unwrap()).is_none(), "a closed region cannot absorb another");
+        assert!(region("", "d").closed().is_none(), "the first region has no predecessor");
     }
 }

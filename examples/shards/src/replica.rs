@@ -1,4 +1,4 @@
-//! The state machine of a region: applies its log to the database of the host.
+//! A region's state machine, which applies its log to the host's database.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,33 +23,33 @@ mod gc;
 
 use gc::{Swept, split_at_next_gc};
 
-/// So many bytes of a snapshot go in one piece, about.
-const PIECE_BYTES: usize = 256 << 10;
+/// The approximate size of a snapshot frame.
+const FRAME_BYTES: usize = 256 << 10;
 
-/// A replica that a split has made on this host, which must be opened.
+/// A replica that a split has created on this host, and that the host must open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Born {
     /// Its group.
     pub group: GroupId,
-    /// Its name.
+    /// Its replica id.
     pub id: u64,
     /// The group that was split.
     pub parent: GroupId,
-    /// The term of the entry that has split it.
+    /// The term of the split entry.
     pub term: Term,
 }
 
-/// What a command of a region returns.
+/// The result of applying a region's command.
 pub type Response = Result<Answer, Refused>;
 
-/// The state machine of a region. The database has its state; this only remembers who its members are.
+/// A region's state machine. The data is in the host's database; this holds only the applied state and the GC position.
 pub struct RegionMachine {
     group: GroupId,
     store: Store,
     applied: AppliedState<Shard>,
-    /// Only the group of the directory changes it.
+    /// Only the directory's group writes to it.
     directory: Arc<RwLock<Directory>>,
-    born: UnboundedSender<Born>,
+    split_offs: UnboundedSender<Born>,
     swept: Swept,
 }
 
@@ -58,14 +58,14 @@ impl RegionMachine {
         group: GroupId,
         store: Store,
         directory: Arc<RwLock<Directory>>,
-        born: UnboundedSender<Born>,
+        split_offs: UnboundedSender<Born>,
     ) -> io::Result<Self> {
         let view = store.read()?;
         let applied = store.applied(group)?;
         if group == DIRECTORY {
             *directory.write().unwrap_or_else(PoisonError::into_inner) = view.directory()?;
         }
-        Ok(Self { group, store, applied, directory, born, swept: Swept::default() })
+        Ok(Self { group, store, applied, directory, split_offs, swept: Swept::default() })
     }
 
     /// Applies a batch in one transaction. Only its first entry may be a GC command.
@@ -88,7 +88,7 @@ impl RegionMachine {
                 replica,
                 membership,
                 directory: &directory,
-                born: Vec::new(),
+                split_offs: Vec::new(),
                 swept,
                 garbage,
             };
@@ -96,19 +96,19 @@ impl RegionMachine {
             for entry in batch.entries().iter() {
                 responses.extend(applying.apply(entry)?);
             }
-            let Applying { tables, mut replica, born, swept, .. } = applying;
+            let Applying { tables, mut replica, split_offs, swept, .. } = applying;
             replica.is_new = false;
             if replica != before {
                 tables.put_replica(group, &replica)?;
             }
             tables.advance_applied(group, batch.applied_state(), is_new_membership)?;
-            Ok((responses, born, swept))
+            Ok((responses, split_offs, swept))
         };
-        let (responses, born, swept) = self.store.apply(work).await?;
+        let (responses, split_offs, swept) = self.store.apply(work).await?;
         self.swept = swept;
-        for born in born {
-            // Nobody opens it any more when the host stops. It is found at the next start.
-            let _ = self.born.unbounded_send(born);
+        for replica in split_offs {
+            // The receiver is gone if the host is stopping. The next start loads the replica from the database.
+            let _ = self.split_offs.unbounded_send(replica);
         }
         Ok(responses)
     }
@@ -118,7 +118,7 @@ fn removed() -> io::Error {
     io::Error::other("the replica was removed")
 }
 
-/// What one batch works on.
+/// The state of one batch while it is applied.
 struct Applying<'a, 't> {
     group: GroupId,
     tables: &'a mut Tables<'t>,
@@ -126,7 +126,7 @@ struct Applying<'a, 't> {
     /// As of the entry that is being applied.
     membership: Membership<Shard>,
     directory: &'a RwLock<Directory>,
-    born: Vec<Born>,
+    split_offs: Vec<Born>,
     swept: Swept,
     /// What the first entry removes, if it is a GC command. No other entry is one.
     garbage: Option<Garbage>,
@@ -135,7 +135,7 @@ struct Applying<'a, 't> {
 impl Applying<'_, '_> {
     fn apply(&mut self, entry: &Entry<Shard>) -> io::Result<Option<Response>> {
         match &entry.payload {
-            Payload::Command(command) => self.carry_out(entry, command).map(Some),
+            Payload::Command(command) => self.apply_command(entry, command).map(Some),
             Payload::Membership(membership) => {
                 self.membership = membership.clone();
                 Ok(None)
@@ -144,34 +144,34 @@ impl Applying<'_, '_> {
         }
     }
 
-    fn carry_out(&mut self, entry: &Entry<Shard>, command: &Command) -> io::Result<Response> {
+    fn apply_command(&mut self, entry: &Entry<Shard>, command: &Command) -> io::Result<Response> {
         let region = &self.replica.region;
         if !command.keys().all(|key| region.contains(key)) {
             return Ok(Err(Refused::OtherRegion(region.clone())));
         }
         let Replica { space, collected, since, .. } = self.replica;
-        // What became of it may be forgotten.
-        if command.locks_for().is_some_and(|start| start < collected) {
+        // GC may have removed the transaction's commit or rollback record.
+        if command.prewrite_start().is_some_and(|start| start < collected) {
             return Ok(Err(Refusal::GivenUp.into()));
         }
         self.swept.prepare_for(command);
         let mut rows = self.tables.rows(space);
-        let answer = match command {
+        let response = match command {
             Command::Write { term, .. } if *term != entry.log_id.term => return Ok(Err(Refused::OldTerm)),
             Command::Write { writer, after, is_transaction, commit, writes, .. } => {
-                // Odd, as all times that regions choose.
+                // Regions choose only odd timestamps.
                 let commit = (*commit).max((since + 1) | 1);
                 rows.write((*writer, *is_transaction), *after, commit, writes)?.map(Answer::Written)
             }
             Command::Lock { start, primary, writes } => {
-                rows.lock_all(entry.time, *start, primary, writes)?.map(|()| Answer::Done)
+                rows.prewrite(entry.time, *start, primary, writes)?.map(|()| Answer::Done)
             }
             Command::Commit { start, commit, keys } => {
                 rows.commit(*start, *commit, keys)?.map(|()| Answer::Done)
             }
-            Command::GiveUp { start, keys } => rows.give_up(*start, keys)?.map(|()| Answer::Done),
+            Command::GiveUp { start, keys } => rows.roll_back(*start, keys)?.map(|()| Answer::Done),
             Command::LookAt { start, primary } => {
-                Ok(Answer::Became(rows.look_at(entry.time, *start, primary)?))
+                Ok(Answer::Became(rows.check_status(entry.time, *start, primary)?))
             }
             Command::Collect { before } => {
                 let garbage = self.garbage.take().expect("a GC command starts its batch");
@@ -192,20 +192,20 @@ impl Applying<'_, '_> {
             }
             Command::Directory(command) if self.group == DIRECTORY => {
                 let mut directory = self.directory.write().unwrap_or_else(PoisonError::into_inner);
-                let answer = directory.apply(entry.time, command);
-                match answer {
+                let response = directory.apply(entry.time, command);
+                match response {
                     directory::Answer::Times(_) => self.tables.put_time(directory.time)?,
                     _ => self.tables.put_directory(&directory)?,
                 }
-                return Ok(Ok(Answer::Directory(answer)));
+                return Ok(Ok(Answer::Directory(response)));
             }
             Command::Directory(_) => return Ok(Err(Refused::OtherGroup)),
         };
-        self.replica.bytes = self.replica.bytes.saturating_add_signed(rows.grown);
-        Ok(answer.map_err(Refused::from))
+        self.replica.bytes = self.replica.bytes.saturating_add_signed(rows.bytes_delta);
+        Ok(response.map_err(Refused::from))
     }
 
-    /// The region gives up its keys.
+    /// Closes the region for a merge.
     fn close(&mut self, bytes_max: u64) -> io::Result<Response> {
         if self.replica.region.is_closed {
             return Ok(Ok(Answer::Done));
@@ -218,13 +218,13 @@ impl Applying<'_, '_> {
         Ok(Ok(Answer::Done))
     }
 
-    /// Gets all that the next region has.
+    /// Merges the contents of the next region into this one.
     fn join(&mut self, now: Timestamp, right: &Contents) -> io::Result<Response> {
         let Contents { replica: Replica { region, collected, .. }, rows, .. } = right;
         let Some(joined) = self.replica.region.joined(region) else {
             return Ok(Err(Refused::OtherRegion(self.replica.region.clone())));
         };
-        self.tables.make_room(self.group, self.replica.space, region)?;
+        self.tables.claim_range(self.group, self.replica.space, region)?;
         rows.iter().try_for_each(|row| self.tables.put_row(self.replica.space, row))?;
         self.replica.region = joined;
         self.replica.bytes += right.bytes();
@@ -233,7 +233,7 @@ impl Applying<'_, '_> {
         Ok(Ok(Answer::Done))
     }
 
-    /// The new region gets the replicas and the data that are there, on each host by itself.
+    /// Splits the region locally. The new region's replica takes over its rows in place, without a copy.
     fn split(
         &mut self,
         entry: &Entry<Shard>,
@@ -251,13 +251,13 @@ impl Applying<'_, '_> {
         let bytes = self.replica.bytes.saturating_sub(bytes);
         let new = |id| Replica { id, region: right.clone(), bytes, is_new: true, ..self.replica.clone() };
         match replicas.get(&self.replica.id).copied() {
-            // If this host is late, the region may have got another replica here meanwhile, which has newer data.
+            // If this host lags, it may already have another replica of the new region, with newer data.
             Some(id) if !self.tables.was_removed(group, id)? && self.tables.replica(group)?.is_none() => {
                 self.tables.put_replica(group, &new(id))?;
                 self.tables.put_applied(group, &applied)?;
-                self.born.push(Born { group, id, parent: self.group, term: entry.log_id.term });
+                self.split_offs.push(Born { group, id, parent: self.group, term: entry.log_id.term });
             }
-            // Or this replica is no member any more, and will be removed.
+            // In that case, or if the new replica is not a member or was removed, the rows are not needed.
             Some(_) | None => self.tables.clear(&new(0))?,
         }
         self.replica.bytes -= bytes;
@@ -286,7 +286,7 @@ impl RaftStateMachine<Shard> for RegionMachine {
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Shard>>> {
-        // The state is the snapshot, as soon as it is durable.
+        // The database is the snapshot, once it is durable.
         let (store, meta) = (self.store.clone(), SnapshotMeta::of(&self.applied, None));
         Box::pin(async move { store.write(true, |_| Ok(())).await.map(|()| meta) })
     }
@@ -299,17 +299,17 @@ impl RaftStateMachine<Shard> for RegionMachine {
         let Some(replica) = replica.filter(|_| applied != AppliedState::default()) else { return Ok(None) };
         let directory = if self.group == DIRECTORY { Some(Box::new(view.directory()?)) } else { None };
         let head = Contents { replica: replica.clone(), directory, rows: Vec::new() };
-        let pieces = stream::try_unfold(Some((None, head)), move |next: Option<(Option<Row>, Contents)>| {
-            let piece = next.map(|(after, contents)| -> io::Result<_> {
-                let rows = view.rows(&replica, after.as_ref(), PIECE_BYTES)?;
+        let frames = stream::try_unfold(Some((None, head)), move |next: Option<(Option<Row>, Contents)>| {
+            let frame = next.map(|(after, contents)| -> io::Result<_> {
+                let rows = view.rows(&replica, after.as_ref(), FRAME_BYTES)?;
                 let last = rows.last().cloned();
                 let next = last
                     .map(|last| (Some(last), Contents { replica: replica.clone(), directory: None, rows }));
                 Ok((contents.frame()?, next))
             });
-            std::future::ready(piece.transpose())
+            std::future::ready(frame.transpose())
         });
-        Ok(Some(Snapshot { meta: SnapshotMeta::of(&applied, None), data: snapshot_stream(pieces) }))
+        Ok(Some(Snapshot { meta: SnapshotMeta::of(&applied, None), data: snapshot_stream(frames) }))
     }
 
     async fn install_snapshot(&mut self, snapshot: Snapshot<Shard>) -> io::Result<()> {
@@ -317,7 +317,7 @@ impl RaftStateMachine<Shard> for RegionMachine {
         self.swept = Swept::default();
         let space = self.store.write(false, |tables| tables.new_space()).await?;
         let received = self.receive(space, snapshot).await;
-        // The directory has no rows, so its first piece is the last one too.
+        // The directory has no rows, so its only frame is also the last one.
         let Contents { replica: received, directory, .. } = match received {
             Ok(last) => last,
             Err(error) => {
@@ -343,14 +343,14 @@ impl RaftStateMachine<Shard> for RegionMachine {
 }
 
 impl RegionMachine {
-    /// Puts all rows of a snapshot into a space. Returns the last piece.
+    /// Writes the rows of a snapshot into `space`. Returns the last frame.
     async fn receive(&self, space: u64, mut snapshot: Snapshot<Shard>) -> io::Result<Contents> {
         let (mut buffer, mut last) = (BytesMut::new(), None);
         while let Some(chunk) = snapshot.data.try_next().await? {
             buffer.extend_from_slice(&chunk);
-            while let Some(piece) = Contents::take(&mut buffer)? {
+            while let Some(frame) = Contents::take(&mut buffer)? {
                 let put = move |tables: &mut Tables<'_>| {
-                    piece.rows.iter().try_for_each(|row| tables.put_row(space, row)).map(|()| piece)
+                    frame.rows.iter().try_for_each(|row| tables.put_row(space, row)).map(|()| frame)
                 };
                 last = Some(self.store.write(false, put).await?);
             }
@@ -361,14 +361,14 @@ impl RegionMachine {
 }
 
 impl Contents {
-    /// For a snapshot: after its length in four bytes.
+    /// Encodes a snapshot frame: a four-byte length, then the contents.
     fn frame(&self) -> io::Result<Bytes> {
         let contents = encode(self)?;
         let length = u32::try_from(contents.len()).map_err(io::Error::other)?;
         Ok([&length.to_le_bytes(), contents.as_slice()].concat().into())
     }
 
-    /// Takes the first piece out of what has come, if all of it is there.
+    /// Removes and decodes the first frame of `buffer`, if it is complete.
     fn take(buffer: &mut BytesMut) -> io::Result<Option<Self>> {
         let Some((length, rest)) = buffer.split_first_chunk() else { return Ok(None) };
         let length = u32::from_le_bytes(*length) as usize;

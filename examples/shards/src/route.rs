@@ -1,11 +1,11 @@
-//! `Route`: what a client remembers of the directory. It may be old: then the region that is asked says so.
+//! A client's cache of region locations. A route may be stale, in which case the region rejects the request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use crate::region::{Key, Region};
 
-/// A region, and where its replicas are reached: first the one that is believed to lead.
+/// A region and the addresses of its replicas, with the presumed leader first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     /// The region.
@@ -14,30 +14,31 @@ pub struct Route {
     pub hosts: VecDeque<String>,
 }
 
-/// All routes that a client knows, by their first keys.
+/// A client's cached routes, by start key.
 #[derive(Debug, Default)]
 pub struct Routes(BTreeMap<Key, Route>);
 
 impl Routes {
-    /// The route to a key, if it is known.
+    /// The cached route to `key`.
     pub fn find(&self, key: &[u8]) -> Option<Route> {
         let (_, route) = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
         route.region.contains(key).then(|| route.clone())
     }
 
-    /// Remembers a route, and forgets all that overlap it.
+    /// Caches a route, and evicts all that overlap it.
     pub fn learn(&mut self, route: Route) {
         self.0.retain(|_, other| !other.region.overlaps(&route.region));
         self.0.insert(route.region.start.clone(), route);
     }
 
-    /// The route to a key is wrong.
+    /// Evicts the route to `key`.
     pub fn forget(&mut self, key: &[u8]) {
         self.0.retain(|_, route| !route.region.contains(key));
     }
 
-    /// A region says that a key is not in it any more, and what it is `now`. If it has been split, the next region has the key and is on the same
-    /// hosts, so nobody need ask the directory. Returns whether there is a route again.
+    /// Updates the cache after a region rejected `key` and described itself as `now`. After a split the next region has
+    /// the key and is on the same hosts, which saves a request to the directory. Returns whether `key` has a route
+    /// again.
     pub fn correct(&mut self, key: &[u8], now: &Region) -> bool {
         let old = self.find(key);
         self.forget(key);
@@ -47,15 +48,15 @@ impl Routes {
         }
         self.learn(Route { region: now.clone(), hosts: hosts.clone() });
         if let Some(id) = now.next.filter(|_| old.is_before_end(&now.end)) {
-            // Where that one ends is a guess. If it has been split too, it says so.
+            // The end of the next region is a guess. If that region has split too, its rejection corrects the route.
             let next = Region { id, start: now.end.clone(), next: None, version: now.version, ..old };
             self.learn(Route { region: next, hosts });
         }
         self.find(key).is_some()
     }
 
-    /// The first host of the route to a key does not lead: perhaps `leader` does, or the next one. A route without hosts is forgotten: the region may
-    /// have moved to others since.
+    /// Records that the first host of the route to `key` is not the leader. Puts `leader` first, or else drops that
+    /// host. Evicts a route that has no hosts left, because the region may have moved.
     pub fn turn(&mut self, key: &[u8], leader: Option<String>) {
         let Some(route) = self.0.values_mut().find(|route| route.region.contains(key)) else { return };
         match leader {
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_is_known_until_it_is_wrong() {
+    fn route_is_cached_until_evicted() {
         let whole = Region::of_all_keys(1);
         let (left, right) = whole.split(b"m", 2).unwrap();
         let route = |region: &Region| Route {
@@ -98,9 +99,9 @@ mod tests {
         assert_eq!(routes.find(b"k"), None);
     }
 
-    /// The directory hears of a split half a second later.
+    /// The directory learns of a split only with the next report, up to half a second later.
     #[test]
-    fn a_region_that_was_split_says_where_its_keys_are() {
+    fn rejection_after_split_reveals_new_route() {
         let whole = Region::of_all_keys(1);
         let (left, right) = whole.split(b"d", 2).unwrap();
         let (middle, right) = right.split(b"m", 3).unwrap();
@@ -113,14 +114,14 @@ mod tests {
         assert_eq!((routes.find(b"c").unwrap().region, routes.find(b"k").unwrap().region), (left, middle));
         assert!(
             !routes.correct(b"x", &right.closed().unwrap()),
-            "another region has its keys now, or none yet"
+            "a closed region does not reveal the new route"
         );
         assert_eq!(routes.find(b"x"), None);
     }
 
-    /// A client had asked when the region was on one host only. That host was cut off, and the client asked no other.
+    /// A route from when the region had one replica must not pin the client to that host after it is partitioned.
     #[test]
-    fn a_route_is_asked_for_anew_when_none_of_its_hosts_leads() {
+    fn route_is_evicted_when_none_of_its_hosts_leads() {
         let mut routes = Routes::default();
         routes.learn(Route { region: Region::of_all_keys(1), hosts: ["a".to_owned()].into() });
         routes.turn(b"k", None);

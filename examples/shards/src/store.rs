@@ -1,11 +1,12 @@
-//! `Store`: the one database of a host, in which all of its replicas keep their regions.
+//! `Store`: the database that all replicas of a host share.
 //!
-//! A region keeps its keys in a *space*, a number that stands before each key. When it is split, both halves stay in their space, so nothing
-//! is copied. A snapshot is installed into a space of its own, so what an old replica has left can never mix with it.
+//! A region stores its rows in a *space*, a number that prefixes each key. After a split both halves stay in the same
+//! space, so nothing is copied. A snapshot is installed into a new space, so it never mixes with the rows of an old
+//! replica.
 //!
-//! Only one transaction can write to the database at a time. One thread does it for all replicas, and commits what has come in meanwhile at
-//! once. Commits are not synced, because the logs have what a crash takes. Before a log is purged, and before a replica is removed, there is a
-//! commit that is synced: it makes all before it durable too.
+//! The database allows one write transaction at a time, so one thread group-commits the work of all replicas. Commits
+//! are normally not fsynced, because the logs can replay what a crash loses. An fsynced commit, which also makes all
+//! earlier ones durable, precedes every log purge and every removal of a replica.
 
 use std::io;
 use std::path::Path;
@@ -32,19 +33,19 @@ mod writer;
 pub(crate) use identity::Identity;
 pub(crate) use open::{CACHE_MIB, Checked};
 pub(crate) use view::View;
-use writer::{Answer, Job, Mode, SYNC_IDLE, Shared, Writer, report};
+use writer::{Completion, Job, Mode, SYNC_IDLE, Shared, Writer, report};
 
-/// By group.
+/// The metadata of each replica, by group.
 const REPLICAS: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("replicas");
 const APPLIED: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("applied");
-/// Replicas that were here and are not any more: group and id.
+/// Tombstones of removed replicas, by group and replica id.
 const REMOVED: TableDefinition<'static, (u64, u64), ()> = TableDefinition::new("removed");
-/// What there is once: the state of the directory, and the next free space.
+/// Singleton rows, such as the directory's state and the next free space.
 const SINGLE: TableDefinition<'static, &'static str, &'static [u8]> = TableDefinition::new("single");
 const DIRECTORY: &str = "directory";
-/// Stands beside the directory, because it changes much more often.
+/// The oracle's timestamp. It has its own row, because it changes much more often than the rest of the directory.
 const TIME: &str = "time";
-/// Hosts that keep the directory, or have.
+/// The current and former hosts of the directory.
 const HOSTS: &str = "hosts";
 const NEXT_SPACE: &str = "next space";
 const FORMAT: &str = "format";
@@ -52,24 +53,24 @@ const FORMAT: &str = "format";
 /// The version of rows, snapshots and logged commands. Raise it when their bytes or the effect of a command change.
 pub(crate) const FORMAT_NOW: u64 = 2;
 
-/// What a host keeps of a region beside its keys.
+/// A replica's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Replica {
-    /// Its name in the group.
+    /// Its node id in the group.
     pub(crate) id: u64,
     pub(crate) region: Region,
     pub(crate) space: u64,
-    /// About how many bytes its keys and values have.
+    /// The approximate size of its keys and values.
     pub(crate) bytes: u64,
-    /// Nobody can read what a key was before this time, nor go on with a transaction that began before it.
+    /// The GC safe point. Reads at earlier timestamps are rejected, and so are transactions that started earlier.
     pub(crate) collected: Timestamp,
-    /// Each write takes effect after this time. Somebody may have read its keys then, in a region that was joined to this one.
+    /// Every write commits after this timestamp. A region that was merged into this one may have served reads up to it.
     pub(crate) since: Timestamp,
-    /// It has applied nothing yet, so its log may not have begun.
+    /// It has applied nothing yet, so its log may not exist.
     pub(crate) is_new: bool,
 }
 
-/// The database of a host. Cheap to clone; all clones are one.
+/// A host's database. Clones are cheap and share it.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
@@ -85,7 +86,7 @@ enum Threads {
     Callers,
 }
 
-/// All tables, in a transaction that writes.
+/// All tables of a write transaction.
 pub(crate) struct Tables<'t> {
     versions: Table<'t, (u64, &'static [u8], u64), &'static [u8]>,
     locks: Table<'t, (u64, &'static [u8]), &'static [u8]>,
@@ -108,11 +109,11 @@ impl Store {
         Checked::open(file, CACHE_MIB)?.accept()
     }
 
-    /// A database in memory, which writes on the thread of its callers: for simulations.
+    /// An in-memory database for simulations. It writes on the caller's thread.
     ///
     /// # Errors
     ///
-    /// None is known.
+    /// The database cannot be initialized, which is not expected in memory.
     pub fn in_memory() -> io::Result<Self> {
         Self::simulated(redb::backends::InMemoryBackend::new())
     }
@@ -128,7 +129,7 @@ impl Store {
     }
 
     fn with(database: Database, threads: Threads) -> io::Result<Self> {
-        // So that all tables exist.
+        // Creates any missing tables.
         let mut transaction = database.begin_write().map_err(io::Error::other)?;
         transaction.set_quick_repair(true);
         Tables::open(&transaction)?
@@ -151,8 +152,8 @@ impl Store {
         self.shared.fault.wait().await
     }
 
-    /// Does some work in a transaction that others may share, and returns when it is committed. With `is_durable` it is synced too, and so is
-    /// all that was committed before. An error is one of the disk: then nothing of it is done.
+    /// Runs `work` in a transaction that other jobs may share, and returns after the commit. With `is_durable` the
+    /// commit is fsynced, which also makes all earlier ones durable. After a disk error, none of the work is committed.
     pub(crate) async fn write<T: Send + 'static>(
         &self,
         is_durable: bool,
@@ -198,17 +199,17 @@ impl Store {
     ) -> io::Result<T> {
         let fault = self.shared.fault.clone();
         fault.check()?;
-        let (answer, answered) = oneshot::channel();
-        let work = move |tables: &mut Tables<'_>| -> Answer {
+        let (respond, response) = oneshot::channel();
+        let work = move |tables: &mut Tables<'_>| -> Completion {
             let result = work(tables).inspect_err(|error| report(&fault, error));
-            Box::new(move |committed| drop(answer.send(committed.and(result))))
+            Box::new(move |committed| drop(respond.send(committed.and(result))))
         };
         self.writer.submit(Job { work: Box::new(work), mode });
         let closed = |_| self.shared.fault.check().and(Err(io::Error::other("the database was closed")));
-        answered.await.unwrap_or_else(closed)
+        response.await.unwrap_or_else(closed)
     }
 
-    /// What the replicas on this host know of their regions.
+    /// The region of each replica on this host, as that replica has applied it.
     ///
     /// # Errors
     ///
@@ -218,7 +219,7 @@ impl Store {
         Ok(replicas.map(|(id, replica)| Region { id, ..replica.region }).collect())
     }
 
-    /// The state at this moment, for as long as it is held.
+    /// A consistent view of the latest commit.
     pub(crate) fn read(&self) -> io::Result<View> {
         self.shared.fault.check()?;
         let mut latest = self.shared.latest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -229,7 +230,7 @@ impl Store {
         Ok(latest.1.insert(View::new(transaction).map_err(io::Error::other)?).clone())
     }
 
-    /// How often something was committed. As long as this is the same, so is everything here.
+    /// The number of commits. The data is unchanged while this number is.
     pub(crate) fn commits(&self) -> u64 {
         self.shared.latest.lock().unwrap_or_else(PoisonError::into_inner).0
     }
@@ -258,10 +259,10 @@ impl<'t> Tables<'t> {
         opened.map_err(io::Error::other)
     }
 
-    /// The keys of a space.
+    /// The MVCC rows of a space.
     pub(crate) fn rows(&mut self, space: u64) -> Rows<'_, 't> {
         let Self { versions, locks, marks, .. } = self;
-        Rows { space, versions, locks, marks, grown: 0 }
+        Rows { space, versions, locks, marks, bytes_delta: 0 }
     }
 
     pub(crate) fn replica(&self, group: GroupId) -> io::Result<Option<Replica>> {
@@ -293,12 +294,12 @@ impl<'t> Tables<'t> {
         self.put_applied(group, applied)
     }
 
-    /// Removes a replica and its keys, and remembers that it was here.
+    /// Removes a replica and its rows, and leaves a tombstone.
     pub(crate) fn remove(&mut self, group: GroupId) -> io::Result<()> {
         let Some(replica) = self.replica(group)? else { return Ok(()) };
         self.clear(&replica)?;
         if group == directory::DIRECTORY {
-            // Another replica may come here, and begin with nothing.
+            // A later replica of the directory on this host must start empty.
             self.single.remove(DIRECTORY).map_err(io_error)?;
             self.single.remove(TIME).map_err(io_error)?;
         }
@@ -307,7 +308,7 @@ impl<'t> Tables<'t> {
         self.removed.insert((group, replica.id), ()).map(drop).map_err(io_error)
     }
 
-    /// Removes the keys of a replica.
+    /// Removes the rows of a replica.
     pub(crate) fn clear(&mut self, replica: &Replica) -> io::Result<()> {
         let Region { start, end, version, .. } = &replica.region;
         if *version == 0 { Ok(()) } else { self.rows(replica.space).clear(start, end) }
@@ -317,7 +318,7 @@ impl<'t> Tables<'t> {
         Ok(self.removed.get((group, id)).map_err(io_error)?.is_some())
     }
 
-    /// A space that nobody has used.
+    /// Allocates an unused space.
     pub(crate) fn new_space(&mut self) -> io::Result<u64> {
         let space: u64 =
             self.single.get(NEXT_SPACE).map_err(io_error)?.map_or(Ok(1), |next| decode(next.value()))?;
@@ -334,16 +335,18 @@ impl<'t> Tables<'t> {
         self.single.insert(TIME, encode(&time)?.as_slice()).map(drop).map_err(io_error)
     }
 
-    /// Whether the data of a replica has fewer bytes than these. Counts them: what it remembers may be wrong since it was split.
+    /// Whether the replica's data is smaller than `bytes_max`. Measures the rows, because the stored size is only an
+    /// estimate after a split.
     pub(crate) fn is_smaller_than(&self, replica: &Replica, bytes_max: u64) -> io::Result<bool> {
         let tables = (&self.versions, &self.locks, &self.marks);
         let rows = view::rows(tables, replica, None, bytes_max as usize)?;
         Ok(rows.iter().map(Row::bytes).sum::<u64>() < bytes_max)
     }
 
-    /// Takes the keys of a region out of a space, for the replica of `group`. Replicas in one space never have the same keys: others that have some of
-    /// these, because they are behind or have been joined, go into spaces of their own with all that they have.
-    pub(crate) fn make_room(&mut self, group: GroupId, space: u64, region: &Region) -> io::Result<()> {
+    /// Clears the range of `region` in `space`, for the replica of `group`. Replicas in one space must never overlap.
+    /// Any other replica that overlaps the range, because it lags or was merged, first moves to a new space with all
+    /// its rows.
+    pub(crate) fn claim_range(&mut self, group: GroupId, space: u64, region: &Region) -> io::Result<()> {
         for (other, replica) in view::replicas(&self.replicas)? {
             let is_known = replica.region.version != 0;
             if other == group || replica.space != space || !is_known || !replica.region.overlaps(region) {
@@ -362,12 +365,12 @@ impl<'t> Tables<'t> {
         self.single.insert(HOSTS, encode(hosts)?.as_slice()).map(drop).map_err(io_error)
     }
 
-    /// Puts a row of a snapshot into its space.
+    /// Writes a row of a snapshot or merge into `space`.
     pub(crate) fn put_row(&mut self, space: u64, row: &Row) -> io::Result<()> {
         match row {
-            Row::Version(key, place, bytes) => self
+            Row::Version(key, inverted, bytes) => self
                 .versions
-                .insert((space, key.as_slice(), *place), bytes.as_slice())
+                .insert((space, key.as_slice(), *inverted), bytes.as_slice())
                 .map(drop)
                 .map_err(io_error),
             Row::Lock(key, bytes) => {
@@ -380,24 +383,24 @@ impl<'t> Tables<'t> {
     }
 }
 
-/// What a region has, or a piece of it.
+/// A region's data, or one snapshot frame of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
-    /// What is kept beside the keys. The name and the space are those of the replica that it comes from, and say nothing elsewhere.
+    /// The metadata of the source replica. Its id and space are meaningless on other hosts.
     pub(crate) replica: Replica,
-    /// Only that of group 0 has it.
+    /// Only group 0 has it.
     pub(crate) directory: Option<Box<Directory>>,
     pub(crate) rows: Vec<Row>,
 }
 
 impl Contents {
-    /// The size of its rows. What the replica remembers may be wrong since it was split.
+    /// The size of its rows. The replica's stored size is only an estimate after a split.
     pub(crate) fn bytes(&self) -> u64 {
         self.rows.iter().map(Row::bytes).sum()
     }
 }
 
-/// Something that a region keeps.
+/// A row of a region: an MVCC version, a lock or a rollback mark.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Row {
     Version(#[serde(with = "serde_bytes")] Key, u64, #[serde(with = "serde_bytes")] Vec<u8>),
@@ -415,7 +418,7 @@ impl Row {
         }
     }
 
-    /// What it counts with in the size of a region.
+    /// Its contribution to the region's size.
     pub(crate) fn bytes(&self) -> u64 {
         match self {
             Self::Version(key, _, value) | Self::Lock(key, value) => row_bytes(key, value) as u64,

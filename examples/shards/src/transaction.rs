@@ -1,14 +1,15 @@
-//! `Transaction`: many keys at once or not at all, in many regions.
+//! The rules of transactions: Percolator's two-phase commit (OSDI 2010), which writes keys of many regions atomically.
 //!
-//! A transaction gets a time at its start, and reads all keys as they were then. At the end it locks each key that it writes, gets a second
-//! time, and commits: first its *primary* key, which decides, then the others (Percolator, OSDI 2010).
+//! A transaction gets a start timestamp, and reads a snapshot at it. To commit, it prewrites (locks) each key that it
+//! writes and gets a commit timestamp. It then commits its *primary* key, which decides the outcome, and finally the
+//! secondary keys.
 //!
-//! Whoever meets a lock asks the region of the primary key what has become of the transaction, and commits or gives up its other keys in its
-//! place. Example: a client locks `a` and `b`, commits `a`, and dies. The next reader of `b` finds the lock, learns that `a` was committed at 70, and
-//! commits `b` at 70 too.
+//! A client that finds a lock asks the primary key's region for the transaction's status, and commits or rolls back the
+//! locked key accordingly. For example, a client prewrites `a` and `b`, commits `a`, and crashes. The next reader of
+//! `b` finds the lock, learns that `a` was committed at 70, and commits `b` at 70 too.
 //!
-//! All this is decided while commands are applied. So every replica decides the same, and two commands never work on the same key at a
-//! time. This file has the rules. What a client does is in [`client`](crate::client).
+//! Regions evaluate these rules while they apply commands. All replicas therefore decide alike, and commands on the
+//! same key never run concurrently. The client side is in [`client`](crate::client).
 
 use std::io;
 
@@ -18,67 +19,67 @@ use serde::{Deserialize, Serialize};
 use crate::region::Key;
 use crate::versions::{LATEST, Lock, Locked, Rows, Timestamp, Value, Version};
 
-/// A transaction may lock keys for so long, in milliseconds. Then others may give it up.
+/// The time to live of a lock, in milliseconds. After it, other clients may roll the transaction back.
 pub const LOCK_MS: u64 = 3000;
 
-/// What a key is to become.
+/// A put or delete of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
     /// The key.
     #[serde(with = "serde_bytes")]
     pub key: Key,
-    /// `None` deletes it.
+    /// The new value. `None` deletes the key.
     #[serde(with = "serde_bytes")]
     pub value: Option<Value>,
 }
 
 impl Write {
-    /// What it counts with in the size of a command.
+    /// Its contribution to the size of a command.
     pub(crate) fn bytes(&self) -> usize {
         32 + self.key.len() + self.value.as_ref().map_or(0, Vec::len)
     }
 }
 
-/// Why a transaction, or a part of it, was refused. Nothing of it has happened.
+/// Why a transaction's command was rejected. The command had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// Another transaction is about to write a key. Find out what became of it, and try again.
+    /// Another transaction has locked a key. Resolve the lock and retry.
     #[error("the key {} is locked by transaction {}", .0.key.escape_ascii(), .0.start)]
     Locked(Locked),
-    /// Somebody has written a key since the transaction began. Begin it again.
+    /// A key was written after the transaction's start timestamp. Restart the transaction.
     #[error("the key {} was written at {commit}, after the transaction started", key.escape_ascii())]
     Conflict {
         /// The key.
         key: Key,
-        /// When that was committed.
+        /// The commit timestamp of the conflicting write.
         commit: Timestamp,
     },
-    /// The transaction was given up, because it has taken too long. Begin it again.
+    /// The transaction was rolled back, because it took too long. Restart it.
     #[error("the transaction was rolled back")]
     GivenUp,
-    /// The transaction was committed, so it cannot be given up.
+    /// The transaction was committed at this timestamp, so it cannot be rolled back.
     #[error("the transaction was committed at {0}")]
     Committed(Timestamp),
-    /// A key is to be committed that was never locked: there is nothing to commit.
+    /// The transaction cannot commit this key, because it never prewrote it.
     #[error("the key {} was never locked by the transaction", .0.escape_ascii())]
     NotLocked(Key),
 }
 
-/// What has become of a transaction.
+/// The status of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It has taken effect at this time.
+    /// It committed at this timestamp.
     Committed(Timestamp),
-    /// It never will.
+    /// It was rolled back, and can never commit.
     GivenUp,
-    /// Nobody knows yet. Its client has so many milliseconds left.
+    /// It is undecided, and its primary lock has not expired.
     Open {
-        /// Milliseconds.
+        /// The milliseconds until the lock expires.
         left_ms: u64,
     },
 }
 
-/// What was decided, or an error of the store.
+/// A command's result, or an I/O error of the store.
 type Decided<T = ()> = io::Result<Result<T, Refusal>>;
 
 impl Rows<'_, '_> {
@@ -122,7 +123,7 @@ impl Rows<'_, '_> {
             if is_transaction && after < latest {
                 return Ok(Err(Refusal::Conflict { key: key.clone(), commit: latest }));
             }
-            // Odd, as all times that regions choose.
+            // Regions choose only odd timestamps.
             commit = commit.max((latest + 1) | 1);
         }
         for Write { key, value } in writes {
@@ -131,37 +132,41 @@ impl Rows<'_, '_> {
         Ok(Ok(commit))
     }
 
-    /// Locks keys for a transaction, all or none.
-    pub(crate) fn lock_all(
+    /// Locks keys for a transaction, atomically.
+    pub(crate) fn prewrite(
         &mut self,
         now: LogTime,
         start: Timestamp,
         primary: &Key,
         writes: &[Write],
     ) -> Decided {
-        let mut is_done = Vec::new();
+        let mut is_committed = Vec::new();
         for Write { key, .. } in writes {
             if self.is_marked(key, start)? {
                 return Ok(Err(Refusal::GivenUp));
             }
-            is_done.push(self.reader().outcome(key, start, start)?.is_some());
+            is_committed.push(self.reader().outcome(key, start, start)?.is_some());
             if let Some(lock) = self.reader().lock(key)?.filter(|lock| lock.start != start) {
                 return Ok(Err(Refusal::Locked(lock.of(key))));
             }
             let latest = self.reader().version(key, LATEST)?.map(|(commit, _)| commit);
-            if let Some(commit) = latest.filter(|commit| start < *commit && is_done.last() == Some(&false)) {
+            if let Some(commit) =
+                latest.filter(|commit| start < *commit && is_committed.last() == Some(&false))
+            {
                 return Ok(Err(Refusal::Conflict { key: key.clone(), commit }));
             }
         }
         let until = now + std::time::Duration::from_millis(LOCK_MS);
-        // A copy of the message that comes late must not lock again what was committed.
-        for (Write { key, value }, _) in writes.iter().zip(is_done).filter(|(_, is_done)| !is_done) {
+        // A delayed duplicate must not lock a committed key again.
+        for (Write { key, value }, _) in
+            writes.iter().zip(is_committed).filter(|(_, is_committed)| !is_committed)
+        {
             self.put_lock(key, &Lock { start, primary: primary.clone(), until, value: value.clone() })?;
         }
         Ok(Ok(()))
     }
 
-    /// Commits locked keys, all or none. Those that are committed already stay as they are.
+    /// Commits prewritten keys, atomically. Skips those that are already committed.
     pub(crate) fn commit(&mut self, start: Timestamp, commit: Timestamp, keys: &[Key]) -> Decided {
         let mut locks = Vec::new();
         for key in keys {
@@ -189,8 +194,8 @@ impl Rows<'_, '_> {
         Ok(Ok(()))
     }
 
-    /// Gives up a transaction for these keys, for good.
-    pub(crate) fn give_up(&mut self, start: Timestamp, keys: &[Key]) -> Decided {
+    /// Rolls back a transaction on these keys, and leaves marks that reject a delayed prewrite.
+    pub(crate) fn roll_back(&mut self, start: Timestamp, keys: &[Key]) -> Decided {
         for key in keys {
             if let Some(commit) = self.reader().outcome(key, start, start)? {
                 return Ok(Err(Refusal::Committed(commit)));
@@ -205,14 +210,20 @@ impl Rows<'_, '_> {
         Ok(Ok(()))
     }
 
-    /// What has become of a transaction, by its primary key. One whose client has taken too long is given up.
-    pub(crate) fn look_at(&mut self, now: LogTime, start: Timestamp, primary: &Key) -> io::Result<Outcome> {
+    /// The status of a transaction, from its primary key. Rolls it back unless it is committed or has an unexpired
+    /// primary lock.
+    pub(crate) fn check_status(
+        &mut self,
+        now: LogTime,
+        start: Timestamp,
+        primary: &Key,
+    ) -> io::Result<Outcome> {
         if let Some(lock) =
             self.reader().lock(primary)?.filter(|lock| lock.start == start && now <= lock.until)
         {
             return Ok(Outcome::Open { left_ms: lock.until.since(now).as_millis() as u64 });
         }
-        match self.give_up(start, std::slice::from_ref(primary))? {
+        match self.roll_back(start, std::slice::from_ref(primary))? {
             Err(Refusal::Committed(commit)) => Ok(Outcome::Committed(commit)),
             Ok(()) | Err(_) => Ok(Outcome::GivenUp),
         }

@@ -1,4 +1,4 @@
-//! What is stored of each key: its versions, its lock, and marks of transactions that were given up.
+//! MVCC storage: each key's versions, its lock, and the marks of rolled-back transactions.
 
 use std::io;
 use std::ops::Bound::{self, Excluded, Included};
@@ -14,72 +14,74 @@ mod scan;
 
 pub(crate) use garbage::Garbage;
 
-/// A value: any bytes.
+/// A value. Values are arbitrary bytes.
 pub type Value = Vec<u8>;
 
-/// A moment in the order in which transactions take effect. The [directory](crate::directory) gives even ones; regions choose odd ones
-/// for writes that need no transaction.
+/// A position in the commit order. The timestamp oracle in the [directory](crate::directory) issues even timestamps,
+/// and regions choose odd ones for one-phase writes.
 pub type Timestamp = u64;
 
-/// Whenever the directory is asked for a time, it begins a new span of so many. Regions choose their times only in spans that have begun. So whoever
-/// asks for a time after a write was done gets a later one, and sees the write.
+/// The distance between the oracle's timestamps. Each one opens a new span, and regions choose timestamps only within
+/// open spans. A timestamp that is requested after a write completed is therefore greater than the write's, and a read
+/// at it sees the write.
 ///
-/// Example, with spans of 100: the directory gives 300, and a region writes at 301, 303 and 305. The next who asks gets 400. After 399 the region
-/// has to ask too.
+/// For example, with spans of 100: the oracle issues 300, and a region commits at 301, 303 and 305. The oracle's next
+/// timestamp is 400. After 399 the region must ask the oracle too.
 pub(crate) const SPAN: u64 = 1 << 14;
 
-/// So many milliseconds as a time: those of the directory follow the time of day, so that they say how old something is.
+/// Converts milliseconds to timestamp units. The oracle's timestamps follow the wall clock, so they reveal a version's
+/// age.
 pub(crate) const fn from_millis(ms: u64) -> Timestamp {
     ms << 18
 }
 
-/// Later than every other.
+/// The greatest timestamp. A read at it returns the latest version.
 pub const LATEST: Timestamp = Timestamp::MAX;
 
 pub(crate) type VersionTable = (u64, &'static [u8], u64);
 pub(crate) type LockTable = (u64, &'static [u8]);
-type WrittenVersions<'t> = Table<'t, VersionTable, &'static [u8]>;
-type WrittenLocks<'t> = Table<'t, LockTable, &'static [u8]>;
+type WritableVersions<'t> = Table<'t, VersionTable, &'static [u8]>;
+type WritableLocks<'t> = Table<'t, LockTable, &'static [u8]>;
 
-/// By space, key and time of the commit, latest first.
+/// By space, key and inverted commit timestamp, so that the latest version comes first.
 pub(crate) const VERSIONS: TableDefinition<'static, VersionTable, &'static [u8]> =
     TableDefinition::new("versions");
 /// By space and key.
 pub(crate) const LOCKS: TableDefinition<'static, LockTable, &'static [u8]> = TableDefinition::new("locks");
-/// By space, key and start of the transaction.
+/// Rollback marks, by space, key and start timestamp.
 pub(crate) const MARKS: TableDefinition<'static, VersionTable, ()> = TableDefinition::new("marks");
 
-/// What a key was from some time on.
+/// A committed version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
-    /// Who wrote it: the start of a transaction, or the name of a write.
+    /// The start timestamp of its transaction, or the id of its write.
     pub(crate) writer: u64,
-    /// `None`: the key was deleted.
+    /// `None` for a deletion.
     pub(crate) value: Option<Value>,
 }
 
-/// A key that a transaction is about to write.
+/// A transaction's prewrite lock on a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lock {
-    /// The transaction, by its start.
+    /// The transaction's start timestamp.
     pub start: Timestamp,
-    /// The key that decides what becomes of the transaction.
+    /// The primary key, whose lock decides the transaction.
     pub primary: Key,
-    /// After this time the transaction may be given up by others.
+    /// When the lock expires. Other clients may then roll the transaction back.
     pub until: LogTime,
-    /// What the key is to become.
+    /// The value to commit.
     #[serde(with = "serde_bytes")]
     pub(crate) value: Option<Value>,
 }
 
-/// A key that cannot be read or written yet.
+/// A lock that blocks a read or write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Locked {
     /// The key.
     pub key: Key,
-    /// Who has locked it.
+    /// The start timestamp of the transaction that holds the lock.
     pub start: Timestamp,
-    /// The key that decides what becomes of the transaction.
+    /// The primary key, whose lock decides the transaction.
     pub primary: Key,
 }
 
@@ -158,7 +160,7 @@ fn lock_range<'a>(space: u64, from: &'a [u8], to: &'a [u8]) -> Bounds<(u64, &'a 
     (Included((space, from)), end)
 }
 
-/// Reads the keys of a space, which is where a region keeps them on a host.
+/// Reads the MVCC rows of a space, the key prefix under which a host stores a region.
 pub(crate) struct Reader<'a, V, L> {
     pub(crate) space: u64,
     pub(crate) versions: &'a V,
@@ -175,15 +177,15 @@ where
         lock.map(|lock| decode(lock.value())).transpose()
     }
 
-    /// The latest version that was committed at or before `at`, with the time of its commit.
+    /// The latest version that was committed at or before `at`, with its commit timestamp.
     pub(crate) fn version(&self, key: &[u8], at: Timestamp) -> io::Result<Option<(Timestamp, Version)>> {
         let mut rows =
             self.versions.range((self.space, key, !at)..=(self.space, key, u64::MAX)).map_err(io_error)?;
         let row = rows.next().transpose().map_err(io_error)?;
-        row.map(|(place, version)| Ok((!place.value().2, Version::decode(version.value())?))).transpose()
+        row.map(|(row_key, version)| Ok((!row_key.value().2, Version::decode(version.value())?))).transpose()
     }
 
-    /// When `writer` has committed to this key, if it has. It has not done so at or before `after`.
+    /// The timestamp at which `writer` committed this key, if it did. Searches only the versions later than `after`.
     pub(crate) fn outcome(&self, key: &[u8], writer: u64, after: Timestamp) -> io::Result<Option<Timestamp>> {
         Ok(self.history(key, writer, after)?.1)
     }
@@ -199,8 +201,8 @@ where
         for row in
             self.versions.range((self.space, key, 0)..=(self.space, key, u64::MAX)).map_err(io_error)?
         {
-            let (place, version) = row.map_err(io_error)?;
-            let (commit, (author, _)) = (!place.value().2, Version::parse(version.value())?);
+            let (row_key, version) = row.map_err(io_error)?;
+            let (commit, (author, _)) = (!row_key.value().2, Version::parse(version.value())?);
             latest = latest.or(Some(commit));
             if commit <= after {
                 break;
@@ -212,12 +214,12 @@ where
         Ok((latest, None))
     }
 
-    /// The locks of keys from `from` on and before `to`.
+    /// The locks on the keys `from..to`.
     pub(crate) fn all_locks(&self, from: &[u8], to: &[u8]) -> io::Result<Vec<Locked>> {
         let mut found = Vec::new();
         for row in self.locks.range((self.space, from)..=(self.space, LAST_KEY)).map_err(io_error)? {
-            let (place, lock) = row.map_err(io_error)?;
-            let (_, key) = place.value();
+            let (row_key, lock) = row.map_err(io_error)?;
+            let (_, key) = row_key.value();
             if !to.is_empty() && to <= key {
                 break;
             }
@@ -226,7 +228,7 @@ where
         Ok(found)
     }
 
-    /// What a reader at this time gets, and when that was committed. 0: nobody has written the key yet.
+    /// The value in the snapshot at `at` and its commit timestamp, which is 0 if the key has no version there.
     pub(crate) fn get(
         &self,
         key: &[u8],
@@ -240,30 +242,30 @@ where
     }
 }
 
-/// A key with its value, or with who has locked it.
+/// A key with its value, or with the lock that blocks reading it.
 pub type Pair = (Key, Result<Value, Locked>);
 
-/// The longest key. No key may be longer, and none of this length is greater.
+/// The maximum length of a key.
 pub const KEY_BYTES_MAX: usize = 4096;
 pub(crate) const LAST_KEY: &[u8] = &[255; KEY_BYTES_MAX];
 
-/// Changes the keys of a space.
+/// Writes the MVCC rows of a space.
 pub(crate) struct Rows<'a, 't> {
     pub(crate) space: u64,
-    pub(crate) versions: &'a mut WrittenVersions<'t>,
-    pub(crate) locks: &'a mut WrittenLocks<'t>,
+    pub(crate) versions: &'a mut WritableVersions<'t>,
+    pub(crate) locks: &'a mut WritableLocks<'t>,
     pub(crate) marks: &'a mut Table<'t, VersionTable, ()>,
-    /// By how much the size of all that is stored has changed.
-    pub(crate) grown: i64,
+    /// The net change in stored bytes.
+    pub(crate) bytes_delta: i64,
 }
 
-/// What a row counts with: its key, its value, and eight bytes for its time.
+/// The accounted size of a row: its key, its value and an eight-byte timestamp.
 pub(crate) fn row_bytes(key: &[u8], value: &[u8]) -> i64 {
     (key.len() + value.len() + 8) as i64
 }
 
 impl<'t> Rows<'_, 't> {
-    pub(crate) fn reader(&self) -> Reader<'_, WrittenVersions<'t>, WrittenLocks<'t>> {
+    pub(crate) fn reader(&self) -> Reader<'_, WritableVersions<'t>, WritableLocks<'t>> {
         Reader { space: self.space, versions: self.versions, locks: self.locks }
     }
 
@@ -271,27 +273,28 @@ impl<'t> Rows<'_, 't> {
         let version = version.encode();
         let before =
             self.versions.insert((self.space, key, !commit), version.as_slice()).map_err(io_error)?;
-        self.grown += row_bytes(key, &version) - before.map_or(0, |before| row_bytes(key, before.value()));
+        self.bytes_delta +=
+            row_bytes(key, &version) - before.map_or(0, |before| row_bytes(key, before.value()));
         Ok(())
     }
 
     pub(crate) fn put_lock(&mut self, key: &[u8], lock: &Lock) -> io::Result<()> {
         let lock = encode(lock)?;
         let before = self.locks.insert((self.space, key), lock.as_slice()).map_err(io_error)?;
-        self.grown += row_bytes(key, &lock) - before.map_or(0, |before| row_bytes(key, before.value()));
+        self.bytes_delta += row_bytes(key, &lock) - before.map_or(0, |before| row_bytes(key, before.value()));
         Ok(())
     }
 
     pub(crate) fn remove_lock(&mut self, key: &[u8]) -> io::Result<()> {
         let removed = self.locks.remove((self.space, key)).map_err(io_error)?;
-        self.grown -= removed.map_or(0, |removed| row_bytes(key, removed.value()));
+        self.bytes_delta -= removed.map_or(0, |removed| row_bytes(key, removed.value()));
         Ok(())
     }
 
-    /// Remembers that a transaction was given up, so that what it has sent before cannot lock the key any more.
+    /// Writes a rollback mark, which stops a delayed prewrite of that transaction from locking the key.
     pub(crate) fn mark(&mut self, key: &[u8], start: Timestamp) -> io::Result<()> {
         let before = self.marks.insert((self.space, key, start), ()).map_err(io_error)?;
-        self.grown += if before.is_some() { 0 } else { row_bytes(key, &[]) };
+        self.bytes_delta += if before.is_some() { 0 } else { row_bytes(key, &[]) };
         Ok(())
     }
 
@@ -299,7 +302,7 @@ impl<'t> Rows<'_, 't> {
         Ok(self.marks.get((self.space, key, start)).map_err(io_error)?.is_some())
     }
 
-    /// Removes all that is stored of the keys from `from` on and before `to`.
+    /// Removes all rows of the keys `from..to`.
     pub(crate) fn clear(&mut self, from: &[u8], to: &[u8]) -> io::Result<()> {
         let range = version_range(self.space, from, to);
         self.versions.retain_in(range, |_, _| false).map_err(io_error)?;

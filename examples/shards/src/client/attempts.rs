@@ -95,7 +95,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     }
 
     /// Waits before the next attempt. Returns `false` at the deadline.
-    pub(super) async fn may_try_again(&self, attempts: &mut Attempts) -> bool {
+    pub(super) async fn back_off(&self, attempts: &mut Attempts) -> bool {
         let at = self.inner.runtime.now() + attempts.pause;
         attempts.pause = (attempts.pause * 2).min(PAUSE_MAX);
         if attempts.has_expired(at) {

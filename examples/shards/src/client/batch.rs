@@ -14,7 +14,7 @@ use futures::future::join_all;
 use openconsensus::AsyncRuntime;
 
 use super::attempts::InDoubt;
-use super::{Client, Error, lock, refused, write_command};
+use super::{Client, Error, lock, rejection_error, write_command};
 use crate::command::{Command, Refused};
 use crate::limits::{INVALID, PAGE_BYTES, check_pair};
 use crate::protocol::Transport;
@@ -112,10 +112,10 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             let region = match result? {
                 Ok(_) => return Ok(unsent),
                 Err(Refused::OtherRegion(region)) => region,
-                Err(rejection) => return Err(refused(rejection)),
+                Err(rejection) => return Err(rejection_error(rejection)),
             };
             // The timeout starts at the first rejection: `change` has its own.
-            if !self.may_try_again(attempts.get_or_insert_with(|| self.attempts())).await {
+            if !self.back_off(attempts.get_or_insert_with(|| self.attempts())).await {
                 return Err(Error::Unavailable(format!(
                     "region boundaries keep changing; last seen: {region}"
                 )));

@@ -3,7 +3,7 @@
 use openconsensus::AsyncRuntime;
 
 use super::batch::check_sizes;
-use super::{Client, Error, refused, write_command};
+use super::{Client, Error, rejection_error, write_command};
 use crate::command::{Answer, Command, Refused};
 use crate::limits::TOO_OLD_TO_COMMIT;
 use crate::protocol::Transport;
@@ -36,7 +36,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                 Ok(Ok(Answer::Written(commit))) => return committed(commit),
                 // The region has split.
                 Ok(Ok(_) | Err(Refused::OtherRegion(_))) => {}
-                Ok(Err(rejection)) => return Err(refused(rejection)),
+                Ok(Err(rejection)) => return Err(rejection_error(rejection)),
                 Err(error) if error.rejection() == Some(TOO_OLD_TO_COMMIT) && !may_be_retry => {
                     return Err(Error::Conflict(Refusal::GivenUp));
                 }
@@ -72,7 +72,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             }
         };
         let command = || Command::Commit { start, commit, keys: vec![primary.clone()] };
-        match self.change(&primary, command).await.and_then(|response| response.map_err(refused)) {
+        match self.change(&primary, command).await.and_then(|response| response.map_err(rejection_error)) {
             Err(Error::Unavailable(_)) if may_be_retry => return Err(Error::Unknown),
             result => result?,
         };

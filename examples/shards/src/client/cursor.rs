@@ -8,7 +8,7 @@ use futures::future::{Either, select};
 use openconsensus::AsyncRuntime;
 
 use super::attempts::InDoubt;
-use super::{Client, Error, refused, unexpected};
+use super::{Client, Error, rejection_error, unexpected};
 use crate::protocol::{Reply, Request, Transport};
 use crate::region::Key;
 use crate::versions::{Pair, Timestamp, Value};
@@ -98,12 +98,14 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     ) -> Result<(Vec<Pair>, Option<Key>), Error> {
         let request =
             |region| Request::Scan { region, from: from.into(), to: to.into(), at, limit: limit as u64 };
-        let take = |reply| match reply {
+        let parse = |reply| match reply {
             Reply::Pairs(pairs, region) => Ok((pairs, region.end)),
             reply => Err(unexpected(&reply)),
         };
-        let (pairs, end) =
-            self.ask((from, false), &mut InDoubt::default(), request, take).await?.map_err(refused)?;
+        let (pairs, end) = self
+            .ask((from, false), &mut InDoubt::default(), request, parse)
+            .await?
+            .map_err(rejection_error)?;
         let next = match pairs.last() {
             Some((last, _)) if pairs.len() == limit => Some([last.as_slice(), &[0]].concat()),
             _ => Some(end).filter(|end| !end.is_empty()),

@@ -54,7 +54,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         .await
     }
 
-    /// The hosts at which this client looks for the directory.
+    /// The hosts that this client tries when it needs the directory.
     pub(crate) fn directory_hosts(&self) -> Vec<String> {
         lock(&self.inner.directory).clone()
     }
@@ -92,7 +92,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     break;
                 }
             }
-            if !self.may_try_again(&mut attempts).await {
+            if !self.back_off(&mut attempts).await {
                 return Err(explain(&causes.into_values().collect::<Vec<_>>()));
             }
         }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_quorum_is_suspected_only_without_another_cause() {
+    fn quorum_hint_appears_only_without_another_cause() {
         let follower = ("a: no leader".to_owned(), Failure::NotLeader(None));
         let leader = ("b: check --advertise".to_owned(), Failure::Unavailable("check --advertise".into()));
         let leaderless = explain(std::slice::from_ref(&follower));

@@ -25,7 +25,7 @@ pub(crate) struct Link<T> {
     transport: T,
     deployment: OnceLock<DeploymentId>,
     /// A host's own client gets the deployment from the host.
-    is_of_host: AtomicBool,
+    is_host_client: AtomicBool,
     next_discovery: Mutex<Option<Instant>>,
     errors: Mutex<BTreeMap<String, LinkError>>,
 }
@@ -35,7 +35,7 @@ impl<T: Transport> Link<T> {
         Self {
             transport,
             deployment: OnceLock::new(),
-            is_of_host: AtomicBool::new(false),
+            is_host_client: AtomicBool::new(false),
             next_discovery: Mutex::default(),
             errors: Mutex::default(),
         }
@@ -47,7 +47,7 @@ impl<T: Transport> Link<T> {
 
     /// Turns discovery off, and binds the link to `deployment` unless it is bound.
     pub(crate) fn bind(&self, deployment: Option<DeploymentId>) {
-        self.is_of_host.store(true, Ordering::Relaxed);
+        self.is_host_client.store(true, Ordering::Relaxed);
         if let Some(deployment) = deployment {
             self.deployment.get_or_init(|| deployment);
         }
@@ -55,7 +55,7 @@ impl<T: Transport> Link<T> {
 
     /// Binds the link to the deployment of `hosts`. Fails if they disagree.
     pub(super) async fn discover(&self, runtime: &impl AsyncRuntime, hosts: &[String]) -> Result<(), Error> {
-        let is_bound = self.deployment().is_some() || self.is_of_host.load(Ordering::Relaxed);
+        let is_bound = self.deployment().is_some() || self.is_host_client.load(Ordering::Relaxed);
         if is_bound || lock(&self.next_discovery).is_some_and(|at| runtime.now() < at) {
             return Ok(());
         }

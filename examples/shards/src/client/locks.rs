@@ -36,11 +36,16 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         })
     }
 
-    /// Resolves a lock. With `is_one_of_many`, also resolves the locks of its transaction on the following keys.
-    pub(super) fn settle<'a>(&'a self, lock: &'a Locked, is_one_of_many: bool) -> BoxFuture<'a, bool> {
+    /// Resolves a lock. With `includes_following`, also resolves the locks of its transaction on the following keys.
+    pub(super) fn resolve_lock<'a>(
+        &'a self,
+        lock: &'a Locked,
+        includes_following: bool,
+    ) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             let mut locks = vec![lock.clone()];
-            if is_one_of_many && let Ok((pairs, _)) = self.scan_page(&lock.key, &[], LATEST, PAGE_PAIRS).await
+            if includes_following
+                && let Ok((pairs, _)) = self.scan_page(&lock.key, &[], LATEST, PAGE_PAIRS).await
             {
                 let found = pairs.into_iter().filter_map(|(_, value)| value.err());
                 locks.extend(found.filter(|other| other.start == lock.start));

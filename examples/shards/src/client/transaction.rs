@@ -1,4 +1,4 @@
-//! What a client does for a transaction. The rules are in [`crate::transaction`].
+//! The client side of a transaction. [`crate::transaction`] has the rules that regions apply.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -31,7 +31,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     ///
     /// # Errors
     ///
-    /// What `work` returns but conflicts, and [`Error::Unknown`] if it is not known whether it was committed.
+    /// Any error of `work` other than a conflict, the last conflict after the timeout, or [`Error::Unknown`] if the
+    /// outcome of the commit is unknown.
     pub async fn transact<V, F>(&self, work: impl Fn(Transaction<R, T>) -> F) -> Result<V, Error>
     where
         F: Future<Output = Result<(V, Transaction<R, T>), Error>>,
@@ -44,7 +45,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             };
             match done.await {
                 Err(Error::Conflict(conflict)) => {
-                    if !self.may_try_again(&mut attempts).await {
+                    if !self.back_off(&mut attempts).await {
                         return Err(Error::Conflict(conflict));
                     }
                 }
@@ -59,7 +60,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     }
 }
 
-/// A transaction of a client: reads all keys as they were at its start, and writes all that it has written at once or not at all.
+/// A transaction with snapshot isolation. It reads at its start timestamp, buffers its writes, and commits them
+/// atomically.
 pub struct Transaction<R, T> {
     client: Client<R, T>,
     start: Timestamp,
@@ -68,12 +70,12 @@ pub struct Transaction<R, T> {
 }
 
 impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
-    /// When it began.
+    /// The start timestamp.
     pub fn start(&self) -> Timestamp {
         self.start
     }
 
-    /// The value of a key: what this transaction has written, or what it was at the start.
+    /// Reads a key: the transaction's own write if there is one, otherwise the value at the start timestamp.
     ///
     /// # Errors
     ///
@@ -85,7 +87,7 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
         }
     }
 
-    /// Pairs as they were at the start, without what this transaction has written.
+    /// Reads at most `limit` pairs of `from..to` at the start timestamp. Ignores the transaction's own writes.
     ///
     /// # Errors
     ///
@@ -99,7 +101,7 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
         Cursor::new(self.client.clone(), self.start, (from, to), limit)
     }
 
-    /// Sets a key, or deletes it, when the transaction is committed.
+    /// Buffers a write until the commit. `None` deletes the key.
     pub fn put(&mut self, key: &[u8], value: Option<Value>) {
         self.writes.insert(key.into(), value);
     }

@@ -234,7 +234,7 @@ fn errors_keep_their_bytes() {
 }
 
 #[tokio::test]
-async fn the_log_of_a_host_guards_commands_and_accepts_them_all() {
+async fn host_log_command_guard_accepts_every_command() {
     let dir = tempfile::tempdir().unwrap();
     let (log, machine) = crate::data_dir::open(dir.path(), 1, 1).unwrap().open(7, 2001).await.unwrap();
     assert!(log.command_guard().is_some());

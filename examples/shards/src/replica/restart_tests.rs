@@ -1,4 +1,4 @@
-//! What a replica keeps in memory never changes its state.
+//! A replica's in-memory state never affects what it stores.
 
 use futures::channel::mpsc::unbounded;
 use futures::executor::block_on;

@@ -1,4 +1,4 @@
-//! What comes of entries that arrive late.
+//! Replicas that apply a split late, or read corrupt or undecodable data.
 
 use futures::channel::mpsc::unbounded;
 use futures::executor::block_on;
@@ -9,10 +9,10 @@ use crate::region::Region;
 use crate::store::Checked;
 use crate::versions::Version;
 
-/// Region 8 was split off region 7. This host had not heard of it when region 8 lost its silent replica here and got a new one, which has newer data. Then the
-/// entry with the split came, and put the old data in its place.
+/// Region 8 was split off region 7. Before this host applies the split, region 8 replaces its unresponsive replica here
+/// with a new one that has newer data. The split must not overwrite that data.
 #[test]
-fn a_split_that_comes_late_leaves_a_newer_replica_as_it_is() {
+fn late_split_keeps_newer_replica() {
     let store = Store::in_memory().unwrap();
     let newer = Replica {
         id: 30_001,
@@ -28,8 +28,8 @@ fn a_split_that_comes_late_leaves_a_newer_replica_as_it_is() {
         [1, 2].iter().try_for_each(|space| tables.put_row(*space, &Row::Mark(b"x".into(), *space)))
     };
     block_on(store.write(false, fill)).unwrap();
-    let (born, mut to_open) = unbounded();
-    let mut machine = RegionMachine::new(7, store.clone(), Arc::default(), born).unwrap();
+    let (split_off, mut to_open) = unbounded();
+    let mut machine = RegionMachine::new(7, store.clone(), Arc::default(), split_off).unwrap();
     let members = Membership::of_voters([(1001, String::new())].into());
     let split = Command::Split {
         version: 1,
@@ -42,14 +42,14 @@ fn a_split_that_comes_late_leaves_a_newer_replica_as_it_is() {
     let entry = |index, payload| Entry { log_id: LogId::new(1, index), time: LogTime::ZERO, payload };
     let entries = vec![entry(1, Payload::Membership(members)), entry(2, Payload::Command(split))];
     let batch = ApplyBatch::new(&AppliedState::default(), Entries::from(entries));
-    let answers = block_on(machine.apply(batch)).unwrap();
-    assert!(matches!(answers[..], [Ok(Answer::Split(..))]), "{answers:?}");
+    let responses = block_on(machine.apply(batch)).unwrap();
+    assert!(matches!(responses[..], [Ok(Answer::Split(..))]), "{responses:?}");
     let view = store.read().unwrap();
     assert_eq!(view.replica(8).unwrap(), Some(newer.clone()));
     assert_eq!(view.rows(&newer, None, usize::MAX).unwrap(), [Row::Mark(b"x".into(), 2)]);
     assert!(
         view.rows(&Replica { space: 1, ..newer }, None, usize::MAX).unwrap().is_empty(),
-        "nobody needs them"
+        "the stale rows are removed"
     );
     assert!(to_open.try_recv().is_err());
 }
@@ -84,7 +84,7 @@ fn no_scan_snapshot_split_or_merge_carries_a_flipped_bit() {
     let split: Read = |machine, replica| machine.store.read()?.border(&replica, None).map(drop);
     let merge: Read = |machine, replica| machine.store.read()?.rows(&replica, None, usize::MAX).map(drop);
     let relocate: Read = |machine, replica| {
-        block_on(machine.store.write(false, move |tables| tables.make_room(6, 0, &replica.region)))
+        block_on(machine.store.write(false, move |tables| tables.claim_range(6, 0, &replica.region)))
     };
     // Rewriting a page would give its corrupt neighbours a valid checksum.
     let rewrite: Read = |machine, _| {
@@ -104,12 +104,12 @@ fn no_scan_snapshot_split_or_merge_carries_a_flipped_bit() {
 
 #[test]
 fn a_snapshot_of_a_newer_version_is_unsupported_and_leaves_the_state_unchanged() {
-    let piece =
+    let frame =
         |row| Contents { replica: Replica::default(), directory: None, rows: vec![row] }.frame().unwrap();
-    let known = piece(Row::Mark(b"k".into(), 1));
+    let known = frame(Row::Mark(b"k".into(), 1));
     let mut new_field = [&known[..], &[7]].concat();
     new_field[0] += 1;
-    for newer in [new_field.into(), piece(Row::Version(b"k".into(), 0, vec![2; 9]))] {
+    for newer in [new_field.into(), frame(Row::Version(b"k".into(), 0, vec![2; 9]))] {
         let store = Store::in_memory().unwrap();
         block_on(store.write(false, |tables| tables.put_replica(7, &Replica::default()))).unwrap();
         let mut machine = RegionMachine::new(7, store.clone(), Arc::default(), unbounded().0).unwrap();

@@ -1,4 +1,4 @@
-//! What replicas keep beside each other in one database.
+//! Replicas that share one database.
 
 use futures::executor::block_on;
 
@@ -16,12 +16,12 @@ fn row(key: &str, value: &str) -> Row {
     Row::Version(key.into(), 0, [b"\0\0\0\0\0\0\0\0\x01", value.as_bytes()].concat())
 }
 
-/// A store with a region from `a` on, and rows for these keys.
+/// A store with these replicas, and these rows by space.
 fn store_with(replicas: Vec<Replica>, rows: Vec<(u64, Row)>) -> Store {
     let store = Store::in_memory().unwrap();
     let fill = move |tables: &mut Tables<'_>| {
         replicas.iter().try_for_each(|replica| tables.put_replica(replica.region.id, replica))?;
-        // So that no space is taken twice.
+        // Reserve the spaces that the tests use.
         for _ in 0..10 {
             tables.new_space()?;
         }
@@ -31,17 +31,17 @@ fn store_with(replicas: Vec<Replica>, rows: Vec<(u64, Row)>) -> Store {
     store
 }
 
-/// Region 7 gets the keys of region 8 from its log. On this host region 8 has not come as far: it still has those that it gave to region 9 when it was
-/// split. It must find them when it comes to that entry.
+/// Region 7 applies the merge of region 8. The local replica of region 8 lags, and still has the keys that it split off
+/// to region 9. It needs them when it applies that split.
 #[test]
-fn a_replica_that_is_behind_keeps_its_data_when_another_one_gets_its_keys() {
-    let behind = replica(region(8, "d", "z"), 1);
-    let others = vec![replica(region(7, "a", "d"), 1), behind, replica(region(5, "d", "z"), 2)];
+fn lagging_replica_keeps_its_rows_when_a_merge_claims_its_range() {
+    let lagging = replica(region(8, "d", "z"), 1);
+    let others = vec![replica(region(7, "a", "d"), 1), lagging, replica(region(5, "d", "z"), 2)];
     let rows = ["b", "d", "e", "y"].map(|key| (1, row(key, "old")));
     let store = store_with(others, rows.into_iter().chain([(2, row("d", "of another space"))]).collect());
     let taken = region(8, "d", "m");
     let take = move |tables: &mut Tables<'_>| {
-        tables.make_room(7, 1, &taken)?;
+        tables.claim_range(7, 1, &taken)?;
         tables.put_row(1, &row("d", "new"))
     };
     block_on(store.write(false, take)).unwrap();
@@ -54,9 +54,9 @@ fn a_replica_that_is_behind_keeps_its_data_when_another_one_gets_its_keys() {
 }
 
 #[test]
-fn a_region_is_split_where_that_halves_its_data_and_never_between_versions_of_a_key() {
+fn split_key_halves_data_and_keeps_versions_together() {
     let versions = |key: &str, count: u64| {
-        (0..count).map(|place| (1, Row::Version(key.into(), place, vec![0; 100]))).collect::<Vec<_>>()
+        (0..count).map(|inverted| (1, Row::Version(key.into(), inverted, vec![0; 100]))).collect::<Vec<_>>()
     };
     let whole = replica(region(7, "a", "z"), 1);
     let rows = [versions("b", 2), versions("c", 6), versions("d", 2), versions("e", 2)].concat();
@@ -81,9 +81,9 @@ fn a_split_counts_locks_on_the_side_of_their_keys() {
     assert_eq!(border, Some((b"m".to_vec(), 109)));
 }
 
-/// What a region is said to have may be wrong since it was split, and all of it must fit into one entry.
+/// The stored size is only an estimate after a split, and a merge must fit all the data into one entry.
 #[test]
-fn the_data_of_a_region_is_counted_before_it_gives_up_its_keys() {
+fn size_check_for_merge_measures_rows() {
     let wrong = Replica { bytes: 3, ..replica(region(7, "a", "z"), 1) };
     let store = store_with(vec![wrong.clone()], ["b", "c"].map(|key| (1, row(key, "value"))).into());
     for (bytes_max, is_less) in [(10, false), (46, false), (47, true), (1000, true)] {

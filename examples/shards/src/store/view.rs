@@ -1,4 +1,4 @@
-//! `View`: what is in the database of a host at one moment.
+//! `View`: a consistent read-only view of a host's database.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,13 +18,13 @@ use crate::versions::{
     row_bytes,
 };
 
-/// The state of a store at one moment.
+/// The state of a store as of one commit.
 #[derive(Clone)]
 pub(crate) struct View {
     opened: Arc<Opened>,
 }
 
-/// The tables that each read of a client needs are opened once for all of them.
+/// The tables that every client read needs, opened once per view.
 struct Opened {
     transaction: ReadTransaction,
     versions: Versions,
@@ -32,7 +32,7 @@ struct Opened {
     replicas: ReadOnlyTable<u64, &'static [u8]>,
 }
 
-/// Reads the keys of a space as they are at the moment of a view.
+/// Reads the MVCC rows of a space in a view.
 pub(crate) type KeyReader<'a> = Reader<'a, Versions, Locks>;
 
 type Versions = ReadOnlyTable<(u64, &'static [u8], u64), &'static [u8]>;
@@ -75,7 +75,7 @@ impl View {
         replica.map(|replica| decode(replica.value())).transpose()
     }
 
-    /// All replicas, by their groups.
+    /// All replicas, by group.
     pub(crate) fn replicas(&self) -> io::Result<BTreeMap<GroupId, Replica>> {
         replicas(&self.opened.replicas)
     }
@@ -85,10 +85,11 @@ impl View {
         applied.map_or_else(|| Ok(AppliedState::default()), |applied| decode(applied.value()))
     }
 
-    /// What a replica knows of its region and its members. It was applied, so it is certain, though it may be old.
+    /// A replica's region and members. They are applied and therefore committed, but may be stale.
     ///
-    /// `None` until it has applied its first membership: the region would seem to lack replicas. `None` also while one replica takes the place of another: both
-    /// are members then, and the region would seem to have too many.
+    /// `None` before the replica has applied its first membership, when the region would appear under-replicated. Also
+    /// `None` during joint consensus, when a replica and its replacement are both members and the region would appear
+    /// over-replicated.
     pub(crate) fn placed(&self, group: GroupId, replica: &Replica) -> io::Result<Option<Placed>> {
         let MembershipAt { log_id, membership } = self.applied(group)?.membership;
         if membership.nodes().is_empty() || membership.is_joint() {
@@ -114,31 +115,31 @@ impl View {
         Ok(directory)
     }
 
-    /// Hosts that keep the directory, or have.
+    /// The current and former hosts of the directory.
     pub(crate) fn hosts(&self) -> io::Result<Vec<String>> {
         let hosts = self.table(SINGLE)?.get(HOSTS).map_err(io_error)?;
         hosts.map_or_else(|| Ok(Vec::new()), |hosts| decode(hosts.value()))
     }
 
-    /// Where to split a region: at `key`, or where it halves the data. Returns the key, and how many bytes are before it. `None` if all keys would be on
-    /// one side.
+    /// The split key of a region, and the bytes before it: `key` if given, otherwise the key that halves the data.
+    /// `None` if all keys would be on one side.
     pub(crate) fn border(&self, replica: &Replica, key: Option<&Key>) -> io::Result<Option<(Key, u64)>> {
-        let Some((key, mut bytes)) = self.border_of_versions(replica, key)? else { return Ok(None) };
+        let Some((key, mut bytes)) = self.split_key_of_versions(replica, key)? else { return Ok(None) };
         // A lock holds the value of its transaction.
         let left = (replica.space, replica.region.start.as_slice())..(replica.space, key.as_slice());
         for row in self.opened.locks.range(left).map_err(io_error)? {
-            let (place, lock) = row.map_err(io_error)?;
-            bytes += row_bytes(place.value().1, lock.value()) as u64;
+            let (row_key, lock) = row.map_err(io_error)?;
+            bytes += row_bytes(row_key.value().1, lock.value()) as u64;
         }
         Ok(Some((key, bytes)))
     }
 
-    fn border_of_versions(&self, replica: &Replica, key: Option<&Key>) -> io::Result<Option<(Key, u64)>> {
+    fn split_key_of_versions(&self, replica: &Replica, key: Option<&Key>) -> io::Result<Option<(Key, u64)>> {
         if let Some(key) = key {
             let bytes = self.for_each_key(replica, |other, _| other < key.as_slice())?;
             return Ok(Some((key.clone(), bytes)));
         }
-        // Twice the same way: how many bytes there are, and where half of them are.
+        // Two passes: one for the total size, and one for the midpoint.
         let half = self.for_each_key(replica, |_, _| true)? / 2;
         let mut border = None;
         self.for_each_key(replica, |key, bytes| {
@@ -150,14 +151,15 @@ impl View {
         Ok(border)
     }
 
-    /// Calls `visit` with each key of a region and the bytes before it, until that returns `false`. Returns how many bytes it has passed.
+    /// Calls `visit` with each key of a region and the bytes before it, until it returns `false`. Returns the bytes
+    /// before the stop.
     fn for_each_key(&self, replica: &Replica, mut visit: impl FnMut(&[u8], u64) -> bool) -> io::Result<u64> {
         let (space, region) = (replica.space, &replica.region);
         let range = (space, region.start.as_slice(), 0)..=(space, LAST_KEY, u64::MAX);
         let (mut bytes, mut last): (u64, Option<Key>) = (0, None);
         for row in self.opened.versions.range(range).map_err(io_error)? {
-            let (place, value) = row.map_err(io_error)?;
-            let (_, key, _) = place.value();
+            let (row_key, value) = row.map_err(io_error)?;
+            let (_, key, _) = row_key.value();
             if last.as_deref() != Some(key) {
                 if !region.is_before_end(key) || !visit(key, bytes) {
                     break;
@@ -193,7 +195,7 @@ impl View {
         read(&Reader { space, versions, locks })
     }
 
-    /// Some rows of a region, see [`rows`].
+    /// A page of a region's rows; see [`rows`].
     pub(crate) fn rows(
         &self,
         replica: &Replica,
@@ -205,7 +207,7 @@ impl View {
     }
 }
 
-/// All replicas in a table, by their groups.
+/// All replicas in a table, by group.
 pub(super) fn replicas(
     table: &impl ReadableTable<u64, &'static [u8]>,
 ) -> io::Result<BTreeMap<GroupId, Replica>> {
@@ -217,8 +219,8 @@ pub(super) fn replicas(
     .collect()
 }
 
-/// Some rows of a region, at least one if there are any, from the place behind `after` on: about `bytes_max` bytes. Versions come first, then
-/// locks, then marks.
+/// About `bytes_max` bytes of a region's rows, starting after the row `after`, and at least one row if any remain.
+/// Versions come first, then locks, then rollback marks.
 pub(super) fn rows(
     (versions, locks, marks): (
         &impl ReadableTable<VersionTable, &'static [u8]>,
@@ -233,17 +235,17 @@ pub(super) fn rows(
     let (mut rows, mut bytes) = (Vec::new(), 0);
     if matches!(after, None | Some(Row::Version(..))) {
         let from = match after {
-            Some(Row::Version(key, place, _)) => Excluded((space, key.as_slice(), *place)),
+            Some(Row::Version(key, inverted, _)) => Excluded((space, key.as_slice(), *inverted)),
             _ => Included((space, region.start.as_slice(), 0)),
         };
         for row in versions.range((from, Included((space, last, u64::MAX)))).map_err(io_error)? {
-            let (place, value) = row.map_err(io_error)?;
-            let (_, key, place) = place.value();
+            let (row_key, value) = row.map_err(io_error)?;
+            let (_, key, inverted) = row_key.value();
             if !region.is_before_end(key) {
                 break;
             }
             bytes += key.len() + value.value().len();
-            rows.push(Row::Version(key.into(), place, value.value().into()));
+            rows.push(Row::Version(key.into(), inverted, value.value().into()));
             if bytes_max <= bytes {
                 return Ok(rows);
             }
@@ -255,8 +257,8 @@ pub(super) fn rows(
             _ => Included((space, region.start.as_slice())),
         };
         for row in locks.range((from, Included((space, last)))).map_err(io_error)? {
-            let (place, value) = row.map_err(io_error)?;
-            let (_, key) = place.value();
+            let (row_key, value) = row.map_err(io_error)?;
+            let (_, key) = row_key.value();
             if !region.is_before_end(key) {
                 break;
             }
@@ -272,8 +274,8 @@ pub(super) fn rows(
         _ => Included((space, region.start.as_slice(), 0)),
     };
     for row in marks.range((from, Included((space, last, u64::MAX)))).map_err(io_error)? {
-        let (place, _) = row.map_err(io_error)?;
-        let (_, key, start) = place.value();
+        let (row_key, _) = row.map_err(io_error)?;
+        let (_, key, start) = row_key.value();
         if !region.is_before_end(key) || bytes_max <= bytes {
             break;
         }

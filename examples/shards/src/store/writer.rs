@@ -15,7 +15,8 @@ use redb::{Database, WriteTransaction};
 use super::{Tables, View};
 use crate::Shard;
 
-/// The database is synced when it has been idle for so long, or after so many jobs. A sync writes every dirty page, and blocks all writes.
+/// The database is fsynced after this idle time, or after `SYNC_CHANGES` jobs. That writes every dirty page, and blocks
+/// all writes.
 pub(super) const SYNC_IDLE: Duration = Duration::from_millis(200);
 const SYNC_CHANGES: usize = 100_000;
 
@@ -39,13 +40,13 @@ pub(super) enum Mode {
     Durable,
 }
 
-/// A part of a transaction. It returns what to do with the outcome of the commit.
+/// One caller's work in a transaction. It returns a callback for the result of the commit.
 pub(super) struct Job {
-    pub(super) work: Box<dyn FnOnce(&mut Tables<'_>) -> Answer + Send>,
+    pub(super) work: Box<dyn FnOnce(&mut Tables<'_>) -> Completion + Send>,
     pub(super) mode: Mode,
 }
 
-pub(super) type Answer = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub(super) type Completion = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 impl Shared {
     pub(super) fn new(database: Database) -> Self {
@@ -74,14 +75,14 @@ pub(super) struct Writer {
     shared: Arc<Shared>,
     /// The jobs since the last sync.
     changes: usize,
-    /// Of the transaction in flight.
-    answers: Vec<Answer>,
+    /// The callbacks of the transaction in flight.
+    completions: Vec<Completion>,
     deferred: Option<Vec<(GroupId, AppliedState<Shard>)>>,
 }
 
 impl Writer {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, changes: 0, answers: Vec::new(), deferred: None }
+        Self { shared, changes: 0, completions: Vec::new(), deferred: None }
     }
 }
 
@@ -113,7 +114,7 @@ impl Committer for Writer {
                 .try_for_each(|(group, state)| tables.put_applied(*group, state));
             flushed.inspect_err(|error| report(&self.shared.fault, error))?;
         }
-        self.answers.extend(jobs.drain(..).map(|job| (job.work)(&mut tables)));
+        self.completions.extend(jobs.drain(..).map(|job| (job.work)(&mut tables)));
         self.deferred = tables.deferred.take();
         Ok(Attempt::Commit)
     }
@@ -128,11 +129,12 @@ impl Committer for Writer {
             (Ok(()), None) => self.shared.deferred().clear(),
             (Err(_), _) => {}
         }
-        // The kind of a disk error is dropped: after `StorageFull`, a replica would take its state for unchanged and keep running.
+        // Drop the kind of a disk error: after `StorageFull`, a replica would assume that its state is unchanged and
+        // keep running.
         let fail =
             |error: &io::Error| self.shared.fault.check().and(Err(io::Error::other(error.to_string())));
-        for answer in self.answers.drain(..) {
-            answer(committed.as_ref().copied().or_else(fail));
+        for complete in self.completions.drain(..) {
+            complete(committed.as_ref().copied().or_else(fail));
         }
     }
 }

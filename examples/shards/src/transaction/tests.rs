@@ -1,4 +1,4 @@
-//! Each rule by an example. The names begin with what they were called where the list of them was made.
+//! An example for each rule of MVCC and transactions.
 
 use openconsensus::LogTime;
 use redb::backends::InMemoryBackend;
@@ -10,7 +10,7 @@ use crate::versions::{LOCKS, MARKS, Pair, VERSIONS};
 const NOW: LogTime = LogTime::from_millis(1000);
 const LATER: LogTime = LogTime::from_millis(1001 + LOCK_MS);
 
-/// Does something with the keys of an empty space.
+/// Runs `work` on an empty space.
 fn with_rows(work: impl FnOnce(&mut Rows<'_, '_>)) {
     let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
     let transaction = database.begin_write().unwrap();
@@ -19,7 +19,7 @@ fn with_rows(work: impl FnOnce(&mut Rows<'_, '_>)) {
         versions: &mut transaction.open_table(VERSIONS).unwrap(),
         locks: &mut transaction.open_table(LOCKS).unwrap(),
         marks: &mut transaction.open_table(MARKS).unwrap(),
-        grown: 0,
+        bytes_delta: 0,
     });
 }
 
@@ -35,9 +35,9 @@ fn keys(keys: &[&str]) -> Vec<Key> {
     keys.iter().map(|key| (*key).into()).collect()
 }
 
-/// Locks and commits keys, the first of which is the primary one.
+/// Prewrites and commits keys. The first is the primary.
 fn transact(rows: &mut Rows<'_, '_>, start: Timestamp, commit: Timestamp, writes: &[Write]) {
-    rows.lock_all(NOW, start, &writes[0].key, writes).unwrap().unwrap();
+    rows.prewrite(NOW, start, &writes[0].key, writes).unwrap().unwrap();
     let keys: Vec<Key> = writes.iter().map(|write| write.key.clone()).collect();
     rows.commit(start, commit, &keys).unwrap().unwrap();
 }
@@ -69,7 +69,7 @@ fn scan(rows: &Rows<'_, '_>, from: &str, to: &str, at: Timestamp, limit: usize) 
 }
 
 #[test]
-fn versions_are_in_the_order_of_keys_and_a_key_that_begins_like_another_does_not_mix_with_it() {
+fn versions_sort_by_key_and_prefixes_stay_separate() {
     with_rows(|rows| {
         for (start, key) in [(2, "ab"), (6, "a"), (10, "a\0"), (14, "b"), (18, "a")] {
             transact(rows, start, start + 2, &[put(key, &start.to_string())]);
@@ -93,7 +93,7 @@ fn locks_outcomes_and_the_latest_version_are_found() {
 }
 
 #[test]
-fn a_version_counts_from_its_commit_on() {
+fn version_is_visible_from_its_commit_timestamp() {
     with_rows(|rows| {
         transact(rows, 10, 42, &[put("k", "v")]);
         assert_eq!([41, 42, 43].map(|at| get(rows, "k", at)), [Ok(None), some("v"), some("v")]);
@@ -102,7 +102,7 @@ fn a_version_counts_from_its_commit_on() {
 }
 
 #[test]
-fn readers_get_what_a_key_was_at_their_time() {
+fn read_returns_version_at_its_timestamp() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("k", "1")]);
         transact(rows, 30, 40, &[delete("k")]);
@@ -112,10 +112,10 @@ fn readers_get_what_a_key_was_at_their_time() {
 }
 
 #[test]
-fn a_lock_from_before_the_time_of_a_reader_is_named_and_a_later_one_does_not_disturb() {
+fn lock_blocks_only_reads_at_or_after_its_start() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("k", "old")]);
-        rows.lock_all(NOW, 30, &b"p".into(), &[put("k", "new")]).unwrap().unwrap();
+        rows.prewrite(NOW, 30, &b"p".into(), &[put("k", "new")]).unwrap().unwrap();
         assert_eq!(get(rows, "k", 29), some("old"));
         let locked = Locked { key: b"k".into(), start: 30, primary: b"p".into() };
         assert_eq!(get(rows, "k", 30), Err(locked));
@@ -123,19 +123,19 @@ fn a_lock_from_before_the_time_of_a_reader_is_named_and_a_later_one_does_not_dis
 }
 
 #[test]
-fn of_several_writes_to_a_key_the_last_counts_and_nothing_is_locked_for_nothing() {
+fn last_write_to_a_key_wins_and_empty_prewrite_succeeds() {
     with_rows(|rows| {
-        rows.lock_all(NOW, 10, &b"p".into(), &[]).unwrap().unwrap();
+        rows.prewrite(NOW, 10, &b"p".into(), &[]).unwrap().unwrap();
         transact(rows, 10, 20, &[put("k", "1"), put("other", "x"), put("k", "2")]);
         assert_eq!((get(rows, "k", 20), get(rows, "other", 20)), (some("2"), some("x")));
     });
 }
 
 #[test]
-fn what_another_has_locked_stays_as_it_is_and_nothing_else_is_locked() {
+fn prewrite_that_meets_a_lock_changes_nothing() {
     with_rows(|rows| {
-        rows.lock_all(NOW, 10, &b"b".into(), &[put("b", "first")]).unwrap().unwrap();
-        let second = rows.lock_all(NOW, 12, &b"a".into(), &[put("a", "second"), put("b", "second")]).unwrap();
+        rows.prewrite(NOW, 10, &b"b".into(), &[put("b", "first")]).unwrap().unwrap();
+        let second = rows.prewrite(NOW, 12, &b"a".into(), &[put("a", "second"), put("b", "second")]).unwrap();
         assert!(matches!(second, Err(Refusal::Locked(Locked { start: 10, .. }))), "{second:?}");
         assert_eq!(rows.reader().lock(b"a").unwrap(), None);
         rows.commit(10, 20, &keys(&["b"])).unwrap().unwrap();
@@ -144,10 +144,10 @@ fn what_another_has_locked_stays_as_it_is_and_nothing_else_is_locked() {
 }
 
 #[test]
-fn who_writes_what_was_written_since_its_start_is_refused() {
+fn prewrite_rejects_write_conflict() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("k", "1")]);
-        let late = rows.lock_all(NOW, 18, &b"k".into(), &[put("k", "2")]).unwrap();
+        let late = rows.prewrite(NOW, 18, &b"k".into(), &[put("k", "2")]).unwrap();
         assert_eq!(late, Err(Refusal::Conflict { key: b"k".into(), commit: 20 }));
         assert_eq!(rows.reader().lock(b"k").unwrap(), None);
         transact(rows, 22, 30, &[put("k", "3")]);
@@ -156,30 +156,30 @@ fn who_writes_what_was_written_since_its_start_is_refused() {
 }
 
 #[test]
-fn a_commit_takes_the_locks_of_its_transaction_only_and_may_be_repeated() {
+fn commit_is_idempotent_and_releases_only_its_own_locks() {
     with_rows(|rows| {
-        rows.lock_all(NOW, 10, &b"a".into(), &[put("a", "1"), put("b", "1")]).unwrap().unwrap();
-        rows.lock_all(NOW, 12, &b"c".into(), &[put("c", "2")]).unwrap().unwrap();
+        rows.prewrite(NOW, 10, &b"a".into(), &[put("a", "1"), put("b", "1")]).unwrap().unwrap();
+        rows.prewrite(NOW, 12, &b"c".into(), &[put("c", "2")]).unwrap().unwrap();
         rows.commit(10, 20, &[]).unwrap().unwrap();
         for _ in 0..2 {
             rows.commit(10, 20, &keys(&["a", "b", "a"])).unwrap().unwrap();
         }
         assert_eq!(get(rows, "a", 20), some("1"));
         assert_eq!(rows.reader().lock(b"c").unwrap().unwrap().start, 12);
-        // A copy of the first message comes late.
-        rows.lock_all(NOW, 10, &b"a".into(), &[put("a", "1"), put("b", "1")]).unwrap().unwrap();
+        // A duplicate of the prewrite arrives late.
+        rows.prewrite(NOW, 10, &b"a".into(), &[put("a", "1"), put("b", "1")]).unwrap().unwrap();
         assert_eq!(rows.reader().lock(b"a").unwrap(), None);
     });
 }
 
 #[test]
-fn what_was_given_up_or_never_locked_cannot_be_committed() {
+fn commit_rejects_rolled_back_and_unlocked_keys() {
     with_rows(|rows| {
-        rows.lock_all(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
-        rows.give_up(10, &keys(&["a"])).unwrap().unwrap();
+        rows.prewrite(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
+        rows.roll_back(10, &keys(&["a"])).unwrap().unwrap();
         assert_eq!(rows.commit(10, 20, &keys(&["a"])).unwrap(), Err(Refusal::GivenUp));
         assert_eq!(rows.commit(12, 20, &keys(&["b"])).unwrap(), Err(Refusal::NotLocked(b"b".into())));
-        rows.lock_all(NOW, 14, &b"b".into(), &[put("b", "1")]).unwrap().unwrap();
+        rows.prewrite(NOW, 14, &b"b".into(), &[put("b", "1")]).unwrap().unwrap();
         let other = rows.commit(12, 20, &keys(&["b"])).unwrap();
         assert!(matches!(other, Err(Refusal::Locked(Locked { start: 14, .. }))), "{other:?}");
         assert_eq!(get(rows, "a", 30), Ok(None));
@@ -187,58 +187,58 @@ fn what_was_given_up_or_never_locked_cannot_be_committed() {
 }
 
 #[test]
-fn a_transaction_that_was_given_up_locks_nothing_any_more() {
+fn prewrite_after_rollback_is_rejected() {
     with_rows(|rows| {
-        rows.lock_all(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
+        rows.prewrite(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
         for _ in 0..2 {
-            rows.give_up(10, &keys(&["a", "never", "a"])).unwrap().unwrap();
+            rows.roll_back(10, &keys(&["a", "never", "a"])).unwrap().unwrap();
         }
         for key in ["a", "never"] {
-            let late = rows.lock_all(NOW, 10, &key.into(), &[put(key, "1")]).unwrap();
+            let late = rows.prewrite(NOW, 10, &key.into(), &[put(key, "1")]).unwrap();
             assert_eq!(late, Err(Refusal::GivenUp));
         }
     });
 }
 
 #[test]
-fn what_is_committed_stays_and_so_do_the_locks_of_others() {
+fn rollback_keeps_commits_and_other_locks() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("a", "1")]);
-        rows.lock_all(NOW, 30, &b"b".into(), &[put("b", "1")]).unwrap().unwrap();
-        assert_eq!(rows.give_up(10, &keys(&["b", "a"])).unwrap(), Err(Refusal::Committed(20)));
-        rows.give_up(12, &keys(&["b"])).unwrap().unwrap();
+        rows.prewrite(NOW, 30, &b"b".into(), &[put("b", "1")]).unwrap().unwrap();
+        assert_eq!(rows.roll_back(10, &keys(&["b", "a"])).unwrap(), Err(Refusal::Committed(20)));
+        rows.roll_back(12, &keys(&["b"])).unwrap().unwrap();
         assert_eq!(rows.reader().lock(b"b").unwrap().unwrap().start, 30);
         assert!(rows.is_marked(b"b", 12).unwrap());
     });
 }
 
 #[test]
-fn a_transaction_is_given_up_by_others_only_when_its_time_is_over() {
+fn status_check_rolls_back_only_an_expired_lock() {
     with_rows(|rows| {
-        rows.lock_all(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
-        assert_eq!(rows.look_at(NOW, 10, &b"a".into()).unwrap(), Outcome::Open { left_ms: LOCK_MS });
-        assert_eq!(rows.look_at(LATER, 10, &b"a".into()).unwrap(), Outcome::GivenUp);
+        rows.prewrite(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
+        assert_eq!(rows.check_status(NOW, 10, &b"a".into()).unwrap(), Outcome::Open { left_ms: LOCK_MS });
+        assert_eq!(rows.check_status(LATER, 10, &b"a".into()).unwrap(), Outcome::GivenUp);
         assert_eq!(rows.commit(10, 20, &keys(&["a"])).unwrap(), Err(Refusal::GivenUp));
     });
 }
 
 #[test]
-fn whoever_asks_learns_what_became_of_a_transaction_and_one_that_never_locked_its_primary_key_is_given_up() {
+fn status_check_reports_commit_and_rolls_back_without_primary_lock() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("a", "1")]);
-        assert_eq!(rows.look_at(LATER, 10, &b"a".into()).unwrap(), Outcome::Committed(20));
-        assert_eq!(rows.look_at(NOW, 12, &b"a".into()).unwrap(), Outcome::GivenUp);
-        assert_eq!(rows.lock_all(NOW, 12, &b"a".into(), &[put("a", "2")]).unwrap(), Err(Refusal::GivenUp));
+        assert_eq!(rows.check_status(LATER, 10, &b"a".into()).unwrap(), Outcome::Committed(20));
+        assert_eq!(rows.check_status(NOW, 12, &b"a".into()).unwrap(), Outcome::GivenUp);
+        assert_eq!(rows.prewrite(NOW, 12, &b"a".into(), &[put("a", "2")]).unwrap(), Err(Refusal::GivenUp));
     });
 }
 
 #[test]
-fn a_scan_returns_each_key_as_it_was_and_names_those_that_are_locked() {
+fn scan_reads_snapshot_and_reports_locks() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("a", "1"), put("b", "1"), put("d", "1")]);
         transact(rows, 30, 40, &[delete("b")]);
         transact(rows, 50, 60, &[put("b", "3")]);
-        rows.lock_all(NOW, 70, &b"c".into(), &[put("c", "4"), put("d", "4")]).unwrap().unwrap();
+        rows.prewrite(NOW, 70, &b"c".into(), &[put("c", "4"), put("d", "4")]).unwrap().unwrap();
         assert_eq!(scan(rows, "", "", 60, 0), [""; 0]);
         assert_eq!(scan(rows, "", "", 20, 9), ["a=1", "b=1", "d=1"]);
         assert_eq!(scan(rows, "", "", 45, 9), ["a=1", "d=1"]);
@@ -249,25 +249,25 @@ fn a_scan_returns_each_key_as_it_was_and_names_those_that_are_locked() {
     });
 }
 
-/// What is acknowledged may not vanish, and nothing may be done twice.
+/// A retry must neither apply twice nor overwrite a later acknowledged write.
 #[test]
-fn a_write_without_a_transaction_is_done_once_however_often_it_is_repeated() {
+fn retried_write_applies_once() {
     with_rows(|rows| {
         let first = rows.write((5, false), 9, 11, &[put("a", "1"), put("b", "1")]).unwrap().unwrap();
         let second = rows.write((6, false), 9, 11, &[put("a", "2")]).unwrap().unwrap();
-        assert_eq!((first, second), (11, 13), "a later write has a later time");
+        assert_eq!((first, second), (11, 13), "a later write has a later timestamp");
         assert_eq!(rows.write((5, false), 9, 15, &[put("a", "1"), put("b", "1")]).unwrap(), Ok(11));
         assert_eq!(get(rows, "a", LATEST), some("2"));
     });
 }
 
 #[test]
-fn a_transaction_in_one_region_needs_no_locks_and_minds_those_of_others() {
+fn one_phase_commit_respects_conflicts_and_locks() {
     with_rows(|rows| {
         transact(rows, 10, 20, &[put("a", "1")]);
         let late = rows.write((18, true), 18, 21, &[put("a", "2")]).unwrap();
         assert_eq!(late, Err(Refusal::Conflict { key: b"a".into(), commit: 20 }));
-        rows.lock_all(NOW, 22, &b"b".into(), &[put("b", "1")]).unwrap().unwrap();
+        rows.prewrite(NOW, 22, &b"b".into(), &[put("b", "1")]).unwrap().unwrap();
         let locked = rows.write((24, true), 24, 25, &[put("a", "2"), put("b", "2")]).unwrap();
         assert!(matches!(locked, Err(Refusal::Locked(_))), "{locked:?}");
         assert_eq!(rows.write((24, true), 24, 25, &[put("a", "2")]).unwrap(), Ok(25));
@@ -275,12 +275,12 @@ fn a_transaction_in_one_region_needs_no_locks_and_minds_those_of_others() {
     });
 }
 
-/// The first message was held up by a host that stood still. Meanwhile the region was split, the client locked its keys one by one, and somebody gave
-/// up the transaction. Then the message arrived, and all was done that the client had been told would never be.
+/// A paused host delays a one-phase commit. Meanwhile the region splits, the client retries in two phases, and a reader
+/// rolls the transaction back. The client has seen it fail, so the delayed command must not apply.
 #[test]
-fn a_transaction_that_was_given_up_cannot_write_any_more() {
+fn one_phase_commit_after_rollback_is_rejected() {
     with_rows(|rows| {
-        rows.give_up(10, &keys(&["a"])).unwrap().unwrap();
+        rows.roll_back(10, &keys(&["a"])).unwrap().unwrap();
         assert_eq!(
             rows.write((10, true), 10, 11, &[put("a", "1"), put("b", "1")]).unwrap(),
             Err(Refusal::GivenUp)
@@ -297,14 +297,14 @@ fn collect_one(rows: &mut Rows<'_, '_>, next: &mut Key, before: Timestamp) -> us
 }
 
 #[test]
-fn versions_that_nobody_reads_any_more_are_removed_and_no_deleted_key_comes_back() {
+fn gc_removes_old_versions_without_resurrecting_deleted_keys() {
     with_rows(|rows| {
         for start in [10, 30, 50] {
             transact(rows, start, start + 2, &[put("a", &start.to_string()), put("b", &start.to_string())]);
         }
         transact(rows, 60, 62, &[delete("b")]);
         transact(rows, 80, 82, &[put("a", "80")]);
-        rows.give_up(20, &keys(&["a"])).unwrap().unwrap();
+        rows.roll_back(20, &keys(&["a"])).unwrap().unwrap();
         let mut next = Key::new();
         while 0 < collect_one(rows, &mut next, 70) {
             assert_eq!(
@@ -314,17 +314,17 @@ fn versions_that_nobody_reads_any_more_are_removed_and_no_deleted_key_comes_back
         }
         assert_eq!(rows.versions.iter().unwrap().count(), 2);
         assert!(!rows.is_marked(b"a", 20).unwrap());
-        // Two keys of 1 byte, versions of 9 + 2, and 8 for each.
-        assert_eq!(rows.grown, 40);
+        // Two rows, each with a key of 1 byte, a version of 9 + 2 bytes and a timestamp of 8.
+        assert_eq!(rows.bytes_delta, 40);
     });
 }
 
 #[test]
-fn the_data_of_a_region_is_removed_and_nothing_of_its_neighbours() {
+fn clear_removes_only_its_range() {
     with_rows(|rows| {
         for (start, key) in [(10, "a"), (20, "b"), (30, "c")] {
             transact(rows, start, start + 2, &[put(key, "1")]);
-            rows.lock_all(NOW, start + 100, &key.into(), &[put(key, "2")]).unwrap().unwrap();
+            rows.prewrite(NOW, start + 100, &key.into(), &[put(key, "2")]).unwrap().unwrap();
         }
         rows.clear(b"b", b"c").unwrap();
         assert_eq!(scan(rows, "", "", 99, 9), ["a=1", "c=1"]);
@@ -344,13 +344,13 @@ fn each_step_writes_only_its_own_table_under_its_key_and_timestamp() {
             let marks = rows.marks.iter().unwrap().map(|row| format!("mark {:?}", row.unwrap().0.value()));
             versions.chain(locks).chain(marks).collect::<Vec<_>>()
         };
-        rows.lock_all(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
+        rows.prewrite(NOW, 10, &b"a".into(), &[put("a", "1")]).unwrap().unwrap();
         assert_eq!(tables(rows), ["lock (7, [97])"]);
         rows.commit(10, 12, &keys(&["a"])).unwrap().unwrap();
         let version = format!("version (7, [97], {})", !12_u64);
         assert_eq!(tables(rows), [version.as_str()]);
-        rows.lock_all(NOW, 20, &b"b".into(), &[delete("b")]).unwrap().unwrap();
-        rows.give_up(20, &keys(&["b"])).unwrap().unwrap();
+        rows.prewrite(NOW, 20, &b"b".into(), &[delete("b")]).unwrap().unwrap();
+        rows.roll_back(20, &keys(&["b"])).unwrap().unwrap();
         assert_eq!(tables(rows), [version.as_str(), "mark (7, [98], 20)"]);
     });
 }

@@ -32,23 +32,23 @@ where
         let mut deletion: Option<(Key, u64)> = None;
         let range = version_range(self.space, from.max(next.as_slice()), to);
         for row in self.versions.range(range).map_err(io_error)? {
-            let (place, version) = row.map_err(io_error)?;
-            let (_, key, place) = place.value();
+            let (row_key, version) = row.map_err(io_error)?;
+            let (_, key, inverted) = row_key.value();
             if limit <= garbage.len() {
                 break;
             }
-            if before < !place {
+            if before < !inverted {
                 continue;
             }
             // A key's first such version is the one that a snapshot at `before` reads. It stays, unless it is a deletion.
             if seen.as_deref() == Some(key) {
-                garbage.push((key.into(), place));
+                garbage.push((key.into(), inverted));
                 continue;
             }
             seen = Some(key.into());
             garbage.extend(deletion.take());
             if Version::parse(version.value())?.1.is_none() {
-                deletion = Some((key.into(), place));
+                deletion = Some((key.into(), inverted));
             }
         }
         if let Some(last) = seen {
@@ -69,13 +69,13 @@ impl Rows<'_, '_> {
         garbage: &Garbage,
         before: Timestamp,
     ) -> io::Result<()> {
-        for (key, place) in garbage {
-            let removed = self.versions.remove((self.space, key.as_slice(), *place)).map_err(io_error)?;
-            self.grown -= removed.map_or(0, |version| row_bytes(key, version.value()));
+        for (key, inverted) in garbage {
+            let removed = self.versions.remove((self.space, key.as_slice(), *inverted)).map_err(io_error)?;
+            self.bytes_delta -= removed.map_or(0, |version| row_bytes(key, version.value()));
         }
         let stays = |(_, key, start): (u64, &[u8], u64), ()| {
             let stays = before <= start;
-            self.grown -= if stays { 0 } else { row_bytes(key, &[]) };
+            self.bytes_delta -= if stays { 0 } else { row_bytes(key, &[]) };
             stays
         };
         self.marks.retain_in(version_range(self.space, from, to), stays).map_err(io_error)

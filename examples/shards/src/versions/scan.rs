@@ -11,10 +11,10 @@ use super::{
 use crate::limits::PAGE_BYTES;
 use crate::region::Key;
 
-/// A page ends at the next key after so many rows, even if all were deleted or invisible.
+/// A page ends at the next key after this many rows, even if all were deleted or invisible.
 const ROWS_MAX: usize = 20_000;
 
-/// What a pair counts with in addition to its key and value.
+/// The accounted size of a pair, in addition to its key and value.
 const PAIR_OVERHEAD: usize = 16;
 
 /// The first pairs of a range.
@@ -54,8 +54,8 @@ where
         let locks = self.locks.range(lock_range(self.space, from, next.as_deref().unwrap_or(to)));
         let (mut values, mut page) = (pairs.into_iter().peekable(), Page::default());
         for row in locks.map_err(io_error)? {
-            let (place, lock) = row.map_err(io_error)?;
-            let (key, lock) = (place.value().1, decode::<Lock>(lock.value())?);
+            let (row_key, lock) = row.map_err(io_error)?;
+            let (key, lock) = (row_key.value().1, decode::<Lock>(lock.value())?);
             if at < lock.start {
                 continue;
             }
@@ -76,8 +76,8 @@ where
         let (mut page, mut current, mut is_found) = (Page::default(), from.to_vec(), false);
         let rows = self.versions.range(version_range(self.space, from, to)).map_err(io_error)?;
         for (count, row) in rows.enumerate() {
-            let (place, version) = row.map_err(io_error)?;
-            let (_, key, inverted) = place.value();
+            let (row_key, version) = row.map_err(io_error)?;
+            let (_, key, inverted) = row_key.value();
             if key != current {
                 if ROWS_MAX <= count || page.pairs.len() == limit {
                     page.next = Some(key.into());

@@ -1,4 +1,4 @@
-//! The bank: clients move money between accounts, and there is never more or less of it.
+//! The bank test: clients transfer money between accounts, and the total never changes.
 
 use std::time::Duration;
 
@@ -10,41 +10,41 @@ use crate::world::World;
 use crate::{REPEAT, regions, small};
 
 const ACCOUNTS: u64 = 12;
-const EACH: u64 = 100;
+const INITIAL_BALANCE: u64 = 100;
 
 fn account(number: u64) -> Vec<u8> {
     format!("account{number:02}").into_bytes()
 }
 
 fn amount(value: Option<Vec<u8>>) -> u64 {
-    String::from_utf8(value.expect("there is an account")).unwrap().trim().parse().unwrap()
+    String::from_utf8(value.expect("the account exists")).unwrap().trim().parse().unwrap()
 }
 
-/// Long enough that the accounts soon are in several regions.
-fn written(amount: u64) -> Option<Vec<u8>> {
+/// Pads the amount, so that the accounts soon span several regions.
+fn encode_amount(amount: u64) -> Option<Vec<u8>> {
     Some(format!("{amount:200}").into_bytes())
 }
 
-/// Moves money between two accounts, and counts that in the same transaction. Returns how often it is certain to have happened, and how often it may
-/// have.
+/// Runs random transfers, each of which also increments the client's counter. Returns how many committed, and how many
+/// have an unknown outcome.
 async fn move_money(world: &World, number: u64) -> (u64, u64) {
     let (client, runtime) = (world.client(), world.hosts.world().clone());
     let mut random = runtime.generator();
-    let (mut certain, mut open) = (0, 0);
+    let (mut committed, mut unknown) = (0, 0);
     let counter = format!("counter{number}").into_bytes();
-    let end = runtime.elapsed() + DISTURBED;
+    let end = runtime.elapsed() + FAULT_DURATION;
     while runtime.elapsed() < end {
         let [from, to, sum] = [random.u64(..ACCOUNTS), random.u64(..ACCOUNTS), random.u64(1..5)];
         let counter = &counter;
         let work = async |mut transaction: Transaction<_, _>| {
-            let has = amount(transaction.get(&account(from)).await?);
-            if sum <= has {
-                transaction.put(&account(from), written(has - sum));
-                let has = amount(transaction.get(&account(to)).await?);
-                transaction.put(&account(to), written(has + sum));
+            let balance = amount(transaction.get(&account(from)).await?);
+            if sum <= balance {
+                transaction.put(&account(from), encode_amount(balance - sum));
+                let balance = amount(transaction.get(&account(to)).await?);
+                transaction.put(&account(to), encode_amount(balance + sum));
             }
             let count = transaction.get(counter).await?.map_or(0, |value| amount(Some(value)));
-            transaction.put(counter, written(count + 1));
+            transaction.put(counter, encode_amount(count + 1));
             transaction.commit().await
         };
         let moved = match client.begin().await {
@@ -52,34 +52,37 @@ async fn move_money(world: &World, number: u64) -> (u64, u64) {
             Err(error) => Err(error),
         };
         match moved {
-            Ok(_) => certain += 1,
-            Err(Error::Unknown) => open += 1,
+            Ok(_) => committed += 1,
+            Err(Error::Unknown) => unknown += 1,
             Err(Error::Conflict(_) | Error::Unavailable(_)) => {}
         }
         runtime.let_pass(Duration::from_millis(random.u64(..50))).await;
     }
-    (certain, open)
+    (committed, unknown)
 }
 
-/// How long things go wrong.
-const DISTURBED: Duration = Duration::from_secs(6);
+/// How long faults are injected.
+const FAULT_DURATION: Duration = Duration::from_secs(6);
 
-/// The bank test: money moves between accounts in regions that split, move and lose their leaders, and at no moment is there more or less of it.
+/// Regions split, merge, move and lose their leaders. Every snapshot must have the same total.
 #[test]
-fn money_moves_between_regions_and_none_is_lost_whatever_goes_wrong() {
+fn transfers_preserve_total_under_faults() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, small()).await;
         let client = world.client();
-        client.put_all((0..ACCOUNTS).map(|number| (account(number), written(EACH))).collect()).await.unwrap();
+        client
+            .put_all((0..ACCOUNTS).map(|number| (account(number), encode_amount(INITIAL_BALANCE))).collect())
+            .await
+            .unwrap();
         let what = Disturbances { membership: false, losses: false, ..Disturbances::all() };
-        world.lose(3);
+        world.set_loss_percent(3);
         let audit = async {
             let (client, runtime) = (world.client(), world.hosts.world());
-            let (end, mut audits) = (runtime.elapsed() + DISTURBED, 0);
+            let (end, mut audits) = (runtime.elapsed() + FAULT_DURATION, 0);
             while runtime.elapsed() < end {
                 if let Ok(accounts) = client.scan(b"account", b"accounu", 100).await {
                     let sum: u64 = accounts.into_iter().map(|(_, value)| amount(Some(value))).sum();
-                    assert_eq!(sum, ACCOUNTS * EACH, "at any moment");
+                    assert_eq!(sum, ACCOUNTS * INITIAL_BALANCE, "a snapshot has the wrong total");
                     audits += 1;
                 }
                 runtime.let_pass(Duration::from_millis(50)).await;
@@ -87,27 +90,27 @@ fn money_moves_between_regions_and_none_is_lost_whatever_goes_wrong() {
             audits
         };
         let clients = join_all((0..4).map(|number| move_money(&world, number)));
-        let reshaped = world.reshape(&["account03", "account08", "counter"], DISTURBED);
-        let disturbed = world.hosts.disturb(what, DISTURBED);
+        let reshaped = world.reshape(&["account03", "account08", "counter"], FAULT_DURATION);
+        let disturbed = world.hosts.disturb(what, FAULT_DURATION);
         let (moved, audits, (), ()) = futures::join!(clients, audit, reshaped, disturbed);
-        world.lose(0);
+        world.set_loss_percent(0);
         world.hosts.repair().await;
 
         let accounts = client.scan(b"account", b"accounu", 100).await.unwrap();
         let sum: u64 = accounts.into_iter().map(|(_, value)| amount(Some(value))).sum();
-        assert_eq!(sum, ACCOUNTS * EACH);
-        for (number, (certain, open)) in moved.iter().enumerate() {
+        assert_eq!(sum, ACCOUNTS * INITIAL_BALANCE);
+        for (number, (committed, unknown)) in moved.iter().enumerate() {
             let count = client
                 .get(format!("counter{number}").as_bytes())
                 .await
                 .unwrap()
                 .map_or(0, |value| amount(Some(value)));
             assert!(
-                (*certain..=certain + open).contains(&count),
-                "client {number}: {count}, certain {certain}, open {open}"
+                (*committed..=committed + unknown).contains(&count),
+                "client {number}: {count}, committed {committed}, unknown {unknown}"
             );
         }
-        let total: u64 = moved.iter().map(|(certain, _)| certain).sum();
+        let total: u64 = moved.iter().map(|(committed, _)| committed).sum();
         println!(
             "seed {}: {total} transactions, {audits} audits, {:?} regions and replicas",
             sim.seed(),

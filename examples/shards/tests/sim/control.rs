@@ -1,4 +1,4 @@
-//! Operator mistakes and lost hardware, in simulation.
+//! Operator errors and hardware failures, in simulation.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub(crate) async fn pass(world: &World, ms: u64) {
     world.hosts.world().let_pass(Duration::from_millis(ms)).await;
 }
 
-/// Gives up after 30 s, half of the default `gone_after`.
+/// Waits until the overview satisfies `holds`. Panics after 30 s, half of the default `gone_after`.
 pub(crate) async fn until(world: &World, what: &str, holds: impl Fn(&Overview) -> bool) -> Overview {
     let (client, end) = (world.client_of(3), world.hosts.world().elapsed() + Duration::from_secs(30));
     loop {

@@ -15,7 +15,7 @@ use shards::scheduler::Goals;
 use shards::transaction::{Refusal, Write};
 use shards::versions::{KEY_BYTES_MAX, LATEST};
 
-use crate::stories::{until, until_led};
+use crate::scenarios::{until, until_leader};
 use crate::world::{Links, World};
 use crate::{REPEAT, regions, scenario};
 
@@ -51,7 +51,7 @@ fn a_snapshot_lacks_every_put_that_starts_after_it() {
         // Host 4 has no directory replica, and reads the oracle remotely.
         until(&world, "all hosts", |now| now.hosts.len() == 4).await;
         world.client().ask_directory(|| Request::Wish(Wish::Move(1, 1, 4))).await.unwrap();
-        until_led(&world, 1, 4, true).await;
+        until_leader(&world, 1, 4, true).await;
         for round in 0..10_u8 {
             let snapshot = world.client().begin().await.unwrap();
             for key in [b"a", b"z"] {

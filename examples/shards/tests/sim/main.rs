@@ -13,9 +13,9 @@ mod oracle;
 mod page;
 mod removal;
 mod retries;
+mod scenarios;
 mod sick_hosts;
 mod snapshots;
-mod stories;
 mod transfer;
 mod workload;
 mod world;
@@ -49,7 +49,7 @@ fn small() -> Goals {
     }
 }
 
-/// How many regions there are, and how many replicas all of them have.
+/// The number of regions, and the total number of replicas.
 async fn regions(world: &World) -> (usize, usize) {
     match world.client().ask_directory(|| Request::Map).await {
         Ok(Reply::Map(map)) => {
@@ -61,7 +61,7 @@ async fn regions(world: &World) -> (usize, usize) {
 }
 
 #[test]
-fn a_store_grows_over_its_hosts_and_splits_and_finds_everything_again() {
+fn growing_store_splits_and_keeps_every_key() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;
         let client = world.client();

@@ -189,7 +189,7 @@ fn a_host_that_does_not_respond_at_its_advertised_address_is_not_listed() {
 }
 
 #[test]
-fn a_first_host_that_does_not_respond_at_its_advertised_address_says_so() {
+fn first_host_reports_unreachable_advertised_address() {
     let site = Site(TempDir::new().unwrap());
     let [listen, wrong] = &free_addresses(2).unwrap()[..] else { unreachable!() };
     let serve = format!("serve 1 --data-dir 1 --listen {listen} --advertise {wrong} --metrics 127.0.0.1:0");
@@ -239,7 +239,7 @@ fn an_import_outlasts_a_pause_that_exceeds_the_timeout_of_other_commands() {
 }
 
 #[test]
-fn a_command_that_names_a_wrong_id_says_so() {
+fn commands_report_unknown_ids() {
     let site = Site(TempDir::new().unwrap());
     let host = site.serve("1 --data-dir 1", None);
     until("the first region", || site.ask(&host, "why 1").is_ok());

@@ -1,4 +1,4 @@
-//! What must hold at every moment, whatever is done to the store.
+//! Invariants that must hold at all times, under any fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,12 +7,12 @@ use shards::directory::{DIRECTORY, Directory, HOSTS_MAX, Placed};
 use shards::region::Region;
 use shards::replicas::{MemLogs, Replicas};
 
-/// Looks at all hosts again and again.
+/// Checks the invariants on all hosts, each time against the previous state.
 #[derive(Debug, Default)]
 pub(crate) struct Oracle {
-    /// What the directory was on each host at the last look.
+    /// Each host's copy of the directory at the last check.
     directories: BTreeMap<u64, Directory>,
-    /// The latest state of each region that any of its replicas has had.
+    /// The newest version of each region that any replica has had.
     regions: BTreeMap<GroupId, Region>,
 }
 
@@ -24,13 +24,13 @@ impl Oracle {
 
     /// # Panics
     ///
-    /// Something does not hold.
-    pub(crate) fn look(&mut self, hosts: &BTreeMap<u64, Replicas<MemLogs>>) {
+    /// An invariant is violated.
+    pub(crate) fn check(&mut self, hosts: &BTreeMap<u64, Replicas<MemLogs>>) {
         let mut stored = BTreeSet::new();
         for (host, replicas) in hosts {
             let now = replicas.directory().read().unwrap().clone();
             let before = self.directories.entry(*host).or_default();
-            // One that is removed from here may come back, and begins with nothing.
+            // A host that lost its replica of the directory may get a new one, which starts empty.
             if *before != now && !now.regions.is_empty() {
                 check_change(before, &now);
             }
@@ -46,9 +46,10 @@ impl Oracle {
         self.check_regions(&stored);
     }
 
-    /// Each key is in one region at most: two could both take writes to it.
+    /// Each key is in at most one open region. Otherwise two regions could accept writes to it.
     ///
-    /// A region can be closed, merged and deleted between two looks, so only those that are `stored` on some host count.
+    /// A region can be closed, merged and deleted between two checks, so only those that are `stored` on some host
+    /// count.
     fn check_regions(&self, stored: &BTreeSet<GroupId>) {
         let is_open =
             |region: &&Region| 0 < region.version && !region.is_closed && stored.contains(&region.id);
@@ -58,19 +59,19 @@ impl Oracle {
             assert!(region.end.is_empty() || region.start < region.end, "{region}");
         }
         for pair in open.windows(2) {
-            assert!(!pair[0].overlaps(pair[1]), "{} and {} have the same keys", pair[0], pair[1]);
+            assert!(!pair[0].overlaps(pair[1]), "{} and {} overlap", pair[0], pair[1]);
         }
     }
 }
 
-/// What the directory knows gets newer and never older.
+/// The directory's view of a region never regresses.
 fn check_change(before: &Directory, now: &Directory) {
     for placed in now.regions.values().filter(|placed| placed.region.id != DIRECTORY) {
         let Placed { region, replicas, members_at } = placed;
         assert!(region.end.is_empty() || region.start < region.end, "{region}");
-        let places: BTreeSet<_> = replicas.iter().map(|(id, votes)| (id % HOSTS_MAX, votes)).collect();
+        let roles: BTreeSet<_> = replicas.iter().map(|(id, votes)| (id % HOSTS_MAX, votes)).collect();
         assert!(
-            !places.is_empty() && places.len() == replicas.len(),
+            !roles.is_empty() && roles.len() == replicas.len(),
             "a host has one voter at most, and one learner to replace it: {placed:?}"
         );
         let overlapped = before.regions.values().filter(|old| {
@@ -80,11 +81,11 @@ fn check_change(before: &Directory, now: &Directory) {
             let is_replaced =
                 old.region.version < region.version && !now.regions.contains_key(&old.region.id);
             let is_split = now.regions.get(&old.region.id).is_some_and(|left| !left.region.overlaps(region));
-            assert!(is_replaced || is_split, "{region} beside {}", old.region);
+            assert!(is_replaced || is_split, "{region} overlaps {}", old.region);
         }
         if let Some(old) = before.regions.get(&region.id) {
-            assert!(old.region.version <= region.version, "{} has become {region}", old.region);
-            assert!(old.members_at <= *members_at, "the members of {region} are older");
+            assert!(old.region.version <= region.version, "{} regressed to {region}", old.region);
+            assert!(old.members_at <= *members_at, "the membership of {region} regressed");
             assert!(old.members_at < *members_at || old.replicas == *replicas, "{old:?} and {placed:?}");
         }
     }

@@ -1,4 +1,4 @@
-//! The page of a host that runs as a process of its own.
+//! The dashboard of a host process.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -12,23 +12,23 @@ use crate::host::{Host, SHARDS};
 pub(crate) fn get(address: &str, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.lines().next().unwrap().to_owned(), body.to_owned())
 }
 
 #[tokio::test]
-async fn the_page_shows_the_hosts_and_regions_of_a_store() {
-    let folder = tempfile::tempdir().unwrap();
+async fn dashboard_shows_hosts_and_regions() {
+    let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(SHARDS);
     command.args(["serve", "7", "--listen", "127.0.0.1:0", "--dashboard", "127.0.0.1:0", "--data-dir"]);
-    let host = Host::spawn(command.arg(folder.path()));
+    let host = Host::spawn(command.arg(dir.path()));
     let ready = host.ready.as_deref().unwrap_or_default();
     let address = ready.split("dashboard at http://").nth(1).unwrap_or_else(|| panic!("{ready:?}"));
     let address = address.trim_end().trim_end_matches('/');
 
-    let store = eventually("the region to be led", || {
+    let store = eventually("the region to have a leader", || {
         let (_, body) = get(address, "/store.json");
         let store: Option<Value> = serde_json::from_str(&body).ok();
         store.filter(|store| store["regions"][0]["leader"] == 7).ok_or(body)

@@ -108,7 +108,7 @@ fn a_copy_of_a_running_host_stops() {
     async fn run(sim: &Sim) {
         let world = two_regions(sim, 3, Goals::default()).await;
         // Host 1 leads the directory.
-        for (host, address) in [(3, "elsewhere"), (1, "beside the leader"), (2, "host-2")] {
+        for (host, address) in [(3, "elsewhere"), (1, "next to the leader"), (2, "host-2")] {
             let copy = world.copy(host)(address).await;
             for _ in 0..20 {
                 let listed = until(&world, "the directory", |_| true).await.map.directory;
@@ -155,19 +155,19 @@ fn a_replica_that_is_catching_up_is_deleted_only_once_its_removal_is_committed()
         world.hosts.log_faults(spare).slow_down(Duration::from_millis(20));
         let add = leader.add_learner(id, format!("host-{spare}"), None);
         let replica = || world.hosts.host(spare).get(1).map(|raft| raft.metrics().latest());
-        let has_begun = || replica().filter(|metrics| 0 < metrics.membership.log_id.index);
-        let begun = async {
-            let metrics = world.hosts.until(Duration::from_secs(5), "the first entry", has_begun).await;
+        let has_first_entry = || replica().filter(|metrics| 0 < metrics.membership.log_id.index);
+        let partition = async {
+            let metrics = world.hosts.until(Duration::from_secs(5), "the first entry", has_first_entry).await;
             world.hosts.network().isolate(spare);
             assert!(metrics.membership.log_id.index < known);
             pass(&world, 3000).await;
             assert!(replica().is_some(), "a member was deleted");
             world.hosts.machine_faults(leading).release();
         };
-        futures::join!(add, begun).0.unwrap();
+        futures::join!(add, partition).0.unwrap();
 
         world.client().ask_directory(|| Request::Wish(Wish::Leave(spare, true))).await.unwrap();
-        // The stalled leader has handed over.
+        // The stalled leader has transferred its leadership.
         let leading = leader.metrics().latest().leader.unwrap() % 1000;
         let leader = world.hosts.host(leading).get(1).unwrap();
         // The scheduler may have removed it already.

@@ -187,9 +187,9 @@ fn a_move_to_a_host_that_is_wiped_does_not_block_the_region() {
 }
 
 #[test]
-fn a_move_to_a_host_that_is_cut_off_does_not_block_the_region() {
-    let cut_off = async |world: &World, host| world.hosts.network().isolate(host);
-    scenario(|sim| sim.run(next_order_runs_despite(sim, Source::Snapshot, cut_off)));
+fn a_move_to_a_partitioned_host_does_not_block_the_region() {
+    let partition = async |world: &World, host| world.hosts.network().isolate(host);
+    scenario(|sim| sim.run(next_order_runs_despite(sim, Source::Snapshot, partition)));
 }
 
 #[test]

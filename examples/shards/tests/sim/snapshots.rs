@@ -1,4 +1,4 @@
-//! What clients see of transactions is recorded. Snapshots must explain it.
+//! Records the reads and writes of transactions, and checks them for snapshot isolation.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::{REPEAT, small};
 
 const LISTS: u64 = 5;
 
-/// How long things go wrong.
-const DISTURBED: Duration = Duration::from_secs(6);
+/// How long faults are injected.
+const FAULT_DURATION: Duration = Duration::from_secs(6);
 
 fn key(list: u64) -> String {
     format!("list{list}")
 }
 
-/// Elements in eight bytes each.
+/// Decodes a list of eight-byte elements.
 fn elements(value: Option<Vec<u8>>) -> Vec<u64> {
     let value = value.unwrap_or_default();
     value.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().expect("eight bytes"))).collect()
@@ -27,31 +27,31 @@ fn elements(value: Option<Vec<u8>>) -> Vec<u64> {
 
 /// Reads some lists, and appends `element` to some of them.
 async fn transact(client: &SimClient, number: u64, all: &Transactions, lists: &[(u64, bool)], element: u64) {
-    let begun = all.begin(number);
-    let Ok(mut transaction) = client.begin().await else { return begun.absent() };
+    let record = all.begin(number);
+    let Ok(mut transaction) = client.begin().await else { return record.absent() };
     for (list, is_appended) in lists {
-        let Ok(value) = transaction.get(key(*list).as_bytes()).await else { return begun.absent() };
+        let Ok(value) = transaction.get(key(*list).as_bytes()).await else { return record.absent() };
         let mut list_now = elements(value);
-        begun.read(key(*list), list_now.clone());
+        record.read(key(*list), list_now.clone());
         if *is_appended {
-            begun.append(key(*list), element);
+            record.append(key(*list), element);
             list_now.push(element);
             let value = list_now.into_iter().flat_map(u64::to_le_bytes).collect();
             transaction.put(key(*list).as_bytes(), Some(value));
         }
     }
     match transaction.commit().await {
-        Ok(_) => begun.committed(),
-        Err(Error::Unknown) => begun.unknown(),
-        // Both say that nothing has happened.
-        Err(Error::Conflict(_) | Error::Unavailable(_)) => begun.absent(),
+        Ok(_) => record.committed(),
+        Err(Error::Unknown) => record.unknown(),
+        // Both errors mean that the transaction was not applied.
+        Err(Error::Conflict(_) | Error::Unavailable(_)) => record.absent(),
     }
 }
 
 async fn work(world: &World, number: u64, all: &Transactions) {
     let (client, runtime) = (world.client(), world.hosts.world().clone());
     let mut random = runtime.generator();
-    let end = runtime.elapsed() + DISTURBED;
+    let end = runtime.elapsed() + FAULT_DURATION;
     let mut element = number << 32;
     while runtime.elapsed() < end {
         element += 1;
@@ -64,18 +64,18 @@ async fn work(world: &World, number: u64, all: &Transactions) {
     }
 }
 
-/// In regions that are split, joined, moved, and lose their leaders.
+/// Regions split, merge, move and lose their leaders.
 #[test]
-fn snapshots_explain_all_that_transactions_see_whatever_goes_wrong() {
+fn transactions_have_snapshot_isolation_under_faults() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, small()).await;
         let all = Transactions::with_clock(world.hosts.world().clock());
         let what = Disturbances { membership: false, losses: false, ..Disturbances::all() };
-        world.lose(3);
+        world.set_loss_percent(3);
         let clients = join_all((0..8).map(|number| work(&world, number, &all)));
-        let reshaped = world.reshape(&["list1", "list2", "list4"], DISTURBED);
-        futures::join!(clients, reshaped, world.hosts.disturb(what, DISTURBED));
-        world.lose(0);
+        let reshaped = world.reshape(&["list1", "list2", "list4"], FAULT_DURATION);
+        futures::join!(clients, reshaped, world.hosts.disturb(what, FAULT_DURATION));
+        world.set_loss_percent(0);
         world.hosts.repair().await;
         let lists: Vec<_> = (0..LISTS).map(|list| (list, false)).collect();
         transact(&world.client(), 99, &all, &lists, 0).await;

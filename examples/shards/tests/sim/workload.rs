@@ -1,4 +1,4 @@
-//! Clients that put their next key or scan all of theirs, while things go wrong. Which ones, each seed draws anew.
+//! Clients put their next key or scan all of their keys, under faults that each seed chooses.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -8,24 +8,24 @@ use openconsensus::{MembershipChange, Raft, RoleName};
 use openconsensus_tests::sim_runtime::{Disturbances, Sim, SimOptions, for_seeds};
 use shards::Shard;
 
-use crate::stories::until;
+use crate::scenarios::until;
 use crate::world::World;
 use crate::{REPEAT, small};
 
 mod membership;
 
-/// How long things go wrong.
-const DISTURBED: Duration = Duration::from_secs(4);
+/// How long faults are injected.
+const FAULT_DURATION: Duration = Duration::from_secs(4);
 
-/// Puts and scans until its time is over. Each scan must find exactly what this client has put. Returns how much that is.
+/// Puts and scans while faults are injected. Each scan must return exactly this client's puts. Returns their number.
 async fn put_and_scan(world: &World, number: u64) -> u64 {
     let (client, runtime) = (world.client(), world.hosts.world().clone());
     let mut random = runtime.generator();
-    let (mut put, end) = (0, runtime.elapsed() + DISTURBED);
+    let (mut put, end) = (0, runtime.elapsed() + FAULT_DURATION);
     while runtime.elapsed() < end {
         if random.bool() {
             let (key, value) = pair(number, put);
-            // The same again does no harm.
+            // The put is idempotent, so a retry is safe.
             let mut tries = 1;
             while let Err(error) = client.put(&key, Some(value.clone())).await {
                 assert!(tries < 10, "client {number}: {error}");
@@ -35,7 +35,7 @@ async fn put_and_scan(world: &World, number: u64) -> u64 {
         } else if let Ok(found) = client.scan(&prefix(number), &prefix(number + 1), 10_000).await {
             assert_eq!(
                 found,
-                (0..put).map(|place| pair(number, place)).collect::<Vec<_>>(),
+                (0..put).map(|index| pair(number, index)).collect::<Vec<_>>(),
                 "client {number}"
             );
         }
@@ -48,8 +48,8 @@ fn prefix(client: u64) -> Vec<u8> {
     format!("client{client:02}").into_bytes()
 }
 
-fn pair(client: u64, place: u64) -> (Vec<u8>, Vec<u8>) {
-    (format!("client{client:02} key{place:05}").into_bytes(), format!("{place:100}").into_bytes())
+fn pair(client: u64, index: u64) -> (Vec<u8>, Vec<u8>) {
+    (format!("client{client:02} key{index:05}").into_bytes(), format!("{index:100}").into_bytes())
 }
 
 /// The running replicas of all regions, without those of the directory.
@@ -58,11 +58,11 @@ fn replicas(world: &World) -> Vec<Raft<Shard>> {
     nodes.filter(|(group, _)| *group != 0).map(|(_, raft)| raft).collect()
 }
 
-/// Divides the hosts into two random halves, again and again.
+/// Repeatedly partitions the hosts into two random groups.
 async fn partition(world: &World) {
     let (runtime, network) = (world.hosts.world(), world.hosts.network());
     let (mut random, mut hosts, end) =
-        (runtime.generator(), world.hosts.hosts(), runtime.elapsed() + DISTURBED);
+        (runtime.generator(), world.hosts.hosts(), runtime.elapsed() + FAULT_DURATION);
     while runtime.elapsed() < end {
         random.shuffle(&mut hosts);
         network.heal();
@@ -74,7 +74,7 @@ async fn partition(world: &World) {
 /// Removes random voters, including leaders, down to one. The scheduler adds new ones. Continues until a removal has succeeded.
 async fn remove_voters(world: &World) {
     let runtime = world.hosts.world();
-    let (mut random, mut has_removed, end) = (runtime.generator(), false, runtime.elapsed() + DISTURBED);
+    let (mut random, mut has_removed, end) = (runtime.generator(), false, runtime.elapsed() + FAULT_DURATION);
     while runtime.elapsed() < end || !has_removed {
         assert!(runtime.elapsed() < end + Duration::from_secs(30), "no removal succeeded");
         runtime.let_pass(Duration::from_millis(random.u64(1..200))).await;
@@ -103,7 +103,7 @@ async fn run(sim: &Sim, clients: u64, mut is_on: impl FnMut() -> bool) {
         administration: is_on(),
         ..Disturbances::none()
     };
-    world.lose(if is_on() { 10 } else { 0 });
+    world.set_loss_percent(if is_on() { 10 } else { 0 });
     let (partitions, removals) = (
         OptionFuture::from(is_on().then(|| partition(&world))),
         OptionFuture::from(is_on().then(|| remove_voters(&world))),
@@ -111,8 +111,8 @@ async fn run(sim: &Sim, clients: u64, mut is_on: impl FnMut() -> bool) {
     let working = join_all((0..clients).map(|number| put_and_scan(&world, number)));
     // The remaining faults are repaired while clients wait for their last puts.
     let disturbed = async {
-        futures::join!(world.hosts.disturb(what, DISTURBED), partitions);
-        world.lose(0);
+        futures::join!(world.hosts.disturb(what, FAULT_DURATION), partitions);
+        world.set_loss_percent(0);
         world.hosts.repair().await;
     };
     let (put, (), _) = futures::join!(working, disturbed, removals);
@@ -122,10 +122,10 @@ async fn run(sim: &Sim, clients: u64, mut is_on: impl FnMut() -> bool) {
     let client = world.client();
     for (number, put) in (0..clients).zip(put) {
         let found = client.scan(&prefix(number), &prefix(number + 1), 10_000).await.unwrap();
-        assert_eq!(found, (0..put).map(|place| pair(number, place)).collect::<Vec<_>>(), "client {number}");
+        assert_eq!(found, (0..put).map(|index| pair(number, index)).collect::<Vec<_>>(), "client {number}");
         client.put_all(found.into_iter().map(|(key, _)| (key, None)).collect()).await.unwrap();
     }
-    assert_eq!(client.scan(b"", b"", 10).await.unwrap(), [], "after a deletion nothing is left");
+    assert_eq!(client.scan(b"", b"", 10).await.unwrap(), [], "deleted keys remain");
     until_logs_are_short(&world).await;
     world.hosts.check();
 }
@@ -146,7 +146,7 @@ async fn until_logs_are_short(world: &World) {
 }
 
 #[test]
-fn each_client_finds_exactly_what_it_has_put_whatever_goes_wrong() {
+fn clients_read_their_writes_under_random_faults() {
     for_seeds(REPEAT, 1, |sim| {
         let mut random = sim.world().generator();
         sim.run(run(sim, [1, 5, 10][random.usize(..3)], || random.bool()));
@@ -155,6 +155,6 @@ fn each_client_finds_exactly_what_it_has_put_whatever_goes_wrong() {
 
 #[test]
 #[ignore = "needs a long run"]
-fn each_client_finds_exactly_what_it_has_put_under_all_faults_at_once() {
+fn clients_read_their_writes_under_all_faults() {
     for_seeds(REPEAT, 1, |sim| sim.run(run(sim, 5, || true)));
 }

@@ -1,4 +1,4 @@
-//! Hosts in a simulation, each with its server, and clients that reach them over links that lose what they are given.
+//! Simulated hosts with their servers, and clients that reach them over lossy links.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -28,18 +28,18 @@ use disk::Disk;
 pub(crate) type SimClient = Client<SimRuntime, Links>;
 type SimServer = Server<SimRuntime, MemLogs, Links>;
 
-/// Who asks waits for so long.
+/// How long a caller waits for a response.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Brings questions from clients and hosts to hosts.
+/// Delivers requests from clients and hosts to hosts.
 #[derive(Clone)]
 pub(crate) struct Links {
     world: SimRuntime,
-    /// By address: the server, and the process that it lives in.
+    /// Each server and its process, by address.
     servers: Arc<Mutex<BTreeMap<String, (SimServer, SimRuntime)>>>,
     random: Arc<Mutex<fastrand::Rng>>,
-    /// How many of a hundred questions or answers are lost.
-    loses: Arc<Mutex<u8>>,
+    /// The percentage of requests and responses that are lost.
+    loss_percent: Arc<Mutex<u8>>,
     /// Addresses whose requests and responses are all lost. Raft messages still pass.
     cut: Arc<Mutex<BTreeSet<String>>>,
 }
@@ -56,11 +56,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Links {
     fn is_lost(&self, address: &str) -> bool {
-        let loses = *lock(&self.loses);
-        lock(&self.random).u8(..100) < loses || lock(&self.cut).contains(address)
+        let loss_percent = *lock(&self.loss_percent);
+        lock(&self.random).u8(..100) < loss_percent || lock(&self.cut).contains(address)
     }
 
-    async fn travel(&self) {
+    async fn delay(&self) {
         let us = lock(&self.random).u64(..1000);
         self.world.sleep_until(self.world.now() + Duration::from_micros(us)).await;
     }
@@ -77,7 +77,7 @@ impl Transport for Links {
         address: &'a str,
         request: Request,
     ) -> BoxFuture<'a, Delivery<Reply>> {
-        Box::pin(self.bring(address, move |server| async move {
+        Box::pin(self.deliver(address, move |server| async move {
             server.check_deployment(deployment)?;
             Ok(server.answer(request).await)
         }))
@@ -89,35 +89,37 @@ impl Transport for Links {
         address: &'a str,
         request: ControlRequest,
     ) -> BoxFuture<'a, Delivery<ControlResponse>> {
-        Box::pin(self.bring(address, move |server| async move { server.control(deployment, request).await }))
+        Box::pin(
+            self.deliver(address, move |server| async move { server.control(deployment, request).await }),
+        )
     }
 }
 
 impl Links {
-    async fn bring<V: Send + 'static, F: Future<Output = Delivery<V>> + Send + 'static>(
+    async fn deliver<V: Send + 'static, F: Future<Output = Delivery<V>> + Send + 'static>(
         &self,
         address: &str,
         handle: impl FnOnce(SimServer) -> F,
     ) -> Delivery<V> {
-        self.travel().await;
+        self.delay().await;
         let server = lock(&self.servers).get(address).cloned();
         let Some((server, process)) = server.filter(|(_, process)| !process.is_killed()) else {
             return Err(LinkError::Unreachable("connection refused".into()));
         };
-        let (answer, answered) = oneshot::channel();
+        let (response_tx, response_rx) = oneshot::channel();
         if !self.is_lost(address) {
-            // It dies with the host.
+            // The handler is cancelled if the host is killed.
             let response = handle(server);
-            process.spawn(async move { drop(answer.send(response.await)) });
+            process.spawn(async move { drop(response_tx.send(response.await)) });
         }
-        let late = Box::pin(self.world.sleep_until(self.world.now() + TIMEOUT));
-        match select(answered, late).await {
+        let timeout = Box::pin(self.world.sleep_until(self.world.now() + TIMEOUT));
+        match select(response_rx, timeout).await {
             Either::Left((Ok(reply), _)) if !self.is_lost(address) => {
-                self.travel().await;
+                self.delay().await;
                 reply
             }
-            Either::Left((Ok(_), late)) => {
-                late.await;
+            Either::Left((Ok(_), timeout)) => {
+                timeout.await;
                 Err(LinkError::NoResponse("timed out".into()))
             }
             Either::Left((Err(_), _)) | Either::Right(_) => Err(LinkError::NoResponse("timed out".into())),
@@ -125,7 +127,7 @@ impl Links {
     }
 }
 
-/// The hosts of a store.
+/// A simulated deployment.
 pub(crate) struct World {
     pub(crate) hosts: SimHosts<Shard, Replicas<MemLogs>>,
     pub(crate) links: Links,
@@ -140,7 +142,7 @@ fn address(host: u64) -> String {
 }
 
 impl World {
-    /// Starts hosts 1 to `count`. The first one begins, and the others join it.
+    /// Starts hosts 1 to `count`. The first one bootstraps, and the others join it.
     pub(crate) async fn start(sim: &Sim, count: u64, goals: Goals) -> Self {
         let this = Self::empty(sim, count, goals).await;
         this.running(1).await.begin().await.unwrap();
@@ -154,7 +156,7 @@ impl World {
             world: world.clone(),
             servers: Arc::default(),
             random: Arc::new(Mutex::new(world.generator())),
-            loses: Arc::default(),
+            loss_percent: Arc::default(),
             cut: Arc::default(),
         };
         let disks: Arc<Mutex<BTreeMap<u64, (Disk, MemLogs)>>> = Arc::default();
@@ -173,7 +175,7 @@ impl World {
         let options = SimOptions::default();
         let config = Config {
             election_timeout_ms: 300,
-            // So much the clocks of simulated hosts may differ.
+            // The maximum drift between the clocks of simulated hosts.
             lease_clock_drift_ppm_max: Some(106_000),
             forward_writes: false,
             ..options.config
@@ -237,7 +239,7 @@ impl World {
         *lock(&self.links.cut) = hosts.iter().copied().map(address).collect();
     }
 
-    /// Gives each host its server, also when it is started again, and looks whether all is right.
+    /// Starts a server for each host, also after a restart, and checks the invariants periodically.
     fn serve(
         &self,
         started: Arc<Mutex<BTreeMap<u64, Replicas<MemLogs>>>>,
@@ -272,7 +274,7 @@ impl World {
                 }
                 steps += 1;
                 if steps.is_multiple_of(10) {
-                    lock(&oracle).look(&lock(&started));
+                    lock(&oracle).check(&lock(&started));
                 }
                 hosts.world().let_pass(Duration::from_millis(2)).await;
             }
@@ -292,7 +294,7 @@ impl World {
         Client::new(self.hosts.world().clone(), self.links.clone(), vec![address(host)])
     }
 
-    /// Splits regions and joins them again, at random, until it is over. Many of these wishes come to nothing.
+    /// Requests random splits and merges for `time`. Many of the requests have no effect.
     pub(crate) async fn reshape(&self, keys: &[&str], time: Duration) {
         let (client, runtime) = (self.client(), self.hosts.world().clone());
         let mut random = runtime.generator();
@@ -310,8 +312,8 @@ impl World {
         }
     }
 
-    /// Loses so many of a hundred questions and answers.
-    pub(crate) fn lose(&self, percent: u8) {
-        *lock(&self.links.loses) = percent;
+    /// Sets the percentage of requests and responses that are lost.
+    pub(crate) fn set_loss_percent(&self, percent: u8) {
+        *lock(&self.links.loss_percent) = percent;
     }
 }

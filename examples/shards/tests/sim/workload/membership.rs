@@ -14,7 +14,7 @@ use shards::region::Region;
 use shards::scheduler::{Condition, Goals};
 
 use super::{replicas, until_logs_are_short};
-use crate::stories::{until, until_led};
+use crate::scenarios::{until, until_leader};
 use crate::world::World;
 use crate::{scenario, small};
 
@@ -52,7 +52,7 @@ fn five_replicas_shrink_to_one_and_messages_for_their_ids_do_no_harm() {
         assert!(world.hosts.host(3).open(1, old_id(3)).await.is_err());
 
         client.ask_directory(|| Request::Wish(Wish::Move(1, 1, 2))).await.unwrap();
-        until_led(&world, 1, 2, true).await;
+        until_leader(&world, 1, 2, true).await;
         let new = world.hosts.host(2).get(1).unwrap();
         let term = new.metrics().latest().term;
         assert_ne!(new.id(), old_id(2));
@@ -72,7 +72,7 @@ fn info(host: u64) -> HostInfo {
 }
 
 /// One real host, whose directory also lists hosts 7 and 8.
-async fn with_played_hosts(sim: &Sim) -> World {
+async fn with_mock_hosts(sim: &Sim) -> World {
     let world = World::start(sim, 1, Goals { replicas: 1, ..small() }).await;
     for host in [7, 8] {
         let register = Command::Directory(directory::Command::Host(host, info(host)));
@@ -81,7 +81,7 @@ async fn with_played_hosts(sim: &Sim) -> World {
     world
 }
 
-/// Reports for a host that the test plays, and returns its orders.
+/// Sends the report of a mock host, and returns its orders.
 async fn report(world: &World, host: u64, regions: Vec<(Placed, Condition)>) -> Vec<Order> {
     let info = info(host);
     let report =
@@ -103,7 +103,7 @@ fn region(step: u64, replicas: &[(u64, bool)]) -> Vec<(Placed, Condition)> {
 #[test]
 fn an_order_is_repeated_until_a_report_shows_its_result() {
     async fn run(sim: &Sim) {
-        let world = with_played_hosts(sim).await;
+        let world = with_mock_hosts(sim).await;
         let expect = async |step, replicas: &[(u64, bool)], orders: &[Order]| {
             for _ in 0..3 {
                 assert_eq!(
@@ -127,7 +127,7 @@ fn an_order_is_repeated_until_a_report_shows_its_result() {
 #[ignore = "needs a long run"]
 fn two_thousand_concurrent_reports_are_accepted_and_the_newest_wins() {
     async fn run(sim: &Sim) {
-        let world = with_played_hosts(sim).await;
+        let world = with_mock_hosts(sim).await;
         report(&world, 7, Vec::new()).await;
         let mut steps: Vec<u64> = (1..=2000).collect();
         sim.world().generator().shuffle(&mut steps);

@@ -1,4 +1,4 @@
-//! What happens to hosts and regions, one thing at a time.
+//! Scenarios that each exercise one fault or operation on hosts and regions.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ async fn directory(client: &SimClient) -> Directory {
     }
 }
 
-/// The host that leads a region, as the directory has heard.
+/// The host that leads a region, according to the directory.
 async fn leader(client: &SimClient, region: GroupId) -> Option<u64> {
     match client.ask_directory(|| Request::Map).await {
         Ok(Reply::Map(map)) => map.conditions.get(&region).map(|condition| condition.leader % HOSTS_MAX),
@@ -33,8 +33,8 @@ async fn leader(client: &SimClient, region: GroupId) -> Option<u64> {
     }
 }
 
-/// Waits until a host leads a region, or any but that one.
-pub(crate) async fn until_led(world: &World, region: GroupId, host: u64, is_wanted: bool) -> u64 {
+/// Waits until `host` leads the region, or without `is_wanted` until another host does. Returns the leader's host.
+pub(crate) async fn until_leader(world: &World, region: GroupId, host: u64, is_wanted: bool) -> u64 {
     let client = world.client();
     for _ in 0..300 {
         if let Some(leads) = leader(&client, region).await.filter(|leads| (*leads == host) == is_wanted) {
@@ -42,10 +42,13 @@ pub(crate) async fn until_led(world: &World, region: GroupId, host: u64, is_want
         }
         world.hosts.world().let_pass(Duration::from_millis(100)).await;
     }
-    panic!("region {region} is led by {:?}, host {host}: {is_wanted}", leader(&client, region).await);
+    panic!(
+        "region {region} is led by {:?}, host {host} should lead: {is_wanted}",
+        leader(&client, region).await
+    );
 }
 
-/// Waits until the directory is as it should be.
+/// Waits until the directory satisfies `condition`.
 pub(crate) async fn until(world: &World, what: &str, condition: impl Fn(&Directory) -> bool) -> Directory {
     let client = world.client();
     for _ in 0..300 {
@@ -86,18 +89,18 @@ async fn fill(client: &SimClient, name: &str, count: u32) -> Vec<(Vec<u8>, Vec<u
     pairs
 }
 
-/// Its data goes along, nothing is left behind, and it may come back.
+/// The data moves with the replica, and the old replica is deleted.
 #[test]
 fn a_region_moves_to_another_host_and_back() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, small()).await;
         let client = world.client();
         let pairs = fill(&client, "key", 10).await;
-        let begun = until(&world, "three replicas", all_have_three).await;
-        let from = *hosts_of(&begun, 1).iter().max().unwrap();
-        let to = (1..=4).find(|host| !hosts_of(&begun, 1).contains(host)).unwrap();
-        // A wish that is already fulfilled does not delay the next one.
-        let leads = until_led(&world, 1, 0, false).await;
+        let initial = until(&world, "three replicas", all_have_three).await;
+        let from = *hosts_of(&initial, 1).iter().max().unwrap();
+        let to = (1..=4).find(|host| !hosts_of(&initial, 1).contains(host)).unwrap();
+        // A request that is already satisfied does not delay the next one.
+        let leads = until_leader(&world, 1, 0, false).await;
         client.ask_directory(|| Request::Wish(Wish::Lead(1, leads))).await.unwrap();
         world.hosts.world().let_pass(Duration::from_secs(1)).await;
         let Ok(Reply::Map(map)) = client.ask_directory(|| Request::Map).await else { panic!("no map") };
@@ -143,9 +146,9 @@ fn moves_never_leave_a_region_with_fewer_voters() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// It gets both halves and their data afterwards.
+/// After the partition heals, it gets both halves with their data.
 #[test]
-fn a_host_that_was_cut_off_during_a_split_catches_up() {
+fn host_partitioned_during_split_catches_up() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;
         let client = world.client();
@@ -156,12 +159,12 @@ fn a_host_that_was_cut_off_during_a_split_catches_up() {
         world.hosts.network().heal();
         let after = until(&world, "all replicas", |now| 2 < now.map().len() && all_have_three(now)).await;
         for region in after.regions.keys() {
-            let has_all = || {
-                let [leading, late] = [1, 3].map(|host| world.hosts.host(host).get(*region));
+            let has_caught_up = || {
+                let [leading, lagging] = [1, 3].map(|host| world.hosts.host(host).get(*region));
                 let applied = |raft: openconsensus::Raft<_>| raft.metrics().latest().applied;
-                (leading.map(applied)? == late.map(applied)?).then_some(())
+                (leading.map(applied)? == lagging.map(applied)?).then_some(())
             };
-            world.hosts.until(Duration::from_secs(10), "host 3 to have all", has_all).await;
+            world.hosts.until(Duration::from_secs(10), "host 3 to catch up", has_caught_up).await;
         }
         assert_eq!(client.scan(b"", b"", 1000).await.unwrap(), pairs);
         world.hosts.check();
@@ -169,9 +172,9 @@ fn a_host_that_was_cut_off_during_a_split_catches_up() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// What was on a host that never comes back is copied to others.
+/// The replicas of a dead host are re-replicated on other hosts.
 #[test]
-fn a_host_that_is_gone_is_replaced_and_one_that_leaves_is_emptied() {
+fn dead_host_is_replaced_and_drained_host_is_emptied() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 5, small()).await;
         let client = world.client();
@@ -190,9 +193,9 @@ fn a_host_that_is_gone_is_replaced_and_one_that_leaves_is_emptied() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// What keys were long ago takes no room for ever, also when clients have died in the middle of transactions.
+/// GC frees the space of old versions, even if clients crashed in the middle of transactions.
 #[test]
-fn old_versions_are_forgotten_and_who_still_wants_to_read_them_is_told_so() {
+fn gc_removes_old_versions_and_rejects_old_snapshots() {
     async fn run(sim: &Sim) {
         let goals = Goals { kept_for: Duration::from_secs(4), region_bytes_max: 1_000_000, ..small() };
         let world = World::start(sim, 3, goals).await;
@@ -233,10 +236,11 @@ fn old_versions_are_forgotten_and_who_still_wants_to_read_them_is_told_so() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// A client had no answer, and wrote again. Nobody had read the region at a time for long, so its clock stood, and each version was forgotten as soon as it was
-/// replaced. The copy found no trace of the first write, and took back what others had written since.
+/// A client gets no response and retries. Without snapshot reads, the region's timestamps might not advance, and GC
+/// would remove each version as soon as it is overwritten. The retry would then find no trace of its first copy, and
+/// overwrite later writes.
 #[test]
-fn a_write_that_comes_again_changes_nothing_in_a_region_whose_clock_nobody_needs() {
+fn retried_write_is_deduplicated_in_region_without_snapshot_reads() {
     async fn run(sim: &Sim) {
         let goals = Goals { kept_for: Duration::from_secs(4), ..small() };
         let world = World::start(sim, 1, goals).await;
@@ -254,7 +258,7 @@ fn a_write_that_comes_again_changes_nothing_in_a_region_whose_clock_nobody_needs
             }
         };
         others_write(100).await;
-        // Old versions are forgotten every few seconds, and so in the middle of one of these rounds.
+        // GC runs every few seconds, and so in the middle of one of these rounds.
         for round in 0..10 {
             let (mine, theirs) = (2 * round + 101, 2 * round + 201);
             write(mine, "mine").await;
@@ -268,10 +272,10 @@ fn a_write_that_comes_again_changes_nothing_in_a_region_whose_clock_nobody_needs
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Somebody read what another one had written, and then wrote in another region, whose clock was behind. A third one, who had begun before, saw the second
-/// write and not the first.
+/// A client reads another's write, and then writes in a region whose timestamps lag. An earlier snapshot must not see
+/// the second write without the first.
 #[test]
-fn who_sees_a_write_sees_all_that_its_writer_had_seen() {
+fn snapshots_respect_causality_across_regions() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;
         fill(&world.client(), "key", 10).await;
@@ -294,9 +298,9 @@ fn who_sees_a_write_sees_all_that_its_writer_had_seen() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Those that are cut off get nothing until they are back, and then all of it.
+/// The partitioned leader serves no stale read, and catches up after the partition heals.
 #[test]
-fn a_leader_that_is_cut_off_is_replaced_and_gets_what_was_written_without_it() {
+fn partitioned_leader_is_replaced_and_catches_up() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;
         let client = world.client();
@@ -304,14 +308,14 @@ fn a_leader_that_is_cut_off_is_replaced_and_gets_what_was_written_without_it() {
         until(&world, "three replicas", all_have_three).await;
         let old = leader(&client, 1).await.unwrap();
         world.hosts.network().isolate(old);
-        until_led(&world, 1, old, false).await;
+        until_leader(&world, 1, old, false).await;
         client.put(b"key005", None).await.unwrap();
         let get = Request::Get { region: 1, key: b"key005".into(), at: LATEST };
-        let answer = world.links.ask(&format!("host-{old}"), get).await;
-        assert!(answer.is_err(), "who is cut off does not know that the key is deleted: {answer:?}");
+        let response = world.links.ask(&format!("host-{old}"), get).await;
+        assert!(response.is_err(), "the partitioned leader served a stale read: {response:?}");
         world.hosts.network().heal();
         client.ask_directory(|| Request::Wish(Wish::Lead(1, old))).await.unwrap();
-        until_led(&world, 1, old, true).await;
+        until_leader(&world, 1, old, true).await;
         let left: Vec<_> = before.into_iter().filter(|(key, _)| key != b"key005").collect();
         assert_eq!(client.scan(b"", b"", 100).await.unwrap(), left);
         world.hosts.check();
@@ -319,38 +323,38 @@ fn a_leader_that_is_cut_off_is_replaced_and_gets_what_was_written_without_it() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// On request each replica leads in turn; the one that leads can be removed, and can come back and lead again.
+/// Each replica leads in turn on request. The leader's replica can be removed, added again, and lead again.
 #[test]
-fn leadership_goes_where_it_is_wanted_and_leaders_can_be_removed() {
+fn leadership_transfers_on_request_and_leaders_can_be_removed() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, small()).await;
         let client = world.client();
         let pairs = fill(&client, "key", 10).await;
-        let begun = until(&world, "three replicas", all_have_three).await;
-        let hosts = hosts_of(&begun, 1);
+        let initial = until(&world, "three replicas", all_have_three).await;
+        let hosts = hosts_of(&initial, 1);
         for host in hosts.iter().rev() {
             client.ask_directory(|| Request::Wish(Wish::Lead(1, *host))).await.unwrap();
-            until_led(&world, 1, *host, true).await;
+            until_leader(&world, 1, *host, true).await;
         }
         let now = &directory(&client).await.regions[&1];
-        assert_eq!(now, &begun.regions[&1], "neither the borders nor the members are others");
+        assert_eq!(now, &initial.regions[&1], "transfers change neither the range nor the members");
         let (leads, free) = (*hosts.first().unwrap(), (1..=4).find(|host| !hosts.contains(host)).unwrap());
         for (from, to) in [(leads, free), (free, leads)] {
             client.ask_directory(|| Request::Wish(Wish::Lead(1, from))).await.unwrap();
-            until_led(&world, 1, from, true).await;
+            until_leader(&world, 1, from, true).await;
             client.ask_directory(|| Request::Wish(Wish::Move(1, from, to))).await.unwrap();
             until(&world, "the move", |now| !hosts_of(now, 1).contains(&from)).await;
-            until_led(&world, 1, from, false).await;
+            until_leader(&world, 1, from, false).await;
             assert_eq!(client.scan(b"", b"", 100).await.unwrap(), pairs);
         }
         client.ask_directory(|| Request::Wish(Wish::Lead(1, leads))).await.unwrap();
-        until_led(&world, 1, leads, true).await;
+        until_leader(&world, 1, leads, true).await;
         world.hosts.check();
     }
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// A client that knew only a host without the directory got no answer, although one host that works is to be enough.
+/// One working host is enough for a client, even if it has no replica of the directory.
 #[test]
 fn a_client_that_knows_any_host_finds_the_directory() {
     async fn run(sim: &Sim) {
@@ -366,36 +370,36 @@ fn a_client_that_knows_any_host_finds_the_directory() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// A new leader of the directory had heard of a part of the regions only, and sent leaderships, also that of the directory, to hosts that seemed to have
-/// nothing to do. Their desks did the same, without end. And hosts that had not reported yet were taken for dead.
+/// Until all hosts have reported to a new leader of the directory, some seem idle or dead. If it balanced on that view,
+/// it could transfer the directory's own leadership, and each next leader would do the same.
 #[test]
 #[ignore = "needs a long run"]
-fn a_new_leader_of_the_directory_moves_nothing_before_it_knows_all_hosts() {
+fn new_directory_leader_moves_nothing_until_all_hosts_report() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, small()).await;
         let client = world.client();
         fill(&client, "key", 150).await;
-        // For three seconds nobody has anything to do.
-        let until_calm = async || {
-            let (mut calm, mut waited) = (0, 0);
-            while calm < 30 {
+        // Waits until no region has had an order for three seconds.
+        let until_idle = async || {
+            let (mut idle_polls, mut waited) = (0, 0);
+            while idle_polls < 30 {
                 waited += 1;
                 world.hosts.world().let_pass(Duration::from_millis(100)).await;
                 let map = client.ask_directory(|| Request::Map).await;
                 let Ok(Reply::Map(map)) = map else { panic!("no map") };
-                let is_calm =
+                let is_idle =
                     map.orders.is_empty() && 5 < map.conditions.len() && all_have_three(&map.directory);
-                calm = if is_calm { calm + 1 } else { 0 };
+                idle_polls = if is_idle { idle_polls + 1 } else { 0 };
                 assert!(waited < 600, "{map:?}");
             }
         };
-        until_calm().await;
+        until_idle().await;
         let before = directory(&client).await;
         // Two, because the first may lead already.
         for host in hosts_of(&before, 0).into_iter().take(2) {
             client.ask_directory(|| Request::Wish(Wish::Lead(0, host))).await.unwrap();
-            until_led(&world, 0, host, true).await;
-            until_calm().await;
+            until_leader(&world, 0, host, true).await;
+            until_idle().await;
             let now = directory(&client).await;
             for region in before.regions.keys() {
                 // Balancing never moves a leader's replica, so that of the directory's first leader, host 1, may move now.
@@ -409,30 +413,30 @@ fn a_new_leader_of_the_directory_moves_nothing_before_it_knows_all_hosts() {
 }
 
 #[test]
-fn two_keys_are_in_one_region_until_it_is_large_and_the_old_one_refuses_what_it_has_lost() {
+fn large_region_splits_and_rejects_moved_keys() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;
         let client = world.client();
         fill(&client, "key", 2).await;
         until(&world, "three replicas", all_have_three).await;
-        assert_eq!(directory(&client).await.map().len(), 1, "there is no need for more");
+        assert_eq!(directory(&client).await.map().len(), 1, "a small region does not split");
         fill(&client, "key", 100).await;
         let after = until(&world, "a split", |now| 1 < now.map().len()).await;
         assert!(!after.regions[&1].region.contains(b"key099"));
         let get = || Request::Get { region: 1, key: b"key099".into(), at: LATEST };
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for host in hosts_of(&after, 1) {
-            answers.push(world.links.ask(&format!("host-{host}"), get()).await.unwrap_err());
+            responses.push(world.links.ask(&format!("host-{host}"), get()).await.unwrap_err());
         }
-        let names_region = |answer: &Failure| matches!(answer, Failure::Refused(Refused::OtherRegion(region)) if !region.contains(b"key099"));
-        assert!(answers.iter().any(names_region), "{answers:?}");
+        let names_region = |response: &Failure| matches!(response, Failure::Refused(Refused::OtherRegion(region)) if !region.contains(b"key099"));
+        assert!(responses.iter().any(names_region), "{responses:?}");
         world.hosts.check();
     }
     scenario(|sim| sim.run(run(sim)));
 }
 
 #[test]
-fn clients_that_count_at_the_same_time_begin_anew_until_each_has_counted_once() {
+fn conflicting_increments_retry_and_apply_once() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;
         let count = async |client: SimClient| {
@@ -451,9 +455,9 @@ fn clients_that_count_at_the_same_time_begin_anew_until_each_has_counted_once() 
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// A region that has lost its data stayed for ever.
+/// Regions whose data was deleted must not stay forever.
 #[test]
-fn regions_without_data_are_joined_to_their_neighbours_until_there_is_one() {
+fn empty_regions_merge_into_one() {
     async fn run(sim: &Sim) {
         let goals =
             Goals { merge_after: Duration::from_secs(1), kept_for: Duration::from_secs(2), ..small() };
@@ -470,17 +474,17 @@ fn regions_without_data_are_joined_to_their_neighbours_until_there_is_one() {
             let groups: usize = hosts.map(|host| world.hosts.host(host).nodes().len()).sum();
             (groups == 6).then_some(())
         };
-        world.hosts.until(Duration::from_secs(20), "nothing to be left of the others", replicas).await;
+        world.hosts.until(Duration::from_secs(20), "the merged replicas to be deleted", replicas).await;
         world.hosts.check();
     }
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// A replica that a split makes is made by applying it. Here a snapshot took the place of that entry, and the region went on without a replica for
-/// good.
+/// A split creates its new replica when it is applied. If a snapshot replaces that entry, the new region must still get
+/// a replica on that host.
 #[test]
 #[ignore = "needs a long run"]
-fn a_host_that_has_missed_more_than_the_logs_keep_gets_snapshots_also_of_new_regions() {
+fn lagging_host_gets_snapshots_of_old_and_split_off_regions() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 3, small()).await;
         let client = world.client();
@@ -489,7 +493,7 @@ fn a_host_that_has_missed_more_than_the_logs_keep_gets_snapshots_also_of_new_reg
         let purged = |host, region| {
             world.hosts.host(host).get(region).map(|raft| raft.metrics().latest().purged.index)
         };
-        assert_eq!(purged(1, 1), Some(0), "nobody lacks room yet");
+        assert_eq!(purged(1, 1), Some(0), "the log is not purged yet");
         world.hosts.network().isolate(3);
         fill(&client, "key", 100).await;
         let after = until(&world, "a split", |now| 1 < now.map().len()).await;
@@ -504,19 +508,22 @@ fn a_host_that_has_missed_more_than_the_logs_keep_gets_snapshots_also_of_new_reg
         world.hosts.network().heal();
         until(&world, "three replicas", all_have_three).await;
         let regions = directory(&client).await.regions.into_keys().collect::<Vec<_>>();
-        let has_all = |host: u64| {
+        let has_caught_up = |host: u64| {
             let applied = |host, region| Some(world.hosts.host(host).get(region)?.metrics().latest().applied);
-            let is_even =
+            let is_caught_up =
                 |region: &GroupId| applied(host, *region).is_some_and(|at| Some(at) == applied(1, *region));
-            regions.iter().all(is_even).then_some(())
+            regions.iter().all(is_caught_up).then_some(())
         };
-        world.hosts.until(Duration::from_secs(30), "host 3 to have all", || has_all(3)).await;
+        world.hosts.until(Duration::from_secs(30), "host 3 to catch up", || has_caught_up(3)).await;
         assert!(regions.iter().any(|region| purged(3, *region) > Some(0)), "host 3 installed no snapshot");
         world.hosts.kill(3);
         world.hosts.start(3).await;
-        world.hosts.until(Duration::from_secs(20), "host 3 to have all again", || has_all(3)).await;
+        world
+            .hosts
+            .until(Duration::from_secs(20), "host 3 to catch up after a restart", || has_caught_up(3))
+            .await;
         world.hosts.network().isolate(1);
-        assert_eq!(client.get(b"key005").await.unwrap(), None, "deletions too");
+        assert_eq!(client.get(b"key005").await.unwrap(), None, "the snapshot includes deletions");
         assert_eq!(client.get(b"key015").await.unwrap(), Some(before[15].1.clone()));
         world.hosts.network().heal();
         world.hosts.check();
@@ -525,7 +532,7 @@ fn a_host_that_has_missed_more_than_the_logs_keep_gets_snapshots_also_of_new_reg
 }
 
 #[test]
-fn of_two_replicas_the_one_that_leads_is_removed_and_the_other_goes_on_alone() {
+fn follower_takes_over_when_leader_of_two_is_removed() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 2, small()).await;
         let client = world.client();
@@ -533,21 +540,21 @@ fn of_two_replicas_the_one_that_leads_is_removed_and_the_other_goes_on_alone() {
         let has_two =
             |now: &Directory| now.regions[&1].replicas.values().filter(|votes| **votes).count() == 2;
         until(&world, "two replicas", |now| now.regions.contains_key(&1) && has_two(now)).await;
-        let leads = until_led(&world, 1, 0, false).await;
+        let leads = until_leader(&world, 1, 0, false).await;
         let raft = world.hosts.host(leads).get(1).unwrap();
-        // Who asks may not hear of it: the replica is removed from its host at once.
+        // The response may be lost, because the host deletes the replica at once.
         let _ = raft.change_membership(MembershipChange::Remove([raft.id()].into()), None).await;
-        until(&world, "it to be gone", |now| !now.regions[&1].replicas.contains_key(&raft.id())).await;
-        until_led(&world, 1, leads, false).await;
+        until(&world, "the removal", |now| !now.regions[&1].replicas.contains_key(&raft.id())).await;
+        until_leader(&world, 1, leads, false).await;
         assert_eq!(client.scan(b"", b"", 100).await.unwrap(), pairs);
         world.hosts.check();
     }
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Older and newer versions are refused, and so is a second split by the same order.
+/// Splits for older and newer region versions are rejected, and so is a duplicate.
 #[test]
-fn a_region_is_split_only_by_an_order_for_what_it_is_now() {
+fn split_requires_current_region_version() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 1, small()).await;
         let client = world.client();
@@ -560,9 +567,9 @@ fn a_region_is_split_only_by_an_order_for_what_it_is_now() {
             raft.write(command).await.unwrap()
         };
         for (version, is_done) in [(0, false), (2, false), (1, true), (1, false), (2, false)] {
-            let answer = split(version).await;
-            let is_refused = matches!(&answer, Err(Refused::OtherRegion(_)));
-            assert_eq!((answer.is_ok(), is_refused), (is_done, !is_done), "{version}: {answer:?}");
+            let response = split(version).await;
+            let is_rejected = matches!(&response, Err(Refused::OtherRegion(_)));
+            assert_eq!((response.is_ok(), is_rejected), (is_done, !is_done), "{version}: {response:?}");
         }
         assert_eq!(client.scan(b"", b"", 100).await.unwrap().len(), 10);
         world.hosts.check();
@@ -570,10 +577,10 @@ fn a_region_is_split_only_by_an_order_for_what_it_is_now() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Hosts are started again by the command that has started them at first. By then the first host may have left, with the directory. The store stood still:
-/// host 1 refused to start because its first replicas were gone for good, and the others looked for the directory there and nowhere else.
+/// Hosts restart with their original flags, although the first host has been drained. Host 1 must start without its
+/// bootstrap replicas, and the others must find the directory elsewhere.
 #[test]
-fn hosts_find_the_directory_after_a_restart_when_the_first_host_has_left() {
+fn restarted_hosts_find_directory_after_first_host_is_drained() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, small()).await;
         let client = world.client();
@@ -587,51 +594,52 @@ fn hosts_find_the_directory_after_a_restart_when_the_first_host_has_left() {
         for host in 2..=4 {
             world.hosts.start(host).await;
         }
-        until_led(&world, 1, 0, false).await;
+        until_leader(&world, 1, 0, false).await;
         assert_eq!(client.scan(b"", b"", 100).await.unwrap(), pairs);
 
         world.hosts.start(1).await;
         world.running(1).await.begin().await.unwrap();
         client.ask_directory(|| Request::Wish(Wish::Leave(1, false))).await.unwrap();
-        until(&world, "host 1 to get something", |now| !is_without_1(now)).await;
+        until(&world, "host 1 to get a replica", |now| !is_without_1(now)).await;
         world.hosts.check();
     }
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Of three hosts, the first does not keep the directory, and takes the second for its leader, which is gone.
+/// Three hosts. The first has no replica of the directory, and redirects to the second, which is dead.
 #[derive(Clone, Debug)]
-struct Astray;
+struct StaleRedirect;
 
-impl Transport for Astray {
+impl Transport for StaleRedirect {
     fn ask<'a>(&'a self, address: &'a str, _: Request) -> BoxFuture<'a, Result<Reply, Failure>> {
         Box::pin(std::future::ready(match address {
-            "astray" => Err(Failure::NotLeader(Some("gone".into()))),
+            "stale" => Err(Failure::NotLeader(Some("gone".into()))),
             "gone" => Err(Failure::NotLeader(None)),
             _ => Ok(Reply::Time(2)),
         }))
     }
 }
 
-/// The client went back and forth between two hosts, and never asked the one that knew.
+/// The client must not alternate between those two hosts without ever trying the leader.
 #[test]
-fn a_client_that_is_led_astray_asks_the_other_hosts_too() {
+fn client_tries_other_hosts_after_stale_redirect() {
     async fn run(sim: &Sim) {
-        let hosts = ["astray", "right"].map(String::from).to_vec();
-        assert_eq!(Client::new(sim.world().clone(), Astray, hosts).time().await, Ok(2));
+        let hosts = ["stale", "leader"].map(String::from).to_vec();
+        assert_eq!(Client::new(sim.world().clone(), StaleRedirect, hosts).time().await, Ok(2));
     }
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// A leader had invited a replica to a host, and led no more when it answered. That host had no place for another replica of the region ever after.
+/// A leader invites a replica to a host, and loses its leadership before the host responds. That orphan must not block
+/// later replicas of the region there.
 #[test]
-fn a_replica_that_was_invited_and_forgotten_makes_room_for_another() {
+fn orphaned_replica_does_not_block_a_new_one() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, small()).await;
         let client = world.client();
-        let begun = until(&world, "three replicas", all_have_three).await;
-        let from = *hosts_of(&begun, 1).iter().max().unwrap();
-        let to = (1..=4).find(|host| !hosts_of(&begun, 1).contains(host)).unwrap();
+        let initial = until(&world, "three replicas", all_have_three).await;
+        let from = *hosts_of(&initial, 1).iter().max().unwrap();
+        let to = (1..=4).find(|host| !hosts_of(&initial, 1).contains(host)).unwrap();
         world.hosts.host(to).open(1, replica_id(1_000_000, to)).await.unwrap();
         client.ask_directory(|| Request::Wish(Wish::Move(1, from, to))).await.unwrap();
         until(&world, "the move", |now| hosts_of(now, 1).contains(&to)).await;
@@ -640,44 +648,44 @@ fn a_replica_that_was_invited_and_forgotten_makes_room_for_another() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// A replica was copied to a new host, and meanwhile another one was taken away. That ended the change that would have let the new one vote, and it never did.
+/// Removing a replica interrupts the change that would promote a learner. The learner must still be promoted.
 #[test]
-fn a_replica_that_is_still_copied_votes_in_the_end_when_another_one_is_removed() {
+fn learner_is_promoted_despite_concurrent_removal() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 4, small()).await;
         let client = world.client();
-        let begun = until(&world, "three replicas", all_have_three).await;
-        let leads = until_led(&world, 1, 0, false).await;
-        let leaves = hosts_of(&begun, 1).into_iter().find(|host| *host != leads).unwrap();
-        let new = (1..=4).find(|host| !hosts_of(&begun, 1).contains(host)).unwrap();
+        let initial = until(&world, "three replicas", all_have_three).await;
+        let leads = until_leader(&world, 1, 0, false).await;
+        let leaves = hosts_of(&initial, 1).into_iter().find(|host| *host != leads).unwrap();
+        let new = (1..=4).find(|host| !hosts_of(&initial, 1).contains(host)).unwrap();
         let learner = BTreeMap::from([(replica_id(1_000_000, new), format!("host-{new}"))]);
         let raft = world.hosts.host(leads).get(1).unwrap();
-        // The last change may still be under way.
+        // The last change may still be in progress.
         while raft.change_membership(MembershipChange::AddLearners(learner.clone()), None).await.is_err() {
             world.hosts.world().let_pass(Duration::from_millis(10)).await;
         }
         client.ask_directory(|| Request::Wish(Wish::Leave(leaves, true))).await.unwrap();
         let has_left = |now: &Directory| !hosts_of(now, 1).contains(&leaves) && all_have_three(now);
-        until(&world, "three replicas that vote", has_left).await;
+        until(&world, "three voters", has_left).await;
         world.hosts.check();
     }
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// An order that cannot be carried out is not repeated for ever, and the region gets others.
+/// An order that cannot be executed is not repeated forever, so the region can get another.
 #[test]
-fn an_order_that_cannot_be_carried_out_makes_room_for_another() {
+fn failing_order_does_not_block_the_next() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 5, small()).await;
         let client = world.client();
         let pairs = fill(&client, "key", 10).await;
-        let begun = until(&world, "three replicas", all_have_three).await;
-        let free: Vec<u64> = (1..=5).filter(|host| !hosts_of(&begun, 1).contains(host)).collect();
-        let from = *hosts_of(&begun, 1).iter().max().unwrap();
+        let initial = until(&world, "three replicas", all_have_three).await;
+        let free: Vec<u64> = (1..=5).filter(|host| !hosts_of(&initial, 1).contains(host)).collect();
+        let from = *hosts_of(&initial, 1).iter().max().unwrap();
         world.hosts.kill(free[0]);
         for to in &free {
             client.ask_directory(|| Request::Wish(Wish::Move(1, from, *to))).await.unwrap();
-            // Until the wish has become an order.
+            // Lets the scheduler turn the request into an order.
             world.hosts.world().let_pass(Duration::from_secs(1)).await;
         }
         until(&world, "the second move", |now| hosts_of(now, 1).contains(&free[1])).await;
@@ -687,25 +695,25 @@ fn an_order_that_cannot_be_carried_out_makes_room_for_another() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// All clients wanted a few keys, which were in one region and so on one host.
+/// All clients read a few hot keys, which start in one region and so on one host.
 #[test]
 #[ignore = "needs a long run"]
-fn a_region_with_many_requests_is_split_among_its_keys_and_hosts_share_the_work() {
+fn hot_region_splits_and_leaders_spread_over_hosts() {
     async fn run(sim: &Sim) {
         let goals = Goals { region_load_max: 256, region_bytes_max: 1_000_000, ..small() };
         let world = World::start(sim, 3, goals).await;
         let pairs = fill(&world.client(), "key", 40).await;
         until(&world, "three replicas", |now| hosts_of(now, 1).len() == 3).await;
-        let is_over = Cell::new(false);
+        let is_done = Cell::new(false);
         let ask = async |client: SimClient, number: usize| {
-            let mut place = number;
-            while !is_over.get() {
-                place = (place + 7) % pairs.len();
-                assert_eq!(client.get(&pairs[place].0).await.unwrap().as_ref(), Some(&pairs[place].1));
+            let mut index = number;
+            while !is_done.get() {
+                index = (index + 7) % pairs.len();
+                assert_eq!(client.get(&pairs[index].0).await.unwrap().as_ref(), Some(&pairs[index].1));
             }
         };
-        let asking = join_all((0..16).map(|number| ask(world.client(), number)));
-        let watching = async {
+        let readers = join_all((0..16).map(|number| ask(world.client(), number)));
+        let watcher = async {
             let client = world.client();
             until(&world, "splits", |now| 3 < now.map().len()).await;
             let leaders = async || match client.ask_directory(|| Request::Map).await {
@@ -717,13 +725,13 @@ fn a_region_with_many_requests_is_split_among_its_keys_and_hosts_share_the_work(
             };
             for _ in 0..300 {
                 if leaders().await == 3 {
-                    return is_over.set(true);
+                    return is_done.set(true);
                 }
                 world.hosts.world().let_pass(Duration::from_millis(100)).await;
             }
             panic!("{} hosts lead regions", leaders().await);
         };
-        futures::join!(asking, watching);
+        futures::join!(readers, watcher);
         world.hosts.check();
     }
     scenario(|sim| sim.run(run(sim)));
