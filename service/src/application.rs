@@ -34,7 +34,7 @@ pub trait Application: Sized + 'static {
 impl<A: Application> Program for A {
     const PROFILE: Profile = Profile::new(A::NAME, A::VERSION);
 
-type Client = crate::Admin;
+    type Client = crate::Admin;
 }
 
 impl<A: Application> Service for A {

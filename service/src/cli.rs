@@ -13,7 +13,8 @@ use crate::Program;
 
 pub use client::ClientArgs;
 pub use control::{
-    CampaignArgs, ConfigArgs, ForgetLeaderArgs, NodeArgs, PauseArgs, PurgeArgs, SnapshotArgs, campaign, config, elections, forget_leader, heartbeats, purge, snapshot,
+    CampaignArgs, ConfigArgs, ForgetLeaderArgs, NodeArgs, PauseArgs, PurgeArgs, SnapshotArgs, campaign,
+    config, elections, forget_leader, heartbeats, purge, snapshot,
 };
 pub use member::{MemberArgs, TransferArgs, member, transfer};
 pub use serve::ServeArgs;

@@ -6,14 +6,14 @@ mod timeline;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::StatusCode;
 use crate::tls::Tls;
+use hyper::StatusCode;
 use serde::Serialize;
 
 use crate::Profile;
+use crate::client::status::{ClusterStatus, MemberFault, cluster_status};
 use crate::client::{Admin, ClientError, ClientOptions, Connection};
 use crate::http::{Latest, Pages, Reply, reply, text};
-use crate::client::status::{ClusterStatus, MemberFault, cluster_status};
 use attention::{Matter, matters};
 use timeline::Event;
 pub use timeline::Timeline;
@@ -31,8 +31,8 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Dashboard {
     host: String,
     client: Admin,
-page: String,
-alerts: String,
+    page: String,
+    alerts: String,
     timeline: Arc<Timeline>,
     latest: Latest,
 }
@@ -52,14 +52,23 @@ struct View<'a> {
 
 impl Dashboard {
     /// The page of `host`, which finds the cluster through `endpoints`. Who leads is in the `timeline`.
-    pub fn new(profile: Profile, host: String,
+    pub fn new(
+        profile: Profile,
+        host: String,
         endpoints: Vec<String>,
         tls: Option<Tls>,
         timeline: Arc<Timeline>,
     ) -> Self {
         let options =
             ClientOptions { timeout: PATIENCE, connect_timeout: PATIENCE, tls, ..ClientOptions::default() };
-        Self { host, client: Connection::new(profile, endpoints, options).into(), page: PAGE.replace("%name%", profile.name), alerts: crate::alerts::rules(&profile), timeline, latest: Latest::default() }
+        Self {
+            host,
+            client: Connection::new(profile, endpoints, options).into(),
+            page: PAGE.replace("%name%", profile.name),
+            alerts: crate::alerts::rules(&profile),
+            timeline,
+            latest: Latest::default(),
+        }
     }
 
     /// Notes who leads, where the host is no node that would know.

@@ -5,7 +5,6 @@ pub(crate) mod raw;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tonic_reflection::server::Builder;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use openconsensus_network_grpc::Services;
@@ -13,6 +12,7 @@ use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+use tonic_reflection::server::Builder;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_BYTES_MAX: usize = 4096;
@@ -54,7 +54,8 @@ pub(crate) fn add_standard_services(
 
 /// Checks on demand, so the status is never stale and costs nothing without a caller.
 #[derive(Clone)]
-struct Probe { names: Vec<&'static str>,
+struct Probe {
+    names: Vec<&'static str>,
     is_ready: Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>,
 }
 

@@ -70,7 +70,11 @@ pub struct Node<P: Service> {
 
 impl<P: Service> Node<P> {
     /// Describes a node of `cluster` that keeps its data in `data_dir` and listens on `address`.
-    pub fn builder(cluster: impl Into<String>, data_dir: impl Into<PathBuf>, address: impl Into<String>) -> NodeBuilder<P>
+    pub fn builder(
+        cluster: impl Into<String>,
+        data_dir: impl Into<PathBuf>,
+        address: impl Into<String>,
+    ) -> NodeBuilder<P>
     where
         P::Store: Default,
     {
@@ -101,7 +105,8 @@ impl<P: Service> Node<P> {
     pub async fn shutdown(mut self) {
         self.supervisor.task.shutdown().await;
         let raft = self.handle.raft();
-        if raft.metrics().latest().fatal.is_none() && self.supervisor.failure.clone().now_or_never().is_none() {
+        if raft.metrics().latest().fatal.is_none() && self.supervisor.failure.clone().now_or_never().is_none()
+        {
             leave(raft).await;
         }
         raft.shutdown().await;

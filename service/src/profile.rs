@@ -7,8 +7,8 @@ pub trait Program: 'static {
     /// Its names.
     const PROFILE: Profile;
 
-/// Its client.
-type Client: From<crate::client::Connection>;
+    /// Its client.
+    type Client: From<crate::client::Connection>;
 
     /// Changes the output of `status --json`, for example to keep keys that scripts depend on.
     fn amend_status(status: serde_json::Value) -> serde_json::Value {
@@ -34,7 +34,10 @@ impl Profile {
     /// that is a compile error.
     pub const fn new(name: &'static str, version: &'static str) -> Self {
         let mut rest = name.as_bytes();
-        assert!(matches!(rest, [b'a'..=b'z', ..]), "the name of a program must start with a lowercase letter");
+        assert!(
+            matches!(rest, [b'a'..=b'z', ..]),
+            "the name of a program must start with a lowercase letter"
+        );
         while let [b'a'..=b'z' | b'0'..=b'9' | b'-', tail @ ..] = rest {
             rest = tail;
         }

@@ -124,4 +124,3 @@ pub fn in_session<C: TypeConfig>(
     }
     Ok(in_session)
 }
-

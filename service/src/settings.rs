@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-
 use openconsensus::{Config, Raft, Tuning};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -57,9 +56,22 @@ pub struct ConfigArgs {
 }
 
 impl Default for ConfigArgs {
-fn default() -> Self {
-Self {election_timeout_ms: 150, heartbeat_interval_ms: None, snapshot_after: 100_000, snapshot_after_bytes: 256 << 20, log_keep_entries: 10_000, log_hold_entries: 1_000_000, command_bytes: 4 << 20, uncommitted_bytes: 64 << 20, promotion_lag: 1000, read_timeout_ms: 5000, write_stall_timeout_ms: Tuning::default().write_stall_timeout_ms, lease_drift_ppm: None}
-}
+    fn default() -> Self {
+        Self {
+            election_timeout_ms: 150,
+            heartbeat_interval_ms: None,
+            snapshot_after: 100_000,
+            snapshot_after_bytes: 256 << 20,
+            log_keep_entries: 10_000,
+            log_hold_entries: 1_000_000,
+            command_bytes: 4 << 20,
+            uncommitted_bytes: 64 << 20,
+            promotion_lag: 1000,
+            read_timeout_ms: 5000,
+            write_stall_timeout_ms: Tuning::default().write_stall_timeout_ms,
+            lease_drift_ppm: None,
+        }
+    }
 }
 
 impl ConfigArgs {
@@ -89,7 +101,7 @@ impl ConfigArgs {
 
     fn config_with(&self, defaults: Tuning) -> Config {
         let election = self.election_timeout_ms;
-        
+
         let snapshot_after_bytes = (0 < self.snapshot_after_bytes).then_some(self.snapshot_after_bytes);
         Config {
             election_timeout_ms: election,
@@ -125,8 +137,8 @@ pub struct Settings {
     args: Arc<Mutex<ConfigArgs>>,
     /// That of the start: what serves clients has been set up for no more.
     command_bytes_max: u64,
-/// The source of the values that have no name here.
-tuning: Tuning,
+    /// The source of the values that have no name here.
+    tuning: Tuning,
 }
 
 /// The name of the filter of the log.
@@ -135,7 +147,12 @@ const LOG: &str = "log";
 impl Settings {
     /// Those of a node that is started with `args`.
     pub fn new(args: ConfigArgs) -> Self {
-        Self { command_bytes_max: args.command_bytes, args: Arc::new(Mutex::new(args)), tuning: Tuning::default() } }
+        Self {
+            command_bytes_max: args.command_bytes,
+            args: Arc::new(Mutex::new(args)),
+            tuning: Tuning::default(),
+        }
+    }
 
     /// Those of a node that is started with `config`.
     pub(crate) fn of(config: &Config) -> Self {
@@ -155,7 +172,11 @@ impl Settings {
     /// # Errors
     ///
     /// What is wrong, and what would be right.
-    pub fn change<C: NodeTypes>(&self, raft: &Raft<C>, changes: BTreeMap<String, String>) -> Result<(), String> {
+    pub fn change<C: NodeTypes>(
+        &self,
+        raft: &Raft<C>,
+        changes: BTreeMap<String, String>,
+    ) -> Result<(), String> {
         let mut args = self.args.lock().unwrap_or_else(PoisonError::into_inner);
         let mut fields = fields(&args);
         let mut next = args.clone();

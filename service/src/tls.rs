@@ -7,8 +7,8 @@ mod implementation {
     use std::time::Duration;
 
     use openconsensus::{EntryCodec, TypeConfig};
-    pub(crate) use openconsensus_network_grpc::{Tls, TlsStatus};
     use openconsensus_network_grpc::{Dialer, GrpcConfig, GrpcNetwork, GrpcServer, Subject};
+    pub(crate) use openconsensus_network_grpc::{Tls, TlsStatus};
 
     use crate::process::outcome::{Failure, Result};
 

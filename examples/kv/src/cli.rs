@@ -1,22 +1,16 @@
 //! The command line.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
-use openconsensus_service::cli::EXIT_CODES;
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use cli_common::compact::{self, CompactArgs};
-use openconsensus::ClusterId;
-use openconsensus_network_grpc::cluster::parse_id;
+use openconsensus_service::cli::EXIT_CODES;
 
-use crate::address::parse_address;
-use crate::client::{Client, ClientOptions};
 use crate::commands::{
     CampaignArgs, CasArgs, ConfigArgs, DeleteArgs, ForgetLeaderArgs, GetArgs, MemberArgs, PauseArgs,
     PurgeArgs, PutArgs, ScanArgs, SnapshotArgs, TransferArgs, WatchArgs,
 };
 use crate::outcome::{Exit, Result, say};
-use crate::tls::TlsArgs;
 use crate::{bench, certs, commands, demo, export, import, log, migrate, repair, serve, status};
 
 pub use openconsensus_service::cli::parse_seconds;
@@ -152,6 +146,8 @@ async fn run(command: Command) -> Result<Exit> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

@@ -8,8 +8,8 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use openconsensus::ClusterId;
-use openconsensus_service::client::{Admin, Connection, Plan, Safety, Stub, Target};
 use openconsensus_service::Program;
+use openconsensus_service::client::{Admin, Connection, Plan, Safety, Stub, Target};
 use tonic::Status;
 
 use crate::KvProgram;
@@ -20,7 +20,9 @@ pub use crate::proto::{Counters, Member, Membership, NodeStatus, PeerStatus};
 pub use data::ScanPages;
 pub use openconsensus::Freshness;
 pub use openconsensus_memstore::kv::{Command, Response};
-pub use openconsensus_service::client::{BackupParts, ClientError, ClientOptions, MemberChange, Parts, SnapshotTaken};
+pub use openconsensus_service::client::{
+    BackupParts, ClientError, ClientOptions, MemberChange, Parts, SnapshotTaken,
+};
 pub use watch::Watcher;
 pub use writer::Writer;
 

@@ -9,7 +9,9 @@ pub use scan::{RangeArgs, ScanArgs, scan};
 pub use watch::{WatchArgs, watch};
 
 use openconsensus_service::cli;
-pub use openconsensus_service::cli::{campaign, config, elections, forget_leader, heartbeats, member, purge, snapshot, transfer};
+pub use openconsensus_service::cli::{
+    campaign, config, elections, forget_leader, heartbeats, member, purge, snapshot, transfer,
+};
 
 use crate::KvProgram;
 

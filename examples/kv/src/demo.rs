@@ -26,13 +26,13 @@ use cli_common::signals::unless_interrupted;
 use tempfile::TempDir;
 
 use crate::address::parse_port;
-use openconsensus_service::Program;
-use openconsensus_service::dashboard::Dashboard;
 use crate::http::{Port, Telling};
 use crate::outcome::{Exit, Failure, Result, unless_closed};
 use crate::process::claim_empty_folder;
 use cluster::Cluster;
 use input::Input;
+use openconsensus_service::Program;
+use openconsensus_service::dashboard::Dashboard;
 use phases::Demo;
 use report::Report;
 use ui::Ui;
@@ -119,7 +119,13 @@ async fn run_in(args: &DemoArgs, input: Input, folder: &Folder, ui: &Ui) -> Resu
 async fn show(args: &DemoArgs, cluster: &Cluster, ui: &Ui) -> Result<Option<Telling>> {
     let port = Port::bind(args.dashboard.as_deref(), "the dashboard", false).await?;
     let Some(port) = port else { return Ok(None) };
-    let dashboard = Dashboard::new(crate::KvProgram::PROFILE, "the demonstration".into(), cluster.addresses(), None, Arc::default());
+    let dashboard = Dashboard::new(
+        crate::KvProgram::PROFILE,
+        "the demonstration".into(),
+        cluster.addresses(),
+        None,
+        Arc::default(),
+    );
     tokio::spawn(dashboard.watch());
     let page = port.serve(dashboard)?;
     ui.tell(&format!("dashboard at http://{}/", page.address()));

@@ -38,7 +38,8 @@ use openconsensus_service::{Profile, Program};
 pub struct KvProgram;
 
 impl Program for KvProgram {
-    const PROFILE: Profile = Profile::new("kv", env!("CARGO_PKG_VERSION")).with_own_admin_service(proto::kv_server::SERVICE_NAME, "kv-forward");
+    const PROFILE: Profile = Profile::new("kv", env!("CARGO_PKG_VERSION"))
+        .with_own_admin_service(proto::kv_server::SERVICE_NAME, "kv-forward");
 
     type Client = client::Client;
 

@@ -2,7 +2,6 @@
 
 pub use cli_common::outcome::{Exit, Failure, Result, announce, unless_closed, write_line};
 
-
 /// [`write_line`] with a format.
 macro_rules! say {
     ($($format:tt)+) => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use openconsensus::{Commands, Freshness, SessionId, SessionWrite};
+use openconsensus::Freshness;
 use openconsensus_memstore::kv;
 
 #[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
@@ -15,7 +15,15 @@ mod codec;
 pub(crate) use codec::LimitedCodec;
 pub use codec::OPERATIONS_MAX;
 pub use generated::*;
-pub use openconsensus_service::proto::{Fallible as Answer, failure, Failure, BeginSessionRequest, Session, Consistency, BackupRequest, BackupPart, StatusRequest, StatusResponse, NodeStatus, NodeHealth, Fault, Latency, Queues, Membership, Member, PeerStatus, PeerError, Counters, AddMemberRequest, PromoteMembersRequest, RemoveMembersRequest, DemoteMembersRequest, MoveMemberRequest, ReplaceMemberRequest, MemberResponse, TransferRequest, TransferResponse, SnapshotRequest, SnapshotResponse, PurgeRequest, PurgeResponse, CampaignRequest, CampaignResponse, PauseRequest, ForgetLeaderRequest, ConfigRequest, ConfigResponse, DoneResponse};
+pub use openconsensus_service::proto::{
+    AddMemberRequest, BackupPart, BackupRequest, BeginSessionRequest, CampaignRequest, CampaignResponse,
+    ConfigRequest, ConfigResponse, Consistency, Counters, DemoteMembersRequest, DoneResponse, Failure,
+    Fallible as Answer, Fault, ForgetLeaderRequest, Latency, Member, MemberResponse, Membership,
+    MoveMemberRequest, NodeHealth, NodeStatus, PauseRequest, PeerError, PeerStatus, PromoteMembersRequest,
+    PurgeRequest, PurgeResponse, Queues, RemoveMembersRequest, ReplaceMemberRequest, Session,
+    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, TransferRequest, TransferResponse,
+    failure,
+};
 
 /// The schema as an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!("../proto/kv.v1.binpb");

@@ -51,7 +51,8 @@ impl Service for KvProgram {
     const DESCRIPTORS: &'static [&'static [u8]] = &[DESCRIPTORS];
 
     fn services(node: &NodeHandle<Self>) -> Services {
-        let service = KvService::with_admin(node.admin().clone(), node.reader().clone(), node.store().scan_time_max);
+        let service =
+            KvService::with_admin(node.admin().clone(), node.reader().clone(), node.store().scan_time_max);
         let server = KvServer::new(service).max_decoding_message_size(node.request_bytes_max());
         node.manage(server, &["Apply", "ApplyStream"])
     }

@@ -13,7 +13,7 @@ use openconsensus_memstore::kv::{self, Kv};
 use openconsensus_network_grpc::GrpcNetwork;
 use openconsensus_redb::kv::KvReader;
 use openconsensus_service::Program;
-use openconsensus_service::in_session;
+use openconsensus_service::proto::in_session;
 use openconsensus_service::server::failures::{IntoFailure, not_ready, refused};
 use openconsensus_service::server::outgoing::{Answers, only};
 use openconsensus_service::server::{AdminService, Held};
@@ -56,15 +56,19 @@ impl KvService {
         settings: Settings,
     ) -> Self {
         let admin = AdminService::new(KvProgram::PROFILE, raft, network, info, settings);
-Self::with_admin(Arc::new(admin), (reader, changes), scan_time_max)
-}
+        Self::with_admin(Arc::new(admin), (reader, changes), scan_time_max)
+    }
 
-pub(crate) fn with_admin(admin: Arc<AdminService<Kv>>, (reader, changes): (KvReader, Arc<Changes>), scan_time_max: Duration) -> Self {
-let scans = Scans::new(reader.clone(), admin.turns().clone(), scan_time_max);
-Self { raft: admin.raft().clone(), reader, scans, changes, admin }
-}
+    pub(crate) fn with_admin(
+        admin: Arc<AdminService<Kv>>,
+        (reader, changes): (KvReader, Arc<Changes>),
+        scan_time_max: Duration,
+    ) -> Self {
+        let scans = Scans::new(reader.clone(), admin.turns().clone(), scan_time_max);
+        Self { raft: admin.raft().clone(), reader, scans, changes, admin }
+    }
 
-/// How the requests that it serves end.
+    /// How the requests that it serves end.
     pub fn outcomes(&self) -> Outcomes {
         self.admin.outcomes().clone()
     }
@@ -115,7 +119,7 @@ async fn apply_all(
     }
     let written = match (session, no_wait) {
         (Some(session), _) => {
-            let commands = proto::in_session(session, &numbers, commands).map_err(refused)?;
+            let commands = in_session(session, &numbers, commands).map_err(refused)?;
             if no_wait { raft.try_write_many(commands).await } else { raft.write_many(commands).await }
         }
         (None, false) if commands.len() == 1 => {
@@ -170,7 +174,8 @@ impl KvProtocol for KvService {
         requests: Request<Streaming<proto::ApplyRequest>>,
     ) -> Answered<Answers<proto::ApplyResponse>> {
         let held = Held::of(requests.extensions());
-        let (raft, reserve, outcomes) = (self.raft.clone(), self.admin.info().reserve.clone(), self.admin.outcomes().clone());
+        let (raft, reserve, outcomes) =
+            (self.raft.clone(), self.admin.info().reserve.clone(), self.admin.outcomes().clone());
         Ok(Response::new(streams::answer_all(raft, reserve, requests.into_inner(), held, outcomes)))
     }
 
@@ -206,73 +211,87 @@ impl KvProtocol for KvService {
 
     async fn backup(&self, request: Request<proto::BackupRequest>) -> Answered<Self::BackupStream> {
         Ok(Response::new(self.admin.backup(request.into_inner()).await))
-}
+    }
 
-async fn checksum(&self, _: Request<proto::ChecksumRequest>) -> Answered<proto::ChecksumResponse> {
+    async fn checksum(&self, _: Request<proto::ChecksumRequest>) -> Answered<proto::ChecksumResponse> {
         let failed = |failure| proto::ChecksumResponse { failure: Some(failure), ..Default::default() };
         self.answer("checksum", self.scans.checksum().await.unwrap_or_else(failed))
     }
 
     async fn status(&self, _: Request<proto::StatusRequest>) -> Answered<proto::StatusResponse> {
- Ok(Response::new(self.admin.status().await))
-}
+        Ok(Response::new(self.admin.status().await))
+    }
 
-async fn add_member(&self, request: Request<proto::AddMemberRequest>) -> Answered<proto::MemberResponse> {
- Ok(Response::new(self.admin.add_member(request.into_inner()).await))
-}
+    async fn add_member(&self, request: Request<proto::AddMemberRequest>) -> Answered<proto::MemberResponse> {
+        Ok(Response::new(self.admin.add_member(request.into_inner()).await))
+    }
 
-async fn promote_members(&self, request: Request<proto::PromoteMembersRequest>) -> Answered<proto::MemberResponse> {
- Ok(Response::new(self.admin.promote_members(request.into_inner()).await))
-}
+    async fn promote_members(
+        &self,
+        request: Request<proto::PromoteMembersRequest>,
+    ) -> Answered<proto::MemberResponse> {
+        Ok(Response::new(self.admin.promote_members(request.into_inner()).await))
+    }
 
-async fn remove_members(&self, request: Request<proto::RemoveMembersRequest>) -> Answered<proto::MemberResponse> {
- Ok(Response::new(self.admin.remove_members(request.into_inner()).await))
-}
+    async fn remove_members(
+        &self,
+        request: Request<proto::RemoveMembersRequest>,
+    ) -> Answered<proto::MemberResponse> {
+        Ok(Response::new(self.admin.remove_members(request.into_inner()).await))
+    }
 
-async fn demote_members(&self, request: Request<proto::DemoteMembersRequest>) -> Answered<proto::MemberResponse> {
- Ok(Response::new(self.admin.demote_members(request.into_inner()).await))
-}
+    async fn demote_members(
+        &self,
+        request: Request<proto::DemoteMembersRequest>,
+    ) -> Answered<proto::MemberResponse> {
+        Ok(Response::new(self.admin.demote_members(request.into_inner()).await))
+    }
 
-async fn move_member(&self, request: Request<proto::MoveMemberRequest>) -> Answered<proto::MemberResponse> {
- Ok(Response::new(self.admin.move_member(request.into_inner()).await))
-}
+    async fn move_member(
+        &self,
+        request: Request<proto::MoveMemberRequest>,
+    ) -> Answered<proto::MemberResponse> {
+        Ok(Response::new(self.admin.move_member(request.into_inner()).await))
+    }
 
-async fn replace_member(&self, request: Request<proto::ReplaceMemberRequest>) -> Answered<proto::MemberResponse> {
- Ok(Response::new(self.admin.replace_member(request.into_inner()).await))
-}
+    async fn replace_member(
+        &self,
+        request: Request<proto::ReplaceMemberRequest>,
+    ) -> Answered<proto::MemberResponse> {
+        Ok(Response::new(self.admin.replace_member(request.into_inner()).await))
+    }
 
-async fn transfer(&self, request: Request<proto::TransferRequest>) -> Answered<proto::TransferResponse> {
- Ok(Response::new(self.admin.transfer(request.into_inner()).await))
-}
+    async fn transfer(&self, request: Request<proto::TransferRequest>) -> Answered<proto::TransferResponse> {
+        Ok(Response::new(self.admin.transfer(request.into_inner()).await))
+    }
 
-async fn snapshot(&self, _: Request<proto::SnapshotRequest>) -> Answered<proto::SnapshotResponse> {
- Ok(Response::new(self.admin.snapshot().await))
-}
+    async fn snapshot(&self, _: Request<proto::SnapshotRequest>) -> Answered<proto::SnapshotResponse> {
+        Ok(Response::new(self.admin.snapshot().await))
+    }
 
-async fn purge(&self, request: Request<proto::PurgeRequest>) -> Answered<proto::PurgeResponse> {
- Ok(Response::new(self.admin.purge(request.into_inner()).await))
-}
+    async fn purge(&self, request: Request<proto::PurgeRequest>) -> Answered<proto::PurgeResponse> {
+        Ok(Response::new(self.admin.purge(request.into_inner()).await))
+    }
 
-async fn campaign(&self, request: Request<proto::CampaignRequest>) -> Answered<proto::CampaignResponse> {
- Ok(Response::new(self.admin.campaign(request.into_inner()).await))
-}
+    async fn campaign(&self, request: Request<proto::CampaignRequest>) -> Answered<proto::CampaignResponse> {
+        Ok(Response::new(self.admin.campaign(request.into_inner()).await))
+    }
 
-async fn pause_elections(&self, request: Request<proto::PauseRequest>) -> Answered<proto::DoneResponse> {
- Ok(Response::new(self.admin.pause_elections(request.into_inner()).await))
-}
+    async fn pause_elections(&self, request: Request<proto::PauseRequest>) -> Answered<proto::DoneResponse> {
+        Ok(Response::new(self.admin.pause_elections(request.into_inner()).await))
+    }
 
-async fn pause_heartbeats(&self, request: Request<proto::PauseRequest>) -> Answered<proto::DoneResponse> {
- Ok(Response::new(self.admin.pause_heartbeats(request.into_inner()).await))
-}
+    async fn pause_heartbeats(&self, request: Request<proto::PauseRequest>) -> Answered<proto::DoneResponse> {
+        Ok(Response::new(self.admin.pause_heartbeats(request.into_inner()).await))
+    }
 
-async fn forget_leader(&self, _: Request<proto::ForgetLeaderRequest>) -> Answered<proto::DoneResponse> {
- Ok(Response::new(self.admin.forget_leader().await))
-}
+    async fn forget_leader(&self, _: Request<proto::ForgetLeaderRequest>) -> Answered<proto::DoneResponse> {
+        Ok(Response::new(self.admin.forget_leader().await))
+    }
 
-async fn config(&self, request: Request<proto::ConfigRequest>) -> Answered<proto::ConfigResponse> {
- Ok(Response::new(self.admin.config(request.into_inner()).await))
-}
-
+    async fn config(&self, request: Request<proto::ConfigRequest>) -> Answered<proto::ConfigResponse> {
+        Ok(Response::new(self.admin.config(request.into_inner()).await))
+    }
 }
 
 #[cfg(test)]
@@ -295,5 +314,4 @@ mod tests {
             assert_eq!(failure.kind(), proto::failure::Kind::Refused);
         }
     }
-
-    }
+}

@@ -65,4 +65,3 @@ impl<P: Program> ClientArgs<P> {
         self.endpoints.first().map_or("", String::as_str)
     }
 }
-

@@ -27,8 +27,8 @@ pub struct NodeArgs<P: Program> {
 impl<P: Program> NodeArgs<P> {
     async fn client(&self) -> Result<Admin> {
         let admin = self.client.admin()?;
-admin.check().await?;
-Ok(admin)
+        admin.check().await?;
+        Ok(admin)
     }
 
     fn node(&self) -> &str {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
-use crate::proto::Member;
 use crate::Program;
 use crate::process::outcome::warn;
+use crate::proto::Member;
+use clap::{Args, Subcommand};
 use serde_json::json;
 
 use crate::address::{NodeAddress, parse_address};

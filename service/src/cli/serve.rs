@@ -35,9 +35,9 @@ pub struct ServeArgs<P: Service> {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// The size of a WAL segment. There are at least two. Default: 64 MiB, or 4 MiB for a state in memory
-#[arg(long, value_name = "BYTES")]
-log_segment_bytes: Option<u64>,
-/// Maximum bytes of log to retain for lagging peers, and of a follower's unapplied log. It must exceed what is
+    #[arg(long, value_name = "BYTES")]
+    log_segment_bytes: Option<u64>,
+    /// Maximum bytes of log to retain for lagging peers, and of a follower's unapplied log. It must exceed what is
     /// written during one snapshot transfer. Default: about a quarter of the free disk space
     #[arg(long, value_name = "BYTES")]
     log_hold_bytes: Option<u64>,
@@ -130,7 +130,8 @@ impl<P: Service> ServeArgs<P> {
     ///
     /// The TLS files are invalid, or a flag needs a feature that is off.
     pub fn builder(&self, store: impl Into<P::Store>) -> Result<NodeBuilder<P>> {
-        let options = self.log_hold_bytes.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max);
+        let options =
+            self.log_hold_bytes.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max);
         let mut builder = NodeBuilder::new(store, &self.cluster, &self.data_dir, &self.listen)
             .config_args(self.config.clone())
             .node_options(options)
@@ -180,7 +181,8 @@ impl<P: Service> ServeArgs<P> {
 
     /// Prints the one line on standard output, for which scripts wait.
     fn announce(&self, node: &Node<P>) {
-        let (id, cluster, listen, address) = (node.id(), &self.cluster, node.listen_address(), node.address());
+        let (id, cluster, listen, address) =
+            (node.id(), &self.cluster, node.listen_address(), node.address());
         let dashboard = node.dashboard_address().map(|address| format!("http://{address}/"));
         let metrics = node.metrics_address().map(|address| format!("http://{address}/metrics"));
         outcome::announce(if self.json {

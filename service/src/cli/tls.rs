@@ -8,8 +8,8 @@ use clap::Args;
 
 use super::{env_name, parse_seconds};
 use crate::Program;
-use crate::tls::Tls;
 use crate::process::outcome::{Failure, Result};
+use crate::tls::Tls;
 
 /// Where the certificates are.
 #[derive(Clone, Debug, Args)]
@@ -33,8 +33,8 @@ pub struct TlsArgs<P: Program> {
         value_parser = parse_seconds
     )]
     tls_connection_seconds: Duration,
-#[arg(skip)]
-program: PhantomData<fn() -> P>,
+    #[arg(skip)]
+    program: PhantomData<fn() -> P>,
 }
 
 impl<P: Program> TlsArgs<P> {
@@ -48,7 +48,7 @@ impl<P: Program> TlsArgs<P> {
             return Ok(None);
         };
         load([cert, key, ca], cluster, optional, self.tls_connection_seconds).map(Some)
-}
+    }
 }
 
 #[cfg(feature = "tls")]

@@ -3,16 +3,16 @@
 use std::ops::Deref;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::join_all;
 use openconsensus::ClusterId;
 use prost::Message;
 use tonic::Request;
-use futures::FutureExt as _;
-use futures::future::join_all;
 
 use super::call::{Plan, Safety, Target};
 use super::{ClientError, ClientOptions, Connection, MemberChange, SnapshotTaken, millis};
-use crate::address::for_clients;
 use crate::Profile;
+use crate::address::for_clients;
 use crate::proto::{self, Fallible, Member, Membership, NodeStatus};
 
 /// How long a member may take to send its status before the client also asks through an endpoint.
@@ -88,7 +88,7 @@ impl Admin {
     /// `Unavailable` when it does not respond.
     pub async fn status(&self, endpoint: &str) -> Result<NodeStatus, ClientError> {
         let answer = self.status_at(self.plan(Target::Once(endpoint), Safety::Read)).await?;
-answer.status.ok_or_else(|| ClientError::Failed(format!("{endpoint} answered without a status")))
+        answer.status.ok_or_else(|| ClientError::Failed(format!("{endpoint} answered without a status")))
     }
 
     /// Builds a snapshot on the node at `endpoint`, without retrying. The call is idempotent, so a timeout is
@@ -99,7 +99,11 @@ answer.status.ok_or_else(|| ClientError::Failed(format!("{endpoint} answered wit
     /// `Unavailable`, or `Refused` when there is nothing to take a snapshot of.
     pub async fn snapshot(&self, endpoint: &str) -> Result<SnapshotTaken, ClientError> {
         let answer = self
-            .admin_call::<proto::SnapshotResponse>(self.plan(Target::Once(endpoint), Safety::LongRead), "Snapshot", proto::SnapshotRequest {})
+            .admin_call::<proto::SnapshotResponse>(
+                self.plan(Target::Once(endpoint), Safety::LongRead),
+                "Snapshot",
+                proto::SnapshotRequest {},
+            )
             .await?;
         Ok(SnapshotTaken { index: answer.index, term: answer.term, size_bytes: answer.size_bytes })
     }
@@ -113,7 +117,11 @@ answer.status.ok_or_else(|| ClientError::Failed(format!("{endpoint} answered wit
     /// receiving a snapshot.
     pub async fn purge(&self, endpoint: &str, upto: Option<u64>) -> Result<(u64, u64), ClientError> {
         let answer = self
-            .admin_call::<proto::PurgeResponse>(self.plan(Target::Once(endpoint), Safety::LongRead), "Purge", proto::PurgeRequest { upto })
+            .admin_call::<proto::PurgeResponse>(
+                self.plan(Target::Once(endpoint), Safety::LongRead),
+                "Purge",
+                proto::PurgeRequest { upto },
+            )
             .await?;
         Ok((answer.index, answer.term))
     }
@@ -134,8 +142,7 @@ answer.status.ok_or_else(|| ClientError::Failed(format!("{endpoint} answered wit
     /// `Unavailable` when no node responds in time.
     pub async fn any_status(&self) -> Result<NodeStatus, ClientError> {
         let plan = Plan { needs_leader: false, ..self.plan(Target::Any, Safety::Read) };
-        let answer =
-            self.status_at(plan).await?;
+        let answer = self.status_at(plan).await?;
         let mut status = answer.status.unwrap_or_default();
         if status.leader.is_none() {
             // It may have lost its data, or have been removed. Others may know more.
@@ -173,12 +180,12 @@ answer.status.ok_or_else(|| ClientError::Failed(format!("{endpoint} answered wit
     async fn proxied_status(&self, member: &Member) -> Option<NodeStatus> {
         let endpoint = self.address_for(Target::Any).filter(|endpoint| *endpoint != member.address)?;
         let mut request = Request::new(proto::StatusRequest {});
-request.metadata_mut().insert(self.profile.forward_key, for_clients(&member.address).parse().ok()?);
-let (plan, path) = (self.plan(Target::Once(&endpoint), Safety::Read), self.admin_path("Status"));
-self.unary::<proto::StatusResponse>(plan, &path, request).await.ok()?.status
-}
+        request.metadata_mut().insert(self.profile.forward_key, for_clients(&member.address).parse().ok()?);
+        let (plan, path) = (self.plan(Target::Once(&endpoint), Safety::Read), self.admin_path("Status"));
+        self.unary::<proto::StatusResponse>(plan, &path, request).await.ok()?.status
+    }
 
-pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
+    pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
         status.id == member.id && self.is_ours(status)
     }
 
@@ -205,9 +212,7 @@ pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
         let request = proto::AddMemberRequest { id, address: address.to_owned(), wait_ms: millis(wait) };
         let mut plan = self.plan(Target::Leader, Safety::Write);
         plan.timeout += wait;
-        let answer = self
-            .admin_call::<proto::MemberResponse>(plan, "AddMember", request)
-            .await?;
+        let answer = self.admin_call::<proto::MemberResponse>(plan, "AddMember", request).await?;
         Ok(MemberChange { index: answer.index, note: answer.note })
     }
 
@@ -228,9 +233,7 @@ pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
             proto::ReplaceMemberRequest { old, id, address: address.to_owned(), wait_ms: millis(wait) };
         let mut plan = self.plan(Target::Leader, Safety::Write);
         plan.timeout += wait;
-        let answer = self
-            .admin_call::<proto::MemberResponse>(plan, "ReplaceMember", request)
-            .await?;
+        let answer = self.admin_call::<proto::MemberResponse>(plan, "ReplaceMember", request).await?;
         Ok(MemberChange { index: answer.index, note: answer.note })
     }
 
@@ -241,7 +244,11 @@ pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
     /// See [`ClientError`]; `Refused` when one of them is not a learner or not a member.
     pub async fn member_promote(&self, ids: &[u64]) -> Result<MemberChange, ClientError> {
         let answer = self
-            .admin_call::<proto::MemberResponse>(self.plan(Target::Leader, Safety::Write), "PromoteMembers", proto::PromoteMembersRequest { ids: ids.to_vec() })
+            .admin_call::<proto::MemberResponse>(
+                self.plan(Target::Leader, Safety::Write),
+                "PromoteMembers",
+                proto::PromoteMembersRequest { ids: ids.to_vec() },
+            )
             .await?;
         Ok(MemberChange { index: answer.index, note: answer.note })
     }
@@ -253,7 +260,11 @@ pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
     /// See [`ClientError`]; `Refused` when one of them is not a member, or no voter would be left.
     pub async fn member_remove(&self, ids: &[u64]) -> Result<MemberChange, ClientError> {
         let answer = self
-            .admin_call::<proto::MemberResponse>(self.plan(Target::Leader, Safety::Write), "RemoveMembers", proto::RemoveMembersRequest { ids: ids.to_vec() })
+            .admin_call::<proto::MemberResponse>(
+                self.plan(Target::Leader, Safety::Write),
+                "RemoveMembers",
+                proto::RemoveMembersRequest { ids: ids.to_vec() },
+            )
             .await?;
         Ok(MemberChange { index: answer.index, note: answer.note })
     }
@@ -265,7 +276,11 @@ pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
     /// See [`ClientError`]; `Refused` when one of them is not a voter, or no voter would be left.
     pub async fn member_demote(&self, ids: &[u64]) -> Result<MemberChange, ClientError> {
         let answer = self
-            .admin_call::<proto::MemberResponse>(self.plan(Target::Leader, Safety::Write), "DemoteMembers", proto::DemoteMembersRequest { ids: ids.to_vec() })
+            .admin_call::<proto::MemberResponse>(
+                self.plan(Target::Leader, Safety::Write),
+                "DemoteMembers",
+                proto::DemoteMembersRequest { ids: ids.to_vec() },
+            )
             .await?;
         Ok(MemberChange { index: answer.index, note: answer.note })
     }
@@ -277,7 +292,11 @@ pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
     /// See [`ClientError`]; `Refused` when it is not a member, or reached there already.
     pub async fn member_move(&self, id: u64, address: &str) -> Result<MemberChange, ClientError> {
         let answer = self
-            .admin_call::<proto::MemberResponse>(self.plan(Target::Leader, Safety::Write), "MoveMember", proto::MoveMemberRequest { id, address: address.to_owned() })
+            .admin_call::<proto::MemberResponse>(
+                self.plan(Target::Leader, Safety::Write),
+                "MoveMember",
+                proto::MoveMemberRequest { id, address: address.to_owned() },
+            )
             .await?;
         Ok(MemberChange { index: answer.index, note: answer.note })
     }
@@ -303,7 +322,11 @@ pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {
 
     async fn transfer_at(&self, asked: Target<'_>, target: Option<u64>) -> Result<u64, ClientError> {
         let answer = self
-            .admin_call::<proto::TransferResponse>(self.plan(asked, Safety::Write), "Transfer", proto::TransferRequest { target })
+            .admin_call::<proto::TransferResponse>(
+                self.plan(asked, Safety::Write),
+                "Transfer",
+                proto::TransferRequest { target },
+            )
             .await?;
         self.connections.forget_leader();
         Ok(answer.leader)

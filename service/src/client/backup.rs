@@ -5,7 +5,7 @@ use super::{Admin, BackupParts, ClientError};
 use crate::proto;
 
 impl Admin {
-/// The whole state at one moment, through the node at `endpoint`, as the bytes of a file that
+    /// The whole state at one moment, through the node at `endpoint`, as the bytes of a file that
     /// [`Backup`](openconsensus_store_state::Backup) reads. It contains every write that was acknowledged before.
     ///
     /// # Errors
@@ -32,7 +32,7 @@ impl Admin {
     pub async fn backup_from_any(&self) -> Result<BackupParts, ClientError> {
         // A backup attempt may use the whole timeout, so a short call first skips the endpoints that hang.
         self.status_at(self.plan(Target::Any, Safety::Read)).await?;
-self.backup_at(Target::Any, proto::Consistency::Linearizable).await
+        self.backup_at(Target::Any, proto::Consistency::Linearizable).await
     }
 
     async fn backup_at(
@@ -42,5 +42,5 @@ self.backup_at(Target::Any, proto::Consistency::Linearizable).await
     ) -> Result<BackupParts, ClientError> {
         let request = proto::BackupRequest { consistency: consistency.into() };
         self.stream(self.plan(target, Safety::LongRead), &self.admin_path("Backup"), &request).await
-}
+    }
 }

@@ -13,9 +13,9 @@ use tonic::{Code, Status};
 
 use super::connections::Stub;
 use super::timeouts::Timeouts;
-use super::{Connection, ClientError, millis};
+use super::{ClientError, Connection, millis};
 use crate::proto::failure::Kind;
-use crate::proto::{Fallible,  Failure};
+use crate::proto::{Failure, Fallible};
 
 /// A retry is not begun when it would have less time than this (or a quarter of all, if that is less): a write that
 /// certainly has not happened must not become one of unknown outcome for want of a few milliseconds.
@@ -277,8 +277,9 @@ impl Connection {
         }
         let Ok(response) = tokio::time::timeout_at(until, send(node)).await else {
             timeouts.on_timeout(address);
-            let hint = needs_leader.then(|| format!("; `{} status` shows whether it has a leader", self.profile.name));
-let hint = hint.unwrap_or_default();
+            let hint = needs_leader
+                .then(|| format!("; `{} status` shows whether it has a leader", self.profile.name));
+            let hint = hint.unwrap_or_default();
             return open(safety, format!("no response from {address} in time{hint}"));
         };
         let metadata = response.as_ref().map_or_else(Status::metadata, tonic::Response::metadata);

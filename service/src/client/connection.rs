@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::ClientOptions;
 use super::call::{Plan, Safety, Target};
 use super::connections::{Connections, Stub};
 use super::identity::Identity;
 use super::session::CurrentSession;
-use super::ClientOptions;
 use crate::Profile;
 
 /// The link to one cluster, on which all clients are built. It finds the leader, retries, and numbers the writes of a session.
@@ -24,7 +24,7 @@ pub struct Connection {
     pub(super) session: Arc<CurrentSession>,
     pub(super) unknown_attempts: Arc<AtomicU64>,
     pub(super) options: ClientOptions,
- pub(super) profile: Profile,
+    pub(super) profile: Profile,
 }
 
 impl Connection {
@@ -37,16 +37,19 @@ impl Connection {
             identity: Arc::default(),
             session: Arc::default(),
             unknown_attempts: Arc::default(),
-            options, profile, } }
+            options,
+            profile,
+        }
+    }
 
     /// The same client, whose calls may take `timeout` each.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { options: ClientOptions { timeout, ..self.options.clone() }, ..self.clone() }
-}
+    }
 
-/// The same client, whose attempts may each take the whole timeout: for calls that no other node can serve.
+    /// The same client, whose attempts may each take the whole timeout: for calls that no other node can serve.
     #[cfg(feature = "cli")]
- pub(crate) fn without_attempt_timeout(mut self) -> Self {
+    pub(crate) fn without_attempt_timeout(mut self) -> Self {
         self.options.attempt_timeout = Duration::MAX;
         self
     }
@@ -120,4 +123,3 @@ impl Connection {
         }
     }
 }
-

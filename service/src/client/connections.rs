@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use openconsensus_network_grpc::cluster::ClusterPin;
 use openconsensus_network_grpc::Dialer;
+use openconsensus_network_grpc::cluster::ClusterPin;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tonic::codegen::InterceptedService;
@@ -31,7 +31,7 @@ pub type Stub = InterceptedService<Channel, Metadata>;
 #[derive(Clone, Debug)]
 pub struct Metadata {
     forward_key: &'static str,
-pin: ClusterPin,
+    pin: ClusterPin,
     forward: Option<AsciiMetadataValue>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Connections {
     connect_timeout: Duration,
     tls: Option<Tls>,
     dialer: Dialer,
-forward_key: &'static str,
+    forward_key: &'static str,
     state: Mutex<State>,
 }
 
@@ -84,7 +84,9 @@ impl Connections {
             endpoints,
             connect_timeout: *connect_timeout,
             tls: tls.clone(),
-            dialer, forward_key, state: Mutex::default(),
+            dialer,
+            forward_key,
+            state: Mutex::default(),
         }
     }
 
@@ -96,9 +98,9 @@ impl Connections {
     /// Whether to replace a connection that was opened at `since`, so that certificates are verified again.
     pub(super) fn is_old(&self, since: Instant) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls::connection_age_max(tls) / 2 <= since.elapsed())
-}
+    }
 
-pub(super) fn endpoints(&self) -> &[String] {
+    pub(super) fn endpoints(&self) -> &[String] {
         &self.endpoints
     }
 

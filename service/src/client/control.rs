@@ -17,7 +17,11 @@ impl Admin {
         // So that its answer comes in time.
         let wait = self.timeout() / 2;
         let answer = self
-            .admin_call::<proto::CampaignResponse>(self.plan(Target::Once(endpoint), Safety::Write), "Campaign", proto::CampaignRequest { wait_ms: millis(wait) })
+            .admin_call::<proto::CampaignResponse>(
+                self.plan(Target::Once(endpoint), Safety::Write),
+                "Campaign",
+                proto::CampaignRequest { wait_ms: millis(wait) },
+            )
             .await?;
         self.connections.forget_leader();
         Ok(answer.term)
@@ -29,7 +33,11 @@ impl Admin {
     ///
     /// `Unavailable` when it does not respond. Doing it again does no harm.
     pub async fn pause_elections(&self, endpoint: &str, pause: bool) -> Result<(), ClientError> {
-        self.admin_call::<proto::DoneResponse>(self.plan(Target::Once(endpoint), Safety::LongRead), "PauseElections", proto::PauseRequest { pause })
+        self.admin_call::<proto::DoneResponse>(
+            self.plan(Target::Once(endpoint), Safety::LongRead),
+            "PauseElections",
+            proto::PauseRequest { pause },
+        )
         .await
         .map(drop)
     }
@@ -40,7 +48,11 @@ impl Admin {
     ///
     /// `Unavailable` when it does not respond. Doing it again does no harm.
     pub async fn pause_heartbeats(&self, endpoint: &str, pause: bool) -> Result<(), ClientError> {
-        self.admin_call::<proto::DoneResponse>(self.plan(Target::Once(endpoint), Safety::LongRead), "PauseHeartbeats", proto::PauseRequest { pause })
+        self.admin_call::<proto::DoneResponse>(
+            self.plan(Target::Once(endpoint), Safety::LongRead),
+            "PauseHeartbeats",
+            proto::PauseRequest { pause },
+        )
         .await
         .map(drop)
     }
@@ -52,7 +64,11 @@ impl Admin {
     /// `Refused` when it leads itself, and where nodes use lease reads. `Unavailable` when it does not respond; doing it
     /// again does no harm.
     pub async fn forget_leader(&self, endpoint: &str) -> Result<(), ClientError> {
-        self.admin_call::<proto::DoneResponse>(self.plan(Target::Once(endpoint), Safety::LongRead), "ForgetLeader", proto::ForgetLeaderRequest {})
+        self.admin_call::<proto::DoneResponse>(
+            self.plan(Target::Once(endpoint), Safety::LongRead),
+            "ForgetLeader",
+            proto::ForgetLeaderRequest {},
+        )
         .await
         .map(drop)
     }
@@ -70,7 +86,11 @@ impl Admin {
         changes: BTreeMap<String, String>,
     ) -> Result<BTreeMap<String, String>, ClientError> {
         let answer = self
-            .admin_call::<proto::ConfigResponse>(self.plan(Target::Once(endpoint), Safety::LongRead), "Config", proto::ConfigRequest { changes })
+            .admin_call::<proto::ConfigResponse>(
+                self.plan(Target::Once(endpoint), Safety::LongRead),
+                "Config",
+                proto::ConfigRequest { changes },
+            )
             .await?;
         Ok(answer.values)
     }

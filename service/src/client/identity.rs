@@ -9,8 +9,7 @@ use openconsensus_network_grpc::cluster::{ClusterPin, format_id, id_in};
 use tokio::time::{Instant, timeout_at};
 
 use super::call::Target;
-use super::{Connection, ClientError};
-
+use super::{ClientError, Connection};
 
 /// How long the endpoint check waits after the first response, in addition to that response's latency.
 const GRACE: Duration = Duration::from_millis(250);
@@ -42,7 +41,10 @@ impl Connection {
     #[must_use]
     pub fn with_cluster_id(&self, id: ClusterId) -> Self {
         let identity = Identity { pin: ClusterPin::new(id), is_explicit: true, is_checked: true.into() };
-        Self { identity: identity.into(), ..Self::new(self.profile, self.endpoints().to_vec(), self.options.clone()) }
+        Self {
+            identity: identity.into(),
+            ..Self::new(self.profile, self.endpoints().to_vec(), self.options.clone())
+        }
     }
 
     /// The cluster id, once it is known.
@@ -97,7 +99,6 @@ impl Connection {
         Ok(())
     }
 
-    
     async fn probe<'a>(&self, address: &'a str) -> Option<(&'a str, Option<ClusterId>)> {
         let node = self.connections.node(address, ClusterPin::default(), Target::Any).await.ok()?;
         let response = self.ping(node).await.ok()?;

@@ -57,7 +57,9 @@ impl<P: Fallible + Default + Send + 'static> Parts<P> {
         Self::begin_boxed(stream.map(|messages| messages.map(|bytes| decode(bytes?)).boxed())).await
     }
 
-    async fn begin_boxed(stream: Response<BoxStream<'static, Result<P, Status>>>) -> Result<Response<Self>, Status> {
+    async fn begin_boxed(
+        stream: Response<BoxStream<'static, Result<P, Status>>>,
+    ) -> Result<Response<Self>, Status> {
         let (metadata, mut rest, extensions) = stream.into_parts();
         let first = rest.try_next().await?.unwrap_or_default();
         Ok(Response::from_parts(metadata, Self { first: Some(first), rest: rest.into() }, extensions))

@@ -90,7 +90,11 @@ impl Connection {
 }
 
 /// One attempt of a unary call.
-pub(crate) async fn send_unary(node: Stub, path: &str, request: Request<Bytes>) -> Result<Response<Bytes>, Status> {
+pub(crate) async fn send_unary(
+    node: Stub,
+    path: &str,
+    request: Request<Bytes>,
+) -> Result<Response<Bytes>, Status> {
     let (metadata, mut messages, extensions) = send(node, path, request).await?.into_parts();
     let message = messages.message().await?.ok_or_else(|| Status::internal("the response is missing"))?;
     // Reads the final status. Dropping the stream earlier would reset it.

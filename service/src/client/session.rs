@@ -3,12 +3,12 @@
 use std::num::NonZero;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tonic::{Request, Response, Status};
 use openconsensus::{NumberedWrite, SessionNumbers};
 use tokio::time::Instant;
+use tonic::{Request, Response, Status};
 
 use super::call::{Safety, Target};
-use super::{Connection, ClientError, Stub};
+use super::{ClientError, Connection, Stub};
 use crate::proto::failure::Kind;
 use crate::proto::{self, Fallible};
 
@@ -47,8 +47,9 @@ impl Connection {
             return Ok(session);
         }
         let (plan, path) = (self.plan(Target::Any, Safety::Read), self.admin_path("BeginSession"));
-let begun: proto::Session = self.unary(plan, &path, Request::new(proto::BeginSessionRequest {})).await?;
-let session = Arc::new(SessionNumbers::new(begun.into()));
+        let begun: proto::Session =
+            self.unary(plan, &path, Request::new(proto::BeginSessionRequest {})).await?;
+        let session = Arc::new(SessionNumbers::new(begun.into()));
         self.session.replace(before.as_ref(), Some(session.clone()));
         // Of several that have begun at the same time the first one is used.
         Ok(self.session.get().unwrap_or(session))
@@ -65,7 +66,7 @@ let session = Arc::new(SessionNumbers::new(begun.into()));
         F: Fn(Stub, proto::Session, Vec<u64>) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
-let deadline = Instant::now() + self.timeout();
+        let deadline = Instant::now() + self.timeout();
         // A session may have ended unnoticed. Then nothing was carried out, and another one begins.
         for _ in 0..2 {
             let client = self.until(deadline);
@@ -97,7 +98,11 @@ let deadline = Instant::now() + self.timeout();
     /// # Panics
     ///
     /// If `writes` is empty.
-    pub async fn write_numbered<R, F, Fut>(&self, writes: &[NumberedWrite<'_>], send: F) -> Result<Option<R>, ClientError>
+    pub async fn write_numbered<R, F, Fut>(
+        &self,
+        writes: &[NumberedWrite<'_>],
+        send: F,
+    ) -> Result<Option<R>, ClientError>
     where
         R: Fallible,
         F: Fn(Stub, proto::Session, Vec<u64>) -> Fut,

@@ -101,7 +101,7 @@ pub async fn cluster_status(client: &Admin, patience: Duration) -> Result<Cluste
 /// Looks among the endpoints for members that now advertise another address.
 async fn find_moved(client: &Admin, all: &mut [MemberStatus], cluster: Option<&str>) {
     let name = client.profile().name;
-let mut endpoints = client.endpoints().to_vec();
+    let mut endpoints = client.endpoints().to_vec();
     endpoints
         .retain(|endpoint| all.iter().all(|one| for_clients(&one.member.address) != for_clients(endpoint)));
     let found = join_all(endpoints.iter().map(|endpoint| client.status(endpoint))).await;
@@ -189,4 +189,3 @@ fn health_remarks(cluster: &ClusterStatus, one: &MemberStatus) -> Vec<String> {
     }
     contact.into_iter().chain(faults).collect()
 }
-

@@ -4,8 +4,6 @@ use serde::Serialize;
 
 use crate::client::status::{ClusterStatus, remarks};
 
-
-
 /// Words of a remark, and the rule for the same matter. What is most urgent comes first.
 const RULES: [(&str, &str); 5] = [
     ("no leader has responded", "NoLeader"),
@@ -64,7 +62,8 @@ mod tests {
             assert!(sources.iter().any(|source| source.contains(words)), "nobody says {words:?}");
         }
         let alerts = crate::alerts::rules(&crate::Profile::default());
-for (_, rule) in RULES { let advice = advice(&alerts, rule).unwrap_or_else(|| panic!("no rule {rule}"));
+        for (_, rule) in RULES {
+            let advice = advice(&alerts, rule).unwrap_or_else(|| panic!("no rule {rule}"));
             assert!(advice.ends_with('.') && !advice.contains("{{"), "{rule}: {advice}");
         }
     }

@@ -32,7 +32,12 @@ impl<P: Service> NodeBuilder<P> {
     /// As [`Node::builder`], for a store that has no default or other options.
     ///
     /// `address` is `host:port`, or `host:port/host:port` to give clients a separate port.
-    pub fn new(store: impl Into<P::Store>, cluster: impl Into<String>, data_dir: impl Into<PathBuf>, address: impl Into<String>) -> Self {
+    pub fn new(
+        store: impl Into<P::Store>,
+        cluster: impl Into<String>,
+        data_dir: impl Into<PathBuf>,
+        address: impl Into<String>,
+    ) -> Self {
         Self {
             plan: Plan::new(P::PROFILE, cluster.into(), data_dir.into(), address.into()),
             store: Arc::new(store.into()),

@@ -4,10 +4,10 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::NodeTypes;
 use crate::metrics::Scrape;
+use crate::tls::Tls;
 use hyper::StatusCode;
 use openconsensus::Raft;
 use openconsensus::export::MetricsExporter;
-use crate::tls::Tls;
 use serde_json::json;
 
 use super::readiness::Health;

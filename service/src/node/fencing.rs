@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::process::atomic_file::AtomicFile;
+use crate::tls::Tls;
 use futures::future::join_all;
 use openconsensus::ClusterId;
-use crate::tls::Tls;
 use openconsensus_network_grpc::cluster::{self, ClusterGuard, format_id, id_in, parse_id};
 use tokio::net::TcpStream;
 
@@ -30,7 +30,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Targets {
     path: PathBuf,
     /// The cluster id and address of each.
-pub nodes: BTreeSet<(ClusterId, String)>,
+    pub nodes: BTreeSet<(ClusterId, String)>,
 }
 
 impl Targets {
@@ -51,7 +51,7 @@ impl Targets {
     }
 
     /// Saves the list in `data_dir`.
-pub fn save_in(&self, data_dir: &Path) -> io::Result<()> {
+    pub fn save_in(&self, data_dir: &Path) -> io::Result<()> {
         let lines = self.nodes.iter().map(|(id, address)| format!("{} {address}\n", format_id(*id)));
         write(&data_dir.join(TARGETS), &lines.collect::<String>())
     }

@@ -70,7 +70,12 @@ impl<P: Service> NodeHandle<P> {
     /// [`Held::take`](crate::server::Held::take), or it blocks the node's other large requests.
     pub fn manage<S>(&self, service: S, leader_only: &'static [&'static str]) -> Services
     where
-        S: tonic::codegen::Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>,
+        S: tonic::codegen::Service<
+                Request<Body>,
+                Response = Response<Body>,
+                Error = Infallible,
+                Future: Send,
+            >,
         S: NamedService + Clone + Send + Sync + 'static,
     {
         let limited = self.0.intake.clone().before(service);

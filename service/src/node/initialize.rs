@@ -2,13 +2,17 @@
 
 use openconsensus::{InitializeError, JoinError, Raft};
 
-use crate::NodeTypes;
 use super::plan::{Origin, Plan, check_own_entry};
+use crate::NodeTypes;
 use crate::address::NodeList;
 use crate::process::outcome::{Failure, Result};
 
 /// The list to bootstrap from, if the node is empty and has one. Otherwise it logs what the node waits for.
-pub(super) fn members_to_bootstrap<C: NodeTypes>(raft: &Raft<C>, address: &str, plan: &Plan) -> Result<Option<NodeList>> {
+pub(super) fn members_to_bootstrap<C: NodeTypes>(
+    raft: &Raft<C>,
+    address: &str,
+    plan: &Plan,
+) -> Result<Option<NodeList>> {
     let (id, metrics) = (raft.id(), raft.metrics().latest());
     if metrics.last.index != 0 {
         match metrics.membership.membership.node(id) {
@@ -22,8 +26,12 @@ pub(super) fn members_to_bootstrap<C: NodeTypes>(raft: &Raft<C>, address: &str, 
     }
     match &plan.origin {
         Origin::First(list) => return check_own_entry(id, Some(address), list).map(|()| Some(list.clone())),
-        Origin::Joins => tracing::info!("waiting to be added: {} member add {id}={address}", plan.profile.name),
-        Origin::Restarts => tracing::warn!("the log is empty: waiting for a leader that has node {id} as a member"),
+        Origin::Joins => {
+            tracing::info!("waiting to be added: {} member add {id}={address}", plan.profile.name)
+        }
+        Origin::Restarts => {
+            tracing::warn!("the log is empty: waiting for a leader that has node {id} as a member")
+        }
     }
     Ok(None)
 }

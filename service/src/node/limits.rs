@@ -1,10 +1,9 @@
 //! What clients may take of a node, so that it goes on for all others and for its peers.
 
-
 use openconsensus_network_grpc::GrpcConfig;
 
-use super::plan::Plan;
 use super::files;
+use super::plan::Plan;
 use crate::process::outcome::{Failure, Result};
 use crate::server::Intake;
 
@@ -15,12 +14,11 @@ pub(super) struct Limits {
     request_bytes: usize,
     /// The most bytes of one request.
     pub(super) request_bytes_max: usize,
-    
 }
 
 impl Limits {
     pub(super) fn new(plan: &Plan) -> Result<Self> {
-let config = &plan.config;
+        let config = &plan.config;
         // Twice the limit of a command: one that is over it is refused with the numbers, not cut off by the transport.
         let one = config.command_bytes_max.saturating_mul(2).saturating_add(1 << 20);
         if plan.request_bytes < one.saturating_mul(2) {
@@ -37,7 +35,6 @@ let config = &plan.config;
             client_connections: plan.client_connections,
             request_bytes: bytes(plan.request_bytes),
             request_bytes_max: bytes(one),
-            
         })
     }
 

@@ -87,7 +87,10 @@ impl Plan {
     }
 
     /// Returns the node id, and the advertised address unless that depends on the bound port.
-    pub(super) fn check(&self, has_store: impl FnOnce(&Path) -> Result<bool>) -> Result<(u64, Option<String>)> {
+    pub(super) fn check(
+        &self,
+        has_store: impl FnOnce(&Path) -> Result<bool>,
+    ) -> Result<(u64, Option<String>)> {
         self.config.clone().validate().map_err(|error| Failure::usage(format!("configuration: {error}")))?;
         if self.cluster.is_empty() {
             return Err(Failure::usage("--cluster is empty: give the cluster a name"));
@@ -170,3 +173,5 @@ pub(super) fn check_own_entry(id: u64, advertise: Option<&str>, list: &NodeList)
     }
 }
 
+#[cfg(all(test, feature = "cli", feature = "snapshot-store"))]
+mod tests;

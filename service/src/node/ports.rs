@@ -1,14 +1,14 @@
 //! The ports and connections of a node, with TLS or without.
 
-use openconsensus::EntryCodec;
 use futures::future::join_all;
+use openconsensus::EntryCodec;
 use openconsensus_network_grpc::{self as grpc, GrpcConfig, GrpcNetwork, GrpcServer, GrpcService, Services};
 
-use crate::tls;
-use crate::NodeTypes;
 use super::plan::Plan;
+use crate::NodeTypes;
 use crate::address;
 use crate::process::outcome::{Failure, Result};
+use crate::tls;
 
 /// The flow-control window on a port without peers. A connection buffers twice as much.
 const CLIENT_WINDOW_BYTES: u64 = 4 << 20;
@@ -49,7 +49,12 @@ impl Ports {
     }
 
     /// Serves peers, and clients with `services`.
-    pub(super) fn serve<C: NodeTypes, K: EntryCodec<C>>(self, config: &GrpcConfig, service: GrpcService<C, K>, services: Services) -> Serving {
+    pub(super) fn serve<C: NodeTypes, K: EntryCodec<C>>(
+        self,
+        config: &GrpcConfig,
+        service: GrpcService<C, K>,
+        services: Services,
+    ) -> Serving {
         let servers = match self.clients {
             None => vec![self.peers.serve(service, Some(services))],
             Some(clients) => {
@@ -81,7 +86,8 @@ async fn bind(address: &str, plan: &Plan) -> Result<GrpcServer> {
         return Err(Failure::usage(format!(
             "other machines can reach {address}, and without TLS any client there controls the cluster: give \
              --tls-cert, --tls-key and --tls-ca (`{} certs` makes some to try it out) and not --tls-optional, or say \
-             --insecure where the network is trusted", plan.profile.name
+             --insecure where the network is trusted",
+            plan.profile.name
         )));
     }
     Ok(match &plan.tls {
@@ -91,12 +97,16 @@ async fn bind(address: &str, plan: &Plan) -> Result<GrpcServer> {
 }
 
 /// The way to the peers.
-pub(super) fn network<C: NodeTypes, K: EntryCodec<C>>(plan: &Plan, id: u64, config: GrpcConfig) -> Result<GrpcNetwork<C, K>> {
-let network = match &plan.tls {
-Some(tls) => tls::secure_network(config, tls, id)?,
-None => GrpcNetwork::new(config, id).map_err(Failure::refused)?,
-};
-let overrides = plan.peer_via.0.clone();
+pub(super) fn network<C: NodeTypes, K: EntryCodec<C>>(
+    plan: &Plan,
+    id: u64,
+    config: GrpcConfig,
+) -> Result<GrpcNetwork<C, K>> {
+    let network = match &plan.tls {
+        Some(tls) => tls::secure_network(config, tls, id)?,
+        None => GrpcNetwork::new(config, id).map_err(Failure::refused)?,
+    };
+    let overrides = plan.peer_via.0.clone();
     let resolve = move |peer, _: &str| overrides.get(&peer).map(|via| address::split(via).0.to_owned());
     Ok(network.with_resolver(resolve))
 }

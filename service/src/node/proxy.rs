@@ -16,13 +16,13 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 use tonic::transport::Channel;
 
-use crate::Profile;
-use crate::proto::{ADMIN_SERVICE, FORWARD_KEY};
-use crate::server::LEADER_ONLY;
-use crate::NodeTypes;
 use super::plan::Plan;
+use crate::NodeTypes;
+use crate::Profile;
 use crate::address::{NodeList, for_clients, split};
 use crate::client::{Connections, describe, is_not_sent};
+use crate::proto::{ADMIN_SERVICE, FORWARD_KEY};
+use crate::server::LEADER_ONLY;
 
 /// Wraps a client service, and acts on requests with the metadata [`FORWARD_KEY`].
 #[derive(Clone)]
@@ -96,18 +96,19 @@ impl<C: NodeTypes> Upstream<C> {
 
     /// The member to forward `request` to, if any. Removes the forwarding metadata, so a request takes one hop at most.
     fn route(&self, request: &mut http::Request<Body>, leader_only: &[&str]) -> Option<String> {
-let [standard, own] = [FORWARD_KEY, self.profile.forward_key].map(|key| request.headers_mut().remove(key));
-let wanted = standard.or(own)?;
+        let [standard, own] =
+            [FORWARD_KEY, self.profile.forward_key].map(|key| request.headers_mut().remove(key));
+        let wanted = standard.or(own)?;
         let metrics = self.raft.metrics().latest();
         let membership = &metrics.membership.membership;
         let (id, address) = membership.nodes().iter().find(|(id, address)| {
             wanted == for_clients(address) || wanted == "leader" && metrics.leader == Some(**id)
         })?;
         let (service, method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
-let is_admin = [ADMIN_SERVICE, self.profile.admin_service].contains(&service);
-let needs_leader = leader_only.contains(&method) || is_admin && LEADER_ONLY.contains(&method);
-let is_eligible = is_admin && method == "Status" || needs_leader && metrics.leader == Some(*id);
-if *id == metrics.id || !is_eligible {
+        let is_admin = [ADMIN_SERVICE, self.profile.admin_service].contains(&service);
+        let needs_leader = leader_only.contains(&method) || is_admin && LEADER_ONLY.contains(&method);
+        let is_eligible = is_admin && method == "Status" || needs_leader && metrics.leader == Some(*id);
+        if *id == metrics.id || !is_eligible {
             return None;
         }
         request.headers_mut().insert(CLUSTER_ID_KEY, format_id(membership.cluster()).parse().ok()?);

@@ -3,8 +3,8 @@
 use crate::NodeTypes;
 use std::time::Duration;
 
-use openconsensus::Raft;
 use crate::tls::Tls;
+use openconsensus::Raft;
 use serde::Serialize;
 
 /// A healthy node confirms a read in one or two round trips.

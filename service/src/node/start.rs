@@ -21,7 +21,9 @@ use super::ports::{self, Ports};
 use super::proxy::Upstream;
 use super::readiness::Health;
 use super::usage::Usage;
-use super::{Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, compare, fencing, initialize, leader};
+use super::{
+    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, compare, fencing, initialize, leader,
+};
 use crate::grpc::add_standard_services;
 use crate::grpc::raw::RawServer;
 use crate::http::{Port, Telling};
@@ -50,7 +52,8 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let raft = started.await.map_err(start_failure)?;
 
     let info = node_info(plan, address, reserve);
-    let admin = AdminService::new(P::PROFILE, raft.clone(), network.clone(), info.clone(), builder.settings());
+    let admin =
+        AdminService::new(P::PROFILE, raft.clone(), network.clone(), info.clone(), builder.settings());
     let usage = Usage::new(P::PROFILE, info, Box::new(network.clone()), admin.outcomes().clone());
     let handle = NodeHandle::<P>(Arc::new(Parts {
         store: builder.store.clone(),
@@ -86,8 +89,9 @@ async fn open<S: Store>(store: Arc<S>, plan: &Plan, id: u64) -> Result<(Opened<S
     let (dir, identity) = (plan.data_dir.clone(), Identity::new(&plan.cluster, id));
     let (reserve_bytes, segment_bytes) = (plan.disk_reserve_bytes, plan.log_segment_bytes);
     let opened = tokio::task::spawn_blocking(move || {
-        let no_reserve =
-            |error: io::Error| Failure::refused(format!("cannot reserve disk space in {}: {error}", dir.display()));
+        let no_reserve = |error: io::Error| {
+            Failure::refused(format!("cannot reserve disk space in {}: {error}", dir.display()))
+        };
         files::create_dir(&dir).map_err(Failure::refused)?;
         // Before the stores: on a full disk, the reserve is the only space that they can get.
         let reserve = Reserve::open_deferred(&dir, reserve_bytes).map_err(no_reserve)?;
@@ -119,7 +123,11 @@ fn start_failure(error: StartError) -> Failure {
 }
 
 /// The services of the client port.
-fn client_services<P: Service>(builder: &NodeBuilder<P>, node: &NodeHandle<P>, tasks: &mut Tasks) -> Services {
+fn client_services<P: Service>(
+    builder: &NodeBuilder<P>,
+    node: &NodeHandle<P>,
+    tasks: &mut Tasks,
+) -> Services {
     let plan = &builder.plan;
     let admin = node.manage(RawServer::new(node.admin().clone(), node.request_bytes_max()), &[]);
     let own = builder.services.iter().map(|services| services(node));
@@ -130,9 +138,10 @@ fn client_services<P: Service>(builder: &NodeBuilder<P>, node: &NodeHandle<P>, t
     let (fence_service, fenced) = guard.fence_service();
     let data_dir = plan.data_dir.clone();
     tasks.spawn(fenced.map(move |successor| Err(fencing::mark_fenced(&data_dir, successor))));
-    let mut services = services.intercept(move |request, next| guard.protect(next).call(request)).with(fence_service);
+    let mut services =
+        services.intercept(move |request, next| guard.protect(next).call(request)).with(fence_service);
     if plan.require_admin {
-        services = services.intercept(|request, mut next| match access::check(&P::PROFILE, &request) {
+        services = services.intercept(|request, next| match access::check(&P::PROFILE, &request) {
             Ok(()) => next.call(request),
             Err(status) => ready(Ok(status.into_http())).boxed(),
         });
@@ -144,7 +153,12 @@ fn client_services<P: Service>(builder: &NodeBuilder<P>, node: &NodeHandle<P>, t
     add_standard_services(services, names, &descriptors, Arc::new(is_ready))
 }
 
-fn spawn_tasks<P: Service>(builder: &NodeBuilder<P>, node: &NodeHandle<P>, targets: fencing::Targets, tasks: &mut Tasks) -> Result<()> {
+fn spawn_tasks<P: Service>(
+    builder: &NodeBuilder<P>,
+    node: &NodeHandle<P>,
+    targets: fencing::Targets,
+    tasks: &mut Tasks,
+) -> Result<()> {
     let (plan, raft) = (&builder.plan, node.raft().clone());
     if let Some(members) = initialize::members_to_bootstrap(&raft, node.address(), plan)? {
         let raft = raft.clone();
@@ -159,7 +173,12 @@ fn spawn_tasks<P: Service>(builder: &NodeBuilder<P>, node: &NodeHandle<P>, targe
 }
 
 #[cfg(feature = "dashboard")]
-fn serve_dashboard<P: Service>(port: Port, plan: &Plan, node: &NodeHandle<P>, tasks: &mut Tasks) -> Result<Telling> {
+fn serve_dashboard<P: Service>(
+    port: Port,
+    plan: &Plan,
+    node: &NodeHandle<P>,
+    tasks: &mut Tasks,
+) -> Result<Telling> {
     use crate::dashboard::{Dashboard, Timeline};
 
     let timeline = Arc::new(Timeline::default());

@@ -4,8 +4,8 @@ use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::Profile;
-use crate::tls::TlsStatus;
 use crate::metrics::Scrape;
+use crate::tls::TlsStatus;
 
 use openconsensus_store_common::reserve::Room;
 
@@ -13,14 +13,19 @@ use crate::server::{DiskBytes, NetworkStatus, NodeInfo, Outcomes};
 
 /// Where it is read from.
 pub(super) struct Usage {
-profile: Profile,
+    profile: Profile,
     info: NodeInfo,
     network: Box<dyn NetworkStatus>,
     outcomes: Outcomes,
 }
 
 impl Usage {
-    pub(super) fn new(profile: Profile, info: NodeInfo, network: Box<dyn NetworkStatus>, outcomes: Outcomes) -> Self {
+    pub(super) fn new(
+        profile: Profile,
+        info: NodeInfo,
+        network: Box<dyn NetworkStatus>,
+        outcomes: Outcomes,
+    ) -> Self {
         Self { profile, info, network, outcomes }
     }
 
@@ -36,12 +41,18 @@ impl Usage {
         scrape.gauge(&self.name("build_info"), "1, with the version of the program", &version, 1.0);
         let DiskBytes { log, state, snapshots, free } = disk;
         for (part, bytes) in [("log", log), ("state", state), ("snapshots", snapshots)] {
-            scrape.gauge(&self.name("disk_bytes"), "Size of the node's files", &[label, ("part", part)], bytes as f64);
+            scrape.gauge(
+                &self.name("disk_bytes"),
+                "Size of the node's files",
+                &[label, ("part", part)],
+                bytes as f64,
+            );
         }
         let is_in_use = self.info.reserve.room() != Room::Enough;
         let gauges = [
             (self.name("disk_free_bytes"), "Free disk space, excluding the reserve", free),
-            (self.name("disk_reserve_in_use"),
+            (
+                self.name("disk_reserve_in_use"),
                 "1 while the disk is nearly full and the node stores no more data, else 0",
                 Some(is_in_use.into()),
             ),
@@ -55,31 +66,36 @@ impl Usage {
             &[label],
             self.network.refused_calls().count as f64,
         );
-        self.outcomes.add_to(scrape, node); }
+        self.outcomes.add_to(scrape, node);
+    }
 
-fn name(&self, suffix: &str) -> String {
-format!("{}_{suffix}", self.profile.prefix())
-}
+    fn name(&self, suffix: &str) -> String {
+        format!("{}_{suffix}", self.profile.prefix())
+    }
 
-
-/// Adds the gauges of a node with TLS.
-pub(super) fn add_tls(&self, scrape: &mut Scrape, node: u64, status: &TlsStatus) {
-    let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let has_failed = status.error.is_some() || status.reload_error.is_some();
-    let gauges = [
-        (self.name("tls_certificate_expiry_timestamp_seconds"),
-            "When the node's certificate expires",
-            Some(seconds(status.certificate_expires)),
-        ),
-        (self.name("tls_ca_expiry_timestamp_seconds"), "When its CA expires", status.ca_expires.map(seconds)),
-        (self.name("tls_reload_failed"),
-            "1 while a TLS file is invalid, expired or revoked, else 0",
-            Some(has_failed.into()),
-        ),
-    ];
-    add_gauges(scrape, node, &gauges);
-}
-
+    /// Adds the gauges of a node with TLS.
+    pub(super) fn add_tls(&self, scrape: &mut Scrape, node: u64, status: &TlsStatus) {
+        let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let has_failed = status.error.is_some() || status.reload_error.is_some();
+        let gauges = [
+            (
+                self.name("tls_certificate_expiry_timestamp_seconds"),
+                "When the node's certificate expires",
+                Some(seconds(status.certificate_expires)),
+            ),
+            (
+                self.name("tls_ca_expiry_timestamp_seconds"),
+                "When its CA expires",
+                status.ca_expires.map(seconds),
+            ),
+            (
+                self.name("tls_reload_failed"),
+                "1 while a TLS file is invalid, expired or revoked, else 0",
+                Some(has_failed.into()),
+            ),
+        ];
+        add_gauges(scrape, node, &gauges);
+    }
 }
 
 /// Adds each (name, help, value) whose value is known.

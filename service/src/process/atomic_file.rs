@@ -99,7 +99,7 @@ impl Drop for AtomicFile {
 }
 
 /// These links look like regular files if the descriptor is redirected to one, and a rename would replace the link.
-pub(crate) fn is_descriptor(path: &Path) -> bool {
+pub fn is_descriptor(path: &Path) -> bool {
     let is_named = |path: &Path| {
         ["/dev/stdin", "/dev/stdout", "/dev/stderr", "/dev/fd", "/proc/self/fd"]
             .iter()

@@ -21,10 +21,35 @@ use crate::tls::Tls;
 use crate::{NodeTypes, Profile};
 
 /// The methods that only the leader serves, and that a follower may therefore proxy.
-pub(crate) const LEADER_ONLY: &[&str] = &["AddMember", "PromoteMembers", "RemoveMembers", "DemoteMembers", "MoveMember", "ReplaceMember", "Compare"];
+pub(crate) const LEADER_ONLY: &[&str] = &[
+    "AddMember",
+    "PromoteMembers",
+    "RemoveMembers",
+    "DemoteMembers",
+    "MoveMember",
+    "ReplaceMember",
+    "Compare",
+];
 
 /// The methods that may need an admin certificate: all but `BeginSession` and `Status`.
-pub(super) const RESTRICTED: &[&str] = &["Backup", "Compare", "AddMember", "PromoteMembers", "RemoveMembers", "DemoteMembers", "MoveMember", "ReplaceMember", "Transfer", "Snapshot", "Purge", "Campaign", "PauseElections", "PauseHeartbeats", "ForgetLeader", "Config"];
+pub(super) const RESTRICTED: &[&str] = &[
+    "Backup",
+    "Compare",
+    "AddMember",
+    "PromoteMembers",
+    "RemoveMembers",
+    "DemoteMembers",
+    "MoveMember",
+    "ReplaceMember",
+    "Transfer",
+    "Snapshot",
+    "Purge",
+    "Campaign",
+    "PauseElections",
+    "PauseHeartbeats",
+    "ForgetLeader",
+    "Config",
+];
 
 /// The part of the peer network that status and metrics report, without its codec.
 pub(crate) trait NetworkStatus: Send + Sync {
@@ -62,7 +87,13 @@ impl<C: NodeTypes> AdminService<C> {
     /// # Panics
     ///
     /// Outside a tokio runtime.
-    pub fn new<K: EntryCodec<C>>(profile: Profile, raft: Raft<C>, network: GrpcNetwork<C, K>, info: NodeInfo, settings: Settings) -> Self {
+    pub fn new<K: EntryCodec<C>>(
+        profile: Profile,
+        raft: Raft<C>,
+        network: GrpcNetwork<C, K>,
+        info: NodeInfo,
+        settings: Settings,
+    ) -> Self {
         Self {
             health: HealthTracker::start(raft.metrics()),
             profile,
@@ -266,21 +297,21 @@ impl<C: NodeTypes> Methods for AdminService<C> {
             "BeginSession" => unary(&self.begin_session()),
             "Backup" => streaming(self.backup(decode(request)?).await),
             "Compare" => unary(&self.compare(decode(request)?).await),
-"Status" => unary(&self.status().await),
-"AddMember" => unary(&self.add_member(decode(request)?).await),
-"PromoteMembers" => unary(&self.promote_members(decode(request)?).await),
-"RemoveMembers" => unary(&self.remove_members(decode(request)?).await),
-"DemoteMembers" => unary(&self.demote_members(decode(request)?).await),
-"MoveMember" => unary(&self.move_member(decode(request)?).await),
-"ReplaceMember" => unary(&self.replace_member(decode(request)?).await),
-"Transfer" => unary(&self.transfer(decode(request)?).await),
-"Snapshot" => unary(&self.snapshot().await),
-"Purge" => unary(&self.purge(decode(request)?).await),
-"Campaign" => unary(&self.campaign(decode(request)?).await),
-"PauseElections" => unary(&self.pause_elections(decode(request)?).await),
-"PauseHeartbeats" => unary(&self.pause_heartbeats(decode(request)?).await),
-"ForgetLeader" => unary(&self.forget_leader().await),
-"Config" => unary(&self.config(decode(request)?).await),
+            "Status" => unary(&self.status().await),
+            "AddMember" => unary(&self.add_member(decode(request)?).await),
+            "PromoteMembers" => unary(&self.promote_members(decode(request)?).await),
+            "RemoveMembers" => unary(&self.remove_members(decode(request)?).await),
+            "DemoteMembers" => unary(&self.demote_members(decode(request)?).await),
+            "MoveMember" => unary(&self.move_member(decode(request)?).await),
+            "ReplaceMember" => unary(&self.replace_member(decode(request)?).await),
+            "Transfer" => unary(&self.transfer(decode(request)?).await),
+            "Snapshot" => unary(&self.snapshot().await),
+            "Purge" => unary(&self.purge(decode(request)?).await),
+            "Campaign" => unary(&self.campaign(decode(request)?).await),
+            "PauseElections" => unary(&self.pause_elections(decode(request)?).await),
+            "PauseHeartbeats" => unary(&self.pause_heartbeats(decode(request)?).await),
+            "ForgetLeader" => unary(&self.forget_leader().await),
+            "Config" => unary(&self.config(decode(request)?).await),
             _ => return Err(unknown_method(method)),
         })
     }
@@ -293,17 +324,17 @@ impl<C: NodeTypes> fmt::Debug for AdminService<C> {
 }
 
 fn member_response<C: NodeTypes>(changed: Result<LogId, ChangeMembershipError<C>>) -> proto::MemberResponse {
-        match changed {
-            Ok(log_id) => proto::MemberResponse { index: log_id.index, ..Default::default() },
-            // It was added, which is what was asked for first.
-            Err(error @ ChangeMembershipError::StillCatchingUp { .. }) => {
-                proto::MemberResponse { note: Some(error.to_string()), ..Default::default() }
-            }
-            Err(error) => proto::MemberResponse { failure: Some(error.into_failure()), ..Default::default() },
+    match changed {
+        Ok(log_id) => proto::MemberResponse { index: log_id.index, ..Default::default() },
+        // It was added, which is what was asked for first.
+        Err(error @ ChangeMembershipError::StillCatchingUp { .. }) => {
+            proto::MemberResponse { note: Some(error.to_string()), ..Default::default() }
         }
+        Err(error) => proto::MemberResponse { failure: Some(error.into_failure()), ..Default::default() },
     }
+}
 
-    fn check_address(address: &str) -> Result<(), Failure> {
+fn check_address(address: &str) -> Result<(), Failure> {
     parse_reachable(address).map(drop).map_err(refused)
 }
 

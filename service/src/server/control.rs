@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use openconsensus::{LogId, PurgeError, Raft, RaftMetrics, RoleName, WaitError};
 
-use crate::NodeTypes;
 use super::failures::{IntoFailure, failed, refused};
+use crate::NodeTypes;
 use crate::proto::{CompareResponse, Failure, ReplicaDigest};
 
 /// A node notices in a moment what it was told; a node that does not has other troubles.
@@ -75,7 +75,10 @@ pub(super) async fn pause_heartbeats<C: NodeTypes>(raft: &Raft<C>, pause: bool) 
     noticed(raft, |metrics| metrics.heartbeats_paused == pause).await
 }
 
-async fn noticed<C: NodeTypes>(raft: &Raft<C>, is_true: impl Fn(&RaftMetrics<C>) -> bool) -> Result<(), Failure> {
+async fn noticed<C: NodeTypes>(
+    raft: &Raft<C>,
+    is_true: impl Fn(&RaftMetrics<C>) -> bool,
+) -> Result<(), Failure> {
     match raft.wait(NOTICED_WITHIN).until("the node to notice", is_true).await {
         Ok(_) => Ok(()),
         Err(WaitError::Fatal(fatal)) => Err(fatal.into_failure()),
@@ -84,7 +87,10 @@ async fn noticed<C: NodeTypes>(raft: &Raft<C>, is_true: impl Fn(&RaftMetrics<C>)
 }
 
 /// Compares the states of all members.
-pub(super) async fn compare<C: NodeTypes>(raft: &Raft<C>, wait: Duration) -> Result<CompareResponse, Failure> {
+pub(super) async fn compare<C: NodeTypes>(
+    raft: &Raft<C>,
+    wait: Duration,
+) -> Result<CompareResponse, Failure> {
     let comparison = raft.compare_replicas(wait).await.map_err(IntoFailure::into_failure)?;
     let diverged = comparison.diverged();
     let replicas = comparison.digests.iter().map(|(id, digest)| ReplicaDigest {
@@ -93,5 +99,10 @@ pub(super) async fn compare<C: NodeTypes>(raft: &Raft<C>, wait: Duration) -> Res
         error: digest.as_ref().err().map(ToString::to_string),
         diverged: diverged.contains(id),
     });
-    Ok(CompareResponse { failure: None, index: comparison.index, replicas: replicas.collect(), summary: comparison.to_string() })
+    Ok(CompareResponse {
+        failure: None,
+        index: comparison.index,
+        replicas: replicas.collect(),
+        summary: comparison.to_string(),
+    })
 }

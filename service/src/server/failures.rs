@@ -1,8 +1,8 @@
 //! What each error means to a client. The kind says what it may do next.
 
 use openconsensus::{
-    ChangeMembershipError, CompareError, Fatal, ForgetLeaderError, JoinError, LeaderHint, PurgeError, ReadError,
-    SnapshotError, TransferError, WriteError,
+    ChangeMembershipError, CompareError, Fatal, ForgetLeaderError, JoinError, LeaderHint, PurgeError,
+    ReadError, SnapshotError, TransferError, WriteError,
 };
 
 use crate::NodeTypes;
@@ -41,7 +41,7 @@ fn failure<C: NodeTypes>(kind: Kind, text: impl ToString, leader: Option<&Leader
 /// An error that turns into a [`Failure`].
 pub trait IntoFailure {
     /// Keeps the text and the leader hint, and chooses the kind.
-fn into_failure(self) -> Failure;
+    fn into_failure(self) -> Failure;
 }
 
 impl<C: NodeTypes> IntoFailure for WriteError<C> {

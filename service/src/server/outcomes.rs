@@ -7,7 +7,7 @@ use crate::Profile;
 use crate::metrics::Scrape;
 
 use crate::proto::failure::Kind;
-use crate::proto::{Fallible, Failure};
+use crate::proto::{Failure, Fallible};
 
 /// Counts answers since the start of the node. Clones count together.
 #[derive(Clone, Debug, Default)]

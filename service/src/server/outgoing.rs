@@ -60,4 +60,3 @@ pub fn only<T>(answer: T) -> Answers<T> {
     outgoing.end_with(Ok(answer));
     answers
 }
-

@@ -6,20 +6,22 @@ use std::time::Duration;
 
 use openconsensus::{ClusterId, Histograms, PeerMetrics, RaftMetrics, RoleName, Standing, Stranger};
 use openconsensus_network_grpc::RefusedCalls;
-use openconsensus_store_state::StoreKind;
 use openconsensus_store_common::reserve::{Reserve, Room};
 use openconsensus_store_common::room::free_bytes;
+use openconsensus_store_state::StoreKind;
 
-use crate::NodeTypes;
 use super::{NetworkStatus, NodeInfo};
+use crate::NodeTypes;
 use crate::Profile;
-use crate::tls::Tls;
 use crate::proto::{Counters, Latency, Member, Membership, NodeStatus, PeerError, PeerStatus, Queues};
+use crate::tls::Tls;
 
 /// Everything but the health, which [`HealthTracker`](super::health::HealthTracker) adds.
 pub(super) fn node_status<C: NodeTypes>(
     metrics: &RaftMetrics<C>,
-    info: &NodeInfo, profile: &Profile, network: &dyn NetworkStatus,
+    info: &NodeInfo,
+    profile: &Profile,
+    network: &dyn NetworkStatus,
     disk: DiskBytes,
 ) -> NodeStatus {
     NodeStatus {
@@ -64,7 +66,11 @@ pub(super) fn node_status<C: NodeTypes>(
 }
 
 /// What an operator should know of a node beside its numbers.
-fn conditions<C: NodeTypes>(metrics: &RaftMetrics<C>, reserve: &Reserve, network: &dyn NetworkStatus) -> Vec<String> {
+fn conditions<C: NodeTypes>(
+    metrics: &RaftMetrics<C>,
+    reserve: &Reserve,
+    network: &dyn NetworkStatus,
+) -> Vec<String> {
     let conditions = [
         (metrics.elections_paused, "its elections are paused"),
         (metrics.heartbeats_paused, "its heartbeats are paused"),
@@ -296,7 +302,8 @@ impl DiskBytes {
 }
 
 /// The file or directory that holds the state, for each supplied store.
-pub(crate) const STATE_MARKERS: [&str; 3] = [StoreKind::Redb.marker(), StoreKind::Fjall.marker(), StoreKind::Snapshot.marker()];
+pub(crate) const STATE_MARKERS: [&str; 3] =
+    [StoreKind::Redb.marker(), StoreKind::Fjall.marker(), StoreKind::Snapshot.marker()];
 
 /// The size of a file, or of all files below a directory. Missing and unreadable ones count as 0.
 fn tree_bytes(path: &Path) -> u64 {
@@ -308,6 +315,7 @@ fn tree_bytes(path: &Path) -> u64 {
 #[cfg(test)]
 mod tests {
     use openconsensus::{Recipient, StoreId};
+    use openconsensus_memstore::kv::Kv;
 
     use super::*;
 
@@ -315,7 +323,7 @@ mod tests {
     #[test]
     fn each_reason_to_refuse_messages_has_a_cure_of_its_own() {
         let (ours, theirs, store) = (ClusterId::new(7 << 96), ClusterId::new(8 << 96), StoreId::new(1));
-        let of = |cluster, is_impossible| Stranger {
+        let of = |cluster, is_impossible| Stranger::<Kv> {
             id: 3,
             recipient: Recipient { cluster, store, group: 0 },
             is_impossible,

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use std::path::Path;
 
 use openconsensus::{Index, MessagePackCodec};
-use openconsensus_fjall::{Application, Options, FjallStateMachine, StateReader, StateView, open_with};
+use openconsensus_fjall::{Application, FjallStateMachine, Options, StateReader, StateView, open_with};
 use openconsensus_store_state::StoredConfig;
 use openconsensus_wal::WalLog;
 
@@ -42,7 +42,7 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Fj
         let mut options = self.options.clone();
         options.free_bytes_min = settings.free_bytes_min.unwrap_or(options.free_bytes_min);
         options.wal = settings.wal(options.wal);
-let opened = open_with(dir, identity, self.application.clone(), MessagePackCodec, &options);
+        let opened = open_with(dir, identity, self.application.clone(), MessagePackCodec, &options);
         let (log, state) = opened.map_err(Error::refused)?;
         let reader = state.reader();
         Ok((log, state, reader))

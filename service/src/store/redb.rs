@@ -42,7 +42,7 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Re
         let mut options = self.options.clone();
         options.free_bytes_min = settings.free_bytes_min.unwrap_or(options.free_bytes_min);
         let builder = StoresBuilder::new(dir, identity).codec(MessagePackCodec).options(options);
-let opened = builder.wal(settings.wal(WalOptions::default())).open(self.application.clone());
+        let opened = builder.wal(settings.wal(WalOptions::default())).open(self.application.clone());
         let (log, state) = opened.map_err(Error::refused)?;
         let reader = state.reader();
         Ok((log, state, reader))

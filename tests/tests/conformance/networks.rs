@@ -35,7 +35,9 @@ impl NetworkFactory<Kv> for Grpc {
         let server = GrpcServer::bind(place.map_or("127.0.0.1:0", String::as_str)).await;
         let server = server.expect("a free local port");
         let node = server.local_addr().to_string();
-        let config = GrpcConfig { backoff_ms_max: 200, ..GrpcConfig::new("conformance") };
+        // A connect timeout discards the queued messages. The checks expect no loss, also if the machine pauses.
+        let config =
+            GrpcConfig { backoff_ms_max: 200, connect_timeout_ms: 20_000, ..GrpcConfig::new("conformance") };
         let network = GrpcNetwork::new(config, id).expect("a valid configuration");
         let endpoint = server.serve(network.service(receiver), None);
         Started { network, node, endpoint }

@@ -1,11 +1,10 @@
 //! The calls that write and read pairs.
 
-use std::num::NonZero;
+use openconsensus::Freshness;
 use openconsensus::NumberedWrite;
 use openconsensus_service::client::{Part, Parts, Safety, Stub, Target};
+use std::num::NonZero;
 use tonic::Status;
-use openconsensus::Freshness;
-
 
 use super::{Client, ClientError, Command, Response, generated};
 use crate::proto;
@@ -41,14 +40,22 @@ impl Client {
         responses.pop().ok_or_else(|| unknown("the response is empty"))
     }
 
-    pub(super) async fn apply_in_session(&self, commands: Vec<proto::Command>, no_wait: bool) -> Result<Vec<Response>, ClientError> {
+    pub(super) async fn apply_in_session(
+        &self,
+        commands: Vec<proto::Command>,
+        no_wait: bool,
+    ) -> Result<Vec<Response>, ClientError> {
         let Some(count) = NonZero::new(commands.len()) else { return Ok(Vec::new()) };
         let send = |node, session, numbers| send_apply(node, session, numbers, commands.clone(), no_wait);
         responses(self.write_once(count, send).await?, count.get())
     }
 
     /// Retries a write that a session has numbered. `None` if that session has expired and nothing was applied.
-    pub(super) async fn apply_numbered(&self, write: NumberedWrite<'_>, command: &proto::Command) -> Result<Option<Vec<Response>>, ClientError> {
+    pub(super) async fn apply_numbered(
+        &self,
+        write: NumberedWrite<'_>,
+        command: &proto::Command,
+    ) -> Result<Option<Vec<Response>>, ClientError> {
         let send = |node, session, numbers| send_apply(node, session, numbers, vec![command.clone()], false);
         self.write_numbered(&[write], send).await?.map(|response| responses(response, 1)).transpose()
     }
@@ -192,8 +199,7 @@ impl Client {
         })
         .await
     }
-
-    }
+}
 
 /// The pages of a scan.
 pub type ScanPages = Parts<proto::ScanPage>;
@@ -206,7 +212,13 @@ impl Part for proto::ScanPage {
     }
 }
 
-async fn send_apply(node: Stub, session: proto::Session, numbers: Vec<u64>, commands: Vec<proto::Command>, no_wait: bool) -> Result<tonic::Response<proto::ApplyResponse>, Status> {
+async fn send_apply(
+    node: Stub,
+    session: proto::Session,
+    numbers: Vec<u64>,
+    commands: Vec<proto::Command>,
+    no_wait: bool,
+) -> Result<tonic::Response<proto::ApplyResponse>, Status> {
     generated(node).apply(proto::ApplyRequest { commands, no_wait, session: Some(session), numbers }).await
 }
 

@@ -3,11 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-
-
-use openconsensus_service::client::{Parts, Safety, Target};
 use super::{Client, ClientError};
 use crate::proto::{self, ChangedEntry};
+use openconsensus_service::client::{Parts, Safety, Target};
 
 /// A node says something at least once a second. One that is silent for so long is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(5);

@@ -3,14 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use openconsensus_service::client::Target;
 use futures::future::OptionFuture;
 use openconsensus::SessionWrite;
+use openconsensus_service::client::Target;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-
 
 use super::{Client, ClientError, Command, Response, generated};
 use crate::proto;
@@ -89,7 +88,8 @@ impl Writer {
             Ok(None) if is_open => Err(ClientError::Unknown { reason: "the session is over".into() }),
             Err(error) if is_open => Err(ClientError::Unknown { reason: error.to_string() }),
             Ok(None) => {
-                let responses = Client::from(self.client.until(deadline)).apply_in_session(vec![command], false).await;
+                let responses =
+                    Client::from(self.client.until(deadline)).apply_in_session(vec![command], false).await;
                 responses.map(|mut responses| responses.remove(0))
             }
             Err(error) => Err(error),
@@ -159,7 +159,7 @@ impl Task {
         let address = self.client.address_for(Target::Leader)?;
         let opening = async {
             let mut node = generated(self.client.stub(&address, Target::Leader).await.ok()?);
-let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
+            let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
             let answers = node.apply_stream(ReceiverStream::new(outgoing)).await.ok()?.into_inner();
             Some((requests, answers))
         };

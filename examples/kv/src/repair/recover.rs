@@ -15,8 +15,8 @@ use super::{Origin, TermArgs, found, say_next};
 use crate::address::parse_reachable;
 use crate::migrate;
 use crate::outcome::{Exit, Failure, Result, say};
-use openconsensus_service::node::fencing::Targets;
 use crate::serve::{Stores, open_stores};
+use openconsensus_service::node::fencing::Targets;
 
 const READ_BYTES_MAX: u64 = 1 << 20;
 

@@ -2,23 +2,23 @@
 
 use std::io;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use std::path::{Path, PathBuf};
 
-use openconsensus::{Index, PostcardCodec};
-use openconsensus_service::store::{Opened, Store, StoreOptions, has_supplied_store};
 use clap::ValueEnum;
+use openconsensus::{Index, PostcardCodec};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::{KeyChanges, KvApplication, KvReader, WatchedKv};
 use openconsensus_redb::{Application, Identity, Options, RedbStateMachine};
+use openconsensus_service::store::{Opened, Store, StoreOptions, has_supplied_store};
 use openconsensus_wal::{WalLog, WalOptions, inspect};
 
-use crate::legacy::FullResponses;
-use crate::service::Changes;
 use super::log::Log;
+use crate::legacy::FullResponses;
 use crate::migrate;
 use crate::outcome::{Failure, Result};
+use crate::service::Changes;
 
 /// Where the log of a node is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -76,7 +76,7 @@ impl LogStore {
 /// What a node has stored.
 pub(crate) struct Stores<A: Application<Kv>> {
     pub(crate) log: Log,
-    
+
     pub(crate) state_machine: RedbStateMachine<Kv, A>,
 }
 
@@ -179,7 +179,7 @@ pub(crate) fn open_without_log(data_dir: &Path, identity: &Identity) -> Result<S
     let log = WalLog::open(LogStore::Wal.path(data_dir), identity, &WalOptions::default());
     Ok(Stores {
         log: Log::Wal(log.map_err(Failure::refused)?),
-        
+
         state_machine: state_machine.map_err(Failure::refused)?,
     })
 }

@@ -13,10 +13,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::proto::{ChangedEntry, ChangedKey, Failure, WatchAnswer, WatchRequest};
 use openconsensus_service::server::failures::{IntoFailure, not_ready, refused};
 use openconsensus_service::server::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
 use openconsensus_service::server::stopped;
-use crate::proto::{ChangedEntry, ChangedKey, Failure, WatchAnswer, WatchRequest};
 
 /// Changes of so many bytes are remembered.
 const REMEMBERED_BYTES_MAX: usize = 32 << 20;

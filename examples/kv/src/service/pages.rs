@@ -3,13 +3,13 @@
 use std::ops::Bound;
 use std::time::Duration;
 
-use openconsensus_service::server::Turns;
 use openconsensus_redb::kv::{KvReader, KvView};
+use openconsensus_service::server::Turns;
 
-use openconsensus_service::server::failures::{failed as ended, not_ready};
-use openconsensus_service::server::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
 use crate::format::escape;
 use crate::proto::{ChecksumResponse, Failure, KeyValue, ScanPage, ScanRequest};
+use openconsensus_service::server::failures::{failed as ended, not_ready};
+use openconsensus_service::server::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
 
 /// A page has about so many bytes of keys and values,
 const PAGE_BYTES: usize = 256 << 10;

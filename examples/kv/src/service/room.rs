@@ -3,8 +3,8 @@
 use openconsensus_memstore::kv::Command;
 use openconsensus_store_common::reserve::{Reserve, Room};
 
-use openconsensus_service::server::failures::refused;
 use crate::proto::Failure;
+use openconsensus_service::server::failures::refused;
 
 /// Refuses what would let the data grow while the disk is nearly full, and everything when it is full.
 pub(super) fn check(reserve: &Reserve, commands: &[Command]) -> Result<(), Failure> {

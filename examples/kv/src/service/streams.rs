@@ -3,19 +3,19 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use openconsensus_service::server::stopped;
 use futures::{Stream, StreamExt};
 use openconsensus::Raft;
 use openconsensus_memstore::kv::Kv;
+use openconsensus_service::server::stopped;
 use openconsensus_store_common::reserve::Reserve;
 use tonic::Status;
 
 use super::apply;
+use crate::legacy;
+use crate::proto::{ApplyRequest, ApplyResponse};
 use openconsensus_service::server::Held;
 use openconsensus_service::server::Outcomes;
 use openconsensus_service::server::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
-use crate::legacy;
-use crate::proto::{ApplyRequest, ApplyResponse};
 
 /// So many requests of one stream may be under way. The next ones wait in the connection, whose windows then close: so
 /// a client that does not take its answers holds up nobody but itself.
@@ -65,4 +65,3 @@ pub(super) fn answer_all(
     });
     answers
 }
-

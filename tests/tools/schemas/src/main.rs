@@ -96,6 +96,22 @@ fn main() -> Result<(), Box<dyn Error>> {
 mod tests {
     use super::*;
 
+    /// kv encodes these types with the code that is generated from `admin.proto`.
+    #[test]
+    fn shared_types_are_equal_in_both_schemas() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+        let declaration = |directory: &str, schema: &str, name: &str| {
+            let file = protox::compile([schema], [root.join(directory)]).unwrap().file.remove(0);
+            let message = file.message_type.iter().find(|message| message.name() == name);
+            let enumeration = file.enum_type.iter().find(|enumeration| enumeration.name() == name);
+            assert!(message.is_some() || enumeration.is_some(), "{schema} lacks {name}");
+            format!("{message:?} {enumeration:?}").replace(file.package(), "")
+        };
+        for name in SHARED_WITH_KV {
+            assert_eq!(declaration("examples/kv/proto", "kv.proto", name), declaration("service/proto", "admin.proto", name));
+        }
+    }
+
     #[test]
     fn generated_code_is_up_to_date() {
         for (path, code) in generate().unwrap() {

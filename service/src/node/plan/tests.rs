@@ -1,0 +1,152 @@
+//! Tests of the checks of a node's flags.
+
+use std::fs;
+
+use clap::Parser;
+use tokio::runtime::RuntimeFlavor;
+
+use super::*;
+use crate::node::limits::Limits;
+use crate::{Application, BoxError, Exit, InMemory, Stamp, State, Store};
+
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Empty;
+
+impl State for Empty {
+    type Command = ();
+    type Response = ();
+
+    fn apply(&mut self, (): &(), _: Stamp) {}
+}
+
+impl Application for Empty {
+    const NAME: &str = "empty";
+    type Store = InMemory<Self>;
+    type Query = ();
+    type Output = ();
+
+    fn query(_: &Self, (): ()) -> Result<(), BoxError> {
+        Ok(())
+    }
+}
+
+#[derive(Parser)]
+struct Line {
+    #[command(flatten)]
+    serve: crate::cli::ServeArgs<Empty>,
+}
+
+fn plan(dir: &Path, line: &str) -> Result<Plan> {
+    let mut args = vec!["serve", "--data-dir", dir.to_str().unwrap()];
+    args.extend(line.split_whitespace());
+    let builder = Line::try_parse_from(args).map_err(Failure::usage)?.serve.builder(InMemory::default())?;
+    let (_, advertise) = builder.plan.check(|dir| builder.store.exists(dir))?;
+    Limits::new(&builder.plan)?;
+    Ok(Plan { advertise, ..builder.plan })
+}
+
+#[test]
+fn a_first_member_is_in_the_list_at_its_own_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let list = "--init 1=h:1,2=h:2";
+    let first = plan(dir.path(), &format!("--id 1 --listen h:1 {list}")).unwrap();
+    assert_eq!(first.origin, Origin::First("1=h:1,2=h:2".parse().unwrap()));
+    assert_eq!(first.advertise.as_deref(), Some("h:1"));
+    assert!(plan(dir.path(), &format!("--id 2 --listen 0.0.0.0:9 --advertise h:2 {list}")).is_ok());
+    for (wrong, says) in [
+        (format!("--id 3 --listen h:3 {list}"), "not this one, node 3"),
+        (format!("--id 1 --listen h:7 {list}"), "node 1 is at h:1, but this node is at h:7"),
+        (format!("--id 1 --listen h:0 {list}"), "any free port"),
+        (format!("--id 1 --listen 0.0.0.0:1 {list}"), "--advertise"),
+        (format!("--id 1 --listen h:1/h:3 --advertise h:1 {list}"), "do not fit together"),
+        ("--id 1 --listen h:1 --init 1=h:1,1=h:2".into(), "named twice"),
+        ("--id 1 --listen h:1".into(), "has no data"),
+        (format!("--id 1 --listen h:1 --join {list}"), "cannot be used with"),
+        (format!("--id 1 --listen h:1 {list} --heartbeat-interval-ms 900"), "heartbeat_interval_ms"),
+    ] {
+        let error = plan(dir.path(), &wrong).unwrap_err();
+        assert!(error.text.contains(says), "{wrong}: {error}");
+        assert_eq!(error.exit, Exit::Usage);
+    }
+}
+
+#[test]
+fn a_node_runs_on_as_many_threads_as_are_wanted() {
+    let runtime = |line: &str| {
+        let args = format!("serve --id 1 --listen h:1 --data-dir x {line}");
+        let line = Line::try_parse_from(args.split_whitespace()).map_err(|error| error.to_string())?;
+        line.serve.runtime().map_err(|error| error.to_string())
+    };
+    let one = runtime("--threads 1").unwrap();
+    assert_eq!(one.handle().runtime_flavor(), RuntimeFlavor::CurrentThread);
+    let three = runtime("--threads 3").unwrap();
+    assert_eq!(three.handle().runtime_flavor(), RuntimeFlavor::MultiThread);
+    assert_eq!(three.metrics().num_workers(), 3);
+    let processors = std::thread::available_parallelism().unwrap().get();
+    let expected = if processors <= 2 { 1 } else { processors };
+    assert_eq!(runtime("").unwrap().metrics().num_workers(), expected);
+    assert!(runtime("--threads 0").unwrap_err().contains("0 is not in 1..=1024"));
+}
+
+#[test]
+fn with_data_nothing_need_be_said_and_the_list_is_not_looked_at() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(plan(dir.path(), "--id 1 --listen h:1 --join").unwrap().origin, Origin::Joins);
+    fs::write(dir.path().join("snapshot-store"), "").unwrap();
+    assert_eq!(plan(dir.path(), "--id 1 --listen h:1").unwrap().origin, Origin::Restarts);
+    assert!(plan(dir.path(), "--id 1 --listen h:1 --init 2=h:2").is_ok());
+}
+
+/// A typing mistake was enough for a node to put its files into `/etc`.
+#[test]
+fn a_folder_with_files_of_somebody_else_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("lost+found")).unwrap();
+    assert!(plan(dir.path(), "--id 1 --listen h:1 --join").is_ok(), "the root of a new file system");
+    fs::write(dir.path().join("passwd"), "").unwrap();
+    for how in ["--join", "--init 1=h:1", ""] {
+        let error = plan(dir.path(), &format!("--id 1 --listen h:1 {how}")).unwrap_err();
+        assert!(error.text.contains("is not a data directory: it has passwd"), "{how}: {error}");
+    }
+    // As `/var` has one.
+    fs::create_dir(dir.path().join("log")).unwrap();
+    assert!(plan(dir.path(), "--id 1 --listen h:1 --join").is_err(), "the log is of somebody else");
+    fs::write(dir.path().join("state.redb"), "").unwrap();
+    assert!(plan(dir.path(), "--id 1 --listen h:1").is_ok(), "a node was here before");
+}
+
+/// A first start had failed for want of room, and the second one took what was left of it for files of somebody else.
+#[test]
+fn a_node_that_did_not_get_far_at_its_first_start_can_be_started_again() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("reserve"), "").unwrap();
+    assert_eq!(plan(dir.path(), "--id 1 --listen h:1 --join").unwrap().origin, Origin::Joins);
+}
+
+#[test]
+fn the_room_for_requests_has_room_for_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let error = plan(dir.path(), "--id 1 --listen h:1 --join --request-bytes 1000000").unwrap_err();
+    assert!(error.text.contains("allowed: 18874368 or more"), "{error}");
+}
+
+/// Without a limit in bytes, 1.5 GiB of log were kept for a state of 2 MiB.
+#[test]
+fn the_log_is_limited_in_bytes_unless_told_otherwise() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = |more: &str| plan(dir.path(), &format!("--id 1 --listen h:1 --join {more}")).unwrap().config;
+    let limited = config("");
+    assert_eq!((limited.snapshot_after_bytes, limited.tuning.log_keep_bytes), (Some(256 << 20), 256 << 20));
+    assert_eq!(config("--snapshot-after-bytes 0").snapshot_after_bytes, None);
+}
+
+#[test]
+fn peers_must_be_able_to_reach_the_node() {
+    let dir = tempfile::tempdir().unwrap();
+    for wrong in ["0.0.0.0:1", "[::]:1", "0.0.0.0:0", "h:1 --advertise h:0"] {
+        let error = plan(dir.path(), &format!("--id 1 --join --listen {wrong}")).unwrap_err();
+        assert!(error.text.contains("cannot connect"), "{wrong}: {error}");
+    }
+    let any = plan(dir.path(), "--id 1 --join --listen 127.0.0.1:0").unwrap();
+    assert_eq!(any.advertise, None);
+}

@@ -1,0 +1,4 @@
+//! Tests of whole nodes, in one process and over loopback.
+
+mod common;
+mod node;

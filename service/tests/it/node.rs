@@ -1,0 +1,71 @@
+//! The builder: leader tasks, failures and restarts.
+
+use futures::StreamExt;
+use futures::channel::mpsc;
+use openconsensus_harness::poll;
+use openconsensus_service::{Exit, Leader};
+use tokio::time::timeout;
+
+use crate::common::{Cluster, Counters, INTERVAL, TIMEOUT, add, addresses, builder};
+
+/// Reports the leader when its task is dropped.
+struct ReportOnDrop(Leader<Counters>, mpsc::UnboundedSender<Leader<Counters>>);
+
+impl Drop for ReportOnDrop {
+    fn drop(&mut self) {
+        let _ = self.1.unbounded_send(self.0.clone());
+    }
+}
+
+#[tokio::test]
+async fn leader_task_ends_with_its_leadership_and_cannot_write_afterwards() {
+    let ((started, mut starts), (ended, mut ends)) = (mpsc::unbounded(), mpsc::unbounded());
+    let cluster = Cluster::start(3, |builder| {
+        let (started, ended) = (started.clone(), ended.clone());
+        builder.leader_task(move |leader| {
+            let _ = started.unbounded_send(leader.term());
+            let guard = ReportOnDrop(leader, ended.clone());
+            async move {
+                let _guard = guard;
+                std::future::pending().await
+            }
+        })
+    })
+    .await;
+    let first_term = timeout(TIMEOUT, starts.next()).await.unwrap().unwrap();
+
+    // An election on a loaded machine can fail a transfer, but it also ends the task.
+    let admin = cluster.admin();
+    let deposed = poll(TIMEOUT, INTERVAL, async || {
+        let _ = admin.transfer(None).await;
+        ends.try_recv()
+    });
+    let deposed = deposed.await.unwrap();
+    assert_eq!(deposed.term(), first_term);
+    assert!(first_term < timeout(TIMEOUT, starts.next()).await.unwrap().unwrap());
+
+    // The same node leads again, in a later term.
+    let regained = poll(TIMEOUT, INTERVAL, async || admin.transfer(Some(deposed.id())).await);
+    regained.await.unwrap();
+    deposed.write(add("late", 1)).await.unwrap_err();
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn panic_of_a_leader_task_stops_the_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let address = addresses(1).remove(0);
+    let builder = builder(dir.path(), &address).id(1).initial_members([(1, address.clone())]);
+    let builder = builder.leader_task(|leader| async move {
+        let runs = leader.write(add("runs", 1)).await.unwrap();
+        panic!("run {runs} failed");
+    });
+    // The second round shows that a shutdown frees the port and the directory, and keeps the state.
+    for run in 1..=2 {
+        let node = builder.start().await.unwrap();
+        let failure = timeout(TIMEOUT, node.failed()).await.unwrap();
+        assert_eq!(failure.exit, Exit::Fatal);
+        assert!(failure.text.contains(&format!("run {run} failed")), "{failure}");
+        node.shutdown().await;
+    }
+}
