@@ -378,6 +378,7 @@ fn the_errors_that_are_explained_are_those_of_the_programs() {
         "stores/redb",
         "stores/state",
         "stores/wal",
+        "service",
         "examples/common",
         "examples/kv",
     ];
