@@ -1,8 +1,19 @@
 //! The flags and subcommands of a service, on clap.
+//!
+//! [`main`] is a whole program. A program with commands of its own flattens [`Command`], or only [`AdminCommand`] and
+//! [`RepairCommand`].
 
+mod backup;
+#[cfg(feature = "certs")]
+mod certs;
 mod client;
+mod commands;
+mod compare;
 mod control;
 mod member;
+mod new_cluster;
+mod program;
+mod recover;
 mod serve;
 mod status;
 mod tls;
@@ -11,12 +22,19 @@ use std::time::Duration;
 
 use crate::Program;
 
+pub use backup::{BackupArgs, RestoreArgs, backup, restore};
+#[cfg(feature = "certs")]
+pub use certs::{CertsArgs, certs};
 pub use client::ClientArgs;
+pub use commands::{AdminCommand, CompletionsArgs, RepairCommand, completions};
+pub use compare::{CompareArgs, compare};
 pub use control::{
     CampaignArgs, ConfigArgs, ForgetLeaderArgs, NodeArgs, PauseArgs, PurgeArgs, SnapshotArgs, campaign,
     config, elections, forget_leader, heartbeats, purge, snapshot,
 };
 pub use member::{MemberArgs, TransferArgs, member, transfer};
+pub use program::{Command, GlobalArgs, main, main_with, main_with_store};
+pub use recover::{RecoverArgs, recover};
 pub use serve::ServeArgs;
 pub use status::{StatusArgs, status, table};
 pub use tls::TlsArgs;

@@ -20,12 +20,15 @@ pub mod node;
 pub mod process;
 mod profile;
 pub mod proto;
+pub mod repair;
 pub mod server;
 pub mod settings;
 pub mod store;
 mod tls;
 
 pub use application::Application;
+#[cfg(feature = "cli")]
+pub use cli::{main, main_with, main_with_store};
 pub use client::{Admin, ClientError, ClientOptions};
 pub use node::{Leader, Node, NodeBuilder, NodeHandle, Service};
 pub use openconsensus::{Freshness, Stamp};

@@ -11,11 +11,13 @@ use std::io;
 use std::path::Path;
 
 use openconsensus::{EntryCodec, Index, RaftLogStorage, RaftStateMachine, TypeConfig};
-use openconsensus_store_common::files;
-use openconsensus_store_state::SendConfig;
-use openconsensus_wal::WalOptions;
+use openconsensus_store_common::{About, files};
+use openconsensus_store_state::{SendConfig, StoreKind};
+use openconsensus_wal::disk::ReadOnly;
+use openconsensus_wal::{WalOptions, inspect};
 
 use crate::Error;
+use crate::repair::Inspection;
 
 #[cfg(feature = "fjall")]
 pub use self::fjall::Fjall;
@@ -23,7 +25,17 @@ pub use self::fjall::Fjall;
 pub use self::redb::Redb;
 #[cfg(feature = "snapshot-store")]
 pub use memory::InMemory;
-pub use openconsensus_store_common::Identity;
+pub use openconsensus_store_common::{Identity, OpenError};
+
+/// The [`Store::FILES`] of the supplied stores.
+pub const SUPPLIED_FILES: &[&str] = &[
+    "log",
+    "log.redb",
+    "snapshots",
+    StoreKind::Fjall.marker(),
+    StoreKind::Redb.marker(),
+    StoreKind::Snapshot.marker(),
+];
 
 /// A [`TypeConfig`] with numeric ids and `host:port` addresses. Implemented automatically.
 pub trait NodeTypes: SendConfig + TypeConfig<NodeId = u64, Node = String> {}
@@ -31,12 +43,18 @@ pub trait NodeTypes: SendConfig + TypeConfig<NodeId = u64, Node = String> {}
 impl<C: SendConfig + TypeConfig<NodeId = u64, Node = String>> NodeTypes for C {}
 
 /// Opens the log and the state machine of a node in its data directory. The methods may block.
+///
+/// The items with defaults serve [recovery](crate::repair). They suit any store that keeps a `WalLog` in the subdirectory `log`.
+/// Dropping what [`open`](Self::open) returns must close the files. Recovery recognizes a running node by a [`File::try_lock`] on any
+/// of its files.
+///
+/// [`File::try_lock`]: std::fs::File::try_lock
 pub trait Store: Send + Sync + 'static {
     /// The commands and responses.
     type Types: NodeTypes;
 
     /// Encodes entries, in the log and between peers.
-    type Codec: EntryCodec<Self::Types>;
+    type Codec: EntryCodec<Self::Types> + Default;
 
     /// The log.
     type Log: RaftLogStorage<Self::Types>;
@@ -46,6 +64,9 @@ pub trait Store: Send + Sync + 'static {
 
     /// Reads the state while the node applies commands.
     type Reader: Clone + Send + Sync + 'static;
+
+    /// The files and subdirectories that recovery copies. `None` for all but those of the node itself, such as the disk reserve.
+    const FILES: Option<&'static [&'static str]> = None;
 
     /// Whether `dir` holds a store. If not, the node accepts only a directory without foreign files.
     ///
@@ -60,6 +81,42 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// The store is corrupt, locked or foreign. It must stay unchanged.
     fn open(&self, dir: &Path, identity: &Identity, options: &StoreOptions) -> Result<Opened<Self>, Error>;
+
+    /// Verifies the log of the stopped node in `dir` without changing it, and returns its owner.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError::Damaged`] if the log is corrupt or missing. Any other error ends the recovery.
+    fn verify_log(&self, dir: &Path) -> Result<Identity, OpenError> {
+        verify_wal(&dir.join("log"))
+    }
+
+    /// Opens the state in `dir`, with a new, empty log: the last resort of recovery. `dir` is a copy that lacks `log` and `log.redb`.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError::WrongIdentity`] if the state records another owner; recovery then retries with that one. [`OpenError::Damaged`] if
+    /// the state is lost too. The default always fails.
+    fn open_without_log(
+        &self,
+        dir: &Path,
+        identity: &Identity,
+        options: &StoreOptions,
+    ) -> Result<Opened<Self>, OpenError> {
+        let _ = (identity, options);
+        let error = io::Error::other("this store cannot be opened without its log");
+        Err(OpenError::Io { file: dir.into(), error })
+    }
+
+    /// Inspects the stopped node in `dir` without changing it. With `None`, the default, recovery opens a copy instead.
+    ///
+    /// # Errors
+    ///
+    /// The directory may hold the latest writes, but cannot be read now. That ends the recovery.
+    fn inspect(&self, dir: &Path) -> Result<Option<Inspection<Self::Types>>, Error> {
+        let _ = dir;
+        Ok(None)
+    }
 }
 
 /// The result of [`Store::open`].
@@ -107,6 +164,11 @@ pub fn has_supplied_store(dir: &Path) -> Result<bool, Error> {
         }
     }
     let log = dir.join("log");
-    openconsensus_wal::inspect::exists(&log)
-        .map_err(|error| Error::refused(format!("cannot read {}: {error}", log.display())))
+    inspect::exists(&log).map_err(|error| Error::refused(format!("cannot read {}: {error}", log.display())))
+}
+
+fn verify_wal(log: &Path) -> Result<Identity, OpenError> {
+    let exists = inspect::exists(log).map_err(|error| About(log).io(error))?;
+    let verified = if exists { inspect::verify(&ReadOnly::new(log))? } else { None };
+    Ok(verified.ok_or_else(|| About(log).damaged("the log is missing"))?.header.identity)
 }

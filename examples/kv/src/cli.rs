@@ -4,27 +4,25 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use cli_common::compact::{self, CompactArgs};
-use openconsensus_service::cli::EXIT_CODES;
-
-use crate::commands::{
-    CampaignArgs, CasArgs, ConfigArgs, DeleteArgs, ForgetLeaderArgs, GetArgs, MemberArgs, PauseArgs,
-    PurgeArgs, PutArgs, ScanArgs, SnapshotArgs, TransferArgs, WatchArgs,
+use openconsensus_service::cli::{
+    AdminCommand, CompletionsArgs, EXIT_CODES, GlobalArgs, RepairCommand, completions,
 };
-use crate::outcome::{Exit, Result, say};
-use crate::{bench, certs, commands, demo, export, import, log, migrate, repair, serve, status};
+
+use crate::commands::{CasArgs, DeleteArgs, GetArgs, PutArgs, ScanArgs, WatchArgs};
+use crate::outcome::{Exit, Result};
+use crate::{KvProgram, bench, commands, demo, export, import, log, migrate, serve};
 
 pub use openconsensus_service::cli::parse_seconds;
 
 /// How a client command reaches the cluster.
-pub type ClientArgs = openconsensus_service::cli::ClientArgs<crate::KvProgram>;
+pub type ClientArgs = openconsensus_service::cli::ClientArgs<KvProgram>;
 
 /// A replicated key-value store: node, client and tool
 #[derive(Debug, Parser)]
 #[command(name = "kv", version, after_help = EXIT_CODES, arg_required_else_help = true)]
 pub struct Cli {
-    /// Log filter for standard error: a level, or for example kv=debug,warn. Default: info for `serve`, otherwise warn
-    #[arg(long, global = true, env = "KV_LOG", value_name = "FILTER")]
-    log: Option<String>,
+    #[command(flatten)]
+    global: GlobalArgs<KvProgram>,
     #[command(subcommand)]
     command: Command,
 }
@@ -49,38 +47,14 @@ enum Command {
     Import(import::ImportArgs),
     /// Write all pairs, or those of a range, to a file or standard output
     Export(export::ExportArgs),
-    /// Write a backup of a running cluster to a file
-    Backup(repair::BackupArgs),
-    /// Create a new cluster from a backup
-    Restore(repair::RestoreArgs),
-    /// Create a new cluster from the survivors after a permanent loss of quorum
-    Recover(repair::RecoverArgs),
+    #[command(flatten)]
+    Repair(RepairCommand<KvProgram>),
     /// Convert the data directory of a stopped node from storage format 1
     Migrate(migrate::MigrateArgs),
     /// Shrink the database files of a stopped node
     Compact(CompactArgs),
-    /// Show the nodes, their roles, terms and log positions
-    Status(status::StatusArgs),
-    /// Add, promote, demote, replace, move, remove or list members
-    Member(MemberArgs),
-    /// Transfer leadership to another voter
-    Transfer(TransferArgs),
-    /// Build a snapshot on a node
-    Snapshot(SnapshotArgs),
-    /// Purge the log of a node up to its snapshot: for a disk that is nearly full
-    Purge(PurgeArgs),
-    /// Force an election, even against a healthy leader (`Raft::force_campaign`). Prefer `transfer`
-    Campaign(CampaignArgs),
-    /// Pause or resume a node's election timer, for maintenance
-    Elections(PauseArgs),
-    /// Pause or resume a leader's heartbeats, for tests
-    Heartbeats(PauseArgs),
-    /// Show or change the timeouts, limits and log filter of a running node
-    Config(ConfigArgs),
-    /// Make a node forget a leader that is known to be down, so that it can vote at once
-    ForgetLeader(ForgetLeaderArgs),
-    /// Create a test CA and certificates for nodes and clients
-    Certs(certs::CertsArgs),
+    #[command(flatten)]
+    Admin(AdminCommand<KvProgram>),
     /// Inspect or verify the log of a stopped node
     Log(log::LogArgs),
     /// Measure throughput and latency
@@ -88,21 +62,16 @@ enum Command {
     /// Kill the leader repeatedly under load, and verify that no acknowledged write is lost
     Demo(demo::DemoArgs),
     /// Print a completion script for a shell
-    Completions {
-        /// The shell
-        shell: clap_complete::Shell,
-    },
+    Completions(CompletionsArgs),
 }
 
 /// Runs the program to its end.
 pub fn main(cli: Cli) -> ExitCode {
-    let node = match &cli.command {
-        Command::Serve(args) => Some(args.clone()),
+    let node_runtime = match &cli.command {
+        Command::Serve(args) => Some(args.runtime()),
         _ => None,
     };
-    let filter = cli.log.as_deref().unwrap_or(if node.is_some() { "info" } else { "warn" });
-    let runtime = || node.map_or_else(tokio::runtime::Runtime::new, |args| args.runtime());
-    cli_common::program::run("kv", filter, runtime, run(cli.command))
+    cli.global.run(node_runtime, run(cli.command))
 }
 
 async fn run(command: Command) -> Result<Exit> {
@@ -116,31 +85,16 @@ async fn run(command: Command) -> Result<Exit> {
         Command::Watch(args) => commands::watch(args).await,
         Command::Import(args) => import::run(args).await,
         Command::Export(args) => export::run(args).await,
-        Command::Status(args) => status::run(args).await,
-        Command::Member(args) => commands::member(args).await,
-        Command::Transfer(args) => commands::transfer(args).await,
-        Command::Snapshot(args) => commands::snapshot(args).await,
-        Command::Purge(args) => commands::purge(args).await,
-        Command::Campaign(args) => commands::campaign(args).await,
-        Command::Elections(args) => commands::elections(args).await,
-        Command::Heartbeats(args) => commands::heartbeats(args).await,
-        Command::Config(args) => commands::config(args).await,
-        Command::ForgetLeader(args) => commands::forget_leader(args).await,
-        Command::Backup(args) => repair::backup(args).await,
-        Command::Restore(args) => repair::restore(args).await,
-        Command::Recover(args) => repair::recover(args).await,
+        Command::Admin(command) => command.run().await,
+        Command::Repair(command) => command.run(&serve::KvStore::OFFLINE).await,
         Command::Migrate(args) => migrate::run(&args),
         Command::Compact(args) => migrate::check_not_interrupted(&args.data_dir)
             .and_then(|()| compact::run(&args, &["state.redb", "log.redb"])),
-        Command::Certs(args) => certs::run(&args),
+
         Command::Log(args) => log::log(args),
         Command::Bench(args) => bench::run(args).await,
         Command::Demo(args) => demo::run(args).await,
-        Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "kv", &mut script);
-            say!("{}", String::from_utf8_lossy(&script).trim_end()).map(|()| Exit::Done)
-        }
+        Command::Completions(args) => completions(&args, Cli::command()),
     }
 }
 

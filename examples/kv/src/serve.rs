@@ -18,7 +18,6 @@ use crate::proto::kv_server::KvServer;
 use crate::service::KvService;
 
 pub use stores::{KvStore, LogStore};
-pub(crate) use stores::{Stores, open as open_stores, open_without_log};
 
 /// `kv serve`.
 #[derive(Clone, Debug, Args)]

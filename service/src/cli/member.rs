@@ -1,17 +1,21 @@
 //! `member` and `transfer`.
 
+use std::str::FromStr;
 use std::time::Duration;
 
-use crate::Program;
-use crate::process::outcome::warn;
-use crate::proto::Member;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use crate::address::{NodeAddress, parse_address};
+use crate::Program;
+use crate::address::{NodeAddress, parse_address, split};
 use crate::cli::{ClientArgs, parse_seconds};
-use crate::client::{Admin, Connection, MemberChange};
-use crate::process::outcome::{Exit, Result, say};
+use crate::client::{Admin, ClientError, Connection, MemberChange};
+use crate::process::outcome::{Exit, Failure, Result, say, warn};
+use crate::process::progress::Progress;
+use crate::proto::Member;
+
+/// How often the progress line asks the leader about a learner.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `member`.
 #[derive(Clone, Debug, Args)]
@@ -64,32 +68,32 @@ enum MemberCommand<P: Program> {
     Promote {
         #[command(flatten)]
         change: ChangeArgs<P>,
-        /// Their ids
-        #[arg(required = true)]
-        ids: Vec<u64>,
+        /// Their ids or addresses
+        #[arg(required = true, value_name = "ID|HOST:PORT")]
+        members: Vec<MemberName>,
     },
     /// Remove voters or learners
     Remove {
         #[command(flatten)]
         change: ChangeArgs<P>,
-        /// Their ids
-        #[arg(required = true)]
-        ids: Vec<u64>,
+        /// Their ids or addresses
+        #[arg(required = true, value_name = "ID|HOST:PORT")]
+        members: Vec<MemberName>,
     },
     /// Demote voters to learners
     Demote {
         #[command(flatten)]
         change: ChangeArgs<P>,
-        /// Their ids
-        #[arg(required = true)]
-        ids: Vec<u64>,
+        /// Their ids or addresses
+        #[arg(required = true, value_name = "ID|HOST:PORT")]
+        members: Vec<MemberName>,
     },
     /// Replace a lost or corrupt member with a new, empty node. If interrupted, run it again
     Replace {
         #[command(flatten)]
         change: ChangeArgs<P>,
-        /// The member to remove
-        old: u64,
+        /// The member to remove: its id or address
+        old: MemberName,
         /// Its replacement, with an unused id, as in 4=127.0.0.1:7004
         #[arg(value_name = "ID=HOST:PORT")]
         node: NodeAddress,
@@ -120,14 +124,97 @@ enum MemberCommand<P: Program> {
 pub struct TransferArgs<P: Program> {
     #[command(flatten)]
     client: ClientArgs<P>,
-    /// The new leader; by default the leader chooses
-    target: Option<u64>,
+    /// The id or address of the new leader; by default the leader chooses
+    target: Option<MemberName>,
     /// Ask this node and no other; it need not lead
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     node: Option<String>,
     /// Print the new leader as JSON
     #[arg(long)]
     json: bool,
+}
+
+/// A member as an operator names it.
+#[derive(Clone, Debug)]
+enum MemberName {
+    Id(u64),
+    Address(String),
+}
+
+impl FromStr for MemberName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.contains(':') {
+            return parse_address(text).map(Self::Address);
+        }
+        text.parse().map(Self::Id).map_err(|_| format!("{text:?} is neither a node id nor host:port"))
+    }
+}
+
+impl MemberName {
+    /// The id. An address must be that of exactly one member other than `except`; either of a member's two ports will do.
+    async fn resolve(&self, admin: &Admin, except: Option<u64>) -> Result<u64> {
+        let address = match self {
+            Self::Id(id) => return Ok(*id),
+            Self::Address(address) => address.as_str(),
+        };
+        let is_match = |member: &&Member| {
+            let (peers, clients) = split(&member.address);
+            Some(member.id) != except
+                && (member.address == address || peers == address || clients == Some(address))
+        };
+        let members = admin.member_list().await?.members;
+        match members.iter().filter(is_match).map(|member| member.id).collect::<Vec<_>>()[..] {
+            [id] => Ok(id),
+            [] => Err(Failure::refused(format!(
+                "no {}member has the address {address}: see `member list`",
+                if except.is_some() { "other " } else { "" }
+            ))),
+            ref ids => Err(Failure::refused(format!(
+                "nodes {} all have the address {address}: name one by its id",
+                list(ids)
+            ))),
+        }
+    }
+}
+
+async fn resolve_all(admin: &Admin, members: &[MemberName]) -> Result<Vec<u64>> {
+    let mut ids = Vec::new();
+    for member in members {
+        ids.push(member.resolve(admin, None).await?);
+    }
+    Ok(ids)
+}
+
+/// Shows how far node `id` lags while `change` runs.
+async fn with_lag(
+    admin: &Admin,
+    id: u64,
+    change: impl Future<Output = Result<MemberChange, ClientError>>,
+) -> Result<MemberChange, ClientError> {
+    Progress::during(&format!("waiting for node {id}"), async |progress| {
+        let follow = async {
+            loop {
+                tokio::time::sleep(PROGRESS_INTERVAL).await;
+                let peers = admin.any_status().await.map(|status| status.peers).unwrap_or_default();
+                if let Some(peer) = peers.iter().find(|peer| peer.id == id) {
+                    let detail = match peer.progress.as_str() {
+                        _ if !peer.active => ", and does not respond",
+                        "snapshot" => ", and is receiving a snapshot",
+                        _ => "",
+                    };
+                    progress
+                        .describe(format_args!("node {id} is {} entries behind{detail}", peer.lag_entries));
+                }
+            }
+        };
+        tokio::select! {
+            changed = change => changed,
+            never = follow, if progress.is_visible() => never,
+        }
+    })
+    .await
 }
 
 /// Changes or lists the members.
@@ -138,27 +225,38 @@ pub struct TransferArgs<P: Program> {
 pub async fn member<P: Program>(args: MemberArgs<P>) -> Result<Exit> {
     match args.command {
         MemberCommand::Add { change: args, node, wait } => {
-            let change = args.client()?.member_add(node.id, &node.address, wait).await?;
+            let admin = args.client()?;
+            let change = with_lag(&admin, node.id, admin.member_add(node.id, &node.address, wait)).await?;
             args.print(&change, &format!("node {} at {} is a learner", node.id, node.address))?;
             if change.note.is_some() {
                 // It was waited for, and in vain.
                 return Ok(Exit::Negative);
             }
         }
-        MemberCommand::Promote { change: args, ids } => {
-            let change = args.client()?.member_promote(&ids).await?;
+        MemberCommand::Promote { change: args, members } => {
+            let admin = args.client()?;
+            let ids = resolve_all(&admin, &members).await?;
+            let change = admin.member_promote(&ids).await?;
             args.print(&change, &format!("voting now: {}", list(&ids)))?;
         }
-        MemberCommand::Remove { change: args, ids } => {
-            let change = args.client()?.member_remove(&ids).await?;
+        MemberCommand::Remove { change: args, members } => {
+            let admin = args.client()?;
+            let ids = resolve_all(&admin, &members).await?;
+            let change = admin.member_remove(&ids).await?;
             args.print(&change, &format!("removed: {}", list(&ids)))?;
         }
-        MemberCommand::Demote { change: args, ids } => {
-            let change = args.client()?.member_demote(&ids).await?;
+        MemberCommand::Demote { change: args, members } => {
+            let admin = args.client()?;
+            let ids = resolve_all(&admin, &members).await?;
+            let change = admin.member_demote(&ids).await?;
             args.print(&change, &format!("learners now: {}", list(&ids)))?;
         }
         MemberCommand::Replace { change: args, old, node, wait } => {
-            let change = args.client()?.member_replace(old, node.id, &node.address, wait).await?;
+            let admin = args.client()?;
+            // When the command is repeated, the replacement may be a member at the same address.
+            let old = old.resolve(&admin, Some(node.id)).await?;
+            let change =
+                with_lag(&admin, node.id, admin.member_replace(old, node.id, &node.address, wait)).await?;
             let is_done = change.note.is_none();
             let what = if is_done { "has taken" } else { "is to take" };
             args.print(
@@ -215,9 +313,13 @@ async fn print_members(client: &Admin, is_json: bool) -> Result<()> {
 /// Those of the client.
 pub async fn transfer<P: Program>(args: TransferArgs<P>) -> Result<Exit> {
     let client = args.client.admin()?;
+    let target = match &args.target {
+        Some(member) => Some(member.resolve(&client, None).await?),
+        None => None,
+    };
     let leader = match &args.node {
-        Some(node) => client.transfer_from(node, args.target).await?,
-        None => client.transfer(args.target).await?,
+        Some(node) => client.transfer_from(node, target).await?,
+        None => client.transfer(target).await?,
     };
     if args.json {
         say!("{}", json!({ "leader": leader }))?;

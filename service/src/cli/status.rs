@@ -57,7 +57,7 @@ pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
 }
 
 /// A line under the header, and no other.
-const UNDER_HEADER: TableStyle =
+pub(super) const UNDER_HEADER: TableStyle =
     TableStyle::new().header_separator(LineStyle::none().fill('─').junction('─'));
 
 /// A row for each member.

@@ -18,9 +18,9 @@ use crate::client::{Connections, describe};
 use crate::process::outcome::{Failure, Result};
 
 /// In a recovered node's data directory: a line `CLUSTER_ID ADDRESS` for each old member.
-const TARGETS: &str = "fence-targets";
+pub(crate) const TARGETS: &str = "fence-targets";
 /// In a fenced node's data directory: the successor's cluster id.
-const MARKER: &str = "fenced";
+pub(crate) const MARKER: &str = "fenced";
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -108,12 +108,17 @@ pub fn check_complete(data_dir: &Path) -> Result<()> {
             "a restore or recovery into {dir} has not finished: if it was interrupted, run it again"
         )));
     }
-    if !data_dir.join(COMPLETE).exists() {
+    if !is_partly_moved(data_dir) {
         return Ok(());
     }
     lock(data_dir)
         .and_then(|_lock| move_up(data_dir))
         .map_err(|error| Failure::refused(format!("cannot finish the restore into {dir}: {error}")))
+}
+
+/// Whether a restore into `data_dir` has committed, but has not moved all of its files into place.
+pub(crate) fn is_partly_moved(data_dir: &Path) -> bool {
+    data_dir.join(COMPLETE).exists()
 }
 
 fn move_up(target: &Path) -> io::Result<()> {

@@ -16,6 +16,8 @@ pub struct Progress(Option<Arc<Mutex<Option<Line>>>>);
 
 #[derive(Debug)]
 struct Line {
+    /// Replaces the count.
+    activity: Option<String>,
     unit: &'static str,
     done: u64,
     total: Option<u64>,
@@ -28,8 +30,36 @@ impl Progress {
     pub fn new(unit: &'static str, total: Option<u64>) -> Self {
         let began = Instant::now();
         // Dropping a `Line` writes an escape sequence, so only a terminal gets one.
-        let line = || Arc::new(Mutex::new(Some(Line { unit, done: 0, total, began, drawn: began })));
-        Self(io::stderr().is_terminal().then(line))
+        let line = || Line { activity: None, unit, done: 0, total, began, drawn: began };
+        Self(io::stderr().is_terminal().then(|| Arc::new(Mutex::new(Some(line())))))
+    }
+
+    /// Shows `activity` and the elapsed time until `work` ends. A thread redraws the line, so `work` may block.
+    pub async fn during<T>(activity: &str, work: impl AsyncFnOnce(&Self) -> T) -> T {
+        let progress = Self::new("", None);
+        progress.describe(activity);
+        if let Some(line) = progress.0.as_ref().map(Arc::downgrade) {
+            let redraw = move || {
+                while line.upgrade().map(|line| Self(Some(line)).advance(0)).is_some() {
+                    std::thread::sleep(TICK);
+                }
+            };
+            // The work does not depend on its progress line.
+            let _ = std::thread::Builder::new().name("progress".into()).spawn(redraw);
+        }
+        let result = work(&progress).await;
+        progress.finish();
+        result
+    }
+
+    /// Shows `activity` and the elapsed time in place of a count.
+    pub fn describe(&self, activity: impl std::fmt::Display) {
+        self.with(|line| line.activity = Some(activity.to_string()));
+    }
+
+    /// Whether anything is drawn.
+    pub fn is_visible(&self) -> bool {
+        self.0.is_some()
     }
 
     /// Nothing is drawn, wherever it is.
@@ -75,7 +105,10 @@ impl Progress {
 
 impl Line {
     fn text(&self, elapsed: Duration) -> String {
-        let Self { unit, done, total, .. } = self;
+        let Self { activity, unit, done, total, .. } = self;
+        if let Some(activity) = activity {
+            return format!("{activity} ({} s)", elapsed.as_secs());
+        }
         let Some(total) = total else { return format!("{done} {unit}") };
         let share = *done as f64 / (*total).max(1) as f64;
         let left = elapsed.as_secs_f64() * (1.0 / share - 1.0);
@@ -101,9 +134,11 @@ mod tests {
     #[test]
     fn the_line_says_how_much_is_done_and_how_long_the_rest_will_take() {
         let now = Instant::now();
-        let mut line = Line { unit: "lines", done: 50, total: None, began: now, drawn: now };
+        let mut line = Line { activity: None, unit: "lines", done: 50, total: None, began: now, drawn: now };
         assert_eq!(line.text(Duration::from_secs(3)), "50 lines");
         line.total = Some(200);
         assert_eq!(line.text(Duration::from_secs(3)), "25 % of 200 lines, 9 s left");
+        line.activity = Some("copying".into());
+        assert_eq!(line.text(Duration::from_secs(3)), "copying (3 s)");
     }
 }

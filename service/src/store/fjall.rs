@@ -6,10 +6,13 @@ use std::path::Path;
 
 use openconsensus::{Index, MessagePackCodec};
 use openconsensus_fjall::{Application, FjallStateMachine, Options, StateReader, StateView, open_with};
-use openconsensus_store_state::StoredConfig;
+use openconsensus_store_state::{StoreKind, StoredConfig};
 use openconsensus_wal::WalLog;
 
-use super::{Identity, NodeTypes, Opened, Queryable, Store, StoreOptions, has_supplied_store};
+use super::{
+    Identity, NodeTypes, OpenError, Opened, Queryable, SUPPLIED_FILES, Store, StoreOptions,
+    has_supplied_store,
+};
 use crate::Error;
 
 /// Keeps the tables of the fjall [`Application`] `A` on disk. `C` has its commands and responses.
@@ -34,6 +37,8 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Fj
     type StateMachine = FjallStateMachine<C, A>;
     type Reader = StateReader<C>;
 
+    const FILES: Option<&'static [&'static str]> = Some(SUPPLIED_FILES);
+
     fn exists(&self, dir: &Path) -> Result<bool, Error> {
         has_supplied_store(dir)
     }
@@ -44,6 +49,22 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Fj
         options.wal = settings.wal(options.wal);
         let opened = open_with(dir, identity, self.application.clone(), MessagePackCodec, &options);
         let (log, state) = opened.map_err(Error::refused)?;
+        let reader = state.reader();
+        Ok((log, state, reader))
+    }
+
+    fn open_without_log(
+        &self,
+        dir: &Path,
+        identity: &Identity,
+        settings: &StoreOptions,
+    ) -> Result<Opened<Self>, OpenError> {
+        StoreKind::Fjall.check_directory(dir)?;
+        let (path, snapshots) = (dir.join(StoreKind::Fjall.marker()), dir.join("snapshots"));
+        let application = self.application.clone();
+        let state =
+            FjallStateMachine::open(path, snapshots, identity, application, MessagePackCodec, &self.options)?;
+        let log = WalLog::open(dir.join("log"), identity, &settings.wal(self.options.wal.clone()))?;
         let reader = state.reader();
         Ok((log, state, reader))
     }

@@ -4,13 +4,17 @@ use std::io;
 use std::marker::PhantomData;
 use std::path::Path;
 
-use openconsensus::{Index, MessagePackCodec};
+use openconsensus::{EntryCodec, Index, MessagePackCodec};
 use openconsensus_redb::{Application, Options, RedbStateMachine, StateReader, StateView, StoresBuilder};
-use openconsensus_store_state::StoredConfig;
+use openconsensus_store_state::{StoreKind, StoredConfig};
 use openconsensus_wal::{WalLog, WalOptions};
 
-use super::{Identity, NodeTypes, Opened, Queryable, Store, StoreOptions, has_supplied_store};
+use super::{
+    Identity, NodeTypes, OpenError, Opened, Queryable, SUPPLIED_FILES, Store, StoreOptions,
+    has_supplied_store,
+};
 use crate::Error;
+use crate::repair::{Inspection, Survivor};
 
 /// Keeps the tables of the redb [`Application`] `A` on disk. `C` has its commands and responses.
 #[derive(Debug, Default)]
@@ -34,6 +38,8 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Re
     type StateMachine = RedbStateMachine<C, A>;
     type Reader = StateReader<C>;
 
+    const FILES: Option<&'static [&'static str]> = Some(SUPPLIED_FILES);
+
     fn exists(&self, dir: &Path) -> Result<bool, Error> {
         has_supplied_store(dir)
     }
@@ -47,6 +53,32 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Re
         let reader = state.reader();
         Ok((log, state, reader))
     }
+
+    fn open_without_log(
+        &self,
+        dir: &Path,
+        identity: &Identity,
+        settings: &StoreOptions,
+    ) -> Result<Opened<Self>, OpenError> {
+        let (path, snapshots) = (dir.join(StoreKind::Redb.marker()), dir.join("snapshots"));
+        let application = self.application.clone();
+        let state = RedbStateMachine::open_with_codec(
+            path,
+            snapshots,
+            identity,
+            application,
+            MessagePackCodec,
+            &self.options,
+        )?;
+        let log = WalLog::open(dir.join("log"), identity, &settings.wal(WalOptions::default()))?;
+        let reader = state.reader();
+        Ok((log, state, reader))
+    }
+
+    fn inspect(&self, dir: &Path) -> Result<Option<Inspection<C>>, Error> {
+        let found = Inspection::of_redb(dir, MessagePackCodec).map_err(Error::refused)?;
+        Ok(Some(found))
+    }
 }
 
 impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Queryable for Redb<C, A> {
@@ -55,5 +87,29 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Queryable fo
     fn read<T>(reader: &StateReader<C>, read: impl FnOnce(&StateView<C>) -> T) -> io::Result<(T, Index)> {
         let view = reader.view()?;
         Ok((read(&view), view.last_applied()?.index))
+    }
+}
+
+impl<C: NodeTypes> Inspection<C> {
+    /// Inspects a node whose state is in redb, for [`Store::inspect`].
+    ///
+    /// # Errors
+    ///
+    /// The node is running, or a file is unreadable or has another format.
+    pub fn of_redb(dir: &Path, codec: impl EntryCodec<C>) -> Result<Self, OpenError> {
+        let found = match openconsensus_redb::Survivor::look_with_codec(dir, codec) {
+            Ok(found) => found,
+            Err(
+                error @ (OpenError::Damaged { .. }
+                | OpenError::Foreign { .. }
+                | OpenError::WrongIdentity { .. }),
+            ) => {
+                return Ok(Self::Unusable { dir: dir.into(), reason: error.to_string() });
+            }
+            // Another version of the program, or a later attempt, may read it.
+            Err(error) => return Err(error),
+        };
+        let log_lost = found.log_lost.map(|error| error.to_string());
+        Survivor::new(dir, found.identity, found.cluster, found.log, log_lost).map(Self::Usable)
     }
 }

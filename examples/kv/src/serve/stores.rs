@@ -9,9 +9,12 @@ use std::time::Duration;
 use clap::ValueEnum;
 use openconsensus::{Index, PostcardCodec};
 use openconsensus_memstore::kv::Kv;
-use openconsensus_redb::kv::{KeyChanges, KvApplication, KvReader, WatchedKv};
+use openconsensus_redb::kv::{KeyChanges, KvReader, WatchedKv};
 use openconsensus_redb::{Application, Identity, Options, RedbStateMachine};
-use openconsensus_service::store::{Opened, Store, StoreOptions, has_supplied_store};
+use openconsensus_service::repair::Inspection;
+use openconsensus_service::store::{
+    OpenError, Opened, SUPPLIED_FILES, Store, StoreOptions, has_supplied_store,
+};
 use openconsensus_wal::{WalLog, WalOptions, inspect};
 
 use super::log::Log;
@@ -73,13 +76,6 @@ impl LogStore {
     }
 }
 
-/// What a node has stored.
-pub(crate) struct Stores<A: Application<Kv>> {
-    pub(crate) log: Log,
-
-    pub(crate) state_machine: RedbStateMachine<Kv, A>,
-}
-
 /// The stores of a `kv` node: its pairs in redb, and either kind of log.
 #[derive(Debug)]
 pub struct KvStore {
@@ -87,6 +83,11 @@ pub struct KvStore {
     pub(crate) log: Option<LogStore>,
     /// How long a scan may hold a view of the state.
     pub(crate) scan_time_max: Duration,
+}
+
+impl KvStore {
+    /// For commands that run no node.
+    pub(crate) const OFFLINE: Self = Self { log: None, scan_time_max: Duration::ZERO };
 }
 
 type OnChanges = Box<dyn Fn(&Range<Index>, KeyChanges) + Send>;
@@ -97,6 +98,8 @@ impl Store for KvStore {
     type Log = Log;
     type StateMachine = RedbStateMachine<Kv, FullResponses<OnChanges>>;
     type Reader = (KvReader, Arc<Changes>);
+
+    const FILES: Option<&'static [&'static str]> = Some(SUPPLIED_FILES);
 
     fn exists(&self, dir: &Path) -> Result<bool> {
         Ok(LogStore::of(dir)?.is_some() || has_supplied_store(dir)?)
@@ -109,10 +112,31 @@ impl Store for KvStore {
         let mut options = Options::default();
         options.free_bytes_min = settings.free_bytes_min.unwrap_or(options.free_bytes_min);
         let (application, wal) = (FullResponses(WatchedKv(on_changes)), settings.wal(WalOptions::default()));
-        let Stores { log, state_machine } = open(dir, identity, application, self.log, &wal, &options)?;
+        let (log, state_machine) = open(dir, identity, application, self.log, &wal, &options)?;
         let reader = KvReader::new(&state_machine);
         changes.begin_behind(reader.last_applied().map_err(Failure::refused)?.index);
         Ok((log, state_machine, (reader, changes)))
+    }
+
+    fn open_without_log(
+        &self,
+        dir: &Path,
+        identity: &Identity,
+        settings: &StoreOptions,
+    ) -> Result<Opened<Self>, OpenError> {
+        let ignore: OnChanges = Box::new(|_, _| {});
+        let (state, snapshots) = (dir.join("state.redb"), dir.join("snapshots"));
+        let state_machine =
+            RedbStateMachine::open(state, snapshots, identity, FullResponses(WatchedKv(ignore)))?;
+        let log = WalLog::open(LogStore::Wal.path(dir), identity, &settings.wal(WalOptions::default()))?;
+        let reader = KvReader::new(&state_machine);
+        Ok((Log::Wal(log), state_machine, (reader, Arc::default())))
+    }
+
+    fn inspect(&self, dir: &Path) -> Result<Option<Inspection<Kv>>> {
+        migrate::check_not_interrupted(dir)?;
+        let found = Inspection::of_redb(dir, PostcardCodec);
+        found.map(Some).map_err(|error| Failure::refused(migrate::explain(dir, &error)))
     }
 }
 
@@ -122,14 +146,14 @@ impl Store for KvStore {
 /// # Errors
 ///
 /// It belongs to another node, is damaged, in use, or in another store than `asked`.
-pub(crate) fn open<A: Application<Kv>>(
+fn open<A: Application<Kv>>(
     data_dir: &Path,
     identity: &Identity,
     application: A,
     asked: Option<LogStore>,
     wal: &WalOptions,
     options: &Options,
-) -> Result<Stores<A>> {
+) -> Result<(Log, RedbStateMachine<Kv, A>)> {
     let found = LogStore::of(data_dir)?;
     let store = match (found, asked) {
         (Some(found), Some(asked)) if found != asked => {
@@ -155,7 +179,7 @@ pub(crate) fn open<A: Application<Kv>>(
                 .options(options.clone())
                 .open_in_redb(application)
                 .map_err(rejected)?;
-            Ok(Stores { log: Log::Redb(log), state_machine })
+            Ok((Log::Redb(log), state_machine))
         }
         LogStore::Wal => {
             let opened = openconsensus_redb::StoresBuilder::new(data_dir, identity)
@@ -163,23 +187,7 @@ pub(crate) fn open<A: Application<Kv>>(
                 .options(options.clone())
                 .open(application);
             let (log, state_machine) = opened.map_err(rejected)?;
-            Ok(Stores { log: Log::Wal(log), state_machine })
+            Ok((Log::Wal(log), state_machine))
         }
     }
-}
-
-/// Opens a state whose log is lost, with an empty log in the place of that.
-///
-/// # Errors
-///
-/// It belongs to another node, is damaged or in use.
-pub(crate) fn open_without_log(data_dir: &Path, identity: &Identity) -> Result<Stores<KvApplication>> {
-    let (state, snapshots) = (data_dir.join("state.redb"), data_dir.join("snapshots"));
-    let state_machine = RedbStateMachine::open(state, snapshots, identity, KvApplication);
-    let log = WalLog::open(LogStore::Wal.path(data_dir), identity, &WalOptions::default());
-    Ok(Stores {
-        log: Log::Wal(log.map_err(Failure::refused)?),
-
-        state_machine: state_machine.map_err(Failure::refused)?,
-    })
 }

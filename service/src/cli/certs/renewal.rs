@@ -9,11 +9,16 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use yasna::parse_der;
 
-use crate::outcome::{Failure, Result, say};
+use crate::process::outcome::{Failure, Result, say};
 
 /// Replaces the certificate that has the name and key of `renewed`, if it expires before the Unix time `needed_until`.
 /// Fails if the file has no such certificate.
-pub(super) fn renew(path: &Path, renewed: &rcgen::Certificate, needed_until: i64) -> Result<()> {
+pub(super) fn renew(
+    program: &str,
+    path: &Path,
+    renewed: &rcgen::Certificate,
+    needed_until: i64,
+) -> Result<()> {
     let failed = |error: io::Error| Failure::negative(format!("cannot renew {}: {error}", path.display()));
     let mut file = fs::read(path).map_err(failed)?;
     let own = Summary::of(renewed.der()).expect("rcgen writes valid certificates");
@@ -28,7 +33,7 @@ pub(super) fn renew(path: &Path, renewed: &rcgen::Certificate, needed_until: i64
         }
         None => {
             return Err(Failure::negative(format!(
-                "{} has no certificate that matches ca-key.pem: use the two files of one CA from `kv certs`",
+                "{} has no certificate that matches ca-key.pem: use the two files of one CA from `{program} certs`",
                 path.display()
             )));
         }

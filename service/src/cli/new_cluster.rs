@@ -1,0 +1,50 @@
+//! The flags and output that `restore` and `recover` share.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use openconsensus_network_grpc::cluster::format_id;
+use serde_json::{Value, json};
+
+use crate::Profile;
+use crate::process::outcome::{Result, say};
+use crate::process::progress::Progress;
+use crate::repair::{NewCluster, Target};
+
+#[derive(Clone, Debug, Args)]
+pub(super) struct TermArgs {
+    /// Start in a term above this one, if terms serve as fencing tokens. The first term is always at least the Unix time in seconds
+    #[arg(long, value_name = "TERM")]
+    after_term: Option<u64>,
+}
+
+impl TermArgs {
+    pub(super) fn target(&self, data_dir: PathBuf, address: String) -> Target {
+        let target = Target::new(data_dir, address);
+        Target { options: target.options.after_term(self.after_term.unwrap_or(0)), ..target }
+    }
+}
+
+pub(super) fn with_progress(target: &Target, progress: &Progress) -> Target {
+    Target { progress: progress.clone(), ..target.clone() }
+}
+
+pub(super) fn to_json(new: &NewCluster, target: &Target) -> Value {
+    json!({
+        "cluster": new.cluster,
+        "cluster_id": format_id(new.cluster_id),
+        "id": new.id,
+        "address": target.address,
+        "data_dir": target.data_dir.to_string_lossy(),
+    })
+}
+
+pub(super) fn print_next_steps(program: &Profile, new: &NewCluster, target: &Target) -> Result<()> {
+    let (name, id, address, dir) = (program.name(), new.id, &target.address, target.data_dir.display());
+    let flags = format!("--cluster {} --listen {address} --data-dir {dir}", new.cluster);
+    say!("a new cluster is in {dir}. Start it, then add nodes with empty directories:")?;
+    say!("  {name} serve {flags} --peers {address},HOST:PORT,...")?;
+    say!("Empty nodes with the same --peers join by themselves. Or, if you assign the ids:")?;
+    say!("  {name} serve --id {id} {flags}")?;
+    say!("  {name} member add ID=HOST:PORT --endpoints {address} --wait 60, then {name} member promote ID")
+}

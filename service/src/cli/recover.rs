@@ -1,0 +1,150 @@
+//! `recover`: continues with the most up-to-date survivor after a permanent loss of quorum.
+
+use std::io::{self, BufRead};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::new_cluster::{TermArgs, print_next_steps, to_json, with_progress};
+use crate::address::parse_reachable;
+use crate::process::outcome::{Exit, Failure, Result, say};
+use crate::process::progress::Progress;
+use crate::repair::{self, Choice, Inspection, OldNodes, Survey, Survivor};
+use crate::{NodeTypes, Profile, Store};
+
+/// `recover`.
+#[derive(Clone, Debug, Args)]
+pub struct RecoverArgs {
+    /// The data directories of all surviving nodes, which must be stopped
+    #[arg(required = true, value_name = "DIR")]
+    dirs: Vec<PathBuf>,
+    /// The data directory of the new cluster. The old ones stay unchanged
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Where other nodes will reach its first node
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_reachable)]
+    address: String,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    /// Do not stop the old cluster's nodes. Use this for a rehearsal on a copy of a live cluster's data
+    #[arg(long)]
+    no_fence: bool,
+    #[command(flatten)]
+    term: TermArgs,
+    /// Print the result as JSON, and all other text on standard error
+    #[arg(long)]
+    json: bool,
+}
+
+/// Inspects the survivors, asks for confirmation, and creates a cluster from the most up-to-date one.
+///
+/// # Errors
+///
+/// No directory is usable, they belong to different clusters, or the operator does not confirm. Nothing is changed.
+pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) -> Result<Exit> {
+    let target = args.term.target(args.data_dir.clone(), args.address.clone());
+    let survey = Progress::during("inspecting the survivors", async |progress| {
+        Survey::take(store, &args.dirs, &with_progress(&target, progress)).await
+    });
+    let survey = survey.await?;
+    survey.inspections().iter().try_for_each(|inspection| args.print(&describe(inspection)))?;
+    let Some(Choice { survivor, complete_upto, .. }) = survey.choose()? else {
+        return Err(Failure::refused(format!(
+            "none of these directories has an intact state: pass a backup, or a file of their snapshots/, to `{} restore`",
+            program.name()
+        )));
+    };
+    let (id, last) = (survivor.id, survivor.log.last);
+    args.print(&format!(
+        "Node {id} is the most up-to-date. The new cluster has everything up to its entry {last}, and up to entry {complete_upto} \
+         nothing is missing. Writes are lost that were acknowledged and are on lost nodes only. If a majority of the old cluster can \
+         still be started, start it instead: nothing is lost then."
+    ))?;
+    if survivor.log_lost.is_some() {
+        args.print(&format!(
+            "This is a last resort: the log of node {id} is lost, and no other directory is as recent as its state. Writes are \
+             lost, too, that its log had after entry {last}, acknowledged or not."
+        ))?;
+    }
+    args.confirm(&survivor.dir)?;
+    let old_nodes = if args.no_fence { OldNodes::Ignore } else { OldNodes::Fence };
+    let recovered = Progress::during("recovering", async |progress| {
+        repair::recover(store, survivor, old_nodes, &with_progress(&target, progress)).await
+    });
+    let new = recovered.await?;
+    if args.json {
+        let mut output = to_json(&new, &target);
+        output["source"] = survivor_json(survivor);
+        output["complete_upto"] = complete_upto.into();
+        output["fencing"] = (!args.no_fence).into();
+        output["survivors"] = survey.inspections().iter().map(inspection_json).collect();
+        say!("{output}")?;
+    } else {
+        print_next_steps(program, &new, &target)?;
+    }
+    Ok(Exit::Done)
+}
+
+impl RecoverArgs {
+    fn print(&self, line: &str) -> Result<()> {
+        if self.json {
+            Progress::hidden().say(line);
+            return Ok(());
+        }
+        say!("{line}")
+    }
+
+    fn confirm(&self, source: &Path) -> Result<()> {
+        if !self.no_fence {
+            self.print(
+                "Once started, the new cluster stops every old node that it reaches. For a rehearsal, pass --no-fence.",
+            )?;
+        }
+        if self.yes {
+            return Ok(());
+        }
+        self.print(&format!("Type yes to copy {} to {}:", source.display(), self.data_dir.display()))?;
+        let mut input = String::new();
+        io::stdin().lock().read_line(&mut input)?;
+        if input.trim() == "yes" { Ok(()) } else { Err(Failure::refused("nothing was changed")) }
+    }
+}
+
+fn describe<C: NodeTypes>(inspection: &Inspection<C>) -> String {
+    match inspection {
+        Inspection::Usable(Survivor { dir, id, log, log_lost: None, .. }) => format!(
+            "{}: node {id}, last entry {}, committed up to {} as far as it knows",
+            dir.display(),
+            log.last,
+            log.hard_state.commit
+        ),
+        Inspection::Usable(Survivor { dir, id, log, log_lost: Some(lost), .. }) => {
+            format!(
+                "{}: node {id}, whose log is lost; its state has all up to entry {}: {lost}",
+                dir.display(),
+                log.last
+            )
+        }
+        Inspection::Unusable { dir, reason } => format!("{}: cannot be used: {reason}", dir.display()),
+    }
+}
+
+fn inspection_json<C: NodeTypes>(inspection: &Inspection<C>) -> Value {
+    match inspection {
+        Inspection::Usable(survivor) => survivor_json(survivor),
+        Inspection::Unusable { dir, reason } => json!({ "data_dir": dir.to_string_lossy(), "error": reason }),
+    }
+}
+
+fn survivor_json<C: NodeTypes>(survivor: &Survivor<C>) -> Value {
+    json!({
+        "data_dir": survivor.dir.to_string_lossy(),
+        "id": survivor.id,
+        "index": survivor.log.last.index,
+        "term": survivor.log.last.term,
+        "committed_index": survivor.log.hard_state.commit,
+        "log_lost": survivor.log_lost,
+    })
+}

@@ -1,0 +1,156 @@
+//! Creates a new cluster from a backup, or from the survivors of one that has lost its quorum for good.
+//!
+//! - [`BackupFile::download`] saves a backup, and [`restore`] creates a cluster from it.
+//! - [`Survey::take`] inspects the survivors, [`Survey::choose`] picks one, and [`recover`] creates a cluster from a copy of it.
+//!
+//! The functions block on the disk, so do not call them on a runtime that runs a node. The new data directory appears completely or
+//! not at all.
+
+mod backup;
+mod copy;
+mod envelope;
+mod survey;
+
+use std::path::PathBuf;
+
+use openconsensus::{ClusterId, RepairOptions, TokioRuntime, recover_cluster_with, restore_cluster_with};
+
+use crate::Store;
+use crate::address::parse_reachable;
+use crate::node::fencing::Targets;
+use crate::process::data_dir::check_outside;
+use crate::process::new_directory::NewDirectory;
+use crate::process::outcome::{Failure, Result};
+use crate::process::progress::Progress;
+use crate::store::{Identity, StoreOptions};
+
+pub use backup::{BackupFile, BackupInfo};
+pub use envelope::backup_stream;
+pub use survey::{Choice, Inspection, Survey, Survivor};
+
+/// The first node of a new cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Target {
+    /// Its data directory, which must be empty or missing.
+    pub data_dir: PathBuf,
+    /// The address at which other nodes will reach it.
+    pub address: String,
+    /// Sets the lowest term of the new cluster.
+    pub options: RepairOptions,
+    /// The settings with which its store is opened.
+    pub store_options: StoreOptions,
+    /// Shows the current step. Hidden by default.
+    pub progress: Progress,
+}
+
+impl Target {
+    /// A target with default options.
+    pub fn new(data_dir: impl Into<PathBuf>, address: impl Into<String>) -> Self {
+        Self {
+            data_dir: data_dir.into(),
+            address: address.into(),
+            options: RepairOptions::default(),
+            store_options: StoreOptions::default(),
+            progress: Progress::hidden(),
+        }
+    }
+
+    fn claim(&self) -> Result<NewDirectory> {
+        parse_reachable(&self.address).map_err(Failure::usage)?;
+        NewDirectory::create(&self.data_dir)
+    }
+}
+
+/// What a recovered node does about the nodes of the old cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OldNodes {
+    /// It stops each one that it reaches, and keeps it from restarting.
+    Fence,
+    /// It leaves them alone: for a rehearsal on a copy of a live cluster's data.
+    Ignore,
+}
+
+/// A cluster with one member, which is ready to start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NewCluster {
+    /// Its name, which is that of the old cluster.
+    pub cluster: String,
+    /// Its new id.
+    pub cluster_id: ClusterId,
+    /// The id of its member.
+    pub id: u64,
+}
+
+/// Creates a cluster from a backup. Its node gets `id`, or a random one. The original cluster is unaffected.
+///
+/// # Errors
+///
+/// The store cannot install the backup, or the target is not empty. Nothing is left in the target.
+pub async fn restore<S: Store>(
+    store: &S,
+    backup: &BackupFile<S>,
+    id: Option<u64>,
+    target: &Target,
+) -> Result<NewCluster> {
+    let (cluster, id) = (backup.info().cluster.clone(), id.unwrap_or_else(generate_id));
+    let new = target.claim()?;
+    let (log, state, _) = store.open(new.path(), &Identity::new(&cluster, id), &target.store_options)?;
+    let (address, options) = (target.address.clone(), target.options.clone());
+    let snapshot = backup.snapshot(target.progress.clone())?;
+    let restored = restore_cluster_with(id, address, TokioRuntime, log, state, snapshot, options).await;
+    let cluster_id = restored.map_err(Failure::refused)?;
+    new.finish()?;
+    Ok(NewCluster { cluster, cluster_id, id })
+}
+
+/// Creates a cluster from a copy of `survivor`, whose id its node keeps. **Acknowledged writes that the survivor lacks are lost**, so
+/// pick it with [`Survey::choose`].
+///
+/// # Errors
+///
+/// The survivor is running or unreadable, or the target is not empty. Nothing is left in the target.
+pub async fn recover<S: Store>(
+    store: &S,
+    survivor: &Survivor<S::Types>,
+    old_nodes: OldNodes,
+    target: &Target,
+) -> Result<NewCluster> {
+    let Survivor { dir, cluster, id, log_lost, .. } = survivor;
+    check_outside(&target.data_dir, std::slice::from_ref(dir))?;
+    let (identity, settings) = (Identity::new(cluster, id), &target.store_options);
+    let new = target.claim()?;
+    let mut source = copy::Source::open(dir, S::FILES)?;
+    if log_lost.is_some() {
+        source.omit_log();
+    }
+    source.copy_to(&new, &target.progress)?;
+
+    target.progress.describe("creating the new cluster");
+    let (log, state, _) = match log_lost {
+        None => store.open(new.path(), &identity, settings)?,
+        Some(_) => store.open_without_log(new.path(), &identity, settings).map_err(Failure::refused)?,
+    };
+    let (address, options) = (target.address.clone(), target.options.clone());
+    let recovered = recover_cluster_with(*id, address, TokioRuntime, log, state, options).await;
+    let cluster_id = recovered.map_err(Failure::refused)?;
+
+    if old_nodes == OldNodes::Fence {
+        // The survivor may itself be fencing an even older cluster.
+        let mut targets = Targets::load(dir)?;
+        let (_, memberships) = survey::read::<S>(store.open(new.path(), &identity, settings)?).await?;
+        for old in memberships.iter().filter(|old| old.cluster() != cluster_id && !old.cluster().is_none()) {
+            targets.nodes.extend(old.nodes().values().map(|address| (old.cluster(), address.clone())));
+        }
+        targets.save_in(new.path())?;
+    }
+    new.finish()?;
+    Ok(NewCluster { cluster: cluster.clone(), cluster_id, id: *id })
+}
+
+/// Short enough to read, and exact as a JSON number.
+fn generate_id() -> u64 {
+    fastrand::u64(1..1_000_000_000_000)
+}

@@ -1,0 +1,122 @@
+//! `BackupFile`: saves, verifies and reads a backup.
+
+use std::fmt;
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use futures::TryStreamExt as _;
+use openconsensus::{LogId, Snapshot, SnapshotMeta, snapshot_stream};
+use openconsensus_store_state::Backup;
+
+use super::envelope::Envelope;
+use crate::client::BackupParts;
+use crate::process::atomic_file::AtomicFile;
+use crate::process::outcome::{Failure, Result};
+use crate::process::progress::Progress;
+use crate::{NodeTypes, Profile, Store};
+
+/// A verified backup of a cluster on the store `S`.
+#[derive(Debug)]
+pub struct BackupFile<S: Store> {
+    info: BackupInfo,
+    content: Content<S::Types>,
+}
+
+#[derive(Debug)]
+enum Content<C: NodeTypes> {
+    Supplied(Backup<C>),
+    Custom(Envelope<C>),
+}
+
+/// What a backup contains.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupInfo {
+    /// The name of its cluster.
+    pub cluster: String,
+    /// The last entry in its state.
+    pub last: LogId,
+    /// The size of the file.
+    pub size_bytes: u64,
+    /// The members at that entry.
+    pub members: Vec<u64>,
+}
+
+impl<S: Store> BackupFile<S> {
+    /// Opens a backup of `program`, and verifies all its checksums.
+    ///
+    /// # Errors
+    ///
+    /// The file is unreadable, corrupt or truncated, or has another format or codec.
+    pub fn open(path: &Path, program: &Profile) -> Result<Self> {
+        let name = path.display();
+        let found =
+            path.metadata().map_err(|error| Failure::refused(format!("cannot read {name}: {error}")))?;
+        let invalid = |error| Failure::refused(format!("{name} is not a valid backup: {error}"));
+        let content = match Envelope::open(path, program).map_err(invalid)? {
+            Some(envelope) => Content::Custom(envelope),
+            None => Content::Supplied(Backup::open_with_codec(path, S::Codec::default()).map_err(invalid)?),
+        };
+        let (cluster, meta): (&str, SnapshotMeta<S::Types>) = match &content {
+            Content::Supplied(backup) => (backup.cluster(), backup.meta()),
+            Content::Custom(envelope) => (envelope.cluster(), envelope.meta()),
+        };
+        let members = meta.membership.membership.nodes().keys().copied().collect();
+        let info = BackupInfo { cluster: cluster.into(), last: meta.last, size_bytes: found.len(), members };
+        Ok(Self { info, content })
+    }
+
+    /// Saves the result of [`Admin::backup`](crate::Admin::backup) as `path`. It replaces an existing file only once it is complete,
+    /// verified and durable.
+    ///
+    /// # Errors
+    ///
+    /// The transfer breaks, the backup is not one of `program`, or the file cannot be written.
+    pub async fn download(
+        mut parts: BackupParts,
+        path: &Path,
+        program: &Profile,
+        progress: &Progress,
+    ) -> Result<BackupInfo> {
+        let unwritable = |error| Failure::negative(format!("cannot write {}: {error}", path.display()));
+        let (mut output, mut bytes) = (AtomicFile::create(path).map_err(unwritable)?, 0);
+        while let Some(part) = parts.next().await? {
+            output.write_all(&part).map_err(unwritable)?;
+            bytes += part.len() as u64;
+            progress.describe(format_args!("downloaded {} MiB", bytes >> 20));
+        }
+        progress.describe(format_args!("verifying {} MiB", bytes >> 20));
+        let info = Self::open(output.path(), program)?.info;
+        output.commit().map_err(unwritable)?;
+        Ok(info)
+    }
+
+    /// What it contains.
+    pub fn info(&self) -> &BackupInfo {
+        &self.info
+    }
+
+    pub(super) fn snapshot(&self, progress: Progress) -> io::Result<Snapshot<S::Types>> {
+        let Snapshot { meta, data } = match &self.content {
+            Content::Supplied(backup) => backup.snapshot()?,
+            Content::Custom(envelope) => envelope.snapshot()?,
+        };
+        let (mut bytes, total) = (0, self.info.size_bytes);
+        let data = data.inspect_ok(move |part| {
+            bytes += part.len() as u64;
+            progress.describe(format_args!("restored {} of {} MiB", bytes >> 20, total >> 20));
+        });
+        Ok(Snapshot { meta, data: snapshot_stream(data) })
+    }
+}
+
+impl fmt::Display for BackupInfo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { cluster, last, size_bytes, members } = self;
+        let members = members.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+        write!(
+            f,
+            "cluster {cluster:?} up to entry {last}, {size_bytes} bytes, all checksums valid; its members were {members}"
+        )
+    }
+}

@@ -1,0 +1,234 @@
+//! Inspects the survivors of a cluster, and chooses the most up-to-date one.
+
+use std::path::{Path, PathBuf};
+
+use openconsensus::{
+    ClusterId, HardState, Index, LogId, LogState, Membership, RaftLogReader, RaftLogStorage,
+    RaftStateMachine, latest_log,
+};
+use openconsensus_store_common::About;
+
+use super::copy::Source;
+use super::{Target, generate_id};
+use crate::process::outcome::{Failure, Result};
+use crate::process::{data_dir, new_directory};
+use crate::store::{Identity, OpenError, Opened};
+use crate::{NodeTypes, Store};
+
+const READ_BYTES_MAX: u64 = 1 << 20;
+
+/// What the data directories of the surviving nodes contain.
+#[derive(Debug)]
+pub struct Survey<C: NodeTypes> {
+    inspections: Vec<Inspection<C>>,
+}
+
+/// What one data directory contains.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Inspection<C: NodeTypes> {
+    /// An intact state.
+    Usable(Survivor<C>),
+    /// Nothing that can be recovered.
+    Unusable {
+        /// The data directory.
+        dir: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
+}
+
+/// A stopped node with an intact state.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Survivor<C: NodeTypes> {
+    /// Its data directory.
+    pub dir: PathBuf,
+    /// The name of its cluster.
+    pub cluster: String,
+    /// The id of its cluster; [`ClusterId::NONE`] if it was never a member.
+    pub cluster_id: ClusterId,
+    /// Its id. Generated, if only the lost log recorded it.
+    pub id: u64,
+    /// Its log. If that is lost or ends before the state: an empty log, purged up to the state's last entry.
+    pub log: LogState<C>,
+    /// Why its log is lost, if it is.
+    pub log_lost: Option<String>,
+}
+
+/// The survivor to [`recover`](super::recover) from.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Choice<'a, C: NodeTypes> {
+    /// The most up-to-date survivor.
+    pub survivor: &'a Survivor<C>,
+    /// No acknowledged write up to this index is missing. Later ones may be.
+    pub complete_upto: Index,
+}
+
+impl<C: NodeTypes> Survey<C> {
+    /// Inspects `dirs` without changing them. A store that cannot be [inspected in place](Store::inspect) is copied into the target's
+    /// directory, one at a time, and the copy is removed.
+    ///
+    /// # Errors
+    ///
+    /// A directory is in use, unreadable or of another format. It may hold the latest writes, so it is not skipped.
+    pub async fn take<S: Store<Types = C>>(store: &S, dirs: &[PathBuf], target: &Target) -> Result<Self> {
+        data_dir::check_outside(&target.data_dir, dirs)?;
+        let mut inspections = Vec::new();
+        for dir in dirs {
+            if new_directory::is_partly_moved(dir) {
+                return Err(Failure::refused(format!(
+                    "a restore into {} was interrupted: start its node once to finish it",
+                    dir.display()
+                )));
+            }
+            target.progress.describe(format_args!("inspecting {}", dir.display()));
+            let in_place = store.inspect(dir)?;
+            inspections.push(match in_place {
+                Some(inspection) => inspection,
+                None => inspect_copy(store, dir, target).await?,
+            });
+        }
+        Ok(Self { inspections })
+    }
+
+    /// The result for each directory, in order.
+    pub fn inspections(&self) -> &[Inspection<C>] {
+        &self.inspections
+    }
+
+    /// The most up-to-date survivor; see [`latest_log`]. In a tie, it prefers one whose log is intact. `None` if none has data.
+    ///
+    /// # Errors
+    ///
+    /// The survivors belong to different clusters.
+    pub fn choose(&self) -> Result<Option<Choice<'_, C>>> {
+        let usable = self.inspections.iter().filter_map(|inspection| match inspection {
+            Inspection::Usable(survivor) => Some(survivor),
+            Inspection::Unusable { .. } => None,
+        });
+        let survivors: Vec<&Survivor<C>> = usable.collect();
+        for (position, survivor) in survivors.iter().enumerate() {
+            survivors[..position].iter().try_for_each(|other| other.check_same_cluster(survivor))?;
+        }
+        let logs: Vec<LogState<C>> = survivors.iter().map(|survivor| survivor.log.clone()).collect();
+        Ok(latest_log(&logs).map(|latest| {
+            let with_log = survivors.iter().find(|one| one.log_lost.is_none() && one.log.last == latest.last);
+            let survivor = with_log.copied().unwrap_or(survivors[latest.place]);
+            Choice { survivor, complete_upto: latest.complete_upto }
+        }))
+    }
+}
+
+impl<C: NodeTypes> Survivor<C> {
+    /// A survivor with these [fields](Self), for [`Store::inspect`].
+    ///
+    /// # Errors
+    ///
+    /// The node id in `identity` is not a number.
+    pub fn new(
+        dir: &Path,
+        identity: Identity,
+        cluster_id: ClusterId,
+        log: LogState<C>,
+        log_lost: Option<String>,
+    ) -> Result<Self, OpenError> {
+        let foreign = |_| About(dir).foreign(format!("it belongs to {identity}, whose id is not a number"));
+        let id = identity.node.parse().map_err(foreign)?;
+        Ok(Self { dir: dir.into(), cluster: identity.cluster, cluster_id, id, log, log_lost })
+    }
+
+    fn check_same_cluster(&self, other: &Self) -> Result<()> {
+        let (own, theirs) = (self.cluster_id, other.cluster_id);
+        if self.cluster == other.cluster && (own == theirs || own.is_none() || theirs.is_none()) {
+            return Ok(());
+        }
+        Err(Failure::refused(About(&self.dir).foreign(format!(
+            "it is of cluster {:?} with the id {own}, but {} of cluster {:?} with the id {theirs}, and only one of the two was in \
+             use last",
+            self.cluster,
+            other.dir.display(),
+            other.cluster
+        ))))
+    }
+}
+
+/// Opens a copy of `dir`, because opening a store may write to it.
+async fn inspect_copy<S: Store>(store: &S, dir: &Path, target: &Target) -> Result<Inspection<S::Types>> {
+    let mut source = Source::open(dir, S::FILES)?;
+    if source.is_empty() {
+        return Ok(Inspection::Unusable { dir: dir.into(), reason: "it has no store".into() });
+    }
+    let (mut identity, log_lost) = match store.verify_log(dir) {
+        Ok(identity) => (identity, None),
+        Err(error @ OpenError::Damaged { .. }) => {
+            source.omit_log();
+            (Identity::new("unknown", generate_id()), Some(error.to_string()))
+        }
+        Err(error) => return Err(Failure::refused(error)),
+    };
+    let scratch = target.claim()?;
+    source.copy_to(&scratch, &target.progress)?;
+
+    target.progress.describe(format_args!("opening the copy of {}", dir.display()));
+    let (copy, settings) = (scratch.path(), &target.store_options);
+    let rename = |text: &str| text.replace(&*copy.to_string_lossy(), &dir.to_string_lossy());
+    // Only the operator can tell whether the cause is permanent.
+    let failed = |text: &str| {
+        Failure::refused(format!("{}. To recover without {}, omit it", rename(text), dir.display()))
+    };
+    let opened = if let Some(lost) = &log_lost {
+        let mut opened = store.open_without_log(copy, &identity, settings);
+        if let Err(OpenError::WrongIdentity { found, .. }) = &opened {
+            identity = found.clone();
+            opened = store.open_without_log(copy, &identity, settings);
+        }
+        match opened {
+            Ok(opened) => opened,
+            Err(error @ OpenError::Damaged { .. }) => {
+                let reason = format!("its log is lost, and {}", rename(&error.to_string()));
+                return Ok(Inspection::Unusable { dir: dir.into(), reason });
+            }
+            Err(error) => return Err(failed(&format!("{lost}; {error}"))),
+        }
+    } else {
+        store.open(copy, &identity, settings).map_err(|error| failed(&error.text))?
+    };
+    let (log, memberships) = read::<S>(opened).await.map_err(|error| failed(&error.text))?;
+    let cluster_id = memberships.last().map_or(ClusterId::NONE, Membership::cluster);
+    let survivor = Survivor::new(dir, identity, cluster_id, log, log_lost).map_err(Failure::refused)?;
+    Ok(Inspection::Usable(survivor))
+}
+
+/// Returns [`Survivor::log`], and the applied membership followed by all later ones, committed or not. Closes the store.
+pub(super) async fn read<S: Store>(
+    (mut log, mut state, _): Opened<S>,
+) -> Result<(LogState<S::Types>, Vec<Membership<S::Types>>)> {
+    let (mut stored, mut applied) = (log.load().await?, state.applied_state().await?);
+    // A volatile state starts empty. An unreadable snapshot matters only if recovery needs it, which then reports it.
+    if let Ok(Some(snapshot)) = state.current_snapshot().await
+        && applied.last_applied.index < snapshot.meta.last.index
+    {
+        applied = snapshot.meta.applied_state();
+    }
+    if stored.last.index < applied.last_applied.index {
+        stored = empty_log_after(applied.last_applied, stored.hard_state);
+    }
+    let mut memberships = vec![applied.membership.membership];
+    let (mut reader, mut next) = (log.reader(), applied.last_applied.index.max(stored.purged.index) + 1);
+    while next <= stored.last.index {
+        let entries = reader.read(next..stored.last.index + 1, READ_BYTES_MAX).await?;
+        if entries.is_empty() {
+            break;
+        }
+        next = entries.range().end;
+        memberships.extend(entries.iter().filter_map(|entry| entry.payload.membership().cloned()));
+    }
+    Ok((stored, memberships))
+}
+
+fn empty_log_after<C: NodeTypes>(applied: LogId, hard_state: HardState<C>) -> LogState<C> {
+    let (term, commit) = (hard_state.term.max(applied.term), hard_state.commit.max(applied.index));
+    LogState { hard_state: HardState { term, commit, ..hard_state }, purged: applied, last: applied }
+}
