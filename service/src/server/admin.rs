@@ -148,7 +148,8 @@ impl<C: NodeTypes> AdminService<C> {
 
     /// Serves `Backup`.
     pub async fn backup(&self, request: proto::BackupRequest) -> Answers<proto::BackupPart> {
-        let begun = backup::send(&self.raft, &self.turns, request.consistency().into()).await;
+        let freshness = request.consistency().into();
+        let begun = backup::send(&self.raft, &self.turns, &self.profile, &self.info.cluster, freshness).await;
         let part = begun.as_ref().err().cloned().map(backup::no_backup).unwrap_or_default();
         let part = self.counted("backup", part);
         begun.unwrap_or_else(|_| only(part))

@@ -6,22 +6,26 @@ use openconsensus::{Freshness, Raft};
 use super::Turns;
 use super::failures::{IntoFailure, failed};
 use super::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
-use crate::NodeTypes;
 use crate::proto::{BackupPart, Failure};
+use crate::repair::backup_stream;
+use crate::{NodeTypes, Profile};
 
 /// Streams a snapshot that is as fresh as requested. It takes a turn, because it keeps files open.
 pub(super) async fn send<C: NodeTypes>(
     raft: &Raft<C>,
     turns: &Turns,
+    program: &Profile,
+    cluster: &str,
     freshness: Freshness,
 ) -> Result<Answers<BackupPart>, Failure> {
     let upto = raft.read_with(freshness).await.map_err(IntoFailure::into_failure)?;
     let turn = turns.acquire().await?;
-    let mut snapshot = raft.open_snapshot(upto).await.map_err(IntoFailure::into_failure)?;
+    let snapshot = raft.open_snapshot(upto).await.map_err(IntoFailure::into_failure)?;
+    let mut data = backup_stream(program, cluster, snapshot).await.map_err(failed)?;
     let (outgoing, parts) = Outgoing::new(1);
     tokio::spawn(async move {
         let _turn = turn;
-        while let Some(part) = snapshot.data.next().await {
+        while let Some(part) = data.next().await {
             let part = match part {
                 Ok(data) => BackupPart { failure: None, data: data.to_vec() },
                 Err(error) => return outgoing.end_with(Ok(no_backup(failed(error)))),
