@@ -1,4 +1,6 @@
 //! Tests of whole nodes, in one process and over loopback.
 
+mod access;
 mod common;
 mod node;
+mod repair;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kv::client::{Client, ClientOptions};
 use openconsensus::HealthFault;
+use openconsensus_service::Program as _;
 use serde_json::json;
 
 use crate::nodes::scrape::{Scrape, ask, metrics_address};
@@ -435,4 +436,11 @@ impl Cluster {
         std::fs::remove_dir_all(&node.dir).unwrap();
         node.start(&[&METRICS[..], &["--join"]].concat());
     }
+}
+
+#[test]
+fn the_file_has_the_rules_of_the_service_crate() {
+    let file = include_str!("../../alerts.yml");
+    assert_eq!(file, openconsensus_service::alerts::rules(&kv::KvProgram::PROFILE));
+    assert_eq!(kv(&["alerts"]).ok(), file);
 }
