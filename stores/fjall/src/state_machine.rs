@@ -16,9 +16,9 @@ use openconsensus::{
 };
 use openconsensus_store_common::{About, Identity, OpenError};
 use openconsensus_store_state::thread::{StateThread, ThreadBackend};
-use openconsensus_store_state::{Codec, Opened, SendConfig};
+use openconsensus_store_state::{BoxError, Codec, Opened, SendConfig};
 
-use crate::application::Application;
+use crate::application::{Application, Transaction};
 use crate::options::Options;
 use crate::reader::StateReader;
 
@@ -78,6 +78,23 @@ impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
     /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).
     pub fn reader(&self) -> StateReader<C> {
         self.reader.clone()
+    }
+
+    /// Fills a state that has applied nothing with the content of another store: its applied state, its
+    /// [session rows](ApplyBatch::session_rows) in this store's codec, and the tables that `fill` writes.
+    ///
+    /// Call [`build_snapshot`](RaftStateMachine::build_snapshot) next, which makes it durable.
+    ///
+    /// # Errors
+    ///
+    /// The state is in use, `fill` fails or panics, or this program cannot load the sessions. The store then fails, and keeps none of it.
+    pub fn import(
+        &mut self,
+        applied: AppliedState<C>,
+        sessions: Vec<([u8; 24], Vec<u8>)>,
+        fill: impl FnOnce(&mut Transaction<'_>) -> Result<(), BoxError> + Send + 'static,
+    ) -> impl Future<Output = io::Result<()>> + MaybeSend {
+        self.thread.handle().call(move |state| state.import(applied, sessions, fill))
     }
 
     /// Checks that a separately opened log belongs to this state, as [`open`](crate::open) does.

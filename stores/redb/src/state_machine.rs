@@ -19,10 +19,10 @@ use openconsensus::{
 };
 use openconsensus_store_common::Identity;
 use openconsensus_store_state::thread::{StateThread, ThreadBackend};
-use openconsensus_store_state::{Codec, Opened, SendConfig, StoredConfig};
+use openconsensus_store_state::{BoxError, Codec, Opened, SendConfig, StoredConfig};
 use redb::StorageBackend;
 
-use crate::application::Application;
+use crate::application::{Application, Transaction};
 use crate::database::Location;
 use crate::error::{About, OpenError, catch_corruption};
 use crate::options::Options;
@@ -147,6 +147,23 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
     /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).
     pub fn reader(&self) -> StateReader<C> {
         self.reader.clone()
+    }
+
+    /// Fills a state that has applied nothing with the content of another store: its applied state, its
+    /// [session rows](ApplyBatch::session_rows) in this store's codec, and the tables that `fill` writes.
+    ///
+    /// Call [`build_snapshot`](RaftStateMachine::build_snapshot) next, which makes it durable.
+    ///
+    /// # Errors
+    ///
+    /// The state is in use, `fill` fails or panics, or this program cannot load the sessions. The store then fails, and keeps none of it.
+    pub fn import(
+        &mut self,
+        applied: AppliedState<C>,
+        sessions: Vec<([u8; 24], Vec<u8>)>,
+        fill: impl FnOnce(&Transaction<'_>) -> Result<(), BoxError> + Send + 'static,
+    ) -> impl Future<Output = io::Result<()>> + MaybeSend {
+        self.thread.handle().call(move |state| state.import(applied, sessions, fill))
     }
 
     /// Checks that a separately opened log belongs to this state, as [`StoresBuilder`](crate::StoresBuilder) does.

@@ -9,7 +9,7 @@ use openconsensus_store_common::worker::Work;
 use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
 use openconsensus_store_state::snapshot::Current;
 use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
-use openconsensus_store_state::{Codec, SendConfig, catch_panic, misuse};
+use openconsensus_store_state::{BoxError, Codec, SendConfig, catch_panic, misuse};
 
 use crate::application::{Application, Transaction};
 use crate::database::Database;
@@ -99,6 +99,28 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         self.applied = batch.applied_state().clone();
         self.update_reader();
         Ok(responses)
+    }
+
+    pub(super) fn import(
+        &mut self,
+        applied: AppliedState<C>,
+        sessions: Vec<([u8; 24], Vec<u8>)>,
+        fill: impl FnOnce(&mut Transaction<'_>) -> Result<(), BoxError>,
+    ) -> io::Result<()> {
+        let (before, last) = (self.applied.last_applied, applied.last_applied);
+        if before.index != 0 || last.index == 0 {
+            return Err(misuse(format!("a state of entry {last} cannot be imported after entry {before}")));
+        }
+        let tables = Tables { is_applying: true, ..self.tree.layers().at(last.index) };
+        let mut transaction = Transaction::new(&tables);
+        let filled = catch_panic(|| fill(&mut transaction));
+        tables.layers.health.check()?;
+        filled.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        sessions.iter().try_for_each(|(key, row)| transaction.put(SESSIONS, key, Some(row)))?;
+        load_sessions(&tables, self.codec)?;
+        self.applied = applied;
+        self.update_reader();
+        Ok(())
     }
 
     fn tables(&self) -> Tables {

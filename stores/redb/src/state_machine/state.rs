@@ -11,11 +11,11 @@ use openconsensus_store_common::worker::Work;
 use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
 use openconsensus_store_state::snapshot::Current;
 use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
-use openconsensus_store_state::{Codec, SendConfig, catch_panic, misuse};
+use openconsensus_store_state::{BoxError, Codec, SendConfig, catch_panic, misuse};
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use crate::application::{Application, StateTable, Transaction, apply_batch};
-use crate::error::{About, AboutRedb, OpenError, io_error};
+use crate::error::{About, AboutRedb, OpenError, io_error, io_error_from_box};
 use crate::options::Options;
 use crate::scope::Scope;
 use crate::verified::Integrity;
@@ -116,6 +116,28 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         self.has_uncommitted.store(true, Ordering::Release);
         self.unsynced.add(batch);
         Ok(responses)
+    }
+
+    pub(super) fn import(
+        &mut self,
+        applied: AppliedState<C>,
+        sessions: Vec<([u8; 24], Vec<u8>)>,
+        fill: impl FnOnce(&Transaction<'_>) -> Result<(), BoxError>,
+    ) -> io::Result<()> {
+        let (before, last) = (self.applied.last_applied, applied.last_applied);
+        if before.index != 0 || last.index == 0 {
+            return Err(misuse(format!("a state of entry {last} cannot be imported after entry {before}")));
+        }
+        let transaction = self.begin_durable()?;
+        let filled = catch_panic(|| fill(&Transaction::new(&transaction, &self.tables)));
+        self.integrity.check()?;
+        filled.map_err(io::Error::other)?.map_err(io_error_from_box)?;
+        store_sessions(&transaction, Scope::Whole, sessions.into_iter().map(|(key, row)| (key, Some(row))))?;
+        load_sessions(&transaction.open_table(SESSIONS).map_err(io_error)?, self.codec)?;
+        put_applied(&transaction, Scope::Whole, self.codec, &applied)?;
+        self.commit_durably(transaction)?;
+        self.applied = applied;
+        Ok(())
     }
 
     pub(super) fn sessions(&mut self) -> io::Result<Sessions<C>> {
