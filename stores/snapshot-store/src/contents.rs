@@ -5,16 +5,16 @@ use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use openconsensus::Sessions;
-use openconsensus_store_state::snapshot::content::{BYTES, SESSION_KEY, SESSIONS, TableReader, TableWriter};
+use openconsensus_store_state::snapshot::content::{
+    BYTES, SESSION_KEY, SESSIONS, STATE, TableReader, TableWriter,
+};
 use openconsensus_store_state::{Codec, SendConfig, unsupported};
 
 use crate::deep::Deep;
 use crate::encoding::Encoded;
 use crate::state::State;
 
-/// The table that holds the encoded state, in numbered parts.
-const STATE: &str = "openconsensus.state";
-/// The same for its supplement. Only a state that needs one has this table.
+/// As [`STATE`], for the supplement. Only a state that needs one has this table.
 const SUPPLEMENT: &str = "openconsensus.state.supplement";
 const STATE_KEY: &str = "[u8;8]";
 const STATE_VALUE: &str = "msgpack/1";

@@ -1,9 +1,11 @@
 //! Tells the data directories of the stores apart.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use openconsensus_store_common::{About, OpenError, files};
+
+use crate::conversion::Conversion;
 
 /// A kind of store. All keep their logs in `log/`, so a store could take the directory of another for its own, with the state lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,12 +32,17 @@ impl StoreKind {
         }
     }
 
-    /// Checks that `dir` belongs to no other kind of store. Warns if it has no store, but a subdirectory has.
+    /// Checks that `dir` belongs to no other kind of store, and is not half converted. Warns if it has no store, but a subdirectory has.
     ///
     /// # Errors
     ///
     /// [`OpenError::Foreign`], which names that kind, or an I/O error.
     pub fn check_directory(self, dir: &Path) -> Result<(), OpenError> {
+        if Conversion::new(dir).is_interrupted() {
+            return Err(About(dir).io(io::Error::other(
+                "its conversion from the snapshot store has not finished: delete nothing, and start the program that converts it",
+            )));
+        }
         for (kind, content) in [
             (Self::Redb, "a single node, which `openconsensus-redb` opens"),
             (Self::RedbGroups, "the groups of a host, which `RedbGroups` opens"),

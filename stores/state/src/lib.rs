@@ -8,6 +8,7 @@
 mod backup;
 pub mod codec;
 mod config;
+pub mod conversion;
 mod error;
 mod kind;
 mod opened;

@@ -18,6 +18,8 @@ const PAIRS_PER_CHECK: u64 = 1024;
 
 /// The table of the rows of [`ApplyBatch::session_rows`](openconsensus::ApplyBatch::session_rows).
 pub const SESSIONS: &str = "openconsensus.sessions";
+/// The table that holds the encoded state of the snapshot store, in numbered parts.
+pub const STATE: &str = "openconsensus.state";
 /// The key type of [`SESSIONS`].
 pub const SESSION_KEY: &str = "[u8;24]";
 /// The type of a key or value that is plain bytes, such as the values of [`SESSIONS`].
@@ -109,6 +111,12 @@ pub struct TableHead {
 impl TableHead {
     /// The error for a table that the application does not declare.
     pub fn undeclared(&self) -> io::Error {
+        if self.name == STATE {
+            return unsupported(
+                "the snapshot is from the snapshot store, and this node has another store; convert the other nodes, \
+                 and then start this one again. A backup needs the program that wrote it",
+            );
+        }
         unsupported(format!(
             "the snapshot has rows in a table {:?} that this application does not declare; use the program \
              version that wrote it",
