@@ -17,6 +17,8 @@ pub mod grpc;
 pub mod http;
 pub mod metrics;
 pub mod node;
+#[cfg(all(feature = "snapshot-store", any(feature = "fjall", feature = "redb")))]
+pub mod outgrow;
 pub mod process;
 mod profile;
 pub mod proto;

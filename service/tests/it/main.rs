@@ -4,3 +4,4 @@ mod access;
 mod common;
 mod node;
 mod repair;
+mod outgrow;
