@@ -30,6 +30,9 @@ type New = Outgrown<Counters, Redb<C, Tables>>;
 const SUMS: TableDefinition<'_, &str, i64> = TableDefinition::new("sums");
 const FJALL_SUMS: fjall::Table = fjall::Table::new("sums");
 
+/// For a counter with this sum, `fill` checks that the directory of that name is locked.
+const CONTEND: i64 = -1;
+
 /// `Counters` on disk.
 #[derive(Clone, Debug, Default)]
 struct Tables;
@@ -57,6 +60,10 @@ impl ToRedb for Counters {
             match (&**name, sum) {
                 ("fault", 1) => return Err("fill has failed".into()),
                 ("fault", 2) => panic!("fill has panicked"),
+                (dir, &CONTEND) => {
+                    assert_rejected::<Old>(Path::new(dir), "is in use");
+                    None
+                }
                 _ => sums.insert(&**name, sum)?,
             };
         }
@@ -388,6 +395,17 @@ async fn running_node_or_failing_fill_leaves_the_old_program_usable() {
     }
     let (_, _, reader) = open::<Old>(&dir).unwrap();
     assert_eq!(reader.read(|state| (state.0["a"], state.0["fault"])).unwrap(), (6, 2));
+}
+
+#[tokio::test]
+async fn old_program_cannot_start_during_the_conversion() {
+    let Stopped { sites, dir, .. } = Stopped::new().await;
+    let node = sites.before(1).start().await.unwrap();
+    let rafts = [node.raft().clone()];
+    write(&rafts, 3, dir.to_str().unwrap(), CONTEND).await;
+    compact(&rafts, 1).await;
+    node.shutdown().await;
+    open::<New>(&dir).unwrap();
 }
 
 /// `Counters` with the schema versions up to `NEWEST`, and a `fill` that always writes a row.
