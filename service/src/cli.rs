@@ -6,6 +6,7 @@
 mod backup;
 #[cfg(feature = "certs")]
 mod certs;
+mod autopilot;
 mod client;
 mod commands;
 mod compare;
@@ -25,6 +26,7 @@ use crate::Program;
 pub use backup::{BackupArgs, RestoreArgs, backup, restore};
 #[cfg(feature = "certs")]
 pub use certs::{CertsArgs, certs};
+pub use autopilot::AutopilotArgs;
 pub use client::ClientArgs;
 pub use commands::{AdminCommand, CompletionsArgs, RepairCommand, completions};
 pub use compare::{CompareArgs, compare};

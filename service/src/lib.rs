@@ -8,6 +8,7 @@
 pub mod address;
 pub mod alerts;
 mod application;
+pub mod autopilot;
 #[cfg(feature = "cli")]
 pub mod cli;
 pub mod client;
@@ -31,6 +32,7 @@ mod tls;
 pub use application::Application;
 #[cfg(feature = "cli")]
 pub use cli::{main, main_with, main_with_store};
+pub use autopilot::Autopilot;
 pub use client::{Admin, ClientError, ClientOptions};
 pub use node::{Leader, Node, NodeBuilder, NodeHandle, Service};
 pub use openconsensus::{Freshness, Stamp};

@@ -1,0 +1,98 @@
+//! Autopilot: the leader promotes stable learners and replaces dead voters.
+//!
+//! [`Autopilot::decide`] is a pure function from a [`View`] to at most one [`Decision`]. [`Autopilot::run`] builds the views from
+//! the leader's [health](openconsensus::MetricsWatch::health), and executes the decisions.
+
+mod decision;
+mod driver;
+mod history;
+mod policy;
+mod view;
+
+use std::time::Duration;
+
+use openconsensus::Raft;
+
+use crate::process::outcome::{Failure, Result};
+use crate::{NodeBuilder, NodeTypes, Service};
+
+pub use decision::Decision;
+pub use view::{Status, View};
+
+const STABLE_TIME: Duration = Duration::from_secs(10);
+const DEAD_TIME: Duration = Duration::from_secs(300);
+/// Two samples of the members' health.
+const STABLE_TIME_MIN: Duration = driver::SAMPLE_INTERVAL.saturating_mul(2);
+/// A new member counts as unreachable until its first response, so it needs time to connect.
+const DEAD_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// The policy by which a leader keeps a number of voters. Give all nodes the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Autopilot {
+    /// Odd, and at least 3.
+    voters: usize,
+    stable_time: Duration,
+    dead_time: Duration,
+}
+
+impl Autopilot {
+    /// A policy with a target of `voters`.
+    ///
+    /// # Errors
+    ///
+    /// `voters` is even, or less than 3.
+    pub fn new(voters: usize) -> Result<Self> {
+        if voters < 3 || voters.is_multiple_of(2) {
+            return Err(Failure::usage(format!(
+                "autopilot needs an odd number of voters, at least 3, not {voters}: fewer tolerate no failure, and an even number \
+                 tolerates no more than the odd number below it"
+            )));
+        }
+        Ok(Self { voters, stable_time: STABLE_TIME, dead_time: DEAD_TIME })
+    }
+
+    /// Sets how long a learner must be healthy without interruption before it may vote. The default is 10 s.
+    ///
+    /// # Errors
+    ///
+    /// `time` is less than 0.1 s.
+    pub fn stable_time(self, time: Duration) -> Result<Self> {
+        Ok(Self { stable_time: at_least("stable", time, STABLE_TIME_MIN)?, ..self })
+    }
+
+    /// Sets how long a member must be [down](Status::Down) without interruption before it may be removed. It should exceed the
+    /// longest restart. The default is 5 minutes.
+    ///
+    /// # Errors
+    ///
+    /// `time` is less than 1 s.
+    pub fn dead_time(self, time: Duration) -> Result<Self> {
+        Ok(Self { dead_time: at_least("dead", time, DEAD_TIME_MIN)?, ..self })
+    }
+
+    /// Manages the membership until the node's current leadership ends. Returns at once on a node that does not lead.
+    ///
+    /// [`NodeBuilder::autopilot`] calls it in each term. It needs a tokio runtime, and is cancel-safe.
+    pub async fn run<C: NodeTypes>(self, raft: &Raft<C>) {
+        driver::run(self, raft).await;
+    }
+}
+
+impl<P: Service> NodeBuilder<P> {
+    /// Runs `autopilot` whenever this node leads.
+    pub fn autopilot(self, autopilot: Autopilot) -> Self {
+        self.leader_task(move |leader| {
+            let raft = leader.raft().clone();
+            async move { autopilot.run(&raft).await }
+        })
+    }
+}
+
+fn at_least(name: &str, time: Duration, min: Duration) -> Result<Duration> {
+    if time < min {
+        return Err(Failure::usage(format!(
+            "autopilot needs a {name} time of at least {min:?}, not {time:?}"
+        )));
+    }
+    Ok(time)
+}

@@ -1,0 +1,55 @@
+//! Turns samples of the leader's metrics into views: it measures how long each member has been healthy or down.
+
+use std::time::Duration;
+
+use openconsensus::{Health, HealthFault, MembershipAt, RaftMetrics};
+
+use super::{Status, View};
+use crate::NodeTypes;
+
+/// The most time that the gap between two samples counts for. A leader whose process was paused has observed nothing meanwhile.
+const GAP_MAX: Duration = Duration::from_millis(250);
+
+/// The view that follows `previous`, given a sample that was taken `gap` later.
+pub(super) fn advance<C: NodeTypes>(
+    previous: &View,
+    gap: Duration,
+    metrics: &RaftMetrics<C>,
+    health: &Health<C>,
+) -> View {
+    let MembershipAt { log_id, membership } = &metrics.membership;
+    let track = |id| (id, extend(previous.status(id), sample(id, metrics, health), gap.min(GAP_MAX)));
+    View {
+        voters: membership.all_voters().map(track).collect(),
+        learners: membership.learners().map(track).collect(),
+        goal: membership.goal().clone(),
+        is_changing: membership.is_joint()
+            || metrics.committed < log_id.index
+            || metrics.transfer_to.is_some(),
+    }
+}
+
+/// The status of member `id` at this instant.
+fn sample<C: NodeTypes>(id: u64, metrics: &RaftMetrics<C>, health: &Health<C>) -> Status {
+    let (health, has_responded) = if id == metrics.id {
+        (Some(health.own()), true)
+    } else {
+        (health.peer(id), metrics.peers.get(&id).is_some_and(|peer| peer.contact_ms.is_some()))
+    };
+    match health.map(|health| health.fault) {
+        // A new leader reports no fault of a silent peer until an election timeout has passed.
+        Some(None) if has_responded => Status::Healthy(Duration::ZERO),
+        Some(Some(HealthFault::Unreachable | HealthFault::DataLost | HealthFault::WrongAddress)) => {
+            Status::Down(Duration::ZERO)
+        }
+        Some(_) | None => Status::Sick,
+    }
+}
+
+fn extend(previous: Option<Status>, sample: Status, gap: Duration) -> Status {
+    match (previous, sample) {
+        (Some(Status::Healthy(time)), Status::Healthy(_)) => Status::Healthy(time + gap),
+        (Some(Status::Down(time)), Status::Down(_)) => Status::Down(time + gap),
+        _ => sample,
+    }
+}

@@ -1,0 +1,52 @@
+//! `View`: what a leader knows about the members and their health.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The input of [`Autopilot::decide`](super::Autopilot::decide).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct View {
+    /// The voters, including the leader.
+    pub voters: BTreeMap<u64, Status>,
+    /// The other members.
+    pub learners: BTreeMap<u64, Status>,
+    /// The [target voters](openconsensus::Membership::goal) of a replacement or bootstrap that waits for learners to catch up.
+    pub goal: BTreeSet<u64>,
+    /// Whether the membership is joint or uncommitted, or leadership is being transferred.
+    pub is_changing: bool,
+}
+
+/// The health of a member, and how long the leader has observed it without interruption.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Status {
+    /// It has responded to this leader, is caught up, and has no [fault](openconsensus::HealthFault).
+    Healthy(Duration),
+    /// Neither healthy nor down: for example it lags, or its disk is stalled.
+    Sick,
+    /// It is unreachable or has lost its data, or a node of another cluster responds at its address.
+    Down(Duration),
+}
+
+impl Status {
+    pub(super) fn healthy_for(self) -> Option<Duration> {
+        match self {
+            Self::Healthy(time) => Some(time),
+            Self::Sick | Self::Down(_) => None,
+        }
+    }
+
+    pub(super) fn down_for(self) -> Option<Duration> {
+        match self {
+            Self::Down(time) => Some(time),
+            Self::Healthy(_) | Self::Sick => None,
+        }
+    }
+}
+
+impl View {
+    pub(super) fn status(&self, id: u64) -> Option<Status> {
+        self.voters.get(&id).or_else(|| self.learners.get(&id)).copied()
+    }
+}

@@ -1,0 +1,179 @@
+//! Single situations in virtual time. Some also run with a guard disabled, to show that the oracle notices.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use openconsensus::{ChangeMembershipError, MembershipChange, Standing};
+use openconsensus_tests::Cluster;
+
+use super::autopilot;
+use super::oracle::{DEAD_TIME, STABLE_TIME};
+use super::world::World;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn assert_members(world: &World, voters: &[u64], learners: &[u64]) {
+    let membership = world.membership();
+    let is_expected =
+        membership.voters().iter().eq(voters) && membership.learners().eq(learners.iter().copied());
+    assert!(is_expected && membership.goal().is_empty(), "{membership}");
+}
+
+fn assert_violation(result: Result<(), String>, expected: &str) {
+    let violation = result.unwrap_err();
+    assert!(violation.contains(expected), "{violation}");
+}
+
+async fn add_learner(world: &mut World) {
+    world.join().await;
+    world.run_for(SECOND / 2).await.unwrap();
+}
+
+/// Three times, partitions node `id` for `down` and then reconnects it for `up`.
+async fn flap(world: &mut World, id: u64, down: Duration, up: Duration) -> Result<(), String> {
+    for _ in 0..3 {
+        world.set_cuts(world.links_of(id));
+        world.run_for(down).await?;
+        world.set_cuts(BTreeSet::new());
+        world.run_for(up).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_grows_in_pairs_and_keeps_a_standby() {
+    let mut world = World::new(1, 1, 3).await;
+    add_learner(&mut world).await;
+    world.run_for(2 * STABLE_TIME).await.unwrap();
+    assert_members(&world, &[1], &[2]);
+    add_learner(&mut world).await;
+    add_learner(&mut world).await;
+    world.run_for(2 * STABLE_TIME).await.unwrap();
+    assert_members(&world, &[1, 2, 3], &[4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn scale_down_removes_dead_voters_only_above_the_target() {
+    let scale_down = async |target, policy_target| {
+        let mut world =
+            World::with_policy(1, 5, target, autopilot(policy_target, STABLE_TIME, DEAD_TIME)).await;
+        world.kill(4).await;
+        world.kill(5).await;
+        let result = world.run_for(DEAD_TIME + 2 * SECOND).await;
+        (world, result)
+    };
+    for (target, voters) in [(3, &[1, 2, 3][..]), (5, &[1, 2, 3, 4, 5])] {
+        let (world, result) = scale_down(target, target).await;
+        result.unwrap();
+        assert_members(&world, voters, &[]);
+    }
+    assert_violation(scale_down(5, 3).await.1, "lowered the nominal tolerance");
+}
+
+#[tokio::test(start_paused = true)]
+async fn flapping_learner_is_promoted_only_once_it_is_stable() {
+    let mut world = World::new(1, 2, 3).await;
+    add_learner(&mut world).await;
+    flap(&mut world, 3, SECOND, STABLE_TIME - SECOND / 2).await.unwrap();
+    assert_members(&world, &[1, 2], &[3]);
+    world.run_for(STABLE_TIME).await.unwrap();
+    assert_members(&world, &[1, 2, 3], &[]);
+
+    let mut world = World::with_policy(1, 2, 3, autopilot(3, STABLE_TIME * 2 / 3, DEAD_TIME)).await;
+    add_learner(&mut world).await;
+    assert_violation(flap(&mut world, 3, SECOND, STABLE_TIME).await, "promoted a flapping node");
+}
+
+#[tokio::test(start_paused = true)]
+async fn flapping_voter_stays() {
+    let mut world = World::new(1, 3, 3).await;
+    add_learner(&mut world).await;
+    flap(&mut world, 3, DEAD_TIME - SECOND, SECOND / 2).await.unwrap();
+    assert_members(&world, &[1, 2, 3], &[4]);
+
+    let mut world = World::with_policy(1, 3, 3, autopilot(3, STABLE_TIME, DEAD_TIME / 2)).await;
+    add_learner(&mut world).await;
+    assert_violation(flap(&mut world, 3, DEAD_TIME - SECOND, SECOND / 2).await, "removed a live node");
+}
+
+#[tokio::test(start_paused = true)]
+async fn oracle_notices_the_demotion_of_a_healthy_voter() {
+    let mut world = World::new(1, 5, 3).await;
+    world.run_for(SECOND).await.unwrap();
+    world.cluster.raft(1).change_membership(MembershipChange::Demote([5].into()), None).await.unwrap();
+    assert_violation(world.step().await, "lowered the actual tolerance");
+}
+
+#[tokio::test(start_paused = true)]
+async fn sick_voter_stays_and_sick_learner_does_not_replace_a_wiped_one() {
+    let mut world = World::new(1, 3, 3).await;
+    add_learner(&mut world).await;
+    world.cluster.machine_faults(2).stall();
+    world.run_for(DEAD_TIME + 3 * SECOND).await.unwrap();
+    assert_members(&world, &[1, 2, 3], &[4]);
+
+    world.cluster.machine_faults(2).release();
+    // The leader itself would promote a learner that is merely slow.
+    world.cluster.machine_faults(4).slow_down(SECOND * 9 / 10);
+    world.wipe(3).await;
+    world.run_for(DEAD_TIME + 2 * SECOND).await.unwrap();
+    assert_members(&world, &[1, 2, 3], &[4]);
+
+    world.cluster.machine_faults(4).slow_down(Duration::ZERO);
+    world.converge(3).await.unwrap();
+    assert_members(&world, &[1, 2, 4], &[]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_leader_waits_a_whole_dead_time_and_the_partitioned_voter_learns_of_its_removal() {
+    let mut world = World::new(1, 3, 3).await;
+    add_learner(&mut world).await;
+    world.set_cuts(world.links_of(3));
+    for (from, to) in [(1, 2), (2, 1)] {
+        world.run_for(DEAD_TIME - SECOND).await.unwrap();
+        world.cluster.raft(from).transfer_leadership(Some(to)).await.unwrap();
+    }
+    world.run_for(DEAD_TIME - SECOND).await.unwrap();
+    assert_members(&world, &[1, 2, 3], &[4]);
+    world.run_for(3 * SECOND).await.unwrap();
+    assert_members(&world, &[1, 2, 4], &[]);
+
+    world.set_cuts(BTreeSet::new());
+    world.run_for(2 * SECOND).await.unwrap();
+    assert_eq!(world.cluster.metrics(3).standing, Standing::Removed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replacement_whose_new_node_dies_is_cancelled_and_a_standby_takes_over() {
+    let mut world = World::new(1, 3, 3).await;
+    add_learner(&mut world).await;
+    add_learner(&mut world).await;
+    world.kill(3).await;
+    world.run_for(2 * SECOND).await.unwrap();
+    world.kill(4).await;
+    world.run_for(SECOND * 3 / 2).await.unwrap();
+    let started = world.cluster.raft(1).replace(3, 4, Cluster::address(4), SECOND / 10).await;
+    assert!(matches!(started, Err(ChangeMembershipError::StillCatchingUp { .. })), "{started:?}");
+    // That change was the operator's.
+    world.oracle.skip_change();
+
+    // Voter 3 is dead by now, but node 4 may still return.
+    world.run_for(SECOND * 5 / 2).await.unwrap();
+    assert_eq!(*world.membership().goal(), BTreeSet::from([1, 2, 4]));
+    world.run_for(DEAD_TIME).await.unwrap();
+    assert_members(&world, &[1, 2, 5], &[]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_of_the_leader_does_not_count_as_observation() {
+    // A sole voter keeps its leadership through a pause.
+    let mut world = World::new(1, 1, 3).await;
+    add_learner(&mut world).await;
+    world.crash(2).await;
+    world.run_for(SECOND).await.unwrap();
+    tokio::time::advance(10 * DEAD_TIME).await;
+    world.run_for(SECOND).await.unwrap();
+    assert_members(&world, &[1], &[2]);
+    world.run_for(DEAD_TIME).await.unwrap();
+    assert_members(&world, &[1], &[]);
+}
