@@ -99,6 +99,8 @@ pub struct ServeArgs<P: Service> {
     /// Restrict administration, other than `status`, to certificates with the name admin.CLUSTER.openconsensus
     #[arg(long, requires = "tls_cert", help_heading = "TLS")]
     tls_require_admin: bool,
+    #[command(flatten)]
+    autopilot: super::AutopilotArgs,
 }
 
 impl<P: Service> ServeArgs<P> {
@@ -154,7 +156,7 @@ impl<P: Service> ServeArgs<P> {
         plan.insecure = self.insecure;
         plan.metrics.clone_from(&self.metrics);
         plan.dashboard.clone_from(&self.dashboard);
-        Ok(builder)
+        Ok(self.autopilot.autopilot()?.into_iter().fold(builder, NodeBuilder::autopilot))
     }
 
     /// Starts the node, announces it on standard output, and runs it until SIGTERM or SIGINT.
