@@ -14,7 +14,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, Semaphore};
-use tokio::task::AbortHandle;
+use tokio::task::JoinHandle;
 
 use crate::process::outcome::{Failure, Result};
 
@@ -45,7 +45,7 @@ pub struct Port {
 #[derive(Debug)]
 pub struct Telling {
     address: SocketAddr,
-    task: AbortHandle,
+    task: JoinHandle<()>,
 }
 
 impl Port {
@@ -76,7 +76,7 @@ impl Port {
     pub fn serve(self, pages: impl Pages) -> Result<Telling> {
         let address = self.listener.local_addr()?;
         let task = tokio::spawn(accept(self.listener, Arc::new(pages)));
-        Ok(Telling { address, task: task.abort_handle() })
+        Ok(Telling { address, task })
     }
 }
 
@@ -84,6 +84,12 @@ impl Telling {
     /// Where it listens.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns once the port is free, which dropping does not await.
+    pub(crate) async fn close(mut self) {
+        self.task.abort();
+        let _ = (&mut self.task).await;
     }
 }
 
