@@ -29,6 +29,7 @@ pub use connection::Connection;
 pub(crate) use connections::Connections;
 pub use connections::{Metadata, Stub};
 pub use parts::{BackupParts, Part, Parts};
+pub(crate) use rpc::send_unary;
 
 /// Timeouts of a client.
 #[derive(Clone, Debug)]

@@ -2,10 +2,12 @@
 
 mod builder;
 mod compare;
+pub(crate) mod discovery;
 mod exposition;
 pub mod fencing;
 mod files;
 mod handle;
+mod id_file;
 mod initialize;
 mod leader;
 mod limits;
@@ -13,6 +15,7 @@ pub(crate) mod plan;
 mod ports;
 mod proxy;
 mod readiness;
+mod retired;
 mod start;
 mod usage;
 
@@ -20,6 +23,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -96,9 +101,16 @@ impl<P: Service> Node<P> {
         self.dashboard.as_ref().map(Telling::address)
     }
 
-    /// Resolves when the node stops by itself: its store or a task has failed, it cannot bootstrap, or it was fenced. Cancel-safe.
+    /// Resolves when the node stops by itself: its store or a task has failed, it cannot bootstrap, it was fenced, or it
+    /// [must restart](Self::must_restart). Cancel-safe.
     pub async fn failed(&self) -> Failure {
         self.supervisor.failure.clone().await
+    }
+
+    /// Whether a node with [`peers`](NodeBuilder::peers) has [stopped](Self::failed) because it can rejoin only with empty stores.
+    /// Shut it down and start it again, or use [`NodeBuilder::run_until`], which does.
+    pub fn must_restart(&self) -> bool {
+        self.supervisor.must_restart.load(Ordering::SeqCst)
     }
 
     /// Transfers leadership if this node leads, responds to pending calls, closes the stores and frees the ports.
@@ -111,6 +123,9 @@ impl<P: Service> Node<P> {
         }
         raft.shutdown().await;
         self.serving.shutdown().await;
+        for page in [self.metrics, self.dashboard].into_iter().flatten() {
+            page.close().await;
+        }
     }
 }
 
@@ -135,17 +150,24 @@ type Tasks = JoinSet<Result<()>>;
 struct Supervisor {
     task: JoinSet<()>,
     failure: Shared<BoxFuture<'static, Failure>>,
+    must_restart: Arc<AtomicBool>,
 }
 
 impl Supervisor {
-    fn start<C: NodeTypes>(raft: Raft<C>, mut tasks: Tasks) -> Self {
+    fn start<C: NodeTypes>(raft: Raft<C>, mut tasks: Tasks, must_restart: Arc<AtomicBool>) -> Self {
+        let is_restarting = must_restart.clone();
         let (report, failure) = tokio::sync::oneshot::channel();
         let mut task = JoinSet::new();
         task.spawn(async move {
             let failure = tokio::select! {
                 biased;
                 failure = first_failure(&mut tasks) => failure,
-                fatal = stopped(raft.clone()) => Failure::fatal(format!("the node has stopped: {fatal}")),
+                fatal = stopped(raft.clone()) => if is_restarting.load(Ordering::SeqCst) {
+                    // The discovery task has stopped the node, and is recording why.
+                    first_failure(&mut tasks).await
+                } else {
+                    Failure::fatal(format!("the node has stopped: {fatal}"))
+                },
             };
             drop(tasks);
             // Before the shutdown, which a stalled disk can block.
@@ -158,7 +180,7 @@ impl Supervisor {
                 Err(_shutting_down) => std::future::pending().await,
             }
         };
-        Self { task, failure: failure.boxed().shared() }
+        Self { task, failure: failure.boxed().shared(), must_restart }
     }
 }
 

@@ -20,6 +20,10 @@ mod implementation {
         Duration::from_millis(tls.config().connection_age_ms_max)
     }
 
+    pub(crate) fn with_shared_node_identity(tls: Tls) -> Tls {
+        tls.with_shared_node_identity()
+    }
+
     pub(crate) fn secure_dialer(dialer: Dialer, tls: &Tls) -> Dialer {
         dialer.with_tls(tls.clone())
     }
@@ -77,6 +81,10 @@ mod implementation {
 
     pub(crate) fn connection_age_max(tls: &Tls) -> Duration {
         match *tls {}
+    }
+
+    pub(crate) fn with_shared_node_identity(tls: Tls) -> Tls {
+        tls
     }
 
     pub(crate) fn secure_dialer(_: Dialer, tls: &Tls) -> Dialer {

@@ -9,8 +9,8 @@ use clap::Args;
 use openconsensus::NodeOptions;
 use tokio::runtime::{Builder, Runtime};
 
-use super::TlsArgs;
-use crate::address::{NodeList, parse_address, parse_port};
+use super::{TlsArgs, env_name};
+use crate::address::{NodeList, parse_address, parse_port, parse_reachable};
 use crate::node::plan;
 use crate::process::outcome::{self, Exit, Result};
 use crate::process::signals::Signals;
@@ -20,9 +20,21 @@ use crate::{Node, NodeBuilder, Service};
 /// `serve`.
 #[derive(Clone, Debug, Args)]
 pub struct ServeArgs<P: Service> {
-    /// The node id: a number that this cluster has never used for another node
+    /// The addresses of all nodes: the same list on each. They bootstrap a cluster once all are running and empty. An
+    /// empty node that finds a cluster joins it, in place of the member that had its address
+    #[arg(
+        long,
+        env = env_name::<P>("PEERS"),
+        value_name = "HOST:PORT,...",
+        value_delimiter = ',',
+        value_parser = |address: &str| parse_reachable(address.trim()),
+        conflicts_with_all = ["init", "join"]
+    )]
+    peers: Vec<String>,
+    /// The node id: a number that this cluster has never used for another node. Default: that of the data directory, or
+    /// a generated one
     #[arg(long)]
-    id: u64,
+    id: Option<u64>,
     /// Listen address; port 0 picks a free port. HOST:PORT/HOST:PORT separates peers from clients: use that form
     /// wherever this node's address is given
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
@@ -63,8 +75,8 @@ pub struct ServeArgs<P: Service> {
     /// Threads for clients and peers; disk I/O has its own. Default: one per core, but one on two cores
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
-    /// Serve /metrics (Prometheus) and /health without TLS; port 0 picks a free port. A non-loopback address needs
-    /// `--insecure`
+    /// Serve /metrics (Prometheus), /health, /live and /ready without TLS; port 0 picks a free port. A non-loopback
+    /// address needs `--insecure`
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
     metrics: Option<String>,
     /// Serve the cluster dashboard without TLS; port 0 picks a free port. A non-loopback address needs `--insecure`
@@ -141,9 +153,13 @@ impl<P: Service> ServeArgs<P> {
             .client_connections_max(self.client_connections)
             .request_bytes_max(self.request_bytes)
             .compare_interval(Duration::from_secs(self.compare_interval_seconds))
-            .peer_addresses(self.peer_via.clone().unwrap_or_default().0)
-            .id(self.id);
-        if let Some(members) = &self.init {
+            .peer_addresses(self.peer_via.clone().unwrap_or_default().0);
+        if let Some(id) = self.id {
+            builder = builder.id(id);
+        }
+        if !self.peers.is_empty() {
+            builder = builder.peers(&self.peers);
+        } else if let Some(members) = &self.init {
             builder = builder.initial_members(members.0.clone());
         } else if self.join {
             builder = builder.wait_to_be_added();
@@ -159,26 +175,33 @@ impl<P: Service> ServeArgs<P> {
         Ok(self.autopilot.autopilot()?.into_iter().fold(builder, NodeBuilder::autopilot))
     }
 
-    /// Starts the node, announces it on standard output, and runs it until SIGTERM or SIGINT.
+    /// Starts the node, announces it on standard output, and runs it until SIGTERM or SIGINT. A node that
+    /// [must restart](Node::must_restart) does so, and is announced again with its new id.
     ///
     /// # Errors
     ///
     /// Why it could not start, or stopped by itself.
     pub async fn run(&self, builder: NodeBuilder<P>) -> Result<Exit> {
         let mut signals = Signals::new()?;
-        let node = builder.start().await?;
-        self.announce(&node);
-        let stopped = tokio::select! {
-            biased;
-            failure = node.failed() => Err(failure),
-            signal = signals.next() => Ok(signal),
-        };
-        match &stopped {
-            Ok(signal) => tracing::info!("{signal}: stopping"),
-            Err(failure) => signals.limit_shutdown(failure),
+        loop {
+            let node = builder.start().await?;
+            self.announce(&node);
+            let stopped = tokio::select! {
+                biased;
+                failure = node.failed() => Err(failure),
+                signal = signals.next() => Ok(signal),
+            };
+            let must_restart = stopped.is_err() && node.must_restart();
+            match &stopped {
+                Ok(signal) => tracing::info!("{signal}: stopping"),
+                Err(failure) if must_restart => tracing::warn!("{failure}"),
+                Err(failure) => signals.limit_shutdown(failure),
+            }
+            node.shutdown().await;
+            if !must_restart {
+                return stopped.map(|_| Exit::Done);
+            }
         }
-        node.shutdown().await;
-        stopped.map(|_| Exit::Done)
     }
 
     /// Prints the one line on standard output, for which scripts wait.

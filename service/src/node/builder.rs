@@ -47,7 +47,18 @@ impl<P: Service> NodeBuilder<P> {
         }
     }
 
-    /// Sets the node id, which this cluster must never have used for another node.
+    /// Sets the addresses of all nodes, in any order. Give all nodes the same list, and no [`id`](Self::id).
+    ///
+    /// The nodes bootstrap a cluster once all of them run and are empty. An empty node that finds a cluster joins it, in place of the
+    /// member that had its address. A node that was removed before its start [restarts](Node::must_restart) and joins under a new id.
+    pub fn peers(mut self, addresses: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.plan.origin = Origin::Peers(addresses.into_iter().map(Into::into).collect());
+        self
+    }
+
+    /// Sets the node id, which this cluster must never have used for another node. By default the node generates one with its stores.
+    ///
+    /// Only a node with an id and without [`peers`](Self::peers) requires its peers' certificates to name their ids.
     pub fn id(mut self, id: u64) -> Self {
         self.plan.id = Some(id);
         self
@@ -194,6 +205,35 @@ impl<P: Service> NodeBuilder<P> {
     /// A setting is invalid, a port is in use, or the data directory is foreign, corrupt, locked or fenced.
     pub async fn start(&self) -> Result<Node<P>> {
         start::start(self).await
+    }
+
+    /// Runs a node until `shutdown` resolves, and starts it again whenever it [must restart](Node::must_restart). Calls `on_start`
+    /// after each start; the handles of an earlier node have stopped by then.
+    ///
+    /// # Errors
+    ///
+    /// Why the node could not start, or stopped by itself.
+    pub async fn run_until(
+        &self,
+        shutdown: impl Future<Output = ()>,
+        mut on_start: impl FnMut(&Node<P>),
+    ) -> Result<()> {
+        let mut shutdown = std::pin::pin!(shutdown);
+        loop {
+            let node = self.start().await?;
+            on_start(&node);
+            let stopped = tokio::select! {
+                biased;
+                failure = node.failed() => Err(failure),
+                () = &mut shutdown => Ok(()),
+            };
+            let must_restart = node.must_restart();
+            node.shutdown().await;
+            match stopped {
+                Err(failure) if must_restart => tracing::warn!("{failure}"),
+                stopped => return stopped,
+            }
+        }
     }
 
     pub(super) fn settings(&self) -> Settings {

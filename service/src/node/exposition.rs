@@ -1,6 +1,6 @@
-//! What Prometheus is told of a node, and whoever watches over it: whether it is well.
+//! The pages of the metrics port: Prometheus metrics, health, liveness and readiness.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::NodeTypes;
 use crate::metrics::Scrape;
@@ -10,16 +10,18 @@ use openconsensus::Raft;
 use openconsensus::export::MetricsExporter;
 use serde_json::json;
 
-use super::readiness::Health;
+use super::discovery::Discovery;
+use super::readiness::{Health, check_ready};
 use super::usage::Usage;
 use crate::http::{Pages, Reply, reply, text};
 use crate::server::DiskBytes;
 
-const PLACES: &str = "the metrics are at /metrics, and at /health whether the node is well\n";
+const PLACES: &str = "the metrics are at /metrics, and the checks at /health, /live and /ready\n";
 
 /// What is told of one node.
 pub(super) struct Exposition<C: NodeTypes> {
     raft: Raft<C>,
+    discovery: Arc<Discovery<C>>,
     exporter: Mutex<MetricsExporter>,
     usage: Usage,
     tls: Option<Tls>,
@@ -36,6 +38,16 @@ impl<C: NodeTypes> Pages for Exposition<C> {
                 text(StatusCode::OK, scrape.encode())
             }
             "/health" => self.health().await,
+            "/live" => match &self.raft.metrics().latest().fatal {
+                None => text(StatusCode::OK, "the node is running\n"),
+                Some(fatal) => {
+                    text(StatusCode::SERVICE_UNAVAILABLE, format!("the node has stopped: {fatal}\n"))
+                }
+            },
+            "/ready" => match check_ready(&self.raft, &self.discovery, self.tls.as_ref()).await {
+                Ok(reason) => text(StatusCode::OK, format!("{reason}\n")),
+                Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+            },
             "/" => text(StatusCode::OK, PLACES),
             _ => text(StatusCode::NOT_FOUND, PLACES),
         }
@@ -43,8 +55,8 @@ impl<C: NodeTypes> Pages for Exposition<C> {
 }
 
 impl<C: NodeTypes> Exposition<C> {
-    pub(super) fn new(raft: Raft<C>, usage: Usage, tls: Option<Tls>) -> Self {
-        Self { raft, exporter: Mutex::new(MetricsExporter::new()), usage, tls }
+    pub(super) fn new(raft: Raft<C>, discovery: Arc<Discovery<C>>, usage: Usage, tls: Option<Tls>) -> Self {
+        Self { raft, discovery, exporter: Mutex::new(MetricsExporter::new()), usage, tls }
     }
 
     /// Runs the exporter for each scrape, so that the samples are the latest that the node has published.

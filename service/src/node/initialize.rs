@@ -26,6 +26,7 @@ pub(super) fn members_to_bootstrap<C: NodeTypes>(
     }
     match &plan.origin {
         Origin::First(list) => return check_own_entry(id, Some(address), list).map(|()| Some(list.clone())),
+        Origin::Peers(_) => {}
         Origin::Joins => {
             tracing::info!("waiting to be added: {} member add {id}={address}", plan.profile.name)
         }

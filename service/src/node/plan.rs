@@ -6,8 +6,11 @@ use std::time::Duration;
 use openconsensus::{Config, NodeOptions};
 use openconsensus_wal::WalOptions;
 
+use super::{id_file, retired};
 use crate::Profile;
-use crate::address::{NodeList, has_any_port, is_any_host, is_reachable, parse_address, split};
+use crate::address::{
+    NodeList, has_any_port, is_any_host, is_reachable, parse_address, parse_reachable, split,
+};
 use crate::process::outcome::{Failure, Result};
 use crate::process::{data_dir, new_directory};
 use crate::settings::ConfigArgs;
@@ -19,11 +22,14 @@ pub(crate) const REQUEST_BYTES: u64 = 256 << 20;
 pub(crate) const COMPARE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// What an interrupted first start can leave in a directory that has no store yet.
-const FIRST_FILES: &[&str] = &["reserve", "snapshots", "log"];
+const FIRST_FILES: &[&str] =
+    &["reserve", "snapshots", "log", id_file::FILE, id_file::TEMPORARY, id_file::LOCK, retired::DIRECTORY];
 
 /// How an empty node becomes a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
+    /// It bootstraps or joins a cluster with the nodes at these addresses.
+    Peers(Vec<String>),
     /// It is one of the initial members.
     First(NodeList),
     /// It waits to be added.
@@ -44,6 +50,8 @@ pub(crate) struct Plan {
     pub(crate) log_segment_bytes: Option<u64>,
     pub(super) disk_reserve_bytes: u64,
     pub(super) origin: Origin,
+    /// Whether this node, as leader, makes a voter of a joining node that replaces no member.
+    pub(crate) promote_joiners: bool,
     pub(super) peer_via: NodeList,
     pub(super) config: Config,
     /// The flags from which `config` was derived, if any.
@@ -71,6 +79,7 @@ impl Plan {
             log_segment_bytes: None,
             disk_reserve_bytes: DISK_RESERVE_BYTES,
             origin: Origin::Restarts,
+            promote_joiners: true,
             peer_via: NodeList::default(),
             config: ConfigArgs::default().config(),
             args: Some(ConfigArgs::default()),
@@ -86,11 +95,14 @@ impl Plan {
         }
     }
 
-    /// Returns the node id, and the advertised address unless that depends on the bound port.
-    pub(super) fn check(
-        &self,
-        has_store: impl FnOnce(&Path) -> Result<bool>,
-    ) -> Result<(u64, Option<String>)> {
+    /// The TLS settings towards peers. A certificate cannot name a generated id, and with expected addresses any peer may have one.
+    pub(super) fn peer_tls(&self) -> Option<Tls> {
+        let has_fixed_ids = self.id.is_some() && !matches!(self.origin, Origin::Peers(_));
+        self.tls.clone().map(|tls| if has_fixed_ids { tls } else { tls::with_shared_node_identity(tls) })
+    }
+
+    /// Returns the advertised address, unless that depends on the bound port.
+    pub(super) fn check(&self, has_store: impl FnOnce(&Path) -> Result<bool>) -> Result<Option<String>> {
         self.config.clone().validate().map_err(|error| Failure::usage(format!("configuration: {error}")))?;
         if self.cluster.is_empty() {
             return Err(Failure::usage("--cluster is empty: give the cluster a name"));
@@ -99,9 +111,11 @@ impl Plan {
             let wal = WalOptions { segment_bytes, ..WalOptions::default() };
             wal.check().map_err(|error| Failure::usage(format!("--log-segment-bytes: {error}")))?;
         }
-        let id = self.id.ok_or_else(|| Failure::usage("the node has no id"))?;
-        match &self.tls {
-            Some(tls) => tls::check_names(tls, id)?,
+        if let Origin::Peers(peers) = &self.origin {
+            check_peers(peers)?;
+        }
+        match &self.peer_tls() {
+            Some(tls) => tls::check_names(tls, self.id.unwrap_or_default())?,
             None if self.require_admin => return Err(Failure::usage("admin certificates need TLS")),
             None => {}
         }
@@ -110,24 +124,48 @@ impl Plan {
         }
         let advertise = own_address(&self.listen, self.advertise.clone())?;
         new_directory::check_complete(&self.data_dir)?;
-        if !has_store(&self.data_dir)? {
+        if retired::is_pending(&self.data_dir)? {
+            self.check_first_start(advertise.as_deref())?;
+        } else if !has_store(&self.data_dir)? {
             data_dir::check_unused(&self.data_dir, FIRST_FILES)?;
-            self.check_first_start(id, advertise.as_deref())?;
+            self.check_first_start(advertise.as_deref())?;
         }
-        Ok((id, advertise))
+        Ok(advertise)
     }
 
-    fn check_first_start(&self, id: u64, advertise: Option<&str>) -> Result<()> {
-        match &self.origin {
-            Origin::First(list) => check_own_entry(id, advertise, list),
-            Origin::Joins => Ok(()),
-            Origin::Restarts => Err(Failure::usage(format!(
+    fn check_first_start(&self, advertise: Option<&str>) -> Result<()> {
+        match (&self.origin, self.id) {
+            (Origin::First(list), Some(id)) => check_own_entry(id, advertise, list),
+            (Origin::First(_), None) => {
+                Err(Failure::usage("--init needs --id; --peers bootstraps a cluster without ids"))
+            }
+            (Origin::Peers(_) | Origin::Joins, _) => Ok(()),
+            (Origin::Restarts, None) => Err(Failure::usage(format!(
+                "{} has no data: list the addresses of all nodes with --peers HOST:PORT,HOST:PORT,..., or use --id with \
+                 --init or --join; if it had data, this is the wrong directory",
+                self.data_dir.display()
+            ))),
+            (Origin::Restarts, Some(_)) => Err(Failure::usage(format!(
                 "{} has no data: start a new cluster with --init 1=HOST:PORT,2=HOST:PORT,..., or add this node \
                  to one with --join; if it had data, this is the wrong directory",
                 self.data_dir.display()
             ))),
         }
     }
+}
+
+fn check_peers(peers: &[String]) -> Result<()> {
+    if peers.is_empty() {
+        return Err(Failure::usage("--peers is empty: list the address of every node"));
+    }
+    for (count, address) in peers.iter().enumerate() {
+        parse_reachable(address).map_err(|error| Failure::usage(format!("--peers: {error}")))?;
+        let port = split(address).0;
+        if peers[..count].iter().any(|earlier| split(earlier).0 == port) {
+            return Err(Failure::usage(format!("--peers has {port} twice: list each node once")));
+        }
+    }
+    Ok(())
 }
 
 /// Where others reach this node. `None`: where it turns out to listen.

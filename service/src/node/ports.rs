@@ -1,7 +1,9 @@
 //! The ports and connections of a node, with TLS or without.
 
+use std::collections::BTreeMap;
+
 use futures::future::join_all;
-use openconsensus::EntryCodec;
+use openconsensus::{EntryCodec, MetricsWatch};
 use openconsensus_network_grpc::{self as grpc, GrpcConfig, GrpcNetwork, GrpcServer, GrpcService, Services};
 
 use super::plan::Plan;
@@ -90,7 +92,7 @@ async fn bind(address: &str, plan: &Plan) -> Result<GrpcServer> {
             plan.profile.name
         )));
     }
-    Ok(match &plan.tls {
+    Ok(match &plan.peer_tls() {
         Some(tls) => tls::secure_server(server, tls),
         None => server,
     })
@@ -102,11 +104,33 @@ pub(super) fn network<C: NodeTypes, K: EntryCodec<C>>(
     id: u64,
     config: GrpcConfig,
 ) -> Result<GrpcNetwork<C, K>> {
-    let network = match &plan.tls {
+    let network = match &plan.peer_tls() {
         Some(tls) => tls::secure_network(config, tls, id)?,
         None => GrpcNetwork::new(config, id).map_err(Failure::refused)?,
     };
     let overrides = plan.peer_via.0.clone();
-    let resolve = move |peer, _: &str| overrides.get(&peer).map(|via| address::split(via).0.to_owned());
-    Ok(network.with_resolver(resolve))
+    Ok(network.with_resolver(move |peer, _| overridden(&overrides, peer)))
+}
+
+/// Stops dialling a removed peer once another member has its address. The transport retries a failed peer indefinitely, and that
+/// member would log and count each call as rejected.
+pub(super) fn skip_replaced_peers<C: NodeTypes, K: EntryCodec<C>>(
+    network: GrpcNetwork<C, K>,
+    plan: &Plan,
+    metrics: MetricsWatch<C>,
+) -> GrpcNetwork<C, K> {
+    let overrides = plan.peer_via.0.clone();
+    network.with_resolver(move |peer, port| {
+        let metrics = metrics.latest();
+        let mut addresses = metrics.membership.membership.nodes().values();
+        if metrics.is_removed(peer) && addresses.any(|address| address::split(address).0 == port) {
+            // An invalid address fails without a connection.
+            return Some(String::new());
+        }
+        overridden(&overrides, peer)
+    })
+}
+
+fn overridden(overrides: &BTreeMap<u64, String>, peer: u64) -> Option<String> {
+    overrides.get(&peer).map(|via| address::split(via).0.to_owned())
 }

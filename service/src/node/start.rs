@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use futures::FutureExt;
@@ -13,6 +14,7 @@ use openconsensus_store_common::files;
 use openconsensus_store_common::reserve::Reserve;
 use tonic::codegen::Service as _;
 
+use super::discovery::{self, Discovery};
 use super::exposition::Exposition;
 use super::handle::Parts;
 use super::limits::Limits;
@@ -22,7 +24,8 @@ use super::proxy::Upstream;
 use super::readiness::Health;
 use super::usage::Usage;
 use super::{
-    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, compare, fencing, initialize, leader,
+    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, compare, fencing, id_file, initialize,
+    leader, retired,
 };
 use crate::grpc::add_standard_services;
 use crate::grpc::raw::RawServer;
@@ -34,7 +37,7 @@ use crate::{Store, proto};
 
 pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {
     let plan = &builder.plan;
-    let (id, advertise) = plan.check(|dir| builder.store.exists(dir))?;
+    let advertise = plan.check(|dir| builder.store.exists(dir))?;
     let limits = Limits::new(plan)?;
     fencing::check_not_fenced(&plan.data_dir)?;
     let targets = fencing::Targets::load(&plan.data_dir)?;
@@ -44,12 +47,16 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let dashboard = Port::bind(plan.dashboard.as_deref(), "the dashboard", plan.insecure).await?;
     let address = advertise.unwrap_or_else(|| ports.address().to_owned());
 
-    let ((log, state, reader), reserve) = open(builder.store.clone(), plan, id).await?;
+    let ((log, state, reader), reserve, id, is_new) = open(builder.store.clone(), plan).await?;
+    let abandoned = retired::abandoned(&plan.data_dir)?;
     let transport = limits.transport(&plan.cluster);
     let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;
     let (config, options) = (plan.config.clone(), plan.node_options.clone());
     let started = Raft::start_with(id, config, TokioRuntime, network.clone(), log, state, options);
     let raft = started.await.map_err(start_failure)?;
+
+    let network = ports::skip_replaced_peers(network, plan, raft.metrics());
+    let discovery = Arc::new(Discovery::new(raft.clone(), plan, address.clone(), abandoned));
 
     let info = node_info(plan, address, reserve);
     let admin =
@@ -64,18 +71,27 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
         request_bytes_max: limits.request_bytes_max,
     }));
     let mut tasks = Tasks::new();
-    let services = client_services(builder, &handle, &mut tasks);
+    let services = client_services(builder, &handle, discovery.clone(), &mut tasks);
     let serving = ports.serve(&transport, network.service(raft.clone()), services);
+    let must_restart = Arc::<AtomicBool>::default();
+    if discovery.is_enabled() {
+        tasks.spawn(discovery::Task::new(discovery.clone(), plan, is_new, must_restart.clone()).run());
+    }
     let pages = (|| {
         spawn_tasks(builder, &handle, targets, &mut tasks)?;
-        let metrics = metrics.map(|port| port.serve(Exposition::new(raft.clone(), usage, plan.tls.clone())));
+        let metrics =
+            metrics.map(|port| port.serve(Exposition::new(raft.clone(), discovery, usage, plan.tls.clone())));
         let dashboard = dashboard.map(|port| serve_dashboard(port, plan, &handle, &mut tasks));
         Ok((metrics.transpose()?, dashboard.transpose()?))
     })();
     match pages {
-        Ok((metrics, dashboard)) => {
-            Ok(Node { handle, serving, metrics, dashboard, supervisor: Supervisor::start(raft, tasks) })
-        }
+        Ok((metrics, dashboard)) => Ok(Node {
+            handle,
+            serving,
+            metrics,
+            dashboard,
+            supervisor: Supervisor::start(raft, tasks, must_restart),
+        }),
         Err(failure) => {
             raft.shutdown().await;
             serving.shutdown().await;
@@ -84,9 +100,9 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     }
 }
 
-/// Opens the stores and the disk reserve.
-async fn open<S: Store>(store: Arc<S>, plan: &Plan, id: u64) -> Result<(Opened<S>, Reserve)> {
-    let (dir, identity) = (plan.data_dir.clone(), Identity::new(&plan.cluster, id));
+/// Opens the stores and the disk reserve. Also returns the node id, and whether the stores are new.
+async fn open<S: Store>(store: Arc<S>, plan: &Plan) -> Result<(Opened<S>, Reserve, u64, bool)> {
+    let (dir, cluster, fixed_id) = (plan.data_dir.clone(), plan.cluster.clone(), plan.id);
     let (reserve_bytes, segment_bytes) = (plan.disk_reserve_bytes, plan.log_segment_bytes);
     let opened = tokio::task::spawn_blocking(move || {
         let no_reserve = |error: io::Error| {
@@ -96,9 +112,10 @@ async fn open<S: Store>(store: Arc<S>, plan: &Plan, id: u64) -> Result<(Opened<S
         // Before the stores: on a full disk, the reserve is the only space that they can get.
         let reserve = Reserve::open_deferred(&dir, reserve_bytes).map_err(no_reserve)?;
         let options = StoreOptions { segment_bytes, free_bytes_min: reserve.free_bytes_min() };
-        let opened = store.open(&dir, &identity, &options)?;
+        let claim = id_file::claim(&dir, fixed_id, &|dir| store.exists(dir))?;
+        let opened = store.open(&dir, &Identity::new(cluster, claim.id), &options)?;
         reserve.activate().map_err(no_reserve)?;
-        Ok((opened, reserve))
+        Ok((opened, reserve, claim.id, claim.is_new))
     });
     opened.await.map_err(|error| Failure::fatal(format!("the files could not be opened: {error}")))?
 }
@@ -126,6 +143,7 @@ fn start_failure(error: StartError) -> Failure {
 fn client_services<P: Service>(
     builder: &NodeBuilder<P>,
     node: &NodeHandle<P>,
+    discovery: Arc<Discovery<Types<P>>>,
     tasks: &mut Tasks,
 ) -> Services {
     let plan = &builder.plan;
@@ -133,6 +151,7 @@ fn client_services<P: Service>(
     let own = builder.services.iter().map(|services| services(node));
     let services = own.fold(P::services(node).merge(admin), Services::merge);
     let names = services.names().collect();
+    let services = services.with(RawServer::new(discovery, discovery::REQUEST_BYTES_MAX));
 
     let guard = ClusterGuard::for_node(node.raft());
     let (fence_service, fenced) = guard.fence_service();
@@ -149,7 +168,8 @@ fn client_services<P: Service>(
 
     let (raft, tls) = (node.raft().clone(), plan.tls.clone());
     let is_ready = move || Health::check(raft.clone(), tls.clone()).map(|health| health.is_ready()).boxed();
-    let descriptors = [P::DESCRIPTORS, &[proto::DESCRIPTORS], &builder.descriptors].concat();
+    let descriptors =
+        [P::DESCRIPTORS, &[proto::DESCRIPTORS, discovery::DESCRIPTORS], &builder.descriptors].concat();
     add_standard_services(services, names, &descriptors, Arc::new(is_ready))
 }
 

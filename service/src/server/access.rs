@@ -8,6 +8,7 @@ use tonic::server::NamedService;
 
 use super::admin::RESTRICTED;
 use crate::Profile;
+use crate::node::discovery;
 use crate::proto::ADMIN_SERVICE;
 
 /// Rejects a restricted call from a client without an admin certificate.
@@ -23,5 +24,7 @@ fn is_restricted(profile: &Profile, path: &str) -> bool {
     let service = path.split('/').nth(1).unwrap_or_default();
     let method = path.rsplit('/').next().unwrap_or_default();
     let is_admin_service = [ADMIN_SERVICE, profile.admin_service].contains(&service);
-    service == FenceService::NAME || is_admin_service && RESTRICTED.contains(&method)
+    service == FenceService::NAME
+        || service == discovery::SERVICE && method != "Probe"
+        || is_admin_service && RESTRICTED.contains(&method)
 }

@@ -40,7 +40,7 @@ fn plan(dir: &Path, line: &str) -> Result<Plan> {
     let mut args = vec!["serve", "--data-dir", dir.to_str().unwrap()];
     args.extend(line.split_whitespace());
     let builder = Line::try_parse_from(args).map_err(Failure::usage)?.serve.builder(InMemory::default())?;
-    let (_, advertise) = builder.plan.check(|dir| builder.store.exists(dir))?;
+    let advertise = builder.plan.check(|dir| builder.store.exists(dir))?;
     Limits::new(&builder.plan)?;
     Ok(Plan { advertise, ..builder.plan })
 }

@@ -1,0 +1,91 @@
+//! The calling side of `discovery.proto`.
+
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use prost::Message;
+use tonic::{Code, Request, Status};
+
+use super::SERVICE;
+use super::proto::{JoinRequest, JoinResponse, Outcome, Report};
+use super::rules::{Probe, Probes};
+use crate::client::{Connection, Target, describe, send_unary};
+use crate::grpc::raw::decode;
+use crate::node::plan::Plan;
+use crate::{ClientOptions, Profile};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The leader confirms a read, contacts the caller and commits an entry.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Calls other nodes. Each call has its own connection, because an address may move to another machine, and calls are rare.
+pub(super) struct Caller {
+    profile: Profile,
+    cluster_name: String,
+    options: ClientOptions,
+}
+
+impl Caller {
+    pub(super) fn new(plan: &Plan) -> Self {
+        let options = ClientOptions {
+            tls: plan.tls.clone(),
+            connect_timeout: PROBE_TIMEOUT,
+            ..ClientOptions::default()
+        };
+        Self { profile: plan.profile, cluster_name: plan.cluster.clone(), options }
+    }
+
+    pub(super) async fn probe_all(&self, addresses: &[String]) -> Probes {
+        let probes = join_all(addresses.iter().map(|address| self.probe(address))).await;
+        addresses.iter().cloned().zip(probes).collect()
+    }
+
+    async fn probe(&self, address: &str) -> Probe {
+        match self.call(address, "Probe", Bytes::new(), PROBE_TIMEOUT).await.and_then(decode::<Report>) {
+            Ok(report) if report.cluster_name == self.cluster_name => Probe::Up(report),
+            Ok(Report { cluster_name, .. }) => {
+                Probe::Rejected(format!("its --cluster is {cluster_name:?}, not {:?}", self.cluster_name))
+            }
+            Err(status) if status.code() == Code::Unimplemented => {
+                Probe::Rejected("it is an earlier release, another program, or a port for peers only".into())
+            }
+            Err(status) if is_rejection(&status) => Probe::Rejected(describe(&status)),
+            Err(status) => Probe::Down(describe(&status)),
+        }
+    }
+
+    pub(super) async fn join(&self, leader: &str, own: Report) -> Result<Outcome, Status> {
+        let Report { id, address, store_id, cluster_id, .. } = own;
+        let request = JoinRequest { id, address, store_id, cluster_id }.encode_to_vec();
+        let response = self.call(leader, "Join", request.into(), JOIN_TIMEOUT).await?;
+        Ok(decode::<JoinResponse>(response)?.outcome())
+    }
+
+    async fn call(
+        &self,
+        address: &str,
+        method: &str,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, Status> {
+        let connection = Connection::new(self.profile, Vec::new(), self.options.clone());
+        let call = async {
+            let node = connection.stub(address, Target::Any).await?;
+            let path = format!("/{SERVICE}/{method}");
+            Ok(send_unary(node, &path, Request::new(request)).await?.into_inner())
+        };
+        let late = |_| Err(Status::deadline_exceeded("no response in time"));
+        tokio::time::timeout(timeout, call).await.unwrap_or_else(late)
+    }
+}
+
+/// Whether one side has rejected the other's certificate, or its lack of one.
+fn is_rejection(status: &Status) -> bool {
+    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+    let mut causes = std::iter::successors(status.source(), |&error| error.source());
+    matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied | Code::FailedPrecondition)
+        || causes.any(|error| error.downcast_ref().is_some_and(is_denied))
+}

@@ -1,0 +1,293 @@
+//! The decisions of discovery, as pure functions. `docs/design/service.md` gives the reasons.
+//!
+//! The model in `tests/it/discovery/model.rs` compiles this file too, so it imports nothing else of the crate.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::proto::Report;
+
+/// The result of probing each expected address.
+pub(super) type Probes = BTreeMap<String, Probe>;
+
+#[derive(Clone, Debug)]
+pub(super) enum Probe {
+    Up(Report),
+    /// Nothing responds, for this reason.
+    Down(String),
+    /// A node responds, but has another cluster name, protocol or certificate.
+    Rejected(String),
+}
+
+/// The membership of a bootstrap that is in progress.
+#[derive(Clone, Debug)]
+pub(super) struct Bootstrap {
+    /// The store id of each member, by address.
+    pub(super) stores: BTreeMap<String, String>,
+    /// The address of the first voter, which every quorum needs until the bootstrap ends.
+    pub(super) founder: String,
+    /// Whether the promotion of the other members has begun.
+    pub(super) is_joint: bool,
+}
+
+/// What a node that is not a settled member does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Bootstrap a cluster with these members.
+    Initialize(BTreeMap<u64, String>),
+    /// Ask the leader at this address.
+    Join(String),
+    /// Discard a bootstrap that cannot finish. It holds only if the previous round of probes had the same result.
+    Abandon,
+    Wait(String),
+    /// Wait for an operator.
+    Blocked(String),
+}
+
+/// The next step of the node `own`.
+pub(super) fn decide(own: &Report, bootstrap: Option<&Bootstrap>, probes: &Probes) -> Step {
+    if let Some(Probe::Up(other)) = probes.get(&own.address)
+        && other.store_id != own.store_id
+    {
+        return Step::Blocked(format!(
+            "this node advertises {}, but node {} responds there: give each node its own --advertise",
+            own.address, other.id
+        ));
+    }
+    // A node need not be able to reach its own address.
+    let mut reports: BTreeMap<&str, &Report> = responses(probes).collect();
+    reports.insert(&own.address, own);
+    if bootstrap.is_some_and(|bootstrap| must_abandon(own, bootstrap, &reports)) {
+        Step::Abandon
+    } else if reports.values().all(|report| report.is_empty) {
+        bootstrap_step(own, &reports, probes)
+    } else {
+        join_step(own, &reports).unwrap_or_else(|| await_leader(own, &reports, probes))
+    }
+}
+
+fn responses(probes: &Probes) -> impl Iterator<Item = (&str, &Report)> {
+    probes.iter().filter_map(|(address, probe)| match probe {
+        Probe::Up(report) => Some((address.as_str(), report)),
+        Probe::Down(_) | Probe::Rejected(_) => None,
+    })
+}
+
+/// The addresses without a report, each with its reason.
+fn missing(own: &Report, probes: &Probes) -> Vec<String> {
+    let others = probes.iter().filter(|(address, _)| **address != own.address);
+    let describe = |(address, probe): (&String, &Probe)| match probe {
+        Probe::Up(_) => None,
+        Probe::Down(reason) | Probe::Rejected(reason) => Some(format!("{address} ({reason})")),
+    };
+    others.filter_map(describe).collect()
+}
+
+/// The step of a node that has found only empty nodes.
+fn bootstrap_step(own: &Report, reports: &BTreeMap<&str, &Report>, probes: &Probes) -> Step {
+    if let Some(mistake) = find_mistake(own, reports) {
+        return Step::Blocked(format!("cannot bootstrap: {mistake}"));
+    }
+    let missing = missing(own, probes);
+    if !missing.is_empty() {
+        let text = format!("bootstrap needs every expected address; waiting for {}", missing.join(", "));
+        let is_rejected = probes.values().any(|probe| matches!(probe, Probe::Rejected(_)));
+        return if is_rejected { Step::Blocked(text) } else { Step::Wait(text) };
+    }
+    match reports.keys().next() {
+        Some(founder) if *founder != own.address => {
+            Step::Wait(format!("waiting for {founder} to bootstrap the cluster"))
+        }
+        _ => Step::Initialize(reports.values().map(|report| (report.id, report.address.clone())).collect()),
+    }
+}
+
+fn find_mistake(own: &Report, reports: &BTreeMap<&str, &Report>) -> Option<String> {
+    let list = own.peers.join(",");
+    for (address, report) in reports {
+        let advertised = &report.address;
+        if address != advertised && own.peers.contains(advertised) {
+            return Some(format!("{address} and {advertised} in --peers are the same node: list it once"));
+        }
+        if address != advertised {
+            return Some(format!(
+                "the node at {address} advertises {advertised}: spell it the same in --peers and in its --advertise"
+            ));
+        }
+        if report.peers.is_empty() {
+            return Some(format!("the node at {address} runs without --peers: give it {list}"));
+        }
+        if report.peers != own.peers {
+            let theirs = report.peers.join(",");
+            return Some(format!(
+                "the lists of --peers differ: this node has {list}, and {address} has {theirs}"
+            ));
+        }
+        if let Some((other, _)) = reports
+            .iter()
+            .find(|(other, twin)| *other != address && twin.id == report.id && **other == twin.address)
+        {
+            return Some(format!("{address} and {other} both have the id {}: omit --id", report.id));
+        }
+    }
+    (!own.peers.contains(&own.address)).then(|| {
+        format!("this node's address {} is not in --peers {list}, so it can only join a cluster", own.address)
+    })
+}
+
+/// Whether `report` comes from a member that knows its leader.
+fn has_leader(report: &Report) -> bool {
+    report.leader.is_some() && !report.is_outsider
+}
+
+/// `None` if no cluster that this node may belong to has a leader.
+fn join_step(own: &Report, reports: &BTreeMap<&str, &Report>) -> Option<Step> {
+    let is_eligible =
+        |report: &Report| has_leader(report) && (own.is_outsider || report.cluster_id == own.cluster_id);
+    let led = || reports.iter().filter(|(_, report)| is_eligible(report));
+    let (first_address, first) = led().next()?;
+    if let Some((address, other)) = led().find(|(_, report)| report.cluster_id != first.cluster_id) {
+        return Some(Step::Blocked(format!(
+            "cannot join: {first_address} is in cluster {}, but {address} is in cluster {}: correct --peers",
+            first.cluster_id, other.cluster_id
+        )));
+    }
+    let leader = led().find(|(_, report)| report.is_leader).map(|(address, _)| (*address).to_owned());
+    leader.or_else(|| first.leader.clone()).map(Step::Join)
+}
+
+fn await_leader(own: &Report, reports: &BTreeMap<&str, &Report>, probes: &Probes) -> Step {
+    if let Some((address, other)) = reports.iter().find(|(_, report)| has_leader(report)) {
+        return Step::Blocked(format!(
+            "this node has data of cluster {}, but {address} is in cluster {}: if that one was restored or recovered, \
+             restart this node with an empty directory",
+            own.cluster_id, other.cluster_id
+        ));
+    }
+    let addresses = |is_empty| -> Vec<&str> {
+        reports
+            .iter()
+            .filter(|(_, report)| report.is_empty == is_empty)
+            .map(|(address, _)| *address)
+            .collect()
+    };
+    let (empty, missing) = (addresses(true), missing(own, probes));
+    let mut text = format!("waiting for a leader of the cluster at {}", addresses(false).join(", "));
+    if !missing.is_empty() {
+        text += &format!("; no response from {}", missing.join(", "));
+    }
+    // The others are still empty while a founder elects itself.
+    let has_founder = reports.values().next().is_some_and(|lowest| lowest.is_bootstrapping);
+    if has_founder || 2 * empty.len() < probes.len() {
+        return Step::Wait(text);
+    }
+    Step::Blocked(format!(
+        "{text}; no data at {}. Empty nodes cannot vote, and bootstrap no second cluster: if a majority of the voters \
+         has lost its data, bring it back, or run `recover` on a node that has data",
+        empty.join(", ")
+    ))
+}
+
+/// Whether `bootstrap` can never finish, and its cluster has acknowledged no write.
+fn must_abandon(own: &Report, bootstrap: &Bootstrap, reports: &BTreeMap<&str, &Report>) -> bool {
+    // The evidence is gone once the first node has acted on it, so the others follow that node.
+    if reports.values().any(|report| report.abandoned.contains(&own.cluster_id)) {
+        return true;
+    }
+    let (mut intact, mut lost) = (Vec::new(), Vec::new());
+    for (address, store) in &bootstrap.stores {
+        match reports.get(address.as_str()) {
+            Some(report) if report.store_id == *store => intact.push(*report),
+            Some(_) => lost.push(address),
+            None => {}
+        }
+    }
+    // Replacing the lost member instead would admit writes while the founder is the only voter.
+    if own.address == bootstrap.founder && !bootstrap.is_joint {
+        return !lost.is_empty();
+    }
+    // An acknowledged write is on a majority, so on one of the intact members unless the lost ones are a majority.
+    let members = bootstrap.stores.len();
+    let has_lost_quorum = lost.contains(&&bootstrap.founder) || members <= 2 * lost.len();
+    let has_witnesses = intact.len() + lost.len() == members && members <= 2 * intact.len();
+    has_lost_quorum && has_witnesses && intact.iter().all(|report| report.is_empty || report.is_bootstrapping)
+}
+
+/// Whether the node `own`, which serves no reads, must count as ready so that an orchestrator starts the other nodes.
+///
+/// A running node without a leader is not enough: an election in the middle of a rolling update would let the update go on.
+pub(super) fn awaits_other_nodes(own: &Report, probes: &Probes) -> bool {
+    let reports = || responses(probes).map(|(_, report)| report).chain([own]);
+    let is_rejected = probes.values().any(|probe| matches!(probe, Probe::Rejected(_)));
+    let is_incomplete = !missing(own, probes).is_empty() || reports().all(|report| report.is_empty);
+    is_incomplete && !is_rejected && reports().all(|report| report.leader.is_none())
+}
+
+/// A membership that is not joint, as its leader sees it.
+#[derive(Clone, Debug)]
+pub(super) struct Members {
+    pub(super) nodes: BTreeMap<u64, String>,
+    pub(super) voters: BTreeSet<u64>,
+    pub(super) goal: BTreeSet<u64>,
+    pub(super) retiring: BTreeSet<u64>,
+    /// The leader, and the members that respond to it.
+    pub(super) active: BTreeSet<u64>,
+}
+
+/// The leader's reaction to a request to join.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    /// The membership needs no change.
+    Member,
+    AddLearner,
+    /// The log records these target voters, so any leader completes the change, and none repeats it.
+    Set {
+        voters: BTreeSet<u64>,
+        nodes: BTreeMap<u64, String>,
+    },
+    Retry(String),
+}
+
+/// Admits node `id`, which is a member or has never been one. With `promote`, a node that replaces no member becomes a voter.
+pub(super) fn admit(members: &Members, id: u64, address: &str, promote: bool) -> Admission {
+    let Members { nodes, voters, goal, retiring, active } = members;
+    let is_member = nodes.contains_key(&id);
+    let address = nodes.get(&id).map_or(address, String::as_str);
+    let replaced: Vec<u64> = others_at(nodes, id, address).collect();
+    let is_replacing = !retiring.contains(&id) && replaced.iter().all(|old| retiring.contains(old));
+    if is_member && (replaced.is_empty() || is_replacing) {
+        return Admission::Member;
+    }
+    if let Some(live) = replaced.iter().find(|old| active.contains(old)) {
+        return Admission::Retry(format!(
+            "node {live} has the address {address} and is running: give each node its own --advertise"
+        ));
+    }
+    // The request may be a late one, of a node that has lost its data since. The leader's handshake checks only new members.
+    if is_member && !active.contains(&id) {
+        return Admission::Retry(format!("the leader cannot reach node {id} at {address}"));
+    }
+    if replaced.is_empty() && !promote {
+        return Admission::AddLearner;
+    }
+    // The leader promotes all of a goal at once, and a change by an operator cancels it. So new voters join one at a time.
+    if let Some(next) = goal.difference(voters).next().filter(|_| replaced.is_empty()) {
+        return Admission::Retry(format!(
+            "node {next} must catch up first; remove it if it is gone for good"
+        ));
+    }
+    let mut voters = if goal.is_empty() { voters } else { goal }.clone();
+    if replaced.is_empty() || replaced.iter().any(|old| voters.contains(old)) {
+        voters.insert(id);
+    }
+    voters.retain(|voter| !replaced.contains(voter));
+    let mut nodes = nodes.clone();
+    nodes.retain(|member, _| !retiring.contains(member) && !replaced.contains(member));
+    nodes.insert(id, address.to_owned());
+    Admission::Set { voters, nodes }
+}
+
+/// The members other than `id` that have the peer port of `address`.
+pub(super) fn others_at(nodes: &BTreeMap<u64, String>, id: u64, address: &str) -> impl Iterator<Item = u64> {
+    let is_at = move |known: &str| known.split('/').next() == address.split('/').next();
+    nodes.iter().filter(move |(other, known)| **other != id && is_at(known)).map(|(other, _)| *other)
+}

@@ -1,0 +1,94 @@
+//! The serving side of `discovery.proto`.
+
+use bytes::Bytes;
+use openconsensus::{ChangeMembershipError, JoinError, MembershipChange, RaftMetrics, RoleName};
+use openconsensus_network_grpc::cluster::format_id;
+use tonic::Status;
+
+use super::proto::{JoinRequest, JoinResponse, Outcome};
+use super::rules::{self, Admission, Members};
+use super::{Discovery, SERVICE, bootstrap, format_store};
+use crate::NodeTypes;
+use crate::address::parse_reachable;
+use crate::grpc::raw::{Methods, Responses, decode, unary, unknown_method};
+
+impl<C: NodeTypes> Methods for Discovery<C> {
+    const NAME: &'static str = SERVICE;
+
+    async fn call(&self, method: &str, request: Bytes) -> Result<Responses, Status> {
+        Ok(match method {
+            "Probe" => unary(&self.report(&self.raft.metrics().latest())),
+            "Join" => unary(&JoinResponse { outcome: self.join(decode(request)?).await?.into() }),
+            _ => return Err(unknown_method(method)),
+        })
+    }
+}
+
+impl<C: NodeTypes> Discovery<C> {
+    async fn join(&self, request: JoinRequest) -> Result<Outcome, Status> {
+        parse_reachable(&request.address).map_err(Status::invalid_argument)?;
+        // A deposed leader would report a removed node as a member.
+        self.raft.read().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let metrics = self.raft.metrics().latest();
+        if metrics.role != RoleName::Leader {
+            return Err(Status::unavailable("it does not lead"));
+        }
+        if let Some(outcome) = former_member(&metrics, &request)? {
+            return Ok(outcome);
+        }
+        let JoinRequest { id, address, .. } = request;
+        let change = match rules::admit(&members(&metrics), id, &address, self.promote_joiners) {
+            Admission::Member => return Ok(Outcome::Member),
+            _ if bootstrap(&metrics).is_some() => {
+                return Err(Status::unavailable("the bootstrap is in progress"));
+            }
+            Admission::Retry(reason) => return Err(Status::unavailable(reason)),
+            Admission::AddLearner => MembershipChange::AddLearners([(id, address.clone())].into()),
+            Admission::Set { voters, nodes } => MembershipChange::Set { voters, nodes },
+        };
+        match self.raft.change_membership(change, Some(metrics.membership.log_id)).await {
+            Ok(_) => {
+                let nodes = metrics.membership.membership.nodes();
+                let replaced: Vec<u64> = rules::others_at(nodes, id, &address).collect();
+                tracing::info!(?replaced, "node {id} joins at {address}");
+                Ok(Outcome::Member)
+            }
+            Err(ChangeMembershipError::Join(error)) => Err(Status::failed_precondition(error.to_string())),
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+}
+
+/// The outcome for a caller whose id the cluster has used up. `None` for a member or a new node.
+fn former_member<C: NodeTypes>(
+    metrics: &RaftMetrics<C>,
+    caller: &JoinRequest,
+) -> Result<Option<Outcome>, Status> {
+    let (id, membership) = (caller.id, &metrics.membership.membership);
+    let Some(recorded) = membership.store(id) else { return Ok(None) };
+    if format_store(recorded) != caller.store_id {
+        if format_id(membership.cluster()) == caller.cluster_id {
+            return Ok(Some(Outcome::DataLost));
+        }
+        let error = JoinError::<C>::IdUsed { id };
+        Err(Status::failed_precondition(format!("{error}, or without --id and with an empty directory")))
+    } else if membership.is_member(id) {
+        Ok(None)
+    } else if metrics.is_removed(id) {
+        Ok(Some(Outcome::Removed))
+    } else {
+        Err(Status::unavailable(format!("the removal of node {id} is in progress")))
+    }
+}
+
+fn members<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Members {
+    let membership = &metrics.membership.membership;
+    let active = metrics.peers.iter().filter(|(_, peer)| peer.active).map(|(id, _)| *id);
+    Members {
+        nodes: membership.nodes().clone(),
+        voters: membership.voters().clone(),
+        goal: membership.goal().clone(),
+        retiring: membership.retiring().clone(),
+        active: active.chain([metrics.id]).collect(),
+    }
+}

@@ -1,0 +1,212 @@
+//! The loop that makes a node a member. It ends once the node is one.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use openconsensus::{ClusterId, InitializeError, RaftMetrics, Standing};
+use tokio::time::Instant;
+use tonic::Code;
+
+use super::proto::{Outcome, Report};
+use super::rules::{self, Probes, Step};
+use super::{Discovery, bootstrap, has_joined};
+use crate::client::describe;
+use crate::node::plan::Plan;
+use crate::node::readiness::serves_reads;
+use crate::node::retired::{self, Reason};
+use crate::process::outcome::{Failure, Result};
+use crate::{Exit, NodeTypes};
+
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
+const INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// How often an unchanged reason to wait is logged.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// One run of a node that has expected addresses.
+pub(in crate::node) struct Task<C: NodeTypes> {
+    node: Arc<Discovery<C>>,
+    data_dir: PathBuf,
+    has_fixed_id: bool,
+    /// Whether a removal would have happened during this run. The operator then wants the node gone.
+    stays_removed: bool,
+    must_restart: Arc<AtomicBool>,
+    pace: Pace,
+}
+
+impl<C: NodeTypes> Task<C> {
+    /// The task sets `must_restart` before it stops the node for a restart with empty stores.
+    pub(in crate::node) fn new(
+        node: Arc<Discovery<C>>,
+        plan: &Plan,
+        is_new: bool,
+        must_restart: Arc<AtomicBool>,
+    ) -> Self {
+        let (data_dir, has_fixed_id) = (plan.data_dir.clone(), plan.id.is_some());
+        Self { node, data_dir, has_fixed_id, stays_removed: is_new, must_restart, pace: Pace::new() }
+    }
+
+    pub(in crate::node) async fn run(mut self) -> Result<()> {
+        let Report { address, peers, .. } = &self.node.constant;
+        if !peers.contains(address) {
+            tracing::warn!("this node's address {address} is not in --peers {}", peers.join(","));
+        }
+        let mut would_abandon = false;
+        while !self.is_settled().await {
+            let (probes, metrics) = self.probe().await;
+            let own = self.node.report(&metrics);
+            let step = rules::decide(&own, bootstrap(&metrics).as_ref(), &probes);
+            // In the first round, a member may have responded before the loss of another, and have taken a write since.
+            let is_confirmed = std::mem::replace(&mut would_abandon, step == Step::Abandon);
+            match step {
+                Step::Initialize(members) => self.initialize(members).await,
+                Step::Join(leader) => {
+                    if let Some(reason) = self.join(&leader, own).await {
+                        return self.leave(reason).await;
+                    }
+                }
+                Step::Abandon if is_confirmed => return self.restart(Reason::Abandoned).await,
+                Step::Abandon => {}
+                Step::Wait(text) => self.pace.info(&text),
+                Step::Blocked(text) => self.pace.warn(&text),
+            }
+            self.pace.wait().await;
+        }
+        tracing::info!("node {} is a member, and has caught up", self.node.raft.id());
+        Ok(())
+    }
+
+    /// The responses of the expected addresses, and this node's state after them. A member that follows a leader needs none.
+    async fn probe(&self) -> (Probes, Arc<RaftMetrics<C>>) {
+        let metrics = self.node.raft.metrics().latest();
+        let own = self.node.report(&metrics);
+        if own.leader.is_some() && !own.is_outsider && !own.is_bootstrapping {
+            return (Probes::new(), metrics);
+        }
+        (self.node.caller.probe_all(&own.peers).await, self.node.raft.metrics().latest())
+    }
+
+    async fn is_settled(&mut self) -> bool {
+        if !serves_reads(&self.node.raft).await {
+            return false;
+        }
+        let metrics = self.node.raft.metrics().latest();
+        let at = &metrics.membership;
+        self.stays_removed |= matches!(metrics.standing, Standing::Voter | Standing::Learner);
+        let is_final = at.log_id.index <= metrics.committed && !at.membership.is_joint();
+        is_final && has_joined(&metrics) && bootstrap(&metrics).is_none()
+    }
+
+    async fn initialize(&mut self, members: BTreeMap<u64, String>) {
+        self.pace.info(&format!("all expected nodes are empty: bootstrapping a cluster of {members:?}"));
+        let raft = self.node.raft.clone();
+        // `initialize` also waits for the promotions. If a member is lost meanwhile, this loop must notice.
+        let mut watch = raft.metrics();
+        let has_begun = async { while watch.changed().await.last.index == 0 {} };
+        tokio::select! {
+            biased;
+            result = raft.initialize(members) => match result {
+                Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => {}
+                Err(error) => self.pace.warn(&format!("bootstrap failed, retrying: {error}")),
+            },
+            () = has_begun => {}
+        }
+    }
+
+    /// Returns why this node's stores can never take part again, if they cannot.
+    async fn join(&mut self, leader: &str, own: Report) -> Option<Reason> {
+        match self.node.caller.join(leader, own).await {
+            Ok(Outcome::Member) => {
+                self.stays_removed = true;
+                self.pace.info(&format!("joined through the leader at {leader}; catching up"));
+            }
+            Ok(Outcome::Removed) => return Some(Reason::Removed),
+            Ok(Outcome::DataLost) => return Some(Reason::DataLost),
+            Ok(Outcome::Unspecified) => self.pace.warn(&format!("{leader} responds with an unknown outcome")),
+            Err(status) if status.code() == Code::Unavailable => {
+                self.pace.info(&format!("waiting to join through {leader}: {}", describe(&status)));
+            }
+            Err(status) => self.pace.warn(&format!("cannot join through {leader}: {}", describe(&status))),
+        }
+        None
+    }
+
+    async fn leave(&self, reason: Reason) -> Result<()> {
+        let id = self.node.raft.id();
+        if self.has_fixed_id {
+            tracing::warn!("node {id} {reason}: restart it without --id, and it joins under a new id");
+        } else if reason == Reason::Removed && self.stays_removed {
+            tracing::warn!("node {id} {reason}: if it is restarted, it joins under a new id");
+        } else {
+            return self.restart(reason).await;
+        }
+        Ok(())
+    }
+
+    /// Stops the node, and has its next start retire the data.
+    async fn restart(&self, reason: Reason) -> Result<()> {
+        let raft = &self.node.raft;
+        self.must_restart.store(true, Ordering::SeqCst);
+        raft.shutdown().await;
+        let metrics = raft.metrics().latest();
+        // A late message may have finished the bootstrap.
+        if reason != Reason::Abandoned || bootstrap(&metrics).is_some() {
+            // The log of a joining node may begin in an earlier cluster, whose retired copy it must not replace.
+            let is_joining = reason == Reason::Removed && metrics.standing == Standing::Outsider;
+            let cluster = if is_joining { ClusterId::NONE } else { metrics.membership.membership.cluster() };
+            let dir = self.data_dir.clone();
+            let begun = tokio::task::spawn_blocking(move || retired::begin(&dir, cluster, reason)).await;
+            if let Err(failure) = begun.unwrap_or_else(|error| Err(Failure::fatal(error))) {
+                self.must_restart.store(false, Ordering::SeqCst);
+                return Err(failure);
+            }
+        }
+        Err(Failure {
+            exit: Exit::Unavailable,
+            text: format!("node {} {reason}, and must restart", raft.id()),
+        })
+    }
+}
+
+/// Slows the loop down, and keeps its log quiet, while nothing changes.
+struct Pace {
+    interval: Duration,
+    logged: Option<(String, Instant)>,
+}
+
+impl Pace {
+    fn new() -> Self {
+        Self { interval: INTERVAL_MIN, logged: None }
+    }
+
+    fn info(&mut self, text: &str) {
+        if self.is_due(text) {
+            tracing::info!("{text}");
+        }
+    }
+
+    fn warn(&mut self, text: &str) {
+        if self.is_due(text) {
+            tracing::warn!("{text}");
+        }
+    }
+
+    fn is_due(&mut self, text: &str) -> bool {
+        // Errors can contain log indexes and the current time.
+        let kind = text.replace(|c: char| c.is_ascii_digit(), "");
+        match &self.logged {
+            Some((last, at)) if *last == kind && at.elapsed() < LOG_INTERVAL => return false,
+            Some((last, _)) if *last == kind => {}
+            Some(_) | None => self.interval = INTERVAL_MIN,
+        }
+        self.logged = Some((kind, Instant::now()));
+        true
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(self.interval).await;
+        self.interval = (2 * self.interval).min(INTERVAL_MAX);
+    }
+}

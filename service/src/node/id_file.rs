@@ -1,0 +1,156 @@
+//! The id of a node that was given none: generated with its stores, and kept in the file `node-id`.
+
+use std::fs::{self, File, TryLockError};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Write};
+use std::ops::{ControlFlow, Range};
+use std::path::Path;
+use std::time::SystemTime;
+
+use openconsensus_store_common::files;
+use openconsensus_wal::disk::ReadOnly;
+use openconsensus_wal::inspect::{self, Item};
+
+use super::retired;
+use crate::process::outcome::{Failure, Result};
+
+pub(super) const FILE: &str = "node-id";
+pub(super) const TEMPORARY: &str = "node-id.new";
+pub(super) const LOCK: &str = "node-id.lock";
+
+const HEADER: &str = "openconsensus node id, version ";
+const VERSION: u32 = 1;
+/// Exact in JSON, and far from the ids that operators choose.
+const GENERATED: Range<u64> = 100_000_000_000..1_000_000_000_000;
+
+/// The id to open the stores with. Keep it until they are open: it excludes a concurrent start until they do.
+pub(super) struct Claim {
+    pub(super) id: u64,
+    /// Whether the stores have yet to be created.
+    pub(super) is_new: bool,
+    _lock: Option<File>,
+}
+
+enum Content {
+    Missing,
+    Corrupt,
+    Id(u64),
+}
+
+/// Finishes a pending retirement in the existing directory `dir`, and determines the node's id, unless it has a `fixed` one.
+pub(super) fn claim(
+    dir: &Path,
+    fixed: Option<u64>,
+    has_store: &dyn Fn(&Path) -> Result<bool>,
+) -> Result<Claim> {
+    let lock = if fixed.is_none() || retired::is_pending(dir)? { Some(lock(dir)?) } else { None };
+    if lock.is_some() {
+        retired::finish(dir)?;
+    }
+    let is_new = !has_store(dir)?;
+    let path = dir.join(FILE);
+    let id = match fixed {
+        Some(id) if is_new && path.exists() => {
+            fs::remove_file(&path).map(|()| id).map_err(unusable(&path))?
+        }
+        Some(id) => id,
+        // An id in the file may have been a member's, whose votes are lost with its stores.
+        None if is_new => write(dir, generate())?,
+        None => existing(dir)?,
+    };
+    Ok(Claim { id, is_new, _lock: lock })
+}
+
+fn lock(dir: &Path) -> Result<File> {
+    let path = dir.join(LOCK);
+    let file = files::private().create(true).truncate(false).open(&path).map_err(unusable(&path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            Err(Failure::refused(format!("{} is in use: another node is starting in it", dir.display())))
+        }
+        Err(TryLockError::Error(error)) => Err(unusable(&path)(error)),
+    }
+}
+
+/// `RandomState` has its seed from the operating system, so nodes that start from one image at one time differ.
+fn generate() -> u64 {
+    GENERATED.start + RandomState::new().hash_one(SystemTime::now()) % (GENERATED.end - GENERATED.start)
+}
+
+/// The id of the stores in `dir`. Their own record takes precedence.
+fn existing(dir: &Path) -> Result<u64> {
+    let path = dir.join(FILE);
+    let no_id = |fault| {
+        Failure::refused(format!(
+            "{} {fault}, and the stores do not reveal their node id: start with --id; `status` on another node lists it",
+            path.display()
+        ))
+    };
+    match (read(&path)?, recorded_id(dir)) {
+        (Content::Id(id), recorded) if recorded.is_none_or(|recorded| recorded == id) => Ok(id),
+        (Content::Missing, Some(id)) => Ok(id),
+        (Content::Corrupt | Content::Id(_), Some(id)) => {
+            tracing::warn!(
+                "{} is corrupt or another node's; rewriting it with the log's id {id}",
+                path.display()
+            );
+            write(dir, id)
+        }
+        (Content::Missing, None) => Err(no_id("is missing")),
+        (Content::Corrupt | Content::Id(_), None) => Err(no_id("is corrupt")),
+    }
+}
+
+/// The id in the write-ahead log, if the stores have a readable one.
+fn recorded_id(dir: &Path) -> Option<u64> {
+    let mut id = None;
+    let walked = inspect::walk(&ReadOnly::new(dir.join("log")), |item| {
+        let Item::Segment { header, .. } = item else { return ControlFlow::Continue(()) };
+        id = header.identity.node.parse().ok();
+        ControlFlow::Break(())
+    });
+    walked.ok().and(id)
+}
+
+fn encode(id: u64) -> String {
+    let text = format!("{HEADER}{VERSION}\nid {id}\n");
+    format!("{text}crc32 {:08x}\n", crc32fast::hash(text.as_bytes()))
+}
+
+/// Accepts what an editor may add: a byte order mark, carriage returns and blank lines.
+fn read(path: &Path) -> Result<Content> {
+    let bytes = match fs::read(path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Content::Missing),
+        Err(error) => return Err(unusable(path)(error)),
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+    let number = |line: usize, prefix: &str| lines.get(line)?.strip_prefix(prefix)?.parse::<u64>().ok();
+    if let Some(version) = number(0, HEADER).filter(|version| u64::from(VERSION) < *version) {
+        return Err(Failure::refused(format!(
+            "{} has version {version}, but this program knows version {VERSION}: run the release that wrote it",
+            path.display()
+        )));
+    }
+    let id = number(1, "id ").filter(|id| encode(*id).lines().eq(lines.iter().copied()));
+    Ok(id.map_or(Content::Corrupt, Content::Id))
+}
+
+/// The lock makes one temporary name enough, so a crash leaves no unknown file.
+fn write(dir: &Path, id: u64) -> Result<u64> {
+    let (temporary, path) = (dir.join(TEMPORARY), dir.join(FILE));
+    let write = || {
+        let mut file = files::private().create(true).truncate(true).open(&temporary)?;
+        file.write_all(encode(id).as_bytes())?;
+        file.sync_all()?;
+        files::rename(&temporary, &path)
+    };
+    write().map(|()| id).map_err(unusable(&path))
+}
+
+fn unusable(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::refused(format!("{}: {error}", path.display()))
+}
