@@ -34,6 +34,7 @@ pub(super) struct Discovery<C: NodeTypes> {
     raft: Raft<C>,
     /// The fields of the report that do not change while the node runs.
     constant: Report,
+    /// Only forked, so that a settled node keeps no connections.
     caller: Caller,
     promote_joiners: bool,
 }
@@ -61,7 +62,7 @@ impl<C: NodeTypes> Discovery<C> {
         if !self.is_enabled() {
             return false;
         }
-        let probes = self.caller.probe_all(&self.constant.peers).await;
+        let probes = self.caller.fork().probe_all(&self.constant.peers).await;
         rules::awaits_other_nodes(&self.report(&self.raft.metrics().latest()), &probes)
     }
 
@@ -73,7 +74,7 @@ impl<C: NodeTypes> Discovery<C> {
         let is_expected =
             |address: &&String| **address != self.constant.address && self.constant.peers.contains(address);
         let addresses: Vec<String> = addresses.filter(is_expected).cloned().collect();
-        self.caller.probe_all(&addresses).await.values().any(|probe| matches!(probe, Probe::Down(_)))
+        self.caller.fork().probe_all(&addresses).await.values().any(|probe| matches!(probe, Probe::Down(_)))
     }
 
     fn report(&self, metrics: &RaftMetrics<C>) -> Report {

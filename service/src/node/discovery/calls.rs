@@ -1,7 +1,9 @@
 //! The calling side of `discovery.proto`.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,11 +23,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The leader confirms a read, contacts the caller and commits an entry.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Calls other nodes. Each call has its own connection, because an address may move to another machine, and calls are rare.
+/// Calls other nodes. Its connections close when it is dropped.
 pub(super) struct Caller {
     profile: Profile,
     cluster_name: String,
     options: ClientOptions,
+    connections: Mutex<BTreeMap<String, Connection>>,
 }
 
 impl Caller {
@@ -35,7 +38,18 @@ impl Caller {
             connect_timeout: PROBE_TIMEOUT,
             ..ClientOptions::default()
         };
-        Self { profile: plan.profile, cluster_name: plan.cluster.clone(), options }
+        Self {
+            profile: plan.profile,
+            cluster_name: plan.cluster.clone(),
+            options,
+            connections: Mutex::default(),
+        }
+    }
+
+    /// A caller with connections of its own.
+    pub(super) fn fork(&self) -> Self {
+        let (cluster_name, options) = (self.cluster_name.clone(), self.options.clone());
+        Self { profile: self.profile, cluster_name, options, connections: Mutex::default() }
     }
 
     pub(super) async fn probe_all(&self, addresses: &[String]) -> Probes {
@@ -71,14 +85,24 @@ impl Caller {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, Status> {
-        let connection = Connection::new(self.profile, Vec::new(), self.options.clone());
+        let connect = || Connection::new(self.profile, Vec::new(), self.options.clone());
+        let connection = self.connections().entry(address.to_owned()).or_insert_with(connect).clone();
         let call = async {
             let node = connection.stub(address, Target::Any).await?;
             let path = format!("/{SERVICE}/{method}");
             Ok(send_unary(node, &path, Request::new(request)).await?.into_inner())
         };
         let late = |_| Err(Status::deadline_exceeded("no response in time"));
-        tokio::time::timeout(timeout, call).await.unwrap_or_else(late)
+        let response = tokio::time::timeout(timeout, call).await.unwrap_or_else(late);
+        if response.is_err() {
+            // The address may have moved to another machine.
+            self.connections().remove(address);
+        }
+        response
+    }
+
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<String, Connection>> {
+        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,6 +10,7 @@ use openconsensus::{ClusterId, InitializeError, RaftMetrics, Standing};
 use tokio::time::Instant;
 use tonic::Code;
 
+use super::calls::Caller;
 use super::proto::{Outcome, Report};
 use super::rules::{self, Probes, Step};
 use super::{Discovery, bootstrap, has_joined};
@@ -28,6 +29,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// One run of a node that has expected addresses.
 pub(in crate::node) struct Task<C: NodeTypes> {
     node: Arc<Discovery<C>>,
+    caller: Caller,
     data_dir: PathBuf,
     has_fixed_id: bool,
     /// Whether a removal would have happened during this run. The operator then wants the node gone.
@@ -45,7 +47,15 @@ impl<C: NodeTypes> Task<C> {
         must_restart: Arc<AtomicBool>,
     ) -> Self {
         let (data_dir, has_fixed_id) = (plan.data_dir.clone(), plan.id.is_some());
-        Self { node, data_dir, has_fixed_id, stays_removed: is_new, must_restart, pace: Pace::new() }
+        Self {
+            caller: node.caller.fork(),
+            node,
+            data_dir,
+            has_fixed_id,
+            stays_removed: is_new,
+            must_restart,
+            pace: Pace::new(),
+        }
     }
 
     pub(in crate::node) async fn run(mut self) -> Result<()> {
@@ -85,7 +95,7 @@ impl<C: NodeTypes> Task<C> {
         if own.leader.is_some() && !own.is_outsider && !own.is_bootstrapping {
             return (Probes::new(), metrics);
         }
-        (self.node.caller.probe_all(&own.peers).await, self.node.raft.metrics().latest())
+        (self.caller.probe_all(&own.peers).await, self.node.raft.metrics().latest())
     }
 
     async fn is_settled(&mut self) -> bool {
@@ -117,7 +127,7 @@ impl<C: NodeTypes> Task<C> {
 
     /// Returns why this node's stores can never take part again, if they cannot.
     async fn join(&mut self, leader: &str, own: Report) -> Option<Reason> {
-        match self.node.caller.join(leader, own).await {
+        match self.caller.join(leader, own).await {
             Ok(Outcome::Member) => {
                 self.stays_removed = true;
                 self.pace.info(&format!("joined through the leader at {leader}; catching up"));
