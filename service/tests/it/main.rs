@@ -3,6 +3,7 @@
 mod access;
 mod autopilot;
 mod common;
+mod discovery;
 mod node;
 mod repair;
 mod outgrow;
