@@ -67,6 +67,17 @@ pub fn parse_reachable(text: &str) -> Result<String, String> {
     Err(format!("peers cannot connect to {address}: name a host and a port that they can reach"))
 }
 
+/// Checks that `text` is `host:port=host:port`, and returns both addresses.
+///
+/// # Errors
+///
+/// What is wrong with it, and what would be right.
+pub fn parse_detour(text: &str) -> Result<(String, String), String> {
+    let wrong = || format!("{text:?} is not host:port=host:port, as in 10.0.0.2:7001=127.0.0.1:9002");
+    let (from, to) = text.split_once('=').ok_or_else(wrong)?;
+    Ok((parse_port(from)?, parse_port(to)?))
+}
+
 /// Whether others can connect to `address`: it has ports, and no host that is "every interface".
 pub fn is_reachable(address: &str) -> bool {
     !has_any_port(address) && !is_any_host(address)

@@ -3,10 +3,10 @@
 //! [`main`] is a whole program. A program with commands of its own flattens [`Command`], or only [`AdminCommand`] and
 //! [`RepairCommand`].
 
+mod autopilot;
 mod backup;
 #[cfg(feature = "certs")]
 mod certs;
-mod autopilot;
 mod client;
 mod commands;
 mod compare;
@@ -23,10 +23,10 @@ use std::time::Duration;
 
 use crate::Program;
 
+pub use autopilot::AutopilotArgs;
 pub use backup::{BackupArgs, RestoreArgs, backup, restore};
 #[cfg(feature = "certs")]
 pub use certs::{CertsArgs, certs};
-pub use autopilot::AutopilotArgs;
 pub use client::ClientArgs;
 pub use commands::{AdminCommand, CompletionsArgs, RepairCommand, completions};
 pub use compare::{CompareArgs, compare};

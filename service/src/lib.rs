@@ -30,9 +30,9 @@ pub mod store;
 mod tls;
 
 pub use application::Application;
+pub use autopilot::Autopilot;
 #[cfg(feature = "cli")]
 pub use cli::{main, main_with, main_with_store};
-pub use autopilot::Autopilot;
 pub use client::{Admin, ClientError, ClientOptions};
 pub use node::{Leader, Node, NodeBuilder, NodeHandle, Service};
 pub use openconsensus::{Freshness, Stamp};

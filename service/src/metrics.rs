@@ -2,8 +2,12 @@
 
 mod recording;
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use prometheus::TextEncoder;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
+
+use crate::tls::TlsStatus;
 
 /// Label names and values.
 pub type Labels<'a> = &'a [(&'a str, &'a str)];
@@ -50,6 +54,27 @@ impl Scrape {
         });
         histogram.set_bucket(finite.collect());
         self.add(name, help, MetricType::HISTOGRAM, labels).set_histogram(histogram);
+    }
+
+    /// Adds the gauges of a server's certificates, with names that start with `prefix`.
+    pub fn tls(&mut self, prefix: &str, labels: Labels<'_>, status: &TlsStatus) {
+        let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let has_failed = status.error.is_some() || status.reload_error.is_some();
+        let mut gauge =
+            |name, help, value| self.gauge(&format!("{prefix}_tls_{name}"), help, labels, value as f64);
+        gauge(
+            "certificate_expiry_timestamp_seconds",
+            "When the certificate expires",
+            seconds(status.certificate_expires),
+        );
+        if let Some(time) = status.ca_expires {
+            gauge("ca_expiry_timestamp_seconds", "When its CA expires", seconds(time));
+        }
+        gauge(
+            "reload_failed",
+            "1 while a TLS file is invalid, expired or revoked, else 0",
+            u64::from(has_failed),
+        );
     }
 
     /// The body of a response to `/metrics`.

@@ -5,9 +5,9 @@ mod compare;
 pub(crate) mod discovery;
 mod exposition;
 pub mod fencing;
-mod files;
+
 mod handle;
-mod id_file;
+pub(crate) mod id_file;
 mod initialize;
 mod leader;
 mod limits;
@@ -15,7 +15,7 @@ pub(crate) mod plan;
 mod ports;
 mod proxy;
 mod readiness;
-mod retired;
+pub(crate) mod retired;
 mod start;
 mod usage;
 

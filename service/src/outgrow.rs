@@ -81,6 +81,15 @@ impl<S: State, T: Target<S>> Store for Outgrown<S, T> {
         }
         self.store.open(dir, identity, options)
     }
+
+    fn open_without_log(
+        &self,
+        dir: &Path,
+        identity: &Identity,
+        options: &StoreOptions,
+    ) -> Result<Opened<Self>, crate::store::OpenError> {
+        self.store.open_without_log(dir, identity, options)
+    }
 }
 
 impl<S: State, T: Target<S> + Queryable> Queryable for Outgrown<S, T> {

@@ -4,6 +4,7 @@ pub mod atomic_file;
 pub mod data_dir;
 pub mod logging;
 pub mod new_directory;
+pub mod open_files;
 pub mod outcome;
 pub mod program;
 pub mod progress;

@@ -18,6 +18,7 @@ use openconsensus::{ClusterId, RepairOptions, TokioRuntime, recover_cluster_with
 use crate::Store;
 use crate::address::parse_reachable;
 use crate::node::fencing::Targets;
+use crate::node::id_file;
 use crate::process::data_dir::check_outside;
 use crate::process::new_directory::NewDirectory;
 use crate::process::outcome::{Failure, Result};
@@ -95,7 +96,7 @@ pub async fn restore<S: Store>(
     id: Option<u64>,
     target: &Target,
 ) -> Result<NewCluster> {
-    let (cluster, id) = (backup.info().cluster.clone(), id.unwrap_or_else(generate_id));
+    let (cluster, id) = (backup.info().cluster.clone(), id.unwrap_or_else(id_file::generate));
     let new = target.claim()?;
     let (log, state, _) = store.open(new.path(), &Identity::new(&cluster, id), &target.store_options)?;
     let (address, options) = (target.address.clone(), target.options.clone());
@@ -148,9 +149,4 @@ pub async fn recover<S: Store>(
     }
     new.finish()?;
     Ok(NewCluster { cluster: cluster.clone(), cluster_id, id: *id })
-}
-
-/// Short enough to read, and exact as a JSON number.
-fn generate_id() -> u64 {
-    fastrand::u64(1..1_000_000_000_000)
 }

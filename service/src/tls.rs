@@ -62,7 +62,9 @@ mod implementation {
     #[derive(Clone, Debug)]
     pub enum Tls {}
 
-    pub(crate) struct TlsStatus {
+    /// Never constructed, because the feature `tls` is off.
+    #[derive(Debug)]
+    pub struct TlsStatus {
         pub(crate) error: Option<String>,
         pub(crate) reload_error: Option<String>,
         pub(crate) certificate_expires: SystemTime,

@@ -10,7 +10,9 @@ use openconsensus::{
 };
 use openconsensus_network_grpc::GrpcNetwork;
 
-use crate::address::{NodeList, parse_port};
+use crate::address::NodeList;
+
+pub use crate::address::parse_detour;
 
 /// Says where peers are reached.
 pub trait Detours: Send + Sync + 'static {
@@ -30,17 +32,6 @@ impl Detours for BTreeMap<String, String> {
     fn find(&self, _peer: u64, address: &str) -> Option<&String> {
         self.get(address)
     }
-}
-
-/// Checks that `text` is `host:port=host:port`, and returns both addresses.
-///
-/// # Errors
-///
-/// What is wrong with it, and what would be right.
-pub fn parse_detour(text: &str) -> Result<(String, String), String> {
-    let wrong = || format!("{text:?} is not host:port=host:port, as in 10.0.0.2:7001=127.0.0.1:9002");
-    let (from, to) = text.split_once('=').ok_or_else(wrong)?;
-    Ok((parse_port(from)?, parse_port(to)?))
 }
 
 /// A network that makes these detours.

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use openconsensus::TokioRuntime;
 use openconsensus_network_grpc::Services;
+use openconsensus_service::server::Intake;
+use tonic::Extensions;
 use tonic::{Request, Response, Status};
 
 use crate::client::{Error, Transaction};
@@ -27,6 +29,8 @@ pub mod proto {
 /// The maximum size of a request, and so of a transaction.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
 
+/// The maximum size of all pending requests to a service. Further ones wait.
+pub(crate) const PENDING_BYTES_MAX: usize = 256 << 20;
 const DESCRIPTORS: &[u8] = include_bytes!("../proto/shards.api.v1.binpb");
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -35,8 +39,8 @@ struct Api<L>(Server<TokioRuntime, L, Grpc>);
 /// The API, with gRPC reflection and health. A host is `SERVING` while it can read the timestamp oracle.
 pub(crate) fn services<L: Logs>(server: Server<TokioRuntime, L, Grpc>) -> Services {
     let api = StoreServer::new(Api(server.clone())).max_decoding_message_size(REQUEST_BYTES_MAX);
-    kv::grpc::with_health_and_reflection(
-        Services::default().with(api),
+    openconsensus_service::grpc::with_health_and_reflection(
+        Services::default().with(Intake::new(PENDING_BYTES_MAX, REQUEST_BYTES_MAX).before(api)),
         SERVICE_NAME,
         DESCRIPTORS,
         move || {
@@ -60,9 +64,11 @@ impl From<Error> for Status {
 }
 
 impl<L: Logs> Api<L> {
-    fn accept<M>(&self, request: Request<M>) -> Result<(&GrpcClient, M), Status> {
+    /// The request counts as pending until its extensions are dropped.
+    fn accept<M>(&self, request: Request<M>) -> Result<(&GrpcClient, Extensions, M), Status> {
         crate::grpc::check_deployment(&self.0, request.metadata())?;
-        Ok((self.0.gateway(), request.into_inner()))
+        let (_, extensions, message) = request.into_parts();
+        Ok((self.0.gateway(), extensions, message))
     }
 }
 
@@ -77,7 +83,7 @@ fn resume(client: &GrpcClient, start: Timestamp) -> Result<Transaction<TokioRunt
 #[tonic::async_trait]
 impl<L: Logs> Store for Api<L> {
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
-        let (client, GetRequest { key, timestamp }) = self.accept(request)?;
+        let (client, _pending, GetRequest { key, timestamp }) = self.accept(request)?;
         let value = match timestamp {
             0 => client.get(&key).await?,
             _ => resume(client, timestamp)?.get(&key).await?,
@@ -86,13 +92,13 @@ impl<L: Logs> Store for Api<L> {
     }
 
     async fn put(&self, request: Request<Write>) -> Result<Response<PutResponse>, Status> {
-        let (client, Write { key, value }) = self.accept(request)?;
+        let (client, _pending, Write { key, value }) = self.accept(request)?;
         client.put(&key, value).await?;
         Ok(Response::new(PutResponse {}))
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<ScanResponse>, Status> {
-        let (client, ScanRequest { start, end, timestamp, limit }) = self.accept(request)?;
+        let (client, _pending, ScanRequest { start, end, timestamp, limit }) = self.accept(request)?;
         let snapshot = if timestamp == 0 { client.begin().await? } else { resume(client, timestamp)? };
         let mut cursor = snapshot.cursor(&start, &end, if limit == 0 { usize::MAX } else { limit as usize });
         let pairs =
@@ -105,12 +111,12 @@ impl<L: Logs> Store for Api<L> {
     }
 
     async fn begin(&self, request: Request<BeginRequest>) -> Result<Response<BeginResponse>, Status> {
-        let (client, BeginRequest {}) = self.accept(request)?;
+        let (client, _pending, BeginRequest {}) = self.accept(request)?;
         Ok(Response::new(BeginResponse { timestamp: client.time().await? }))
     }
 
     async fn commit(&self, request: Request<CommitRequest>) -> Result<Response<CommitResponse>, Status> {
-        let (client, CommitRequest { timestamp, writes }) = self.accept(request)?;
+        let (client, _pending, CommitRequest { timestamp, writes }) = self.accept(request)?;
         let mut transaction = resume(client, timestamp)?;
         writes.into_iter().for_each(|Write { key, value }| transaction.put(&key, value));
         Ok(Response::new(CommitResponse { timestamp: transaction.commit().await? }))

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use cli_common::compact::{self, CompactArgs};
-use kv::address::parse_port;
-use kv::cli::parse_seconds;
-use kv::format::escape;
-use kv::outcome::{Exit, Failure, Result, write_line};
-use kv::tls::TlsArgs;
+use cli_common::format::escape;
+use cli_common::outcome::{Exit, Failure, Result, write_line};
 use openconsensus::{GroupId, TokioRuntime};
+use openconsensus_service::address::parse_port;
+use openconsensus_service::cli::parse_seconds;
+use openconsensus_service::process::program;
+use openconsensus_service::{Admin, Profile, Program};
 
 use crate::backup::{self, BackupArgs, RestoreArgs};
 use crate::client::{Client, Error};
@@ -225,29 +226,30 @@ impl From<Error> for Failure {
     }
 }
 
+/// The names of the TLS environment variables, which `shards` has in common with `kv`.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct TlsVariables;
+
+impl Program for TlsVariables {
+    const PROFILE: Profile = Profile::new("kv", env!("CARGO_PKG_VERSION"));
+
+    type Client = Admin;
+}
+
+pub(crate) type TlsArgs = openconsensus_service::cli::TlsArgs<TlsVariables>;
+
 /// Runs the command, and returns the process's exit code.
 pub fn main(cli: Cli) -> ExitCode {
     let filter = if matches!(cli.command, Command::Serve(_)) { "info" } else { "warn" };
-    let mut runtime = runtime(&cli.command);
-    cli_common::program::run("shards", filter, || runtime.enable_all().build(), run(cli.command))
-}
-
-fn runtime(command: &Command) -> tokio::runtime::Builder {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads = match command {
-        // On two cores, a second thread costs more in wake-ups than it gains: the log and the database have their own.
-        Command::Serve(args) => args.threads.map_or(if cores <= 2 { 1 } else { cores }, usize::from),
+    let threads = match &cli.command {
+        Command::Serve(args) => args.threads.map(usize::from),
         // Its clients share one task.
-        Command::Bench(_) => 1,
+        Command::Bench(_) => Some(1),
         // A cursor must renew its hold while a write to standard output blocks.
-        _ => cores.max(2),
+        _ => Some(std::thread::available_parallelism().map_or(1, usize::from).max(2)),
     };
-    if threads == 1 {
-        return tokio::runtime::Builder::new_current_thread();
-    }
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(threads);
-    builder
+    program::run("shards", filter, || program::runtime(threads), run(cli.command))
 }
 
 async fn run(command: Command) -> Result<Exit> {

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use cli_common::outcome::Failure;
 use hyper::StatusCode;
-use kv::http::{Latest, Pages, Reply, reply, text};
-use kv::outcome::Failure;
 use openconsensus::TokioRuntime;
+use openconsensus_service::http::{Latest, Pages, Reply, reply, text};
 
 use crate::cli::status;
 use crate::client::Client;

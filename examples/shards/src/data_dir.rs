@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use kv::outcome::{Failure, Result};
+use cli_common::outcome::{Failure, Result};
 use openconsensus::PostcardCodec;
 use openconsensus_wal::{HostLog, Identity, WalOptions, inspect};
 

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use cli_common::outcome::{Exit, Failure, Result, write_line};
 use futures::future::try_join_all;
-use kv::outcome::{Exit, Failure, Result, write_line};
 use openconsensus::TokioRuntime;
 use openconsensus_harness::{Cluster, poll};
 use tokio::task::JoinSet;
@@ -78,7 +78,7 @@ fn log(started: Instant, what: impl std::fmt::Display) -> Result<()> {
 pub(crate) async fn run(args: DemoArgs) -> Result<Exit> {
     let temporary = tempfile::tempdir()?;
     let dir = args.keep.clone().unwrap_or_else(|| temporary.path().to_owned());
-    kv::process::claim_empty_folder(&dir)?;
+    cli_common::data_dir::claim_empty(&dir)?;
     let mut hosts = Cluster::new(&std::env::current_exe()?, &dir, "host", HOSTS as u64 + 1)?;
     let result = run_scenario(&args, &mut hosts).await;
     if result.is_err() {

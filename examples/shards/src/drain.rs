@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv::outcome::{Failure, Result};
+use cli_common::outcome::{Failure, Result};
 use openconsensus::{AsyncRuntime, GroupId};
 
 use crate::client::Client;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use openconsensus::{BoxFuture, TokioRuntime};
 use openconsensus_network_grpc::{Dialer, Tls};
+use openconsensus_service::server::{Guarded, Intake};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
@@ -199,14 +200,16 @@ impl fmt::Debug for Grpc {
 struct Service<L>(Server<TokioRuntime, L, Grpc>);
 
 /// The service of a host, for [`Services`](openconsensus_network_grpc::Services).
-pub(crate) fn service<L: Logs>(server: Server<TokioRuntime, L, Grpc>) -> ShardsServer<impl Shards> {
-    ShardsServer::new(Service(server)).max_decoding_message_size(BYTES_MAX)
+pub(crate) fn service<L: Logs>(server: Server<TokioRuntime, L, Grpc>) -> Guarded<ShardsServer<impl Shards>> {
+    // Not shared with the API, whose calls wait for calls to this service.
+    let intake = Intake::new(crate::api::PENDING_BYTES_MAX, BYTES_MAX);
+    intake.before(ShardsServer::new(Service(server)).max_decoding_message_size(BYTES_MAX))
 }
 
 #[tonic::async_trait]
 impl<L: Logs> Shards for Service<L> {
     async fn ask(&self, call: Call<Question>) -> Result<Response<Answer>, Status> {
-        let (metadata, _, Question { postcard }) = call.into_parts();
+        let (metadata, _pending, Question { postcard }) = call.into_parts();
         let undecodable = |error| Status::invalid_argument(format!("cannot decode the request: {error}"));
         let response = if let Some(control) = postcard.strip_prefix(&CONTROL) {
             let request = postcard::from_bytes(control).map_err(undecodable)?;

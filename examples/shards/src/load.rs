@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use cli_common::outcome::{Exit, Failure, Result, write_line};
 use futures::future::try_join_all;
-use kv::cli::parse_seconds;
-use kv::outcome::{Exit, Failure, Result, write_line};
 use openconsensus::TokioRuntime;
+use openconsensus_service::cli::parse_seconds;
 
 use crate::cli::StoreArgs;
 use crate::client::{Client, Error};

@@ -1,14 +1,14 @@
 //! Watches a host's storage, and serves `/metrics` and `/health`.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use cli_common::metrics::Scrape;
 use hyper::StatusCode;
-use kv::http::{Pages, Reply, reply, text};
 use openconsensus::export::HostExporter;
 use openconsensus::{AsyncRuntime, Fatal, GroupId, RaftMetrics, RoleName, TokioRuntime};
 use openconsensus_network_grpc::Tls;
+use openconsensus_service::http::{Pages, Reply, reply, text};
 use serde_json::json;
 
 use crate::Shard;
@@ -92,22 +92,7 @@ impl<L: Logs> Monitor<L> {
     async fn metrics(&self) -> String {
         let mut scrape = collect(&self.server, self.problems().await.is_empty()).await;
         if let Some(tls) = &self.tls {
-            let status = tls.status().await;
-            let mut gauge = gauges(&mut scrape, self.server.id());
-            let seconds = |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-            gauge(
-                "tls_certificate_expiry_timestamp_seconds",
-                "When the certificate expires.",
-                seconds(status.certificate_expires),
-            );
-            if let Some(at) = status.ca_expires {
-                gauge("tls_ca_expiry_timestamp_seconds", "When the CA expires.", seconds(at));
-            }
-            gauge(
-                "tls_reload_failed",
-                "Whether a TLS file is unusable.",
-                status.error.or(status.reload_error).is_some().into(),
-            );
+            scrape.tls("shards", &[("host", &self.server.id().to_string())], &tls.status().await);
         }
         scrape.encode()
     }

@@ -8,11 +8,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use cli_common::new_directory::NewDirectory;
+use cli_common::outcome::{Exit, Failure, Result, write_line};
 use cli_common::progress::Progress;
 use cli_common::stderr;
-use kv::address::parse_reachable;
-use kv::outcome::{Exit, Failure, Result, write_line};
 use openconsensus::{AppliedState, Groups, LogId, LogTime, TokioRuntime, recover_cluster};
+use openconsensus_service::address::parse_reachable;
 
 use crate::control::DeploymentId;
 use crate::data_dir;

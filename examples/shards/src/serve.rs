@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::cli::TlsArgs;
 use clap::Args;
+use cli_common::outcome::{Exit, Failure, Result};
 use cli_common::signals::Signals;
-use kv::address::{has_any_port, parse_port, parse_reachable};
-use kv::cli::parse_seconds;
-use kv::http::Port;
-use kv::outcome::{Exit, Failure, Result};
-use kv::tls::TlsArgs;
-use kv::via::parse_detour;
 use openconsensus::{AsyncRuntime, Config, Host, HostOptions, NodeOptions, TokioRuntime, Tuning};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Subject, Tls};
+use openconsensus_service::address::parse_detour;
+use openconsensus_service::address::{has_any_port, parse_port, parse_reachable};
+use openconsensus_service::cli::parse_seconds;
+use openconsensus_service::http::Port;
+use openconsensus_service::process::open_files;
 
 use crate::Shard;
 use crate::dashboard::Dashboard;
@@ -178,7 +179,8 @@ async fn start_host<L: Logs>(
     tls: Option<Tls>,
     replicas: &Replicas<L>,
 ) -> Result<(Host<Shard>, GrpcNetwork<Shard>)> {
-    let config = GrpcConfig::new("shards");
+    let mut config = GrpcConfig::new("shards");
+    config.client_connections_max = open_files::client_connections_max(config.client_connections_max);
     let network = match tls {
         Some(tls) => GrpcNetwork::<Shard>::with_connector(config, tls, args.id),
         None => GrpcNetwork::new(config, args.id),

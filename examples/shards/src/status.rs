@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use cli_common::format::escape;
 use comfy_table::{Table, presets};
-use kv::format::escape;
 use openconsensus::GroupId;
 use serde::Serialize;
 

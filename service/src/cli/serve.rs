@@ -1,18 +1,19 @@
 //! `serve`: runs a node until a signal stops it.
 
 use std::io;
-use std::num::NonZero;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use openconsensus::NodeOptions;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 
 use super::{TlsArgs, env_name};
 use crate::address::{NodeList, parse_address, parse_port, parse_reachable};
 use crate::node::plan;
 use crate::process::outcome::{self, Exit, Result};
+use crate::process::program;
 use crate::process::signals::Signals;
 use crate::settings::ConfigArgs;
 use crate::{Node, NodeBuilder, Service};
@@ -122,20 +123,7 @@ impl<P: Service> ServeArgs<P> {
     ///
     /// The threads cannot be started.
     pub fn runtime(&self) -> io::Result<Runtime> {
-        let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
-        // On one thread, tasks run in the order in which they were woken: a connection writes the answers to all requests
-        // that have become ready together, and nobody is woken to share the work. On two processors a second thread takes
-        // from the disk's threads and from the clients more than it gives.
-        let by_default = if processors <= 2 { 1 } else { processors };
-        let mut builder = match self.threads.map_or(by_default, usize::from) {
-            1 => Builder::new_current_thread(),
-            threads => {
-                let mut builder = Builder::new_multi_thread();
-                builder.worker_threads(threads);
-                builder
-            }
-        };
-        builder.enable_all().build()
+        program::runtime(self.threads.map(usize::from))
     }
 
     /// A builder with the settings of these flags.

@@ -14,9 +14,9 @@ use openconsensus_wal::inspect::{self, Item};
 use super::retired;
 use crate::process::outcome::{Failure, Result};
 
-pub(super) const FILE: &str = "node-id";
-pub(super) const TEMPORARY: &str = "node-id.new";
-pub(super) const LOCK: &str = "node-id.lock";
+pub(crate) const FILE: &str = "node-id";
+pub(crate) const TEMPORARY: &str = "node-id.new";
+pub(crate) const LOCK: &str = "node-id.lock";
 
 const HEADER: &str = "openconsensus node id, version ";
 const VERSION: u32 = 1;
@@ -74,7 +74,7 @@ fn lock(dir: &Path) -> Result<File> {
 }
 
 /// `RandomState` has its seed from the operating system, so nodes that start from one image at one time differ.
-fn generate() -> u64 {
+pub(crate) fn generate() -> u64 {
     GENERATED.start + RandomState::new().hash_one(SystemTime::now()) % (GENERATED.end - GENERATED.start)
 }
 

@@ -2,8 +2,8 @@
 
 use openconsensus_network_grpc::GrpcConfig;
 
-use super::files;
 use super::plan::Plan;
+use crate::process::open_files;
 use crate::process::outcome::{Failure, Result};
 use crate::server::Intake;
 
@@ -45,17 +45,7 @@ impl Limits {
 
     /// The transport, with as many connections for clients as there may be open files for them.
     pub(super) fn transport(&self, cluster: &str) -> GrpcConfig {
-        let client_connections_max = match files::left_for_clients() {
-            Some(files) if files < self.client_connections => {
-                tracing::warn!(
-                    "this process may open so few files that clients can have {files} connections and not {}: raise \
-                     `ulimit -n`",
-                    self.client_connections
-                );
-                files
-            }
-            _ => self.client_connections,
-        };
+        let client_connections_max = open_files::client_connections_max(self.client_connections);
         let default = GrpcConfig::new(cluster);
         // Peers must be able to replicate every command that a client may send. The transport allows 1 GiB.
         let message_bytes_max = (self.request_bytes_max as u64).clamp(default.message_bytes_max, 1 << 30);

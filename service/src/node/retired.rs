@@ -15,7 +15,7 @@ use super::id_file;
 use crate::process::new_directory::LOST_AND_FOUND;
 use crate::process::outcome::{Failure, Result};
 
-pub(super) const DIRECTORY: &str = "retired";
+pub(crate) const DIRECTORY: &str = "retired";
 const INCOMPLETE: &str = ".incomplete";
 const ABANDONED: &str = "-abandoned";
 /// What belongs to the directory rather than to the member.

@@ -1,7 +1,6 @@
 //! The metrics of a node's resource use, client requests and certificates.
 
 use std::fs;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::Profile;
 use crate::metrics::Scrape;
@@ -75,26 +74,7 @@ impl Usage {
 
     /// Adds the gauges of a node with TLS.
     pub(super) fn add_tls(&self, scrape: &mut Scrape, node: u64, status: &TlsStatus) {
-        let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let has_failed = status.error.is_some() || status.reload_error.is_some();
-        let gauges = [
-            (
-                self.name("tls_certificate_expiry_timestamp_seconds"),
-                "When the node's certificate expires",
-                Some(seconds(status.certificate_expires)),
-            ),
-            (
-                self.name("tls_ca_expiry_timestamp_seconds"),
-                "When its CA expires",
-                status.ca_expires.map(seconds),
-            ),
-            (
-                self.name("tls_reload_failed"),
-                "1 while a TLS file is invalid, expired or revoked, else 0",
-                Some(has_failed.into()),
-            ),
-        ];
-        add_gauges(scrape, node, &gauges);
+        scrape.tls(&self.profile.prefix(), &[("node", &node.to_string())], status);
     }
 }
 

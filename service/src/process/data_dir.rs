@@ -30,6 +30,38 @@ pub fn check_unused(dir: &Path, own: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Creates the directory `dir` if it is missing, and checks that it is empty.
+///
+/// # Errors
+///
+/// It is not empty, or cannot be created.
+pub fn claim_empty(dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    if fs::read_dir(dir)?.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND)) {
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            format!("the directory {} is not empty: name a new or an empty one", dir.display()),
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn non_empty_directory_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let inner = dir.path().join("new").join("inner");
+        claim_empty(&inner).unwrap();
+        fs::create_dir(inner.join(LOST_AND_FOUND)).unwrap();
+        claim_empty(&inner).unwrap();
+        let error = claim_empty(dir.path()).unwrap_err();
+        assert!(error.to_string().ends_with("is not empty: name a new or an empty one"), "{error}");
+    }
+}
+
 /// Checks the target of a recovery.
 ///
 /// # Errors

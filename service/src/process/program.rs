@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
 use super::outcome::printable;
 use super::outcome::{Exit, Failure, Result};
@@ -38,6 +38,21 @@ pub fn run(
     // Wait for a slow reader only if a signal can end the wait.
     stderr::flush(if signals::is_graceful() { stderr::FLUSH_TIMEOUT } else { Duration::MAX });
     exit.into()
+}
+
+/// A runtime with this many threads. The default suits a server: one per core, but one on two cores.
+///
+/// # Errors
+///
+/// The threads cannot be started.
+pub fn runtime(threads: Option<usize>) -> io::Result<Runtime> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    // One thread runs tasks in the order of their wake-ups, so a connection writes all ready responses at once. On two cores, a
+    // second thread costs more in wake-ups, and takes more from the disk's threads, than it gains.
+    match threads.unwrap_or(if cores <= 2 { 1 } else { cores }) {
+        0 | 1 => Builder::new_current_thread().enable_all().build(),
+        threads => Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
+    }
 }
 
 /// Prints the error that ends the process.

@@ -6,14 +6,23 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::node::fencing;
+use crate::node::{fencing, id_file, retired};
 use crate::process::new_directory::{LOST_AND_FOUND, NewDirectory};
 use crate::process::outcome::{Failure, Result};
 use crate::process::progress::Progress;
 use crate::store::OpenError;
 
 /// The entries of a data directory that belong to the node, not to its store.
-const NODE_FILES: &[&str] = &[LOST_AND_FOUND, "reserve", fencing::MARKER, fencing::TARGETS];
+const NODE_FILES: &[&str] = &[
+    LOST_AND_FOUND,
+    "reserve",
+    fencing::MARKER,
+    fencing::TARGETS,
+    id_file::FILE,
+    id_file::LOCK,
+    id_file::TEMPORARY,
+    retired::DIRECTORY,
+];
 const LOG_FILES: &[&str] = &["log", "log.redb"];
 
 /// The size and modification time of each file.

@@ -8,8 +8,9 @@ use openconsensus::{
 };
 use openconsensus_store_common::About;
 
+use super::Target;
 use super::copy::Source;
-use super::{Target, generate_id};
+use crate::node::id_file;
 use crate::process::outcome::{Failure, Result};
 use crate::process::{data_dir, new_directory};
 use crate::store::{Identity, OpenError, Opened};
@@ -164,7 +165,7 @@ async fn inspect_copy<S: Store>(store: &S, dir: &Path, target: &Target) -> Resul
         Ok(identity) => (identity, None),
         Err(error @ OpenError::Damaged { .. }) => {
             source.omit_log();
-            (Identity::new("unknown", generate_id()), Some(error.to_string()))
+            (Identity::new("unknown", id_file::generate()), Some(error.to_string()))
         }
         Err(error) => return Err(Failure::refused(error)),
     };

@@ -5,5 +5,5 @@ mod autopilot;
 mod common;
 mod discovery;
 mod node;
-mod repair;
 mod outgrow;
+mod repair;

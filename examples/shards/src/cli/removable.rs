@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use kv::cli::parse_seconds;
-use kv::outcome::{Exit, Result, write_line};
+use cli_common::outcome::{Exit, Result, write_line};
+use openconsensus_service::cli::parse_seconds;
 use serde_json::json;
 
 use super::StoreArgs;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cli_common::new_directory::NewDirectory;
-use kv::outcome::{Failure, Result};
+use cli_common::outcome::{Failure, Result};
 use openconsensus::{
     AppliedState, ApplyBatch, GroupId, Groups, RaftLogReader, RaftLogStorage, RaftStateMachine,
 };

@@ -134,11 +134,11 @@ fn bad_certificates(cases: &mut Cases) {
     #[derive(Parser)]
     struct Certs {
         #[command(flatten)]
-        args: kv::certs::CertsArgs,
+        args: openconsensus_service::cli::CertsArgs<shards::cli::TlsVariables>,
     }
     let dir = tempfile::tempdir().unwrap();
     let certs = Certs::parse_from(["certs", "--cluster", "shards", dir.path().to_str().unwrap(), "1"]);
-    kv::certs::run(&certs.args).unwrap();
+    openconsensus_service::cli::certs(&certs.args).unwrap();
     let serve = "serve 1 --listen 127.0.0.1:0 --metrics 127.0.0.1:0 --data-dir data \
                  --tls-ca ca.pem --tls-cert node-1.pem --tls-key node-1-key.pem";
     let host = Host::spawn(Command::new(SHARDS).current_dir(&dir).args(serve.split_whitespace()));
