@@ -99,7 +99,7 @@ impl Connection {
         Ok(())
     }
 
-    async fn probe<'a>(&self, address: &'a str) -> Option<(&'a str, Option<ClusterId>)> {
+    pub(super) async fn probe<'a>(&self, address: &'a str) -> Option<(&'a str, Option<ClusterId>)> {
         let node = self.connections.node(address, ClusterPin::default(), Target::Any).await.ok()?;
         let response = self.ping(node).await.ok()?;
         Some((address, id_in(response.metadata())))

@@ -16,25 +16,35 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Admits a limited number of scans and backups at a time. Clones share the limit.
 #[derive(Clone, Debug)]
-pub struct Turns(Arc<Semaphore>);
+pub struct Turns {
+    free: Arc<Semaphore>,
+    count: usize,
+    what: &'static str,
+}
 
 impl Default for Turns {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(SCANS_MAX)))
+        Self::new(SCANS_MAX, "scans")
     }
 }
 
 impl Turns {
+    /// A separate limit of `count` operations, which errors call `what`.
+    pub(super) fn new(count: usize, what: &'static str) -> Self {
+        Self { free: Arc::new(Semaphore::new(count)), count, what }
+    }
+
     /// Waits briefly for a turn, which lasts until the permit is dropped.
     ///
     /// # Errors
     ///
     /// `NOT_READY` if none ends in time.
     pub async fn acquire(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        match tokio::time::timeout(WAIT_MAX, self.0.clone().acquire_owned()).await {
+        match tokio::time::timeout(WAIT_MAX, self.free.clone().acquire_owned()).await {
             Ok(turn) => turn.map_err(not_ready),
             Err(_) => Err(not_ready(format!(
-                "{SCANS_MAX} scans are running on this node, as many as may be: try again, or ask another node"
+                "{} {} are running on this node, as many as may be: try again, or ask another node",
+                self.count, self.what
             ))),
         }
     }
