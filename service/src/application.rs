@@ -1,10 +1,21 @@
 //! `Application`: the state, commands and queries from which the crate builds a service.
 
+mod recorded;
+
+use std::io;
+
+use openconsensus::TypeConfig;
+use openconsensus_store_state::StoredConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::store::Queryable;
+use crate::proto::data;
+use crate::server::DataService;
+use crate::store::{Queryable, Store};
 use crate::{BoxError, NodeHandle, Profile, Program, Service, Services};
+
+pub(crate) use recorded::AppliedBatch;
+pub use recorded::{Recorded, RecordedMachine, RecordedReader};
 
 /// A replicated service. Its store defines the state and the commands, and this trait adds the queries.
 pub trait Application: Sized + 'static {
@@ -15,7 +26,7 @@ pub trait Application: Sized + 'static {
     const VERSION: &'static str = "unversioned";
 
     /// The store, such as `InMemory<Self>`.
-    type Store: Queryable;
+    type Store: Queryable<Types: StoredConfig>;
 
     /// A read-only request. Use an enum for several kinds.
     type Query: Serialize + DeserializeOwned + Send + Sync + 'static;
@@ -23,24 +34,73 @@ pub trait Application: Sized + 'static {
     /// The result of a query.
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Evaluates a query. It may block.
+    /// Evaluates a query, on a blocking thread. With a state in memory, the node applies no command until it returns.
     ///
     /// # Errors
     ///
-    /// The client gets the error's text, and the node keeps running.
+    /// The client gets the text of an error or panic, and the node keeps running.
     fn query(state: &<Self::Store as Queryable>::View, query: Self::Query) -> Result<Self::Output, BoxError>;
+
+    /// Checks a client's command on the leader, before it is written. It must not block. The default accepts all.
+    ///
+    /// # Errors
+    ///
+    /// The client's write is rejected with the error's text.
+    fn validate(command: &CommandOf<Self>) -> Result<(), BoxError> {
+        let _ = command;
+        Ok(())
+    }
+
+    /// Whether `command` can only shrink the state. A leader whose disk is nearly full rejects all other commands of clients.
+    fn only_deletes(command: &CommandOf<Self>) -> bool {
+        let _ = command;
+        false
+    }
 }
+
+pub(crate) type TypesOf<A> = <<A as Application>::Store as Store>::Types;
+
+/// The command type of an [`Application`].
+pub type CommandOf<A> = <<<A as Application>::Store as Store>::Types as TypeConfig>::Command;
+
+/// The response type of an [`Application`].
+pub type ResponseOf<A> = <<<A as Application>::Store as Store>::Types as TypeConfig>::Response;
 
 impl<A: Application> Program for A {
     const PROFILE: Profile = Profile::new(A::NAME, A::VERSION);
 
-    type Client = crate::Admin;
+    type Client = crate::Client<A>;
 }
 
 impl<A: Application> Service for A {
-    type Store = A::Store;
+    type Store = Recorded<A::Store>;
 
-    fn services(_: &NodeHandle<Self>) -> Services {
-        Services::default()
+    const DESCRIPTORS: &'static [&'static [u8]] = &[data::DESCRIPTORS];
+
+    fn services(node: &NodeHandle<Self>) -> Services {
+        DataService::services(node)
+    }
+}
+
+impl<A: Application> NodeHandle<A> {
+    /// Calls `read` with the local state, on this thread, so keep it short. The state may be stale unless
+    /// [`Raft::read`](openconsensus::Raft::read) was called first.
+    ///
+    /// # Errors
+    ///
+    /// The state is closed or unreadable.
+    pub fn read<T>(&self, read: impl FnOnce(&<A::Store as Queryable>::View) -> T) -> io::Result<T> {
+        A::Store::read(self.reader(), read).map(|(result, _)| result)
+    }
+
+    /// Evaluates a linearizable query on this node, on a blocking thread.
+    ///
+    /// # Errors
+    ///
+    /// No leader confirms the read, the state is unreadable, or the query fails or panics.
+    pub async fn query(&self, query: A::Query) -> Result<A::Output, BoxError> {
+        self.raft().read().await?;
+        let node = self.clone();
+        tokio::task::spawn_blocking(move || node.read(|state| A::query(state, query))).await??
     }
 }

@@ -11,6 +11,7 @@ mod client;
 mod commands;
 mod compare;
 mod control;
+mod data;
 mod member;
 mod new_cluster;
 mod program;
@@ -34,6 +35,7 @@ pub use control::{
     CampaignArgs, ConfigArgs, ForgetLeaderArgs, NodeArgs, PauseArgs, PurgeArgs, SnapshotArgs, campaign,
     config, elections, forget_leader, heartbeats, purge, snapshot,
 };
+pub use data::{Position, QueryArgs, SubscribeArgs, WriteArgs, query, subscribe, write};
 pub use member::{MemberArgs, TransferArgs, member, transfer};
 pub use program::{Command, GlobalArgs, main, main_with, main_with_store};
 pub use recover::{RecoverArgs, recover};

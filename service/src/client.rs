@@ -10,11 +10,14 @@ mod call;
 mod connection;
 mod connections;
 mod control;
+mod data;
+mod feed;
 mod identity;
 mod parts;
 mod rpc;
 mod session;
 pub mod status;
+mod subscription;
 mod timeouts;
 
 use std::time::Duration;
@@ -28,8 +31,13 @@ pub(crate) use call::{describe, is_not_sent};
 pub use connection::Connection;
 pub(crate) use connections::Connections;
 pub use connections::{Metadata, Stub};
+pub use data::Client;
+pub use feed::{Feed, Page};
 pub use parts::{BackupParts, Part, Parts};
 pub(crate) use rpc::send_unary;
+#[cfg(feature = "cli")]
+pub(crate) use subscription::EncodedSubscription;
+pub use subscription::{Applied, Gap, SubscribeError, Subscription};
 
 /// Timeouts of a client.
 #[derive(Clone, Debug)]

@@ -20,6 +20,7 @@ pub mod metrics;
 pub mod node;
 #[cfg(all(feature = "snapshot-store", any(feature = "fjall", feature = "redb")))]
 pub mod outgrow;
+mod payload;
 pub mod process;
 mod profile;
 pub mod proto;
@@ -34,6 +35,8 @@ pub use autopilot::Autopilot;
 #[cfg(feature = "cli")]
 pub use cli::{main, main_with, main_with_store};
 pub use client::{Admin, ClientError, ClientOptions};
+pub use application::{Application, CommandOf, Recorded, RecordedMachine, RecordedReader, ResponseOf};
+pub use client::{Admin, Applied, Client, ClientError, ClientOptions, Gap, SubscribeError, Subscription};
 pub use node::{Leader, Node, NodeBuilder, NodeHandle, Service};
 pub use openconsensus::{Freshness, Stamp};
 pub use openconsensus_network_grpc::Services;

@@ -1,5 +1,7 @@
 //! The administration protocol, generated from `proto/admin.proto`, and its conversions.
 
+pub mod data;
+
 use openconsensus::{Commands, Freshness, SessionId, SessionWrite, TypeConfig};
 
 #[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]

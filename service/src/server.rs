@@ -4,11 +4,14 @@ pub(crate) mod access;
 mod admin;
 mod backup;
 mod control;
+mod data;
 pub mod failures;
 mod health;
+pub mod history;
 mod intake;
 mod outcomes;
 pub mod outgoing;
+mod room;
 mod status;
 mod turns;
 
@@ -23,8 +26,10 @@ use crate::NodeTypes;
 
 pub use admin::AdminService;
 pub(crate) use admin::{LEADER_ONLY, NetworkStatus};
+pub(crate) use data::DataService;
 pub use intake::{Guarded, Held, Intake};
 pub use outcomes::Outcomes;
+pub use room::check_room;
 pub use status::DiskBytes;
 pub(crate) use status::STATE_MARKERS;
 pub use turns::Turns;

@@ -65,6 +65,11 @@ impl<P: Fallible + Default + Send + 'static> Parts<P> {
         Ok(Response::from_parts(metadata, Self { first: Some(first), rest: rest.into() }, extensions))
     }
 
+    /// The first response, until it is taken.
+    pub(super) fn first(&self) -> Option<&P> {
+        self.first.as_ref()
+    }
+
     /// The next response, or `None` at the end.
     ///
     /// # Errors

@@ -7,3 +7,4 @@ mod discovery;
 mod node;
 mod outgrow;
 mod repair;
+mod typed;

@@ -47,6 +47,7 @@ fn generate() -> Result<Files, Box<dyn Error>> {
         "Fault", "ReplicaDigest",] {
         admin = admin.message_attribute(format!(".openconsensus.admin.v1.{message}"), derive);
     }
+    let data = messages().bytes(".").extern_path(".openconsensus.admin.v1", "crate::proto");
     Ok(vec![
         compile("network-grpc/proto", "openconsensus/v1/raft.proto", "openconsensus.v1.rs", raft)?,
         compile(
@@ -59,7 +60,9 @@ fn generate() -> Result<Files, Box<dyn Error>> {
 describe("service/proto", "admin.proto", "openconsensus.admin.v1.binpb")?,
 compile("service/proto", "discovery.proto", "openconsensus.discovery.v1.rs", messages())?,
         describe("service/proto", "discovery.proto", "openconsensus.discovery.v1.binpb")?,
-        compile("examples/kv/proto", "kv.proto", "kv.v1.rs", kv)?,
+compile("service/proto", "data.proto", "openconsensus.data.v1.rs", data)?,
+        describe("service/proto", "data.proto", "openconsensus.data.v1.binpb")?,
+compile("examples/kv/proto", "kv.proto", "kv.v1.rs", kv)?,
         describe("examples/kv/proto", "kv.proto", "kv.v1.binpb")?,
         compile("examples/shards/proto", "shards.proto", "shards.v1.rs", builder().bytes("."))?,
         compile("examples/shards/proto", "api.proto", "shards.api.v1.rs", builder())?,

@@ -1,0 +1,195 @@
+//! `Recorded`: wraps the store of an application, and records applied commands for subscriptions.
+
+use std::ops::Deref;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use openconsensus::{
+    AppliedState, ApplyBatch, BoxFuture, Entries, Index, MaybeSend, MessagePackOptions, Owner,
+    RaftStateMachine, Sessions, Snapshot, SnapshotMeta, Stamp, StateDigest, TypeConfig,
+};
+use openconsensus_store_state::StoredConfig;
+
+use crate::Error;
+use crate::server::history::{HISTORY_BYTES, History};
+use crate::store::{Identity, Opened, Store, StoreOptions};
+
+/// The memory that a batch takes besides its entries and responses, roughly.
+const BATCH_OVERHEAD_BYTES: u64 = 256;
+
+/// The store `S`, with a history of the latest applied commands in memory. The node of every
+/// [`Application`](crate::Application) has one. It dereferences to `S`.
+#[derive(Debug)]
+pub struct Recorded<S> {
+    store: S,
+    history_bytes_max: usize,
+}
+
+impl<S> Recorded<S> {
+    /// Limits the commands and responses that the node retains for subscribers that lag or reconnect. The default is 32 MiB.
+    #[must_use]
+    pub fn history_bytes_max(self, bytes: usize) -> Self {
+        Self { history_bytes_max: bytes, ..self }
+    }
+}
+
+impl<S> From<S> for Recorded<S> {
+    fn from(store: S) -> Self {
+        Self { store, history_bytes_max: HISTORY_BYTES }
+    }
+}
+
+impl<S: Default> Default for Recorded<S> {
+    fn default() -> Self {
+        S::default().into()
+    }
+}
+
+impl<S> Deref for Recorded<S> {
+    type Target = S;
+
+    fn deref(&self) -> &S {
+        &self.store
+    }
+}
+
+impl<S: Store<Types: StoredConfig>> Store for Recorded<S> {
+    type Types = S::Types;
+    type Codec = S::Codec;
+    type Log = S::Log;
+    type StateMachine = RecordedMachine<S::Types, S::StateMachine>;
+    type Reader = RecordedReader<S::Types, S::Reader>;
+
+    fn exists(&self, dir: &Path) -> Result<bool, Error> {
+        self.store.exists(dir)
+    }
+
+    fn open(&self, dir: &Path, identity: &Identity, options: &StoreOptions) -> Result<Opened<Self>, Error> {
+        let (log, machine, reader) = self.store.open(dir, identity, options)?;
+        let history = Arc::new(History::new(self.history_bytes_max));
+        Ok((log, RecordedMachine { machine, history: history.clone() }, RecordedReader { reader, history }))
+    }
+}
+
+/// The reader of a [`Recorded`] store. It dereferences to the inner store's reader.
+#[derive(Clone, Debug)]
+pub struct RecordedReader<C: TypeConfig, R> {
+    reader: R,
+    pub(crate) history: Arc<History<AppliedBatch<C>>>,
+}
+
+impl<C: TypeConfig, R> Deref for RecordedReader<C, R> {
+    type Target = R;
+
+    fn deref(&self) -> &R {
+        &self.reader
+    }
+}
+
+/// The applied commands of one batch. It shares the entries with the log's cache, so recording copies no command.
+pub(crate) struct AppliedBatch<C: TypeConfig> {
+    entries: Entries<C>,
+    responses: Vec<(Index, C::Response)>,
+}
+
+impl<C: TypeConfig> AppliedBatch<C> {
+    /// The commands after the index `after`.
+    pub(crate) fn after(&self, after: Index) -> impl Iterator<Item = (Stamp, &C::Command, &C::Response)> {
+        let first = self.responses.partition_point(|(index, _)| *index <= after);
+        self.responses[first..].iter().map(|(index, response)| {
+            let entry = self.entries.at(*index).expect("a response belongs to an entry of its batch");
+            (entry.stamp(), entry.payload.command().expect("only a command has a response"), response)
+        })
+    }
+}
+
+/// The state machine of a [`Recorded`] store.
+pub struct RecordedMachine<C: TypeConfig, M> {
+    machine: M,
+    history: Arc<History<AppliedBatch<C>>>,
+}
+
+impl<C: StoredConfig, M: RaftStateMachine<C>> RaftStateMachine<C> for RecordedMachine<C, M> {
+    async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
+        let applied = self.machine.applied_state().await?;
+        self.history.reset(applied.last_applied.index);
+        Ok(applied)
+    }
+
+    fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
+        self.machine.sessions()
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        self.machine.owner()
+    }
+
+    fn failed(&mut self) -> BoxFuture<'static, io::Error> {
+        self.machine.failed()
+    }
+
+    fn apply(
+        &mut self,
+        batch: ApplyBatch<C>,
+    ) -> impl Future<Output = io::Result<Vec<C::Response>>> + MaybeSend {
+        let (applying, history) = (self.machine.apply(batch.clone()), &self.history);
+        async move {
+            let responses = applying.await?;
+            // Only now: iterating moves the cursor by which the node names the entry of a failure.
+            record(history, &batch, &responses);
+            Ok(responses)
+        }
+    }
+
+    fn apply_may_block(&self) -> bool {
+        self.machine.apply_may_block()
+    }
+
+    fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
+        self.machine.build_snapshot()
+    }
+
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        self.machine.state_digest()
+    }
+
+    fn current_snapshot(&mut self) -> impl Future<Output = io::Result<Option<Snapshot<C>>>> + MaybeSend {
+        self.machine.current_snapshot()
+    }
+
+    async fn install_snapshot(&mut self, snapshot: Snapshot<C>) -> io::Result<()> {
+        let last = snapshot.meta.last.index;
+        self.machine.install_snapshot(snapshot).await?;
+        self.history.observe_applied(last);
+        Ok(())
+    }
+}
+
+impl<C: TypeConfig, M> fmt::Debug for RecordedMachine<C, M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RecordedMachine").field("history", &self.history).finish_non_exhaustive()
+    }
+}
+
+fn record<C: StoredConfig>(
+    history: &History<AppliedBatch<C>>,
+    batch: &ApplyBatch<C>,
+    responses: &[C::Response],
+) {
+    // The node stops on a wrong number of responses. Subscribers must not get a part of that batch.
+    if batch.entries().is_empty() || responses.len() != batch.commands_len() {
+        return;
+    }
+    // Entries also cache their encoding.
+    let mut bytes = BATCH_OVERHEAD_BYTES + 2 * batch.entries().size_bytes();
+    for response in responses {
+        let content = MessagePackOptions::default().encoded_bytes(response).unwrap_or(0);
+        bytes += size_of::<(Index, C::Response)>() as u64 + content;
+    }
+    let indexes = batch.commands().map(|(stamp, _)| stamp.log_id.index);
+    let responses: Vec<_> = indexes.zip(responses.iter().cloned()).collect();
+    let last = responses.last().map(|(index, _)| *index);
+    let applied = AppliedBatch { entries: batch.entries().clone(), responses };
+    history.add(&batch.entries().range(), applied, last, usize::try_from(bytes).unwrap_or(usize::MAX));
+}

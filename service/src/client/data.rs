@@ -1,0 +1,244 @@
+//! `Client`: the typed client of an application.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::num::NonZero;
+use std::ops::Deref;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use openconsensus::{ClusterId, EntryCodec, Freshness, Index, MessagePackCodec, TypeConfig};
+use openconsensus_store_state::StoredConfig;
+use prost::Message;
+use tonic::{Request, Response, Status};
+
+use super::rpc::send_unary;
+use super::{
+    Admin, ClientError, ClientOptions, Connection, Safety, Stub, SubscribeError, Subscription, Target,
+};
+use crate::application::TypesOf;
+use crate::grpc::raw::decode;
+use crate::proto::data::{self, Encoding, Payload, QueryRequest, QueryResponse, WriteRequest, WriteResponse};
+use crate::{Application, CommandOf, Program, ResponseOf};
+
+/// A client of the application `A`. It finds the leader, and retries until its [timeout](ClientOptions::timeout).
+///
+/// Clones share connections and the session, and calls run concurrently. It dereferences to [`Admin`].
+pub struct Client<A> {
+    admin: Admin,
+    application: PhantomData<fn() -> A>,
+}
+
+impl<A: Application> Client<A> {
+    /// A client that reaches the cluster through `endpoints`, each a `host:port`; see [`Connection::new`].
+    pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self::with_options(endpoints, ClientOptions::default())
+    }
+
+    /// As [`new`](Self::new), with other timeouts or TLS.
+    pub fn with_options(
+        endpoints: impl IntoIterator<Item = impl Into<String>>,
+        options: ClientOptions,
+    ) -> Self {
+        Connection::new(A::PROFILE, endpoints.into_iter().map(Into::into).collect(), options).into()
+    }
+
+    /// See [`Connection::with_timeout`].
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Connection::with_timeout(self, timeout).into()
+    }
+
+    /// See [`Connection::with_cluster_id`].
+    #[must_use]
+    pub fn with_cluster_id(&self, id: ClusterId) -> Self {
+        Connection::with_cluster_id(self, id).into()
+    }
+
+    /// Applies `command` exactly once, and returns its response. If the future is dropped, it is applied at most once.
+    ///
+    /// # Errors
+    ///
+    /// `Unknown` if the command may have been applied, or was applied but its response is unreadable. After any other error it
+    /// was not applied.
+    pub async fn write(&self, command: &CommandOf<A>) -> Result<ResponseOf<A>, ClientError> {
+        Ok(self.write_indexed(command).await?.0)
+    }
+
+    /// As [`write`](Self::write), and also returns a log index at or after the command, for [`Freshness::Entry`].
+    ///
+    /// # Errors
+    ///
+    /// As for `write`.
+    pub async fn write_indexed(&self, command: &CommandOf<A>) -> Result<(ResponseOf<A>, Index), ClientError> {
+        let command = encode_command::<TypesOf<A>>(command)?;
+        let written = self.write_encoded(vec![command], Encoding::MessagePack).await?;
+        Ok((written.responses[0].parse_result().map_err(ClientError::unreadable_response)?, written.index))
+    }
+
+    /// Applies up to [`COMMANDS_MAX`](data::COMMANDS_MAX) commands in order, each exactly once. Other writes may interleave.
+    ///
+    /// # Errors
+    ///
+    /// As for [`write`](Self::write). After `Unknown`, some of the commands may have been applied.
+    pub async fn write_many(&self, commands: &[CommandOf<A>]) -> Result<Vec<ResponseOf<A>>, ClientError> {
+        let commands = commands.iter().map(encode_command::<TypesOf<A>>).collect::<Result<_, _>>()?;
+        let written = self.write_encoded(commands, Encoding::MessagePack).await?;
+        let responses: Result<_, _> = written.responses.iter().map(Payload::parse_result).collect();
+        responses.map_err(ClientError::unreadable_response)
+    }
+
+    /// Evaluates a linearizable query: it sees every write that was acknowledged before the call.
+    ///
+    /// # Errors
+    ///
+    /// `Failed` with the application's error, or `Unavailable` if no node can serve it in time.
+    pub async fn query(&self, query: &A::Query) -> Result<A::Output, ClientError> {
+        self.query_with(query, Freshness::Latest).await
+    }
+
+    /// Evaluates a query on any node that satisfies `freshness`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`query`](Self::query).
+    pub async fn query_with(&self, query: &A::Query, freshness: Freshness) -> Result<A::Output, ClientError> {
+        Ok(self.query_indexed(query, freshness).await?.0)
+    }
+
+    /// As [`query_with`](Self::query_with), and also returns the last log index in the state that the query read.
+    /// [Subscribe](Self::subscribe) after it to get exactly the later commands.
+    ///
+    /// # Errors
+    ///
+    /// As for [`query`](Self::query).
+    pub async fn query_indexed(
+        &self,
+        query: &A::Query,
+        freshness: Freshness,
+    ) -> Result<(A::Output, Index), ClientError> {
+        let query = Payload::of(query, Encoding::MessagePack);
+        query.bytes().map_err(|error| ClientError::Refused(format!("invalid query: {error}")))?;
+        let (output, index) =
+            self.query_encoded(Target::Any, query, Encoding::MessagePack, freshness).await?;
+        let unreadable = |error| ClientError::Failed(format!("cannot decode the output: {error}"));
+        Ok((output.parse_result().map_err(unreadable)?, index))
+    }
+
+    /// Subscribes to the commands after the log index `after`. With `None`, it starts during this call.
+    ///
+    /// An index is valid in one cluster only. To resume in another process, store the [`cluster_id`](Connection::cluster_id)
+    /// with it, and use [`with_cluster_id`](Self::with_cluster_id).
+    ///
+    /// # Errors
+    ///
+    /// As for [`Subscription::next`].
+    pub async fn subscribe(
+        &self,
+        after: impl Into<Option<Index>>,
+    ) -> Result<Subscription<A>, SubscribeError> {
+        Subscription::start(self, after.into()).await
+    }
+}
+
+impl<A> From<Connection> for Client<A> {
+    fn from(connection: Connection) -> Self {
+        Self { admin: connection.into(), application: PhantomData }
+    }
+}
+
+impl<A> Deref for Client<A> {
+    type Target = Admin;
+
+    fn deref(&self) -> &Admin {
+        &self.admin
+    }
+}
+
+impl<A> Clone for Client<A> {
+    fn clone(&self) -> Self {
+        Self { admin: self.admin.clone(), application: PhantomData }
+    }
+}
+
+impl<A> fmt::Debug for Client<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Client").field(&self.admin).finish()
+    }
+}
+
+/// Rejects a command that would arrive as another one. The node cannot check that, because it never sees the original.
+fn encode_command<C: StoredConfig>(command: &C::Command) -> Result<Payload, ClientError> {
+    let invalid = |error: String| ClientError::Refused(format!("invalid command: {error}"));
+    if <C as TypeConfig>::VERIFY_COMMANDS {
+        let mut bytes = Vec::new();
+        <MessagePackCodec as EntryCodec<C>>::encode_command(command, &mut bytes)
+            .and_then(|()| <MessagePackCodec as EntryCodec<C>>::read_back_command(command, bytes.into()))
+            .map_err(|error| invalid(error.0))?;
+    }
+    let payload = Payload::of(command, Encoding::MessagePack);
+    payload.bytes().map_err(invalid)?;
+    Ok(payload)
+}
+
+impl ClientError {
+    /// `Unknown` is the only variant after which callers do not assume that nothing happened.
+    pub(crate) fn unreadable_response(error: String) -> Self {
+        Self::Unknown { reason: format!("the write was applied, but its response is unreadable: {error}") }
+    }
+}
+
+// These calls are not generic, so they are compiled once for all applications.
+impl Connection {
+    /// The result has one response for each command.
+    pub(crate) fn write_encoded(
+        &self,
+        commands: Vec<Payload>,
+        encoding: Encoding,
+    ) -> BoxFuture<'_, Result<WriteResponse, ClientError>> {
+        Box::pin(async move {
+            let Some(count) = NonZero::new(commands.len()) else { return Ok(WriteResponse::default()) };
+            let send = |node, session, numbers: Vec<u64>| {
+                let command = |(payload, number)| data::Command { payload: Some(payload), number };
+                let commands = commands.iter().cloned().zip(numbers).map(command).collect();
+                send_write(node, WriteRequest { commands, encoding: encoding.into(), session: Some(session) })
+            };
+            let written = self.write_once(count, send).await?;
+            match written.responses.len() {
+                responses if responses == count.get() => Ok(written),
+                responses => Err(ClientError::unreadable_response(format!(
+                    "{responses} responses to {count} commands"
+                ))),
+            }
+        })
+    }
+
+    pub(crate) fn query_encoded<'a>(
+        &'a self,
+        target: Target<'a>,
+        query: Payload,
+        encoding: Encoding,
+        freshness: Freshness,
+    ) -> BoxFuture<'a, Result<(Payload, Index), ClientError>> {
+        let request =
+            QueryRequest { query: Some(query), encoding: encoding.into(), freshness: Some(freshness.into()) };
+        async move {
+            let (plan, path) = (self.plan(target, Safety::Read), path("Query"));
+            let response: QueryResponse = self.unary(plan, &path, Request::new(request)).await?;
+            Ok((response.output.unwrap_or_default(), response.index))
+        }
+        .boxed()
+    }
+}
+
+async fn send_write(node: Stub, request: WriteRequest) -> Result<Response<WriteResponse>, Status> {
+    let request = Request::new(Bytes::from(request.encode_to_vec()));
+    let (metadata, bytes, extensions) = send_unary(node, &path("Write"), request).await?.into_parts();
+    Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
+}
+
+pub(super) fn path(method: &str) -> String {
+    format!("/{}/{method}", data::SERVICE)
+}

@@ -1,0 +1,231 @@
+//! `DataService`: serves `data.proto` for an [`Application`].
+
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use openconsensus::{Freshness, Index, LeaderHint, Raft, WriteError};
+use openconsensus_store_state::StoredConfig;
+use prost::Message;
+use tonic::Status;
+
+use super::failures::{IntoFailure, failed, not_ready, refused};
+use super::history::Format;
+use super::{Turns, check_room};
+use crate::application::{AppliedBatch, CommandOf, TypesOf};
+use crate::grpc::raw::{Methods, RawServer, Responses, decode, streaming, unary, unknown_method};
+use crate::payload::catch_panic;
+use crate::proto::data::{
+    self, Applied, COMMANDS_MAX, Encoding, Gap, Payload, QueryRequest, QueryResponse, SubscribeRequest,
+    SubscribeResponse, WriteRequest, WriteResponse,
+};
+use crate::proto::{DoneResponse, Failure, in_session};
+use crate::store::Queryable;
+use crate::{Application, NodeHandle, NodeTypes, Services};
+
+/// Each query occupies a blocking thread, of which tokio has 512.
+const QUERIES_MAX: usize = 64;
+
+/// Larger writes are decoded on a blocking thread, so that they do not delay heartbeats.
+const INLINE_BYTES_MAX: usize = 64 << 10;
+
+/// Decoding may take many times the memory of the request.
+const DECODERS_MAX: usize = 4;
+
+pub(crate) struct DataService<A: Application> {
+    node: NodeHandle<A>,
+    queries: Turns,
+    decoders: Turns,
+}
+
+impl<A: Application> DataService<A> {
+    pub(crate) fn services(node: &NodeHandle<A>) -> Services {
+        let service = Self {
+            node: node.clone(),
+            queries: Turns::new(QUERIES_MAX, "queries"),
+            decoders: Turns::new(DECODERS_MAX, "large writes"),
+        };
+        node.manage(RawServer::new(service.into(), node.request_bytes_max()), &["Write"])
+    }
+
+    async fn write(&self, request: Bytes) -> Result<WriteResponse, Failure> {
+        // First, because only the leader's disk space and version count.
+        check_leader(self.node.raft())?;
+        let is_small = request.len() <= INLINE_BYTES_MAX;
+        let request = decode_write(request)?;
+        let (encoding, session) = (encoding(request.encoding)?, request.session);
+        let numbers: Vec<_> = request.commands.iter().map(|command| command.number).collect();
+        let parse = move || parse_commands::<A>(request.commands, encoding);
+        let commands = if is_small { parse()? } else { run_blocking(&self.decoders, parse).await? };
+        check_room(&self.node.admin().info().reserve, || commands.iter().all(A::only_deletes))?;
+        let commands = match session {
+            Some(session) => in_session(session, &numbers, commands).map_err(refused)?,
+            None => commands.into(),
+        };
+        let responses = self.node.raft().write_many(commands).await.map_err(IntoFailure::into_failure)?;
+        Ok(WriteResponse {
+            failure: None,
+            responses: responses.iter().map(|response| Payload::of(response, encoding)).collect(),
+            index: self.node.reader().history.last(),
+        })
+    }
+
+    async fn query(&self, request: QueryRequest) -> Result<QueryResponse, Failure> {
+        let encoding = encoding(request.encoding)?;
+        let freshness = request.freshness.map_or(Freshness::Latest, Freshness::from);
+        self.node.raft().read_with(freshness).await.map_err(IntoFailure::into_failure)?;
+        let reader = self.node.reader().clone();
+        let evaluate = move || {
+            let query = request.query.unwrap_or_default().parse(encoding);
+            let query = query.map_err(|error| refused(format!("invalid query: {error}")))?;
+            let (output, index) = <A as Application>::Store::read(&reader, |state| {
+                catch_panic(|| A::query(state, query).map_err(|error| error.to_string()))
+            })
+            .map_err(not_ready)?;
+            let output = Payload::of(&output.map_err(failed)?, encoding);
+            match &output.error {
+                Some(error) => Err(failed(format!("cannot encode the output: {error}"))),
+                None => Ok(QueryResponse { failure: None, output: Some(output), index }),
+            }
+        };
+        run_blocking(&self.queries, evaluate).await
+    }
+
+    async fn subscribe(&self, request: SubscribeRequest) -> Responses {
+        let (raft, history) = (self.node.raft(), &self.node.reader().history);
+        let start = async { Ok((encoding(request.encoding)?, history.start(raft, request.after).await?)) };
+        let start: Result<_, Failure> = start.await;
+        let failure = match &start {
+            Ok((_, after)) => after.is_err().then(|| refused("gap")),
+            Err(failure) => Some(failure.clone()),
+        };
+        self.node.admin().outcomes().count("subscribe", &DoneResponse { failure });
+        match start {
+            Ok((encoding, Ok(after))) => {
+                streaming(history.stream(raft.clone(), AppliedFormat(encoding, PhantomData), after))
+            }
+            Ok((_, Err(gap))) => unary(&AppliedFormat::<TypesOf<A>>::gap(gap)),
+            Err(failure) => unary(&AppliedFormat::<TypesOf<A>>::failure(failure)),
+        }
+    }
+}
+
+impl<A: Application> Methods for DataService<A> {
+    const NAME: &'static str = data::SERVICE;
+
+    async fn call(&self, method: &str, request: Bytes) -> Result<Responses, Status> {
+        let outcomes = self.node.admin().outcomes();
+        Ok(match method {
+            "Write" => {
+                let failed = |failure| WriteResponse { failure: Some(failure), ..Default::default() };
+                let response = self.write(request).await.unwrap_or_else(failed);
+                outcomes.count("write", &response);
+                unary(&response)
+            }
+            "Query" => {
+                let failed = |failure| QueryResponse { failure: Some(failure), ..Default::default() };
+                let response = self.query(decode(request)?).await.unwrap_or_else(failed);
+                outcomes.count("query", &response);
+                unary(&response)
+            }
+            "Subscribe" => self.subscribe(decode(request)?).await,
+            _ => return Err(unknown_method(method)),
+        })
+    }
+}
+
+fn check_leader<C: NodeTypes>(raft: &Raft<C>) -> Result<(), Failure> {
+    let metrics = raft.metrics().latest();
+    if let Some(fatal) = &metrics.fatal {
+        return Err(fatal.clone().into_failure());
+    }
+    if metrics.leader == Some(metrics.id) {
+        return Ok(());
+    }
+    let nodes = metrics.membership.membership.nodes();
+    let leader = metrics.leader.map(|id| LeaderHint { id, node: nodes.get(&id).cloned() });
+    Err(WriteError::<C>::NotLeader { leader }.into_failure())
+}
+
+fn encoding(number: i32) -> Result<Encoding, Failure> {
+    Encoding::try_from(number)
+        .map_err(|_| refused(format!("unknown encoding {number}: use JSON or MESSAGE_PACK")))
+}
+
+/// Counts the commands of a [`WriteRequest`] without allocating.
+#[derive(Message)]
+struct CommandCount {
+    #[prost(message, repeated, tag = "1")]
+    commands: Vec<()>,
+}
+
+fn decode_write(request: Bytes) -> Result<WriteRequest, Failure> {
+    let count = CommandCount::decode(request.clone()).map_err(refused)?.commands.len();
+    if COMMANDS_MAX < count {
+        return Err(refused(format!(
+            "the request has {count} commands, and may have {COMMANDS_MAX}: split it"
+        )));
+    }
+    WriteRequest::decode(request).map_err(refused)
+}
+
+fn parse_commands<A: Application>(
+    commands: Vec<data::Command>,
+    encoding: Encoding,
+) -> Result<Vec<CommandOf<A>>, Failure> {
+    let count = commands.len();
+    let parse = |(command, position): (data::Command, usize)| {
+        let checked = command.payload.unwrap_or_default().parse(encoding).and_then(|command| {
+            catch_panic(|| A::validate(&command).map_err(|error| error.to_string())).map(|()| command)
+        });
+        checked.map_err(|error| match count {
+            1 => refused(format!("invalid command: {error}")),
+            _ => refused(format!("invalid command {position} of {count}: {error}")),
+        })
+    };
+    commands.into_iter().zip(1..).map(parse).collect()
+}
+
+/// Holds the turn until `run` returns, even if the client leaves.
+async fn run_blocking<T: Send + 'static>(
+    turns: &Turns,
+    run: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let turn = turns.acquire().await?;
+    let task = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        run()
+    });
+    task.await.map_err(not_ready)?
+}
+
+struct AppliedFormat<C>(Encoding, PhantomData<C>);
+
+impl<C: StoredConfig> Format for AppliedFormat<C> {
+    type Batch = AppliedBatch<C>;
+    type Entry = Applied;
+    type Response = SubscribeResponse;
+
+    fn entries(&self, batch: &AppliedBatch<C>, after: Index) -> impl Iterator<Item = (Index, Applied)> {
+        batch.after(after).map(|(stamp, command, response)| {
+            let applied = Applied {
+                index: stamp.log_id.index,
+                timestamp_ms: stamp.time.as_millis(),
+                command: Some(Payload::of(command, self.0)),
+                response: Some(Payload::of(response, self.0)),
+            };
+            (applied.index, applied)
+        })
+    }
+
+    fn page(commands: Vec<Applied>, upto: Index) -> SubscribeResponse {
+        SubscribeResponse { commands, upto, ..Default::default() }
+    }
+
+    fn gap(gap: Gap) -> SubscribeResponse {
+        SubscribeResponse { gap: Some(gap), upto: gap.after, ..Default::default() }
+    }
+
+    fn failure(failure: Failure) -> SubscribeResponse {
+        SubscribeResponse { failure: Some(failure), ..Default::default() }
+    }
+}

@@ -1,0 +1,284 @@
+//! `History`: what a node has applied recently, and the streams that send it to subscribers.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use openconsensus::{Freshness, Index, Raft, Standing};
+use prost::Message;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::failures::{IntoFailure, not_ready};
+use super::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
+use super::stopped;
+use crate::NodeTypes;
+use crate::proto::Failure;
+use crate::proto::data::Gap;
+
+/// The default size of a history.
+pub const HISTORY_BYTES: usize = 32 << 20;
+
+/// The size limit of a response with several entries. A larger entry goes alone, so that it fits gRPC's default limit.
+const PAGE_BYTES: usize = 256 << 10;
+
+/// The interval of progress responses, and of the check that the node is current.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The latest applied batches of one node, in memory. The state machine adds them, and never waits for a subscriber.
+pub struct History<B> {
+    bytes_max: usize,
+    retained: Mutex<Retained<B>>,
+    /// The last applied entry. It changes only under the lock, so a reader sees it together with the matching batches.
+    last: watch::Sender<Index>,
+}
+
+struct Retained<B> {
+    /// The history is complete after this entry.
+    after: Index,
+    batches: VecDeque<Arc<Stored<B>>>,
+    bytes: usize,
+}
+
+struct Stored<B> {
+    batch: B,
+    last: Index,
+    bytes: usize,
+}
+
+/// How one subscription presents a [`History`] in its protocol. The client's side is a [`Feed`](crate::client::Feed).
+pub trait Format: Send + Sync + 'static {
+    /// What the state machine records for each batch.
+    type Batch: Send + Sync + 'static;
+    /// What the subscriber gets for one log entry.
+    type Entry: Message;
+    /// A message of the stream.
+    type Response: Send + 'static;
+
+    /// The entries of `batch` after the index `after` that the subscriber wants, in order, with their indexes.
+    fn entries(&self, batch: &Self::Batch, after: Index) -> impl Iterator<Item = (Index, Self::Entry)>;
+
+    /// A response with all remaining `entries` up to the index `upto`.
+    fn page(entries: Vec<Self::Entry>, upto: Index) -> Self::Response;
+
+    /// The last response if the next entries are not retained.
+    fn gap(gap: Gap) -> Self::Response;
+
+    /// The last response after any other failure.
+    fn failure(failure: Failure) -> Self::Response;
+}
+
+impl<B> History<B> {
+    /// An empty history that evicts the oldest batches beyond `bytes_max`.
+    pub fn new(bytes_max: usize) -> Self {
+        let retained = Retained { after: 0, batches: VecDeque::new(), bytes: 0 };
+        Self { bytes_max, retained: retained.into(), last: watch::Sender::new(0) }
+    }
+
+    /// The index after which the history is complete.
+    pub fn oldest(&self) -> Index {
+        self.lock().after
+    }
+
+    /// The last applied entry.
+    pub fn last(&self) -> Index {
+        *self.last.borrow()
+    }
+
+    /// Restarts the history after `last`.
+    pub fn reset(&self, last: Index) {
+        self.reset_locked(&mut self.lock(), last);
+    }
+
+    /// Records that the state includes `applied`. If entries up to it were not added, they came in a snapshot.
+    pub fn observe_applied(&self, applied: Index) {
+        let mut retained = self.lock();
+        if self.last() < applied {
+            self.reset_locked(&mut retained, applied);
+        }
+    }
+
+    /// Records that `entries` were applied. `batch` takes `bytes` of memory, and has content up to the index `last`, if any.
+    pub fn add(&self, entries: &Range<Index>, batch: B, last: Option<Index>, bytes: usize) {
+        let mut retained = self.lock();
+        if entries.start != self.last() + 1 {
+            // A snapshot has replaced the entries in between.
+            self.reset_locked(&mut retained, entries.start - 1);
+        }
+        if let Some(last) = last {
+            retained.bytes += bytes;
+            retained.batches.push_back(Arc::new(Stored { batch, last, bytes }));
+            while self.bytes_max < retained.bytes
+                && let Some(oldest) = retained.batches.pop_front()
+            {
+                retained.bytes -= oldest.bytes;
+                retained.after = oldest.last;
+            }
+        }
+        self.last.send_replace(entries.end - 1);
+    }
+
+    /// The next entries after `after`, and the index up to which they are complete.
+    ///
+    /// # Errors
+    ///
+    /// They are not retained.
+    pub fn page<F: Format<Batch = B>>(
+        &self,
+        format: &F,
+        after: Index,
+    ) -> Result<(Vec<F::Entry>, Index), Gap> {
+        // Formatting happens outside the lock, which the state machine needs.
+        let (batches, upto) = self.batches(after)?;
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for (index, entry) in batches.iter().flat_map(|stored| format.entries(&stored.batch, after)) {
+            bytes += entry.encoded_len();
+            if PAGE_BYTES < bytes && !entries.is_empty() {
+                return Ok((entries, index - 1));
+            }
+            entries.push(entry);
+        }
+        Ok((entries, upto))
+    }
+
+    /// About a page of batches, and the index up to which they are complete.
+    fn batches(&self, after: Index) -> Result<(Vec<Arc<Stored<B>>>, Index), Gap> {
+        let retained = self.lock();
+        if after < retained.after {
+            return Err(Gap { after, oldest: retained.after, last: self.last() });
+        }
+        let first = retained.batches.partition_point(|stored| stored.last <= after);
+        let (mut batches, mut bytes, mut upto) = (Vec::new(), 0, after);
+        for stored in retained.batches.range(first..) {
+            if PAGE_BYTES <= bytes {
+                return Ok((batches, upto));
+            }
+            (bytes, upto) = (bytes + stored.bytes, stored.last);
+            batches.push(stored.clone());
+        }
+        Ok((batches, after.max(self.last())))
+    }
+
+    /// The index after which a new subscription starts, or the gap that prevents it. Without `after`, it starts now.
+    ///
+    /// # Errors
+    ///
+    /// The node cannot confirm that it is a current member.
+    pub async fn start<C: NodeTypes>(
+        &self,
+        raft: &Raft<C>,
+        after: Option<Index>,
+    ) -> Result<Result<Index, Gap>, Failure> {
+        let last = self.confirm(raft, Freshness::Latest).await?;
+        if raft.metrics().latest().standing == Standing::Outsider {
+            // The response would carry no cluster id.
+            return Err(not_ready("this node is not a member yet"));
+        }
+        let oldest = self.oldest();
+        Ok(match after {
+            Some(after) if after < oldest || last < after => Err(Gap { after, oldest, last }),
+            Some(after) => Ok(after),
+            None => Ok(last.max(oldest)),
+        })
+    }
+
+    /// Sends the entries after `after` as they are applied, until the client leaves, or the node stops or becomes stale.
+    pub fn stream<C: NodeTypes, F: Format<Batch = B>>(
+        self: &Arc<Self>,
+        raft: Raft<C>,
+        format: F,
+        after: Index,
+    ) -> Answers<F::Response>
+    where
+        B: Send + Sync + 'static,
+    {
+        let (outgoing, responses) = Outgoing::new(1);
+        let history = self.clone();
+        tokio::spawn(async move {
+            let end = tokio::select! {
+                // The first response precedes any end of the stream.
+                biased;
+                end = history.send_all(&format, after, &outgoing) => end,
+                failure = history.stale(&raft) => Some(Ok(F::failure(failure))),
+                _ = stopped(raft.clone()) => None,
+            };
+            if let Some(last) = end {
+                outgoing.end_with(last);
+            }
+        });
+        responses
+    }
+
+    /// Returns the last response, unless the client has left.
+    async fn send_all<F: Format<Batch = B>>(
+        &self,
+        format: &F,
+        mut after: Index,
+        outgoing: &Outgoing<F::Response>,
+    ) -> Option<Result<F::Response, Status>> {
+        let mut last = self.last.subscribe();
+        // When the next response is due, even without entries.
+        let mut due = Instant::now();
+        loop {
+            let entries;
+            (entries, after) = match self.page(format, after) {
+                Ok(page) => page,
+                Err(gap) => return Some(Ok(F::gap(gap))),
+            };
+            if entries.is_empty() && Instant::now() < due {
+                let _ = tokio::time::timeout_at(due, last.wait_for(|last| after < *last)).await;
+                continue;
+            }
+            match outgoing.send(Ok(F::page(entries, after))).await {
+                Ok(()) => due = Instant::now() + PROGRESS_INTERVAL,
+                Err(Stopped::Gone) => return None,
+                Err(Stopped::Unread) => {
+                    let text =
+                        format!("no change was read for {} s: read as they come", UNREAD_MAX.as_secs());
+                    return Some(Err(Status::aborted(text)));
+                }
+            }
+        }
+    }
+
+    /// Resolves when the node is partitioned or lags. Subscriptions share confirmations.
+    async fn stale<C: NodeTypes>(&self, raft: &Raft<C>) -> Failure {
+        loop {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            if let Err(failure) = self.confirm(raft, Freshness::Within(PROGRESS_INTERVAL)).await {
+                return failure;
+            }
+        }
+    }
+
+    /// Confirms with a quorum that this node is current, and returns its applied index.
+    async fn confirm<C: NodeTypes>(&self, raft: &Raft<C>, freshness: Freshness) -> Result<Index, Failure> {
+        let applied = raft.read_with(freshness).await.map_err(IntoFailure::into_failure)?;
+        self.observe_applied(applied);
+        Ok(applied)
+    }
+
+    fn reset_locked(&self, retained: &mut Retained<B>, last: Index) {
+        *retained = Retained { after: last, batches: VecDeque::new(), bytes: 0 };
+        self.last.send_replace(last);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Retained<B>> {
+        self.retained.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<B> Default for History<B> {
+    fn default() -> Self {
+        Self::new(HISTORY_BYTES)
+    }
+}
+
+impl<B> fmt::Debug for History<B> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("History").field("oldest", &self.oldest()).field("last", &self.last()).finish()
+    }
+}

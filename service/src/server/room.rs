@@ -1,0 +1,20 @@
+//! Which writes a node accepts when its disk is nearly full.
+
+use openconsensus_store_common::reserve::{Reserve, Room};
+
+use super::failures::refused;
+use crate::proto::Failure;
+
+/// Admits a write if the disk has space, or if it is nearly full and the write `only_deletes`.
+///
+/// # Errors
+///
+/// `REFUSED`, with the remedy.
+pub fn check_room(reserve: &Reserve, only_deletes: impl FnOnce() -> bool) -> Result<(), Failure> {
+    let is_admitted = match reserve.room() {
+        Room::Enough => true,
+        Room::Low => only_deletes(),
+        Room::Out => false,
+    };
+    if is_admitted { Ok(()) } else { Err(refused(reserve)) }
+}

@@ -1,0 +1,173 @@
+//! Subscriptions across failovers and restarts, and their gaps.
+
+use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::FutureExt;
+use futures::future::join_all;
+use openconsensus_harness::poll;
+use openconsensus_service::{Freshness, Gap, SubscribeError, Subscription};
+use tokio::time::timeout;
+
+use super::{Store, builders, client, single};
+use crate::common::{Counters, INTERVAL, TIMEOUT, add, addresses, builder};
+
+#[track_caller]
+fn gap(result: Result<impl Debug, SubscribeError>) -> Gap {
+    match result {
+        Err(SubscribeError::Gap(gap)) => gap,
+        other => panic!("{other:?} is no gap"),
+    }
+}
+
+async fn next_response(subscription: &mut Subscription<Counters>) -> i64 {
+    timeout(TIMEOUT, subscription.next()).await.unwrap().unwrap().response
+}
+
+#[tokio::test]
+async fn writes_and_subscription_continue_while_each_node_restarts() {
+    let addresses = addresses(3);
+    let (_dir, builders) = builders::<Counters>(Store::default, &addresses);
+    let mut nodes = Vec::new();
+    for builder in &builders {
+        nodes.push(builder.start().await.unwrap());
+    }
+    for node in &nodes {
+        let wait = node.raft().wait(TIMEOUT);
+        wait.membership("three voters", |members| members.voters().len() == 3 && !members.is_joint())
+            .await
+            .unwrap();
+    }
+    let (client, is_done) = (client::<Counters>(&addresses), AtomicBool::new(false));
+    let mut subscription = client.subscribe(0).await.unwrap();
+    let writers = join_all((0..4).map(async |_| {
+        let mut sums = Vec::new();
+        while !is_done.load(Ordering::Relaxed) {
+            sums.push(client.write(&add("a", 1)).await.unwrap());
+        }
+        sums
+    }));
+    let mut seen = 0;
+    let restarts = async {
+        for builder in &builders {
+            nodes.remove(0).shutdown().await;
+            // Passes the commands that the stopped node may have sent.
+            let written = client.write(&add("a", 1)).await.unwrap();
+            while seen < written {
+                seen += 1;
+                assert_eq!(next_response(&mut subscription).await, seen);
+            }
+            nodes.push(builder.start().await.unwrap());
+            poll(TIMEOUT, INTERVAL, async || nodes[2].raft().read().await).await.unwrap();
+        }
+        is_done.store(true, Ordering::Relaxed);
+    };
+    let (sums, ()) = tokio::join!(writers, restarts);
+    let total = sums.concat().len() as i64 + 3;
+    assert_eq!(client.query(&"a".into()).await, Ok(total));
+    for sum in seen + 1..=total {
+        assert_eq!(next_response(&mut subscription).await, sum);
+    }
+    join_all(nodes.into_iter().map(|node| node.shutdown())).await;
+}
+
+#[tokio::test]
+async fn next_resumes_after_a_restart_however_often_it_is_cancelled() {
+    let (_dir, builders) = builders::<Counters>(Store::default, &addresses(1));
+    let node = builders[0].start().await.unwrap();
+    let client = client::<Counters>([node.address()]);
+    let mut subscription = client.subscribe(None).await.unwrap();
+    client.write(&add("a", 1)).await.unwrap();
+    let first = subscription.next().await.unwrap();
+    node.shutdown().await;
+    let node = builders[0].start().await.unwrap();
+    client.write(&add("a", 2)).await.unwrap();
+    let second = poll(TIMEOUT, INTERVAL, async || subscription.next().now_or_never().ok_or("no command"));
+    let second = second.await.unwrap().unwrap();
+    assert_eq!((second.command, second.response), (add("a", 2), 3));
+    assert!(first.index < second.index && first.timestamp <= second.timestamp);
+    assert_eq!(subscription.position(), second.index);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn eviction_is_a_gap_that_a_query_closes() {
+    let (_dir, builders) = builders::<Counters>(|| Store::default().history_bytes_max(10_000), &addresses(1));
+    let node = builders[0].start().await.unwrap();
+    let client = client::<Counters>([node.address()]);
+    let mut subscription = client.subscribe(None).await.unwrap();
+    client.write(&add("a", 1)).await.unwrap();
+    assert_eq!(next_response(&mut subscription).await, 1);
+    // This command alone exceeds the history, so even an open stream misses it.
+    let (_, evicted) = client.write_indexed(&add(&"b".repeat(10_000), 1)).await.unwrap();
+    client.write(&add("a", 1)).await.unwrap();
+    for _ in 0..2 {
+        let gap = gap(subscription.next().await);
+        assert!(
+            matches!(gap, Gap::NotRetained { after, oldest, .. } if after < oldest && oldest == evicted),
+            "{gap}"
+        );
+    }
+
+    let (sum, index) = client.query_indexed(&"a".into(), Freshness::Latest).await.unwrap();
+    client.write(&add("a", 1)).await.unwrap();
+    assert_eq!((sum, next_response(&mut client.subscribe(index).await.unwrap()).await), (2, 3));
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn backlog_of_several_pages_arrives_whole() {
+    let (_dir, node) = single::<Counters>().await;
+    let client = client::<Counters>([node.address()]);
+    let commands = [100_000, 100_000, 100_000, 1, 300_000, 1].map(|bytes| add(&"a".repeat(bytes), 1));
+    client.write_many(&commands).await.unwrap();
+    client.write_many(&commands).await.unwrap();
+    let mut subscription = client.subscribe(0).await.unwrap();
+    for command in commands.iter().chain(&commands) {
+        assert!(subscription.next().await.unwrap().command == *command);
+    }
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn snapshot_is_a_gap_unless_another_endpoint_has_the_commands() {
+    let (dir, leader) = single::<Counters>().await;
+    let admin = client::<Counters>([leader.address()]);
+    admin.write(&add("a", 1)).await.unwrap();
+    let snapshot = admin.snapshot(leader.address()).await.unwrap().index;
+    admin.purge(leader.address(), None).await.unwrap();
+    let builder = builder(&dir.path().join("2"), &addresses(1)[0]).id(2).wait_to_be_added();
+    let mut learner = builder.start().await.unwrap();
+    admin.member_add(2, learner.address(), Some(TIMEOUT)).await.unwrap();
+
+    // First after the install, then after a start from that snapshot.
+    for _ in 0..2 {
+        poll(TIMEOUT, INTERVAL, async || learner.raft().read().await).await.unwrap();
+        let gap = gap(client::<Counters>([learner.address()]).subscribe(0).await);
+        assert!(matches!(gap, Gap::NotRetained { after: 0, oldest, .. } if snapshot <= oldest), "{gap}");
+        let both = client::<Counters>([learner.address(), leader.address()]);
+        assert_eq!(next_response(&mut both.subscribe(0).await.unwrap()).await, 1);
+        learner.shutdown().await;
+        learner = builder.start().await.unwrap();
+    }
+    learner.shutdown().await;
+    leader.shutdown().await;
+}
+
+#[tokio::test]
+async fn another_cluster_at_the_same_address_is_a_gap() {
+    let (_dir, old) = single::<Counters>().await;
+    let (client, address) = (client::<Counters>([old.address()]), old.address().to_owned());
+    let mut subscription = client.subscribe(None).await.unwrap();
+    old.shutdown().await;
+    let (_dir, builders) = builders::<Counters>(Store::default, &[address]);
+    let new = builders[0].start().await.unwrap();
+    // The subscription's index is valid in this log too.
+    poll(TIMEOUT, INTERVAL, async || new.raft().write(add("a", 1)).await).await.unwrap();
+
+    let Gap::ClusterChanged { cluster, .. } = gap(subscription.next().await) else { panic!("another gap") };
+    let client = client.with_cluster_id(cluster);
+    assert_eq!(client.query(&"a".into()).await, Ok(1));
+    assert!(matches!(gap(client.subscribe(1000).await), Gap::Ahead { after: 1000, .. }));
+    new.shutdown().await;
+}
