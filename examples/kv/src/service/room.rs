@@ -1,19 +1,14 @@
 //! Which commands a node accepts when its disk is nearly full.
 
 use openconsensus_memstore::kv::Command;
-use openconsensus_store_common::reserve::{Reserve, Room};
+use openconsensus_service::server::check_room;
+use openconsensus_store_common::reserve::Reserve;
 
 use crate::proto::Failure;
-use openconsensus_service::server::failures::refused;
 
-/// Refuses what would let the data grow while the disk is nearly full, and everything when it is full.
+/// Rejects what would let the data grow while the disk is nearly full, and everything when it is full.
 pub(super) fn check(reserve: &Reserve, commands: &[Command]) -> Result<(), Failure> {
-    let is_refused = match reserve.room() {
-        Room::Enough => false,
-        Room::Low => !commands.iter().all(only_removes),
-        Room::Out => true,
-    };
-    if is_refused { Err(refused(reserve)) } else { Ok(()) }
+    check_room(reserve, || commands.iter().all(only_removes))
 }
 
 /// Whether a command can only remove values.
