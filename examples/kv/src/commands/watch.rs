@@ -3,13 +3,12 @@
 use std::io::{self, Write as _};
 
 use clap::Args;
-use openconsensus::ClusterId;
-use openconsensus_network_grpc::cluster::{format_id, parse_id};
+use openconsensus_service::cli::Position;
 
 use super::scan::RangeArgs;
 use crate::cli::ClientArgs;
 use crate::format::{escape, json_value};
-use crate::outcome::{Exit, Failure, Result, unless_closed};
+use crate::outcome::{Exit, Result, unless_closed};
 use crate::proto::ChangedKey;
 
 /// `kv watch`.
@@ -23,7 +22,7 @@ pub struct WatchArgs {
     #[command(flatten)]
     range: RangeArgs,
     /// Start after this position or log index instead of now. Nodes retain 32 MiB of changes
-    #[arg(long, value_name = "INDEX[@CLUSTER_ID]", value_parser = parse_position)]
+    #[arg(long, value_name = "INDEX[@CLUSTER_ID]")]
     after: Option<Position>,
     /// Print positions as INDEX@CLUSTER_ID, so that resuming with --after fails after a restore or recovery
     #[arg(long)]
@@ -33,33 +32,13 @@ pub struct WatchArgs {
     json: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Position {
-    index: u64,
-    cluster: Option<ClusterId>,
-}
-
-fn parse_position(text: &str) -> Result<Position, String> {
-    let (index, cluster) = text.split_once('@').map_or((text, None), |(index, id)| (index, Some(id)));
-    Ok(Position {
-        index: index.parse().map_err(|_| format!("{index:?} is not a log index"))?,
-        cluster: cluster.map(parse_id).transpose().map_err(|error| error.to_string())?,
-    })
-}
-
 /// Prints changes as they happen, until it is interrupted: the entry, the key, and the new value unless the key was removed.
 ///
 /// # Errors
 ///
 /// Those of the client.
 pub async fn watch(args: WatchArgs) -> Result<Exit> {
-    let mut client = args.client.client()?;
-    if let Some(id) = args.after.and_then(|position| position.cluster) {
-        if client.cluster_id().is_some_and(|pinned| pinned != id) {
-            return Err(Failure::usage("--after and --cluster-id name different clusters"));
-        }
-        client = client.with_cluster_id(id);
-    }
+    let client = args.client.client_at("--after", args.after)?;
     let (start, end) = match args.key {
         // Nothing stands between a key and the same with a zero behind it.
         Some(key) => (key.clone(), Some(key + "\0")),
@@ -68,9 +47,10 @@ pub async fn watch(args: WatchArgs) -> Result<Exit> {
     let mut watcher = client.watch(&start, end.as_deref(), args.after.map(|position| position.index));
     loop {
         let entry = watcher.next().await?;
-        let position = match client.cluster_id().filter(|_| args.positions) {
-            Some(id) => format!("{}@{}", entry.index, format_id(id)),
-            None => entry.index.to_string(),
+        let position = if args.positions {
+            Position::of(entry.index, &client).to_string()
+        } else {
+            entry.index.to_string()
         };
         let mut out = io::stdout().lock();
         for ChangedKey { key, value } in entry.keys {
