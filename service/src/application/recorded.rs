@@ -12,8 +12,9 @@ use openconsensus::{
 use openconsensus_store_state::StoredConfig;
 
 use crate::Error;
+use crate::repair::Inspection;
 use crate::server::history::{HISTORY_BYTES, History};
-use crate::store::{Identity, Opened, Store, StoreOptions};
+use crate::store::{Identity, OpenError, Opened, Store, StoreOptions};
 
 /// The memory that a batch takes besides its entries and responses, roughly.
 const BATCH_OVERHEAD_BYTES: u64 = 256;
@@ -61,14 +62,38 @@ impl<S: Store<Types: StoredConfig>> Store for Recorded<S> {
     type StateMachine = RecordedMachine<S::Types, S::StateMachine>;
     type Reader = RecordedReader<S::Types, S::Reader>;
 
+    const FILES: Option<&'static [&'static str]> = S::FILES;
+
     fn exists(&self, dir: &Path) -> Result<bool, Error> {
         self.store.exists(dir)
     }
 
     fn open(&self, dir: &Path, identity: &Identity, options: &StoreOptions) -> Result<Opened<Self>, Error> {
-        let (log, machine, reader) = self.store.open(dir, identity, options)?;
+        self.store.open(dir, identity, options).map(|opened| self.wrap(opened))
+    }
+
+    fn verify_log(&self, dir: &Path) -> Result<Identity, OpenError> {
+        self.store.verify_log(dir)
+    }
+
+    fn open_without_log(
+        &self,
+        dir: &Path,
+        identity: &Identity,
+        options: &StoreOptions,
+    ) -> Result<Opened<Self>, OpenError> {
+        self.store.open_without_log(dir, identity, options).map(|opened| self.wrap(opened))
+    }
+
+    fn inspect(&self, dir: &Path) -> Result<Option<Inspection<Self::Types>>, Error> {
+        self.store.inspect(dir)
+    }
+}
+
+impl<S: Store<Types: StoredConfig>> Recorded<S> {
+    fn wrap(&self, (log, machine, reader): Opened<S>) -> Opened<Self> {
         let history = Arc::new(History::new(self.history_bytes_max));
-        Ok((log, RecordedMachine { machine, history: history.clone() }, RecordedReader { reader, history }))
+        (log, RecordedMachine { machine, history: history.clone() }, RecordedReader { reader, history })
     }
 }
 
