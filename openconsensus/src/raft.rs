@@ -167,6 +167,21 @@ impl<C: TypeConfig> Raft<C> {
         Wait::new(self.metrics(), self.shared().clock.clone(), timeout)
     }
 
+    /// Resolves with the reason once the node has stopped, by itself or by a [`shutdown`](Self::shutdown). The future does not keep
+    /// the node alive.
+    pub fn stopped(&self) -> impl Future<Output = Fatal> + use<C> {
+        let mut watch = self.metrics();
+        async move {
+            let mut metrics = watch.latest();
+            loop {
+                if let Some(fatal) = &metrics.fatal {
+                    return fatal.clone();
+                }
+                metrics = watch.changed().await;
+            }
+        }
+    }
+
     /// Stops the node. Returns once its tasks have ended and its stores and any network of its own are dropped, so the stores can be
     /// reopened at once. Pending and later calls return [`Fatal::Stopped`], and appended writes
     /// [`WriteError::Unknown`](crate::WriteError::Unknown).

@@ -30,12 +30,10 @@ pub mod settings;
 pub mod store;
 mod tls;
 
-pub use application::Application;
+pub use application::{Application, CommandOf, Recorded, RecordedMachine, RecordedReader, ResponseOf};
 pub use autopilot::Autopilot;
 #[cfg(feature = "cli")]
 pub use cli::{main, main_with, main_with_store};
-pub use client::{Admin, ClientError, ClientOptions};
-pub use application::{Application, CommandOf, Recorded, RecordedMachine, RecordedReader, ResponseOf};
 pub use client::{Admin, Applied, Client, ClientError, ClientOptions, Gap, SubscribeError, Subscription};
 pub use node::{Leader, Node, NodeBuilder, NodeHandle, Service};
 pub use openconsensus::{Freshness, Stamp};

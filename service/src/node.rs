@@ -35,7 +35,6 @@ use tokio::task::JoinSet;
 
 use crate::http::Telling;
 use crate::process::outcome::{Failure, Result};
-use crate::server::stopped;
 use crate::{NodeTypes, Program, Store};
 
 pub use builder::NodeBuilder;
@@ -162,7 +161,7 @@ impl Supervisor {
             let failure = tokio::select! {
                 biased;
                 failure = first_failure(&mut tasks) => failure,
-                fatal = stopped(raft.clone()) => if is_restarting.load(Ordering::SeqCst) {
+                fatal = raft.stopped() => if is_restarting.load(Ordering::SeqCst) {
                     // The discovery task has stopped the node, and is recording why.
                     first_failure(&mut tasks).await
                 } else {

@@ -19,10 +19,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use openconsensus::{Fatal, Raft};
 use openconsensus_store_common::reserve::Reserve;
-
-use crate::NodeTypes;
 
 pub use admin::AdminService;
 pub(crate) use admin::{LEADER_ONLY, NetworkStatus};
@@ -49,17 +46,4 @@ pub struct NodeInfo {
     pub reserve: Arc<Reserve>,
     /// When it was started.
     pub started: Instant,
-}
-
-/// Resolves when the node has stopped. Does not keep it alive.
-pub async fn stopped<C: NodeTypes>(raft: Raft<C>) -> Fatal {
-    let mut watch = raft.metrics();
-    drop(raft);
-    let mut metrics = watch.latest();
-    loop {
-        if let Some(fatal) = &metrics.fatal {
-            return fatal.clone();
-        }
-        metrics = watch.changed().await;
-    }
 }

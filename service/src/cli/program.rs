@@ -85,6 +85,12 @@ impl<P: Program> GlobalArgs<P> {
 pub enum Command<A: Application> {
     /// Run a node
     Serve(Box<ServeArgs<A>>),
+    /// Apply a command exactly once, and print its response
+    Write(super::WriteArgs<A>),
+    /// Run a query, and print its result
+    Query(super::QueryArgs<A>),
+    /// Print commands as they are applied
+    Subscribe(super::SubscribeArgs<A>),
     /// The admin commands.
     #[command(flatten)]
     Admin(AdminCommand<A>),
@@ -114,6 +120,9 @@ impl<A: Application> Command<A> {
     ) -> Result<Exit> {
         match self {
             Self::Serve(args) => args.run(configure(args.builder(store)?)).await,
+            Self::Write(args) => super::write(args).await,
+            Self::Query(args) => super::query(args).await,
+            Self::Subscribe(args) => super::subscribe(args).await,
             Self::Admin(command) => command.run().await,
             Self::Repair(command) => command.run(&store).await,
             Self::Completions(args) => completions(&args, Root::command()),

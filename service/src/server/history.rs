@@ -14,7 +14,6 @@ use tonic::Status;
 
 use super::failures::{IntoFailure, not_ready};
 use super::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
-use super::stopped;
 use crate::NodeTypes;
 use crate::proto::Failure;
 use crate::proto::data::Gap;
@@ -203,7 +202,7 @@ impl<B> History<B> {
                 biased;
                 end = history.send_all(&format, after, &outgoing) => end,
                 failure = history.stale(&raft) => Some(Ok(F::failure(failure))),
-                _ = stopped(raft.clone()) => None,
+                _ = raft.stopped() => None,
             };
             if let Some(last) = end {
                 outgoing.end_with(last);

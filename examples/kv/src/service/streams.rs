@@ -6,7 +6,6 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt};
 use openconsensus::Raft;
 use openconsensus_memstore::kv::Kv;
-use openconsensus_service::server::stopped;
 use openconsensus_store_common::reserve::Reserve;
 use tonic::Status;
 
@@ -35,7 +34,7 @@ pub(super) fn answer_all(
 ) -> Answers<ApplyResponse> {
     let (outgoing, answers) = Outgoing::new(ANSWERS_MAX);
     tokio::spawn(async move {
-        let stopped = stopped(raft.clone());
+        let stopped = raft.stopped();
         let answer = move |request: Result<ApplyRequest, Status>| {
             let (raft, reserve, outcomes, bytes) =
                 (raft.clone(), reserve.clone(), outcomes.clone(), held.take());

@@ -19,7 +19,46 @@ use tonic_prost_build::Builder;
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
 /// The types of `admin.proto` that `kv.proto` declares too, so that its clients need only one file.
-const SHARED_WITH_KV: &[&str] = &["Failure", "BeginSessionRequest", "Session", "Consistency", "BackupRequest", "BackupPart", "StatusRequest", "StatusResponse", "NodeStatus", "NodeHealth", "Fault", "Latency", "Queues", "Membership", "Member", "PeerStatus", "PeerError", "Counters", "AddMemberRequest", "PromoteMembersRequest", "RemoveMembersRequest", "DemoteMembersRequest", "MoveMemberRequest", "ReplaceMemberRequest", "MemberResponse", "TransferRequest", "TransferResponse", "SnapshotRequest", "SnapshotResponse", "PurgeRequest", "PurgeResponse", "CampaignRequest", "CampaignResponse", "PauseRequest", "ForgetLeaderRequest", "ConfigRequest", "ConfigResponse", "DoneResponse"];
+const SHARED_WITH_KV: &[&str] = &[
+    "Failure",
+    "BeginSessionRequest",
+    "Session",
+    "Consistency",
+    "BackupRequest",
+    "BackupPart",
+    "StatusRequest",
+    "StatusResponse",
+    "NodeStatus",
+    "NodeHealth",
+    "Fault",
+    "Latency",
+    "Queues",
+    "Membership",
+    "Member",
+    "PeerStatus",
+    "PeerError",
+    "Counters",
+    "AddMemberRequest",
+    "PromoteMembersRequest",
+    "RemoveMembersRequest",
+    "DemoteMembersRequest",
+    "MoveMemberRequest",
+    "ReplaceMemberRequest",
+    "MemberResponse",
+    "TransferRequest",
+    "TransferResponse",
+    "SnapshotRequest",
+    "SnapshotResponse",
+    "PurgeRequest",
+    "PurgeResponse",
+    "CampaignRequest",
+    "CampaignResponse",
+    "PauseRequest",
+    "ForgetLeaderRequest",
+    "ConfigRequest",
+    "ConfigResponse",
+    "DoneResponse",
+];
 
 fn generate() -> Result<Files, Box<dyn Error>> {
     let builder = tonic_prost_build::configure;
@@ -44,7 +83,9 @@ fn generate() -> Result<Files, Box<dyn Error>> {
         "Latency",
         "Queues",
         "NodeHealth",
-        "Fault", "ReplicaDigest",] {
+        "Fault",
+        "ReplicaDigest",
+    ] {
         admin = admin.message_attribute(format!(".openconsensus.admin.v1.{message}"), derive);
     }
     let data = messages().bytes(".").extern_path(".openconsensus.admin.v1", "crate::proto");
@@ -57,12 +98,12 @@ fn generate() -> Result<Files, Box<dyn Error>> {
             builder(),
         )?,
         compile("service/proto", "admin.proto", "openconsensus.admin.v1.rs", admin)?,
-describe("service/proto", "admin.proto", "openconsensus.admin.v1.binpb")?,
-compile("service/proto", "discovery.proto", "openconsensus.discovery.v1.rs", messages())?,
+        describe("service/proto", "admin.proto", "openconsensus.admin.v1.binpb")?,
+        compile("service/proto", "discovery.proto", "openconsensus.discovery.v1.rs", messages())?,
         describe("service/proto", "discovery.proto", "openconsensus.discovery.v1.binpb")?,
-compile("service/proto", "data.proto", "openconsensus.data.v1.rs", data)?,
+        compile("service/proto", "data.proto", "openconsensus.data.v1.rs", data)?,
         describe("service/proto", "data.proto", "openconsensus.data.v1.binpb")?,
-compile("examples/kv/proto", "kv.proto", "kv.v1.rs", kv)?,
+        compile("examples/kv/proto", "kv.proto", "kv.v1.rs", kv)?,
         describe("examples/kv/proto", "kv.proto", "kv.v1.binpb")?,
         compile("examples/shards/proto", "shards.proto", "shards.v1.rs", builder().bytes("."))?,
         compile("examples/shards/proto", "api.proto", "shards.api.v1.rs", builder())?,
@@ -113,7 +154,10 @@ mod tests {
             format!("{message:?} {enumeration:?}").replace(file.package(), "")
         };
         for name in SHARED_WITH_KV {
-            assert_eq!(declaration("examples/kv/proto", "kv.proto", name), declaration("service/proto", "admin.proto", name));
+            assert_eq!(
+                declaration("examples/kv/proto", "kv.proto", name),
+                declaration("service/proto", "admin.proto", name)
+            );
         }
     }
 
