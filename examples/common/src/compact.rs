@@ -15,7 +15,7 @@ pub struct CompactArgs {
     pub data_dir: PathBuf,
 }
 
-/// Compacts those of the files `names` that exist, and prints their sizes.
+/// Compacts each file in `names` that exists, and prints its size before and after.
 ///
 /// # Errors
 ///

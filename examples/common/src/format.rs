@@ -1,4 +1,4 @@
-//! How keys and values are written in files and shown: tab-separated lines and JSON lines.
+//! The file and display formats of keys and values: tab-separated lines and JSON lines.
 //!
 //! **Tab-separated**: `key<TAB>value`, one pair a line. In both, a backslash begins an escape: `\t`, `\n`, `\r`, `\\`,
 //! and `\xNN` for any byte. Bytes that are not UTF-8, control characters and byte-order marks are written as `\xNN`.
@@ -40,9 +40,14 @@ pub enum Format {
 }
 
 impl Format {
-    /// By the ending of a file's name; tab-separated when that says nothing.
+    /// Infers the format from the file extension. The default is tab-separated.
     pub fn of_path(path: &Path) -> Self {
-        match path.extension().and_then(|ending| ending.to_str()).map(str::to_ascii_lowercase).as_deref() {
+        match path
+            .extension()
+            .and_then(|extension| extension.to_str())
+            .map(str::to_ascii_lowercase)
+            .as_deref()
+        {
             Some("jsonl" | "ndjson" | "json") => Self::Jsonl,
             Some(_) | None => Self::Tsv,
         }
@@ -71,7 +76,7 @@ impl Format {
     ///
     /// # Errors
     ///
-    /// Why it is malformed.
+    /// The line is malformed.
     pub fn parse_line(self, line: &[u8], backslashes: Backslashes) -> Result<(String, Vec<u8>), String> {
         let (key, value) = self.parse_pair(line, backslashes, Keys::Text)?;
         Ok((String::from_utf8(key).map_err(|error| error.to_string())?, value))
@@ -102,7 +107,7 @@ impl Format {
 pub enum Backslashes {
     /// It begins an escape.
     Escape,
-    /// It stands for itself, and all behind the first tab is the value.
+    /// It is literal, and everything after the first tab is the value.
     Literal,
 }
 
@@ -198,7 +203,7 @@ pub fn json_value(value: Option<&[u8]>) -> serde_json::Value {
     }
 }
 
-/// Writes bytes so that they fit on a line: see the head of this module.
+/// Escapes bytes so that they fit on one line; see the [module documentation](self).
 pub fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -230,7 +235,7 @@ fn push_byte(text: &mut String, byte: u8) {
 ///
 /// # Errors
 ///
-/// Which escape is not one.
+/// An escape sequence is invalid.
 pub fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
     if !text.contains(&b'\\') {
         return Ok(text.to_vec());
@@ -279,7 +284,7 @@ pub fn hex(bytes: &[u8]) -> String {
 ///
 /// # Errors
 ///
-/// Why `text` is not hexadecimal.
+/// `text` is not hexadecimal.
 pub fn unhex(text: &str) -> Result<Vec<u8>, String> {
     let digits: Option<Vec<u8>> =
         text.chars().map(|c| c.to_digit(16).and_then(|digit| u8::try_from(digit).ok())).collect();
@@ -296,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn lines_round_trip() {
         let values: [&[u8]; 6] = [
             b"",
             b"plain",
@@ -320,8 +325,8 @@ mod tests {
     }
 
     #[test]
-    fn malformed_tab_separated_lines_say_why() {
-        let wrong: [(&[u8], &str); 8] = [
+    fn malformed_tsv_reports_its_cause() {
+        let malformed: [(&[u8], &str); 8] = [
             (b"no tab", "no tab"),
             (b"\tvalue", "key is empty"),
             (b"k\ta\tb", "more than one tab"),
@@ -331,9 +336,9 @@ mod tests {
             (b"k\t\\xzz", "two hexadecimal digits"),
             (b"\xff\tvalue", "key is not UTF-8"),
         ];
-        for (line, says) in wrong {
+        for (line, expected) in malformed {
             let error = Format::Tsv.parse_line(line, Backslashes::Escape).unwrap_err();
-            assert!(error.contains(says), "{line:?}: {error}");
+            assert!(error.contains(expected), "{line:?}: {error}");
         }
     }
 
@@ -344,8 +349,8 @@ mod tests {
     }
 
     #[test]
-    fn malformed_json_lines_say_why() {
-        let wrong: [(&str, &str); 7] = [
+    fn malformed_json_reports_its_cause() {
+        let malformed: [(&str, &str); 7] = [
             ("{", "not a JSON object"),
             (r#"{"key":"k"}"#, "neither"),
             (r#"{"value":"v"}"#, r#"neither "key""#),
@@ -354,14 +359,14 @@ mod tests {
             (r#"{"key":"k","value":"v","value_hex":"00"}"#, "both"),
             (r#"{"key":"k","value_hex":"0"}"#, "odd number"),
         ];
-        for (line, says) in wrong {
+        for (line, expected) in malformed {
             let error = Format::Jsonl.parse_line(line.as_bytes(), Backslashes::Escape).unwrap_err();
-            assert!(error.contains(says), "{line}: {error}");
+            assert!(error.contains(expected), "{line}: {error}");
         }
     }
 
     #[test]
-    fn the_ending_tells_the_format() {
+    fn extension_selects_format() {
         assert_eq!(Format::of_path(Path::new("a/b.JSONL")), Format::Jsonl);
         assert_eq!(Format::of_path(Path::new("a.tsv")), Format::Tsv);
         assert_eq!(Format::of_path(Path::new("a")), Format::Tsv);

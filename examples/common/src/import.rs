@@ -62,7 +62,7 @@ pub struct InputArgs {
     on_error: OnError,
 }
 
-/// What an import did.
+/// The result of an import.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Summary {
     /// Lines whose write was acknowledged.
@@ -73,7 +73,7 @@ pub struct Summary {
     pub refused: u64,
     /// Batches that were acknowledged.
     pub batches: u64,
-    /// How long it took.
+    /// The duration of the import.
     pub seconds: f64,
 }
 

@@ -1,4 +1,4 @@
-//! `kv bench`: clients that write and read in a closed loop; throughput, latency percentiles and errors.
+//! `kv bench`: closed-loop clients that measure throughput, latency percentiles and errors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ pub struct BenchArgs {
     /// Concurrent clients, each with one request in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     clients: u32,
-    /// Bytes of each value
+    /// Size of each value, in bytes
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1 << 26))]
     value_size: u32,
-    /// The share of requests that read, from 0 to 1
+    /// Fraction of requests that are reads, from 0 to 1
     #[arg(long, default_value_t = 0.0, value_parser = parse_share)]
     read_share: f64,
     /// Batch the writes of all clients on one stream
@@ -35,10 +35,10 @@ pub struct BenchArgs {
     /// How long to run, in seconds
     #[arg(long, default_value = "10", value_parser = parse_seconds, conflicts_with = "count")]
     duration: Duration,
-    /// How many requests to make in all, instead of a duration
+    /// Total number of requests, instead of a duration
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// How many different keys are used, named bench-0, bench-1 and so on
+    /// Number of distinct keys, named bench-0, bench-1 and so on
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
     /// Print JSON
@@ -53,52 +53,52 @@ fn parse_share(text: &str) -> std::result::Result<f64, String> {
     }
 }
 
-/// Requests of one kind.
+/// Throughput and latency of one kind of request.
 #[derive(Clone, Debug, Serialize)]
 pub struct Latencies {
-    /// How many succeeded.
+    /// Successful requests.
     pub count: u64,
-    /// How many a second.
+    /// Successful requests per second.
     pub per_second: f64,
     /// The mean, in microseconds.
     pub mean_us: f64,
-    /// Half were not slower.
+    /// The median, in microseconds.
     pub p50_us: u64,
-    /// 90 of 100 were not slower.
+    /// The 90th percentile, in microseconds.
     pub p90_us: u64,
-    /// 99 of 100 were not slower.
+    /// The 99th percentile, in microseconds.
     pub p99_us: u64,
-    /// 999 of 1000 were not slower.
+    /// The 99.9th percentile, in microseconds.
     pub p999_us: u64,
-    /// The slowest.
+    /// The maximum, in microseconds.
     pub max_us: u64,
 }
 
-/// What was measured.
+/// The result of a benchmark.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// How long it ran.
+    /// The duration of the run.
     pub seconds: f64,
-    /// How many clients there were.
+    /// The number of clients.
     pub clients: u32,
-    /// Bytes of each value.
+    /// The size of each value, in bytes.
     pub value_size: u32,
     /// Writes.
     pub writes: Option<Latencies>,
     /// Reads.
     pub reads: Option<Latencies>,
-    /// How many requests failed, by kind.
+    /// Failed requests, by kind of error.
     pub errors: BTreeMap<&'static str, u64>,
 }
 
-/// Runs the clients and prints what was measured.
+/// Runs the benchmark and prints its report.
 ///
 /// # Errors
 ///
-/// When the cluster cannot be reached at all.
+/// The cluster is unreachable.
 pub async fn run(args: BenchArgs) -> Result<Exit> {
     let client = args.client.client()?;
-    // One request ahead, so that a wrong endpoint is an error and not a table of failures.
+    // Fail early on a wrong endpoint, instead of printing a table of errors.
     client.get("bench-0").await?;
     let remaining = Arc::new(AtomicU64::new(args.count.unwrap_or(u64::MAX)));
     let started = Instant::now();
@@ -120,9 +120,9 @@ pub async fn run(args: BenchArgs) -> Result<Exit> {
         };
         tasks.spawn(load.run());
     }
-    let mut total = Measured::new()?;
+    let mut total = Measurements::new()?;
     while let Some(measured) = tasks.join_next().await {
-        let measured = measured.map_err(|error| Failure::negative(format!("a client ended: {error}")))??;
+        let measured = measured.map_err(|error| Failure::negative(format!("a client failed: {error}")))??;
         total.add(&measured)?;
     }
     drop(progress);
@@ -144,14 +144,14 @@ pub async fn run(args: BenchArgs) -> Result<Exit> {
     Ok(if is_clean { Exit::Done } else { Exit::Negative })
 }
 
-/// What one client, or all of them, measured. Latencies in microseconds.
-struct Measured {
+/// The measurements of one or more clients. Latencies are in microseconds.
+struct Measurements {
     writes: Histogram<u64>,
     reads: Histogram<u64>,
     errors: BTreeMap<&'static str, u64>,
 }
 
-impl Measured {
+impl Measurements {
     fn new() -> Result<Self> {
         let histogram =
             || Histogram::new(3).map_err(|error| Failure::negative(format!("histogram: {error}")));
@@ -159,8 +159,8 @@ impl Measured {
     }
 
     fn add(&mut self, other: &Self) -> Result<()> {
-        self.writes.add(&other.writes).map_err(wrong)?;
-        self.reads.add(&other.reads).map_err(wrong)?;
+        self.writes.add(&other.writes).map_err(histogram_error)?;
+        self.reads.add(&other.reads).map_err(histogram_error)?;
         for (kind, count) in &other.errors {
             *self.errors.entry(kind).or_default() += count;
         }
@@ -168,14 +168,14 @@ impl Measured {
     }
 }
 
-fn wrong(error: impl std::fmt::Display) -> Failure {
-    Failure::negative(format!("a latency cannot be counted: {error}"))
+fn histogram_error(error: impl std::fmt::Display) -> Failure {
+    Failure::negative(format!("cannot record a latency: {error}"))
 }
 
 /// One client.
 struct Load {
     client: Client,
-    /// Writes go through it, where it was asked for.
+    /// Batches the writes, with `--stream`.
     writer: Option<Writer>,
     args: BenchArgs,
     until: Option<Instant>,
@@ -184,16 +184,16 @@ struct Load {
 }
 
 impl Load {
-    async fn run(self) -> Result<Measured> {
-        let mut measured = Measured::new()?;
+    async fn run(self) -> Result<Measurements> {
+        let mut measured = Measurements::new()?;
         let mut random = fastrand::Rng::new();
         let value: Vec<u8> =
             std::iter::repeat_with(|| random.u8(..)).take(self.args.value_size as usize).collect();
-        while self.may_go_on() {
+        while self.claim_request() {
             let key = format!("bench-{}", random.u64(..self.args.keys));
             let is_read = random.f64() < self.args.read_share;
             let started = Instant::now();
-            let ended = if is_read {
+            let result = if is_read {
                 self.client.get(&key).await.map(drop)
             } else {
                 let put = Command::Put { key, value: value.clone() };
@@ -203,9 +203,9 @@ impl Load {
                 }
             };
             let micros = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
-            match ended {
-                Ok(()) if is_read => measured.reads.record(micros).map_err(wrong)?,
-                Ok(()) => measured.writes.record(micros).map_err(wrong)?,
+            match result {
+                Ok(()) if is_read => measured.reads.record(micros).map_err(histogram_error)?,
+                Ok(()) => measured.writes.record(micros).map_err(histogram_error)?,
                 Err(error) => *measured.errors.entry(kind(&error)).or_default() += 1,
             }
             self.progress.advance(1);
@@ -213,11 +213,11 @@ impl Load {
         Ok(measured)
     }
 
-    /// Takes one request of those that remain.
-    fn may_go_on(&self) -> bool {
-        let is_early = self.until.is_none_or(|until| Instant::now() < until);
+    /// Claims the next request. Returns `false` once the duration or the count is reached.
+    fn claim_request(&self) -> bool {
+        let has_time = self.until.is_none_or(|until| Instant::now() < until);
         let take = |left: u64| left.checked_sub(1);
-        is_early && self.remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        has_time && self.remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }
 

@@ -14,10 +14,10 @@ use crate::{KvProgram, bench, commands, demo, export, import, log, migrate, serv
 
 pub use openconsensus_service::cli::parse_seconds;
 
-/// How a client command reaches the cluster.
+/// The connection flags of a client command.
 pub type ClientArgs = openconsensus_service::cli::ClientArgs<KvProgram>;
 
-/// A replicated key-value store: node, client and tool
+/// A replicated key-value store: server, client and admin tool
 #[derive(Debug, Parser)]
 #[command(name = "kv", version, after_help = EXIT_CODES, arg_required_else_help = true)]
 pub struct Cli {
@@ -43,9 +43,9 @@ enum Command {
     Scan(ScanArgs),
     /// Print changes of a key, or of a range, as they happen
     Watch(WatchArgs),
-    /// Put pairs from a file or standard input
+    /// Import key-value pairs from a file or standard input
     Import(import::ImportArgs),
-    /// Write all pairs, or those of a range, to a file or standard output
+    /// Export all pairs, or a range, to a file or standard output
     Export(export::ExportArgs),
     #[command(flatten)]
     Repair(RepairCommand<KvProgram>),
@@ -65,7 +65,7 @@ enum Command {
     Completions(CompletionsArgs),
 }
 
-/// Runs the program to its end.
+/// Runs the command and returns its exit code.
 pub fn main(cli: Cli) -> ExitCode {
     let node_runtime = match &cli.command {
         Command::Serve(args) => Some(args.runtime()),
@@ -105,13 +105,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn command_line_is_consistent() {
         Cli::command().debug_assert();
     }
 
-    /// Whatever came behind them in the help stood there too.
+    /// A help heading of flattened options must not leak to the options that follow them.
     #[test]
-    fn only_options_of_tls_are_shown_as_such() {
+    fn tls_heading_lists_only_tls_options() {
         for command in Cli::command().get_subcommands() {
             for argument in command.get_arguments() {
                 let is_shown = argument.get_help_heading() == Some("TLS");
@@ -124,8 +124,8 @@ mod tests {
     #[test]
     fn seconds_are_decimal_and_in_range() {
         assert_eq!(parse_seconds("0.5"), Ok(Duration::from_millis(500)));
-        for wrong in ["", "x", "0", "-1", "1e9", "NaN"] {
-            assert!(parse_seconds(wrong).is_err(), "{wrong}");
+        for invalid in ["", "x", "0", "-1", "1e9", "NaN"] {
+            assert!(parse_seconds(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The client of `kv`: the calls on keys and values, on top of the service crate's [`Admin`] and its [`Connection`].
+//! The `kv` client: key-value calls on top of the service crate's [`Admin`] and [`Connection`].
 
 mod data;
 mod watch;
@@ -26,16 +26,16 @@ pub use openconsensus_service::client::{
 pub use watch::Watcher;
 pub use writer::Writer;
 
-/// The contents of one node in short. Nodes that have applied the same entry have the same checksum.
+/// A digest of one node's state. Nodes with the same applied index have the same checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checksum {
-    /// The index of the last entry applied.
+    /// The index of the last applied entry.
     pub applied_index: u64,
     /// The term of that entry.
     pub applied_term: u64,
-    /// Over all keys and values.
+    /// The checksum of all keys and values.
     pub checksum: u64,
-    /// How many keys there are.
+    /// The number of keys.
     pub keys: u64,
 }
 
@@ -63,7 +63,7 @@ impl Client {
         Connection::new(KvProgram::PROFILE, endpoints, options).into()
     }
 
-    /// The same client, whose calls may take `timeout` each.
+    /// A clone whose calls time out after `timeout`.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self(self.0.with_timeout(timeout))
     }
@@ -74,27 +74,27 @@ impl Client {
         Self(self.0.with_cluster_id(id))
     }
 
-    /// The same client, which counts its unknown attempts separately.
+    /// A clone with its own counter of attempts whose outcome was unknown.
     pub(crate) fn with_own_count(self) -> Self {
         Connection::clone(&self).with_own_count().into()
     }
 
-    /// The checksum of what the node at `endpoint` has applied. Tried once.
+    /// The checksum of the state of the node at `endpoint`. The call is not retried.
     ///
     /// # Errors
     ///
-    /// `Unavailable` when it does not respond.
+    /// `Unavailable` if the node does not respond.
     pub async fn checksum(&self, endpoint: &str) -> Result<Checksum, ClientError> {
-        let answer = self
+        let response = self
             .call(self.plan(Target::Once(endpoint), Safety::LongRead), |mut node| async move {
                 node.checksum(proto::ChecksumRequest {}).await
             })
             .await?;
         Ok(Checksum {
-            applied_index: answer.applied_index,
-            applied_term: answer.applied_term,
-            checksum: answer.checksum,
-            keys: answer.keys,
+            applied_index: response.applied_index,
+            applied_term: response.applied_term,
+            checksum: response.checksum,
+            keys: response.keys,
         })
     }
 

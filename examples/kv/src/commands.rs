@@ -1,4 +1,4 @@
-//! The commands that make one call.
+//! The client commands.
 
 mod data;
 mod scan;

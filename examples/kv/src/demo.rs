@@ -1,8 +1,8 @@
-//! `kv demo`: a cluster of real processes that loses its leader again and again, and nothing else.
+//! `kv demo`: shows that a cluster of real processes loses no acknowledged write when its leader is killed.
 //!
-//! Three nodes are started; a file is imported while clients write and read; the leader is killed under this load, a
-//! node is added, another removed, leadership is transferred, all nodes are stopped and started again. Then everything
-//! that was acknowledged is read back through every node.
+//! The demo starts three nodes and imports a file while clients read and write. Under that load it kills the leader
+//! repeatedly, adds a node, removes another and transfers leadership. It then restarts all nodes, and reads every
+//! acknowledged write back through each of them.
 
 mod changes;
 mod check;
@@ -46,16 +46,16 @@ pub struct DemoArgs {
     /// Import this file: lines of key, tab, value; or of JSON when its name ends in .jsonl
     #[arg(long, value_name = "FILE", conflicts_with = "lines")]
     pub input: Option<PathBuf>,
-    /// How many lines to generate and import, when no file is given
+    /// Number of lines to generate and import if no file is given
     #[arg(long, value_name = "N", default_value_t = 50_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub lines: u32,
-    /// How many clients write and read meanwhile
+    /// Number of concurrent clients that read and write
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub clients: u32,
-    /// How often the leader is killed
+    /// Number of times to kill the leader
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(..=1000))]
     pub kills: u32,
-    /// The election timeout of the nodes. Raise it on a machine that is busy with other things
+    /// The election timeout of the nodes. Raise it on a busy machine
     #[arg(long, value_name = "MS", default_value_t = 150)]
     pub election_timeout_ms: u64,
     /// Random seed for the generated lines and the clients
@@ -72,23 +72,23 @@ pub struct DemoArgs {
     pub keep: bool,
 }
 
-/// Runs the demonstration and prints its report. Ends with [`Exit::Done`] if every promise was kept, and with
-/// [`Exit::Negative`] if anything is lost or differs; the folder with data and logs is then kept and named.
+/// Runs the demo and prints its report. Returns [`Exit::Done`] if all checks pass. Otherwise it returns
+/// [`Exit::Negative`], keeps the directory with data and logs, and prints its path.
 ///
 /// # Errors
 ///
-/// A phase did not come to its end. The text says which one, and shows the ends of the nodes' logs.
+/// A phase failed. The message names it, and includes the tail of each node's log.
 pub async fn run(args: DemoArgs) -> Result<Exit> {
-    let folder = Folder::claim(args.dir.as_deref()).map_err(Failure::negative)?;
+    let dir = WorkDir::claim(args.dir.as_deref()).map_err(Failure::negative)?;
     let ui = Ui::new();
-    let reading = ui.phase("reading the input", phases::read_input(&args, folder.path(), &ui));
+    let reading = ui.phase("reading the input", phases::read_input(&args, dir.path(), &ui));
     let input = unless_interrupted(reading).await?;
-    let outcome = unless_interrupted(run_in(&args, input, &folder, &ui)).await;
+    let outcome = unless_interrupted(run_in(&args, input, &dir, &ui)).await;
     drop(ui);
     match outcome {
         Ok(mut report) => {
             let is_kept = args.keep || !report.ok || args.dir.is_some();
-            report.folder = is_kept.then(|| folder.keep());
+            report.folder = is_kept.then(|| dir.keep());
             let text = if args.json {
                 serde_json::to_string_pretty(&report).map_err(Failure::negative)? + "\n"
             } else {
@@ -98,25 +98,25 @@ pub async fn run(args: DemoArgs) -> Result<Exit> {
             Ok(if report.ok { Exit::Done } else { Exit::Negative })
         }
         Err(failure) => {
-            let kept = folder.keep();
+            let kept = dir.keep();
             Err(Failure::negative(format!("{failure}\n\nData and logs are kept in {}", kept.display())))
         }
     }
 }
 
-async fn run_in(args: &DemoArgs, input: Input, folder: &Folder, ui: &Ui) -> Result<Report> {
+async fn run_in(args: &DemoArgs, input: Input, dir: &WorkDir, ui: &Ui) -> Result<Report> {
     let program = std::env::current_exe()?;
     let election_timeout_ms = args.election_timeout_ms;
-    let start = Cluster::start(&program, folder.path(), phases::NODES, election_timeout_ms, phases::TIMEOUT);
+    let start = Cluster::start(&program, dir.path(), phases::NODES, election_timeout_ms, phases::TIMEOUT);
     let mut cluster = ui.phase("starting three nodes", start).await?;
-    // Served until the end.
-    let _page = show(args, &cluster, ui).await?;
+    // Dropping this stops the dashboard.
+    let _page = serve_dashboard(args, &cluster, ui).await?;
     let demo = Demo::new(args, ui);
     demo.run(&mut cluster, input).await.map_err(|failure| cluster.explain(failure))
 }
 
-/// Serves the page that shows the cluster, if it is wanted.
-async fn show(args: &DemoArgs, cluster: &Cluster, ui: &Ui) -> Result<Option<Telling>> {
+/// Serves the dashboard, with `--dashboard`.
+async fn serve_dashboard(args: &DemoArgs, cluster: &Cluster, ui: &Ui) -> Result<Option<Telling>> {
     let port = Port::bind(args.dashboard.as_deref(), "the dashboard", false).await?;
     let Some(port) = port else { return Ok(None) };
     let dashboard = Dashboard::new(
@@ -128,18 +128,18 @@ async fn show(args: &DemoArgs, cluster: &Cluster, ui: &Ui) -> Result<Option<Tell
     );
     tokio::spawn(dashboard.watch());
     let page = port.serve(dashboard)?;
-    ui.tell(&format!("dashboard at http://{}/", page.address()));
+    ui.print(&format!("dashboard at http://{}/", page.address()));
     Ok(Some(page))
 }
 
-/// Where data and logs are: a temporary folder, or one that the user has named.
+/// The directory for data and logs: temporary, or given with `--dir`.
 #[derive(Debug)]
-struct Folder {
+struct WorkDir {
     path: PathBuf,
     temporary: Option<TempDir>,
 }
 
-impl Folder {
+impl WorkDir {
     fn claim(named: Option<&std::path::Path>) -> io::Result<Self> {
         match named {
             Some(path) => {
@@ -157,7 +157,7 @@ impl Folder {
         &self.path
     }
 
-    /// Does not remove it at the end.
+    /// Keeps the directory after the run, and returns its path.
     fn keep(self) -> PathBuf {
         match self.temporary {
             Some(temporary) => temporary.keep(),

@@ -1,7 +1,7 @@
-//! `kv`: a replicated key-value store on openconsensus. One program is node, client and tool.
+//! `kv`: a replicated key-value store on openconsensus. One binary is server, client and admin tool.
 
 #![forbid(unsafe_code)]
-// Panics when the reader of the output has gone: `outcome::write_line` does not.
+// The print macros panic on a closed pipe; `outcome::write_line` does not.
 #![deny(clippy::print_stdout)]
 
 pub mod bench;

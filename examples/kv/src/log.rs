@@ -1,4 +1,4 @@
-//! `kv log`: looks at the log of a node that does not run, without changing anything.
+//! `kv log`: inspects the log of a stopped node, read-only.
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -30,7 +30,7 @@ enum LogCommand {
     /// Show the segments, entries and hard state of a stopped node
     Inspect {
         #[command(flatten)]
-        place: Place,
+        target: TargetArgs,
         /// Show every frame, too
         #[arg(long)]
         frames: bool,
@@ -38,70 +38,70 @@ enum LogCommand {
     /// Verify every checksum and decode every entry; exit code 1 if the log is corrupt or unsupported
     Verify {
         #[command(flatten)]
-        place: Place,
+        target: TargetArgs,
     },
 }
 
-/// Where a log is, and how to tell of it.
+/// The log to read, and the output format.
 #[derive(Clone, Debug, Args)]
-struct Place {
+struct TargetArgs {
     /// The node's data directory, or its log directory
     #[arg(value_name = "DIR")]
-    folder: PathBuf,
+    dir: PathBuf,
     /// Print a JSON object, preceded by one line per frame with --frames
     #[arg(long)]
     json: bool,
 }
 
-/// Looks at a log.
+/// Inspects or verifies a log.
 ///
 /// # Errors
 ///
-/// There is none, it is in use, it is damaged, or it cannot be read.
+/// The log is missing, in use, corrupt or unreadable.
 pub fn log(args: LogArgs) -> Result<Exit> {
     match args.command {
-        LogCommand::Inspect { place, frames } => inspect(&place, frames),
-        LogCommand::Verify { place } => check(&place),
+        LogCommand::Inspect { target, frames } => inspect(&target, frames),
+        LogCommand::Verify { target } => verify(&target),
     }
 }
 
-/// The folder of the log that belongs to what was named.
-fn find(folder: &Path) -> Result<PathBuf> {
-    if !folder.is_dir() {
+/// Resolves a data directory or a log directory to the log directory.
+fn find_log_dir(dir: &Path) -> Result<PathBuf> {
+    if !dir.is_dir() {
         return Err(Failure::refused(format!(
             "{} is not a directory: give the data directory of a node",
-            folder.display()
+            dir.display()
         )));
     }
-    match LogStore::of(folder)? {
-        Some(LogStore::Wal) => Ok(LogStore::Wal.path(folder)),
+    match LogStore::of(dir)? {
+        Some(LogStore::Wal) => Ok(LogStore::Wal.path(dir)),
         Some(LogStore::Redb) => Err(Failure::refused(format!(
             "the log of this node is in {}, a database that is checked whenever the node starts; only a write-ahead log can \
              be inspected",
-            LogStore::Redb.path(folder).display()
+            LogStore::Redb.path(dir).display()
         ))),
-        // The folder of the log itself; if it is none, the inspection says so.
-        None => Ok(folder.into()),
+        // Assume that this is the log directory. Verification reports it if there is no log.
+        None => Ok(dir.into()),
     }
 }
 
-/// What is in the log, or why it cannot be opened.
+/// The contents of the log, or why it cannot be opened.
 type Verdict = std::result::Result<Verified, Rejection>;
 
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 struct Rejection {
-    /// Otherwise another release wrote the log.
+    /// If false, the log has the format of another release.
     is_corrupt: bool,
     text: String,
 }
 
 impl Rejection {
-    fn word(&self) -> &'static str {
+    fn label(&self) -> &'static str {
         if self.is_corrupt { "damaged" } else { "unsupported" }
     }
 
-    fn damage(&self) -> Option<&str> {
+    fn corruption(&self) -> Option<&str> {
         self.is_corrupt.then_some(&self.text)
     }
 
@@ -110,23 +110,23 @@ impl Rejection {
     }
 }
 
-/// Checks a log without changing anything.
-fn look(folder: &Path) -> Result<Verdict> {
-    match verify_decodable::<Kv, PostcardCodec>(&ReadOnly::new(folder)) {
+/// Verifies a log, read-only.
+fn verify_log(dir: &Path) -> Result<Verdict> {
+    match verify_decodable::<Kv, PostcardCodec>(&ReadOnly::new(dir)) {
         Ok(Some(verified)) => Ok(Ok(verified)),
         Ok(None) => Err(Failure::refused(format!(
             "there is no log in {}: give the data directory of a node, or its log directory",
-            folder.display()
+            dir.display()
         ))),
         Err(OpenError::Locked { .. }) => Err(Failure::refused(format!(
             "{} is in use: stop the node first; a log that is being written cannot be inspected",
-            folder.display()
+            dir.display()
         ))),
         Err(error @ OpenError::Io { .. }) => Err(Failure::negative(error)),
         Err(error) => {
             let is_corrupt =
                 !matches!(error, OpenError::UnsupportedFormat { .. } | OpenError::NeedsMigration { .. });
-            let log = std::path::absolute(folder)?;
+            let log = std::path::absolute(dir)?;
             Ok(Err(Rejection { is_corrupt, text: migrate::explain(log.parent().unwrap_or(&log), &error) }))
         }
     }
@@ -136,25 +136,25 @@ fn node_id(encoded: &[u8]) -> std::result::Result<u64, CodecError> {
     <PostcardCodec as EntryCodec<Kv>>::decode_node_id(Bytes::copy_from_slice(encoded))
 }
 
-/// What can be read of one file of the log, be it whole or not.
+/// The readable part of one segment file, which may be corrupt.
 #[derive(Default)]
 struct Segment {
     file: PathBuf,
     header: Option<SegmentHeader>,
     frames: u64,
-    /// Where the last frame ends that can be read.
+    /// The end offset of the last readable frame.
     end: u64,
-    /// The first and the last entry in it, as they were written.
+    /// The first and last entries that were appended to it.
     entries: Option<(LogId, LogId)>,
 }
 
-fn inspect(place: &Place, frames: bool) -> Result<Exit> {
-    let folder = find(&place.folder)?;
-    let verdict = look(&folder)?;
+fn inspect(target: &TargetArgs, frames: bool) -> Result<Exit> {
+    let dir = find_log_dir(&target.dir)?;
+    let verdict = verify_log(&dir)?;
     let mut out = io::BufWriter::new(io::stdout().lock());
     let mut written: io::Result<()> = Ok(());
     let mut segments: Vec<Segment> = Vec::new();
-    let walked = walk(&ReadOnly::new(&folder), |item| {
+    let walked = walk(&ReadOnly::new(&dir), |item| {
         match item {
             Item::Segment { file, header } => {
                 segments.push(Segment { file, header: Some(header), ..Segment::default() });
@@ -164,12 +164,12 @@ fn inspect(place: &Place, frames: bool) -> Result<Exit> {
                 let Some(segment) = segments.last_mut() else { return ControlFlow::Break(()) };
                 if frames {
                     let file = segment.file.file_name().unwrap_or_default().to_string_lossy();
-                    written = match place.json {
+                    written = match target.json {
                         true => writeln!(out, "{}", frame_json(&file, &frame)),
                         false => writeln!(out, "{}", frame_line(&file, &frame)),
                     };
                 }
-                segment.note(&frame);
+                segment.record(&frame);
             }
             _ => {}
         }
@@ -178,22 +178,22 @@ fn inspect(place: &Place, frames: bool) -> Result<Exit> {
     if !unless_closed(written)? {
         return verdict.map(|_| Exit::Done).map_err(Failure::negative);
     }
-    walked.map_err(|error| Failure::negative(format!("cannot read {}: {error}", folder.display())))?;
-    let text = match place.json {
-        true => format!("{}\n", summary_json(&folder, &segments, &verdict)),
-        false => summary(&folder, &segments, &verdict),
+    walked.map_err(|error| Failure::negative(format!("cannot read {}: {error}", dir.display())))?;
+    let text = match target.json {
+        true => format!("{}\n", summary_json(&dir, &segments, &verdict)),
+        false => summary(&dir, &segments, &verdict),
     };
     unless_closed(out.write_all(text.as_bytes()).and_then(|()| out.flush()))?;
     verdict.map(|_| Exit::Done).map_err(Failure::negative)
 }
 
-fn check(place: &Place) -> Result<Exit> {
-    let folder = find(&place.folder)?;
-    let verdict = look(&folder)?;
+fn verify(target: &TargetArgs) -> Result<Exit> {
+    let dir = find_log_dir(&target.dir)?;
+    let verdict = verify_log(&dir)?;
     let mut out = io::stdout().lock();
-    let text = match (&verdict, place.json) {
+    let text = match (&verdict, target.json) {
         (Ok(found), true) => json!({
-            "log": folder.display().to_string(),
+            "log": dir.display().to_string(),
             "sound": true,
             "frames": found.frames,
             "read_bytes": found.read_bytes,
@@ -203,9 +203,9 @@ fn check(place: &Place) -> Result<Exit> {
         })
         .to_string(),
         (Err(rejection), true) => json!({
-            "log": folder.display().to_string(),
+            "log": dir.display().to_string(),
             "sound": false,
-            "damage": rejection.damage(),
+            "damage": rejection.corruption(),
             "unsupported": rejection.unsupported(),
         })
         .to_string(),
@@ -213,14 +213,14 @@ fn check(place: &Place) -> Result<Exit> {
             let torn = torn_text(found).map_or_else(String::new, |torn| format!("; {torn}"));
             format!("sound: {} frames in {} segments{torn}", found.frames, found.segments)
         }
-        (Err(rejection), false) => rejection.word().into(),
+        (Err(rejection), false) => rejection.label().into(),
     };
     unless_closed(writeln!(out, "{text}").and_then(|()| out.flush()))?;
     verdict.map(|_| Exit::Done).map_err(Failure::negative)
 }
 
 impl Segment {
-    fn note(&mut self, frame: &Frame<'_>) {
+    fn record(&mut self, frame: &Frame<'_>) {
         self.frames += 1;
         self.end = frame.offset + frame.bytes;
         if let Some(Content::Entries { first, last, is_moved: false, .. }) = &frame.content {
@@ -246,10 +246,10 @@ impl Segment {
     }
 }
 
-fn summary(folder: &Path, segments: &[Segment], verdict: &Verdict) -> String {
+fn summary(dir: &Path, segments: &[Segment], verdict: &Verdict) -> String {
     let header = segments.iter().find_map(|segment| segment.header.as_ref());
     let mut lines = vec![
-        format!("log       {}", folder.display()),
+        format!("log       {}", dir.display()),
         format!("owner     {}", header.map_or("unknown".into(), |header| header.identity.to_string())),
         format!("encoding  {}", header.map_or("unknown", |header| &header.codec)),
     ];
@@ -263,10 +263,10 @@ fn summary(folder: &Path, segments: &[Segment], verdict: &Verdict) -> String {
             });
             lines.push(format!("end       {end}"));
         }
-        Err(rejection) => lines.push(format!("end       {}: the node does not start", rejection.word())),
+        Err(rejection) => lines.push(format!("end       {}: the node does not start", rejection.label())),
     }
     lines.iter().fold(String::new(), |mut text, line| {
-        // Writing to a text does not fail.
+        // Writing to a string cannot fail.
         let _ = writeln!(text, "{line}");
         text
     })
@@ -290,7 +290,7 @@ fn torn_text(found: &Verified) -> Option<String> {
     })
 }
 
-/// The node that was voted for.
+/// The id of the node that received the vote.
 fn vote(encoded: Option<&[u8]>) -> Option<Value> {
     Some(node_id(encoded?).map_or_else(|error| Value::from(error.to_string()), Value::from))
 }
@@ -310,11 +310,11 @@ fn frame_line(file: &str, frame: &Frame<'_>) -> String {
         }
         Some(Content::Truncate { from }) => format!("truncated from {from}"),
         Some(Content::Purge { upto }) => format!("purged up to {upto}"),
-        Some(Content::Fill) => "nothing, up to the next page".into(),
-        Some(Content::Idle) => "idle: all before it is synced".into(),
+        Some(Content::Fill) => "padding up to the next page".into(),
+        Some(Content::Idle) => "idle: all earlier frames are synced".into(),
         Some(Content::Closed) => "closed".into(),
         Some(Content::Removed) => "the group is removed".into(),
-        Some(_) => "of a kind that this program does not know".into(),
+        Some(_) => "unknown frame type".into(),
         None => "intact, but not decodable".into(),
     };
     let Frame { offset, bytes, sequence, synced, group, .. } = frame;
@@ -365,7 +365,7 @@ fn torn_json(found: &Verified) -> Value {
     }
 }
 
-fn summary_json(folder: &Path, segments: &[Segment], verdict: &Verdict) -> Value {
+fn summary_json(dir: &Path, segments: &[Segment], verdict: &Verdict) -> Value {
     let header = segments.iter().find_map(|segment| segment.header.as_ref());
     let segments = segments.iter().map(|segment| {
         json!({
@@ -389,7 +389,7 @@ fn summary_json(folder: &Path, segments: &[Segment], verdict: &Verdict) -> Value
         })
     });
     json!({
-        "log": folder.display().to_string(),
+        "log": dir.display().to_string(),
         "cluster": header.map(|header| &header.identity.cluster),
         "node": header.map(|header| &header.identity.node),
         "encoding": header.map(|header| &header.codec),
@@ -397,7 +397,7 @@ fn summary_json(folder: &Path, segments: &[Segment], verdict: &Verdict) -> Value
         "groups": groups.collect::<Vec<_>>(),
         "closed": found.map(|found| found.is_closed),
         "torn_tail": found.map_or(Value::Null, torn_json),
-        "damage": verdict.as_ref().err().and_then(Rejection::damage),
+        "damage": verdict.as_ref().err().and_then(Rejection::corruption),
         "unsupported": verdict.as_ref().err().and_then(Rejection::unsupported),
     })
 }

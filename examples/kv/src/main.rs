@@ -1,4 +1,4 @@
-//! `kv`: node, client and tool of a replicated key-value store.
+//! The `kv` binary: server, client and admin tool of a replicated key-value store.
 
 use std::process::ExitCode;
 

@@ -56,7 +56,7 @@ fn failure(error: MigrateError) -> Failure {
              migrated already, `kv migrate` on a stopped one prints their id"
         )),
         MigrateError::OtherClusterId { .. } => {
-            Failure::refused(format!("{error}; if that id was a mistake, run `kv migrate --undo` first"))
+            Failure::refused(format!("{error}; if that id was wrong, run `kv migrate --undo` first"))
         }
         MigrateError::Store(OpenError::Io { .. }) => Failure::negative(error),
         _ => Failure::refused(error),

@@ -1,4 +1,4 @@
-//! The client protocol as generated from `proto/kv.proto`, and its conversion to and from the types of the store.
+//! The client protocol, generated from `proto/kv.proto`, and conversions to and from the store's types.
 
 use std::time::Duration;
 
@@ -30,9 +30,9 @@ pub const DESCRIPTORS: &[u8] = include_bytes!("../proto/kv.v1.binpb");
 
 openconsensus_service::fallible!(ApplyResponse, GetResponse, ScanPage, WatchAnswer, ChecksumResponse);
 
-/// A message of the protocol lacks something that it must have: it was made by another program, or a newer one.
+/// A message lacks a required field. A different or newer program may have sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the message names no {0} that this version knows")]
+#[error("the message has no {0} that this version knows")]
 pub struct Incomplete(pub &'static str);
 
 impl From<Freshness> for get_request::Freshness {
@@ -50,7 +50,7 @@ impl From<Freshness> for get_request::Freshness {
 impl From<get_request::Freshness> for Freshness {
     fn from(freshness: get_request::Freshness) -> Self {
         match freshness {
-            // One that is not known here asks for too much rather than for too little.
+            // An unknown consistency level falls back to the strongest.
             get_request::Freshness::Consistency(number) => {
                 Consistency::try_from(number).unwrap_or_default().into()
             }
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_survive_the_wire() {
+    fn commands_round_trip() {
         let put = kv::Command::Put { key: "k".into(), value: vec![0, 255] };
         let delete = kv::Command::Delete { key: String::new() };
         let set = kv::Command::CompareAndSet { key: "k".into(), expected: None, value: Some(vec![]) };
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_survive_the_wire() {
+    fn responses_round_trip() {
         let responses = [
             kv::Response::Previous(None),
             kv::Response::Previous(Some(vec![])),
@@ -158,20 +158,20 @@ mod tests {
     }
 
     #[test]
-    fn the_freshness_of_a_read_survives_the_wire() {
+    fn freshness_round_trips() {
         let within = Freshness::Within(Duration::from_millis(1500));
         for freshness in
             [Freshness::Latest, Freshness::LatestByLease, within, Freshness::Entry(70), Freshness::Local]
         {
-            let asked = GetRequest { key: "k".into(), freshness: Some(freshness.into()) };
-            let bytes = prost::Message::encode_to_vec(&asked);
+            let request = GetRequest { key: "k".into(), freshness: Some(freshness.into()) };
+            let bytes = prost::Message::encode_to_vec(&request);
             let decoded: GetRequest = prost::Message::decode(bytes.as_slice()).unwrap();
             assert_eq!(decoded.freshness.map(Freshness::from), Some(freshness));
         }
     }
 
     #[test]
-    fn a_command_of_a_newer_program_is_refused() {
+    fn unknown_command_is_rejected() {
         assert_eq!(kv::Command::try_from(Command { command: None }), Err(Incomplete("command")));
     }
 }

@@ -15,7 +15,7 @@ pub type BackupArgs = cli::BackupArgs<KvProgram>;
 ///
 /// # Errors
 ///
-/// See [`cli::backup`].
+/// See [`cli::backup()`].
 pub async fn backup(args: BackupArgs) -> Result<Exit> {
     cli::backup::<KvProgram, KvStore>(args).await
 }
@@ -24,7 +24,7 @@ pub async fn backup(args: BackupArgs) -> Result<Exit> {
 ///
 /// # Errors
 ///
-/// See [`cli::restore`].
+/// See [`cli::restore()`].
 pub async fn restore(args: RestoreArgs) -> Result<Exit> {
     cli::restore(args, &KvProgram::PROFILE, &KvStore::OFFLINE).await
 }
@@ -33,7 +33,7 @@ pub async fn restore(args: RestoreArgs) -> Result<Exit> {
 ///
 /// # Errors
 ///
-/// See [`cli::recover`].
+/// See [`cli::recover()`].
 pub async fn recover(args: RecoverArgs) -> Result<Exit> {
     cli::recover(args, &KvProgram::PROFILE, &KvStore::OFFLINE).await
 }

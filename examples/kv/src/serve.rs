@@ -34,7 +34,7 @@ pub struct ServeArgs {
 }
 
 impl ServeArgs {
-    /// The runtime of a node.
+    /// Builds the node's tokio runtime.
     ///
     /// # Errors
     ///
@@ -61,7 +61,7 @@ impl Service for KvProgram {
 ///
 /// # Errors
 ///
-/// Why it could not start, or stopped by itself.
+/// The node failed to start, or stopped on a fatal error.
 pub async fn run(args: ServeArgs) -> Result<Exit> {
     let store = KvStore { log: args.log_store, scan_time_max: args.scan_seconds };
     args.node.run(args.node.builder(store)?).await

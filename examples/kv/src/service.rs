@@ -1,8 +1,8 @@
 //! Serves `kv.proto`: the calls on keys and values here, and the administration calls through the service crate.
 
 mod changes;
+mod free_space;
 mod pages;
-mod room;
 mod streams;
 
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use pages::Scans;
 pub use changes::Changes;
 pub use openconsensus_service::server::{DiskBytes, Guarded, Intake, NodeInfo, Outcomes};
 
-type Answered<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Serves the client protocol of one node.
 #[derive(Debug)]
@@ -42,7 +42,8 @@ pub struct KvService {
 }
 
 impl KvService {
-    /// Serves `raft`, whose state `reader` reads, and whose changes are told to `changes`. A scan may last for `scan_time_max`.
+    /// Serves `raft`. `reader` reads its state, `changes` records its changes for watches, and `scan_time_max` limits a
+    /// scan.
     ///
     /// # Panics
     ///
@@ -68,17 +69,17 @@ impl KvService {
         Self { raft: admin.raft().clone(), reader, scans, changes, admin }
     }
 
-    /// How the requests that it serves end.
+    /// The counters of request outcomes.
     pub fn outcomes(&self) -> Outcomes {
         self.admin.outcomes().clone()
     }
 
-    fn answer<A: Answer>(&self, call: &'static str, answer: A) -> Answered<A> {
-        self.admin.outcomes().count(call, &answer);
-        Ok(Response::new(answer))
+    fn respond<A: Answer>(&self, call: &'static str, response: A) -> RpcResult<A> {
+        self.admin.outcomes().count(call, &response);
+        Ok(Response::new(response))
     }
 
-    /// After it this node has what a read must see: the entry at the index that is returned.
+    /// Waits until the local state satisfies `freshness`, and returns the read index.
     async fn confirm(&self, freshness: impl Into<Freshness>) -> Result<Index, Failure> {
         self.raft.read_with(freshness.into()).await.map_err(IntoFailure::into_failure)
     }
@@ -86,12 +87,12 @@ impl KvService {
     async fn read(&self, request: &proto::GetRequest) -> Result<Option<Vec<u8>>, Failure> {
         self.confirm(request.freshness.map_or(Freshness::Latest, Freshness::from)).await?;
         let view = self.reader.fresh_view().await.map_err(not_ready)?;
-        // On this thread: one key costs microseconds, less than handing it to another thread.
+        // A point read takes microseconds, less than a switch to a blocking thread.
         view.get(&request.key).map_err(not_ready)
     }
 }
 
-/// Carries out a request, and says what came of it.
+/// Applies a request, and builds its response.
 async fn apply(raft: &Raft<Kv>, reserve: &Reserve, request: proto::ApplyRequest) -> proto::ApplyResponse {
     match apply_all(raft, reserve, request).await {
         Ok(responses) => proto::ApplyResponse {
@@ -111,7 +112,7 @@ async fn apply_all(
     let commands: Result<Vec<kv::Command>, _> = commands.into_iter().map(kv::Command::try_from).collect();
     let mut commands = commands.map_err(refused)?;
     commands.iter().try_for_each(check_command)?;
-    if let Err(failure) = room::check(reserve, &commands) {
+    if let Err(failure) = free_space::check(reserve, &commands) {
         // A follower redirects the client below: the leader may have space.
         if raft.metrics().latest().leader.is_none_or(|leader| leader == raft.id()) {
             return Err(failure);
@@ -158,36 +159,36 @@ impl KvProtocol for KvService {
     type ScanStream = pages::Pages;
     type WatchStream = Answers<proto::WatchAnswer>;
 
-    async fn begin_session(&self, _: Request<proto::BeginSessionRequest>) -> Answered<proto::Session> {
+    async fn begin_session(&self, _: Request<proto::BeginSessionRequest>) -> RpcResult<proto::Session> {
         Ok(Response::new(self.admin.begin_session()))
     }
 
-    async fn apply(&self, request: Request<proto::ApplyRequest>) -> Answered<proto::ApplyResponse> {
-        // Its room, until it is answered.
+    async fn apply(&self, request: Request<proto::ApplyRequest>) -> RpcResult<proto::ApplyResponse> {
+        // The request counts against the intake limit until this returns.
         let _held = Held::of(request.extensions());
         let response = apply(&self.raft, &self.admin.info().reserve, request.into_inner()).await;
-        self.answer("apply", legacy::limit(response, legacy::VALUE_BYTES_MAX))
+        self.respond("apply", legacy::limit(response, legacy::VALUE_BYTES_MAX))
     }
 
     async fn apply_stream(
         &self,
         requests: Request<Streaming<proto::ApplyRequest>>,
-    ) -> Answered<Answers<proto::ApplyResponse>> {
+    ) -> RpcResult<Answers<proto::ApplyResponse>> {
         let held = Held::of(requests.extensions());
         let (raft, reserve, outcomes) =
             (self.raft.clone(), self.admin.info().reserve.clone(), self.admin.outcomes().clone());
-        Ok(Response::new(streams::answer_all(raft, reserve, requests.into_inner(), held, outcomes)))
+        Ok(Response::new(streams::serve(raft, reserve, requests.into_inner(), held, outcomes)))
     }
 
-    async fn get(&self, request: Request<proto::GetRequest>) -> Answered<proto::GetResponse> {
+    async fn get(&self, request: Request<proto::GetRequest>) -> RpcResult<proto::GetResponse> {
         let (failure, value) = match self.read(request.get_ref()).await {
             Ok(value) => (None, value),
             Err(failure) => (Some(failure), None),
         };
-        self.answer("get", proto::GetResponse { failure, value })
+        self.respond("get", proto::GetResponse { failure, value })
     }
 
-    async fn scan(&self, request: Request<proto::ScanRequest>) -> Answered<pages::Pages> {
+    async fn scan(&self, request: Request<proto::ScanRequest>) -> RpcResult<pages::Pages> {
         let request = request.into_inner();
         let begun = match self.confirm(request.consistency()).await {
             Ok(_) => self.scans.scan(request).await,
@@ -198,98 +199,104 @@ impl KvProtocol for KvService {
         Ok(Response::new(begun.unwrap_or_else(|_| only(page))))
     }
 
-    async fn watch(&self, request: Request<proto::WatchRequest>) -> Answered<Self::WatchStream> {
+    async fn watch(&self, request: Request<proto::WatchRequest>) -> RpcResult<Self::WatchStream> {
         let request = request.into_inner();
         let after = self.changes.start_index(&self.raft, request.after).await;
-        let answer = proto::WatchAnswer { failure: after.as_ref().err().cloned(), ..Default::default() };
-        self.admin.outcomes().count("watch", &answer);
+        let response = proto::WatchAnswer { failure: after.as_ref().err().cloned(), ..Default::default() };
+        self.admin.outcomes().count("watch", &response);
         Ok(Response::new(match after {
             Ok(after) => self.changes.watch(request, after, self.raft.clone()),
-            Err(_) => only(answer),
+            Err(_) => only(response),
         }))
     }
 
-    async fn backup(&self, request: Request<proto::BackupRequest>) -> Answered<Self::BackupStream> {
+    async fn backup(&self, request: Request<proto::BackupRequest>) -> RpcResult<Self::BackupStream> {
         Ok(Response::new(self.admin.backup(request.into_inner()).await))
     }
 
-    async fn checksum(&self, _: Request<proto::ChecksumRequest>) -> Answered<proto::ChecksumResponse> {
+    async fn checksum(&self, _: Request<proto::ChecksumRequest>) -> RpcResult<proto::ChecksumResponse> {
         let failed = |failure| proto::ChecksumResponse { failure: Some(failure), ..Default::default() };
-        self.answer("checksum", self.scans.checksum().await.unwrap_or_else(failed))
+        self.respond("checksum", self.scans.checksum().await.unwrap_or_else(failed))
     }
 
-    async fn status(&self, _: Request<proto::StatusRequest>) -> Answered<proto::StatusResponse> {
+    async fn status(&self, _: Request<proto::StatusRequest>) -> RpcResult<proto::StatusResponse> {
         Ok(Response::new(self.admin.status().await))
     }
 
-    async fn add_member(&self, request: Request<proto::AddMemberRequest>) -> Answered<proto::MemberResponse> {
+    async fn add_member(
+        &self,
+        request: Request<proto::AddMemberRequest>,
+    ) -> RpcResult<proto::MemberResponse> {
         Ok(Response::new(self.admin.add_member(request.into_inner()).await))
     }
 
     async fn promote_members(
         &self,
         request: Request<proto::PromoteMembersRequest>,
-    ) -> Answered<proto::MemberResponse> {
+    ) -> RpcResult<proto::MemberResponse> {
         Ok(Response::new(self.admin.promote_members(request.into_inner()).await))
     }
 
     async fn remove_members(
         &self,
         request: Request<proto::RemoveMembersRequest>,
-    ) -> Answered<proto::MemberResponse> {
+    ) -> RpcResult<proto::MemberResponse> {
         Ok(Response::new(self.admin.remove_members(request.into_inner()).await))
     }
 
     async fn demote_members(
         &self,
         request: Request<proto::DemoteMembersRequest>,
-    ) -> Answered<proto::MemberResponse> {
+    ) -> RpcResult<proto::MemberResponse> {
         Ok(Response::new(self.admin.demote_members(request.into_inner()).await))
     }
 
     async fn move_member(
         &self,
         request: Request<proto::MoveMemberRequest>,
-    ) -> Answered<proto::MemberResponse> {
+    ) -> RpcResult<proto::MemberResponse> {
         Ok(Response::new(self.admin.move_member(request.into_inner()).await))
     }
 
     async fn replace_member(
         &self,
         request: Request<proto::ReplaceMemberRequest>,
-    ) -> Answered<proto::MemberResponse> {
+    ) -> RpcResult<proto::MemberResponse> {
         Ok(Response::new(self.admin.replace_member(request.into_inner()).await))
     }
 
-    async fn transfer(&self, request: Request<proto::TransferRequest>) -> Answered<proto::TransferResponse> {
+    async fn transfer(&self, request: Request<proto::TransferRequest>) -> RpcResult<proto::TransferResponse> {
         Ok(Response::new(self.admin.transfer(request.into_inner()).await))
     }
 
-    async fn snapshot(&self, _: Request<proto::SnapshotRequest>) -> Answered<proto::SnapshotResponse> {
+    async fn snapshot(&self, _: Request<proto::SnapshotRequest>) -> RpcResult<proto::SnapshotResponse> {
         Ok(Response::new(self.admin.snapshot().await))
     }
 
-    async fn purge(&self, request: Request<proto::PurgeRequest>) -> Answered<proto::PurgeResponse> {
+    async fn purge(&self, request: Request<proto::PurgeRequest>) -> RpcResult<proto::PurgeResponse> {
         Ok(Response::new(self.admin.purge(request.into_inner()).await))
     }
 
-    async fn campaign(&self, request: Request<proto::CampaignRequest>) -> Answered<proto::CampaignResponse> {
+    async fn campaign(&self, request: Request<proto::CampaignRequest>) -> RpcResult<proto::CampaignResponse> {
         Ok(Response::new(self.admin.campaign(request.into_inner()).await))
     }
 
-    async fn pause_elections(&self, request: Request<proto::PauseRequest>) -> Answered<proto::DoneResponse> {
+    async fn pause_elections(&self, request: Request<proto::PauseRequest>) -> RpcResult<proto::DoneResponse> {
         Ok(Response::new(self.admin.pause_elections(request.into_inner()).await))
     }
 
-    async fn pause_heartbeats(&self, request: Request<proto::PauseRequest>) -> Answered<proto::DoneResponse> {
+    async fn pause_heartbeats(
+        &self,
+        request: Request<proto::PauseRequest>,
+    ) -> RpcResult<proto::DoneResponse> {
         Ok(Response::new(self.admin.pause_heartbeats(request.into_inner()).await))
     }
 
-    async fn forget_leader(&self, _: Request<proto::ForgetLeaderRequest>) -> Answered<proto::DoneResponse> {
+    async fn forget_leader(&self, _: Request<proto::ForgetLeaderRequest>) -> RpcResult<proto::DoneResponse> {
         Ok(Response::new(self.admin.forget_leader().await))
     }
 
-    async fn config(&self, request: Request<proto::ConfigRequest>) -> Answered<proto::ConfigResponse> {
+    async fn config(&self, request: Request<proto::ConfigRequest>) -> RpcResult<proto::ConfigResponse> {
         Ok(Response::new(self.admin.config(request.into_inner()).await))
     }
 }
@@ -299,18 +306,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_that_other_clients_may_send_are_checked() {
+    fn rejects_empty_keys_and_nested_batches() {
         let put = |key: &str| kv::Command::Put { key: key.into(), value: Vec::new() };
         assert_eq!(check_command(&put("k")), Ok(()));
         assert_eq!(check_command(&kv::Command::Batch(vec![put("k"), put("l")])), Ok(()));
-        for (wrong, says) in [
+        for (invalid, expected) in [
             (put(""), "the key is empty"),
             (kv::Command::Delete { key: String::new() }, "the key is empty"),
             (kv::Command::Batch(vec![put("k"), put("")]), "the key is empty"),
             (kv::Command::Batch(vec![kv::Command::Batch(Vec::new())]), "nested"),
         ] {
-            let failure = check_command(&wrong).unwrap_err();
-            assert!(failure.text.contains(says), "{failure:?}");
+            let failure = check_command(&invalid).unwrap_err();
+            assert!(failure.text.contains(expected), "{failure:?}");
             assert_eq!(failure.kind(), proto::failure::Kind::Refused);
         }
     }

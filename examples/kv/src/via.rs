@@ -1,4 +1,4 @@
-//! `Via`: reaches some peers through other addresses than those that the members know.
+//! `Via`: a network that overrides the addresses of some peers.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -14,32 +14,32 @@ use crate::address::NodeList;
 
 pub use crate::address::parse_detour;
 
-/// Says where peers are reached.
+/// Overrides for the addresses of peers.
 pub trait Detours: Send + Sync + 'static {
-    /// Where this peer is reached, if that is not `address`, which the members know.
+    /// The address to dial instead of `address`, the peer's address in the membership.
     fn find(&self, peer: u64, address: &str) -> Option<&String>;
 }
 
-/// By the ids of peers.
+/// Overrides by node id.
 impl Detours for NodeList {
     fn find(&self, peer: u64, _address: &str) -> Option<&String> {
         self.0.get(&peer)
     }
 }
 
-/// By their addresses, for those who also ask hosts that they know by nothing else.
+/// Overrides by address, for callers that also dial hosts whose ids they do not know.
 impl Detours for BTreeMap<String, String> {
     fn find(&self, _peer: u64, address: &str) -> Option<&String> {
         self.get(address)
     }
 }
 
-/// A network that makes these detours.
+/// A network that applies address overrides.
 #[derive(Debug)]
 pub struct Via<C: TypeConfig, D> {
-    /// What reaches peers.
+    /// The underlying network.
     pub network: GrpcNetwork<C>,
-    /// Where it finds them.
+    /// The overrides.
     pub detours: D,
 }
 
@@ -60,7 +60,7 @@ where
         data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + Send + 'static {
         let node = self.detours.find(peer, node).unwrap_or(node);
-        // Boxed, so that its type does not name the lifetime of `self`, which it does not hold.
+        // Boxed, so that the future's type does not capture the lifetime of `self`.
         let transfer: BoxFuture<'static, _> = Box::pin(self.network.send_snapshot(peer, node, request, data));
         transfer
     }
@@ -91,12 +91,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_detour_is_found_by_the_id_or_by_the_address_of_a_peer() {
-        let there = "b:2".to_owned();
+    fn finds_override_by_id_or_address() {
+        let detour = "b:2".to_owned();
         let by_id: NodeList = "2=b:2".parse().unwrap();
-        assert_eq!((by_id.find(2, "a:1"), by_id.find(3, "a:1")), (Some(&there), None));
+        assert_eq!((by_id.find(2, "a:1"), by_id.find(3, "a:1")), (Some(&detour), None));
         let by_address = BTreeMap::from([parse_detour("a:1=b:2").unwrap()]);
-        assert_eq!((by_address.find(7, "a:1"), by_address.find(7, "c:3")), (Some(&there), None));
+        assert_eq!((by_address.find(7, "a:1"), by_address.find(7, "c:3")), (Some(&detour), None));
         assert!(parse_detour("a:1").unwrap_err().contains("host:port=host:port"));
         assert!(parse_detour("a:1=b").unwrap_err().contains("it has no port"));
     }

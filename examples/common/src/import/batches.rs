@@ -21,7 +21,7 @@ pub struct Batch {
     pub(super) bytes: usize,
 }
 
-/// What [`read_batches`] has found.
+/// The output of [`read_batches`].
 #[derive(Debug)]
 pub enum Event {
     /// Well-formed lines.
@@ -47,7 +47,7 @@ pub enum Event {
 pub enum OnError {
     /// Import the lines before it, and stop.
     Stop,
-    /// Report it and go on.
+    /// Report it and continue.
     Continue,
 }
 

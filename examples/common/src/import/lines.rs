@@ -1,4 +1,4 @@
-//! Splits a stream into lines, without ever holding more than one of limited length.
+//! Splits a stream into lines, buffering at most one line of bounded length.
 
 use std::io::{self, BufRead, Read};
 
@@ -12,14 +12,13 @@ pub const LINE_BYTES_MAX: usize = 32 << 20;
 pub struct Line {
     /// Its number; the first is 1.
     pub number: u64,
-    /// What it says without its line end, or why it could not be read.
+    /// Its bytes without the line ending, or why it could not be read.
     pub text: Result<Vec<u8>, String>,
     /// The bytes read since the previous line was returned.
     pub bytes: u64,
 }
 
-/// The lines of a stream. A line ends with a newline, with a carriage return before it or without; the last may end
-/// with the stream.
+/// The lines of a stream. A line ends with LF or CRLF, or at the end of the stream.
 #[derive(Debug)]
 pub struct Lines<R> {
     reader: R,
@@ -97,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_over_the_limit_is_malformed_and_the_next_is_read() {
+    fn overlong_line_is_malformed_and_reading_continues() {
         for buffer in 1..20 {
             let read = lines(&format!("12345678\r\n12345678{}\nok\n", "9".repeat(buffer)), buffer);
             assert_eq!(read[0], (1, Ok("12345678".into())));

@@ -1,4 +1,4 @@
-//! Imports into a store in memory.
+//! Tests imports into an in-memory store.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -22,7 +22,7 @@ const RAW: Reading = Reading { backslashes: Backslashes::Literal, ..TSV };
 const JSON: Reading = Reading { format: Format::Jsonl, ..TSV };
 const CONTINUE: Reading = Reading { on_error: OnError::Continue, ..TSV };
 
-/// One text for each event. Shows the first bytes of values.
+/// Describes each event, with values truncated to 8 characters.
 fn read(input: impl Read, reading: Reading) -> Vec<String> {
     let (sender, mut events) = mpsc::channel(100);
     read_batches(BufReader::new(input), reading, &sender);
@@ -160,7 +160,7 @@ fn arbitrary(random: &mut Rng) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn whatever_was_exported_imports() {
+async fn export_and_import_round_trip() {
     let dir = tempfile::tempdir().unwrap();
     for seed in 0..6 {
         let mut random = Rng::with_seed(seed);

@@ -1,4 +1,4 @@
-//! The calls that write and read pairs.
+//! Reads and writes.
 
 use openconsensus::Freshness;
 use openconsensus::NumberedWrite;
@@ -29,12 +29,12 @@ impl Client {
         self.apply_in_session(commands.into_iter().map(proto::Command::from).collect(), false).await
     }
 
-    /// As [`apply`](Self::apply), but the command is refused at once if it would have to wait for its turn at the leader.
-    /// Otherwise this waits for the outcome.
+    /// Like [`apply`](Self::apply), but the leader rejects the command instead of queueing it when it is at its limit.
+    /// An accepted command is awaited as usual.
     ///
     /// # Errors
     ///
-    /// As [`apply`](Self::apply), and `Busy` where it would have had to wait.
+    /// Those of [`apply`](Self::apply), and `Busy` if the command would have been queued.
     pub async fn apply_at_once(&self, command: Command) -> Result<Response, ClientError> {
         let mut responses = self.apply_in_session(vec![command.into()], true).await?;
         responses.pop().ok_or_else(|| unknown("the response is empty"))
@@ -50,7 +50,8 @@ impl Client {
         responses(self.write_once(count, send).await?, count.get())
     }
 
-    /// Retries a write that a session has numbered. `None` if that session has expired and nothing was applied.
+    /// Retries a write under its session sequence number. Returns `None` if the session has expired and nothing was
+    /// applied.
     pub(super) async fn apply_numbered(
         &self,
         write: NumberedWrite<'_>,
@@ -60,7 +61,7 @@ impl Client {
         self.write_numbered(&[write], send).await?.map(|response| responses(response, 1)).transpose()
     }
 
-    /// The value of `key`, linearizably: it contains every write that was acknowledged before the call.
+    /// Reads `key` linearizably: the result reflects every write that was acknowledged before the call.
     ///
     /// # Errors
     ///
@@ -69,16 +70,16 @@ impl Client {
         self.get_with(key, Freshness::Latest).await
     }
 
-    /// The value of `key` on some node, as fresh as you ask for.
+    /// Reads `key` from any node, with the given freshness.
     ///
     /// # Errors
     ///
-    /// `Unavailable` when no node had what the read must see in time.
+    /// `Unavailable` if no node could provide that freshness in time.
     pub async fn get_with(&self, key: &str, freshness: Freshness) -> Result<Option<Vec<u8>>, ClientError> {
         self.get_at(Target::Any, key, freshness).await
     }
 
-    /// As [`get`](Self::get), through the node at `endpoint` and no other.
+    /// Like [`get`](Self::get), but only through the node at `endpoint`.
     ///
     /// # Errors
     ///
@@ -87,7 +88,7 @@ impl Client {
         self.get_at(Target::Only(endpoint), key, Freshness::Latest).await
     }
 
-    /// What the node at `endpoint` has under `key`, without asking any other: it may be old.
+    /// Reads `key` from the local state of the node at `endpoint`. The value may be stale.
     ///
     /// # Errors
     ///
@@ -103,17 +104,17 @@ impl Client {
         freshness: Freshness,
     ) -> Result<Option<Vec<u8>>, ClientError> {
         let request = proto::GetRequest { key: key.to_owned(), freshness: Some(freshness.into()) };
-        let answer = self
+        let response = self
             .call(self.plan(target, Safety::Read), |mut node| {
                 let request = request.clone();
                 async move { node.get(request).await }
             })
             .await?;
-        Ok(answer.value)
+        Ok(response.value)
     }
 
-    /// The keys from `start` on, in order, that are below `end` if there is one, at most `limit` of them (0 for no
-    /// limit), with their values, linearizably. Holds all of them in memory: see [`scan_pages`](Self::scan_pages).
+    /// Reads up to `limit` pairs (0 for no limit) from `start` up to, but excluding, `end`, linearizably and in key
+    /// order. Holds all of them in memory; see [`scan_pages`](Self::scan_pages).
     ///
     /// # Errors
     ///
@@ -132,8 +133,8 @@ impl Client {
         Ok(items)
     }
 
-    /// As [`scan`](Self::scan), page by page. The start is retried like every read; a connection that breaks later
-    /// ends the scan, because another node could only show the state at another moment.
+    /// Like [`scan`](Self::scan), but page by page. Opening the scan is retried like any read. A later connection
+    /// failure ends it, because another node could not continue from the same point-in-time view.
     ///
     /// # Errors
     ///
@@ -148,7 +149,7 @@ impl Client {
         self.scan_at(Target::Any, range, proto::Consistency::Linearizable).await
     }
 
-    /// As [`scan_pages`](Self::scan_pages), through the node at `endpoint` and no other.
+    /// Like [`scan_pages`](Self::scan_pages), but only through the node at `endpoint`.
     ///
     /// # Errors
     ///
@@ -164,8 +165,7 @@ impl Client {
         self.scan_at(Target::Only(endpoint), range, proto::Consistency::Linearizable).await
     }
 
-    /// As [`scan_pages`](Self::scan_pages), but what the node at `endpoint` has, without asking any other: it may be
-    /// old.
+    /// Like [`scan_pages`](Self::scan_pages), but reads the local state of the node at `endpoint`, which may be stale.
     ///
     /// # Errors
     ///

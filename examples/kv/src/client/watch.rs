@@ -1,4 +1,4 @@
-//! Changes of keys as they happen, from whichever node has them.
+//! Watches keys through any node that retains their changes.
 
 use std::marker::PhantomData;
 
@@ -8,7 +8,7 @@ use openconsensus_service::client::{Connection, Feed, Page, Parts, Safety, Targe
 use super::{Client, ClientError};
 use crate::proto::{ChangedEntry, WatchAnswer, WatchRequest};
 
-/// Watches keys. Made by [`Client::watch`].
+/// A stream of changes to a key range. Created by [`Client::watch`].
 #[derive(Debug)]
 pub struct Watcher<'a> {
     feed: Feed<WatchAnswer>,
@@ -25,12 +25,11 @@ impl Client {
     pub fn watch(&self, start: &str, end: Option<&str>, after: Option<u64>) -> Watcher<'_> {
         let request = WatchRequest { start: start.to_owned(), end: end.map(str::to_owned), after };
         let client = self.clone();
-        let open =
-            move |after| client.clone().begin_watching(WatchRequest { after, ..request.clone() }).boxed();
+        let open = move |after| client.clone().open_watch(WatchRequest { after, ..request.clone() }).boxed();
         Watcher { feed: Feed::new(Connection::clone(self), after, open), client: PhantomData }
     }
 
-    async fn begin_watching(self, request: WatchRequest) -> Result<Parts<WatchAnswer>, ClientError> {
+    async fn open_watch(self, request: WatchRequest) -> Result<Parts<WatchAnswer>, ClientError> {
         self.call(self.plan(Target::Any, Safety::Read), |mut node| {
             let request = request.clone();
             async move { Parts::begin(node.watch(request).await?).await }

@@ -15,24 +15,22 @@ use super::{Client, ClientError, Command, Response, generated};
 use crate::proto;
 use crate::proto::failure::Kind;
 
-/// So many requests are under way at a time. Commands that come meanwhile gather for the next one: that is where their
-/// number comes from, no timer is waited for.
+/// Maximum requests in flight. Commands that arrive meanwhile form the next batch, so batching needs no timer.
 const REQUESTS_MAX: usize = 2;
 
-/// A request has at most so many commands,
+/// Maximum commands in a request.
 const COMMANDS_MAX: usize = 1024;
 
-/// and about so many bytes.
+/// Maximum bytes in a request, unless it has a single command.
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 
-/// So many commands wait for a request at a time; then callers wait.
+/// Maximum queued commands. Further callers wait.
 const QUEUE_COMMANDS_MAX: usize = 16_384;
 
-/// Carries the commands of many callers over one stream to the leader: what costs most of a single write, its request,
-/// is shared by all who write at the same time. For one caller that writes one command after the other it is as good as
-/// the client.
+/// Batches the commands of concurrent callers on one stream to the leader, which amortizes the cost of a request. A
+/// single sequential caller gains nothing over [`Client`].
 ///
-/// Each command is a write of its own, with an outcome of its own. Clones share the stream. It needs a tokio runtime.
+/// Each command is a separate write with its own outcome. Clones share the stream. Needs a tokio runtime.
 #[derive(Clone, Debug)]
 pub struct Writer {
     client: Client,
@@ -43,7 +41,7 @@ impl Client {
     /// A writer that shares the connections of this client. Connects when the first command is written.
     pub fn writer(&self) -> Writer {
         let (queue, commands) = mpsc::channel(QUEUE_COMMANDS_MAX);
-        // It ends with the last clone of the writer.
+        // The task ends when the last clone of the writer is dropped.
         tokio::spawn(Task { client: self.clone(), commands, next: Vec::new() }.run());
         Writer { client: self.clone(), queue }
     }
@@ -59,34 +57,35 @@ impl Writer {
         let deadline = Instant::now() + self.client.timeout();
         let session = self.client.session().await?;
         let write = session.begin();
-        let (answer, answered) = oneshot::channel();
-        let queued = Queued { command: command.clone(), write: write.name(), answer };
+        let (responder, result) = oneshot::channel();
+        let queued = Queued { command: command.clone(), write: write.name(), responder };
         let through_stream = async {
             self.queue.send(queued).await.ok()?;
-            answered.await.ok()
+            result.await.ok()
         };
-        let answered = tokio::time::timeout(self.client.attempt_timeout(), through_stream).await;
-        let is_open = match answered {
+        let result = tokio::time::timeout(self.client.attempt_timeout(), through_stream).await;
+        let is_in_doubt = match result {
             Ok(Some(Ok(response))) => return Ok(response),
-            Ok(Some(Err(NothingHappened))) => false,
+            Ok(Some(Err(NotApplied))) => false,
             Ok(None) | Err(_) => true,
         };
-        // Alone it finds the leader, is sent again for as long as there is time, and learns its own fault.
-        let alone = Client::from(self.client.until(deadline));
+        // Retry the command as a unary call, which finds the leader, retries until the deadline, and returns an error
+        // that is specific to this command.
+        let unary = Client::from(self.client.until(deadline));
         let command = proto::Command::from(command);
-        let applied = match alone.timeout() {
+        let applied = match unary.timeout() {
             Duration::ZERO => {
                 Err(ClientError::Unavailable { waited_ms: 0, last: "no response in time".into() })
             }
-            _ => alone.apply_numbered(write, &command).await,
+            _ => unary.apply_numbered(write, &command).await,
         };
         match applied {
             Ok(Some(mut responses)) => {
                 responses.pop().ok_or_else(|| ClientError::Failed("the response is empty".into()))
             }
-            // None of them says what has become of the command in the stream.
-            Ok(None) if is_open => Err(ClientError::Unknown { reason: "the session is over".into() }),
-            Err(error) if is_open => Err(ClientError::Unknown { reason: error.to_string() }),
+            // Neither result says whether the attempt on the stream was applied.
+            Ok(None) if is_in_doubt => Err(ClientError::Unknown { reason: "the session has expired".into() }),
+            Err(error) if is_in_doubt => Err(ClientError::Unknown { reason: error.to_string() }),
             Ok(None) => {
                 let responses =
                     Client::from(self.client.until(deadline)).apply_in_session(vec![command], false).await;
@@ -97,126 +96,125 @@ impl Writer {
     }
 }
 
-/// A command, and who waits for its outcome.
+/// A command that waits to be sent.
 #[derive(Debug)]
 struct Queued {
     command: Command,
     write: SessionWrite,
-    answer: Answer,
+    responder: Responder,
 }
 
-/// Gets the response. Dropped, it says that nobody knows what became of the command.
-type Answer = oneshot::Sender<Result<Response, NothingHappened>>;
+/// Delivers the result to the caller. Dropping it means that the outcome is unknown.
+type Responder = oneshot::Sender<Result<Response, NotApplied>>;
 
-/// Why a command has no response: it was not carried out, and others in its request may be the reason.
+/// The command was not applied, possibly because of another command in its request.
 #[derive(Clone, Copy, Debug)]
-struct NothingHappened;
+struct NotApplied;
 
 /// Owns the stream.
 struct Task {
     client: Client,
     commands: mpsc::Receiver<Queued>,
-    /// Taken from the queue, and in no request yet.
+    /// Commands that were dequeued but not yet sent.
     next: Vec<Queued>,
 }
 
-/// A stream that is open. Requests that were handed over have one answer each, in order.
-struct Open {
+/// An open stream. Each request gets one response, in order.
+struct OpenStream {
     address: String,
     since: Instant,
     requests: mpsc::Sender<proto::ApplyRequest>,
-    answers: Streaming<proto::ApplyResponse>,
-    under_way: VecDeque<UnderWay>,
+    responses: Streaming<proto::ApplyResponse>,
+    in_flight: VecDeque<InFlight>,
 }
 
-/// The callers whose commands are in one request, and when that was handed over.
-struct UnderWay {
+/// The send time of a request, and the callers of its commands.
+struct InFlight {
     since: Instant,
-    waiting: Vec<Answer>,
+    waiting: Vec<Responder>,
 }
 
-/// What happens next.
 enum Event {
     Queued(usize),
-    /// The oldest request has waited as long as its callers do.
-    Silent,
-    Answered(Result<Option<proto::ApplyResponse>, tonic::Status>),
+    /// The oldest request has exceeded the attempt timeout.
+    TimedOut,
+    Response(Result<Option<proto::ApplyResponse>, tonic::Status>),
 }
 
 impl Task {
-    /// Opens a stream when there is something to write, and another one when that is over.
+    /// Opens a stream when there are commands to send, and reopens it after it ends.
     async fn run(mut self) {
         while !self.next.is_empty() || 0 < self.commands.recv_many(&mut self.next, COMMANDS_MAX).await {
             match self.open().await {
-                Some(open) => self.carry(open).await,
-                None => nothing_happened(self.next.drain(..).map(|queued| queued.answer)),
+                Some(open) => self.drive(open).await,
+                None => report_not_applied(self.next.drain(..).map(|queued| queued.responder)),
             }
         }
     }
 
-    /// Nothing has been sent when there is no stream.
-    async fn open(&self) -> Option<Open> {
+    /// Returns `None` if no stream could be opened, in which case nothing was sent.
+    async fn open(&self) -> Option<OpenStream> {
         let address = self.client.address_for(Target::Leader)?;
         let opening = async {
             let mut node = generated(self.client.stub(&address, Target::Leader).await.ok()?);
             let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
-            let answers = node.apply_stream(ReceiverStream::new(outgoing)).await.ok()?.into_inner();
-            Some((requests, answers))
+            let responses = node.apply_stream(ReceiverStream::new(outgoing)).await.ok()?.into_inner();
+            Some((requests, responses))
         };
         let opened = tokio::time::timeout(self.client.options().connect_timeout, opening).await;
-        let Ok(Some((requests, answers))) = opened else {
+        let Ok(Some((requests, responses))) = opened else {
             self.client.avoid(&address);
             return None;
         };
-        Some(Open { address, since: Instant::now(), requests, answers, under_way: VecDeque::new() })
+        Some(OpenStream { address, since: Instant::now(), requests, responses, in_flight: VecDeque::new() })
     }
 
-    /// Writes until the stream breaks, its node does not lead, or nobody is left who writes.
-    async fn carry(&mut self, mut open: Open) {
-        let mut is_good = true;
+    /// Sends batches until the stream breaks, its node is not the leader, or all writers are dropped.
+    async fn drive(&mut self, mut open: OpenStream) {
+        let mut is_usable = true;
         loop {
-            is_good &= !self.client.is_old(open.since);
-            if is_good && open.under_way.len() < REQUESTS_MAX && !self.next.is_empty() {
+            is_usable &= !self.client.is_old(open.since);
+            if is_usable && open.in_flight.len() < REQUESTS_MAX && !self.next.is_empty() {
                 let (request, waiting) = self.next_request();
                 if !waiting.is_empty() {
-                    open.under_way.push_back(UnderWay { since: Instant::now(), waiting });
-                    // Never full: it has room for all that may be under way. A stream that has ended says so below.
+                    open.in_flight.push_back(InFlight { since: Instant::now(), waiting });
+                    // The channel has capacity for all requests in flight. A closed stream is detected below.
                     let _ = open.requests.try_send(request);
                 }
                 continue;
             }
-            let may_take = is_good && self.next.is_empty() && open.under_way.len() < REQUESTS_MAX;
-            let oldest = open.under_way.front().map(|request| request.since);
+            let may_take = is_usable && self.next.is_empty() && open.in_flight.len() < REQUESTS_MAX;
+            let oldest = open.in_flight.front().map(|request| request.since);
             if !may_take && oldest.is_none() {
                 return;
             }
-            let patience = self.client.attempt_timeout();
-            let silent = OptionFuture::from(oldest.map(|since| tokio::time::sleep_until(since + patience)));
-            // Polled while nothing is due too, so that the end of the stream is seen at once.
+            let timeout = self.client.attempt_timeout();
+            let timed_out = OptionFuture::from(oldest.map(|since| tokio::time::sleep_until(since + timeout)));
+            // The responses are polled even with nothing in flight, to detect a closed stream at once.
             let taken =
                 OptionFuture::from(may_take.then(|| self.commands.recv_many(&mut self.next, COMMANDS_MAX)));
             let event = tokio::select! {
                 biased;
-                answer = open.answers.message() => Event::Answered(answer),
+                response = open.responses.message() => Event::Response(response),
                 Some(count) = taken => Event::Queued(count),
-                Some(()) = silent => Event::Silent,
+                Some(()) = timed_out => Event::TimedOut,
             };
             match event {
-                Event::Queued(0) if open.under_way.is_empty() => return,
-                // Nobody writes any more: only answers are due.
-                Event::Queued(0) => is_good = false,
+                Event::Queued(0) if open.in_flight.is_empty() => return,
+                // All writers are dropped: only wait for the remaining responses.
+                Event::Queued(0) => is_usable = false,
                 Event::Queued(_) => {}
-                Event::Answered(Ok(Some(answer))) => is_good &= self.take_answer(&mut open, answer),
-                // Of what was under way nobody knows what became.
-                Event::Answered(Ok(None) | Err(_)) | Event::Silent => {
+                Event::Response(Ok(Some(response))) => is_usable &= self.handle_response(&mut open, response),
+                // The outcome of the requests in flight is unknown.
+                Event::Response(Ok(None) | Err(_)) | Event::TimedOut => {
                     return self.client.avoid(&open.address);
                 }
             }
         }
     }
 
-    /// As many commands of one session as fit into one request. Those that nobody waits for any more are left out.
-    fn next_request(&mut self) -> (proto::ApplyRequest, Vec<Answer>) {
+    /// Builds a request from as many commands of one session as fit. Skips those whose caller has gone.
+    fn next_request(&mut self) -> (proto::ApplyRequest, Vec<Responder>) {
         let session = self.next.first().map(|first| first.write.session);
         let mut bytes = 0;
         let fitting = self.next.iter().take_while(|queued| {
@@ -224,25 +222,25 @@ impl Task {
             bytes <= REQUEST_BYTES_MAX && Some(queued.write.session) == session
         });
         let count = fitting.count().max(1);
-        let wanted = self.next.drain(..count).filter(|queued| !queued.answer.is_closed());
+        let wanted = self.next.drain(..count).filter(|queued| !queued.responder.is_closed());
         let mut request = proto::ApplyRequest::default();
-        let mut answers = Vec::new();
-        for Queued { command, write, answer } in wanted {
+        let mut responders = Vec::new();
+        for Queued { command, write, responder } in wanted {
             let session = request.session.get_or_insert_with(|| write.into());
             session.oldest_open = session.oldest_open.max(write.oldest_open);
             request.numbers.push(write.number);
             request.commands.push(command.into());
-            answers.push(answer);
+            responders.push(responder);
         }
-        (request, answers)
+        (request, responders)
     }
 
-    /// Whether the stream can be used further.
-    fn take_answer(&self, open: &mut Open, mut answer: proto::ApplyResponse) -> bool {
-        let Some(UnderWay { waiting, .. }) = open.under_way.pop_front() else { return false };
-        if let Some(failure) = proto::Answer::take_failure(&mut answer) {
+    /// Delivers the response to the oldest request. Returns whether the stream is still usable.
+    fn handle_response(&self, open: &mut OpenStream, mut batch: proto::ApplyResponse) -> bool {
+        let Some(InFlight { waiting, .. }) = open.in_flight.pop_front() else { return false };
+        if let Some(failure) = proto::Answer::take_failure(&mut batch) {
             if failure.kind() != Kind::Unknown {
-                nothing_happened(waiting);
+                report_not_applied(waiting);
             }
             match failure.leader_address {
                 Some(leader) if leader != open.address => self.client.remember_leader(&leader),
@@ -251,19 +249,19 @@ impl Task {
             return false;
         }
         self.client.remember_leader(&open.address);
-        if answer.responses.len() != waiting.len() {
+        if batch.responses.len() != waiting.len() {
             return false;
         }
-        for (answer, response) in waiting.into_iter().zip(answer.responses) {
-            // Nobody may be waiting any more.
-            let _ = Response::try_from(response).map(|response| answer.send(Ok(response)));
+        for (responder, response) in waiting.into_iter().zip(batch.responses) {
+            // The caller may have timed out.
+            let _ = Response::try_from(response).map(|response| responder.send(Ok(response)));
         }
         true
     }
 }
 
-fn nothing_happened(waiting: impl IntoIterator<Item = Answer>) {
-    for answer in waiting {
-        let _ = answer.send(Err(NothingHappened));
+fn report_not_applied(waiting: impl IntoIterator<Item = Responder>) {
+    for responder in waiting {
+        let _ = responder.send(Err(NotApplied));
     }
 }

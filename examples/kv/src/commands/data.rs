@@ -65,7 +65,7 @@ pub struct GetArgs {
     /// Print the value in hexadecimal
     #[arg(long, conflicts_with_all = ["raw", "json"])]
     hex: bool,
-    /// Print the bytes of the value and nothing else, not even a line end
+    /// Print only the bytes of the value, without a newline
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     #[command(flatten)]
@@ -75,7 +75,7 @@ pub struct GetArgs {
     json: bool,
 }
 
-/// What the value must contain; by default every write that was acknowledged before.
+/// The freshness of a read. The default is linearizable.
 #[derive(Clone, Debug, Args)]
 #[group(multiple = false)]
 struct FreshnessArgs {
@@ -206,7 +206,7 @@ fn not_understood(response: &Response) -> Failure {
 ///
 /// # Errors
 ///
-/// Those of the client; a negative one when the key is absent.
+/// Those of the client, or [`Exit::Negative`] if the key is absent.
 pub async fn get(args: GetArgs) -> Result<Exit> {
     let (key, client) = (args.key.parse()?, args.client.client()?);
     let value = match args.freshness.freshness() {
@@ -238,7 +238,7 @@ pub async fn get(args: GetArgs) -> Result<Exit> {
 ///
 /// # Errors
 ///
-/// Those of the client; a negative one when the key has another value.
+/// Those of the client, or [`Exit::Negative`] if the key has a different value.
 pub async fn cas(args: CasArgs) -> Result<Exit> {
     let expected = args.expect.map(|text| parse_value(text, args.hex)).transpose()?;
     let value = args.set.map(|text| parse_value(text, args.hex)).transpose()?;
@@ -261,5 +261,5 @@ pub async fn cas(args: CasArgs) -> Result<Exit> {
     if set {
         return Ok(Exit::Done);
     }
-    Err(Failure::negative(format!("not set, because the value is another: {text}")))
+    Err(Failure::negative(format!("not set, because the value differs: {text}")))
 }

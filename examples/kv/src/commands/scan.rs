@@ -1,4 +1,4 @@
-//! `kv scan`, and how a range of keys is named.
+//! `kv scan`, and the flags that select a key range.
 
 use std::io::{self, Write as _};
 
@@ -30,7 +30,7 @@ pub struct ScanArgs {
     json: bool,
 }
 
-/// Which keys.
+/// The flags that select a key range.
 #[derive(Clone, Debug, Default, Args)]
 pub struct RangeArgs {
     /// Only keys with this prefix
@@ -45,7 +45,7 @@ pub struct RangeArgs {
 }
 
 impl RangeArgs {
-    /// The first key, and the key before which to end.
+    /// The inclusive start and the exclusive end.
     pub fn bounds(&self) -> (String, Option<String>) {
         match &self.prefix {
             Some(prefix) => (prefix.clone(), after_prefix(prefix)),
@@ -85,11 +85,11 @@ pub async fn scan(args: ScanArgs) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// The least key that is greater than every key that begins with `prefix`; `None` when there is none.
+/// The smallest key that is greater than every key with `prefix`, if there is one.
 fn after_prefix(prefix: &str) -> Option<String> {
     let mut chars: Vec<char> = prefix.chars().collect();
     while let Some(last) = chars.pop() {
-        // Steps over the gap of the surrogates; the order of bytes in UTF-8 is the order of characters.
+        // The range skips the surrogates. UTF-8 bytes sort in code point order.
         if let Some(next) = (last..=char::MAX).nth(1) {
             chars.push(next);
             return Some(chars.into_iter().collect());
@@ -103,12 +103,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_before_the_next_prefix() {
+    fn prefix_range_ends_at_next_prefix() {
         assert_eq!(after_prefix("ab").as_deref(), Some("ac"));
         assert_eq!(after_prefix("a\u{10ffff}").as_deref(), Some("b"));
         assert_eq!(after_prefix("\u{10ffff}"), None);
         assert_eq!(after_prefix(""), None);
-        // Between these two stand the surrogates, which are no characters.
+        // The surrogates between these two are not characters.
         assert_eq!(after_prefix("\u{d7ff}").as_deref(), Some("\u{e000}"));
     }
 }

@@ -32,7 +32,7 @@ pub struct WatchArgs {
     json: bool,
 }
 
-/// Prints changes as they happen, until it is interrupted: the entry, the key, and the new value unless the key was removed.
+/// Prints each change until interrupted: the log index, the key, and the new value unless the key was deleted.
 ///
 /// # Errors
 ///
@@ -40,7 +40,7 @@ pub struct WatchArgs {
 pub async fn watch(args: WatchArgs) -> Result<Exit> {
     let client = args.client.client_at("--after", args.after)?;
     let (start, end) = match args.key {
-        // Nothing stands between a key and the same with a zero behind it.
+        // The immediate successor of a key is that key followed by a zero byte.
         Some(key) => (key.clone(), Some(key + "\0")),
         None => args.range.bounds(),
     };

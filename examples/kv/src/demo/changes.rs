@@ -1,4 +1,4 @@
-//! Changes of the membership and of the leader, each asked for until the leader shows it.
+//! Membership changes and leadership transfer, each retried until the leader's status reflects it.
 
 use std::time::{Duration, Instant};
 
@@ -8,24 +8,22 @@ use super::ui::Ui;
 use crate::client::{Client, ClientError, NodeStatus};
 use crate::outcome::{Failure, Result};
 
-/// The cluster that is changed, and how.
+/// Applies changes to the demo's cluster.
 #[derive(Debug)]
 pub(super) struct Changes<'a> {
-    /// The cluster.
     pub(super) cluster: &'a mut Cluster,
-    /// Who asks.
     pub(super) client: &'a Client,
-    /// Where it is told when it was necessary to ask again.
+    /// Reports retries.
     pub(super) ui: &'a Ui,
-    /// How long each may take.
+    /// The time limit of each change.
     pub(super) timeout: Duration,
 }
 
-/// How often it was necessary to ask.
+/// The number of attempts that a change took.
 pub(super) type Attempts = u32;
 
 impl Changes<'_> {
-    /// Builds a snapshot on the leader, so that a node that is added needs it.
+    /// Builds a snapshot on the leader, so that a new node must catch up from a snapshot.
     pub(super) async fn snapshot(&mut self) -> Result<Attempts> {
         let leader = self.cluster.wait_healthy("a leader", self.timeout).await?;
         let address = self.cluster.address(leader.id)?.to_owned();
@@ -37,46 +35,48 @@ impl Changes<'_> {
     /// Starts a node and adds it; returns when it has caught up.
     pub(super) async fn add(&mut self, id: u64) -> Result<Attempts> {
         self.cluster.add_node(id)?;
-        let answers = |statuses: &Statuses| match statuses.get(&id) {
+        let responds = |statuses: &Statuses| match statuses.get(&id) {
             Some(_) => Ok(()),
             None => Err("it does not respond".into()),
         };
-        self.cluster.wait_until(&format!("node {id} to start"), self.timeout, answers).await?;
+        self.cluster.wait_until(&format!("node {id} to start"), self.timeout, responds).await?;
         let address = self.cluster.address(id)?.to_owned();
         let (client, timeout) = (self.client.clone(), self.timeout);
         let add = async || client.member_add(id, &address, Some(timeout)).await.map(drop);
-        let attempts = self.reach("a learner", |leader| kind(leader, id) == Some("learner"), add).await?;
+        let attempts =
+            self.retry_until("a learner", |leader| kind(leader, id) == Some("learner"), add).await?;
         wait_caught_up(self.cluster, id, self.timeout).await?;
         Ok(attempts)
     }
 
-    /// Lets a learner vote.
+    /// Promotes a learner to voter.
     pub(super) async fn promote(&mut self, id: u64) -> Result<Attempts> {
         let client = self.client.clone();
         let promote = async || client.member_promote(&[id]).await.map(drop);
-        self.reach("a voter", |leader| kind(leader, id) == Some("voter"), promote).await
+        self.retry_until("a voter", |leader| kind(leader, id) == Some("voter"), promote).await
     }
 
     /// Removes a voter, and stops it.
     pub(super) async fn remove(&mut self, id: u64) -> Result<Attempts> {
         let client = self.client.clone();
         let remove = async || client.member_remove(&[id]).await.map(drop);
-        let attempts = self.reach("no member", |leader| kind(leader, id).is_none(), remove).await?;
+        let attempts = self.retry_until("no member", |leader| kind(leader, id).is_none(), remove).await?;
         self.cluster.retire(id).await?;
         Ok(attempts)
     }
 
-    /// Hands leadership to `id`; returns when all follow it.
+    /// Transfers leadership to `id`, and waits until all nodes follow it.
     pub(super) async fn transfer(&mut self, id: u64) -> Result<Attempts> {
         let client = self.client.clone();
         let transfer = async || client.transfer(Some(id)).await.map(drop);
-        let attempts = self.reach("the leader", |leader| leader.id == id, transfer).await?;
+        let attempts = self.retry_until("the leader", |leader| leader.id == id, transfer).await?;
         self.cluster.wait_healthy("all to follow the new leader", self.timeout).await?;
         Ok(attempts)
     }
 
-    /// Asks until the leader shows that it is done. After an answer that leaves it open, looks before it asks again.
-    async fn reach(
+    /// Sends `request` until the leader's status satisfies `is_done`. After an error it checks the status before
+    /// retrying, because the request may have taken effect.
+    async fn retry_until(
         &mut self,
         what: &str,
         is_done: impl Fn(&NodeStatus) -> bool,
@@ -87,23 +87,23 @@ impl Changes<'_> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let answer = self.cluster.while_running(async { Ok(request().await) }).await?;
-            let is_certain = answer.is_ok();
-            let look = |statuses: &Statuses| match current_leader(statuses) {
-                None => Err("no node leads".to_owned()),
+            let result = self.cluster.while_running(async { Ok(request().await) }).await?;
+            let is_certain = result.is_ok();
+            let check = |statuses: &Statuses| match current_leader(statuses) {
+                None => Err("there is no leader".to_owned()),
                 Some(leader) if is_joint(leader) => Err("a membership change is in progress".into()),
                 Some(leader) if is_done(leader) => Ok(true),
                 Some(_) if is_certain => Err("it does not".into()),
                 Some(_) => Ok(false),
             };
-            if self.cluster.wait_until(&what, self.timeout, look).await? {
+            if self.cluster.wait_until(&what, self.timeout, check).await? {
                 return Ok(attempts);
             }
-            let Err(error) = answer else { continue };
+            let Err(error) = result else { continue };
             if matches!(error, ClientError::Refused(_)) || deadline <= Instant::now() {
                 return Err(Failure::negative(error));
             }
-            self.ui.tell(&format!("    asking again: {error}"));
+            self.ui.print(&format!("    retrying: {error}"));
         }
     }
 }
@@ -112,7 +112,7 @@ fn is_joint(status: &NodeStatus) -> bool {
     status.membership.as_ref().is_some_and(|membership| membership.joint)
 }
 
-/// What node `id` is in the membership that `status` shows; `None`: not a member.
+/// The role of node `id` in the membership of `status`, or `None` if it is not a member.
 fn kind(status: &NodeStatus, id: u64) -> Option<&str> {
     let members = status.membership.iter().flat_map(|membership| &membership.members);
     members.into_iter().find(|member| member.id == id).map(|member| member.kind.as_str())

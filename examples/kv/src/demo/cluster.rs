@@ -18,11 +18,11 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node may take to stop after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What each node says of itself; nodes that do not answer are missing.
+/// The status of each node that responded.
 pub(super) type Statuses = BTreeMap<u64, NodeStatus>;
 
-/// Snapshots are more frequent, so that the log is purged and a node that comes late
-/// needs one. Files of the log are shorter, so that five nodes fit on any disk.
+/// Frequent snapshots, so that the log is purged and a new node needs a snapshot. Small log segments, so that the nodes
+/// fit on any disk.
 const LIMITS: [&str; 8] = [
     "--snapshot-after",
     "20000",
@@ -195,17 +195,17 @@ impl Cluster {
         })
     }
 
-    /// Waits until all nodes that run agree on a leader, and it reaches all of its peers. Returns the leader.
+    /// Waits until all running nodes follow one leader, which is in contact with all of them. Returns that leader.
     pub(super) async fn wait_healthy(&mut self, what: &str, timeout: Duration) -> Result<NodeStatus> {
         let running = self.running();
         self.wait_until(what, timeout, |statuses| healthy_leader(&running, statuses).cloned()).await
     }
 
-    /// Waits for a request, but not for longer than all nodes run.
+    /// Awaits `request`, unless a node exits first.
     ///
     /// # Errors
     ///
-    /// That of the request, or a node has ended by itself.
+    /// The request fails, or a node exits.
     pub(super) async fn while_running<T>(&mut self, request: impl Future<Output = Result<T>>) -> Result<T> {
         let watch = async {
             loop {
@@ -215,8 +215,8 @@ impl Cluster {
         };
         tokio::select! {
             biased;
-            answer = request => answer,
-            ended = watch => ended,
+            result = request => result,
+            exited = watch => exited,
         }
     }
 
@@ -227,9 +227,9 @@ impl Cluster {
     }
 }
 
-/// The leader in the highest term, if all of `running` follow it and it hears from all of them.
+/// The leader in the highest term, if all of `running` follow it and are active peers of it.
 pub(super) fn healthy_leader<'a>(running: &[u64], statuses: &'a Statuses) -> Result<&'a NodeStatus, String> {
-    let leader = current_leader(statuses).ok_or("no node leads")?;
+    let leader = current_leader(statuses).ok_or("there is no leader")?;
     for id in running {
         let status = statuses.get(id).ok_or_else(|| format!("node {id} does not respond"))?;
         if status.leader != Some(leader.id) || status.term != leader.term {
@@ -237,10 +237,10 @@ pub(super) fn healthy_leader<'a>(running: &[u64], statuses: &'a Statuses) -> Res
         }
         let peer = leader.peers.iter().find(|peer| peer.id == *id);
         if *id != leader.id && !peer.is_some_and(|peer| peer.active) {
-            return Err(format!("the leader, node {}, does not hear from node {id}", leader.id));
+            return Err(format!("the leader, node {}, has no contact with node {id}", leader.id));
         }
     }
-    // Committed in its term, so that it may serve reads and changes of membership.
+    // A leader serves reads and membership changes only once it has committed an entry.
     if leader.applied_index == 0 {
         return Err("nothing has been applied yet".into());
     }
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_healthy_when_all_follow_one_leader_that_hears_them() {
+    fn healthy_cluster_has_one_leader_with_active_peers() {
         let missing =
             |statuses: &Statuses| healthy_leader(&[1, 2, 3], statuses).map(|leader| leader.id).unwrap_err();
         assert_eq!(healthy_leader(&[1, 2, 3], &three()).unwrap().id, 1);
@@ -300,16 +300,16 @@ mod tests {
 
         let mut statuses = three();
         statuses.get_mut(&1).unwrap().peers[1].active = false;
-        assert_eq!(missing(&statuses), "the leader, node 1, does not hear from node 3");
+        assert_eq!(missing(&statuses), "the leader, node 1, has no contact with node 3");
 
         let mut statuses = three();
         statuses.get_mut(&3).unwrap().term = 3;
-        assert_eq!(missing(&statuses), "no node leads");
-        assert_eq!(missing(&Statuses::new()), "no node leads");
+        assert_eq!(missing(&statuses), "there is no leader");
+        assert_eq!(missing(&Statuses::new()), "there is no leader");
     }
 
     #[test]
-    fn a_leader_of_an_older_term_is_not_the_leader() {
+    fn leader_of_stale_term_is_ignored() {
         let statuses: Statuses = [status(1, "leader", 2, 1), status(2, "leader", 3, 2)].into();
         assert_eq!(current_leader(&statuses).unwrap().id, 2);
         assert!(current_leader(&Statuses::new()).is_none());

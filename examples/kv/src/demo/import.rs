@@ -1,4 +1,4 @@
-//! Imports lines, batch after batch, as far as it is let. Each line becomes an entry of its own.
+//! Imports lines batch by batch, up to a limit that the demo raises. Each line is one log entry.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -17,18 +17,17 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a batch may take, all attempts included.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What is known of the lines, shared with who checks it.
+/// The expected state of the imported keys, shared with the verifier.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SharedImported(Arc<Mutex<Imported>>);
 
 impl SharedImported {
-    /// Locks it.
     pub(super) fn lock(&self) -> MutexGuard<'_, Imported> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// An import at work. It ends with this value.
+/// A running import. Dropping it stops the import.
 #[derive(Debug)]
 pub(super) struct Import {
     lines: usize,
@@ -39,7 +38,7 @@ pub(super) struct Import {
 }
 
 impl Import {
-    /// Begins; nothing is sent until [`open`](Self::open) lets it.
+    /// Starts the worker, which sends nothing until [`allow`](Self::allow) raises its limit.
     pub(super) fn start(batches: Vec<Vec<Line>>, client: &Client, imported: &SharedImported) -> Self {
         let (gate, limit) = watch::channel(0);
         let (progress, done) = watch::channel(0);
@@ -55,32 +54,32 @@ impl Import {
         Self { lines, gate, done, task, imported: imported.clone() }
     }
 
-    /// How many lines there are.
+    /// The total number of lines.
     pub(super) fn lines(&self) -> usize {
         self.lines
     }
 
-    /// Lets it go on up to this line, and to the end of its batch.
-    pub(super) fn open(&self, upto: usize) {
+    /// Lets the import proceed to line `upto`, rounded up to a whole batch.
+    pub(super) fn allow(&self, upto: usize) {
         self.gate.send_replace(upto.min(self.lines));
     }
 
-    /// A view of how many lines were acknowledged.
+    /// The number of acknowledged lines.
     pub(super) fn progress(&self) -> watch::Receiver<usize> {
         self.done.clone()
     }
 
-    /// Returns when so many lines were acknowledged.
+    /// Waits until `line` lines are acknowledged.
     ///
     /// # Errors
     ///
-    /// The import failed, or has not come there within `timeout`.
-    pub(super) async fn reached(&mut self, line: usize, timeout: Duration) -> Result<()> {
+    /// The import failed, or `timeout` expired.
+    pub(super) async fn wait_for_line(&mut self, line: usize, timeout: Duration) -> Result<()> {
         let line = line.min(self.lines);
         let mut done = self.done.clone();
         match tokio::time::timeout(timeout, done.wait_for(|done| line <= *done)).await {
             Ok(Ok(_)) => Ok(()),
-            // The worker has ended before that.
+            // The worker exited early.
             Ok(Err(_)) => Err(match (&mut self.task).await {
                 Ok(Err(failure)) => failure,
                 Ok(Ok(_)) => Failure::negative(format!("the import ended before line {line}")),
@@ -94,10 +93,11 @@ impl Import {
         }
     }
 
-    /// Waits for the end and sums up. `first` is how many lines were sent undisturbed, and how long that took.
+    /// Imports the remaining lines and returns the figures. `first` is the number of lines imported before the first
+    /// kill, and the time that they took.
     pub(super) async fn finish(mut self, first: (usize, Duration)) -> Result<ImportFigures> {
-        self.open(self.lines);
-        self.reached(self.lines, BATCH_TIMEOUT * 2).await?;
+        self.allow(self.lines);
+        self.wait_for_line(self.lines, BATCH_TIMEOUT * 2).await?;
         let (active, batches_resent) =
             self.task.await.map_err(|error| Failure::negative(format!("the import failed: {error}")))??;
         let imported = self.imported.lock();
@@ -130,7 +130,7 @@ impl Worker {
     async fn run(mut self, batches: Vec<Vec<Line>>) -> Result<(Duration, u64)> {
         let (mut done, mut resent) = (0, 0);
         for batch in batches {
-            // An error means that nobody holds the gate any more.
+            // An error means that the `Import` was dropped.
             if self.limit.wait_for(|limit| done < *limit).await.is_err() {
                 break;
             }

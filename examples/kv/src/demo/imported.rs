@@ -1,4 +1,4 @@
-//! What the import knows of its lines: which value a key was last acknowledged to have, and which ones it may have.
+//! The expected state of the imported keys: the last acknowledged value of each, and the values in flight.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use super::model::{Fault, FaultKind};
 /// A key and its value.
 pub(super) type Line = (String, Vec<u8>);
 
-/// All keys of the lines that were sent so far.
+/// The keys of all lines sent so far.
 ///
-/// Batches are sent one after the other, in a session: each happens once, however often it was sent.
+/// Batches are sent sequentially in a session, so each is applied exactly once despite retries.
 #[derive(Debug, Default)]
 pub(super) struct Imported {
     keys: BTreeMap<String, Values>,
@@ -20,12 +20,12 @@ pub(super) struct Imported {
 struct Values {
     /// The last value that was acknowledged.
     acknowledged: Option<Vec<u8>>,
-    /// Values of batches that may or may not have happened.
+    /// Values of unacknowledged batches, which may have been applied.
     possible: Vec<Vec<u8>>,
 }
 
 impl Imported {
-    /// A batch is on its way: nothing is known of it but that it may happen.
+    /// Records that a batch is in flight, and so may be applied.
     pub(super) fn sent(&mut self, batch: &[Line]) {
         for (key, value) in batch {
             let values = self.keys.entry(key.clone()).or_default();
@@ -35,7 +35,7 @@ impl Imported {
         }
     }
 
-    /// The batch has happened.
+    /// Records that a batch was acknowledged.
     pub(super) fn acknowledged(&mut self, batch: &[Line]) {
         for (key, value) in batch {
             let values = self.keys.entry(key.clone()).or_default();
@@ -55,13 +55,13 @@ impl Imported {
         self.keys.keys().map(String::as_str)
     }
 
-    /// How many lines were acknowledged.
+    /// The number of acknowledged lines.
     pub(super) fn lines_acknowledged(&self) -> u64 {
         self.acknowledged
     }
 
-    /// Whether `value` is one that `key` may have.
-    pub(super) fn judge(&self, key: &str, value: Option<&[u8]>) -> Result<(), Fault> {
+    /// Checks that `value` is allowed for `key`.
+    pub(super) fn check_value(&self, key: &str, value: Option<&[u8]>) -> Result<(), Fault> {
         let fault = |kind, detail| Err(Fault { kind, key: key.to_owned(), detail });
         let Some(values) = self.keys.get(key) else { return Ok(()) };
         match (value, &values.acknowledged) {
@@ -71,7 +71,7 @@ impl Imported {
             (Some(value), _) if values.possible.iter().any(|possible| possible == value) => Ok(()),
             (Some(value), _) => {
                 let found = String::from_utf8_lossy(&value[..value.len().min(80)]).into_owned();
-                fault(FaultKind::Foreign, format!("has a value that is not that of its line: {found:?}"))
+                fault(FaultKind::Foreign, format!("differs from the imported value: {found:?}"))
             }
         }
     }
@@ -86,34 +86,34 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_line_must_be_there_and_only_it() {
+    fn acknowledged_line_must_be_present() {
         let mut imported = Imported::default();
         imported.sent(&line("1"));
-        assert_eq!(imported.judge("k", None), Ok(()));
-        assert_eq!(imported.judge("k", Some(b"1")), Ok(()));
+        assert_eq!(imported.check_value("k", None), Ok(()));
+        assert_eq!(imported.check_value("k", Some(b"1")), Ok(()));
         imported.acknowledged(&line("1"));
-        assert_eq!(imported.judge("k", Some(b"1")), Ok(()));
-        assert_eq!(imported.judge("k", None).unwrap_err().kind, FaultKind::Outdated);
-        assert_eq!(imported.judge("k", Some(b"2")).unwrap_err().kind, FaultKind::Foreign);
+        assert_eq!(imported.check_value("k", Some(b"1")), Ok(()));
+        assert_eq!(imported.check_value("k", None).unwrap_err().kind, FaultKind::Outdated);
+        assert_eq!(imported.check_value("k", Some(b"2")).unwrap_err().kind, FaultKind::Foreign);
         assert_eq!(imported.lines_acknowledged(), 1);
     }
 
     #[test]
-    fn the_last_of_several_lines_with_one_key_counts() {
+    fn last_line_for_a_key_wins() {
         let mut imported = Imported::default();
         for value in ["1", "2"] {
             imported.sent(&line(value));
             imported.acknowledged(&line(value));
         }
-        assert_eq!(imported.judge("k", Some(b"2")), Ok(()));
-        assert!(imported.judge("k", Some(b"1")).is_err());
+        assert_eq!(imported.check_value("k", Some(b"2")), Ok(()));
+        assert!(imported.check_value("k", Some(b"1")).is_err());
 
         let mut both = line("1");
         both.extend(line("2"));
         let mut imported = Imported::default();
         imported.sent(&both);
         imported.acknowledged(&both);
-        assert_eq!(imported.judge("k", Some(b"2")), Ok(()));
-        assert!(imported.judge("k", Some(b"1")).is_err());
+        assert_eq!(imported.check_value("k", Some(b"2")), Ok(()));
+        assert!(imported.check_value("k", Some(b"1")).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Lines to import: generated ones, or those of a file.
+//! The lines to import, generated or read from a file.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Write};
@@ -17,18 +17,18 @@ use crate::outcome::{Failure, Result};
 /// Lines in one request.
 const BATCH_LINES: usize = 200;
 
-/// What was read of a file.
+/// A parsed input file.
 #[derive(Debug, Default)]
 pub(super) struct Input {
-    /// Its records, in order, as they are to be sent.
+    /// The records in file order, split into batches.
     pub(super) batches: Vec<Vec<Line>>,
-    /// How many of its lines were not records.
+    /// The number of malformed lines.
     pub(super) malformed: u64,
-    /// The first of those, and why.
+    /// The error of the first malformed line.
     pub(super) first_malformed: Option<String>,
 }
 
-/// Writes `count` tab-separated lines about invented people to `path`. The same `seed` makes the same file.
+/// Writes `count` tab-separated records of fictional people to `path`. The output is determined by `seed`.
 pub(super) fn generate(path: &Path, count: usize, seed: u64) -> Result<()> {
     const FIRST: [&str; 8] = ["Ada", "Alan", "Barbara", "Edsger", "Grace", "Leslie", "Nancy", "Tony"];
     const LAST: [&str; 8] =
@@ -47,11 +47,11 @@ pub(super) fn generate(path: &Path, count: usize, seed: u64) -> Result<()> {
     write().map_err(|error| Failure::negative(format!("cannot write {}: {error}", path.display())))
 }
 
-/// Reads a file as `kv import` does: its ending tells the format, and lines that are not records are left out.
+/// Reads a file as `kv import` does. The extension selects the format, and malformed lines are skipped.
 ///
 /// # Errors
 ///
-/// It cannot be read, holds no record, or a key begins like those of the demonstration itself.
+/// The file is unreadable, has no record, or has a key that starts with [`KEY_PREFIX`].
 pub(super) async fn read(path: &Path) -> Result<Input> {
     let fail = |what: String| Failure::negative(format!("{}: {what}", path.display()));
     let file = File::open(path).map_err(|error| fail(format!("cannot be read: {error}")))?;
@@ -105,9 +105,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_generated_lines_follow_from_the_seed_and_are_all_read_back() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("input.tsv");
+    async fn generated_input_is_deterministic_and_parses() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("input.tsv");
         let generated = async |seed| {
             generate(&path, 500, seed).unwrap();
             read(&path).await.unwrap()
@@ -122,9 +122,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_that_are_no_records_are_counted_and_the_first_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("input.jsonl");
+    async fn counts_malformed_lines_and_reports_the_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("input.jsonl");
         std::fs::write(
             &path,
             "{\"key\":\"a\",\"value\":\"1\"}\nnonsense\n{\"key\":\"b\",\"value\":\"2\"}\n{}\n",
@@ -140,16 +140,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_input_that_cannot_be_used_is_refused_with_the_reason() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("input.tsv");
-        let refused = async |content: &str| {
+    async fn unusable_input_is_rejected_with_its_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("input.tsv");
+        let rejection = async |content: &str| {
             std::fs::write(&path, content).unwrap();
             read(&path).await.unwrap_err().text
         };
-        assert!(refused("").await.ends_with("there is nothing to import: it is empty"));
-        assert!(refused("no tab\n").await.contains("there is nothing to import: line 1: "));
-        assert!(refused("a\t1\n~demo/x\t2\n").await.contains("line 2 has the key \"~demo/x\""));
-        assert!(read(&folder.path().join("nowhere")).await.unwrap_err().text.contains("cannot be read"));
+        assert!(rejection("").await.ends_with("there is nothing to import: it is empty"));
+        assert!(rejection("no tab\n").await.contains("there is nothing to import: line 1: "));
+        assert!(rejection("a\t1\n~demo/x\t2\n").await.contains("line 2 has the key \"~demo/x\""));
+        assert!(read(&dir.path().join("nowhere")).await.unwrap_err().text.contains("cannot be read"));
     }
 }

@@ -1,31 +1,31 @@
-//! Kills the leader under load, measures how long there is none, and brings the node back.
+//! Kills the leader under load, measures the failover time, and restarts the node.
 
 use std::time::{Duration, Instant};
 
 use super::cluster::{Cluster, current_leader, healthy_leader};
-use super::load::{KEY_PREFIX, SharedModel, carry_out};
+use super::load::{KEY_PREFIX, SharedModel, send_write};
 use super::model::Change;
 use super::report::KillFigures;
 use crate::client::{Client, ClientOptions};
 use crate::outcome::{Failure, Result};
 
-/// How long one node may take to answer a probe before another one is asked.
+/// How long a probe waits for one node before it tries another.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// How many entries are committed without the killed node before it comes back, so that it has something to catch up.
+/// Entries to commit while the killed node is down, so that it has to catch up.
 const MISSED_ENTRIES: u64 = 500;
 
-/// How many entries a node that has caught up may lack at the moment it is looked at: the load goes on.
+/// Maximum lag of a node that counts as caught up. It is not zero, because the load continues.
 const LAG_ENTRIES_MAX: u64 = 1000;
 
-/// Writes the key `name`, asking one node after the other until the write is acknowledged. Returns when that was.
+/// Writes the key `name`, trying the nodes in turn, and returns the time of the acknowledgement.
 pub(super) async fn probe(
     addresses: Vec<String>,
     model: &SharedModel,
     name: &str,
     timeout: Duration,
 ) -> Result<Instant> {
-    // Quick to try elsewhere, so that it does not add to what it measures.
+    // Short timeouts and back-offs, so that the probe adds little to the time that it measures.
     let client = Client::new(
         addresses,
         ClientOptions {
@@ -38,14 +38,14 @@ pub(super) async fn probe(
         },
     );
     let attempt = model.lock().begin_write(&format!("{KEY_PREFIX}{name}"), Change::Put);
-    if carry_out(&client, model, &attempt).await {
+    if send_write(&client, model, &attempt).await {
         return Ok(Instant::now());
     }
     let seconds = timeout.as_secs_f32();
     Err(Failure::negative(format!("no write was acknowledged within {seconds} s")))
 }
 
-/// Kills the leader, waits for the next one, and restarts the killed node; returns when it has caught up.
+/// Kills the leader, waits for a new one, restarts the killed node, and waits until it has caught up.
 pub(super) async fn kill_leader(
     cluster: &mut Cluster,
     model: &SharedModel,
@@ -58,7 +58,7 @@ pub(super) async fn kill_leader(
         let next = cluster
             .wait_until("a new leader", timeout, |statuses| match current_leader(statuses) {
                 Some(leader) if before.term < leader.term => Ok(leader.clone()),
-                Some(_) | None => Err("no node leads".into()),
+                Some(_) | None => Err("there is no leader".into()),
             })
             .await?;
         Ok((next, killed.elapsed()))
@@ -67,12 +67,12 @@ pub(super) async fn kill_leader(
     let ((next, without_leader), acknowledged) = futures::future::try_join(elected, probed).await?;
 
     let missed = next.committed_index + MISSED_ENTRIES;
-    let goes_on = "the load to go on without the killed node";
+    let what = "the load to continue without the killed node";
     cluster
-        .wait_until(goes_on, timeout, |statuses| match current_leader(statuses) {
+        .wait_until(what, timeout, |statuses| match current_leader(statuses) {
             Some(leader) if missed <= leader.committed_index => Ok(()),
             Some(leader) => Err(format!("{} of {missed} entries are committed", leader.committed_index)),
-            None => Err("no node leads".into()),
+            None => Err("there is no leader".into()),
         })
         .await?;
     let restarted = Instant::now();
@@ -89,8 +89,8 @@ pub(super) async fn kill_leader(
     })
 }
 
-/// Waits until node `id` has applied all that was committed when this was called, and the cluster is healthy; then
-/// lets clients read through it.
+/// Waits until node `id` has applied the current commit index and the cluster is healthy. Then lets clients read from
+/// it.
 pub(super) async fn wait_caught_up(cluster: &mut Cluster, id: u64, timeout: Duration) -> Result<()> {
     let running = cluster.running();
     let mut target = None;
@@ -100,7 +100,7 @@ pub(super) async fn wait_caught_up(cluster: &mut Cluster, id: u64, timeout: Dura
                 target = current_leader(statuses).map(|leader| leader.committed_index);
             }
             let leader = healthy_leader(&running, statuses)?;
-            let target = target.ok_or("no node leads")?;
+            let target = target.ok_or("there is no leader")?;
             let applied = statuses.get(&id).map_or(0, |status| status.applied_index);
             if applied < target {
                 return Err(format!("it has applied {applied} of {target} entries"));
@@ -115,7 +115,6 @@ pub(super) async fn wait_caught_up(cluster: &mut Cluster, id: u64, timeout: Dura
     cluster.serve_reads(id)
 }
 
-/// In milliseconds.
 pub(super) fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }

@@ -1,4 +1,4 @@
-//! Clients that write and read without a pause, and tell the model what they saw.
+//! Closed-loop clients that read and write, and record the results in the model.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,40 +12,38 @@ use super::report::LoadFigures;
 use crate::client::{Client, ClientError, Command, Response};
 use crate::outcome::{Failure, Result};
 
-/// All keys of clients begin so, which an input must not.
+/// The prefix of all clients' keys. The input must not use it.
 pub(super) const KEY_PREFIX: &str = "~demo/";
 
-/// How many keys a client changes in turn.
+/// The number of keys that each client writes.
 const SLOTS: usize = 64;
 
-/// How often the count of operations is looked at.
+/// How often the operation count is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long one operation may take, retries included. A write that has no answer by then is in doubt, and there must be none: also where
-/// other programs keep the processors busy, a majority has come back long before.
+/// The time limit of an operation, including retries. A write that times out has an unknown outcome and fails the demo,
+/// so the limit far exceeds a failover on a busy machine.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a read through one certain node may take: it may be down.
+/// The time limit of a read from a specific node, which may be down.
 const READ_FROM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The model, shared by all who write and read. Never locked across an await.
+/// The model, shared by all clients. Never locked across an await.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SharedModel(Arc<Mutex<Model>>);
 
 impl SharedModel {
-    /// Locks it.
     pub(super) fn lock(&self) -> MutexGuard<'_, Model> {
-        // A panic under the lock fails the demonstration anyway.
+        // A panic under the lock fails the demo anyway.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The addresses of the nodes that are up: through these is read.
+/// The addresses of the nodes that clients may read from.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Serving(Arc<Mutex<Vec<String>>>);
 
 impl Serving {
-    /// The node at `address` has come up.
     pub(super) fn add(&self, address: &str) {
         let mut addresses = self.lock();
         if !addresses.iter().any(|known| known == address) {
@@ -53,7 +51,6 @@ impl Serving {
         }
     }
 
-    /// The node at `address` has gone.
     pub(super) fn remove(&self, address: &str) {
         self.lock().retain(|known| known != address);
     }
@@ -67,7 +64,7 @@ impl Serving {
     }
 }
 
-/// Clients at work. They end with this value.
+/// The running clients. Dropping this aborts them.
 #[derive(Debug)]
 pub(super) struct Load {
     clients: usize,
@@ -78,7 +75,7 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Starts `clients` of them; what they do follows from `seed` and what they are answered.
+    /// Starts `clients` clients. Their operations depend on `seed` and on the responses.
     pub(super) fn start(
         clients: usize,
         client: &Client,
@@ -94,7 +91,7 @@ impl Load {
                 generations: vec![0; SLOTS],
                 rng: Rng::with_seed(seed.wrapping_add(number as u64)),
                 client: client.with_timeout(OPERATION_TIMEOUT),
-                impatient: client.with_timeout(READ_FROM_TIMEOUT),
+                direct_client: client.with_timeout(READ_FROM_TIMEOUT),
                 serving: serving.clone(),
                 model: model.clone(),
             };
@@ -108,12 +105,12 @@ impl Load {
         Self { clients, model: model.clone(), stop, tasks, started: Instant::now() }
     }
 
-    /// Returns when so many more operations have succeeded.
+    /// Waits until `operations` more operations have succeeded.
     ///
     /// # Errors
     ///
-    /// They have not within `timeout`.
-    pub(super) async fn go_on(&self, operations: u64, timeout: Duration) -> Result<()> {
+    /// `timeout` expired.
+    pub(super) async fn wait_for_operations(&self, operations: u64, timeout: Duration) -> Result<()> {
         let done = || {
             let tally = self.model.lock().tally();
             tally.acknowledged + tally.reads
@@ -126,29 +123,28 @@ impl Load {
         };
         tokio::time::timeout(timeout, enough).await.map_err(|_| {
             let (count, seconds) = (done() - start, timeout.as_secs_f32());
-            let message =
-                format!("{count} of {operations} operations of the clients succeeded in {seconds} s");
+            let message = format!("{count} of {operations} client operations succeeded in {seconds} s");
             Failure::negative(message)
         })
     }
 
-    /// Lets every client end the operation that it is at, and sums up.
+    /// Lets each client finish its current operation, and returns the figures.
     ///
     /// # Errors
     ///
-    /// A client panicked, or did not end in time although each operation has a deadline.
+    /// A client panicked, or overran the deadline of its operation.
     pub(super) async fn stop(mut self) -> Result<LoadFigures> {
         self.stop.store(true, Ordering::Relaxed);
         let elapsed = self.started.elapsed();
         let all = async {
-            while let Some(ended) = self.tasks.join_next().await {
-                ended.map_err(|error| Failure::negative(format!("a client failed: {error}")))?;
+            while let Some(joined) = self.tasks.join_next().await {
+                joined.map_err(|error| Failure::negative(format!("a client failed: {error}")))?;
             }
             Ok::<_, Failure>(())
         };
         tokio::time::timeout(OPERATION_TIMEOUT * 2, all)
             .await
-            .map_err(|_| Failure::negative("the clients did not end their operations in time"))??;
+            .map_err(|_| Failure::negative("the clients did not finish their operations in time"))??;
         let model = self.model.lock();
         let tally = model.tally();
         let seconds = elapsed.as_secs_f64();
@@ -162,15 +158,15 @@ impl Load {
     }
 }
 
-/// One client: the only one that changes its keys. Everybody reads them.
+/// A client. It is the only writer of its keys, which all clients read.
 #[derive(Debug)]
 struct Owner {
     number: usize,
-    /// A key whose last write may still arrive is left alone, and its slot gets a key of the next generation.
+    /// The generation of each slot's key. If a write may still be applied, the slot moves on to a new key.
     generations: Vec<u32>,
     rng: Rng,
     client: Client,
-    impatient: Client,
+    direct_client: Client,
     serving: Serving,
     model: SharedModel,
 }
@@ -200,24 +196,24 @@ impl Owner {
             }
             model.begin_write(&key, change)
         };
-        carry_out(&self.client, &self.model, &attempt).await;
+        send_write(&self.client, &self.model, &attempt).await;
     }
 
     async fn read(&mut self) {
-        let (reading, node) = {
+        let (read, node) = {
             let model = self.model.lock();
             let recent = if self.rng.bool() { self.rng.choice(model.recent()) } else { None };
             let Some(key) = recent.or_else(|| self.rng.choice(model.names())) else { return };
-            let reading = model.begin_read(key);
-            (reading, if self.rng.bool() { self.serving.pick(&mut self.rng) } else { None })
+            let read = model.begin_read(key);
+            (read, if self.rng.bool() { self.serving.pick(&mut self.rng) } else { None })
         };
-        let answer = match node {
-            Some(node) => self.impatient.get_from(&node, &reading.key).await,
-            None => self.client.get(&reading.key).await,
+        let result = match node {
+            Some(node) => self.direct_client.get_from(&node, &read.key).await,
+            None => self.client.get(&read.key).await,
         };
         let mut model = self.model.lock();
-        match answer {
-            Ok(value) => model.finish_read(&reading, value.as_deref()),
+        match result {
+            Ok(value) => model.finish_read(&read, value.as_deref()),
             Err(_) => model.read_failed(),
         }
     }
@@ -228,24 +224,24 @@ impl Owner {
     }
 }
 
-/// Sends a write and tells the model what became of it. Returns whether it was acknowledged.
-pub(super) async fn carry_out(client: &Client, model: &SharedModel, attempt: &Attempt) -> bool {
+/// Sends a write and records its outcome in the model. Returns whether it was acknowledged.
+pub(super) async fn send_write(client: &Client, model: &SharedModel, attempt: &Attempt) -> bool {
     let key = attempt.key.clone();
     let command = match (attempt.change, attempt.value.clone()) {
         (Change::Put, Some(value)) => Command::Put { key, value },
         (Change::Put | Change::Delete, None) | (Change::Delete, Some(_)) => Command::Delete { key },
         (Change::Replace, value) => Command::CompareAndSet { key, expected: attempt.expected.clone(), value },
     };
-    let answer = client.apply(command).await;
+    let result = client.apply(command).await;
     let mut model = model.lock();
-    match answer {
+    match result {
         Ok(Response::Previous(previous)) => model.acknowledged(attempt, previous.as_deref()),
         Ok(Response::Compared { set: true, actual }) => model.acknowledged(attempt, actual.as_deref()),
         Ok(Response::Compared { set: false, actual }) => {
             model.not_replaced(attempt, actual.as_deref());
             return false;
         }
-        // Not an answer to what was sent; so nobody knows.
+        // A response that does not match the request leaves the outcome unknown too.
         Ok(Response::Batch(_) | Response::Long { .. })
         | Err(ClientError::Unknown { .. } | ClientError::Failed(_)) => {
             model.unknown(attempt);

@@ -1,12 +1,12 @@
-//! What the owners of keys know of them, and therefore what anybody who reads them may see.
+//! A model of the clients' keys that decides which values a linearizable read may return.
 //!
-//! Every key has one owner, which changes it one write at a time. So the states of a key form a line of versions, and
-//! from what has been acknowledged or seen follows a floor: whoever begins to read now must see that version or a
-//! later one. Each value carries its key and version, so that a state that is read tells which version it is.
+//! Each key has one owner, which writes it sequentially, so its states form a sequence of versions. The highest version
+//! that was acknowledged or observed is the floor: a read that starts now must return that version or a later one. Each
+//! value encodes its key and version.
 //!
-//! A write whose outcome is unknown leaves two or more states that are allowed. Whether it can still arrive after a
-//! later write depends on its kind: a replacement cannot (the value that it expects has gone for good), a plain put or
-//! delete could, so its owner does not write that key again until the write has been seen.
+//! A write with an unknown outcome leaves several states allowed. A compare-and-set cannot be applied after a later
+//! write, because its expected value never returns. A put or a delete can, so its owner does not write that key again
+//! until the write has been observed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -14,33 +14,33 @@ use std::fmt;
 use openconsensus_memstore::kv::TOLD_BYTES_MAX;
 use serde::Serialize;
 
-/// A state in the life of one key: 0 is "never written", `n` is what the n-th write that was sent makes of it.
+/// A version of a key: 0 is "never written", and `n` is the result of the n-th write that was sent.
 pub(super) type Version = usize;
 
-/// How many keys count as written just now.
+/// The number of keys in [`Model::recent`].
 const RECENT_KEYS: usize = 8;
 
 /// What a write does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// Sets the key, whatever it is.
+    /// Sets the key unconditionally.
     Put,
-    /// Removes the key, whatever it is.
+    /// Deletes the key unconditionally.
     Delete,
-    /// Sets the key if it still is what its owner last knew.
+    /// Compare-and-set against the last value that the owner knows.
     Replace,
 }
 
-/// What is known of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// Sent, and not answered yet.
+    /// Sent, with no response yet.
     InFlight,
-    /// Not answered, or answered with "unknown".
+    /// Timed out, or reported as unknown.
     Unknown,
-    /// It has happened: its answer says so, or somebody has seen its effect.
-    Happened,
-    /// It has not happened and never will.
+    /// Acknowledged, or observed by a read.
+    Applied,
+    /// Not applied, and never will be.
     Refused,
 }
 
@@ -50,47 +50,44 @@ struct Write {
     outcome: Outcome,
 }
 
-/// Invariant: `floor` is 0 or a write that has happened; no write below it can take effect any more.
+/// Invariant: `floor` is 0 or an applied write, and no earlier write can still be applied.
 #[derive(Debug, Default)]
 struct Key {
     writes: Vec<Write>,
     floor: Version,
 }
 
-/// A write on its way: what to send, and what the answer is measured by.
+/// A write in flight: the command to send, and the versions to check its response against.
 #[derive(Clone, Debug)]
 pub(super) struct Attempt {
-    /// The key.
     pub(super) key: String,
-    /// What to do with it.
     pub(super) change: Change,
-    /// What it becomes; `None`: removed.
+    /// The new value, or `None` for a delete.
     pub(super) value: Option<Vec<u8>>,
-    /// What a [`Change::Replace`] expects; `None`: absent.
+    /// The value that a [`Change::Replace`] expects, or `None` for an absent key.
     pub(super) expected: Option<Vec<u8>>,
     version: Version,
     floor: Version,
 }
 
-/// A read on its way.
+/// A read in flight.
 #[derive(Clone, Debug)]
-pub(super) struct Reading {
-    /// The key.
+pub(super) struct PendingRead {
     pub(super) key: String,
     floor: Version,
 }
 
-/// In what way something that was seen contradicts what was promised.
+/// The kind of a consistency violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum FaultKind {
-    /// An older state than one that had been acknowledged or seen before.
+    /// A state older than one that was already acknowledged or observed.
     Outdated,
-    /// A state that nobody has written.
+    /// A value that no client wrote.
     Foreign,
-    /// The effect of a write that was refused.
+    /// The effect of a rejected write.
     Refused,
-    /// A write has happened twice.
+    /// A write was applied twice.
     Twice,
 }
 
@@ -105,14 +102,12 @@ impl fmt::Display for FaultKind {
     }
 }
 
-/// A contradiction, and where it was seen.
+/// A consistency violation on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Fault {
-    /// Its kind.
     pub(super) kind: FaultKind,
-    /// The key.
     pub(super) key: String,
-    /// What was allowed and what was seen.
+    /// What was expected and what was observed.
     pub(super) detail: String,
 }
 
@@ -122,22 +117,22 @@ impl fmt::Display for Fault {
     }
 }
 
-/// How many operations ended in which way.
+/// Operation counts by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Tally {
-    /// Writes acknowledged.
+    /// Acknowledged writes.
     pub(super) acknowledged: u64,
     /// Writes with an unknown outcome.
     pub(super) unknown: u64,
-    /// Writes that certainly have not happened.
+    /// Writes that were definitely not applied.
     pub(super) refused: u64,
-    /// Reads answered.
+    /// Successful reads.
     pub(super) reads: u64,
-    /// Reads not answered.
+    /// Failed reads.
     pub(super) reads_failed: u64,
 }
 
-/// All keys that have owners.
+/// The write history of all clients' keys.
 #[derive(Debug, Default)]
 pub(super) struct Model {
     keys: BTreeMap<String, Key>,
@@ -148,11 +143,11 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// Whether the owner of `key` may write it now: no earlier write can still arrive.
+    /// Whether the owner may write `key` now, that is, no earlier write could overwrite the new one.
     pub(super) fn is_writable(&self, key: &str) -> bool {
         let Some(state) = self.keys.get(key) else { return true };
         state.writes.iter().skip(state.floor).all(|write| match (write.change, write.outcome) {
-            (Change::Replace, Outcome::Unknown) | (_, Outcome::Happened | Outcome::Refused) => true,
+            (Change::Replace, Outcome::Unknown) | (_, Outcome::Applied | Outcome::Refused) => true,
             (_, Outcome::InFlight) | (Change::Put | Change::Delete, Outcome::Unknown) => false,
         })
     }
@@ -161,7 +156,7 @@ impl Model {
     ///
     /// # Panics
     ///
-    /// When the key is not writable.
+    /// If the key is not writable.
     pub(super) fn begin_write(&mut self, key: &str, change: Change) -> Attempt {
         assert!(self.is_writable(key), "an earlier write of {key} may still arrive");
         if !self.keys.contains_key(key) {
@@ -181,7 +176,7 @@ impl Model {
         }
     }
 
-    /// The write has happened. `previous` is what its answer says that it found.
+    /// Records an acknowledged write. `previous` is the previous value in its response.
     pub(super) fn acknowledged(&mut self, attempt: &Attempt, previous: Option<&[u8]>) {
         self.tally.acknowledged += 1;
         if self.recent.len() == RECENT_KEYS {
@@ -189,114 +184,113 @@ impl Model {
         }
         self.recent.push_back(attempt.key.clone());
         let Some(state) = self.keys.get_mut(&attempt.key) else { return };
-        match state.explain(&attempt.key, attempt.floor, previous) {
+        match state.match_version(&attempt.key, attempt.floor, previous) {
             Ok(found) if found == attempt.version => self.faults.push(Fault {
                 kind: FaultKind::Twice,
                 key: attempt.key.clone(),
-                detail: format!("version {found} found itself there when it was written"),
+                detail: format!("version {found} was its own previous value"),
             }),
-            Ok(found) => state.seen(found),
+            Ok(found) => state.observe(found),
             Err(fault) => self.faults.push(fault),
         }
-        state.seen(attempt.version);
+        state.observe(attempt.version);
     }
 
-    /// The write has certainly not happened.
+    /// Records that the write was definitely not applied.
     pub(super) fn refused(&mut self, attempt: &Attempt) {
         self.tally.refused += 1;
         let Some(state) = self.keys.get_mut(&attempt.key) else { return };
         let write = &mut state.writes[attempt.version - 1];
         match write.outcome {
             Outcome::InFlight | Outcome::Unknown | Outcome::Refused => write.outcome = Outcome::Refused,
-            Outcome::Happened => self.faults.push(Fault {
+            Outcome::Applied => self.faults.push(Fault {
                 kind: FaultKind::Refused,
                 key: attempt.key.clone(),
-                detail: format!("version {} was refused, but has been seen", attempt.version),
+                detail: format!("version {} was rejected, but has been observed", attempt.version),
             }),
         }
     }
 
-    /// The replacement has not happened, because it found `actual`.
+    /// Records that a compare-and-set failed because the value was `actual`.
     pub(super) fn not_replaced(&mut self, attempt: &Attempt, actual: Option<&[u8]>) {
         self.refused(attempt);
         self.check(&attempt.key, attempt.floor, actual);
     }
 
-    /// Nobody knows what became of the write.
+    /// Records that the outcome of the write is unknown.
     pub(super) fn unknown(&mut self, attempt: &Attempt) {
         self.tally.unknown += 1;
         let Some(state) = self.keys.get_mut(&attempt.key) else { return };
         let write = &mut state.writes[attempt.version - 1];
         match write.outcome {
             Outcome::InFlight if attempt.change == Change::Replace && state.floor != attempt.floor => {
-                // What it expects has been replaced meanwhile, and not by it.
+                // Another write has replaced the expected value, so this one cannot succeed.
                 write.outcome = Outcome::Refused;
             }
             Outcome::InFlight => write.outcome = Outcome::Unknown,
-            Outcome::Unknown | Outcome::Happened | Outcome::Refused => {}
+            Outcome::Unknown | Outcome::Applied | Outcome::Refused => {}
         }
     }
 
     /// Begins a linearizable read.
-    pub(super) fn begin_read(&self, key: &str) -> Reading {
-        Reading { key: key.to_owned(), floor: self.keys.get(key).map_or(0, |state| state.floor) }
+    pub(super) fn begin_read(&self, key: &str) -> PendingRead {
+        PendingRead { key: key.to_owned(), floor: self.keys.get(key).map_or(0, |state| state.floor) }
     }
 
-    /// The read has returned `value`.
-    pub(super) fn finish_read(&mut self, reading: &Reading, value: Option<&[u8]>) {
+    /// Records and checks the result of a read.
+    pub(super) fn finish_read(&mut self, read: &PendingRead, value: Option<&[u8]>) {
         self.tally.reads += 1;
-        self.check(&reading.key, reading.floor, value);
+        self.check(&read.key, read.floor, value);
     }
 
-    /// The read was not answered.
+    /// Records a failed read.
     pub(super) fn read_failed(&mut self) {
         self.tally.reads_failed += 1;
     }
 
     fn check(&mut self, key: &str, floor: Version, value: Option<&[u8]>) {
         let state = self.keys.entry(key.to_owned()).or_default();
-        match state.explain(key, floor, value) {
-            Ok(found) => state.seen(found),
+        match state.match_version(key, floor, value) {
+            Ok(found) => state.observe(found),
             Err(fault) => self.faults.push(fault),
         }
     }
 
-    /// Whether `value` is one of the states that `key` may have now that nothing is in flight.
-    pub(super) fn judge(&self, key: &str, value: Option<&[u8]>) -> Result<(), Fault> {
+    /// Checks that `value` is allowed for `key`. No write may be in flight.
+    pub(super) fn check_value(&self, key: &str, value: Option<&[u8]>) -> Result<(), Fault> {
         match self.keys.get(key) {
-            Some(state) => state.explain(key, state.floor, value).map(|_| ()),
-            None => Key::default().explain(key, 0, value).map(|_| ()),
+            Some(state) => state.match_version(key, state.floor, value).map(|_| ()),
+            None => Key::default().match_version(key, 0, value).map(|_| ()),
         }
     }
 
-    /// The names of all keys, in order.
+    /// All keys, sorted.
     pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
         self.keys.keys().map(String::as_str)
     }
 
-    /// The names of all keys in the order in which they were first written.
+    /// All keys, in the order of their first write.
     pub(super) fn names(&self) -> &[String] {
         &self.names
     }
 
-    /// The keys that were written last: where a read that is too old shows.
+    /// The most recently written keys, which are the likeliest to expose a stale read.
     pub(super) fn recent(&self) -> &VecDeque<String> {
         &self.recent
     }
 
-    /// What contradicted the promises while the load ran.
+    /// The violations observed under load.
     pub(super) fn faults(&self) -> &[Fault] {
         &self.faults
     }
 
-    /// What has been counted.
     pub(super) fn tally(&self) -> Tally {
         self.tally
     }
 }
 
 impl Key {
-    /// What the key is at `version`.
+    /// The value of the key at `version`.
     fn value(&self, key: &str, version: Version) -> Option<Vec<u8>> {
         let write = self.writes.get(version.checked_sub(1)?)?;
         match write.change {
@@ -305,8 +299,8 @@ impl Key {
         }
     }
 
-    /// The earliest version at or after `floor` that `value` can be.
-    fn explain(&self, key: &str, floor: Version, value: Option<&[u8]>) -> Result<Version, Fault> {
+    /// The earliest version at or after `floor` that matches `value`.
+    fn match_version(&self, key: &str, floor: Version, value: Option<&[u8]>) -> Result<Version, Fault> {
         let fault = |kind, detail| Err(Fault { kind, key: key.to_owned(), detail });
         let Some(bytes) = value else {
             let absent = (floor..=self.writes.len()).find(|version| match version.checked_sub(1) {
@@ -317,7 +311,7 @@ impl Key {
             });
             return match absent {
                 Some(version) => Ok(version),
-                None => fault(FaultKind::Outdated, format!("absent, but version {floor} has happened")),
+                None => fault(FaultKind::Outdated, format!("absent, but version {floor} was applied")),
             };
         };
         let known = version_of(key, bytes).filter(|version| self.value(key, *version).is_some());
@@ -326,27 +320,27 @@ impl Key {
             return fault(FaultKind::Foreign, format!("has a value that no client wrote: {found:?}"));
         };
         if self.writes[version - 1].outcome == Outcome::Refused {
-            return fault(FaultKind::Refused, format!("is at version {version}, which was refused"));
+            return fault(FaultKind::Refused, format!("is at version {version}, which was rejected"));
         }
         if version < floor {
             return fault(
                 FaultKind::Outdated,
-                format!("is at version {version}, but version {floor} has happened"),
+                format!("is at version {version}, but version {floor} was applied"),
             );
         }
         Ok(version)
     }
 
-    /// `version` has taken effect: nothing older may be seen by anybody who begins to read now.
-    fn seen(&mut self, version: Version) {
+    /// Records that `version` was applied. A read that starts later must not return an older one.
+    fn observe(&mut self, version: Version) {
         if version <= self.floor {
             return;
         }
         for (write, at) in self.writes.iter_mut().zip(1..).skip(self.floor) {
-            // A replacement whose outcome is unknown expected what has now gone.
+            // A compare-and-set with an unknown outcome can no longer succeed: its expected value is gone.
             let too_late = write.change == Change::Replace && write.outcome == Outcome::Unknown;
             if at == version {
-                write.outcome = Outcome::Happened;
+                write.outcome = Outcome::Applied;
             } else if too_late {
                 write.outcome = Outcome::Refused;
             }
@@ -355,18 +349,18 @@ impl Key {
     }
 }
 
-/// The value that version `version` of `key` has.
+/// The value of `key` at `version`.
 fn value_of(key: &str, version: Version) -> Vec<u8> {
     let mut value = format!("{key}@{version};").into_bytes();
-    // The filling depends on the version, so that a mixture of two values is found out.
-    let letter = b'a' + (version % 26) as u8;
-    // Answers must tell the whole value.
+    // The padding depends on the version, so that a mix of two values is detected.
+    let padding = b'a' + (version % 26) as u8;
+    // Short enough for a response to carry the previous value in full.
     let bytes = TOLD_BYTES_MAX - (version * 7) % 32;
-    value.resize(value.len().max(bytes), letter);
+    value.resize(value.len().max(bytes), padding);
     value
 }
 
-/// Which version of `key` a value is, if it is one.
+/// The inverse of [`value_of`].
 fn version_of(key: &str, value: &[u8]) -> Option<Version> {
     let text = str::from_utf8(value).ok()?;
     let (number, _) = text.strip_prefix(key)?.strip_prefix('@')?.split_once(';')?;

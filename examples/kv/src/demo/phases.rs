@@ -1,11 +1,11 @@
-//! What happens, one phase after the other.
+//! The phases of the demo, in order.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::DemoArgs;
 use super::changes::{Attempts, Changes};
-use super::check::Promises;
+use super::check::Expected;
 use super::cluster::Cluster;
 use super::import::{Import, SharedImported};
 use super::input::{self, Input};
@@ -17,28 +17,28 @@ use super::verify::verify;
 use crate::client::{Client, ClientOptions};
 use crate::outcome::Result;
 
-/// How many nodes there are.
+/// The initial number of nodes.
 pub(super) const NODES: u64 = 3;
 
 /// The node that is added.
 const ADDED: u64 = NODES + 1;
 
-/// How long a phase may wait for one thing, on a machine that is busy with others.
+/// The time limit of one wait within a phase. It allows for a busy machine.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// So many of a hundred lines are imported before the first kill, and as many during the kills.
+/// The percentage of lines imported before the first kill, and again during the kills.
 const FIRST_PERCENT: usize = 40;
 
-/// Between two blows the clients get time for one operation for so many lines.
+/// Between two disruptions, the clients complete one operation per this many input lines.
 const LINES_PER_OPERATION: usize = 25;
 
-/// But for no more operations than these.
+/// Maximum operations between two disruptions.
 const OPERATIONS_MAX: u64 = 4000;
 
-/// At most so many contradictions that were seen under load are listed.
+/// Maximum faults under load that the report lists.
 const LISTED_MAX: usize = 20;
 
-/// One run, and what it has found so far.
+/// One run of the demo, with its results so far.
 #[derive(Debug)]
 pub(super) struct Demo<'a> {
     args: &'a DemoArgs,
@@ -49,7 +49,6 @@ pub(super) struct Demo<'a> {
 }
 
 impl<'a> Demo<'a> {
-    /// A run that has not begun.
     pub(super) fn new(args: &'a DemoArgs, ui: &'a Ui) -> Self {
         Self {
             args,
@@ -60,14 +59,14 @@ impl<'a> Demo<'a> {
         }
     }
 
-    /// All phases.
+    /// Runs all phases.
     ///
     /// # Errors
     ///
-    /// Which phase did not come to its end, and what was seen until then that contradicts a promise.
+    /// A phase failed. The message names it, and lists the faults observed until then.
     pub(super) async fn run(mut self, cluster: &mut Cluster, input: Input) -> Result<Report> {
         if let Err(mut failure) = self.phases(cluster, input).await {
-            self.note_load_faults();
+            self.record_load_faults();
             for fault in &self.report.load_faults {
                 failure.text.push_str(&format!("\nunder load: {fault}"));
             }
@@ -78,7 +77,7 @@ impl<'a> Demo<'a> {
         Ok(self.report)
     }
 
-    fn note_load_faults(&mut self) {
+    fn record_load_faults(&mut self) {
         let model = self.model.lock();
         self.report.stale_reads = model.faults().len() as u64;
         self.report.load_faults = model.faults().iter().take(LISTED_MAX).cloned().collect();
@@ -93,27 +92,27 @@ impl<'a> Demo<'a> {
         ui.follow(import.lines(), import.progress());
 
         let first = import.lines() * FIRST_PERCENT / 100;
-        let name = format!("importing {first} lines beside {clients} clients");
-        let took = ui.phase(&name, undisturbed(&mut import, first)).await?;
+        let name = format!("importing {first} lines with {clients} concurrent clients");
+        let took = ui.phase(&name, timed_import(&mut import, first)).await?;
         self.kills(cluster, &mut import, first, &load).await?;
-        import.open(import.lines());
+        import.allow(import.lines());
         self.change_membership(cluster, &client, &load, operations(&import)).await?;
 
         self.report.import = ui.phase("importing the rest", import.finish((first, took))).await?;
         self.report.import.malformed = input.malformed;
-        self.report.load = ui.phase("ending the load", load.stop()).await?;
+        self.report.load = ui.phase("stopping the load", load.stop()).await?;
         self.restart_all(cluster).await?;
 
-        self.note_load_faults();
-        // Nobody writes any more.
+        self.record_load_faults();
+        // All writers have stopped.
         let imported = std::mem::take(&mut *self.imported.lock());
         let model = std::mem::take(&mut *self.model.lock());
-        let promises = Promises { imported: &imported, model: &model };
-        let check = verify(cluster, promises, self.args.seed, TIMEOUT, &mut self.report);
+        let expected = Expected { imported: &imported, model: &model };
+        let check = verify(cluster, expected, self.args.seed, TIMEOUT, &mut self.report);
         ui.phase("reading everything back through every node", check).await
     }
 
-    /// Kills the leader as often as asked, each time in the middle of a part of the import.
+    /// Kills the leader `--kills` times, each time while a part of the import is in flight.
     async fn kills(
         &mut self,
         cluster: &mut Cluster,
@@ -128,22 +127,22 @@ impl<'a> Demo<'a> {
             let end = first + first * (kill + 1) / kills;
             let name = format!("killing the leader, {} of {kills}", kill + 1);
             let work = async {
-                load.go_on(operations, TIMEOUT).await?;
-                import.open(end);
-                import.reached(start + (end - start) / 3, TIMEOUT).await?;
+                load.wait_for_operations(operations, TIMEOUT).await?;
+                import.allow(end);
+                import.wait_for_line(start + (end - start) / 3, TIMEOUT).await?;
                 let figures = kill_leader(cluster, &self.model, TIMEOUT).await?;
-                import.reached(end, TIMEOUT).await?;
+                import.wait_for_line(end, TIMEOUT).await?;
                 Ok(figures)
             };
             let figures = self.ui.phase(&name, work).await?;
             let (node, write_ms) = (figures.node, figures.write_ms);
-            self.ui.tell(&format!("    node {node} was killed; writes went on after {write_ms:.0} ms"));
+            self.ui.print(&format!("    node {node} was killed; writes resumed after {write_ms:.0} ms"));
             self.report.kills.push(figures);
         }
         Ok(())
     }
 
-    /// Adds a node, lets it vote, removes another, and hands leadership over; all of it under load.
+    /// Under load, adds and promotes a node, removes another, and transfers leadership.
     async fn change_membership(
         &mut self,
         cluster: &mut Cluster,
@@ -151,24 +150,24 @@ impl<'a> Demo<'a> {
         load: &Load,
         operations: u64,
     ) -> Result<()> {
-        let pause = async || {
-            let work = load.go_on(operations, TIMEOUT);
-            self.ui.phase("letting the clients go on", work).await
+        let run_load = async || {
+            let work = load.wait_for_operations(operations, TIMEOUT);
+            self.ui.phase("running the load", work).await
         };
         let ui = self.ui;
         let mut changes = Changes { cluster, client, ui, timeout: TIMEOUT };
         let mut done = Vec::new();
-        pause().await?;
+        run_load().await?;
         done.push(change(ui, "building a snapshot", changes.snapshot()).await?);
         done.push(change(ui, "adding a node", changes.add(ADDED)).await?);
         done.push(change(ui, "letting it vote", changes.promote(ADDED)).await?);
-        pause().await?;
+        run_load().await?;
         let leader = changes.cluster.wait_healthy("a leader", TIMEOUT).await?;
         let removed = (1..=NODES).find(|id| *id != leader.id).unwrap_or(1);
         done.push(change(ui, &format!("removing node {removed}"), changes.remove(removed)).await?);
-        pause().await?;
+        run_load().await?;
         done.push(change(ui, "handing leadership over", changes.transfer(ADDED)).await?);
-        pause().await?;
+        run_load().await?;
         self.report.changes.extend(done);
         Ok(())
     }
@@ -187,16 +186,16 @@ impl<'a> Demo<'a> {
     }
 }
 
-/// A phase that is reported with its time.
+/// Runs a phase, and returns its duration for the report.
 async fn change(ui: &Ui, what: &str, work: impl Future<Output = Result<Attempts>>) -> Result<ChangeFigures> {
     let began = Instant::now();
     let attempts = ui.phase(what, work).await?;
     Ok(ChangeFigures { what: what.into(), ms: millis(began.elapsed()), attempts })
 }
 
-/// The lines of the file that was given, or generated ones, which are written to `folder` first.
-pub(super) async fn read_input(args: &DemoArgs, folder: &Path, ui: &Ui) -> Result<Input> {
-    let generated = folder.join("input.tsv");
+/// Reads the `--input` file, or generates one in `dir` and reads that.
+pub(super) async fn read_input(args: &DemoArgs, dir: &Path, ui: &Ui) -> Result<Input> {
+    let generated = dir.join("input.tsv");
     let path = match &args.input {
         Some(path) => path,
         None => {
@@ -206,20 +205,20 @@ pub(super) async fn read_input(args: &DemoArgs, folder: &Path, ui: &Ui) -> Resul
     };
     let input = input::read(path).await?;
     if let Some(why) = &input.first_malformed {
-        ui.tell(&format!("{} malformed lines are left out; the first: {why}", input.malformed));
+        ui.print(&format!("{} malformed lines were skipped; the first: {why}", input.malformed));
     }
     Ok(input)
 }
 
-/// Imports the first lines, and measures.
-async fn undisturbed(import: &mut Import, lines: usize) -> Result<Duration> {
+/// Imports the first `lines` lines, and returns how long that took.
+async fn timed_import(import: &mut Import, lines: usize) -> Result<Duration> {
     let began = Instant::now();
-    import.open(lines);
-    import.reached(lines, TIMEOUT * 2).await?;
+    import.allow(lines);
+    import.wait_for_line(lines, TIMEOUT * 2).await?;
     Ok(began.elapsed())
 }
 
-/// How much the clients do between two blows.
+/// The number of client operations between two disruptions.
 fn operations(import: &Import) -> u64 {
     ((import.lines() / LINES_PER_OPERATION) as u64).clamp(1, OPERATIONS_MAX)
 }

@@ -1,4 +1,4 @@
-//! What the demonstration tells at its end: a table for people, JSON for scripts.
+//! The demo's final report, as tables or JSON.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -10,71 +10,65 @@ use serde::Serialize;
 use super::check::{Checksum, Findings};
 use super::model::{Fault, Tally};
 
-/// All figures.
+/// The results of a run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Report {
-    /// Whether every promise was kept.
+    /// Whether all checks passed.
     pub(super) ok: bool,
-    /// What was imported.
     pub(super) import: ImportFigures,
-    /// What the clients did.
     pub(super) load: LoadFigures,
-    /// Each kill of a leader.
     pub(super) kills: Vec<KillFigures>,
-    /// How long there was no leader after a kill, over all kills.
+    /// The failover time over all kills.
     pub(super) without_leader: Option<WithoutLeader>,
-    /// What was changed under load, and how long it took.
+    /// The cluster operations, with their durations.
     pub(super) changes: Vec<ChangeFigures>,
-    /// What was read back through each node.
+    /// The verification results of each node.
     pub(super) nodes: Vec<NodeFigures>,
-    /// The checksum that all state machines have; `None` when they differ.
+    /// The checksum of all state machines, or `None` if they differ.
     pub(super) checksum: Option<Checksum>,
-    /// Why there is no such checksum.
+    /// Why `checksum` is `None`.
     pub(super) checksum_error: Option<String>,
-    /// Reads under load that returned what they must not have.
+    /// The number of consistency violations under load.
     pub(super) stale_reads: u64,
-    /// The first of those reads.
+    /// The first few of those violations.
     pub(super) load_faults: Vec<Fault>,
-    /// Keys without the effect of an acknowledged write: the most that any node has.
+    /// Keys that lack an acknowledged write; the maximum over all nodes.
     pub(super) lost: u64,
-    /// Keys that differ in another way: the most that any node has.
+    /// Keys that are wrong in another way; the maximum over all nodes.
     pub(super) differing: u64,
-    /// How long everything took.
+    /// The duration of the run.
     pub(super) seconds: f64,
-    /// Where data and logs are, if they were kept.
+    /// The directory with data and logs, if it was kept.
     pub(super) folder: Option<PathBuf>,
 }
 
-/// What was imported.
+/// The results of the import.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct ImportFigures {
-    /// Lines acknowledged.
+    /// Acknowledged lines.
     pub(super) lines: u64,
-    /// Lines of the input that were no records.
+    /// Malformed lines.
     pub(super) malformed: u64,
     /// Batches that were retried because their outcome was unknown.
     pub(super) batches_resent: u64,
-    /// Lines a second before the first kill, beside the load.
+    /// Throughput before the first kill, with the clients running.
     pub(super) lines_per_second: f64,
-    /// How long it had something to do; times without a leader included.
+    /// The time spent sending batches, including failovers.
     pub(super) seconds: f64,
-    /// Lines for each of these seconds.
+    /// Throughput over `seconds`.
     pub(super) lines_per_second_overall: f64,
 }
 
-/// What the clients did.
+/// The results of the clients.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct LoadFigures {
-    /// How many clients there were.
     pub(super) clients: usize,
-    /// How their operations ended.
     #[serde(flatten)]
     pub(super) tally: Tally,
-    /// How many keys they have written.
+    /// The number of distinct keys written.
     pub(super) keys: usize,
-    /// How long they ran.
     pub(super) seconds: f64,
-    /// Acknowledged writes and answered reads for each of these seconds.
+    /// Acknowledged writes and successful reads per second.
     pub(super) operations_per_second: f64,
 }
 
@@ -85,11 +79,11 @@ pub(super) struct KillFigures {
     pub(super) node: u64,
     /// Its term.
     pub(super) term: u64,
-    /// Who followed it.
+    /// The new leader.
     pub(super) next_leader: u64,
-    /// The term of that one.
+    /// The new leader's term.
     pub(super) next_term: u64,
-    /// From the kill until a node reported that it leads.
+    /// From the kill until a node reported itself as leader.
     pub(super) leader_ms: f64,
     /// From the kill until the first write that began after it was acknowledged.
     pub(super) write_ms: f64,
@@ -97,17 +91,15 @@ pub(super) struct KillFigures {
     pub(super) caught_up_ms: f64,
 }
 
-/// Times without a leader: from the kill until the first acknowledged write.
+/// Failover time: from a kill until the first acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct WithoutLeader {
-    /// Half of the kills took no longer.
     pub(super) median_ms: f64,
-    /// The longest.
     pub(super) worst_ms: f64,
 }
 
 impl WithoutLeader {
-    /// Of a list of kills; `None` for none.
+    /// Returns `None` if there were no kills.
     pub(super) fn of(kills: &[KillFigures]) -> Option<Self> {
         let mut times: Vec<f64> = kills.iter().map(|kill| kill.write_ms).collect();
         times.sort_by(f64::total_cmp);
@@ -122,33 +114,31 @@ impl WithoutLeader {
     }
 }
 
-/// A change of membership, or another operation on the whole cluster.
+/// A membership change or another cluster operation.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct ChangeFigures {
-    /// What was done.
+    /// The name of the operation.
     pub(super) what: String,
-    /// How long it took.
+    /// Its duration.
     pub(super) ms: f64,
-    /// How often it was necessary to ask: more than once when an election came between.
+    /// More than 1 if it was retried, for example after an election.
     pub(super) attempts: u32,
 }
 
-/// One node at the end.
+/// The final state of one node.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct NodeFigures {
-    /// The node.
     pub(super) node: u64,
-    /// What was wrong with what it contains.
+    /// The result of checking a full scan.
     pub(super) contents: Findings,
-    /// What was wrong with keys read one by one.
+    /// The result of checking point reads.
     pub(super) sample: Findings,
-    /// Of its log on disk.
+    /// The size of the log on disk.
     pub(super) log_bytes: u64,
-    /// Of its state machine on disk.
+    /// The size of the state machine on disk.
     pub(super) state_bytes: u64,
-    /// Of its snapshots on disk.
+    /// The size of the snapshots on disk.
     pub(super) snapshot_bytes: u64,
-    /// Its checksum.
     pub(super) checksum: Checksum,
 }
 
@@ -159,16 +149,16 @@ impl Report {
         let findings = || self.nodes.iter().flat_map(|node| [&node.contents, &node.sample]);
         self.lost = findings().map(|findings| findings.lost).max().unwrap_or(0);
         self.differing = findings().map(|findings| findings.differing).max().unwrap_or(0);
-        let all_right = findings().all(Findings::are_none);
+        let is_clean = findings().all(Findings::is_clean);
         let is_certain = self.stale_reads == 0 && self.load.tally.unknown == 0;
-        self.ok = all_right && is_certain && !self.nodes.is_empty() && self.checksum.is_some();
+        self.ok = is_clean && is_certain && !self.nodes.is_empty() && self.checksum.is_some();
     }
 
-    /// The report for people.
+    /// Renders the report as text.
     pub(super) fn text(&self) -> String {
         let mut text = String::new();
         let out = &mut text;
-        // Writing to a string does not fail.
+        // Writing to a string cannot fail.
         let _ = writeln!(out, "{}\n", self.figures());
         if !self.kills.is_empty() {
             let _ = writeln!(out, "{}\n", self.kill_table());
@@ -178,7 +168,7 @@ impl Report {
         let verdict = if self.ok {
             "Nothing is lost: every acknowledged write was read back through every node."
         } else {
-            "FAILED: a promise was broken; see above."
+            "FAILED: a consistency check did not pass; see above."
         };
         let _ = writeln!(out, "{verdict}");
         if let Some(folder) = &self.folder {
@@ -205,7 +195,7 @@ impl Report {
         row("differing", format!("{}", self.differing));
         row("stale reads", format!("{} of {}", self.stale_reads, tally.reads));
         if tally.refused + tally.reads_failed > 0 {
-            row("not done", format!("{} writes and {} reads", tally.refused, tally.reads_failed));
+            row("failed", format!("{} writes and {} reads", tally.refused, tally.reads_failed));
         }
         let rate = self.load.operations_per_second;
         row("load", format!("{} clients, {rate:.0} operations a second", self.load.clients));
@@ -233,7 +223,7 @@ impl Report {
 
     fn kill_table(&self) -> Table {
         let mut table =
-            table(&["kill of", "term", "next", "term", "leader known", "first write", "caught up"]);
+            table(&["killed", "term", "next", "term", "leader known", "first write", "caught up"]);
         for kill in &self.kills {
             table.add_row([
                 format!("node {}", kill.node),
@@ -311,7 +301,7 @@ mod tests {
         }
     }
 
-    fn good() -> Report {
+    fn passing_report() -> Report {
         let checksum = Checksum { node: 1, applied: 9, checksum: 0xfeed };
         let node = NodeFigures {
             node: 1,
@@ -333,8 +323,8 @@ mod tests {
     }
 
     #[test]
-    fn a_report_without_faults_is_good_and_names_the_figures() {
-        let report = good();
+    fn clean_report_passes_and_shows_figures() {
+        let report = passing_report();
         assert!(report.ok);
         let text = report.text();
         for expected in [
@@ -353,13 +343,13 @@ mod tests {
     }
 
     #[test]
-    fn each_broken_promise_makes_the_report_bad_and_is_named() {
+    fn each_fault_fails_the_report_and_is_listed() {
         let fault = Fault {
             kind: FaultKind::Outdated,
             key: "the key".into(),
             detail: "what was wrong with it".into(),
         };
-        let spoilers: [fn(&mut Report, Fault); 5] = [
+        let mutations: [fn(&mut Report, Fault); 5] = [
             |report, fault| {
                 report.nodes[1].contents.lost = 1;
                 report.nodes[1].contents.faults.push(fault);
@@ -381,9 +371,9 @@ mod tests {
                 report.load_faults.push(fault);
             },
         ];
-        for spoil in spoilers {
-            let mut report = good();
-            spoil(&mut report, fault.clone());
+        for mutate in mutations {
+            let mut report = passing_report();
+            mutate(&mut report, fault.clone());
             report.conclude();
             assert!(!report.ok);
             let text = report.text();
@@ -394,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_of_an_even_number_of_kills_is_between_the_middle_ones() {
+    fn median_of_even_count_is_the_midpoint() {
         let kills = [kill(1.0), kill(9.0), kill(3.0), kill(5.0)];
         assert_eq!(WithoutLeader::of(&kills), Some(WithoutLeader { median_ms: 4.0, worst_ms: 9.0 }));
         assert_eq!(WithoutLeader::of(&[]), None);

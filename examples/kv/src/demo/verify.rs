@@ -4,36 +4,36 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
-use super::check::{Checksum, Contents, Promises, one_checksum};
+use super::check::{Checksum, Contents, Expected, common_checksum};
 use super::cluster::{Cluster, Statuses, healthy_leader};
 use super::report::{NodeFigures, Report};
 use crate::client::{Client, ClientOptions};
 use crate::outcome::Result;
 
-/// How many keys are also read one by one through each node.
+/// The number of keys that are also checked with point reads on each node.
 const SAMPLE_KEYS: usize = 300;
 
-/// How many of those are read at once.
+/// Maximum concurrent point reads.
 const SAMPLE_CONCURRENCY: usize = 16;
 
-/// Compares what every node returns with what was promised, and the nodes with each other. Nobody may be writing.
+/// Compares each node with the expected state, and the nodes' checksums with each other. All writers must have stopped.
 pub(super) async fn verify(
     cluster: &mut Cluster,
-    promises: Promises<'_>,
+    expected: Expected<'_>,
     seed: u64,
     timeout: Duration,
     report: &mut Report,
 ) -> Result<()> {
     let checksums = wait_for_checksums(cluster, timeout).await?;
-    match one_checksum(&checksums) {
+    match common_checksum(&checksums) {
         Ok(checksum) => report.checksum = Some(checksum),
         Err(error) => report.checksum_error = Some(error),
     }
-    let keys = sample(promises, seed);
+    let keys = sample(expected, seed);
     let client = cluster.client(ClientOptions { timeout, ..ClientOptions::default() });
     let complete = |statuses: &Statuses| match checksums.iter().find(|sum| !statuses.contains_key(&sum.node))
     {
-        Some(silent) => Err(format!("node {} does not respond", silent.node)),
+        Some(missing) => Err(format!("node {} does not respond", missing.node)),
         None => Ok(statuses.clone()),
     };
     let statuses = cluster.wait_until("the status of every node", timeout, complete).await?;
@@ -45,8 +45,8 @@ pub(super) async fn verify(
         let status = &statuses[&node];
         report.nodes.push(NodeFigures {
             node,
-            contents: promises.check_contents(&contents),
-            sample: promises.check_sample(&sample),
+            contents: expected.check_contents(&contents),
+            sample: expected.check_sample(&sample),
             log_bytes: status.log_bytes,
             state_bytes: status.state_bytes,
             snapshot_bytes: status.snapshot_bytes,
@@ -56,18 +56,18 @@ pub(super) async fn verify(
     Ok(())
 }
 
-/// Waits until all nodes have applied the same last entry, and takes their checksums then.
+/// Waits until all nodes have the same applied index, and returns their checksums.
 async fn wait_for_checksums(cluster: &mut Cluster, timeout: Duration) -> Result<Vec<Checksum>> {
     let deadline = Instant::now() + timeout;
     let client = cluster.client(ClientOptions { timeout, ..ClientOptions::default() });
     loop {
-        wait_quiet(cluster, timeout).await?;
+        wait_all_applied(cluster, timeout).await?;
         let mut checksums = Vec::new();
         for node in cluster.running() {
             let taken = client.checksum(cluster.address(node)?).await?;
             checksums.push(Checksum { node, applied: taken.applied_index, checksum: taken.checksum });
         }
-        // An election in between adds an entry: then they are not from the same moment, which says nothing.
+        // An election between the calls appends an entry. Checksums at different indexes are not comparable, so retry.
         let is_same_entry = checksums.windows(2).all(|pair| pair[0].applied == pair[1].applied);
         if is_same_entry || Instant::now() >= deadline {
             return Ok(checksums);
@@ -76,7 +76,7 @@ async fn wait_for_checksums(cluster: &mut Cluster, timeout: Duration) -> Result<
 }
 
 /// Waits until every node has applied the last entry of the leader's log.
-async fn wait_quiet(cluster: &mut Cluster, timeout: Duration) -> Result<()> {
+async fn wait_all_applied(cluster: &mut Cluster, timeout: Duration) -> Result<()> {
     let running = cluster.running();
     cluster
         .wait_until("all nodes to apply the last entry", timeout, |statuses| {
@@ -91,7 +91,7 @@ async fn wait_quiet(cluster: &mut Cluster, timeout: Duration) -> Result<()> {
         .await
 }
 
-/// Everything that the node at `address` contains, linearizably.
+/// Scans all keys through the node at `address`, linearizably.
 async fn read_contents(client: &Client, address: &str) -> Result<Contents> {
     let mut pages = client.scan_pages_from(address, "", None, 0).await?;
     let mut contents = Contents::new();
@@ -101,10 +101,10 @@ async fn read_contents(client: &Client, address: &str) -> Result<Contents> {
     Ok(contents)
 }
 
-/// Some of the keys about which something was promised.
-fn sample(promises: Promises<'_>, seed: u64) -> Vec<String> {
+/// A random sample of the written keys.
+fn sample(expected: Expected<'_>, seed: u64) -> Vec<String> {
     let mut rng = Rng::with_seed(seed);
-    let keys: Vec<&str> = promises.keys().collect();
+    let keys: Vec<&str> = expected.keys().collect();
     (0..SAMPLE_KEYS.min(keys.len())).map(|_| keys[rng.usize(..keys.len())].to_owned()).collect()
 }
 

@@ -1,5 +1,5 @@
-//! How messages of the client protocol are taken from their bytes: a request of too many operations not at all, because to
-//! build it would already hold up everybody else.
+//! The codec of the client protocol. It rejects a request with too many operations before decoding it, because decoding
+//! alone would delay other clients.
 
 use std::any::{Any, TypeId};
 use std::marker::PhantomData;
@@ -14,8 +14,8 @@ use tonic_prost::{ProstDecoder, ProstEncoder};
 use super::ApplyRequest;
 use crate::legacy;
 
-/// The most operations of one request: its commands, with those in batches counted one by one. A node carries out so many
-/// in some ten milliseconds, and does nothing else meanwhile.
+/// Maximum operations in one request, counting each command of a batch. Applying that many blocks a node's state
+/// machine for tens of milliseconds.
 pub const OPERATIONS_MAX: usize = 10_000;
 
 /// The codec of the generated client and server.
@@ -61,7 +61,7 @@ impl<T: Message + 'static> Encoder for CompatibleEncoder<T> {
     }
 }
 
-/// Looks how many operations a request has before it takes it apart.
+/// Counts the operations of a request before decoding it.
 #[derive(Debug)]
 pub(crate) struct LimitedDecoder<U>(ProstDecoder<U>);
 
@@ -79,7 +79,7 @@ impl<U: Message + Default + 'static> Decoder for LimitedDecoder<U> {
     }
 }
 
-/// How many operations an encoded [`ApplyRequest`] has. It stops counting soon behind the limit.
+/// Counts the operations of an encoded [`ApplyRequest`], up to one more than the limit.
 fn operations(request: &[u8]) -> usize {
     const COMMANDS: u32 = 1;
     const BATCH: u32 = 4;
@@ -88,7 +88,7 @@ fn operations(request: &[u8]) -> usize {
     commands.flat_map(|command| 0..in_batches(command).count().max(1)).take(OPERATIONS_MAX + 1).count()
 }
 
-/// The messages in field `number` of a message. Ends where it cannot be read: the decoder says what is wrong there.
+/// The embedded messages in field `number`. Stops at malformed input, which the decoder then reports.
 fn parts(mut message: &[u8], number: u32) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         while !message.is_empty() {
@@ -116,7 +116,7 @@ mod tests {
     use crate::proto::Command;
 
     #[test]
-    fn operations_are_counted_as_they_will_be_carried_out() {
+    fn counts_each_command_of_a_batch() {
         let put = || kv::Command::Put { key: "k".into(), value: vec![1; 300] };
         let delete = || kv::Command::Delete { key: "k".into() };
         let count = |commands: Vec<kv::Command>| {
@@ -132,6 +132,6 @@ mod tests {
             count(vec![kv::Command::Batch((0..300_000).map(|_| delete()).collect())]),
             OPERATIONS_MAX + 1
         );
-        assert_eq!(operations(&[0xff; 30]), 0, "no message at all");
+        assert_eq!(operations(&[0xff; 30]), 0, "malformed input");
     }
 }

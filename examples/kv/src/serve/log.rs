@@ -1,4 +1,4 @@
-//! `Log`: the log of a node, whichever store it is in.
+//! `Log`: dispatches to either log store.
 
 use std::io;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::RedbLog;
 use openconsensus_wal::WalLog;
 
-/// The log of a node. One type for both, so that all that works with logs is compiled once.
+/// The log of a node. An enum instead of a type parameter, so that the driver is compiled only once.
 pub enum Log {
     Wal(WalLog<Kv, PostcardCodec>),
     Redb(RedbLog<Kv>),

@@ -1,4 +1,4 @@
-//! The stores of a node in its data folder: which log it has, and that log and state belong together.
+//! Opens the stores in a node's data directory: detects the log store, and checks that log and state belong together.
 
 use std::io;
 use std::ops::Range;
@@ -40,7 +40,7 @@ impl LogStore {
         }
     }
 
-    /// Where it is in the data folder.
+    /// The path of this store in `data_dir`.
     pub(crate) fn path(self, data_dir: &Path) -> PathBuf {
         match self {
             Self::Wal => data_dir.join("log"),
@@ -48,11 +48,11 @@ impl LogStore {
         }
     }
 
-    /// The log that the data folder has.
+    /// Detects the log store in `data_dir`.
     ///
     /// # Errors
     ///
-    /// It has two, is partly migrated, or cannot be read.
+    /// The directory has two logs, is partly migrated, or is unreadable.
     pub(crate) fn of(data_dir: &Path) -> Result<Option<Self>> {
         migrate::check_not_interrupted(data_dir)?;
         cli_common::new_directory::check_complete(data_dir)?;
@@ -65,7 +65,7 @@ impl LogStore {
         let has_wal = inspect::exists(&wal).map_err(|error| unreadable(&wal, error))?;
         match (has_wal, has_redb) {
             (true, true) => Err(Failure::refused(format!(
-                "there are two logs, {} and {}: a node has one; move away the one that is not of this node",
+                "there are two logs, {} and {}: a node has one; move the one that belongs to another node out of the directory",
                 wal.display(),
                 redb.display()
             ))),
@@ -79,7 +79,7 @@ impl LogStore {
 /// The stores of a `kv` node: its pairs in redb, and either kind of log.
 #[derive(Debug)]
 pub struct KvStore {
-    /// The log of a new node.
+    /// The log store of a new node.
     pub(crate) log: Option<LogStore>,
     /// How long a scan may hold a view of the state.
     pub(crate) scan_time_max: Duration,
@@ -140,40 +140,38 @@ impl Store for KvStore {
     }
 }
 
-/// Opens what the node has in its data folder, or makes it when there is nothing. Never makes an empty log beside a state
-/// that has come from another one.
+/// Opens the stores in `data_dir`, or creates them if there are none. Never creates an empty log for an existing state
+/// machine.
 ///
 /// # Errors
 ///
-/// It belongs to another node, is damaged, in use, or in another store than `asked`.
+/// The stores belong to another node, are corrupt or in use, or the log store is not the `requested` one.
 fn open<A: Application<Kv>>(
     data_dir: &Path,
     identity: &Identity,
     application: A,
-    asked: Option<LogStore>,
+    requested: Option<LogStore>,
     wal: &WalOptions,
     options: &Options,
 ) -> Result<(Log, RedbStateMachine<Kv, A>)> {
     let found = LogStore::of(data_dir)?;
-    let store = match (found, asked) {
-        (Some(found), Some(asked)) if found != asked => {
+    let store = match (found, requested) {
+        (Some(found), Some(requested)) if found != requested => {
             return Err(Failure::refused(format!(
-                "the log of this node is in {}: start it without --log-store, or with --log-store {}; to change over, \
+                "the log of this node is in {}: start it without --log-store, or with --log-store {}; to switch stores, \
                  replace the node, under a new id and with an empty directory",
                 found.path(data_dir).display(),
                 found.name()
             )));
         }
         (Some(found), Some(_) | None) => found,
-        (None, asked) => asked.unwrap_or(LogStore::Wal),
+        (None, requested) => requested.unwrap_or(LogStore::Wal),
     };
     let rejected = |error| Failure::refused(migrate::explain(data_dir, &error));
     match store {
         LogStore::Redb => {
-            if found.is_some() && asked.is_none() {
-                tracing::info!(
-                    "the log is in log.redb, and stays there: new nodes have it in a write-ahead log"
-                );
+            if found.is_some() && requested.is_none() {
+                tracing::info!("the log is in log.redb, and stays there: new nodes use a write-ahead log");
             }
             let (log, state_machine) = openconsensus_redb::StoresBuilder::new(data_dir, identity)
                 .options(options.clone())

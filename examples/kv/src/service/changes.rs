@@ -1,4 +1,4 @@
-//! The latest changes of keys, and how they are sent to watchers.
+//! The history of recent key changes, which serves watches.
 
 use std::iter;
 use std::ops::Range;
@@ -14,12 +14,13 @@ use openconsensus_service::server::outgoing::Answers;
 
 use crate::proto::{ChangedEntry, ChangedKey, Failure, WatchAnswer, WatchRequest};
 
-/// What the latest entries have changed. Each node records its own, from its start on.
+/// The key changes of the most recent entries. Each node records its own history, from the time it starts.
 #[derive(Debug, Default)]
 pub struct Changes(Arc<History<KeyChanges>>);
 
 impl Changes {
     /// Starts the history after `last`, which the state machine has already applied.
+    #[doc(alias = "reset")]
     pub fn begin_behind(&self, last: Index) {
         self.0.reset(last);
     }
@@ -40,7 +41,7 @@ impl Changes {
         self.0.start(raft, after).await?.map_err(explain)
     }
 
-    /// Sends the changes that `request` wants, as they happen.
+    /// Streams the changes after `after` to the keys in `request`.
     pub(super) fn watch(&self, request: WatchRequest, after: Index, raft: Raft<Kv>) -> Answers<WatchAnswer> {
         self.0.stream(raft, Watched(request), after)
     }
@@ -83,7 +84,7 @@ impl Format for Watched {
 fn explain(Gap { after, oldest, last }: Gap) -> Failure {
     if after < oldest {
         not_ready(format!(
-            "this node remembers the changes after entry {oldest}, and those after entry {after} are wanted: read the keys, and \
+            "this node retains only the changes after entry {oldest}, but the watch starts after entry {after}: read the keys, and \
              watch from there on"
         ))
     } else {
@@ -108,7 +109,7 @@ mod tests {
         changed
     }
 
-    fn seen(
+    fn page(
         changes: &Changes,
         after: Index,
         start: &str,
@@ -120,41 +121,41 @@ mod tests {
     }
 
     #[test]
-    fn changes_behind_an_entry_are_told_in_order_for_the_keys_that_are_wanted() {
+    fn returns_later_changes_of_watched_keys_in_order() {
         let changes = Changes::default();
         changes.begin_behind(10);
         let three = changed(&[(11, "a", Some("1")), (11, "b", Some("1")), (13, "a", None)]);
         changes.add(&(11..14), three);
         changes.add(&(14..15), changed(&[]));
-        assert_eq!(seen(&changes, 10, "", None), Ok((vec![(11, 2), (13, 1)], 14)));
-        assert_eq!(seen(&changes, 11, "a", Some("b")), Ok((vec![(13, 1)], 14)));
-        assert_eq!(seen(&changes, 10, "b", None), Ok((vec![(11, 1)], 14)));
-        assert_eq!(seen(&changes, 20, "", None), Ok((vec![], 20)), "this node has not come so far");
-        assert_eq!(seen(&changes, 9, "", None), Err(10));
+        assert_eq!(page(&changes, 10, "", None), Ok((vec![(11, 2), (13, 1)], 14)));
+        assert_eq!(page(&changes, 11, "a", Some("b")), Ok((vec![(13, 1)], 14)));
+        assert_eq!(page(&changes, 10, "b", None), Ok((vec![(11, 1)], 14)));
+        assert_eq!(page(&changes, 20, "", None), Ok((vec![], 20)), "this node lags behind the watcher");
+        assert_eq!(page(&changes, 9, "", None), Err(10));
     }
 
     #[test]
-    fn a_snapshot_ends_a_watch_even_if_no_entry_follows() {
+    fn snapshot_ends_watch_without_a_later_entry() {
         let changes = Changes::default();
         changes.add(&(1..3), changed(&[(2, "a", Some("1"))]));
         changes.0.observe_applied(2);
-        assert_eq!(seen(&changes, 0, "", None), Ok((vec![(2, 1)], 2)));
+        assert_eq!(page(&changes, 0, "", None), Ok((vec![(2, 1)], 2)));
         changes.0.observe_applied(9);
-        assert_eq!(seen(&changes, 2, "", None), Err(9));
+        assert_eq!(page(&changes, 2, "", None), Err(9));
     }
 
     #[test]
-    fn what_is_forgotten_is_said_and_not_left_out() {
+    fn evicted_changes_are_reported_as_a_gap() {
         let changes = Changes::default();
         let large = "x".repeat(HISTORY_BYTES / 2);
         for index in 1..=4 {
             changes.add(&(index..index + 1), changed(&[(index, "a", Some(&large))]));
         }
-        assert_eq!(seen(&changes, 2, "", None), Err(3));
-        assert_eq!(seen(&changes, 3, "", None), Ok((vec![(4, 1)], 4)));
-        // A snapshot has brought the state up to entry 9.
+        assert_eq!(page(&changes, 2, "", None), Err(3));
+        assert_eq!(page(&changes, 3, "", None), Ok((vec![(4, 1)], 4)));
+        // An installed snapshot has advanced the state to entry 9.
         changes.add(&(10..11), changed(&[(10, "a", Some("1"))]));
-        assert_eq!(seen(&changes, 4, "", None), Err(9));
-        assert_eq!(seen(&changes, 9, "", None), Ok((vec![(10, 1)], 10)));
+        assert_eq!(page(&changes, 4, "", None), Err(9));
+        assert_eq!(page(&changes, 9, "", None), Ok((vec![(10, 1)], 10)));
     }
 }

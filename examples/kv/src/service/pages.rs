@@ -1,4 +1,4 @@
-//! Scans in pages: one view of the state, read on other threads, a page ahead of the client at most.
+//! Paged scans. Each reads one view of the state on blocking threads, at most one page ahead of the client.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -11,21 +11,21 @@ use crate::proto::{ChecksumResponse, Failure, KeyValue, ScanPage, ScanRequest};
 use openconsensus_service::server::failures::{failed as ended, not_ready};
 use openconsensus_service::server::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
 
-/// A page has about so many bytes of keys and values,
+/// The approximate size of a page, in bytes of keys and values.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// and at most so many keys.
+/// Maximum keys in a page.
 const PAGE_KEYS_MAX: usize = 4096;
 
-/// The pages of a scan, as they are read.
+/// The response stream of a scan.
 pub(super) type Pages = Answers<ScanPage>;
 
-/// Reads the whole state for clients, some at a time.
+/// Runs scans and checksums, with limited concurrency.
 #[derive(Debug)]
 pub(super) struct Scans {
     reader: KvReader,
     turns: Turns,
-    /// How long one scan may last.
+    /// The time limit of a scan.
     time_max: Duration,
 }
 
@@ -34,39 +34,40 @@ impl Scans {
         Self { reader, turns, time_max }
     }
 
-    /// Scans the state as it is now.
+    /// Scans a view of the current state.
     pub(super) async fn scan(&self, request: ScanRequest) -> Result<Pages, Failure> {
         let turn = self.turns.acquire().await?;
         let view = self.reader.fresh_view().await.map_err(not_ready)?;
         let (outgoing, pages) = Outgoing::new(1);
         let time_max = self.time_max;
         tokio::spawn(async move {
-            let mut seen: Option<String> = None;
-            let sent = tokio::time::timeout(time_max, send_pages(view, &request, &mut seen, &outgoing)).await;
+            let mut last_sent: Option<String> = None;
+            let sent =
+                tokio::time::timeout(time_max, send_pages(view, &request, &mut last_sent, &outgoing)).await;
             drop(turn);
-            let (why, instead) = match sent {
+            let (cause, remedy) = match sent {
                 Ok(Ok(()) | Err(End::Stopped(Stopped::Gone))) => return,
                 Ok(Err(End::Failed(failure))) => return outgoing.end_with(Ok(failed(failure))),
                 Ok(Err(End::Stopped(Stopped::Unread))) => {
-                    (format!("nothing of it was read for {} s", UNREAD_MAX.as_secs()), "read faster")
+                    (format!("the client read nothing for {} s", UNREAD_MAX.as_secs()), "read faster")
                 }
                 Err(_) => (
                     format!("it has lasted {} s, as long as a scan may", time_max.as_secs_f32()),
                     "start the node with a higher --scan-seconds",
                 ),
             };
-            let place = seen.map_or_else(
+            let position = last_sent.map_or_else(
                 || "before its first key".to_owned(),
                 |key| format!("after key {}", escape(key.as_bytes())),
             );
             outgoing.end_with(Ok(failed(ended(format!(
-                "the scan was ended {place}: {why}; {instead}, or scan from there to see the rest as it is then"
+                "the scan was ended {position}: {cause}; {remedy}, or start a new scan from there"
             )))));
         });
         Ok(pages)
     }
 
-    /// The checksum of the state as it is now.
+    /// The checksum of the current state.
     pub(super) async fn checksum(&self) -> Result<ChecksumResponse, Failure> {
         let turn = self.turns.acquire().await?;
         let view = self.reader.fresh_view().await.map_err(not_ready)?;
@@ -81,13 +82,13 @@ impl Scans {
                 keys: view.len()?,
             })
         };
-        // On a thread of its own: it reads all that is stored.
+        // This reads the whole state, so it runs on a blocking thread.
         let read = tokio::task::spawn_blocking(read).await.map_err(not_ready)?;
         read.map_err(|error: std::io::Error| not_ready(error))
     }
 }
 
-/// Nothing but a failure.
+/// A page that carries only a failure.
 pub(super) fn failed(failure: Failure) -> ScanPage {
     ScanPage { failure: Some(failure), items: Vec::new() }
 }
@@ -98,16 +99,16 @@ enum End {
     Failed(Failure),
 }
 
-/// Keeps in `seen` up to which key the pages have come.
+/// Sends the pages, and keeps the last key sent in `last_sent`.
 async fn send_pages(
     mut view: KvView,
     request: &ScanRequest,
-    seen: &mut Option<String>,
+    last_sent: &mut Option<String>,
     outgoing: &Outgoing<ScanPage>,
 ) -> Result<(), End> {
     let mut left = if request.limit == 0 { u64::MAX } else { request.limit };
     while 0 < left {
-        let start = seen.clone().map_or(Bound::Included(request.start.clone()), Bound::Excluded);
+        let start = last_sent.clone().map_or(Bound::Included(request.start.clone()), Bound::Excluded);
         let end = request.end.clone().map_or(Bound::Unbounded, Bound::Excluded);
         let keys_max = usize::try_from(left).unwrap_or(usize::MAX).min(PAGE_KEYS_MAX);
         let read = move || {
@@ -127,7 +128,7 @@ async fn send_pages(
         left -= page.len() as u64;
         let items = page.into_iter().map(|(key, value)| KeyValue { key, value }).collect();
         outgoing.send(Ok(ScanPage { failure: None, items })).await.map_err(End::Stopped)?;
-        *seen = Some(last);
+        *last_sent = Some(last);
     }
     Ok(())
 }

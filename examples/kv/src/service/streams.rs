@@ -1,4 +1,4 @@
-//! Requests that come as a stream: carried out beside each other, answered in their order.
+//! Streamed writes: requests are applied concurrently, and responses are sent in request order.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,42 +16,42 @@ use openconsensus_service::server::Held;
 use openconsensus_service::server::Outcomes;
 use openconsensus_service::server::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
 
-/// So many requests of one stream may be under way. The next ones wait in the connection, whose windows then close: so
-/// a client that does not take its answers holds up nobody but itself.
+/// Maximum requests in flight on one stream. Flow control holds back the rest, so a client that does not read its
+/// responses blocks only itself.
 const REQUESTS_MAX: usize = 64;
 
-/// So many answers wait to be taken together: a connection writes at once what it finds.
-const ANSWERS_MAX: usize = 16;
+/// Maximum buffered responses. The connection sends all that are buffered in one write.
+const RESPONSES_MAX: usize = 16;
 
-/// Ends when the client ends its requests or this node has stopped, behind the answers to those under way; and when the
-/// client does not take its answers.
-pub(super) fn answer_all(
+/// Serves one stream. When the client closes it or the node stops, it ends after the responses to the requests in
+/// flight. It is aborted if the client stops reading.
+pub(super) fn serve(
     raft: Raft<Kv>,
     reserve: Arc<Reserve>,
     requests: impl Stream<Item = Result<ApplyRequest, Status>> + Send + 'static,
     held: Arc<Held>,
     outcomes: Outcomes,
 ) -> Answers<ApplyResponse> {
-    let (outgoing, answers) = Outgoing::new(ANSWERS_MAX);
+    let (outgoing, responses) = Outgoing::new(RESPONSES_MAX);
     tokio::spawn(async move {
         let stopped = raft.stopped();
-        let answer = move |request: Result<ApplyRequest, Status>| {
+        let handle = move |request: Result<ApplyRequest, Status>| {
             let (raft, reserve, outcomes, bytes) =
                 (raft.clone(), reserve.clone(), outcomes.clone(), held.take());
             async move {
                 let request = request?;
                 let budget = legacy::stream_value_bytes_max(&request);
-                let answer = legacy::limit(apply(&raft, &reserve, request).await, budget);
-                outcomes.count("apply", &answer);
+                let response = legacy::limit(apply(&raft, &reserve, request).await, budget);
+                outcomes.count("apply", &response);
                 drop(bytes);
-                Ok(answer)
+                Ok(response)
             }
         };
-        // They are begun in their order, whatever becomes of them.
+        // `buffered` starts the requests in order, regardless of their outcomes.
         let requests = requests.take_until(Box::pin(stopped));
-        let mut answered = pin!(requests.map(answer).buffered(REQUESTS_MAX));
-        while let Some(answer) = answered.next().await {
-            match outgoing.send(answer).await {
+        let mut completed = pin!(requests.map(handle).buffered(REQUESTS_MAX));
+        while let Some(response) = completed.next().await {
+            match outgoing.send(response).await {
                 Ok(()) => {}
                 Err(Stopped::Gone) => return,
                 Err(Stopped::Unread) => {
@@ -62,5 +62,5 @@ pub(super) fn answer_all(
             }
         }
     });
-    answers
+    responses
 }

@@ -11,7 +11,7 @@ use tonic::{Request, Status};
 
 use super::{Load, Serving, SharedModel};
 use crate::client::{Client, ClientOptions, Command, Response};
-use crate::demo::check::{Findings, Promises};
+use crate::demo::check::{Expected, Findings};
 use crate::demo::import::{Import, SharedImported};
 use crate::demo::model::{FaultKind, Tally};
 use crate::proto::failure::Kind;
@@ -283,14 +283,14 @@ async fn run(fault: Fault) -> RunResult {
         tally: figures.tally,
         unknown_retried: client.unknown_attempts() + batches_resent,
         faults: model.faults().iter().map(|fault| fault.kind).collect(),
-        contents: Promises { imported: &imported, model: &model }.check_contents(&contents),
+        contents: Expected { imported: &imported, model: &model }.check_contents(&contents),
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn correct_server_passes() {
     let result = run(Fault::Nothing).await;
-    assert!(result.faults.is_empty() && result.contents.are_none(), "{result:?}");
+    assert!(result.faults.is_empty() && result.contents.is_clean(), "{result:?}");
     assert_eq!((result.tally.unknown, result.tally.reads_failed, result.unknown_retried), (0, 0, 0));
     assert!(200 < result.tally.acknowledged && 200 < result.tally.reads, "{result:?}");
 }
@@ -298,10 +298,10 @@ async fn correct_server_passes() {
 #[tokio::test(start_paused = true)]
 async fn client_retries_unknown_outcomes_and_rejections() {
     let result = run(Fault::Unknown).await;
-    assert!(result.faults.is_empty() && result.contents.are_none(), "{result:?}");
+    assert!(result.faults.is_empty() && result.contents.is_clean(), "{result:?}");
     assert!(result.tally.unknown == 0 && 0 < result.unknown_retried, "{result:?}");
     let result = run(Fault::Rejects).await;
-    assert!(result.faults.is_empty() && result.contents.are_none(), "{result:?}");
+    assert!(result.faults.is_empty() && result.contents.is_clean(), "{result:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -328,5 +328,5 @@ async fn detects_duplicate_writes() {
 async fn detects_stale_reads() {
     let result = run(Fault::StaleRead).await;
     assert!(result.faults.contains(&FaultKind::Outdated), "{result:?}");
-    assert!(result.contents.are_none(), "{result:?}");
+    assert!(result.contents.is_clean(), "{result:?}");
 }

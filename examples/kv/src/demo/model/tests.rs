@@ -1,4 +1,4 @@
-//! What the model allows to be read, and what the checks find.
+//! Tests which reads the model allows, and which faults it detects.
 
 use super::*;
 
@@ -14,8 +14,8 @@ fn acknowledge(model: &mut Model, attempt: &Attempt) {
 }
 
 fn read(model: &mut Model, value: Option<&[u8]>) {
-    let reading = model.begin_read(KEY);
-    model.finish_read(&reading, value);
+    let pending = model.begin_read(KEY);
+    model.finish_read(&pending, value);
 }
 
 fn fault_kinds(model: &Model) -> Vec<FaultKind> {
@@ -23,23 +23,23 @@ fn fault_kinds(model: &Model) -> Vec<FaultKind> {
 }
 
 #[test]
-fn an_acknowledged_write_must_be_read_back() {
+fn acknowledged_write_must_be_visible() {
     let mut model = Model::default();
     let first = put(&mut model);
     acknowledge(&mut model, &first);
-    assert_eq!(model.judge(KEY, first.value.as_deref()), Ok(()));
-    assert_eq!(model.judge(KEY, None).unwrap_err().kind, FaultKind::Outdated);
+    assert_eq!(model.check_value(KEY, first.value.as_deref()), Ok(()));
+    assert_eq!(model.check_value(KEY, None).unwrap_err().kind, FaultKind::Outdated);
 
     let second = put(&mut model);
     acknowledge(&mut model, &second);
-    let fault = model.judge(KEY, first.value.as_deref()).unwrap_err();
-    assert_eq!(fault.to_string(), "~demo/00/000: is at version 1, but version 2 has happened (outdated)");
-    assert_eq!(model.judge(KEY, second.value.as_deref()), Ok(()));
+    let fault = model.check_value(KEY, first.value.as_deref()).unwrap_err();
+    assert_eq!(fault.to_string(), "~demo/00/000: is at version 1, but version 2 was applied (outdated)");
+    assert_eq!(model.check_value(KEY, second.value.as_deref()), Ok(()));
     assert_eq!(model.tally(), Tally { acknowledged: 2, ..Tally::default() });
 }
 
 #[test]
-fn an_unknown_put_may_have_happened_or_not_and_keeps_its_key_from_being_written() {
+fn unknown_put_allows_both_states_and_blocks_its_key() {
     let mut model = Model::default();
     let first = put(&mut model);
     acknowledge(&mut model, &first);
@@ -47,19 +47,19 @@ fn an_unknown_put_may_have_happened_or_not_and_keeps_its_key_from_being_written(
     assert!(!model.is_writable(KEY));
     model.unknown(&second);
     assert!(!model.is_writable(KEY));
-    assert_eq!(model.judge(KEY, first.value.as_deref()), Ok(()));
-    assert_eq!(model.judge(KEY, second.value.as_deref()), Ok(()));
-    assert_eq!(model.judge(KEY, None).unwrap_err().kind, FaultKind::Outdated);
+    assert_eq!(model.check_value(KEY, first.value.as_deref()), Ok(()));
+    assert_eq!(model.check_value(KEY, second.value.as_deref()), Ok(()));
+    assert_eq!(model.check_value(KEY, None).unwrap_err().kind, FaultKind::Outdated);
 
-    // Once seen it has happened: there is no way back, and nothing is left that could arrive.
+    // A read has observed the write, so the older value is stale and nothing is still in flight.
     read(&mut model, second.value.as_deref());
     assert!(model.is_writable(KEY));
-    assert_eq!(model.judge(KEY, first.value.as_deref()).unwrap_err().kind, FaultKind::Outdated);
+    assert_eq!(model.check_value(KEY, first.value.as_deref()).unwrap_err().kind, FaultKind::Outdated);
     assert!(model.faults().is_empty());
 }
 
 #[test]
-fn a_read_must_not_be_older_than_what_was_known_when_it_began() {
+fn read_is_checked_against_floor_at_its_start() {
     let mut model = Model::default();
     let first = put(&mut model);
     let early = model.begin_read(KEY);
@@ -78,7 +78,7 @@ fn a_read_must_not_be_older_than_what_was_known_when_it_began() {
 }
 
 #[test]
-fn what_one_reader_has_seen_a_later_reader_must_see_too() {
+fn reads_are_monotonic() {
     let mut model = Model::default();
     let write = put(&mut model);
     read(&mut model, write.value.as_deref());
@@ -87,24 +87,24 @@ fn what_one_reader_has_seen_a_later_reader_must_see_too() {
 }
 
 #[test]
-fn a_deleted_key_is_absent_until_it_is_written_again() {
+fn deleted_key_is_absent_until_rewritten() {
     let mut model = Model::default();
     let first = put(&mut model);
     acknowledge(&mut model, &first);
     let delete = model.begin_write(KEY, Change::Delete);
     assert_eq!(delete.value, None);
     model.acknowledged(&delete, first.value.as_deref());
-    assert_eq!(model.judge(KEY, None), Ok(()));
-    assert_eq!(model.judge(KEY, first.value.as_deref()).unwrap_err().kind, FaultKind::Outdated);
+    assert_eq!(model.check_value(KEY, None), Ok(()));
+    assert_eq!(model.check_value(KEY, first.value.as_deref()).unwrap_err().kind, FaultKind::Outdated);
 
     let third = put(&mut model);
     model.acknowledged(&third, None);
-    assert_eq!(model.judge(KEY, None).unwrap_err().kind, FaultKind::Outdated);
+    assert_eq!(model.check_value(KEY, None).unwrap_err().kind, FaultKind::Outdated);
     assert!(model.faults().is_empty());
 }
 
 #[test]
-fn of_several_unknown_replacements_at_most_one_happens() {
+fn at_most_one_unknown_cas_is_applied() {
     let mut model = Model::default();
     let first = model.begin_write(KEY, Change::Replace);
     assert_eq!(first.expected, None);
@@ -117,45 +117,45 @@ fn of_several_unknown_replacements_at_most_one_happens() {
     assert_eq!(third.expected, first.value);
     model.unknown(&third);
     for attempt in [&first, &second, &third] {
-        assert_eq!(model.judge(KEY, attempt.value.as_deref()), Ok(()));
+        assert_eq!(model.check_value(KEY, attempt.value.as_deref()), Ok(()));
     }
 
     read(&mut model, second.value.as_deref());
-    assert_eq!(model.judge(KEY, second.value.as_deref()), Ok(()));
-    assert_eq!(model.judge(KEY, third.value.as_deref()).unwrap_err().kind, FaultKind::Refused);
-    assert_eq!(model.judge(KEY, first.value.as_deref()).unwrap_err().kind, FaultKind::Outdated);
+    assert_eq!(model.check_value(KEY, second.value.as_deref()), Ok(()));
+    assert_eq!(model.check_value(KEY, third.value.as_deref()).unwrap_err().kind, FaultKind::Refused);
+    assert_eq!(model.check_value(KEY, first.value.as_deref()).unwrap_err().kind, FaultKind::Outdated);
 }
 
 #[test]
-fn a_replacement_that_lost_to_an_unknown_one_shows_what_became_of_that() {
+fn failed_cas_resolves_earlier_unknown_cas() {
     let mut model = Model::default();
     let first = model.begin_write(KEY, Change::Replace);
     model.unknown(&first);
     let second = model.begin_write(KEY, Change::Replace);
     model.not_replaced(&second, first.value.as_deref());
-    assert_eq!(model.judge(KEY, first.value.as_deref()), Ok(()));
-    assert_eq!(model.judge(KEY, None).unwrap_err().kind, FaultKind::Outdated);
+    assert_eq!(model.check_value(KEY, first.value.as_deref()), Ok(()));
+    assert_eq!(model.check_value(KEY, None).unwrap_err().kind, FaultKind::Outdated);
     assert_eq!(model.begin_write(KEY, Change::Replace).expected, first.value);
     assert!(model.faults().is_empty());
 }
 
 #[test]
-fn a_replacement_in_flight_whose_expectation_has_gone_is_known_not_to_happen() {
+fn cas_with_overwritten_expected_value_is_not_applied() {
     let mut model = Model::default();
     let first = model.begin_write(KEY, Change::Replace);
     model.unknown(&first);
     let second = model.begin_write(KEY, Change::Replace);
     read(&mut model, first.value.as_deref());
     model.unknown(&second);
-    assert_eq!(model.judge(KEY, second.value.as_deref()).unwrap_err().kind, FaultKind::Refused);
+    assert_eq!(model.check_value(KEY, second.value.as_deref()).unwrap_err().kind, FaultKind::Refused);
 }
 
 #[test]
-fn the_effect_of_a_refused_write_is_a_fault() {
+fn visible_rejected_write_is_a_fault() {
     let mut model = Model::default();
     let write = put(&mut model);
     model.refused(&write);
-    assert_eq!(model.judge(KEY, None), Ok(()));
+    assert_eq!(model.check_value(KEY, None), Ok(()));
     read(&mut model, write.value.as_deref());
     assert_eq!(fault_kinds(&model), [FaultKind::Refused]);
 
@@ -167,7 +167,7 @@ fn the_effect_of_a_refused_write_is_a_fault() {
 }
 
 #[test]
-fn a_write_that_finds_itself_has_happened_twice() {
+fn detects_write_applied_twice() {
     let mut model = Model::default();
     let write = put(&mut model);
     model.acknowledged(&write, write.value.as_deref());
@@ -175,7 +175,7 @@ fn a_write_that_finds_itself_has_happened_twice() {
 }
 
 #[test]
-fn a_write_that_finds_an_older_state_than_the_last_acknowledged_one_shows_a_loss() {
+fn stale_previous_value_reveals_lost_write() {
     let mut model = Model::default();
     let first = put(&mut model);
     acknowledge(&mut model, &first);
@@ -185,21 +185,21 @@ fn a_write_that_finds_an_older_state_than_the_last_acknowledged_one_shows_a_loss
 }
 
 #[test]
-fn a_value_that_nobody_wrote_is_a_fault() {
+fn unwritten_value_is_a_fault() {
     let mut model = Model::default();
     let write = put(&mut model);
     acknowledge(&mut model, &write);
-    let mut damaged = write.value.clone().unwrap();
-    *damaged.last_mut().unwrap() ^= 1;
-    for foreign in [damaged, b"something else".to_vec(), value_of(KEY, 2), value_of("other", 1)] {
-        assert_eq!(model.judge(KEY, Some(&foreign)).unwrap_err().kind, FaultKind::Foreign);
+    let mut corrupt = write.value.clone().unwrap();
+    *corrupt.last_mut().unwrap() ^= 1;
+    for foreign in [corrupt, b"something else".to_vec(), value_of(KEY, 2), value_of("other", 1)] {
+        assert_eq!(model.check_value(KEY, Some(&foreign)).unwrap_err().kind, FaultKind::Foreign);
     }
-    assert_eq!(model.judge("never written", None), Ok(()));
-    assert_eq!(model.judge("never written", Some(b"x")).unwrap_err().kind, FaultKind::Foreign);
+    assert_eq!(model.check_value("never written", None), Ok(()));
+    assert_eq!(model.check_value("never written", Some(b"x")).unwrap_err().kind, FaultKind::Foreign);
 }
 
 #[test]
-fn the_keys_that_were_written_last_are_known() {
+fn tracks_recently_written_keys() {
     let mut model = Model::default();
     for number in 0..RECENT_KEYS + 2 {
         let write = model.begin_write(&number.to_string(), Change::Put);

@@ -6,7 +6,7 @@ use openconsensus_store_common::reserve::Reserve;
 
 use crate::proto::Failure;
 
-/// Rejects what would let the data grow while the disk is nearly full, and everything when it is full.
+/// Accepts only deletes while the disk is nearly full, and nothing when it is full.
 pub(super) fn check(reserve: &Reserve, commands: &[Command]) -> Result<(), Failure> {
     check_room(reserve, || commands.iter().all(only_removes))
 }
@@ -28,14 +28,13 @@ mod tests {
 
     use super::*;
 
-    /// All nodes of a cluster whose disks were full had stopped, and started again they could neither be read nor could
-    /// anything be deleted.
+    /// Nodes must keep running on a nearly full disk, so that an operator can delete data.
     #[test]
-    fn a_disk_that_is_nearly_full_takes_deletes_and_a_full_one_nothing() {
+    fn nearly_full_disk_accepts_only_deletes_and_full_disk_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let free = Arc::new(AtomicU64::new(1 << 30));
-        let seen = free.clone();
-        let reserve = Reserve::open_with(dir.path(), 1 << 20, move |_| Ok(seen.load(Ordering::SeqCst)));
+        let reported = free.clone();
+        let reserve = Reserve::open_with(dir.path(), 1 << 20, move |_| Ok(reported.load(Ordering::SeqCst)));
         let reserve = reserve.unwrap();
         let key = || "k".to_string();
         let delete = Command::Delete { key: key() };
@@ -44,12 +43,12 @@ mod tests {
         let set = Command::CompareAndSet { key: key(), expected: None, value: Some(vec![1]) };
         let removing = [delete.clone(), clear.clone(), Command::Batch(vec![delete.clone(), clear])];
         let growing = [put.clone(), set, Command::Batch(vec![delete.clone(), put])];
-        // In bytes that are free: enough, nearly full, full, and nearly full again.
+        // Free bytes: plenty, full, nearly full, and enough again.
         for (bytes, removes, grows) in
             [(1 << 30, true, true), (100, false, false), (1 << 19, true, false), (1 << 21, true, true)]
         {
             free.store(bytes, Ordering::SeqCst);
-            // The first looks give the reserve back, and the last one sees what is left.
+            // The first checks restore the reserve, and the last one measures the space that remains.
             (0..20).try_for_each(|_| reserve.look()).unwrap();
             for command in &removing {
                 assert_eq!(
