@@ -11,16 +11,16 @@ use openconsensus::HealthFault;
 use openconsensus_service::Program as _;
 use serde_json::json;
 
-use crate::nodes::scrape::{Scrape, ask, metrics_address};
-use crate::nodes::{Cluster, Node, PATIENCE, kv, shared_library, until};
+use crate::nodes::scrape::{Scrape, http_request, metrics_address};
+use crate::nodes::{Cluster, Node, TIMEOUT, kv, shared_library, until};
 
-/// A rule of the file.
+/// An alert rule in `alerts.yml`.
 struct Rule {
     name: String,
     expr: String,
 }
 
-/// Reads the file, of which it knows no more than is there: a change of its form fails here.
+/// Parses `alerts.yml`. This is not a YAML parser: it panics if the layout of the file changes.
 fn rules() -> Vec<Rule> {
     let text = include_str!("../../alerts.yml");
     let (_, rules) = text.split_once("    rules:\n").expect("a group with rules");
@@ -34,15 +34,15 @@ fn rules() -> Vec<Rule> {
                 assert!(!found.is_empty(), "{name} is empty in {rule}");
                 found
             };
-            for wanted in ["for:", "severity:", "summary:", "description:"] {
-                field(wanted);
+            for required in ["for:", "severity:", "summary:", "description:"] {
+                field(required);
             }
             Rule { name: name.to_owned(), expr: field("expr:").to_owned() }
         })
         .collect()
 }
 
-/// The scrapes of some nodes, for one rule.
+/// Scrapes a set of nodes and evaluates one rule on the samples.
 pub(crate) struct Watch {
     rule: Rule,
     nodes: Vec<String>,
@@ -59,7 +59,7 @@ impl Watch {
     /// Waits until the rule is inactive on these nodes.
     #[track_caller]
     pub(crate) fn new(rule: &str, nodes: &[&Node]) -> Self {
-        let rule = rules().into_iter().find(|one| one.name == rule).expect("a rule of the file");
+        let rule = rules().into_iter().find(|one| one.name == rule).expect("the rule is in alerts.yml");
         let nodes = nodes.iter().map(|node| metrics_address(node)).collect();
         let mut watch = Self { rule, nodes, samples: Vec::new(), days_ahead: 0, names: None, checked: None };
         until("a rule to be inactive", || watch.expect(INACTIVE));
@@ -144,10 +144,10 @@ impl Watch {
 const INACTIVE: u8 = 0;
 const FIRING: u8 = 1;
 
-/// A test for each cause of a rule, and the list of all rules that have one.
+/// Defines one test per cause of a rule, and `TESTED_RULES`, which lists the rules covered.
 macro_rules! rules_fire {
     ($($test:ident: $rule:literal => $cause:expr;)*) => {
-        const TRIED: &[&str] = &[$($rule),*];
+        const TESTED_RULES: &[&str] = &[$($rule),*];
         $(
             #[test]
             #[ignore = "needs promtool, and for the disk alerts permission to mount"]
@@ -160,7 +160,7 @@ macro_rules! rules_fire {
 }
 
 rules_fire! {
-    the_loss_of_the_quorum_is_noticed: "KvNoLeader" => |rule| {
+    fires_on_quorum_loss: "KvNoLeader" => |rule| {
         let mut cluster = cluster(&["--election-timeout-ms", "500"]);
         let (_, [one, other]) = cluster.roles();
         let mut watch = Watch::new(rule, &[&cluster.nodes[one]]);
@@ -171,21 +171,21 @@ rules_fire! {
         }
         watch.until_it_fires();
     };
-    a_member_that_has_died_is_noticed: "KvMemberSilent" => |rule| {
+    fires_on_dead_member: "KvMemberSilent" => |rule| {
         let mut cluster = cluster(&[]);
         let (leader, [one, _]) = cluster.roles();
         let mut watch = Watch::new(rule, &[&cluster.nodes[leader]]);
         cluster.nodes[one].kill();
         watch.until_it_fires();
     };
-    a_member_that_came_back_without_its_data_is_noticed: "KvMemberReplaced" => |rule| {
+    fires_on_member_with_lost_data: "KvMemberReplaced" => |rule| {
         let mut cluster = cluster(&[]);
         let (leader, [one, _]) = cluster.roles();
         let mut watch = Watch::new(rule, &[&cluster.nodes[leader]]);
         cluster.lose_data(one);
         watch.until_it_fires();
     };
-    a_member_that_came_back_with_old_data_is_noticed: "KvMemberReplaced" => |rule| {
+    fires_on_member_with_stale_data: "KvMemberReplaced" => |rule| {
         let mut cluster = cluster(&[]);
         let (leader, [one, _]) = cluster.roles();
         let mut watch = Watch::new(rule, &[&cluster.nodes[leader]]);
@@ -195,9 +195,9 @@ rules_fire! {
         cluster.nodes[one].start(&[]);
         cluster.kv(&["put", "later", "than the backup"]).ok();
         let last = cluster.status_of(cluster.nodes[leader].id)["status"]["last_index"].clone();
-        until("the node to have it", || {
-            let has = cluster.status_of(cluster.nodes[one].id)["status"]["applied_index"].clone();
-            if has == last { Ok(()) } else { Err(format!("{has} of {last}")) }
+        until("the follower to apply the write", || {
+            let applied = cluster.status_of(cluster.nodes[one].id)["status"]["applied_index"].clone();
+            if applied == last { Ok(()) } else { Err(format!("{applied} of {last}")) }
         });
         cluster.nodes[one].terminate();
         std::fs::remove_dir_all(&cluster.nodes[one].dir).unwrap();
@@ -205,7 +205,7 @@ rules_fire! {
         cluster.nodes[one].start(&[]);
         watch.until_it_fires();
     };
-    a_replica_with_other_data_is_noticed: "KvReplicaDiverged" => |rule| {
+    fires_on_diverged_replica: "KvReplicaDiverged" => |rule| {
         let mut cluster = cluster(&["--compare-interval-seconds", "1"]);
         let (leader, [one, other]) = cluster.roles();
         cluster.nodes[one].terminate();
@@ -222,13 +222,13 @@ rules_fire! {
         watch.nodes = healthy;
         watch.expect(INACTIVE).unwrap();
     };
-    messages_for_another_node_are_noticed: "KvStrangerSpeaks" => |rule| {
+    fires_on_misaddressed_messages: "KvStrangerSpeaks" => |rule| {
         let mut cluster = cluster(&[]);
         let (_, [one, _]) = cluster.roles();
         cluster.lose_data(one);
         Watch::new(rule, &[&cluster.nodes[one]]).until_it_fires();
     };
-    a_caller_that_is_not_let_in_is_noticed: "KvStrangerSpeaks" => |rule| {
+    fires_on_rejected_sender: "KvStrangerSpeaks" => |rule| {
         let (ours, other) = (single(None, &[]), single(None, &["--cluster", "other"]));
         let mut watch = Watch::new(rule, &[&ours.nodes[0]]);
         other.kv(&["member", "add", &format!("4={}", ours.nodes[0].address)]);
@@ -236,26 +236,26 @@ rules_fire! {
         let status = ours.kv(&["status"]).ok();
         assert!(status.contains("node 1 rejects node 1: it belongs to cluster \"other\""), "{status}");
     };
-    a_disk_with_little_room_is_noticed: "KvDiskNearlyFull" => |rule| {
+    fires_on_nearly_full_disk: "KvDiskNearlyFull" => |rule| {
         let large = single(None, &[]);
         let mut watch = Watch::new(rule, &[&large.nodes[0]]);
         let small = small_disk();
         watch.nodes = vec![metrics_address(&small.nodes[0])];
         watch.until_it_fires();
     };
-    a_disk_that_is_full_is_noticed: "KvDiskReserveInUse" => |rule| {
+    fires_on_full_disk: "KvDiskReserveInUse" => |rule| {
         let small = small_disk();
         let mut watch = Watch::new(rule, &[&small.nodes[0]]);
         let value = "x".repeat(1 << 20);
         let mut key = 0;
-        // Not faster than the node looks at its disk.
+        // Write slowly enough that the node's periodic disk check notices before the disk is exhausted.
         until("the disk to be full", || {
             key += 1;
             small.kv_with_input(&["import", "-"], format!("{key}\t{value}\n").as_bytes());
             watch.expect(FIRING)
         });
     };
-    slow_writes_are_noticed: "KvWritesSlow" => |rule| {
+    fires_on_slow_writes: "KvWritesSlow" => |rule| {
         let cluster = cluster(&["--election-timeout-ms", "20000"]);
         let (leader, others) = cluster.roles();
         let mut watch = Watch::new(rule, &[&cluster.nodes[leader]]);
@@ -268,14 +268,14 @@ rules_fire! {
         });
         watch.until_it_fires();
     };
-    writes_with_an_unknown_outcome_are_noticed: "KvOutcomesUnknown" => |rule| {
-        // On a busy machine all clients must have written before the leader gives up.
+    fires_on_unknown_write_outcomes: "KvOutcomesUnknown" => |rule| {
+        // The long timeout lets all writes arrive before the leader steps down, even on a busy machine.
         let cluster = cluster(&["--election-timeout-ms", "10000"]);
         let (leader, others) = cluster.roles();
         let mut watch = Watch::new(rule, &[&cluster.nodes[leader]]);
         others.iter().for_each(|other| cluster.nodes[*other].pause());
         // The node counts only responses, so the client must not abandon its attempts.
-        let options = ClientOptions { timeout: PATIENCE, attempt_timeout: PATIENCE, ..Default::default() };
+        let options = ClientOptions { timeout: TIMEOUT, attempt_timeout: TIMEOUT, ..Default::default() };
         let client = Client::new(vec![cluster.nodes[leader].address.clone()], options);
         let runtime = tokio::runtime::Runtime::new().unwrap();
         for n in 0..12 {
@@ -284,30 +284,30 @@ rules_fire! {
         }
         watch.until_it_fires();
     };
-    a_clock_that_leaps_is_noticed: "KvClockLeaps" => |rule| {
-        let folder = tempfile::tempdir().unwrap();
-        let leap = folder.path().join("leap");
+    fires_on_clock_jump: "KvClockLeaps" => |rule| {
+        let directory = tempfile::tempdir().unwrap();
+        let leap = directory.path().join("leap");
         let cluster = single(
-            Some(&format!("export {}; exec \"$0\" \"$@\"", clock(folder.path(), &leap))),
+            Some(&format!("export {}; exec \"$0\" \"$@\"", clock_jump_env(directory.path(), &leap))),
             &["--lease-drift-ppm", "1000"],
         );
         let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
         std::fs::write(&leap, "").unwrap();
         watch.until_it_fires();
     };
-    elections_that_stay_paused_are_noticed: "KvElectionsPaused" => |rule| {
+    fires_on_paused_elections: "KvElectionsPaused" => |rule| {
         let cluster = single(None, &[]);
         let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
         cluster.kv(&["elections", "pause"]).ok();
         watch.until_it_fires();
     };
-    an_expiring_certificate_is_noticed: "KvCertificateExpiring" => |rule| fires_before_expiry(rule, 365);
-    an_expiring_ca_is_noticed: "KvCaExpiring" => |rule| fires_before_expiry(rule, 365 + 3650);
-    invalid_tls_files_are_noticed: "KvTlsReloadFailed" => |rule| {
+    fires_on_expiring_certificate: "KvCertificateExpiring" => |rule| fires_before_expiry(rule, 365);
+    fires_on_expiring_ca: "KvCaExpiring" => |rule| fires_before_expiry(rule, 365 + 3650);
+    fires_on_invalid_tls_files: "KvTlsReloadFailed" => |rule| {
         let cluster = with_tls();
         let address = metrics_address(&cluster.nodes[0]);
         let until_health = |code: &str, text: &str| until("a health status", || {
-            let (status, _, body) = ask(&address, "GET /health HTTP/1.1\r\nhost: x\r\n\r\n");
+            let (status, _, body) = http_request(&address, "GET /health HTTP/1.1\r\nhost: x\r\n\r\n");
             if status.contains(code) && body.contains(text) { Ok(()) } else { Err(body) }
         });
         let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
@@ -330,7 +330,7 @@ fn fires_before_expiry(rule: &str, valid_days: u64) {
 }
 
 fn with_tls() -> Cluster {
-    let mut cluster = idle();
+    let mut cluster = unstarted();
     let dir = cluster.folder.path().to_str().unwrap();
     kv(&["certs", dir, "1"]).ok();
     let files = [("cert", "node-1"), ("key", "node-1-key"), ("ca", "ca")];
@@ -341,11 +341,11 @@ fn with_tls() -> Cluster {
 }
 
 #[test]
-fn every_rule_has_been_seen_to_fire() {
+fn every_rule_has_a_test() {
     let names: Vec<String> = rules().into_iter().map(|rule| rule.name).collect();
-    let tried: BTreeSet<&str> = TRIED.iter().copied().chain(crate::faults::RULES).collect();
+    let tested: BTreeSet<&str> = TESTED_RULES.iter().copied().chain(crate::faults::RULES).collect();
     let listed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
-    assert_eq!(listed, tried, "each rule of alerts.yml needs a test that fires it");
+    assert_eq!(listed, tested, "each rule of alerts.yml needs a test that fires it");
     for name in names {
         assert!(
             include_str!("../../alerts.test.yml").contains(&name),
@@ -356,7 +356,7 @@ fn every_rule_has_been_seen_to_fire() {
 
 #[test]
 #[ignore = "needs promtool"]
-fn no_rule_fires_while_all_is_well() {
+fn no_rule_fires_on_healthy_cluster() {
     let cluster = cluster(&["--lease-drift-ppm", "1000"]);
     let (leader, [one, _]) = cluster.roles();
     for rule in rules() {
@@ -368,31 +368,31 @@ fn no_rule_fires_while_all_is_well() {
 
 const METRICS: [&str; 2] = ["--metrics", "127.0.0.1:0"];
 
-fn cluster(more: &[&str]) -> Cluster {
-    Cluster::start(3, &[&METRICS, more].concat())
+fn cluster(extra: &[&str]) -> Cluster {
+    Cluster::start(3, &[&METRICS, extra].concat())
 }
 
-/// A cluster of one node, started by a script if there is one.
-fn single(script: Option<&str>, more: &[&str]) -> Cluster {
-    start_single(idle(), script, more)
+/// Starts a single-node cluster, through the shell script `script` if given.
+fn single(script: Option<&str>, extra: &[&str]) -> Cluster {
+    start_single(unstarted(), script, extra)
 }
 
-/// A cluster of one node with a disk of 128 MiB.
+/// Starts a single-node cluster on a 128 MiB disk.
 fn small_disk() -> Cluster {
-    let mut cluster = idle();
+    let mut cluster = unstarted();
     cluster.nodes[0].mount_small_disk(128);
     start_single(cluster, None, &["--disk-reserve-bytes", "33554432"])
 }
 
-/// One node that does not run yet.
-fn idle() -> Cluster {
-    let folder = tempfile::tempdir().unwrap();
-    Cluster { nodes: vec![Node::new(folder.path(), 1)], folder }
+/// Returns a single-node cluster that has not been started.
+fn unstarted() -> Cluster {
+    let directory = tempfile::tempdir().unwrap();
+    Cluster { nodes: vec![Node::new(directory.path(), 1)], folder: directory }
 }
 
-fn start_single(mut cluster: Cluster, script: Option<&str>, more: &[&str]) -> Cluster {
+fn start_single(mut cluster: Cluster, script: Option<&str>, extra: &[&str]) -> Cluster {
     let list = cluster.list();
-    let args = [&METRICS[..], &["--init", &list], more].concat();
+    let args = [&METRICS[..], &["--init", &list], extra].concat();
     match script {
         Some(script) => cluster.nodes[0].start_in_shell(script, &args),
         None => cluster.nodes[0].start(&args),
@@ -401,8 +401,8 @@ fn start_single(mut cluster: Cluster, script: Option<&str>, more: &[&str]) -> Cl
     cluster
 }
 
-/// What to add to the environment of a process so that its time of day leaps by an hour once there is a file `leap`.
-fn clock(folder: &Path, leap: &Path) -> String {
+/// Returns environment variables that make a process's wall clock jump forward by an hour once the file `leap` exists.
+fn clock_jump_env(directory: &Path, leap: &Path) -> String {
     let text = r#"
         #define _GNU_SOURCE
         #include <stdlib.h>
@@ -415,7 +415,7 @@ fn clock(folder: &Path, leap: &Path) -> String {
             return result;
         }
     "#;
-    format!("LEAP={} LD_PRELOAD={}", leap.display(), shared_library(folder, text).display())
+    format!("LEAP={} LD_PRELOAD={}", leap.display(), shared_library(directory, text).display())
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -423,15 +423,15 @@ fn copy(from: &Path, to: &Path) {
 }
 
 impl Cluster {
-    /// The places of the leader of three, and of the others.
+    /// Returns the indexes in `nodes` of the leader and of its two followers.
     fn roles(&self) -> (usize, [usize; 2]) {
         let leader = self.leader();
         (leader, [(leader + 1) % 3, (leader + 2) % 3])
     }
 
-    /// Kills a node, and starts it without its data.
-    fn lose_data(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
+    /// Kills a node and restarts it with an empty data directory.
+    fn lose_data(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
         node.kill();
         std::fs::remove_dir_all(&node.dir).unwrap();
         node.start(&[&METRICS[..], &["--join"]].concat());
@@ -439,7 +439,7 @@ impl Cluster {
 }
 
 #[test]
-fn the_file_has_the_rules_of_the_service_crate() {
+fn rule_file_matches_generated_rules() {
     let file = include_str!("../../alerts.yml");
     assert_eq!(file, openconsensus_service::alerts::rules(&kv::KvProgram::PROFILE));
     assert_eq!(kv(&["alerts"]).ok(), file);

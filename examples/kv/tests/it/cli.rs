@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use crate::nodes::{Cluster, Node, free_address, kv, kv_into_nowhere, responded, until};
+use crate::nodes::{Cluster, Node, free_address, kv, kv_with_closed_stdout, responded, until};
 
 #[test]
-fn pairs_are_written_and_read_through_any_node() {
+fn any_node_serves_writes_and_reads() {
     let cluster = Cluster::start(3, &[]);
     for (number, node) in cluster.nodes.iter().enumerate() {
         let (key, value) = (format!("k{number}"), format!("v{number}"));
@@ -22,7 +22,7 @@ fn pairs_are_written_and_read_through_any_node() {
 }
 
 #[test]
-fn values_of_any_bytes_are_kept_and_shown() {
+fn binary_values_round_trip() {
     let cluster = Cluster::start(1, &[]);
     cluster.kv(&["put", "bytes", "00ff0a", "--hex"]).ok();
     assert_eq!(cluster.kv(&["get", "bytes"]).ok(), "\\x00\\xff\\n\n");
@@ -36,7 +36,7 @@ fn values_of_any_bytes_are_kept_and_shown() {
 }
 
 #[test]
-fn a_key_that_scan_prints_can_be_read_and_deleted() {
+fn escaped_key_from_scan_can_be_read_and_deleted() {
     let cluster = Cluster::start(1, &[]);
     cluster.kv_with_input(&["import", "-"], b"city\\x00\tv\n").ok();
     let line = cluster.kv(&["scan", "--prefix", "city"]).ok();
@@ -49,7 +49,7 @@ fn a_key_that_scan_prints_can_be_read_and_deleted() {
 }
 
 #[test]
-fn a_value_is_replaced_only_if_it_is_as_expected() {
+fn cas_writes_only_if_value_matches() {
     let cluster = Cluster::start(1, &[]);
     cluster.kv(&["cas", "k", "--absent", "--set", "1"]).ok();
     cluster.kv(&["cas", "k", "--absent", "--set", "2"]).fails(1, "it is 1");
@@ -67,7 +67,7 @@ fn a_value_is_replaced_only_if_it_is_as_expected() {
 }
 
 #[test]
-fn a_scan_shows_a_range_in_order() {
+fn scan_returns_range_in_order() {
     let cluster = Cluster::start(1, &[]);
     let lines: String = (0..5000).map(|number| format!("key{number:05}\tvalue {number}\n")).collect();
     cluster.kv_with_input(&["import"], lines.as_bytes()).ok();
@@ -85,7 +85,7 @@ fn a_scan_shows_a_range_in_order() {
 }
 
 #[test]
-fn what_is_exported_is_imported_again() {
+fn export_and_import_round_trip() {
     let cluster = Cluster::start(3, &[]);
     let lines = "a\tplain\nb\t\\x00\\xff\nc\\tkey\tline\\nbreak\nempty\t\n";
     cluster.kv_with_input(&["import", "-"], lines.as_bytes()).ok();
@@ -106,17 +106,17 @@ fn what_is_exported_is_imported_again() {
 }
 
 #[test]
-fn malformed_lines_are_named_and_stop_the_import_or_not() {
+fn import_reports_malformed_lines_and_obeys_on_error() {
     let cluster = Cluster::start(1, &[]);
     let lines = b"a\t1\nno tab here\nb\t2\nc\t\\q\nd\t4\n";
     let stopped = cluster.kv_with_input(&["import"], lines);
     assert!(stopped.out.contains("imported 1 lines"), "{stopped:?}");
     stopped.fails(1, "line 2: malformed: there is no tab");
     cluster.kv(&["get", "b"]).fails(1, "absent");
-    let went_on = cluster.kv_with_input(&["import", "--on-error", "continue"], lines);
-    assert!(went_on.out.contains("imported 3 lines"), "{went_on:?}");
-    assert!(went_on.err.contains("line 2: malformed"), "{went_on:?}");
-    went_on.fails(1, "line 4: malformed");
+    let continued = cluster.kv_with_input(&["import", "--on-error", "continue"], lines);
+    assert!(continued.out.contains("imported 3 lines"), "{continued:?}");
+    assert!(continued.err.contains("line 2: malformed"), "{continued:?}");
+    continued.fails(1, "line 4: malformed");
     assert_eq!(cluster.kv(&["get", "d"]).ok(), "4\n");
     let json = b"{\"key\":\"j\",\"value\":\"1\"}\n{\"key\":1}\n";
     cluster
@@ -127,7 +127,7 @@ fn malformed_lines_are_named_and_stop_the_import_or_not() {
 }
 
 #[test]
-fn the_status_shows_every_member_and_marks_those_that_are_down() {
+fn status_lists_members_and_marks_unreachable_ones() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let down = (leader + 1) % 3;
@@ -149,11 +149,11 @@ fn members_are_added_promoted_and_removed() {
     let mut cluster = Cluster::start(3, &[]);
     let mut fourth = Node::new(cluster.folder.path(), 4);
     fourth.start(&["--join"]);
-    let named = format!("4={}", fourth.address);
+    let member = format!("4={}", fourth.address);
     cluster.kv(&["member", "promote", "4"]).fails(5, "node 4 is not a member");
-    cluster.kv(&["member", "add", &named, "--wait", "30"]).ok();
-    // Adding it once more, to be sure, does no harm; at another address it is refused.
-    cluster.kv(&["member", "add", &named]).ok();
+    cluster.kv(&["member", "add", &member, "--wait", "30"]).ok();
+    // Adding a member again is idempotent, unless the address differs.
+    cluster.kv(&["member", "add", &member]).ok();
     cluster.kv(&["member", "add", "4=127.0.0.1:9"]).fails(5, "node 4 is a member already");
     assert!(cluster.kv(&["member", "list"]).ok().contains(&format!("4\t{}\tlearner", fourth.address)));
     cluster.kv(&["member", "promote", "4"]).ok();
@@ -161,7 +161,7 @@ fn members_are_added_promoted_and_removed() {
     cluster.kv(&["put", "k", "v"]).ok();
     assert_eq!(fourth.kv(&["get", "k"]).ok(), "v\n");
     cluster.nodes.push(fourth);
-    // Also the leader may be removed: another one takes over.
+    // The leader can be removed too: another voter takes over.
     let leader = cluster.leader();
     let id = cluster.nodes[leader].id;
     cluster.kv(&["member", "remove", &id.to_string()]).ok();
@@ -175,10 +175,10 @@ fn members_are_added_promoted_and_removed() {
 }
 
 #[test]
-fn the_first_members_may_be_started_in_any_order() {
-    let folder = tempfile::tempdir().unwrap();
-    let nodes = (1..=3).map(|id| Node::new(folder.path(), id)).collect();
-    let mut cluster = Cluster { nodes, folder };
+fn initial_members_start_in_any_order() {
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = (1..=3).map(|id| Node::new(directory.path(), id)).collect();
+    let mut cluster = Cluster { nodes, folder: directory };
     let list = cluster.list();
     for node in cluster.nodes.iter_mut().rev() {
         node.start(&["--init", &list]);
@@ -188,13 +188,13 @@ fn the_first_members_may_be_started_in_any_order() {
     assert_eq!(members.matches("voter").count(), 3, "{members}");
 }
 
-/// A script that waited for the member went on as if it had the data.
+/// A script that waits for a new member must not continue as if the member had caught up.
 #[test]
-fn to_wait_in_vain_for_a_new_member_is_no_success() {
+fn member_add_fails_if_wait_times_out() {
     let cluster = Cluster::start(1, &["--promotion-lag", "0", "--command-bytes", "8000000"]);
     let value = "x".repeat(7 << 20);
     cluster.kv_with_input(&["import", "-"], format!("k\t{value}\n").as_bytes()).ok();
-    // It has no room for this value.
+    // The value does not fit on the new node's disk, so the node never catches up.
     let mut new = Node::new(cluster.folder.path(), 4);
     new.start_with_small_disk(6 << 20, &["--join"]);
     let member = format!("4={}", new.address);
@@ -203,9 +203,9 @@ fn to_wait_in_vain_for_a_new_member_is_no_success() {
     assert_eq!(added.code, Some(1), "{added:?}");
 }
 
-/// The client asked again and again until its time was over, and then said that the outcome was unknown.
+/// The client must report a definite failure, not retry until its timeout and report an unknown outcome.
 #[test]
-fn a_node_that_does_not_run_is_not_added_and_nothing_has_happened() {
+fn adding_unreachable_node_fails_without_effect() {
     let cluster = Cluster::start(1, &["--election-timeout-ms", "200"]);
     let absent = format!("4={}", free_address());
     let added = cluster.kv(&["member", "add", &absent]);
@@ -214,26 +214,26 @@ fn a_node_that_does_not_run_is_not_added_and_nothing_has_happened() {
     assert!(!cluster.kv(&["member", "list"]).ok().contains("learner"));
 }
 
-/// It said that the outcome was unknown, which sends an operator to look for what has not happened.
+/// The failure is definite. An unknown outcome would make the operator check for a change that never happened.
 #[test]
-fn a_node_that_is_down_is_not_promoted_and_nothing_has_happened() {
+fn promoting_unreachable_node_fails_without_effect() {
     let cluster = Cluster::start(1, &["--election-timeout-ms", "200"]);
     let mut new = Node::new(cluster.folder.path(), 4);
     new.start(&["--join", "--election-timeout-ms", "200"]);
     cluster.kv(&["member", "add", &format!("4={}", new.address), "--wait", "30"]).ok();
     new.kill();
-    until("the leader to miss it", || {
+    until("the leader to lose contact", || {
         let peer = cluster.status_of(1)["status"]["peers"][0].clone();
-        // As long as a leader waits for a node that it has heard.
+        // The leader treats a peer as reachable for this long after its last response.
         if 800 < peer["contact_ms"].as_u64().unwrap_or_default() { Ok(()) } else { Err(peer.to_string()) }
     });
     responded(|| cluster.kv(&["member", "promote", "4", "--timeout", "1"])).fails(3, "4");
     assert!(cluster.kv(&["member", "list"]).ok().contains("learner"));
 }
 
-/// They panicked in `kv status | head -1`.
+/// Commands must not panic in a pipeline such as `kv status | head -1`.
 #[test]
-fn a_reader_that_has_seen_enough_is_no_error() {
+fn closed_stdout_is_not_an_error() {
     let cluster = Cluster::start(1, &[]);
     let endpoints = cluster.endpoints();
     for args in [
@@ -245,13 +245,13 @@ fn a_reader_that_has_seen_enough_is_no_error() {
         &["member", "list"],
         &["completions", "bash"],
     ] {
-        let ended = kv_into_nowhere(args, &endpoints);
-        assert_eq!((ended.code, ended.err.as_str()), (Some(0), ""), "{args:?}");
+        let result = kv_with_closed_stdout(args, &endpoints);
+        assert_eq!((result.code, result.err.as_str()), (Some(0), ""), "{args:?}");
     }
 }
 
 #[test]
-fn a_node_logs_who_leads_unless_told_otherwise() {
+fn node_logs_leader_changes() {
     let cluster = Cluster::start(1, &[]);
     until("the election in the log", || {
         let log = cluster.nodes[0].log();
@@ -259,10 +259,10 @@ fn a_node_logs_who_leads_unless_told_otherwise() {
     });
 }
 
-/// Everybody on the machine could read the data of all clients.
+/// Other users of the machine must not be able to read the stored data.
 #[cfg(unix)]
 #[test]
-fn the_files_of_a_node_are_for_its_own_user() {
+fn data_files_are_private_to_owner() {
     use std::os::unix::fs::PermissionsExt as _;
     let cluster = Cluster::start(1, &[]);
     cluster.kv(&["snapshot"]).ok();
@@ -286,14 +286,14 @@ fn leadership_is_transferred() {
     let target = cluster.nodes[(cluster.leader() + 1) % 3].id;
     assert_eq!(cluster.transfer(&[&target.to_string()]).ok(), format!("node {target} leads\n"));
     assert_eq!(cluster.nodes[cluster.leader()].id, target);
-    // Without a target it is anybody else.
+    // Without a target, any other voter may become leader.
     until("another leader", || {
         let before = cluster.nodes[cluster.leader()].id;
-        let ended = cluster.kv(&["transfer", "--json"]);
-        if ended.code != Some(0) {
-            return Err(format!("{ended:?}"));
+        let result = cluster.kv(&["transfer", "--json"]);
+        if result.code != Some(0) {
+            return Err(format!("{result:?}"));
         }
-        assert_ne!(ended.json()["leader"], before);
+        assert_ne!(result.json()["leader"], before);
         Ok(())
     });
 }
@@ -305,40 +305,41 @@ fn a_failed_snapshot_names_its_directory_and_logs_a_named_event() {
     let snapshots = node.dir.join("snapshots");
     fs::remove_dir_all(&snapshots).unwrap();
     fs::write(&snapshots, "not a directory").unwrap();
-    let ended = node.kv(&["snapshot"]);
-    assert!(!ended.err.contains("std::io"), "{ended:?}");
-    ended.fails(1, &format!("cannot create a snapshot file in {}: ", snapshots.display()));
+    let result = node.kv(&["snapshot"]);
+    assert!(!result.err.contains("std::io"), "{result:?}");
+    result.fails(1, &format!("cannot create a snapshot file in {}: ", snapshots.display()));
     until("the event", || {
         let log = node.log();
-        assert!(!log.contains("event=event"), "an event without a name has none in the log: {log}");
+        assert!(!log.contains("event=event"), "unnamed events must have no event field: {log}");
         if log.contains(" event=raft.unhealthy\n") { Ok(()) } else { Err(log) }
     });
 }
 
 #[test]
-fn a_node_that_was_away_catches_up_by_a_snapshot() {
+fn lagging_node_catches_up_from_snapshot() {
     let mut cluster = Cluster::start(3, &["--log-keep-entries", "10", "--log-hold-entries", "10"]);
-    let away = (cluster.leader() + 1) % 3;
-    cluster.nodes[away].kill();
+    let lagging = (cluster.leader() + 1) % 3;
+    cluster.nodes[lagging].kill();
     let lines: String = (0..3000).map(|number| format!("key{number}\t{number}\n")).collect();
     cluster.kv_with_input(&["import", "--batch", "10"], lines.as_bytes()).ok();
-    // On both, so that it does not matter which of them leads.
-    for node in cluster.nodes.iter().enumerate().filter(|(place, _)| *place != away).map(|(_, node)| node) {
+    // Snapshot both running nodes, because either may be the leader.
+    for node in cluster.nodes.iter().enumerate().filter(|(index, _)| *index != lagging).map(|(_, node)| node)
+    {
         until("the log to be purged", || {
-            let taken = node.kv(&["snapshot", "--json"]).json();
+            let snapshot = node.kv(&["snapshot", "--json"]).json();
             let status = cluster.status_of(node.id);
             let purged = status["status"]["purged_index"].as_u64().unwrap();
-            if 200 < purged { Ok(()) } else { Err(format!("{taken}: {status}")) }
+            if 200 < purged { Ok(()) } else { Err(format!("{snapshot}: {status}")) }
         });
     }
-    cluster.nodes[away].start(&[]);
-    assert_eq!(cluster.nodes[away].kv(&["get", "key2999"]).ok(), "2999\n");
-    let status = cluster.status_of(cluster.nodes[away].id);
+    cluster.nodes[lagging].start(&[]);
+    assert_eq!(cluster.nodes[lagging].kv(&["get", "key2999"]).ok(), "2999\n");
+    let status = cluster.status_of(cluster.nodes[lagging].id);
     assert_eq!(status["status"]["counters"]["snapshots_installed"], 1, "{status}");
 }
 
 #[test]
-fn writes_go_on_when_the_leader_is_killed_and_nothing_is_lost() {
+fn writes_survive_leader_kills() {
     let mut cluster = Cluster::start(3, &[]);
     for round in 0..3 {
         cluster.kv(&["put", &format!("before{round}"), "yes"]).ok();
@@ -356,7 +357,7 @@ fn writes_go_on_when_the_leader_is_killed_and_nothing_is_lost() {
 }
 
 #[test]
-fn sigterm_stops_a_leader_after_it_has_handed_over() {
+fn leader_transfers_leadership_on_sigterm() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.kv(&["put", "k", "v"]).ok();
     let leader = cluster.leader();
@@ -365,7 +366,7 @@ fn sigterm_stops_a_leader_after_it_has_handed_over() {
     let log = cluster.nodes[leader].log();
     assert!(log.contains("SIGTERM: stopping") && log.contains("leads now"), "{log}");
     cluster.kv(&["put", "k2", "v"]).ok();
-    // Neither --init nor --join when there are data.
+    // A node that has data needs neither --init nor --join.
     cluster.nodes[leader].start(&[]);
     assert_eq!(cluster.nodes[leader].kv(&["get", "k2"]).ok(), "v\n");
     for node in &mut cluster.nodes {
@@ -385,7 +386,8 @@ fn the_benchmark_measures_writes_and_reads() {
     let report = cluster.kv(&args).json();
     let count = |kind: &str| report[kind]["count"].as_u64().unwrap();
     assert_eq!(count("writes") + count("reads"), 200, "{report}");
-    // Each client always has a request under way, so their latencies add up to the time of all clients.
+    // Each client always has one request in flight, so the latencies sum to the run time multiplied by the number of
+    // clients.
     let total_us: f64 = ["writes", "reads"]
         .map(|kind| report[kind]["count"].as_f64().unwrap() * report[kind]["mean_us"].as_f64().unwrap())
         .iter()
@@ -396,7 +398,7 @@ fn the_benchmark_measures_writes_and_reads() {
     let micros = percentiles.map(|name| report["writes"][name].as_u64().unwrap());
     assert!(micros.is_sorted() && 0 < micros[0], "{report}");
     assert_eq!(report["errors"], serde_json::json!({}));
-    // On one stream for all clients.
+    // All clients share one stream.
     let args = ["bench", "--clients", "8", "--count", "200", "--keys", "10", "--stream", "--json"];
     let report = cluster.kv(&args).json();
     assert_eq!(report["writes"]["count"], 200, "{report}");
@@ -405,27 +407,27 @@ fn the_benchmark_measures_writes_and_reads() {
 }
 
 #[test]
-fn a_node_says_where_it_serves() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut node = Node::new(folder.path(), 7);
+fn ready_line_reports_bound_address() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), 7);
     node.address = "127.0.0.1:0".into();
     node.start(&["--join", "--json", "--cluster", "c"]);
     let ready: serde_json::Value = serde_json::from_str(&node.ready).unwrap();
     assert_eq!((&ready["event"], &ready["id"], &ready["cluster"]), (&"ready".into(), &7.into(), &"c".into()));
     node.address = ready["address"].as_str().unwrap().to_owned();
     let status = node.kv(&["status", "--json"]);
-    assert_eq!(status.code, Some(1), "it waits to be added: {status:?}");
+    assert_eq!(status.code, Some(1), "the node is not a member yet: {status:?}");
     let status: serde_json::Value = serde_json::from_str(&status.out).unwrap();
     assert_eq!(status["members"][0]["status"]["address"], ready["address"]);
     assert_eq!(status["members"][0]["member"]["kind"], "no member yet");
 }
 
-/// Only nodes need to reach the port for nodes: a firewall can see to that.
+/// Separate ports let a firewall restrict the peer port to the nodes.
 #[test]
-fn peers_and_clients_may_have_ports_of_their_own() {
+fn peers_and_clients_can_use_separate_ports() {
     let cluster = Cluster::start_with_two_ports();
     for node in &cluster.nodes {
-        // Followers say where clients find the leader.
+        // Followers redirect to the leader's client port.
         let (_, clients) = node.address.split_once('/').unwrap();
         kv(&["put", "a", "1", "--endpoints", clients]).ok();
         assert_eq!(cluster.status_of(node.id)["status"]["address"], node.address);

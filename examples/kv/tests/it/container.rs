@@ -11,7 +11,7 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use openconsensus_harness::{Child, Signal, send_signal};
 
-use crate::nodes::{Cluster, KV, Node, PATIENCE, kv, kv_into_nowhere, until};
+use crate::nodes::{Cluster, KV, Node, TIMEOUT, kv, kv_with_closed_stdout, until};
 
 /// Runs `script` under `wrapper` in the cluster's directory, with `kv` as `$0`.
 #[track_caller]
@@ -36,7 +36,7 @@ fn with_a_closed_pipe_exit_code_0_still_means_done() {
         &["get", "absent", "--json"],
         &["cas", "started", "--absent", "--set", "no", "--json"],
     ] {
-        assert_eq!(kv_into_nowhere(args, &endpoints).code, Some(1), "{args:?}");
+        assert_eq!(kv_with_closed_stdout(args, &endpoints).code, Some(1), "{args:?}");
     }
     let closed = std::io::pipe().unwrap().1;
     let status = Command::new(KV).args(["restore", "--check", &input]).stderr(closed).status().unwrap();
@@ -44,8 +44,8 @@ fn with_a_closed_pipe_exit_code_0_still_means_done() {
 
     cluster.nodes[0].terminate();
     let recover = ["recover", &old, "--data-dir", &new, "--address", &endpoints, "--yes"];
-    kv_into_nowhere(&recover[..6], &endpoints).fails(5, "nothing was changed");
-    kv_into_nowhere(&recover, &endpoints).ok();
+    kv_with_closed_stdout(&recover[..6], &endpoints).fails(5, "nothing was changed");
+    kv_with_closed_stdout(&recover, &endpoints).ok();
     assert!(Path::new(&new).join("state.redb").exists());
 }
 
@@ -72,18 +72,18 @@ fn a_node_serves_and_stops_while_its_output_is_blocked() {
     let (mut running, _reader) = start_blocked(&node);
     node.kv(&["put", "key", "value"]).ok();
     running.signal(Signal::Terminate).unwrap();
-    assert_eq!(running.wait(PATIENCE).unwrap().code(), Some(0));
+    assert_eq!(running.wait(TIMEOUT).unwrap().code(), Some(0));
 }
 
 #[test]
 #[ignore = "needs several seconds of CPU to fill the log queue"]
-fn log_lines_that_a_blocked_output_loses_are_counted() {
+fn log_lines_dropped_by_blocked_output_are_counted() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::new(dir.path(), 1);
     let (_running, reader) = start_blocked(&node);
     let lines: String = (0..200).map(|key| format!("{key}\t\n")).collect();
     node.kv_with_input(&["import", "--batch", "1"], lines.as_bytes()).ok();
-    reader.set_read_timeout(Some(PATIENCE)).unwrap();
+    reader.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut log = BufReader::new(std::io::Read::take(reader, 3 << 20)).lines();
     assert!(log.any(|line| line.unwrap().contains("log lines: standard error was blocked")));
 }
@@ -99,7 +99,7 @@ fn interrupt_export(wrapper: &[&str], pid_of_kv: fn(u32) -> u32) -> ExitStatus {
     let files = || fs::read_dir(&dir).unwrap().count();
     until("the temporary file", || (files() == 1).then_some(()).ok_or_else(String::new));
     send_signal(pid_of_kv(running.id()), Signal::Terminate).unwrap();
-    let status = running.wait(PATIENCE).unwrap();
+    let status = running.wait(TIMEOUT).unwrap();
     assert_eq!(files(), 0);
     status
 }
@@ -138,9 +138,9 @@ fn backup_restore_and_recover_write_to_mount_points() {
         \"$0\" recover root/a --yes --address $KV_ENDPOINTS --data-dir root/b
         cp -r root/b recovered";
     shell(&cluster, &["unshare", "-rm"], script);
-    let Cluster { mut nodes, folder } = cluster;
+    let Cluster { mut nodes, folder: directory } = cluster;
     nodes[0].kill();
-    nodes[0].dir = folder.path().join("recovered");
+    nodes[0].dir = directory.path().join("recovered");
     nodes[0].start(&[]);
     assert_eq!(nodes[0].kv(&["get", "started"]).ok(), "yes\n");
 }

@@ -1,5 +1,4 @@
-//! Clients that ask for too much, or do not take what they asked for, against clusters of real processes: the leader goes on
-//! leading, and others are served.
+//! Abusive and slow clients against real clusters. The leader must keep its leadership and keep serving other clients.
 
 use std::convert::Infallible;
 use std::net::TcpStream;
@@ -24,63 +23,63 @@ use tonic::codegen::{Service as _, http};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::nodes::scrape::{Scrape, metrics_address};
-use crate::nodes::{Cluster, Node, PATIENCE, until};
+use crate::nodes::{Cluster, Node, TIMEOUT, until};
 
-/// The election timeout in milliseconds. A machine that is busy with other tests must not cost a leader its leadership: that would
-/// say nothing of the clients. So it is long, unless `CROWDS_ELECTION_MS` says otherwise.
+/// The election timeout in milliseconds, which `CROWDS_ELECTION_MS` overrides. The default is long, so that load from
+/// other tests does not cause an election that would be blamed on the clients.
 static ELECTION_MS: LazyLock<String> =
     LazyLock::new(|| std::env::var("CROWDS_ELECTION_MS").unwrap_or_else(|_| "5000".into()));
 
-/// How nodes are started, with `more` arguments.
-fn patient<'a>(more: &[&'a str]) -> Vec<&'a str> {
-    [&["--election-timeout-ms", ELECTION_MS.as_str(), "--metrics", "127.0.0.1:0"], more].concat()
+/// Returns the `kv serve` arguments for these tests, followed by `extra`.
+fn serve_args<'a>(extra: &[&'a str]) -> Vec<&'a str> {
+    [&["--election-timeout-ms", ELECTION_MS.as_str(), "--metrics", "127.0.0.1:0"], extra].concat()
 }
 
 const MIB: usize = 1 << 20;
 
-/// The bytes of a long value.
-const LONG: usize = 100 << 10;
+/// The size of a large value.
+const LARGE_BYTES: usize = 100 << 10;
 
-/// So many long values do not fit into the windows of a connection.
-const MUCH: usize = 40;
+/// This many large values exceed the flow-control windows of a connection.
+const LARGE_COUNT: usize = 40;
 
-/// What a node may take, in a build for tests, when clients take no room that they have a limit for.
+/// The memory that a node may use in a test build, excluding client buffers that have their own limit.
 const MEMORY_MAX: usize = 256 * MIB;
 
-/// Asks a leader all the time how long ago it has heard of a quorum.
+/// Samples the time since a leader last had contact with a quorum, on a background thread.
 struct ContactWatch {
-    /// What it has said, in seconds.
-    said: Arc<Mutex<Vec<f64>>>,
-    is_over: Arc<AtomicBool>,
+    /// In seconds.
+    samples: Arc<Mutex<Vec<f64>>>,
+    stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl ContactWatch {
     fn of(node: &Node) -> Self {
-        let (said, is_over) = <(Arc<Mutex<Vec<f64>>>, Arc<AtomicBool>)>::default();
+        let (samples, stop) = <(Arc<Mutex<Vec<f64>>>, Arc<AtomicBool>)>::default();
         let (address, series) =
             (metrics_address(node), format!("openconsensus_quorum_contact_seconds{{node=\"{}\"}}", node.id));
         let watch = {
-            let (said, is_over) = (said.clone(), is_over.clone());
+            let (samples, stop) = (samples.clone(), stop.clone());
             move || {
-                while !is_over.load(Ordering::Relaxed) {
+                while !stop.load(Ordering::Relaxed) {
                     let contact = Scrape::of(&address).value(&series);
-                    said.lock().unwrap().push(contact);
-                    std::thread::sleep(Duration::from_millis(200)); // paces the questions
+                    samples.lock().unwrap().push(contact);
+                    std::thread::sleep(Duration::from_millis(200)); // paces the scrapes
                 }
             }
         };
-        Self { said, is_over, thread: Some(std::thread::spawn(watch)) }
+        Self { samples, stop, thread: Some(std::thread::spawn(watch)) }
     }
 
-    /// The longest time so far. Waits for an answer that was given after this was called.
+    /// Returns the largest sample so far. Waits for a scrape that started after this call.
     #[track_caller]
     fn longest(&self) -> f64 {
-        let before = self.said.lock().unwrap().len();
+        let before = self.samples.lock().unwrap().len();
         until("the metrics of the leader", || {
-            let said = self.said.lock().unwrap();
-            if before + 1 < said.len() {
-                Ok(said.iter().copied().fold(0.0, f64::max))
+            let samples = self.samples.lock().unwrap();
+            if before + 1 < samples.len() {
+                Ok(samples.iter().copied().fold(0.0, f64::max))
             } else {
                 Err("none".into())
             }
@@ -90,13 +89,13 @@ impl ContactWatch {
 
 impl Drop for ContactWatch {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
-        // It has panicked where the node has ended, and has said so.
+        self.stop.store(true, Ordering::Relaxed);
+        // The thread panics if the node has exited, and has already printed that panic.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
-/// A leader that must still lead in the end, in the same term.
+/// A leader that must still lead, in the same term, at the end of the test.
 struct Leader<'a> {
     cluster: &'a Cluster,
     node: &'a Node,
@@ -112,24 +111,25 @@ impl<'a> Leader<'a> {
     }
 
     fn client(&self) -> Client {
-        let options = ClientOptions { timeout: PATIENCE, ..ClientOptions::default() };
+        let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::default() };
         Client::new(vec![self.node.address.clone()], options)
     }
 
-    async fn put_much(&self) {
-        let put = |number| Command::Put { key: format!("k{number}"), value: vec![b'x'; LONG] };
-        self.client().apply_many((10..10 + MUCH).map(put).collect()).await.unwrap();
+    async fn put_large_values(&self) {
+        let put = |number| Command::Put { key: format!("k{number}"), value: vec![b'x'; LARGE_BYTES] };
+        self.client().apply_many((10..10 + LARGE_COUNT).map(put).collect()).await.unwrap();
     }
 
     async fn channel(&self) -> Channel {
-        // Small windows: what nobody reads stays with the node.
+        // With a small window, unread responses stay buffered on the node.
         let endpoint = Endpoint::from_shared(format!("http://{}", self.node.address)).unwrap();
         endpoint.initial_stream_window_size(1 << 16).connect().await.unwrap()
     }
 
-    /// And has heard of a quorum in time all along, and never taken more memory than `bytes_max`.
+    /// Asserts that other clients are served, that the leader kept its term and its quorum contact throughout, and that
+    /// its peak memory is at most `bytes_max`.
     #[track_caller]
-    fn serves_others_and_leads_on(&self, bytes_max: usize) {
+    fn assert_unaffected(&self, bytes_max: usize) {
         for number in 0..10 {
             let key = format!("other{number}");
             self.cluster.kv(&["put", &key, "served"]).ok();
@@ -144,94 +144,95 @@ impl<'a> Leader<'a> {
         let contact = self.contact.longest();
         assert!(
             contact * 1000.0 < ELECTION_MS.parse().unwrap(),
-            "the leader had heard of no quorum for {contact} s"
+            "the leader had no quorum contact for {contact} s"
         );
-        let most = self.node.peak_bytes();
-        assert!(most <= bytes_max, "the node has taken {} MiB, and may take {}", most / MIB, bytes_max / MIB);
+        let peak = self.node.peak_bytes();
+        assert!(peak <= bytes_max, "peak memory is {} MiB, the limit is {}", peak / MIB, bytes_max / MIB);
     }
 }
 
-/// What stands before each message: that it is not compressed, and its length.
-fn head_of_message(bytes: usize) -> Bytes {
+/// Returns the gRPC message prefix: the compression flag, unset, and the length.
+fn grpc_prefix(bytes: usize) -> Bytes {
     Bytes::from([&[0][..], &u32::to_be_bytes(bytes as u32)].concat())
 }
 
-/// Sends a request of writes as it stands, and returns how it was refused.
+/// Sends raw bytes as the body of an `Apply` call, and returns the status that rejects it.
 async fn send(mut channel: Channel, request: impl Stream<Item = Bytes> + Send + 'static) -> Status {
     let body = StreamBody::new(request.map(|data| Ok::<_, Infallible>(Frame::data(data))));
     let request = http::Request::post("/kv.v1.Kv/Apply").header("content-type", "application/grpc");
     futures::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
-    let answer = channel.call(request.body(Body::new(body)).unwrap()).await.unwrap();
-    Status::from_header_map(answer.headers()).unwrap()
+    let response = channel.call(request.body(Body::new(body)).unwrap()).await.unwrap();
+    Status::from_header_map(response.headers()).unwrap()
 }
 
-/// Each scan kept a thread, and the state of its moment, for as long as its client did not read: the file of the state grew
-/// with every write, and a hundred of them cost a leader its leadership.
+/// A scan holds a thread and a read transaction until its client has read it. Unread scans must be aborted, or they
+/// would make the state file grow with every write and could starve the leader.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
-async fn scans_that_nobody_reads_end_and_make_room_for_others() {
-    let cluster = Cluster::start(3, &patient(&[]));
+async fn unread_scans_are_aborted_and_free_their_slots() {
+    let cluster = Cluster::start(3, &serve_args(&[]));
     let leader = Leader::of(&cluster);
-    leader.put_much().await;
+    leader.put_large_values().await;
     let node = KvClient::new(leader.channel().await);
     let scan = || {
         let mut node = node.clone();
         async move { node.scan(ScanRequest::default()).await.unwrap().into_inner() }
     };
     let scans = join_all((0..100).map(|_| scan())).await;
-    leader.serves_others_and_leads_on(MEMORY_MAX);
+    leader.assert_unaffected(MEMORY_MAX);
     assert_eq!(leader.node.kv(&["scan", "--prefix", "other0"]).ok(), "other0\tserved\n");
-    // Who reads on learns what has become of it.
-    let mut ended = 0;
+    // A client that resumes reading learns why its scan ended.
+    let mut aborted = 0;
     for mut pages in scans {
-        while let Some(page) = tokio::time::timeout(PATIENCE, pages.message()).await.expect("a page").unwrap()
+        while let Some(page) = tokio::time::timeout(TIMEOUT, pages.message()).await.expect("a page").unwrap()
         {
             let Some(failure) = page.failure else { continue };
-            let is_late = failure.text.contains("after key k");
-            assert!(is_late || failure.text.contains("16 scans are running"), "{failure:?}");
-            ended += usize::from(is_late);
+            let timed_out = failure.text.contains("after key k");
+            assert!(timed_out || failure.text.contains("16 scans are running"), "{failure:?}");
+            aborted += usize::from(timed_out);
         }
     }
-    assert!(0 < ended, "no scan was ended, and yet there was a place for another one");
+    assert!(0 < aborted, "a new scan ran although none was aborted");
 }
 
-/// It grew for as long as the client kept its connection.
+/// The file must not keep growing for as long as the client stays connected.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_file_of_the_state_grows_no_more_when_a_scan_that_nobody_reads_is_ended() {
-    let cluster = Cluster::start(1, &patient(&["--scan-seconds", "1"]));
+async fn state_file_stops_growing_after_unread_scan_is_aborted() {
+    let cluster = Cluster::start(1, &serve_args(&["--scan-seconds", "1"]));
     let leader = Leader::of(&cluster);
-    leader.put_much().await;
+    leader.put_large_values().await;
     let mut node = KvClient::new(leader.channel().await);
     let _unread = node.scan(ScanRequest::default()).await.unwrap().into_inner();
     let file = leader.node.dir.join("state.redb");
     let length = || std::fs::metadata(&file).unwrap().len();
-    // What is replaced can be used again only if nobody looks at it. So more is written than the whole file has room for.
+    // Overwritten pages can be reused only when no reader holds them. So write until a whole file's worth of data fits
+    // without growth.
     let (mut last, mut written) = (length(), 0);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while written <= last {
         assert!(Instant::now() < deadline, "the file has {last} bytes and still grows");
-        leader.put_much().await;
-        // Which brings all that was written to the file.
+        leader.put_large_values().await;
+        // A snapshot flushes all writes to the file.
         leader.node.kv(&["snapshot"]).ok();
-        written += (MUCH * LONG) as u64;
+        written += (LARGE_COUNT * LARGE_BYTES) as u64;
         if last < length() {
             (last, written) = (length(), 0);
         }
     }
 }
 
-/// A view of the state that is held keeps its old pages from being used again: however slowly somebody reads, that has an
-/// end, and he knows where to go on.
+/// A read transaction prevents the reuse of old pages, so even a scan that makes progress has a time limit. The error
+/// names the last key, so that the client can resume.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scan_that_lasts_too_long_says_how_far_it_has_come() {
-    let cluster = Cluster::start(1, &patient(&["--scan-seconds", "0.5"]));
+async fn timed_out_scan_reports_last_key() {
+    let cluster = Cluster::start(1, &serve_args(&["--scan-seconds", "0.5"]));
     let leader = Leader::of(&cluster);
-    leader.put_much().await;
+    leader.put_large_values().await;
     let mut node = KvClient::new(leader.channel().await);
     let mut pages = node.scan(ScanRequest::default()).await.unwrap().into_inner();
     let mut seen = String::new();
     let failure = loop {
-        let page = pages.message().await.unwrap().expect("a failure, and not the end");
+        let page = pages.message().await.unwrap().expect("the scan fails before it completes");
         if let Some(failure) = page.failure {
             break failure;
         }
@@ -242,142 +243,143 @@ async fn a_scan_that_lasts_too_long_says_how_far_it_has_come() {
     assert!(failure.text.starts_with(&expected), "{expected} is not in {failure:?}");
 }
 
-/// What such a client had written was given the room of the leader, and kept it for as long as the client did not read: the
-/// writes of all others stood still.
+/// A client that reads no responses must not keep its share of the leader's write budget, which would stall the writes
+/// of all other clients.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
-async fn a_client_that_reads_no_answers_holds_up_nobody_and_is_given_up() {
-    let cluster = Cluster::start(3, &patient(&["--uncommitted-bytes", "4194304"]));
+async fn stalled_client_blocks_no_writes_and_is_disconnected() {
+    let cluster = Cluster::start(3, &serve_args(&["--uncommitted-bytes", "4194304"]));
     let leader = Leader::of(&cluster);
     let request = |number: usize| {
         let put =
-            |place| Command::Put { key: format!("{number}/{place}"), value: vec![b'x'; TOLD_BYTES_MAX] };
+            |index| Command::Put { key: format!("{number}/{index}"), value: vec![b'x'; TOLD_BYTES_MAX] };
         ApplyRequest {
-            commands: (0..1000).map(|place| put(place).into()).collect(),
+            commands: (0..1000).map(|index| put(index).into()).collect(),
             ..ApplyRequest::default()
         }
     };
-    // The answers to the first hundred are short. Those to the others have all that was there before.
+    // The first hundred requests create keys and get short responses. The rest overwrite them, so their responses carry
+    // the previous values.
     let requests = stream::iter((0..200).map(move |number| request(number % 100)));
     let mut node = KvClient::new(leader.channel().await).max_decoding_message_size(usize::MAX);
-    let mut answers = node.apply_stream(requests).await.unwrap().into_inner();
+    let mut responses = node.apply_stream(requests).await.unwrap().into_inner();
     for number in 0..100 {
-        let answer = answers.message().await.unwrap();
-        assert!(answer.is_some(), "request {number} is answered");
+        let response = responses.message().await.unwrap();
+        assert!(response.is_some(), "no response to request {number}");
     }
-    leader.serves_others_and_leads_on(MEMORY_MAX);
-    // To read before would let it go on.
-    until("the client to be given up", || {
+    leader.assert_unaffected(MEMORY_MAX);
+    // Reading any earlier would unblock the stream.
+    until("the client to be disconnected", || {
         let log = leader.node.log();
         if log.contains("a client is given up") { Ok(()) } else { Err(log) }
     });
     let status = loop {
-        match answers.message().await {
-            Ok(answer) => assert!(answer.is_some(), "all were answered"),
+        match responses.message().await {
+            Ok(response) => assert!(response.is_some(), "the stream ended without an error"),
             Err(status) => break status,
         }
     };
     assert!(status.message().contains("no response was read for 10 s"), "{status}");
 }
 
-/// A short request brought back all that it had deleted or replaced, in one answer: of ten thousand values of a megabyte, ten
-/// gigabytes.
+/// Otherwise a short request that deletes 10,000 values of 1 MB would get a 10 GB response.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_answer_to_many_writes_does_not_have_the_large_values_that_they_have_replaced() {
-    let cluster = Cluster::start(1, &patient(&[]));
+async fn batch_response_omits_large_previous_values() {
+    let cluster = Cluster::start(1, &serve_args(&[]));
     let leader = Leader::of(&cluster);
-    leader.put_much().await;
+    leader.put_large_values().await;
     let deletes =
-        (10..10 + MUCH).map(|number| Command::Delete { key: format!("k{number}") }.into()).collect();
+        (10..10 + LARGE_COUNT).map(|number| Command::Delete { key: format!("k{number}") }.into()).collect();
     let request = ApplyRequest { commands: deletes, ..ApplyRequest::default() };
-    let answer = KvClient::new(leader.channel().await).apply(request).await.unwrap().into_inner();
-    assert!(answer.encoded_len() < 1000, "{} bytes", answer.encoded_len());
-    let expected = CommandResponse::from(Response::Long { set: true, bytes: LONG as u64 });
-    assert_eq!(answer, ApplyResponse { failure: None, responses: vec![expected; MUCH] });
+    let response = KvClient::new(leader.channel().await).apply(request).await.unwrap().into_inner();
+    assert!(response.encoded_len() < 1000, "{} bytes", response.encoded_len());
+    let expected = CommandResponse::from(Response::Long { set: true, bytes: LARGE_BYTES as u64 });
+    assert_eq!(response, ApplyResponse { failure: None, responses: vec![expected; LARGE_COUNT] });
 }
 
-/// To apply them took so long that the leader was taken for dead.
+/// Applying such a request would block the leader for longer than an election timeout.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
-async fn a_request_of_three_hundred_thousand_deletes_is_refused() {
-    let cluster = Cluster::start(3, &patient(&[]));
+async fn request_with_too_many_operations_is_rejected() {
+    let cluster = Cluster::start(3, &serve_args(&[]));
     let leader = Leader::of(&cluster);
     let deletes = || (0..300_000).map(|number| Command::Delete { key: number.to_string() }).collect();
     for commands in [deletes(), vec![Command::Batch(deletes())]] {
-        // Before there is a connection: it takes so long that the node would take the client for dead.
+        // Encode before connecting: it takes so long that the node would time the connection out.
         let commands = commands.into_iter().map(Into::into).collect();
         let request = ApplyRequest { commands, ..ApplyRequest::default() }.encode_to_vec();
-        let request = [head_of_message(request.len()), request.into()];
-        let ended = send(leader.channel().await, stream::iter(request)).await;
-        assert!(ended.message().contains("more than 10000 operations"), "{ended}");
+        let request = [grpc_prefix(request.len()), request.into()];
+        let status = send(leader.channel().await, stream::iter(request)).await;
+        assert!(status.message().contains("more than 10000 operations"), "{status}");
     }
-    leader.serves_others_and_leads_on(MEMORY_MAX);
+    leader.assert_unaffected(MEMORY_MAX);
 }
 
-/// They took all file descriptors, until the log needed another segment and the node stopped for good.
+/// Idle connections must not use up the file descriptors, because the node stops if it cannot open a new log segment.
 #[test]
 #[ignore = "needs a long run"]
-fn a_thousand_connections_that_say_nothing_leave_files_for_the_log() {
-    let folder = tempfile::tempdir().unwrap();
-    let nodes = (1..=3).map(|id| Node::new(folder.path(), id)).collect();
-    let mut cluster = Cluster { nodes, folder };
+fn idle_connections_leave_file_descriptors_for_the_log() {
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = (1..=3).map(|id| Node::new(directory.path(), id)).collect();
+    let mut cluster = Cluster { nodes, folder: directory };
     let list = cluster.list();
     for node in &mut cluster.nodes {
-        node.start_within("-n 1024", &[&["--init", list.as_str()], &patient(&[])[..]].concat());
+        node.start_with_ulimit("-n 1024", &[&["--init", list.as_str()], &serve_args(&[])[..]].concat());
     }
     cluster.elect_first();
     let leader = Leader::of(&cluster);
     let connect = |_| TcpStream::connect(&leader.node.address).unwrap();
-    let silent: Vec<TcpStream> = (0..1100).map(connect).collect();
-    // Many segments of 256 KiB.
+    let idle: Vec<TcpStream> = (0..1100).map(connect).collect();
+    // Enough data for many 256 KiB segments.
     let value = "x".repeat(10_000);
     let lines: String = (0..500).map(|number| format!("k{number}\t{value}\n")).collect();
     cluster.kv_with_input(&["import"], lines.as_bytes()).ok();
-    leader.serves_others_and_leads_on(MEMORY_MAX);
-    drop(silent);
+    leader.assert_unaffected(MEMORY_MAX);
+    drop(idle);
 }
 
-/// Some systems begin with a low limit that a process may raise by itself. Where it may not, it says what is needed.
+/// Some systems have a low soft limit, which the node raises. If the hard limit is too low as well, the node logs what
+/// to change.
 #[test]
-fn a_node_that_is_started_with_few_files_allows_itself_more() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut node = Node::new(folder.path(), 1);
-    node.start_within("-Sn 64", &["--init", &format!("1={}", node.address)]);
-    let silent: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(&node.address).unwrap()).collect();
+fn node_raises_its_open_file_limit() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), 1);
+    node.start_with_ulimit("-Sn 64", &["--init", &format!("1={}", node.address)]);
+    let idle: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(&node.address).unwrap()).collect();
     node.kv(&["put", "a", "1"]).ok();
     let log = node.log();
     assert!(!log.contains("could not be accepted"), "{log}");
-    drop(silent);
+    drop(idle);
     node.terminate();
-    node.start_within("-n 64", &[]);
+    node.start_with_ulimit("-n 64", &[]);
     let log = node.log();
     assert!(log.contains("clients can have 16 connections and not 1000: raise `ulimit -n`"), "{log}");
 }
 
-/// Of each request that does not end, a node had kept what had come: more than a gigabyte for one connection.
+/// The node buffers the received part of each incomplete request. Without a limit, one connection could pin more than a
+/// gigabyte.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
-async fn requests_that_do_not_end_take_no_more_memory_than_requests_may() {
-    /// What may wait in the windows of each connection.
+async fn incomplete_requests_stay_within_memory_budget() {
+    /// The data that the flow-control windows of one connection can buffer.
     const WINDOWS: usize = 8 * MIB;
-    let room = 64 * MIB;
-    let cluster = Cluster::start(3, &patient(&["--request-bytes", &room.to_string()]));
+    let budget = 64 * MIB;
+    let cluster = Cluster::start(3, &serve_args(&["--request-bytes", &budget.to_string()]));
     let leader = Leader::of(&cluster);
     let mut channels = Vec::new();
     for _ in 0..5 {
         channels.push(leader.channel().await);
     }
-    // 8 MiB are announced, and 7 of them come.
-    let piece = Bytes::from(vec![1; 64 << 10]);
-    let half_sent = |place: usize| {
-        let pieces =
-            std::iter::once(head_of_message(8 * MIB)).chain(std::iter::repeat_n(piece.clone(), 7 * 16));
-        send(channels[place % channels.len()].clone(), stream::iter(pieces).chain(stream::pending()))
+    // Each request announces 8 MiB and sends only 7.
+    let chunk = Bytes::from(vec![1; 64 << 10]);
+    let half_sent = |index: usize| {
+        let chunks = std::iter::once(grpc_prefix(8 * MIB)).chain(std::iter::repeat_n(chunk.clone(), 7 * 16));
+        send(channels[index % channels.len()].clone(), stream::iter(chunks).chain(stream::pending()))
     };
-    let calls = (0..150).map(|place| tokio::spawn(half_sent(place)));
-    let first = tokio::time::timeout(PATIENCE, select_all(calls)).await;
-    leader.serves_others_and_leads_on(MEMORY_MAX + room + 5 * WINDOWS);
-    let (ended, _, _others) = first.expect("half a request is waited for without end");
-    let ended = ended.unwrap();
-    assert!(ended.message().contains("nothing of the request came for 10 s"), "{ended}");
+    let calls = (0..150).map(|index| tokio::spawn(half_sent(index)));
+    let first = tokio::time::timeout(TIMEOUT, select_all(calls)).await;
+    leader.assert_unaffected(MEMORY_MAX + budget + 5 * WINDOWS);
+    let (status, _, _others) = first.expect("an incomplete request times out");
+    let status = status.unwrap();
+    assert!(status.message().contains("nothing of the request came for 10 s"), "{status}");
 }

@@ -1,4 +1,4 @@
-//! The page that shows a cluster: its data, and how a browser shows them.
+//! The dashboard: its JSON data, and the page as a browser renders it.
 
 use std::env;
 use std::fs;
@@ -11,47 +11,47 @@ use std::process::{Command, Stdio};
 use openconsensus_harness::{Signal, send_signal};
 use serde_json::Value;
 
-use crate::nodes::scrape::ask;
+use crate::nodes::scrape::http_request;
 use crate::nodes::{Cluster, Node, free_address, kv, until};
 
-const WITH_PAGE: [&str; 2] = ["--dashboard", "127.0.0.1:0"];
+const DASHBOARD: [&str; 2] = ["--dashboard", "127.0.0.1:0"];
 
-/// Where the node says that its page is.
-pub(crate) fn page_address(node: &Node) -> &str {
+/// Returns the dashboard address from the node's ready line.
+pub(crate) fn dashboard_address(node: &Node) -> &str {
     let url = node.ready.split("dashboard at http://").nth(1).unwrap_or_else(|| panic!("{}", node.ready));
     url.split('/').next().unwrap()
 }
 
-/// Waits until the data of the page are as wanted.
+/// Polls `/cluster.json` until `is_shown` accepts it.
 #[track_caller]
-pub(crate) fn shows(address: &str, what: &str, is_shown: impl Fn(&Value) -> bool) -> Value {
+pub(crate) fn until_dashboard(address: &str, what: &str, is_shown: impl Fn(&Value) -> bool) -> Value {
     until(what, || {
-        let (status, _, body) = ask(address, "GET /cluster.json HTTP/1.1\r\nhost: x\r\n\r\n");
-        // On a busy machine it may be that no node answers in time.
+        let (status, _, body) = http_request(address, "GET /cluster.json HTTP/1.1\r\nhost: x\r\n\r\n");
+        // On a busy machine, all nodes may miss the status timeout.
         let data = serde_json::from_str(&body).ok().filter(|_| status == "HTTP/1.1 200 OK");
         data.filter(|data| is_shown(data)).ok_or(body)
     })
 }
 
-fn is_well(data: &Value) -> bool {
+fn is_healthy(data: &Value) -> bool {
     data["leader"].is_u64() && data["attention"] == serde_json::json!([])
 }
 
 #[test]
-fn the_page_is_told_of_all_nodes_and_of_a_leader_that_dies() {
-    let mut cluster = Cluster::start(3, &WITH_PAGE);
+fn dashboard_reports_all_nodes_and_leader_failure() {
+    let mut cluster = Cluster::start(3, &DASHBOARD);
     let leader = cluster.leader();
     let (id, other) = (cluster.nodes[leader].id, (leader + 1) % 3);
-    let address = page_address(&cluster.nodes[other]).to_owned();
-    let before = shows(&address, "a cluster that is well", is_well);
+    let address = dashboard_address(&cluster.nodes[other]).to_owned();
+    let before = until_dashboard(&address, "a healthy cluster", is_healthy);
     let members = before["members"].as_array().unwrap();
     assert!(members.len() == 3 && members.iter().all(|one| one["status"]["term"].is_u64()), "{before}");
     assert_eq!(before["host"], format!("node {}", cluster.nodes[other].id));
-    let led = before["events"][0]["what"].as_str().unwrap();
-    assert!(led.starts_with(&format!("node {id} leads in term ")), "{before}");
+    let event = before["events"][0]["what"].as_str().unwrap();
+    assert!(event.starts_with(&format!("node {id} leads in term ")), "{before}");
 
     cluster.nodes[leader].kill();
-    let after = shows(&address, "another leader", |data| {
+    let after = until_dashboard(&address, "another leader", |data| {
         data["leader"].as_u64().is_some_and(|leader| leader != id)
             && data["attention"]
                 .to_string()
@@ -68,51 +68,52 @@ fn the_page_is_told_of_all_nodes_and_of_a_leader_that_dies() {
 }
 
 #[test]
-fn the_page_of_a_node_that_speaks_tls_shows_it_too() {
-    let folder = tempfile::tempdir().unwrap();
-    let certs = folder.path().join("certs");
+fn dashboard_works_with_tls() {
+    let directory = tempfile::tempdir().unwrap();
+    let certs = directory.path().join("certs");
     kv(&["certs", certs.to_str().unwrap(), "1"]).ok();
     let file = |name: &str| certs.join(name).to_str().unwrap().to_owned();
     let (cert, key, ca) = (file("node-1.pem"), file("node-1-key.pem"), file("ca.pem"));
-    let mut node = Node::new(folder.path(), 1);
+    let mut node = Node::new(directory.path(), 1);
     node.address = format!("{}/{}", node.address, free_address());
     let list = format!("1={}", node.address);
     let tls = ["--tls-cert", &cert, "--tls-key", &key, "--tls-ca", &ca];
-    node.start(&[&["--init", &list], &tls[..], &WITH_PAGE[..]].concat());
-    shows(page_address(&node), "the node", is_well);
+    node.start(&[&["--init", &list], &tls[..], &DASHBOARD[..]].concat());
+    until_dashboard(dashboard_address(&node), "the node", is_healthy);
 }
 
 #[test]
-fn the_demonstration_has_the_page_too() {
+fn demo_serves_dashboard() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv"));
     command.args(["demo", "--dashboard", "--election-timeout-ms", "2000"]).stderr(Stdio::piped());
     let mut demo = command.spawn().unwrap();
-    let mut told = BufReader::new(demo.stderr.take().unwrap());
+    let mut stderr_lines = BufReader::new(demo.stderr.take().unwrap());
     let address = loop {
         let mut line = String::new();
-        assert!(0 < told.read_line(&mut line).unwrap(), "it has ended");
+        assert!(0 < stderr_lines.read_line(&mut line).unwrap(), "the demo exited early");
         if let Some((_, address)) = line.trim().trim_end_matches('/').split_once("dashboard at http://") {
             break address.to_owned();
         }
     };
-    let data =
-        shows(&address, "three nodes", |data| data["members"].as_array().is_some_and(|all| all.len() == 3));
+    let data = until_dashboard(&address, "three nodes", |data| {
+        data["members"].as_array().is_some_and(|all| all.len() == 3)
+    });
     assert_eq!(data["host"], "the demonstration");
     send_signal(demo.id(), Signal::Terminate).unwrap();
     demo.wait().unwrap();
 }
 
-/// A browser, if there is one.
+/// Finds Chromium or Chrome in `PATH`.
 fn browser() -> Option<PathBuf> {
-    let folders: Vec<PathBuf> = env::split_paths(&env::var_os("PATH")?).collect();
+    let directories: Vec<PathBuf> = env::split_paths(&env::var_os("PATH")?).collect();
     let names = ["chromium", "chromium-browser", "google-chrome"];
     names
         .iter()
-        .flat_map(|name| folders.iter().map(move |folder| folder.join(name)))
+        .flat_map(|name| directories.iter().map(move |directory| directory.join(name)))
         .find(|path| path.exists())
 }
 
-/// The page as the browser has it after some seconds.
+/// Returns the DOM after five seconds of virtual time.
 fn render(browser: &PathBuf, address: &str) -> String {
     let profile = tempfile::tempdir().unwrap();
     let mut command = Command::new(browser);
@@ -126,19 +127,22 @@ fn render(browser: &PathBuf, address: &str) -> String {
     command.args(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
     command.arg(format!("--user-data-dir={}", profile.path().display()));
     if fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0) {
-        // It does not start for root otherwise.
+        // Chromium does not start as root otherwise.
         command.arg(concat!("--no-", "sand", "box"));
     }
     command.args(["--virtual-time-budget=5000", "--dump-dom", &format!("http://{address}/")]);
     let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && !said.contains("Uncaught") && !said.contains("Refused"), "{said}");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.success() && !errors.contains("Uncaught") && !errors.contains("Refused"),
+        "{errors}"
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Waits until the browser has all `texts` on the page.
+/// Waits until the rendered page contains all `texts`.
 #[track_caller]
-fn displays(browser: &PathBuf, address: &str, texts: &[&str]) {
+fn until_page_contains(browser: &PathBuf, address: &str, texts: &[&str]) {
     until("the page", || {
         let page = render(browser, address);
         let missing = texts.iter().find(|text| !page.contains(**text));
@@ -146,56 +150,56 @@ fn displays(browser: &PathBuf, address: &str, texts: &[&str]) {
     });
 }
 
-/// Serves `page` and nothing else, as if the node had ended after that. Returns where.
+/// Serves `page` once and then closes the port, like a node that exits. Returns the address.
 fn serve_once(page: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
-        // A browser may open connections that it does not need.
-        let mut asks = listener
+        // Skip speculative connections, on which the browser sends no request.
+        let mut requests = listener
             .incoming()
             .flatten()
             .filter_map(|mut stream| (0 < stream.read(&mut [0; 4096]).ok()?).then_some(stream));
         let head = format!("HTTP/1.1 200 OK\r\ncontent-type: text/html\r\ncontent-length: {}", page.len());
-        write!(asks.next().unwrap(), "{head}\r\n\r\n{page}").unwrap();
+        write!(requests.next().unwrap(), "{head}\r\n\r\n{page}").unwrap();
     });
     address
 }
 
 #[test]
-fn a_browser_shows_the_cluster_and_says_when_nobody_answers() {
+fn browser_renders_cluster_and_outages() {
     let Some(browser) = browser() else {
-        // Past the harness, which keeps to itself what a test prints that succeeds.
+        // Write directly, because the test harness hides `eprintln!` output of passing tests.
         writeln!(std::io::stderr(), "NOT TRIED: the page in a browser, because Chromium is not installed")
             .unwrap();
         return;
     };
-    let mut cluster = Cluster::start(3, &WITH_PAGE);
+    let mut cluster = Cluster::start(3, &DASHBOARD);
     let leader = cluster.leader();
     let (node, lost) = ((leader + 1) % 3, (leader + 2) % 3);
-    let address = page_address(&cluster.nodes[node]).to_owned();
+    let address = dashboard_address(&cluster.nodes[node]).to_owned();
     let names: Vec<String> =
         cluster.nodes.iter().map(|node| format!("{} at {}", node.id, node.address)).collect();
-    let nobody_is_missed = r#"<p id="lost" role="alert"></p>"#;
-    let well = ["leads in term", "3 of 3 nodes respond", ">Nothing.</li>", nobody_is_missed];
-    displays(
+    let no_outage_banner = r#"<p id="lost" role="alert"></p>"#;
+    let healthy = ["leads in term", "3 of 3 nodes respond", ">Nothing.</li>", no_outage_banner];
+    until_page_contains(
         &browser,
         &address,
-        &[&well[..], &names.iter().map(String::as_str).collect::<Vec<_>>()].concat(),
+        &[&healthy[..], &names.iter().map(String::as_str).collect::<Vec<_>>()].concat(),
     );
 
     cluster.nodes[lost].kill();
-    let silent = [
+    let degraded = [
         "2 of 3 nodes respond",
         "does not respond to the leader",
         ">no response</td>",
         ">unreachable</td>",
         ">no</td>",
     ];
-    displays(&browser, &address, &silent);
+    until_page_contains(&browser, &address, &degraded);
 
-    let (_, _, text) = ask(&address, "GET / HTTP/1.1\r\nhost: x\r\n\r\n");
-    assert!(!text.contains("://"), "the page has something from elsewhere");
+    let (_, _, text) = http_request(&address, "GET / HTTP/1.1\r\nhost: x\r\n\r\n");
+    assert!(!text.contains("://"), "the page refers to an external resource");
     let page = render(&browser, &serve_once(text));
     assert!(page.contains("The node has not responded since"), "{page}");
 }

@@ -1,4 +1,4 @@
-//! `kv demo` with small numbers, and what it does when it cannot run or is interrupted.
+//! `kv demo` with a small workload, with bad input, and when interrupted.
 
 use std::fs;
 use std::path::Path;
@@ -8,11 +8,11 @@ use std::time::Duration;
 use openconsensus_harness::{Signal, poll_blocking, send_signal};
 use serde_json::Value;
 
-use crate::nodes::PATIENCE;
+use crate::nodes::TIMEOUT;
 
 fn demo(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv"));
-    // Other programs may keep the processors busy for a while: only a leader that is killed must lose its leadership.
+    // With a long election timeout, only a kill changes the leader, even on a busy machine.
     command.arg("demo").args(["--election-timeout-ms", "2000"]).args(args);
     command
 }
@@ -23,25 +23,25 @@ fn text(output: &Output) -> String {
 
 /// Polls often, because the demo runs on and the tests must act before it finishes.
 fn until(what: &str, condition: impl Fn() -> bool) {
-    let result = poll_blocking(PATIENCE, Duration::from_millis(5), || condition().then_some(()).ok_or(()));
+    let result = poll_blocking(TIMEOUT, Duration::from_millis(5), || condition().then_some(()).ok_or(()));
     assert!(result.is_ok(), "still waiting for {what}");
 }
 
-/// The processes whose command line names `folder`.
-fn processes_of(folder: &Path) -> Vec<u32> {
-    let folder = folder.to_str().unwrap();
+/// Returns the processes that have a path under `directory` on their command line.
+fn processes_of(directory: &Path) -> Vec<u32> {
+    let directory = directory.to_str().unwrap();
     let pids =
         fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     pids.filter(|pid: &u32| {
         let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        String::from_utf8_lossy(&command).split('\0').any(|arg| arg.starts_with(folder))
+        String::from_utf8_lossy(&command).split('\0').any(|arg| arg.starts_with(directory))
     })
     .collect()
 }
 
 #[test]
 #[ignore = "needs a long run"]
-fn nothing_is_lost_when_the_leader_is_killed_under_load() {
+fn leader_kill_under_load_loses_nothing() {
     let output = demo(&["--lines", "2000", "--clients", "2", "--kills", "1", "--json"]).output().unwrap();
     assert!(output.status.success(), "{}", text(&output));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -56,7 +56,7 @@ fn nothing_is_lost_when_the_leader_is_killed_under_load() {
     assert!(kill["term"].as_u64() < kill["next_term"].as_u64());
     assert_ne!(kill["node"], kill["next_leader"]);
     assert!(0.0 < kill["write_ms"].as_f64().unwrap());
-    // Node 4 came, and one of the first three went.
+    // Node 4 replaced one of the initial three.
     let nodes = report["nodes"].as_array().unwrap();
     assert_eq!(nodes.len(), 3);
     assert_eq!(nodes[2]["node"], 4);
@@ -73,13 +73,13 @@ fn nothing_is_lost_when_the_leader_is_killed_under_load() {
 
 #[test]
 #[ignore = "needs a long run"]
-fn a_lost_and_a_foreign_key_are_found_and_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+fn lost_and_unexpected_keys_are_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
     let args =
         ["--dir", data.to_str().unwrap(), "--lines", "2000", "--clients", "1", "--kills", "1", "--json"];
     let child = demo(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // Somebody else takes away what was acknowledged, and puts in what was not.
+    // From outside the demo, delete an acknowledged key and write a key that it does not know.
     let log = data.join("node-1.log");
     until("node 1 to serve", || fs::read_to_string(&log).is_ok_and(|log| log.contains("ready: ")));
     let log = fs::read_to_string(&log).unwrap();
@@ -89,8 +89,8 @@ fn a_lost_and_a_foreign_key_are_found_and_named() {
         command.args(args).args(["--endpoints", address]).output().unwrap().status.success()
     };
     until("a line to be imported", || kv(&["get", "person/00000007"]));
-    until("it to be deleted", || kv(&["delete", "person/00000007"]));
-    until("another to be written", || kv(&["put", "intruder", "x"]));
+    until("the key to be deleted", || kv(&["delete", "person/00000007"]));
+    until("a foreign key to be written", || kv(&["put", "intruder", "x"]));
 
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
@@ -108,15 +108,15 @@ fn a_lost_and_a_foreign_key_are_found_and_named() {
 }
 
 #[test]
-fn a_file_is_imported_and_the_report_is_readable() {
-    let folder = tempfile::tempdir().unwrap();
-    let input = folder.path().join("input.jsonl");
-    // The last of several lines with one key counts, and a line that is no record is left out.
+fn input_file_is_imported_and_summarized() {
+    let directory = tempfile::tempdir().unwrap();
+    let input = directory.path().join("input.jsonl");
+    // For duplicate keys the last line wins. Malformed lines are skipped.
     let mut lines: String =
         (0..300).map(|i| format!("{{\"key\":\"k{}\",\"value\":\"{i}\"}}\n", i % 100)).collect();
     lines.push_str("not a record\n");
     fs::write(&input, lines).unwrap();
-    let data = folder.path().join("data");
+    let data = directory.path().join("data");
     let args = [
         "--input",
         input.to_str().unwrap(),
@@ -133,49 +133,49 @@ fn a_file_is_imported_and_the_report_is_readable() {
     assert!(report.contains("Nothing is lost"), "{report}");
     assert!(report.contains("300 lines"), "{report}");
     assert!(report.contains("1 lines, left out"), "{report}");
-    // A folder that was asked for by name stays.
+    // The demo keeps a directory given with `--dir`.
     assert!(data.join("node-4.log").exists());
-    until("the nodes to end", || processes_of(&data).is_empty());
+    until("the nodes to exit", || processes_of(&data).is_empty());
 }
 
 #[test]
-fn an_interrupted_demonstration_ends_its_nodes_and_names_the_folder() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+fn interrupted_demo_stops_nodes_and_prints_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
     let child = demo(&["--dir", data.to_str().unwrap(), "--lines", "100000"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // Itself and three nodes.
+    // The demo and its three nodes.
     until("the nodes to run", || processes_of(&data).len() == 4);
     send_signal(child.id(), Signal::Interrupt).unwrap();
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
-    let told = text(&output);
-    assert!(told.contains("interrupted by SIGINT"), "{told}");
-    assert!(told.contains(data.to_str().unwrap()), "{told}");
-    until("the nodes to end", || processes_of(&data).is_empty());
+    let printed = text(&output);
+    assert!(printed.contains("interrupted by SIGINT"), "{printed}");
+    assert!(printed.contains(data.to_str().unwrap()), "{printed}");
+    until("the nodes to exit", || processes_of(&data).is_empty());
 }
 
 #[test]
-fn a_folder_with_something_in_it_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("precious"), "data").unwrap();
-    let output = demo(&["--dir", folder.path().to_str().unwrap()]).output().unwrap();
+fn non_empty_directory_is_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("precious"), "data").unwrap();
+    let output = demo(&["--dir", directory.path().to_str().unwrap()]).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
-    let told = text(&output);
-    assert!(told.contains("is not empty: name a new or an empty one"), "{told}");
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    let printed = text(&output);
+    assert!(printed.contains("is not empty: name a new or an empty one"), "{printed}");
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
 }
 
 #[test]
-fn an_input_without_records_is_refused_with_the_reason() {
-    let folder = tempfile::tempdir().unwrap();
-    let input = folder.path().join("input.tsv");
+fn input_without_records_is_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let input = directory.path().join("input.tsv");
     fs::write(&input, "no tab\n").unwrap();
     let output = demo(&["--input", input.to_str().unwrap()]).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
-    let told = text(&output);
-    assert!(told.contains("there is nothing to import: line 1: "), "{told}");
+    let printed = text(&output);
+    assert!(printed.contains("there is nothing to import: line 1: "), "{printed}");
 }

@@ -17,20 +17,20 @@ fn id_of(node: &Node) -> String {
 }
 
 #[test]
-fn endpoints_of_two_clusters_are_an_error_unless_an_id_chooses() {
+fn endpoints_of_two_clusters_require_a_cluster_id() {
     let (one, other) = (Cluster::start(1, &[]), Cluster::start(1, &[]));
     let both = format!("{},{}", one.endpoints(), other.endpoints());
     // On a busy machine an endpoint may respond too late for the check.
     let rejected = until("both endpoints to respond", || {
-        let ended = kv(&["get", "started", "--endpoints", &both]);
-        if ended.code == Some(0) { Err(format!("{ended:?}")) } else { Ok(ended) }
+        let result = kv(&["get", "started", "--endpoints", &both]);
+        if result.code == Some(0) { Err(format!("{result:?}")) } else { Ok(result) }
     });
     let id = id_of(&other.nodes[0]);
     rejected.fails(5, &format!("{} is in {id}", other.endpoints()));
     for command in [&["snapshot"][..], &["purge"], &["config", "set", "log=info"], &["elections", "resume"]] {
         until("a node command to be rejected", || {
-            let ended = kv(&[command, &["--endpoints", &both]].concat());
-            if ended.err.contains("different clusters") { Ok(()) } else { Err(format!("{ended:?}")) }
+            let result = kv(&[command, &["--endpoints", &both]].concat());
+            if result.err.contains("different clusters") { Ok(()) } else { Err(format!("{result:?}")) }
         });
     }
     kv(&["put", "k", "v", "--endpoints", &both, "--cluster-id", &id]).ok();
@@ -63,10 +63,10 @@ fn a_recovered_cluster_fences_the_old_majority_when_it_returns() {
     cluster.nodes.iter_mut().for_each(Node::kill);
     let (old, survivor) = cluster.nodes.split_at_mut(2);
     let survivor = &mut survivor[0];
-    let recover = |name: &str, more: &[&str]| {
+    let recover = |name: &str, extra: &[&str]| {
         let dir = cluster.folder.path().join(name);
         let (from, to) = (survivor.dir.to_str().unwrap(), dir.to_str().unwrap());
-        kv(&[&["recover", from, "--data-dir", to, "--address", &survivor.address, "--yes"], more].concat())
+        kv(&[&["recover", from, "--data-dir", to, "--address", &survivor.address, "--yes"], extra].concat())
             .ok();
         dir
     };
@@ -95,8 +95,9 @@ fn a_recovered_cluster_fences_the_old_majority_when_it_returns() {
 /// As with a port-forward, the client cannot connect to the advertised addresses.
 #[test]
 fn one_reachable_follower_is_enough() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster { nodes: (1..=3).map(|id| Node::new(folder.path(), id)).collect(), folder };
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster =
+        Cluster { nodes: (1..=3).map(|id| Node::new(directory.path(), id)).collect(), folder: directory };
     let (real, advertised) = (cluster.list(), [(); 3].map(|()| free_address()));
     let init = format!("--init=1={},2={}", advertised[0], advertised[1]);
     for ((node, address), origin) in cluster.nodes.iter_mut().zip(&advertised).zip([&init, &init, "--join"]) {
@@ -108,14 +109,14 @@ fn one_reachable_follower_is_enough() {
     follower.kv(&["put", "k", "v"]).ok();
     follower.kv(&["member", "add", &format!("3={}", advertised[2]), "--wait", "60"]).ok();
     until("the status of all members", || {
-        let ended = follower.kv(&["status"]);
-        let is_whole =
-            ended.code == Some(0) && ended.out.contains("learner") && !ended.out.contains("unreachable");
-        if is_whole { Ok(()) } else { Err(format!("{ended:?}")) }
+        let result = follower.kv(&["status"]);
+        let is_complete =
+            result.code == Some(0) && result.out.contains("learner") && !result.out.contains("unreachable");
+        if is_complete { Ok(()) } else { Err(format!("{result:?}")) }
     });
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = Client::new(vec![follower.address.clone()], Default::default());
-        let writer = client.with_timeout(crate::nodes::PATIENCE).writer();
+        let writer = client.with_timeout(crate::nodes::TIMEOUT).writer();
         for value in ["1", "2", "3"] {
             writer.apply(Command::Put { key: "k".into(), value: value.into() }).await.unwrap();
         }
@@ -134,14 +135,14 @@ fn hung_endpoint() -> (std::net::TcpListener, String) {
 async fn calls_start_at_an_endpoint_that_responded_to_the_check() {
     let (cluster, (_listener, hung)) = (Cluster::start(1, &[]), hung_endpoint());
     // An attempt at the hung endpoint would take the whole call.
-    let timeout = crate::nodes::PATIENCE;
+    let timeout = crate::nodes::TIMEOUT;
     let options = ClientOptions { timeout, attempt_timeout: timeout, ..ClientOptions::default() };
     let client = Client::new(vec![hung, cluster.endpoints()], options);
     client.apply(Command::Put { key: "k".into(), value: "v".into() }).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_request_that_cannot_be_repeated_is_not_sent_to_a_hung_endpoint() {
+async fn non_idempotent_request_avoids_hung_endpoint() {
     let (cluster, (_listener, hung)) = (Cluster::start(1, &[]), hung_endpoint());
     let id = parse_id(&id_of(&cluster.nodes[0])).unwrap();
     let options = ClientOptions { attempt_timeout: Duration::from_millis(100), ..ClientOptions::default() };
@@ -155,8 +156,8 @@ async fn a_request_that_cannot_be_repeated_is_not_sent_to_a_hung_endpoint() {
 #[test]
 fn status_does_not_advise_running_status() {
     let (_listener, hung) = hung_endpoint();
-    let ended = kv(&["status", "--endpoints", &hung, "--timeout", "0.3"]);
-    assert!(ended.code == Some(3) && !ended.err.contains("`kv status`"), "{ended:?}");
+    let result = kv(&["status", "--endpoints", &hung, "--timeout", "0.3"]);
+    assert!(result.code == Some(3) && !result.err.contains("`kv status`"), "{result:?}");
 }
 
 #[test]
@@ -185,7 +186,7 @@ fn status_finds_members_whose_addresses_changed() {
 }
 
 #[test]
-fn a_watch_is_refused_once_only_another_cluster_responds() {
+fn watch_fails_once_only_another_cluster_responds() {
     let other = Cluster::start(1, &[]);
     // Like a fenced node, it drops a call in flight and then closes its port.
     let old = std::net::TcpListener::bind(free_address()).unwrap();

@@ -1,4 +1,4 @@
-//! Nodes that run but are stalled or slow: what operators see of them, and that they can be stopped.
+//! Nodes that are running but stalled or slow: how they are reported, and that they can still be stopped.
 
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use openconsensus::HealthFault;
 use serde_json::json;
 
 use crate::alerts::Watch;
-use crate::dashboard::{page_address, shows};
+use crate::dashboard::{dashboard_address, until_dashboard};
 use crate::nodes::scrape::{Scrape, metrics_address};
 use crate::nodes::{Cluster, Node, free_address, kv, shared_library, until};
 
@@ -93,31 +93,33 @@ fn write_until(leader: &Node, id: u64, fault: HealthFault) {
 #[track_caller]
 fn assert_is_reported(leader: &Node, alert: &mut Watch, fault: HealthFault) {
     write_until(leader, 3, fault);
-    let remark = format!("node 3 is unhealthy: {fault}; {}", fault.remedy());
-    until("the remark", || {
+    let warning = format!("node 3 is unhealthy: {fault}; {}", fault.remedy());
+    until("the fault in the status", || {
         let out = leader.kv(&["status"]).out;
         let has_row = out.lines().any(|line| line.starts_with(" 3 ") && line.ends_with(fault.name()));
-        if has_row && out.contains(&remark) { Ok(()) } else { Err(out) }
+        if has_row && out.contains(&warning) { Ok(()) } else { Err(out) }
     });
-    shows(page_address(leader), "the fault", |data| {
+    until_dashboard(dashboard_address(leader), "the fault", |data| {
         data["faults"][0]["name"] == fault.name()
-            && data["attention"].as_array().unwrap().iter().any(|matter| matter["what"] == *remark)
+            && data["attention"].as_array().unwrap().iter().any(|item| item["what"] == *warning)
     });
     alert.until_it_names(3, fault);
 }
 
 #[track_caller]
 fn until_healthy(leader: &Node) {
-    shows(page_address(leader), "no fault", |data| data["leader"] == 1 && data["faults"] == json!([]));
+    until_dashboard(dashboard_address(leader), "no fault", |data| {
+        data["leader"] == 1 && data["faults"] == json!([])
+    });
 }
 
 #[test]
 #[ignore = "needs cc"]
 fn a_stalled_follower_accepts_no_entries_beyond_log_hold_bytes() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = Disk::new(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let disk = Disk::new(directory.path());
     let cluster = Cluster::start(1, &[]);
-    let mut learner = Node::new(folder.path(), 2);
+    let mut learner = Node::new(directory.path(), 2);
     learner.start_in_shell(&disk.script, &["--join", "--log-hold-bytes", "1000"]);
     cluster.kv(&["member", "add", &format!("2={}", learner.address), "--wait", "60"]).ok();
     disk.stall("state");
@@ -132,20 +134,21 @@ fn a_stalled_follower_accepts_no_entries_beyond_log_hold_bytes() {
 #[test]
 #[ignore = "needs cc and promtool"]
 fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = Disk::new(folder.path());
-    let mut cluster = Cluster { nodes: (1..=3).map(|id| Node::new(folder.path(), id)).collect(), folder };
+    let directory = tempfile::tempdir().unwrap();
+    let disk = Disk::new(directory.path());
+    let mut cluster =
+        Cluster { nodes: (1..=3).map(|id| Node::new(directory.path(), id)).collect(), folder: directory };
     let list = cluster.list();
     let args = ["--init", &list, "--metrics", "127.0.0.1:0", "--dashboard", "127.0.0.1:0"];
     cluster.nodes[..2].iter_mut().for_each(|node| node.start(&args));
     cluster.nodes[2].start_in_shell(&disk.script, &args);
     cluster.elect_first();
     cluster.transfer(&["1"]).ok();
-    let (leader, sick) = (&cluster.nodes[0], &cluster.nodes[2]);
+    let (leader, faulty) = (&cluster.nodes[0], &cluster.nodes[2]);
     let set_stall_timeout =
-        |ms: u64| sick.kv(&["config", "set", &format!("write-stall-timeout-ms={ms}")]).ok();
-    // Only the first rule scrapes the sick node.
-    let mut apply_lags = Watch::new(RULES[0], &[leader, sick]);
+        |ms: u64| faulty.kv(&["config", "set", &format!("write-stall-timeout-ms={ms}")]).ok();
+    // Only the first rule scrapes the faulty node.
+    let mut apply_lags = Watch::new(RULES[0], &[leader, faulty]);
     let [mut log_lags, mut unhealthy] = [RULES[1], RULES[2]].map(|rule| Watch::new(rule, &[leader]));
     let of_peer = |name: &str, labels: &str| {
         Scrape::of(&metrics_address(leader))
@@ -158,7 +161,7 @@ fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
     assert!(of_peer("applied_index", "") < of_peer("matched_index", ""));
 
     // From here on clients cannot reach node 3, so all they see is the leader's view.
-    leader.kv(&["member", "address", &format!("3={}/{}", sick.address, free_address())]).ok();
+    leader.kv(&["member", "address", &format!("3={}/{}", faulty.address, free_address())]).ok();
     assert_is_reported(leader, &mut apply_lags, HealthFault::ApplyStalled);
     until("the leader's view", || {
         let out = leader.kv(&["status"]).out;
@@ -184,23 +187,23 @@ fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
     disk.resume("log");
     until_healthy(leader);
 
-    let snapshots = sick.dir.join("snapshots");
+    let snapshots = faulty.dir.join("snapshots");
     fs::remove_dir_all(&snapshots).unwrap();
     fs::write(&snapshots, "not a directory").unwrap();
-    assert_ne!(sick.kv(&["snapshot"]).code, Some(0));
+    assert_ne!(faulty.kv(&["snapshot"]).code, Some(0));
     assert_is_reported(leader, &mut unhealthy, HealthFault::SnapshotFailing);
     fs::remove_file(&snapshots).unwrap();
     fs::create_dir(&snapshots).unwrap();
-    sick.kv(&["snapshot"]).ok();
+    faulty.kv(&["snapshot"]).ok();
     until_healthy(leader);
 }
 
 #[test]
 #[ignore = "needs cc, and 15 s for the shutdown timeout"]
-fn a_node_with_a_stalled_disk_exits_after_sigterm_and_at_once_after_a_second() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = Disk::new(folder.path());
-    let mut node = Node::new(folder.path(), 1);
+fn stalled_node_exits_on_shutdown_timeout_or_second_sigterm() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = Disk::new(directory.path());
+    let mut node = Node::new(directory.path(), 1);
     let list = format!("1={}", node.address);
     // With one thread, the store that hangs blocks the whole runtime.
     let args = [
@@ -225,7 +228,7 @@ fn a_node_with_a_stalled_disk_exits_after_sigterm_and_at_once_after_a_second() {
             disk.is_blocking("state").then_some(()).ok_or_else(String::new)
         });
         if signals == 2 {
-            node.begin_to_terminate();
+            node.send_sigterm();
             until("the shutdown", || {
                 node.log().contains("SIGTERM: stopping").then_some(()).ok_or_else(String::new)
             });
@@ -261,8 +264,8 @@ fn slow_proxy(target: &str) -> String {
 /// With TLS, a slow node delays the connection as well as the response.
 #[test]
 fn commands_wait_for_a_slow_node_but_status_does_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path().to_str().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path().to_str().unwrap();
     kv(&["certs", dir, "1", "2"]).ok();
     let tls = |name: &str| {
         [
@@ -271,7 +274,7 @@ fn commands_wait_for_a_slow_node_but_status_does_not() {
             format!("--tls-ca={dir}/ca.pem"),
         ]
     };
-    let [mut leader, mut slow] = [1, 2].map(|id| Node::new(folder.path(), id));
+    let [mut leader, mut slow] = [1, 2].map(|id| Node::new(directory.path(), id));
     let init = format!("--init=1={}", leader.address);
     for (node, origin) in [(&mut leader, init.as_str()), (&mut slow, "--join")] {
         let [cert, key, ca] = tls(&format!("node-{}", node.id));
@@ -281,14 +284,14 @@ fn commands_wait_for_a_slow_node_but_status_does_not() {
     let run = |args: &[&str]| kv(&[args, &[&endpoints, &cert, &key, &ca]].concat());
     let (address, member) = (slow.address.clone(), format!("2={}", slow.address));
     until("the learner", || {
-        let ended = run(&["member", "add", &member]);
-        if ended.code == Some(0) { Ok(()) } else { Err(ended.err) }
+        let result = run(&["member", "add", &member]);
+        if result.code == Some(0) { Ok(()) } else { Err(result.err) }
     });
     let slow_endpoint = format!("--endpoints={}", slow_proxy(&leader.address));
-    let refused = run(&["member", "address", &format!("2={}", free_address())]);
+    let unreachable = run(&["member", "address", &format!("2={}", free_address())]);
     assert!(
-        refused.err.contains("node 2 does not respond at") && refused.err.contains("refused"),
-        "{refused:?}"
+        unreachable.err.contains("node 2 does not respond at") && unreachable.err.contains("refused"),
+        "{unreachable:?}"
     );
 
     slow.pause();

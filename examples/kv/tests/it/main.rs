@@ -1,4 +1,4 @@
-//! Tests of `kv` from outside: its commands, its client, and real processes.
+//! Black-box tests of `kv`: its commands, its client, and real server processes.
 
 mod alerts;
 mod bad_input;

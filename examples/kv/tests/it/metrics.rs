@@ -1,10 +1,10 @@
-//! What real nodes expose for Prometheus, and what `kv status` says of latencies and queues.
+//! The Prometheus metrics and health endpoint of real nodes, and the latencies and queues in `kv status`.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 
-use crate::nodes::scrape::{Scrape, ask, complaint, metrics_address};
-use crate::nodes::{Cluster, Node, PATIENCE, free_address, kv_with_input, until};
+use crate::nodes::scrape::{Scrape, http_request, lint, metrics_address};
+use crate::nodes::{Cluster, Node, TIMEOUT, free_address, kv_with_input, until};
 
 fn put_many(cluster: &Cluster, prefix: &str, count: usize) {
     let lines: String = (0..count).map(|n| format!("{prefix}{n}\t{n}\n")).collect();
@@ -12,7 +12,7 @@ fn put_many(cluster: &Cluster, prefix: &str, count: usize) {
 }
 
 #[test]
-fn prometheus_sees_what_real_nodes_do() {
+fn metrics_reflect_cluster_activity() {
     let cluster = Cluster::start(3, &["--metrics", "127.0.0.1:0", "--election-timeout-ms", "2000"]);
     put_many(&cluster, "a", 500);
     let leader = cluster.leader();
@@ -22,7 +22,7 @@ fn prometheus_sees_what_real_nodes_do() {
     let whole = format!("openconsensus_write_seconds_count{{node=\"{id}\",stage=\"whole\"}}");
     let first = until("the writes to be counted", || {
         let scrape = Scrape::of(&address);
-        if 0.0 < scrape.value(&whole) { Ok(scrape) } else { Err("none is".into()) }
+        if 0.0 < scrape.value(&whole) { Ok(scrape) } else { Err("no write counted".into()) }
     });
     let of = |name: &str, labels: &str| format!("openconsensus_{name}{{node=\"{id}\"{labels}}}");
     assert_eq!(first.value(&of("role", ",role=\"leader\"")), 1.0);
@@ -33,21 +33,21 @@ fn prometheus_sees_what_real_nodes_do() {
     assert!(1.0 <= first.value(&of("term", "")));
     let applied = first.value(&of("log_index", ",position=\"applied\""));
     assert!(2.0 < applied && applied <= first.value(&of("log_index", ",position=\"last\"")));
-    assert!(first.value(&of("quorum_contact_seconds", "")) < PATIENCE.as_secs_f64());
+    assert!(first.value(&of("quorum_contact_seconds", "")) < TIMEOUT.as_secs_f64());
     for peer in cluster.nodes.iter().map(|node| node.id).filter(|peer| *peer != id) {
         assert_eq!(first.value(&of("peer_active", &format!(",peer=\"{peer}\""))), 1.0);
         assert!(0.0 <= first.value(&of("peer_lag_entries", &format!(",peer=\"{peer}\""))));
     }
-    // Every stage of every write, and the seconds make sense.
+    // Every write stage has samples with a plausible mean.
     for stage in ["queued", "stable", "committed", "applied"] {
         let labels = format!(",stage=\"{stage}\"");
         let count = first.value(&of("write_seconds_count", &labels));
         let sum = first.value(&of("write_seconds_sum", &labels));
-        assert!(0.0 < count && sum / count < PATIENCE.as_secs_f64(), "{stage}: {sum} s for {count} writes");
+        assert!(0.0 < count && sum / count < TIMEOUT.as_secs_f64(), "{stage}: {sum} s for {count} writes");
         let all = first.value(&of("write_seconds_bucket", &format!("{labels},le=\"+Inf\"")));
         assert_eq!(all, count);
     }
-    // A follower tells its own view.
+    // A follower reports its own view.
     let follower = (leader + 1) % 3;
     let other = Scrape::of(&metrics_address(&cluster.nodes[follower]));
     let other_id = cluster.nodes[follower].id;
@@ -78,7 +78,7 @@ fn prometheus_sees_what_real_nodes_do() {
             Some(name) => Err(format!("{name} has not grown: {grown:?}")),
         }
     });
-    // The node as a process, and its clients.
+    // Process, disk and request metrics.
     let own = |series: &str, labels: &str| first.value(&format!("{series}{{node=\"{id}\"{labels}}}"));
     assert!((1e6..1e10).contains(&own("process_resident_memory_bytes", "")));
     assert!((10.0..1e4).contains(&own("process_open_fds", "")));
@@ -87,25 +87,30 @@ fn prometheus_sees_what_real_nodes_do() {
     assert_eq!(own("kv_disk_reserve_in_use", ""), 0.0);
     assert_eq!(own("kv_build_info", &format!(",version=\"{}\"", env!("CARGO_PKG_VERSION"))), 1.0);
     assert!(1.0 <= own("kv_requests_total", ",call=\"apply\",outcome=\"done\""));
-    let (status, ..) = ask(&address, "GET /other HTTP/1.1\r\nhost: x\r\n\r\n");
+    let (status, ..) = http_request(&address, "GET /other HTTP/1.1\r\nhost: x\r\n\r\n");
     assert!(status.contains("404"), "{status}");
     let (status, headers, _) =
-        ask(&address, "POST /metrics HTTP/1.1\r\nhost: x\r\ncontent-length: 0\r\n\r\n");
+        http_request(&address, "POST /metrics HTTP/1.1\r\nhost: x\r\ncontent-length: 0\r\n\r\n");
     assert!(status.contains("405") && headers.contains("allow: get"), "{status} {headers}");
 }
 
-/// A load balancer asks this, and must not send anybody to a node that can serve nobody.
+/// Load balancers poll `/health`, so a node that cannot serve requests must fail the check.
 #[test]
-fn a_node_says_for_machines_whether_it_lives_has_a_leader_and_serves_reads() {
+fn health_reports_liveness_leader_and_read_availability() {
     let mut cluster = Cluster::start(2, &["--metrics", "127.0.0.1:0", "--election-timeout-ms", "500"]);
     let until_health = |node: &Node, status: &str, expected: &str| {
         let address = metrics_address(node);
         until("the health of a node", || {
-            let (is, headers, body) = ask(&address, "GET /health HTTP/1.1\r\nhost: x\r\n\r\n");
+            let (status_line, headers, body) =
+                http_request(&address, "GET /health HTTP/1.1\r\nhost: x\r\n\r\n");
             assert!(headers.contains("content-type: application/json"), "{headers}");
             let body: serde_json::Value = serde_json::from_str(&body).unwrap();
             let expected: serde_json::Value = serde_json::from_str(expected).unwrap();
-            if is.contains(status) && body == expected { Ok(()) } else { Err(format!("{is}: {body}")) }
+            if status_line.contains(status) && body == expected {
+                Ok(())
+            } else {
+                Err(format!("{status_line}: {body}"))
+            }
         });
     };
     for node in &cluster.nodes {
@@ -115,11 +120,10 @@ fn a_node_says_for_machines_whether_it_lives_has_a_leader_and_serves_reads() {
     until_health(&cluster.nodes[1], "503", r#"{"lives": true, "has_leader": false, "serves_reads": false}"#);
 }
 
-/// The rules of `promtool check metrics`, each with a sample that it must catch. Every scrape of these tests is held against
-/// them.
+/// One violation for each rule of `promtool check metrics`. Every scrape in these tests is checked against those rules.
 #[test]
-fn names_that_prometheus_would_complain_about_are_noticed() {
-    for (name, kind, label, says) in [
+fn lint_catches_invalid_metric_names() {
+    for (name, kind, label, message) in [
         ("kv_requests", "counter", "node", "_total"),
         ("kv_requests_total", "gauge", "node", "_total"),
         ("kv_wait_milliseconds", "gauge", "node", "seconds"),
@@ -135,17 +139,21 @@ fn names_that_prometheus_would_complain_about_are_noticed() {
         ("kv_requests", "gauge", "nodeId", "snake"),
         ("kv:requests", "gauge", "node", "snake"),
     ] {
-        let said = complaint(name, kind, &[label]);
-        assert!(said.as_ref().is_some_and(|said| said.contains(says)), "{name} {kind} {label}: {said:?}");
+        let violation = lint(name, kind, &[label]);
+        assert!(
+            violation.as_ref().is_some_and(|violation| violation.contains(message)),
+            "{name} {kind} {label}: {violation:?}"
+        );
     }
-    assert_eq!(complaint("kv_disk_free_bytes", "gauge", &["node"]), None);
-    assert_eq!(complaint("kv_sent_bytes_total", "counter", &["node"]), None);
-    assert_eq!(complaint("kv_write_seconds", "histogram", &["node", "le"]), None);
+    assert_eq!(lint("kv_disk_free_bytes", "gauge", &["node"]), None);
+    assert_eq!(lint("kv_sent_bytes_total", "counter", &["node"]), None);
+    assert_eq!(lint("kv_write_seconds", "histogram", &["node", "le"]), None);
 }
 
-/// A node that comes back without its data under its old id looks well to whoever only looks whether it runs.
+/// A node that restarts under its old id without its data passes a liveness check, so the status and the metrics must
+/// flag it.
 #[test]
-fn a_member_that_came_back_without_its_data_is_told_of_everywhere() {
+fn member_with_lost_data_appears_in_status_and_metrics() {
     let mut cluster = Cluster::start(3, &["--metrics", "127.0.0.1:0"]);
     let leader = cluster.leader();
     let lost = (leader + 1) % 3;
@@ -161,7 +169,7 @@ fn a_member_that_came_back_without_its_data_is_told_of_everywhere() {
     });
     let peer = status["peers"].as_array().unwrap().iter().find(|peer| peer["id"] == lost_id).unwrap().clone();
     assert_eq!(peer["replaced"], true, "{status}");
-    let own = until("the node to refuse what is for its predecessor", || {
+    let own = until("the node to reject messages for its previous incarnation", || {
         let own = cluster.status_of(lost_id)["status"].clone();
         if own["counters"]["messages_refused"] == 0 { Err(own.to_string()) } else { Ok(own) }
     });
@@ -177,18 +185,18 @@ fn a_member_that_came_back_without_its_data_is_told_of_everywhere() {
 }
 
 #[test]
-fn a_port_for_metrics_that_is_taken_is_an_error_that_says_so() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::new(folder.path(), 1);
+fn occupied_metrics_port_is_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::new(directory.path(), 1);
     let taken = free_address();
     let _listener = TcpListener::bind(&taken).unwrap();
-    let says = format!("cannot listen on {taken} for metrics");
-    node.start_fails(&["--init", &format!("1={}", node.address), "--metrics", &taken]).fails(5, &says);
-    assert!(!node.dir.exists(), "it got as far as its files");
+    let message = format!("cannot listen on {taken} for metrics");
+    node.start_fails(&["--init", &format!("1={}", node.address), "--metrics", &taken]).fails(5, &message);
+    assert!(!node.dir.exists(), "the data directory was created");
 }
 
 #[test]
-fn the_status_tells_latencies_by_stage_lag_and_queues() {
+fn status_reports_stage_latencies_lag_and_queues() {
     let cluster = Cluster::start(3, &["--election-timeout-ms", "2000"]);
     put_many(&cluster, "a", 100);
     let leader = &cluster.nodes[cluster.leader()];
@@ -196,7 +204,7 @@ fn the_status_tells_latencies_by_stage_lag_and_queues() {
         let status = cluster.status_of(leader.id)["status"].clone();
         let latencies = status["latencies"].as_array().cloned().unwrap_or_default();
         let all: BTreeSet<_> = latencies.iter().filter_map(|one| one["what"].as_str()).collect();
-        let wanted = [
+        let expected = [
             "write.queued",
             "write.stable",
             "write.committed",
@@ -204,7 +212,7 @@ fn the_status_tells_latencies_by_stage_lag_and_queues() {
             "write.whole",
             "disk.append",
         ];
-        if wanted.iter().all(|what| all.contains(what)) { Ok(status) } else { Err(status.to_string()) }
+        if expected.iter().all(|what| all.contains(what)) { Ok(status) } else { Err(status.to_string()) }
     });
     for latency in status["latencies"].as_array().unwrap() {
         let number = |field: &str| latency[field].as_u64().unwrap();

@@ -10,7 +10,7 @@ use kv::proto::kv_client::KvClient;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::nodes::{Cluster, Ended, Node, kv, until};
+use crate::nodes::{Cluster, CommandResult, Node, kv, until};
 
 const ID: &str = "6f1c1b0e-52f4-4a55-9d0b-3a1f0c7e9b21";
 const MISTYPED_ID: &str = "6f1c1b0e-52f4-4a55-9d0b-3a1f0c7e9b12";
@@ -29,8 +29,8 @@ fn golden() -> TempDir {
     dir
 }
 
-fn migrate(node: &Node, more: &[&str]) -> Ended {
-    kv(&[&["migrate", "--data-dir", node.dir.to_str().unwrap()], more].concat())
+fn migrate(node: &Node, extra: &[&str]) -> CommandResult {
+    kv(&[&["migrate", "--data-dir", node.dir.to_str().unwrap()], extra].concat())
 }
 
 /// The content of every file under `path`.
@@ -75,7 +75,7 @@ fn a_single_node_is_rejected_unchanged_and_has_all_keys_after_migration() {
 }
 
 #[test]
-fn a_node_whose_migration_was_interrupted_says_to_repeat_it() {
+fn interrupted_migration_blocks_start_until_repeated() {
     let golden = golden();
     let node = Node::new(golden.path(), 1);
     fs::rename(golden.path().join("wal"), &node.dir).unwrap();
@@ -87,8 +87,11 @@ fn a_node_whose_migration_was_interrupted_says_to_repeat_it() {
 }
 
 fn old_cluster(name: &str) -> Cluster {
-    let folder = golden();
-    Cluster { nodes: (1..=4).map(|id| Node::new(&folder.path().join(name), id)).collect(), folder }
+    let directory = golden();
+    Cluster {
+        nodes: (1..=4).map(|id| Node::new(&directory.path().join(name), id)).collect(),
+        folder: directory,
+    }
 }
 
 /// The stored addresses may be taken on this machine, so peers are reached at free ones.

@@ -13,8 +13,8 @@ use tempfile::TempDir;
 
 pub(crate) const KV: &str = env!("CARGO_BIN_EXE_kv");
 
-/// How long anything may take on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+/// The upper bound on any wait, generous enough for a busy machine.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Most checks start a process, so they should not run often.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,15 +26,15 @@ pub(crate) fn free_address() -> String {
 
 /// Polls `condition`. Panics with its last error on timeout.
 pub(crate) fn until<T>(what: &str, condition: impl FnMut() -> Result<T, String>) -> T {
-    poll_blocking(PATIENCE, POLL_INTERVAL, condition)
+    poll_blocking(TIMEOUT, POLL_INTERVAL, condition)
         .unwrap_or_else(|last| panic!("still waiting for {what}: {last}"))
 }
 
 /// Repeats a command with a short timeout until it has received a response. A busy machine can delay that.
-pub(crate) fn responded(mut command: impl FnMut() -> Ended) -> Ended {
+pub(crate) fn responded(mut command: impl FnMut() -> CommandResult) -> CommandResult {
     until("a response within the timeout", || {
-        let ended = command();
-        if ended.err.contains("no response from") { Err(ended.err) } else { Ok(ended) }
+        let result = command();
+        if result.err.contains("no response from") { Err(result.err) } else { Ok(result) }
     })
 }
 
@@ -47,15 +47,15 @@ pub(crate) fn shared_library(directory: &Path, code: &str) -> PathBuf {
     library
 }
 
-/// A `kv` command that has ended.
+/// The exit code and output of a finished `kv` command.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct CommandResult {
     pub code: Option<i32>,
     pub out: String,
     pub err: String,
 }
 
-impl Ended {
+impl CommandResult {
     fn of(output: Output) -> Self {
         Self {
             code: output.status.code(),
@@ -64,18 +64,18 @@ impl Ended {
         }
     }
 
-    /// Its standard output, if it has succeeded.
+    /// Asserts success and returns standard output.
     #[track_caller]
     pub(crate) fn ok(self) -> String {
         assert_eq!(self.code, Some(0), "{self:?}");
         self.out
     }
 
-    /// It has ended with `code`, and says `says` on standard error.
+    /// Asserts that the exit code is `code` and that standard error contains `message`.
     #[track_caller]
-    pub(crate) fn fails(self, code: i32, says: &str) {
+    pub(crate) fn fails(self, code: i32, message: &str) {
         assert_eq!(self.code, Some(code), "{self:?}");
-        assert!(self.err.contains(says), "{says:?} is not in {self:?}");
+        assert!(self.err.contains(message), "{message:?} is not in {self:?}");
     }
 
     #[track_caller]
@@ -93,21 +93,21 @@ fn kv_command(args: &[&str]) -> Command {
 }
 
 /// Runs `kv` without endpoints.
-pub(crate) fn kv(args: &[&str]) -> Ended {
-    Ended::of(kv_command(args).output().unwrap())
+pub(crate) fn kv(args: &[&str]) -> CommandResult {
+    CommandResult::of(kv_command(args).output().unwrap())
 }
 
-/// Runs `kv` where the reader of its standard output has gone.
-pub(crate) fn kv_into_nowhere(args: &[&str], endpoints: &str) -> Ended {
+/// Runs `kv` with a closed pipe as its standard output.
+pub(crate) fn kv_with_closed_stdout(args: &[&str], endpoints: &str) -> CommandResult {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut command = kv_command(args);
     let child = command.env("KV_ENDPOINTS", endpoints).stdout(writer).stderr(Stdio::piped()).spawn().unwrap();
-    Ended::of(child.wait_with_output().unwrap())
+    CommandResult::of(child.wait_with_output().unwrap())
 }
 
 /// Runs `kv` with `input` on its standard input.
-pub(crate) fn kv_with_input(args: &[&str], endpoints: &str, input: &[u8]) -> Ended {
+pub(crate) fn kv_with_input(args: &[&str], endpoints: &str, input: &[u8]) -> CommandResult {
     let mut command = kv_command(args);
     command.env("KV_ENDPOINTS", endpoints);
     let mut child =
@@ -118,26 +118,26 @@ pub(crate) fn kv_with_input(args: &[&str], endpoints: &str, input: &[u8]) -> End
         // A command that stops early does not read the rest.
         let _ = stdin.write_all(&input);
     });
-    let ended = Ended::of(child.wait_with_output().unwrap());
+    let result = CommandResult::of(child.wait_with_output().unwrap());
     writer.join().unwrap();
-    ended
+    result
 }
 
-/// A node: a process when it runs, and its files.
+/// A node's data directory and, while it runs, its process.
 pub(crate) struct Node {
     pub id: u64,
     pub address: String,
     pub dir: PathBuf,
-    /// The line that it has printed when it began to serve.
+    /// The ready line that the node printed at its last start.
     pub ready: String,
     process: Process,
     disk: Option<SmallDisk>,
 }
 
 impl Node {
-    pub(crate) fn new(folder: &Path, id: u64) -> Self {
-        let dir = folder.join(format!("node{id}"));
-        let process = Process::new(Path::new(KV), folder.join(format!("node{id}.log")));
+    pub(crate) fn new(directory: &Path, id: u64) -> Self {
+        let dir = directory.join(format!("node{id}"));
+        let process = Process::new(Path::new(KV), directory.join(format!("node{id}.log")));
         Self { id, address: free_address(), dir, ready: String::new(), process, disk: None }
     }
 
@@ -146,93 +146,91 @@ impl Node {
         self.disk = Some(SmallDisk::mount(&self.dir, mib).unwrap().expect("permission to mount"));
     }
 
-    fn args(&self, more: &[&str]) -> Vec<String> {
+    fn args(&self, extra: &[&str]) -> Vec<String> {
         let id = self.id.to_string();
         let dir = self.dir.to_str().unwrap();
-        // Short files of the log: there are many nodes.
+        // Keep the disk reserve and the log segments small, because the tests run many nodes.
         let mut args =
             vec!["--log", "info", "serve", "--id", &id, "--listen", &self.address, "--data-dir", dir];
-        if !more.contains(&"--disk-reserve-bytes") {
+        if !extra.contains(&"--disk-reserve-bytes") {
             args.extend(["--disk-reserve-bytes", "1048576"]);
         }
-        if !more.contains(&"--log-segment-bytes") {
+        if !extra.contains(&"--log-segment-bytes") {
             args.extend(["--log-segment-bytes", "262144"]);
         }
-        // Other programs may keep the processors busy for a while. A leader that is only slow must not lose its leadership:
-        // hardly a test is about that.
-        if !more.contains(&"--election-timeout-ms") {
+        // Default to a long election timeout, so that a busy machine does not cause unintended elections.
+        if !extra.contains(&"--election-timeout-ms") {
             args.extend(["--election-timeout-ms", "2000"]);
         }
-        args.iter().chain(more).map(|arg| (*arg).to_owned()).collect()
+        args.iter().chain(extra).map(|arg| (*arg).to_owned()).collect()
     }
 
-    /// Starts it and waits until it serves.
+    /// Starts the node and waits for its ready line.
     #[track_caller]
-    pub(crate) fn start(&mut self, more: &[&str]) {
-        let args = self.args(more);
+    pub(crate) fn start(&mut self, extra: &[&str]) {
+        let args = self.args(extra);
         let command = kv_command(&args.iter().map(String::as_str).collect::<Vec<_>>());
         self.spawn(command);
     }
 
-    /// As [`start`](Self::start), but none of its files may become larger than `bytes`: a full disk, as far as a
-    /// process can tell.
+    /// Like [`start`](Self::start), but limits each file to `bytes`, which simulates a full disk.
     #[track_caller]
-    pub(crate) fn start_with_small_disk(&mut self, bytes: u64, more: &[&str]) {
-        let command = self.command_with_small_disk(bytes, more);
+    pub(crate) fn start_with_small_disk(&mut self, bytes: u64, extra: &[&str]) {
+        let command = self.command_with_small_disk(bytes, extra);
         self.spawn(command);
     }
 
-    /// Starts it where no file can be so long as one that it needs.
-    pub(crate) fn start_with_small_disk_fails(&self, bytes: u64, more: &[&str]) -> Ended {
-        self.fails_to_start(self.command_with_small_disk(bytes, more))
+    /// Like [`start_fails`](Self::start_fails), but limits each file to `bytes`.
+    pub(crate) fn start_with_small_disk_fails(&self, bytes: u64, extra: &[&str]) -> CommandResult {
+        self.fails_to_start(self.command_with_small_disk(bytes, extra))
     }
 
-    fn command_with_small_disk(&self, bytes: u64, more: &[&str]) -> Command {
-        self.command_within(&format!("-f {}", bytes / 512), more)
+    fn command_with_small_disk(&self, bytes: u64, extra: &[&str]) -> Command {
+        self.command_with_ulimit(&format!("-f {}", bytes / 512), extra)
     }
 
-    /// As [`start`](Self::start), under a limit in the words of `ulimit`.
+    /// Like [`start`](Self::start), with `limit` as the arguments of `ulimit`.
     #[track_caller]
-    pub(crate) fn start_within(&mut self, limit: &str, more: &[&str]) {
-        let command = self.command_within(limit, more);
+    pub(crate) fn start_with_ulimit(&mut self, limit: &str, extra: &[&str]) {
+        let command = self.command_with_ulimit(limit, extra);
         self.spawn(command);
     }
 
-    fn command_within(&self, limit: &str, more: &[&str]) -> Command {
-        // A process that ignores the signal of a file that is too long gets an error from the system instead.
-        self.command_in_shell(&format!("trap '' XFSZ; ulimit {limit}; exec \"$0\" \"$@\""), more)
+    fn command_with_ulimit(&self, limit: &str, extra: &[&str]) -> Command {
+        // With SIGXFSZ ignored, a write beyond the file size limit returns an error instead of killing the process.
+        self.command_in_shell(&format!("trap '' XFSZ; ulimit {limit}; exec \"$0\" \"$@\""), extra)
     }
 
-    /// As [`start`](Self::start), by a script that ends with `exec "$0" "$@"`.
+    /// Like [`start`](Self::start), through a shell script that ends with `exec "$0" "$@"`.
     #[track_caller]
-    pub(crate) fn start_in_shell(&mut self, script: &str, more: &[&str]) {
-        let command = self.command_in_shell(script, more);
+    pub(crate) fn start_in_shell(&mut self, script: &str, extra: &[&str]) {
+        let command = self.command_in_shell(script, extra);
         self.spawn(command);
     }
 
-    fn command_in_shell(&self, script: &str, more: &[&str]) -> Command {
+    fn command_in_shell(&self, script: &str, extra: &[&str]) -> Command {
         let mut command = Command::new("/bin/sh");
-        command.arg("-c").arg(script).arg(KV).args(self.args(more));
+        command.arg("-c").arg(script).arg(KV).args(self.args(extra));
         command.stdin(Stdio::null());
         command
     }
 
     #[track_caller]
     fn spawn(&mut self, mut command: Command) {
-        let line = self.process.start_until_ready(&mut command, PATIENCE).unwrap().unwrap_or_default();
+        let line = self.process.start_until_ready(&mut command, TIMEOUT).unwrap().unwrap_or_default();
         assert!(line.contains("ready"), "node {} is not ready: {line}\n{}", self.id, self.log());
         self.ready = line;
     }
 
-    /// Starts it where it cannot start.
-    pub(crate) fn start_fails(&self, more: &[&str]) -> Ended {
-        let args = self.args(more);
+    /// Starts a node that is expected to fail at startup, and waits for it to exit.
+    pub(crate) fn start_fails(&self, extra: &[&str]) -> CommandResult {
+        let args = self.args(extra);
         self.fails_to_start(kv_command(&args.iter().map(String::as_str).collect::<Vec<_>>()))
     }
 
-    fn fails_to_start(&self, mut command: Command) -> Ended {
+    fn fails_to_start(&self, mut command: Command) -> CommandResult {
         let child = Child::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped())).unwrap();
-        Ended::of(child.output(PATIENCE).expect("the node refuses to start"))
+        CommandResult::of(child.output(TIMEOUT).expect("the node exits at startup"))
     }
 
     /// Sends SIGKILL.
@@ -246,12 +244,12 @@ impl Node {
     pub(crate) fn terminate(&mut self) -> ExitStatus {
         let mut child = self.process.take_child().unwrap();
         child.signal(Signal::Terminate).unwrap();
-        child.wait(PATIENCE).unwrap()
+        child.wait(TIMEOUT).unwrap()
     }
 
-    /// Sends SIGTERM, and returns at once.
+    /// Sends SIGTERM without waiting for the exit.
     #[track_caller]
-    pub(crate) fn begin_to_terminate(&self) {
+    pub(crate) fn send_sigterm(&self) {
         send_signal(self.process.id().expect("the node runs"), Signal::Terminate).unwrap();
     }
 
@@ -272,84 +270,84 @@ impl Node {
     /// Waits until the node exits by itself.
     #[track_caller]
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        self.process.take_child().unwrap().wait(PATIENCE).unwrap()
+        self.process.take_child().unwrap().wait(TIMEOUT).unwrap()
     }
 
-    /// Its peak resident memory.
+    /// Returns the peak resident memory of the process.
     pub(crate) fn peak_bytes(&self) -> usize {
         let pid = self.process.id().expect("the node runs");
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a size");
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a VmHWM line");
         line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
     }
 
-    /// What it has logged.
+    /// Returns the node's log output.
     pub(crate) fn log(&self) -> String {
         self.process.read_log().unwrap_or_default()
     }
 
     /// Runs `kv` against this node, with input.
-    pub(crate) fn kv_with_input(&self, args: &[&str], input: &[u8]) -> Ended {
+    pub(crate) fn kv_with_input(&self, args: &[&str], input: &[u8]) -> CommandResult {
         kv_with_input(args, &self.address, input)
     }
 
     /// Runs `kv` against this node.
-    pub(crate) fn kv(&self, args: &[&str]) -> Ended {
-        Ended::of(kv_command(args).env("KV_ENDPOINTS", &self.address).output().unwrap())
+    pub(crate) fn kv(&self, args: &[&str]) -> CommandResult {
+        CommandResult::of(kv_command(args).env("KV_ENDPOINTS", &self.address).output().unwrap())
     }
 }
 
-/// Some nodes of one cluster, with ids from 1.
+/// The nodes of one cluster, with ids from 1.
 pub(crate) struct Cluster {
     pub nodes: Vec<Node>,
     pub folder: TempDir,
 }
 
 impl Cluster {
-    /// Starts `count` first members, and waits until they take writes.
+    /// Bootstraps a cluster of `count` voters and waits until it accepts writes.
     #[track_caller]
-    pub(crate) fn start(count: u64, more: &[&str]) -> Self {
-        Self::start_at(count, free_address, more)
+    pub(crate) fn start(count: u64, extra: &[&str]) -> Self {
+        Self::start_at(count, free_address, extra)
     }
 
-    /// As [`start`](Self::start), with three members that have ports of their own for peers and clients.
+    /// Like [`start`](Self::start), with three nodes that have separate peer and client ports.
     #[track_caller]
     pub(crate) fn start_with_two_ports() -> Self {
         Self::start_at(3, || format!("{}/{}", free_address(), free_address()), &[])
     }
 
     #[track_caller]
-    fn start_at(count: u64, address: impl Fn() -> String, more: &[&str]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+    fn start_at(count: u64, address: impl Fn() -> String, extra: &[&str]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
         let node = |id| {
-            let mut node = Node::new(folder.path(), id);
+            let mut node = Node::new(directory.path(), id);
             node.address = address();
             node
         };
         let nodes: Vec<Node> = (1..=count).map(node).collect();
-        let mut cluster = Self { nodes, folder };
+        let mut cluster = Self { nodes, folder: directory };
         let list = cluster.list();
         for node in &mut cluster.nodes {
-            node.start(&[&["--init", list.as_str()], more].concat());
+            node.start(&[&["--init", list.as_str()], extra].concat());
         }
         cluster.elect_first();
         cluster
     }
 
-    /// Does not wait until an election timeout is over, and then until the cluster takes writes.
+    /// Makes the first node campaign, to avoid waiting for an election timeout, and then writes the key `started`.
     #[track_caller]
     pub(crate) fn elect_first(&self) {
-        // Another one may have been quicker, which is as good.
+        // The campaign may fail because another node has already won.
         let _ = self.nodes[0].kv(&["campaign", "--timeout", "5"]);
         self.kv(&["put", "started", "yes"]).ok();
     }
 
-    /// Transfers leadership, and again if that was not done in time.
+    /// Transfers leadership, retrying if the transfer times out.
     #[track_caller]
-    pub(crate) fn transfer(&self, args: &[&str]) -> Ended {
+    pub(crate) fn transfer(&self, args: &[&str]) -> CommandResult {
         until("a transfer of leadership", || {
-            let ended = self.kv(&[&["transfer"], args].concat());
-            if matches!(ended.code, Some(0 | 2 | 5)) { Ok(ended) } else { Err(format!("{ended:?}")) }
+            let result = self.kv(&[&["transfer"], args].concat());
+            if matches!(result.code, Some(0 | 2 | 5)) { Ok(result) } else { Err(format!("{result:?}")) }
         })
     }
 
@@ -364,39 +362,44 @@ impl Cluster {
     }
 
     /// Runs `kv` against the cluster.
-    pub(crate) fn kv(&self, args: &[&str]) -> Ended {
-        Ended::of(kv_command(args).env("KV_ENDPOINTS", self.endpoints()).output().unwrap())
+    pub(crate) fn kv(&self, args: &[&str]) -> CommandResult {
+        CommandResult::of(kv_command(args).env("KV_ENDPOINTS", self.endpoints()).output().unwrap())
     }
 
     /// Runs `kv` against the cluster, with input.
-    pub(crate) fn kv_with_input(&self, args: &[&str], input: &[u8]) -> Ended {
+    pub(crate) fn kv_with_input(&self, args: &[&str], input: &[u8]) -> CommandResult {
         kv_with_input(args, &self.endpoints(), input)
     }
 
-    /// The place in `nodes` of the leader, as soon as there is one.
+    /// Waits for a leader and returns its index in `nodes`.
     #[track_caller]
     pub(crate) fn leader(&self) -> usize {
         until("a leader", || {
-            let ended = self.kv(&["status", "--json"]);
+            let result = self.kv(&["status", "--json"]);
             let status: serde_json::Value =
-                serde_json::from_str(&ended.out).map_err(|_| format!("{ended:?}"))?;
-            let id = status["leader"].as_u64().ok_or_else(|| ended.out.clone())?;
+                serde_json::from_str(&result.out).map_err(|_| format!("{result:?}"))?;
+            let id = status["leader"].as_u64().ok_or_else(|| result.out.clone())?;
             self.nodes.iter().position(|node| node.id == id).ok_or_else(|| format!("node {id} leads"))
         })
     }
 
-    /// What node `id` says of itself. A node that runs is asked until it answers.
+    /// Returns the entry of node `id` in `kv status --json`. If the node is running, retries until the entry has its
+    /// status.
     #[track_caller]
     pub(crate) fn status_of(&self, id: u64) -> serde_json::Value {
-        let runs = self.nodes.iter().any(|node| node.id == id && node.process.is_started());
+        let is_running = self.nodes.iter().any(|node| node.id == id && node.process.is_started());
         until("the status of a node", || {
-            let ended = self.kv(&["status", "--json"]);
+            let result = self.kv(&["status", "--json"]);
             let status: serde_json::Value =
-                serde_json::from_str(&ended.out).map_err(|error| format!("{error}: {ended:?}"))?;
+                serde_json::from_str(&result.out).map_err(|error| format!("{error}: {result:?}"))?;
             let members = status["members"].as_array().ok_or("no members")?;
             let member = members.iter().find(|member| member["member"]["id"] == id);
-            let member = member.ok_or_else(|| format!("node {id} is no member: {status}"))?;
-            if runs && member["status"].is_null() { Err(status.to_string()) } else { Ok(member.clone()) }
+            let member = member.ok_or_else(|| format!("node {id} is not a member: {status}"))?;
+            if is_running && member["status"].is_null() {
+                Err(status.to_string())
+            } else {
+                Ok(member.clone())
+            }
         })
     }
 }

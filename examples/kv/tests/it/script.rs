@@ -1,4 +1,4 @@
-//! A server of the client protocol that answers as a test tells it.
+//! A mock server for the client protocol, which replies as a test has scripted.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -13,94 +13,94 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Status, Streaming};
 
-/// One answer of a server.
+/// How the server replies to one request.
 #[derive(Clone, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum Reply {
     Done,
     Fails(Kind, Option<String>),
     Never,
-    /// Is done after so many milliseconds.
-    Late(u64),
-    /// Answers when so many requests are there at the same time; so do those after it.
-    Meet(usize),
+    /// Succeeds after this many milliseconds.
+    Delayed(u64),
+    /// Succeeds once the server has received this many requests. The other requests succeed immediately.
+    Barrier(usize),
 }
 
-/// Answers as it is told, and then that all is done. Counts what it was asked.
+/// Plays the scripted replies in order, and succeeds once they run out. Records every call.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Script {
-    answers: Arc<Mutex<VecDeque<Answer>>>,
-    asked: Arc<Mutex<Vec<&'static str>>>,
-    /// The keys of requests that are under way.
+    replies: Arc<Mutex<VecDeque<Reply>>>,
+    calls: Arc<Mutex<Vec<&'static str>>>,
+    /// The keys of the requests in flight.
     keys: Arc<Mutex<BTreeSet<String>>>,
     overlaps: Arc<Mutex<Vec<String>>>,
-    /// How many commands the requests of streams had.
+    /// The number of commands applied for each streamed request.
     batches: Arc<Mutex<Vec<usize>>>,
-    /// What the session of the client calls the commands of all requests.
+    /// The session sequence numbers of all commands received.
     numbers: Arc<Mutex<Vec<u64>>>,
 }
 
 impl Script {
     async fn next(&self, what: &'static str) -> Option<Failure> {
-        self.asked.lock().unwrap().push(what);
-        let answer = self.answers.lock().unwrap().pop_front().unwrap_or(Answer::Done);
-        match answer {
-            Answer::Done => None,
-            Answer::Never => std::future::pending().await,
-            Answer::Late(ms) => {
-                tokio::time::sleep(Duration::from_millis(ms)).await; // paces the answers
+        self.calls.lock().unwrap().push(what);
+        let reply = self.replies.lock().unwrap().pop_front().unwrap_or(Reply::Done);
+        match reply {
+            Reply::Done => None,
+            Reply::Never => std::future::pending().await,
+            Reply::Delayed(ms) => {
+                tokio::time::sleep(Duration::from_millis(ms)).await; // paces the responses
                 None
             }
-            Answer::Meet(count) => {
+            Reply::Barrier(count) => {
                 for _ in 1..count {
-                    self.answers.lock().unwrap().push_back(Answer::Done);
+                    self.replies.lock().unwrap().push_back(Reply::Done);
                 }
-                while self.asked() < count {
-                    tokio::time::sleep(Duration::from_millis(1)).await; // paces the questions
+                while self.calls() < count {
+                    tokio::time::sleep(Duration::from_millis(1)).await; // paces the polling
                 }
                 None
             }
-            Answer::Fails(kind, leader_address) => {
+            Reply::Fails(kind, leader_address) => {
                 let text = format!("told to say {}", kind.as_str_name());
                 Some(Failure { kind: kind.into(), text, leader_id: None, leader_address })
             }
         }
     }
 
-    pub(crate) fn asked(&self) -> usize {
-        self.asked.lock().unwrap().len()
+    pub(crate) fn calls(&self) -> usize {
+        self.calls.lock().unwrap().len()
     }
 
-    /// How often it was asked for this.
-    pub(crate) fn asked_to(&self, what: &str) -> usize {
-        self.asked.lock().unwrap().iter().filter(|asked| **asked == what).count()
+    /// Returns the number of calls to the method `what`.
+    pub(crate) fn calls_to(&self, what: &str) -> usize {
+        self.calls.lock().unwrap().iter().filter(|call| **call == what).count()
     }
 
-    /// The numbers of the commands in all requests, in their order.
+    /// Returns the sequence numbers of all commands received, in order.
     pub(crate) fn numbers(&self) -> Vec<u64> {
         self.numbers.lock().unwrap().clone()
     }
 
-    /// How many commands the requests of streams had that it carried out.
+    /// Returns the number of commands applied for each streamed request.
     pub(crate) fn batches(&self) -> Vec<usize> {
         self.batches.lock().unwrap().clone()
     }
 }
 
 impl Script {
-    /// The keys that two requests set at the same time.
+    /// Returns the keys that two concurrent requests wrote.
     pub(crate) fn overlaps(&self) -> Vec<String> {
         self.overlaps.lock().unwrap().clone()
     }
 
-    /// Notes the keys of a request for a moment in which others may come.
-    async fn set(&self, commands: &[Command]) {
+    /// Marks the keys of a request as in flight for a moment, and records overlaps with other requests.
+    async fn track_keys(&self, commands: &[Command]) {
         let keys: Vec<String> = commands.iter().flat_map(keys_of).collect();
         for key in &keys {
             if !self.keys.lock().unwrap().insert(key.clone()) {
                 self.overlaps.lock().unwrap().push(key.clone());
             }
         }
-        tokio::time::sleep(Duration::from_millis(3)).await; // paces the answers, so that requests meet
+        tokio::time::sleep(Duration::from_millis(3)).await; // paces the responses, so that requests overlap
         for key in &keys {
             self.keys.lock().unwrap().remove(key);
         }
@@ -115,7 +115,7 @@ fn keys_of(command: &Command) -> Vec<String> {
     }
 }
 
-type Answered<T> = Result<tonic::Response<T>, Status>;
+type RpcResult<T> = Result<tonic::Response<T>, Status>;
 
 #[async_trait::async_trait]
 impl Kv for Script {
@@ -126,15 +126,15 @@ impl Kv for Script {
 
     type BackupStream = tokio_stream::Iter<std::vec::IntoIter<Result<BackupPart, Status>>>;
 
-    /// It costs a client nothing, and is not counted.
-    async fn begin_session(&self, _: Request<BeginSessionRequest>) -> Answered<Session> {
+    /// Always succeeds. It consumes no scripted reply and is not recorded.
+    async fn begin_session(&self, _: Request<BeginSessionRequest>) -> RpcResult<Session> {
         Ok(tonic::Response::new(Session::default()))
     }
 
-    async fn apply(&self, request: Request<ApplyRequest>) -> Answered<ApplyResponse> {
+    async fn apply(&self, request: Request<ApplyRequest>) -> RpcResult<ApplyResponse> {
         self.numbers.lock().unwrap().extend(&request.get_ref().numbers);
         let failure = self.next("apply").await;
-        self.set(&request.get_ref().commands).await;
+        self.track_keys(&request.get_ref().commands).await;
         let count = request.get_ref().commands.len();
         let response = CommandResponse::from(openconsensus_memstore::kv::Response::Previous(None));
         let responses = vec![response; if failure.is_some() { 0 } else { count }];
@@ -144,9 +144,9 @@ impl Kv for Script {
     async fn apply_stream(
         &self,
         requests: Request<Streaming<ApplyRequest>>,
-    ) -> Answered<Self::ApplyStreamStream> {
+    ) -> RpcResult<Self::ApplyStreamStream> {
         let script = self.clone();
-        let answer = move |request: Result<ApplyRequest, Status>| {
+        let reply = move |request: Result<ApplyRequest, Status>| {
             let script = script.clone();
             async move {
                 let request = request?;
@@ -158,118 +158,118 @@ impl Kv for Script {
                 Ok(ApplyResponse { failure, responses: vec![response; count] })
             }
         };
-        Ok(tonic::Response::new(requests.into_inner().map(answer).buffered(64).boxed()))
+        Ok(tonic::Response::new(requests.into_inner().map(reply).buffered(64).boxed()))
     }
 
-    async fn get(&self, _: Request<GetRequest>) -> Answered<GetResponse> {
+    async fn get(&self, _: Request<GetRequest>) -> RpcResult<GetResponse> {
         let failure = self.next("get").await;
         Ok(tonic::Response::new(GetResponse { failure, value: Some(b"value".to_vec()) }))
     }
 
-    async fn scan(&self, _: Request<ScanRequest>) -> Answered<Self::ScanStream> {
+    async fn scan(&self, _: Request<ScanRequest>) -> RpcResult<Self::ScanStream> {
         let failure = self.next("scan").await;
         let items = vec![KeyValue { key: "k".into(), value: b"v".to_vec() }];
         Ok(tonic::Response::new(tokio_stream::iter(vec![Ok(ScanPage { failure, items })])))
     }
 
-    async fn watch(&self, _: Request<WatchRequest>) -> Answered<Self::WatchStream> {
+    async fn watch(&self, _: Request<WatchRequest>) -> RpcResult<Self::WatchStream> {
         let failure = self.next("watch").await;
-        let answer = WatchAnswer { failure, ..WatchAnswer::default() };
-        Ok(tonic::Response::new(tokio_stream::iter(vec![Ok(answer)])))
+        let reply = WatchAnswer { failure, ..WatchAnswer::default() };
+        Ok(tonic::Response::new(tokio_stream::iter(vec![Ok(reply)])))
     }
 
-    async fn backup(&self, _: Request<BackupRequest>) -> Answered<Self::BackupStream> {
+    async fn backup(&self, _: Request<BackupRequest>) -> RpcResult<Self::BackupStream> {
         let failure = self.next("backup").await;
         Ok(tonic::Response::new(tokio_stream::iter(vec![Ok(BackupPart { failure, data: Vec::new() })])))
     }
 
-    async fn status(&self, _: Request<StatusRequest>) -> Answered<StatusResponse> {
+    async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
         self.next("status").await;
         Ok(tonic::Response::new(StatusResponse { status: Some(NodeStatus::default()) }))
     }
 
-    async fn checksum(&self, _: Request<ChecksumRequest>) -> Answered<ChecksumResponse> {
+    async fn checksum(&self, _: Request<ChecksumRequest>) -> RpcResult<ChecksumResponse> {
         let failure = self.next("checksum").await;
         Ok(tonic::Response::new(ChecksumResponse { failure, ..ChecksumResponse::default() }))
     }
 
-    async fn add_member(&self, _: Request<AddMemberRequest>) -> Answered<MemberResponse> {
+    async fn add_member(&self, _: Request<AddMemberRequest>) -> RpcResult<MemberResponse> {
         let failure = self.next("add_member").await;
         Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
     }
 
-    async fn promote_members(&self, _: Request<PromoteMembersRequest>) -> Answered<MemberResponse> {
+    async fn promote_members(&self, _: Request<PromoteMembersRequest>) -> RpcResult<MemberResponse> {
         let failure = self.next("promote_members").await;
         Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
     }
 
-    async fn replace_member(&self, _: Request<ReplaceMemberRequest>) -> Answered<MemberResponse> {
+    async fn replace_member(&self, _: Request<ReplaceMemberRequest>) -> RpcResult<MemberResponse> {
         let failure = self.next("replace_member").await;
         Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
     }
 
-    async fn remove_members(&self, _: Request<RemoveMembersRequest>) -> Answered<MemberResponse> {
+    async fn remove_members(&self, _: Request<RemoveMembersRequest>) -> RpcResult<MemberResponse> {
         let failure = self.next("remove_members").await;
         Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
     }
 
-    async fn demote_members(&self, _: Request<DemoteMembersRequest>) -> Answered<MemberResponse> {
+    async fn demote_members(&self, _: Request<DemoteMembersRequest>) -> RpcResult<MemberResponse> {
         let failure = self.next("demote_members").await;
         Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
     }
 
-    async fn move_member(&self, _: Request<MoveMemberRequest>) -> Answered<MemberResponse> {
+    async fn move_member(&self, _: Request<MoveMemberRequest>) -> RpcResult<MemberResponse> {
         let failure = self.next("move_member").await;
         Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
     }
 
-    async fn campaign(&self, _: Request<CampaignRequest>) -> Answered<CampaignResponse> {
+    async fn campaign(&self, _: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
         let failure = self.next("campaign").await;
         Ok(tonic::Response::new(CampaignResponse { failure, term: 3 }))
     }
 
-    async fn pause_elections(&self, _: Request<PauseRequest>) -> Answered<DoneResponse> {
+    async fn pause_elections(&self, _: Request<PauseRequest>) -> RpcResult<DoneResponse> {
         Ok(tonic::Response::new(DoneResponse { failure: self.next("pause_elections").await }))
     }
 
-    async fn pause_heartbeats(&self, _: Request<PauseRequest>) -> Answered<DoneResponse> {
+    async fn pause_heartbeats(&self, _: Request<PauseRequest>) -> RpcResult<DoneResponse> {
         Ok(tonic::Response::new(DoneResponse { failure: self.next("pause_heartbeats").await }))
     }
 
-    async fn forget_leader(&self, _: Request<ForgetLeaderRequest>) -> Answered<DoneResponse> {
+    async fn forget_leader(&self, _: Request<ForgetLeaderRequest>) -> RpcResult<DoneResponse> {
         Ok(tonic::Response::new(DoneResponse { failure: self.next("forget_leader").await }))
     }
 
-    async fn config(&self, _: Request<ConfigRequest>) -> Answered<ConfigResponse> {
+    async fn config(&self, _: Request<ConfigRequest>) -> RpcResult<ConfigResponse> {
         Ok(tonic::Response::new(ConfigResponse { failure: self.next("config").await, ..Default::default() }))
     }
 
-    async fn transfer(&self, _: Request<TransferRequest>) -> Answered<TransferResponse> {
+    async fn transfer(&self, _: Request<TransferRequest>) -> RpcResult<TransferResponse> {
         let failure = self.next("transfer").await;
         Ok(tonic::Response::new(TransferResponse { failure, leader: 2 }))
     }
 
-    async fn snapshot(&self, _: Request<SnapshotRequest>) -> Answered<SnapshotResponse> {
+    async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<SnapshotResponse> {
         let failure = self.next("snapshot").await;
         Ok(tonic::Response::new(SnapshotResponse { failure, index: 9, term: 2, size_bytes: None }))
     }
 
-    async fn purge(&self, _: Request<PurgeRequest>) -> Answered<PurgeResponse> {
+    async fn purge(&self, _: Request<PurgeRequest>) -> RpcResult<PurgeResponse> {
         let failure = self.next("purge").await;
         Ok(tonic::Response::new(PurgeResponse { failure, index: 9, term: 2 }))
     }
 }
 
-/// Starts a server. Returns where it is and what it was asked.
-pub(crate) async fn server(answers: Vec<Answer>) -> (String, Script) {
+/// Starts a server on a free port. Returns its address and its script.
+pub(crate) async fn server(replies: Vec<Reply>) -> (String, Script) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    (address, serve(listener, answers))
+    (address, serve(listener, replies))
 }
 
-/// Starts a server at a port that is taken already.
-pub(crate) fn serve(listener: TcpListener, answers: Vec<Answer>) -> Script {
-    let script = Script { answers: Arc::new(Mutex::new(answers.into())), ..Script::default() };
+/// Starts a server on an existing listener.
+pub(crate) fn serve(listener: TcpListener, replies: Vec<Reply>) -> Script {
+    let script = Script { replies: Arc::new(Mutex::new(replies.into())), ..Script::default() };
     let service = KvServer::new(script.clone()).max_decoding_message_size(1 << 20);
     let server = tonic::transport::Server::builder();
     tokio::spawn(server.serve_with_incoming(service, TcpListenerStream::new(listener)));

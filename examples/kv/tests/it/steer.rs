@@ -1,21 +1,21 @@
-//! The commands that steer a node or change the members in other ways than by adding and removing, against clusters of
-//! real processes.
+//! Operator commands against real clusters: elections, heartbeats, demotion, address changes, read modes, purging and
+//! runtime configuration.
 
 use kv::client::{Client, ClientOptions};
 
 use crate::nodes::{Cluster, Node, free_address, until};
 
 impl Cluster {
-    /// The places of the nodes that do not lead.
+    /// Returns the indexes in `nodes` of the followers.
     fn followers(&self) -> Vec<usize> {
         let leader = self.leader();
-        (0..self.nodes.len()).filter(|place| *place != leader).collect()
+        (0..self.nodes.len()).filter(|index| *index != leader).collect()
     }
 
-    /// Waits until a voter at this place says these things of itself, and nothing else.
-    fn until_conditions(&self, place: usize, expected: &[&str]) {
+    /// Waits until the node at `index` is a voter and reports exactly the `expected` conditions.
+    fn until_conditions(&self, index: usize, expected: &[&str]) {
         until("the conditions of a node", || {
-            let status = &self.status_of(self.nodes[place].id)["status"];
+            let status = &self.status_of(self.nodes[index].id)["status"];
             let is_as_expected = status["conditions"] == serde_json::json!(expected);
             if is_as_expected && status["standing"] == "voter" { Ok(()) } else { Err(status.to_string()) }
         });
@@ -23,7 +23,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_node_that_starts_no_elections_leads_when_it_is_told_to() {
+fn explicit_campaign_works_while_elections_are_paused() {
     let mut cluster = Cluster::start(3, &[]);
     for node in &cluster.nodes {
         let paused = node.kv(&["elections", "pause"]).ok();
@@ -33,14 +33,14 @@ fn a_node_that_starts_no_elections_leads_when_it_is_told_to() {
     let leader = cluster.leader();
     let next = (leader + 1) % 3;
     cluster.nodes[leader].kill();
-    // Nobody takes over by itself. An election that is asked for is another thing; it needs the vote of the third.
-    let elected = until("an election that is won", || {
-        let ended = cluster.nodes[next].kv(&["campaign", "--json", "--timeout", "5"]);
-        if ended.code == Some(0) { Ok(ended.json()) } else { Err(format!("{ended:?}")) }
+    // No node campaigns on its own. An explicit campaign still works, and the third node grants its vote.
+    let elected = until("a successful campaign", || {
+        let result = cluster.nodes[next].kv(&["campaign", "--json", "--timeout", "5"]);
+        if result.code == Some(0) { Ok(result.json()) } else { Err(format!("{result:?}")) }
     });
     assert!(1 < elected["term"].as_u64().unwrap(), "{elected}");
     assert_eq!(cluster.leader(), next);
-    // On the leader it has nothing to do.
+    // On the leader, `campaign` is a no-op.
     let again = cluster.nodes[next].kv(&["campaign", "--json"]).json();
     assert_eq!(again, elected);
     cluster.kv(&["put", "k", "v"]).ok();
@@ -50,11 +50,11 @@ fn a_node_that_starts_no_elections_leads_when_it_is_told_to() {
 }
 
 #[test]
-fn a_leader_that_sends_no_heartbeats_is_replaced() {
+fn leader_with_paused_heartbeats_is_replaced() {
     let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let address = cluster.nodes[leader].address.clone();
-    // Through any endpoint, a node is named.
+    // `--node` selects the node, whatever the endpoints are.
     let paused = cluster.kv(&["heartbeats", "pause", "--node", &address, "--json"]).json();
     assert_eq!(paused, serde_json::json!({ "heartbeats_paused": true }));
     until("another leader", || {
@@ -66,11 +66,11 @@ fn a_leader_that_sends_no_heartbeats_is_replaced() {
 }
 
 #[test]
-fn a_follower_forgets_its_leader_and_a_leader_does_not_forget_itself() {
+fn forget_leader_works_only_on_followers() {
     let cluster = Cluster::start(3, &[]);
     let followers = cluster.followers();
-    for place in &followers {
-        let forgotten = cluster.nodes[*place].kv(&["forget-leader"]).ok();
+    for index in &followers {
+        let forgotten = cluster.nodes[*index].kv(&["forget-leader"]).ok();
         assert!(forgotten.contains("may vote for any"), "{forgotten}");
     }
     let leader = cluster.leader();
@@ -82,8 +82,8 @@ fn a_follower_forgets_its_leader_and_a_leader_does_not_forget_itself() {
 #[test]
 fn voters_are_demoted_and_members_are_moved() {
     let mut cluster = Cluster::start(3, &[]);
-    let place = cluster.followers()[0];
-    let id = cluster.nodes[place].id;
+    let index = cluster.followers()[0];
+    let id = cluster.nodes[index].id;
     let id_text = id.to_string();
     let change = cluster.kv(&["member", "demote", &id_text, "--json"]).json();
     assert!(1 < change["index"].as_u64().unwrap() && change["note"].is_null(), "{change}");
@@ -91,46 +91,46 @@ fn voters_are_demoted_and_members_are_moved() {
         cluster
             .kv(&["member", "list"])
             .ok()
-            .contains(&format!("{id}\t{}\tlearner", cluster.nodes[place].address))
+            .contains(&format!("{id}\t{}\tlearner", cluster.nodes[index].address))
     );
     cluster.kv(&["member", "demote", &id_text]).fails(5, "needs a voter");
     cluster.kv(&["member", "demote", "9"]).fails(5, "node 9 is not a member");
-    cluster.nodes[place].kv(&["campaign"]).fails(5, "does not vote");
+    cluster.nodes[index].kv(&["campaign"]).fails(5, "does not vote");
 
-    // It moves: it is started at another address, and the others are told.
+    // Restart the node at a new address, and then update the membership.
     let address = free_address();
-    assert!(cluster.nodes[place].terminate().success());
-    cluster.nodes[place].address.clone_from(&address);
-    cluster.nodes[place].start(&[]);
+    assert!(cluster.nodes[index].terminate().success());
+    cluster.nodes[index].address.clone_from(&address);
+    cluster.nodes[index].start(&[]);
     let moved = format!("{id}={address}");
-    let told = cluster.kv(&["member", "address", &moved]).ok();
-    assert!(told.starts_with(&format!("node {id} is at {address}")), "{told}");
+    let printed = cluster.kv(&["member", "address", &moved]).ok();
+    assert!(printed.starts_with(&format!("node {id} is at {address}")), "{printed}");
     cluster.kv(&["put", "after", "the move"]).ok();
-    assert_eq!(cluster.nodes[place].kv(&["get", "after"]).ok(), "the move\n");
+    assert_eq!(cluster.nodes[index].kv(&["get", "after"]).ok(), "the move\n");
     assert!(cluster.kv(&["member", "list"]).ok().contains(&format!("{id}\t{address}\tlearner")));
     cluster.kv(&["member", "address", "9=127.0.0.1:9"]).fails(5, "node 9 is not a member");
     cluster.kv(&["member", "address", "1=0.0.0.0:9"]).fails(2, "peers cannot connect");
     cluster.kv(&["member", "promote", &id_text]).ok();
 }
 
-/// Starts it at another address.
+/// Restarts the node at a new address.
 fn restart_elsewhere(node: &mut Node) {
     assert!(node.terminate().success());
     node.address = free_address();
     node.start(&[]);
 }
 
-fn until_it_has(node: &Node, key: &str) {
-    until("a node to have all", || {
+fn until_applied(node: &Node, key: &str) {
+    until("the node to apply the key", || {
         let read = node.kv(&["get", key, "--local"]);
         if read.code == Some(0) { Ok(()) } else { Err(format!("{read:?}")) }
     });
 }
 
-/// Nobody led any more, because the vote for the node that had moved went to its old address. Later, so did all answers of the node that had
-/// been down.
+/// Responses must reach a node that has moved, although the sender's membership has its old address. That applies to
+/// the vote that elects it, and later to the responses of the node that was down.
 #[test]
-fn a_node_moves_while_another_one_is_down() {
+fn node_changes_address_while_another_is_down() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let down = (leader + 1) % 3;
@@ -141,11 +141,11 @@ fn a_node_moves_while_another_one_is_down() {
     cluster.transfer(&[&id]).ok();
     cluster.nodes[down].start(&[]);
     cluster.kv(&["put", "after", "the move"]).ok();
-    until_it_has(&cluster.nodes[down], "after");
+    until_applied(&cluster.nodes[down], "after");
 }
 
-/// The log of the new node began with the old address of the leader. It answered there, and got no more than a leader sends without an
-/// answer.
+/// The new node's log starts with the leader's old address. If it responded there, replication would stall once the
+/// leader's in-flight window is full.
 #[test]
 fn a_node_joins_a_cluster_whose_leader_has_moved() {
     let mut cluster = Cluster::start(1, &["--snapshot-after-bytes", "0"]);
@@ -158,11 +158,11 @@ fn a_node_joins_a_cluster_whose_leader_has_moved() {
     let mut second = Node::new(cluster.folder.path(), 2);
     second.start(&["--join"]);
     leader.kv(&["member", "add", &format!("2={}", second.address)]).ok();
-    until_it_has(&second, "after");
+    until_applied(&second, "after");
 }
 
 #[test]
-fn a_read_by_lease_sees_what_was_written() {
+fn lease_read_sees_latest_write() {
     let cluster = Cluster::start(3, &["--lease-drift-ppm", "1000"]);
     for round in 0..5 {
         let value = round.to_string();
@@ -171,7 +171,7 @@ fn a_read_by_lease_sees_what_was_written() {
             assert_eq!(node.kv(&["get", "k", "--lease"]).ok(), format!("{value}\n"));
         }
     }
-    // Leases rest on promises that a follower does not break.
+    // Leases depend on followers not voting early, so a follower rejects both commands.
     let follower = cluster.followers()[0];
     cluster.nodes[follower].kv(&["forget-leader"]).fails(5, "leases");
     cluster.nodes[follower].kv(&["campaign"]).fails(1, "promise");
@@ -182,36 +182,36 @@ fn a_read_by_lease_sees_what_was_written() {
 }
 
 #[test]
-fn a_read_is_as_fresh_as_it_was_asked_to_be() {
+fn read_honors_requested_freshness() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.kv(&["put", "k", "v"]).ok();
-    // It asks the leader now, and nobody for a while.
+    // This read contacts the leader, and its confirmation then stays fresh enough for an hour.
     assert_eq!(cluster.nodes[0].kv(&["get", "k", "--within", "3600"]).ok(), "v\n");
     let applied = cluster.status_of(1)["status"]["applied_index"].to_string();
     let next = (applied.parse::<u64>().unwrap() + 1000).to_string();
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    // It is alone, so nobody confirms anything any more.
+    // Without a quorum, no new read can be confirmed.
     let alone = &cluster.nodes[0];
     for freshness in [&["--within", "3600"][..], &["--entry", &applied], &["--local"]] {
         assert_eq!(alone.kv(&[&["get", "k"], freshness].concat()).ok(), "v\n");
     }
     for freshness in [&["--within", "0.001"][..], &["--entry", &next], &[]] {
-        let asked = alone.kv(&[&["get", "k", "--timeout", "2"], freshness].concat());
-        asked.fails(3, "`kv status` shows whether it has a leader");
+        let read = alone.kv(&[&["get", "k", "--timeout", "2"], freshness].concat());
+        read.fails(3, "`kv status` shows whether it has a leader");
     }
     alone.kv(&["get", "k", "--within", "1", "--entry", "1"]).fails(2, "--entry");
 }
 
 #[test]
-fn any_node_may_be_asked_to_transfer_leadership() {
+fn any_node_accepts_transfer_request() {
     let cluster = Cluster::start(3, &[]);
     for _ in 0..2 {
         let followers = cluster.followers();
-        let (asked, target) = (&cluster.nodes[followers[0]], cluster.nodes[followers[1]].id);
-        let done = cluster.transfer(&[&target.to_string(), "--node", &asked.address, "--json"]).json();
+        let (via, target) = (&cluster.nodes[followers[0]], cluster.nodes[followers[1]].id);
+        let done = cluster.transfer(&[&target.to_string(), "--node", &via.address, "--json"]).json();
         assert_eq!(done, serde_json::json!({ "leader": target }));
-        // Once more: it leads already.
+        // A transfer to the current leader succeeds too.
         assert_eq!(cluster.transfer(&[&target.to_string()]).ok(), format!("node {target} leads\n"));
         assert_eq!(cluster.nodes[cluster.leader()].id, target);
     }
@@ -219,15 +219,15 @@ fn any_node_may_be_asked_to_transfer_leadership() {
 }
 
 #[test]
-fn a_log_is_purged_as_far_as_its_snapshot_goes() {
+fn log_is_purged_up_to_snapshot() {
     let cluster = Cluster::start(1, &[]);
     cluster.kv(&["purge"]).fails(5, "there is no snapshot");
     for key in ["a", "b", "c"] {
         cluster.kv(&["put", key, "v"]).ok();
     }
-    let taken = cluster.kv(&["snapshot", "--json"]).json();
-    let index = taken["index"].as_u64().unwrap();
-    assert!(0 < taken["size_bytes"].as_u64().unwrap(), "{taken}");
+    let snapshot = cluster.kv(&["snapshot", "--json"]).json();
+    let index = snapshot["index"].as_u64().unwrap();
+    assert!(0 < snapshot["size_bytes"].as_u64().unwrap(), "{snapshot}");
     assert_eq!(cluster.kv(&["purge", "2", "--json"]).json()["index"], 2);
     cluster.kv(&["purge", "1000"]).fails(5, "entry 1000 is not in the latest snapshot");
     let text = cluster.kv(&["purge"]).ok();
@@ -238,67 +238,67 @@ fn a_log_is_purged_as_far_as_its_snapshot_goes() {
 }
 
 #[test]
-fn a_write_that_would_have_to_wait_is_refused_at_once_if_it_asks_for_that() {
-    // Long enough for a leader that has lost its followers to lead on for the rest of the test.
+fn no_wait_write_is_rejected_under_backpressure() {
+    // The election timeout is long enough that the leader keeps leading without followers until the test ends.
     let limits = ["--election-timeout-ms", "4000", "--uncommitted-bytes", "2000", "--command-bytes", "2000"];
-    let folder = tempfile::tempdir().unwrap();
-    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(folder.path(), id)).collect();
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(directory.path(), id)).collect();
     let list = nodes.iter().map(|node| format!("{}={}", node.id, node.address)).collect::<Vec<_>>().join(",");
     for node in &mut nodes {
         node.start(&[&["--init", list.as_str()], &limits[..]].concat());
     }
-    let leads = until("an election that is won", || {
-        let ended = nodes[0].kv(&["campaign", "--timeout", "5"]);
-        if ended.code == Some(0) { Ok(ended.out) } else { Err(format!("{ended:?}")) }
+    let leads = until("a successful campaign", || {
+        let result = nodes[0].kv(&["campaign", "--timeout", "5"]);
+        if result.code == Some(0) { Ok(result.out) } else { Err(format!("{result:?}")) }
     });
     assert!(leads.contains("leads in term"), "{leads}");
-    // This one waits until all nodes of the new cluster vote.
+    // This write waits until bootstrap has made all nodes voters.
     nodes[0].kv(&["put", "first", "v"]).ok();
-    let calm = nodes[0].kv(&["put", "k", "v", "--no-wait", "--json"]).json();
-    assert_eq!(calm["previous"]["value"], serde_json::Value::Null);
+    let uncontended = nodes[0].kv(&["put", "k", "v", "--no-wait", "--json"]).json();
+    assert_eq!(uncontended["previous"]["value"], serde_json::Value::Null);
 
     let (leader, followers) = nodes.split_at_mut(1);
     followers.iter_mut().for_each(Node::kill);
     let value = "x".repeat(1200);
     std::thread::scope(|scope| {
-        // Admitted, and not committed: its outcome stays open.
+        // This write is admitted but cannot commit, so its outcome is unknown.
         let waiting = scope.spawn(|| leader[0].kv(&["put", "waiting", &value, "--timeout", "3"]));
-        let refused = until("a leader that is busy", || {
-            let ended = leader[0].kv(&["put", "refused", &value, "--no-wait", "--timeout", "0.3"]);
-            // The first may have come before the one that waits.
-            if ended.err.contains("busy") { Ok(ended) } else { Err(format!("{ended:?}")) }
+        let rejected = until("the leader to be busy", || {
+            let result = leader[0].kv(&["put", "refused", &value, "--no-wait", "--timeout", "0.3"]);
+            // An early attempt may arrive before the waiting write.
+            if result.err.contains("busy") { Ok(result) } else { Err(format!("{result:?}")) }
         });
-        refused.fails(3, "the limit uncommitted_bytes_max is 2000");
+        rejected.fails(3, "the limit uncommitted_bytes_max is 2000");
         waiting.join().unwrap().fails(4, "outcome unknown");
     });
 }
 
-/// Asked at once, the node looked for its snapshot in what it had published before, and said that there was none.
+/// A purge immediately after a snapshot must see that snapshot, even if the published metrics do not show it yet.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_is_purged_as_far_as_a_snapshot_that_has_just_been_built() {
+async fn purge_sees_snapshot_that_was_just_built() {
     let cluster = Cluster::start(1, &["--log-keep-entries", "1000000"]);
     let node = &cluster.nodes[0].address;
     let client = Client::new(vec![node.clone()], ClientOptions::default());
-    // Writes, so that the node has always just published something and waits before it does so again.
+    // Constant writes keep the metrics throttled, so that they lag the snapshot.
     let (writer, delete) = (client.clone(), kv::client::Command::Delete { key: "k".into() });
     let writing = tokio::spawn(async move { while writer.apply(delete.clone()).await.is_ok() {} });
     for _ in 0..20 {
-        let taken = client.snapshot(node).await.unwrap();
-        assert_eq!(client.purge(node, None).await.unwrap(), (taken.index, taken.term));
+        let snapshot = client.snapshot(node).await.unwrap();
+        assert_eq!(client.purge(node, None).await.unwrap(), (snapshot.index, snapshot.term));
     }
     writing.abort();
 }
 
 #[test]
-fn timeouts_limits_and_the_log_change_while_a_node_runs() {
+fn config_changes_at_runtime() {
     let mut cluster = Cluster::start(1, &["--snapshot-after", "0", "--command-bytes", "10000"]);
     let node = &cluster.nodes[0];
     let shown = node.kv(&["config", "show"]).ok();
     assert!(shown.contains("snapshot-after=0\n") && shown.contains("log=info\n"), "{shown}");
-    assert!(shown.contains("heartbeat-interval-ms=\n"), "it follows from the election timeout: {shown}");
+    assert!(shown.contains("heartbeat-interval-ms=\n"), "it is derived from the election timeout: {shown}");
 
-    // One wrong value, and nothing is changed.
-    for (wrong, says) in [
+    // One invalid value rejects the whole change.
+    for (wrong, message) in [
         ("heartbeat-interval-ms=1001", "allowed: 1 to 1000"),
         ("lease-drift-ppm=1000", "cannot change while the node runs"),
         ("command-bytes=10001", "restart it for longer ones"),
@@ -306,12 +306,12 @@ fn timeouts_limits_and_the_log_change_while_a_node_runs() {
         ("read-timeout-ms=", "read-timeout-ms is empty"),
         ("threads=2", "there is no threads to be changed, only command-bytes"),
         ("log=kv=loud", "no filter"),
-        // These were taken for names of parts of the program, and nothing was logged any more.
+        // If these were accepted as module names, they would turn off all logging.
         ("log=inof", "\"inof\" is no level"),
         ("log=info,openconsensus", "\"openconsensus\" is no level"),
         ("log=", "\"\" is no level"),
     ] {
-        node.kv(&["config", "set", "promotion-lag=5", wrong]).fails(5, says);
+        node.kv(&["config", "set", "promotion-lag=5", wrong]).fails(5, message);
     }
     assert_eq!(node.kv(&["config", "show"]).ok(), shown);
 
@@ -321,13 +321,13 @@ fn timeouts_limits_and_the_log_change_while_a_node_runs() {
     for n in 0..10 {
         node.kv(&["put", &n.to_string(), "v"]).ok();
     }
-    until("a snapshot, and a log that says more", || {
+    until("a snapshot and debug logging", || {
         let status = cluster.status_of(1)["status"].clone();
         let has_debug = cluster.nodes[0].log().contains(" DEBUG ");
         if status["snapshot_index"] == 0 || !has_debug { Err(status.to_string()) } else { Ok(()) }
     });
 
-    // A restart brings back what the node is started with.
+    // A restart reverts to the command-line settings.
     cluster.nodes[0].terminate();
     cluster.nodes[0].start(&["--snapshot-after", "0", "--command-bytes", "10000"]);
     assert_eq!(cluster.nodes[0].kv(&["config", "show"]).ok(), shown);

@@ -1,4 +1,4 @@
-//! Nodes and clients that speak TLS: trying it out, changing to it, changing certificates and ports, and who is refused.
+//! TLS between nodes and clients: setup, rolling migration, certificate rotation, port changes and rejected peers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,31 +12,31 @@ use openconsensus_network_grpc::{Tls, TlsConfig};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::nodes::{Cluster, Node, PATIENCE, free_address, kv, responded, until};
+use crate::nodes::{Cluster, Node, TIMEOUT, free_address, kv, responded, until};
 
-/// For clients, which replace their connections at half of it. Nodes keep to the default: a write may take seconds on a busy machine,
-/// and must not lose its connection.
+/// The maximum connection age for clients, which reconnect at half of it. Nodes keep the default, because a write can
+/// take seconds on a busy machine and must not lose its connection.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// A folder that `kv certs` has filled.
+/// A directory of certificates from `kv certs`.
 struct Certs(PathBuf);
 
 impl Certs {
-    fn new(folder: &Path, more: &[&str]) -> Self {
-        let certs = Self(folder.to_owned());
-        certs.add(more);
+    fn new(directory: &Path, extra: &[&str]) -> Self {
+        let certs = Self(directory.to_owned());
+        certs.add(extra);
         certs
     }
 
-    fn add(&self, more: &[&str]) {
-        kv(&[&["certs", self.0.to_str().unwrap()], more].concat()).ok();
+    fn add(&self, extra: &[&str]) {
+        kv(&[&["certs", self.0.to_str().unwrap()], extra].concat()).ok();
     }
 
     fn path(&self, name: &str) -> String {
         self.0.join(name).to_str().unwrap().to_owned()
     }
 
-    /// The arguments for whoever has the certificate of that name.
+    /// Returns the TLS flags for the certificate `name`.
     fn args(&self, name: &str) -> Vec<String> {
         let mut args = vec!["--tls-cert".into(), self.path(&format!("{name}.pem"))];
         args.extend(["--tls-key".into(), self.path(&format!("{name}-key.pem"))]);
@@ -51,62 +51,63 @@ impl Certs {
     }
 }
 
-fn texts(args: &[String]) -> Vec<&str> {
+fn as_strs(args: &[String]) -> Vec<&str> {
     args.iter().map(String::as_str).collect()
 }
 
-/// Whoever reached the port of a node could read and write everything.
+/// Reaching a node's port must not be enough to read or write data.
 #[test]
-fn a_client_that_cannot_prove_who_it_is_is_refused_and_told_why() {
-    let folder = tempfile::tempdir().unwrap();
-    let certs = Certs::new(&folder.path().join("certs"), &["1"]);
-    let other = Certs::new(&folder.path().join("other"), &[]);
-    let mut node = Node::new(folder.path(), 1);
+fn unauthenticated_client_is_rejected_with_reason() {
+    let directory = tempfile::tempdir().unwrap();
+    let certs = Certs::new(&directory.path().join("certs"), &["1"]);
+    let other = Certs::new(&directory.path().join("other"), &[]);
+    let mut node = Node::new(directory.path(), 1);
     node.address = format!("{}/{}", node.address, free_address());
     let list = format!("1={}", node.address);
-    node.start(&[&["--init", list.as_str()], &*texts(&certs.args("node-1"))].concat());
-    let put = |args: &[String], more: &[&str]| node.kv(&[&["put", "a", "1"], &*texts(args), more].concat());
+    node.start(&[&["--init", list.as_str()], &*as_strs(&certs.args("node-1"))].concat());
+    let put =
+        |args: &[String], extra: &[&str]| node.kv(&[&["put", "a", "1"], &*as_strs(args), extra].concat());
     put(&certs.args("client"), &[]).ok();
 
-    // At once: it does not wait for something that does not change by itself.
-    let refused = |args: &[String], more: &[&str], says: &str| {
-        put(args, &[more, &["--timeout", "60"]].concat()).fails(5, says);
+    // These errors are permanent, so the client fails immediately instead of retrying until its timeout.
+    let assert_rejected = |args: &[String], extra: &[&str], message: &str| {
+        put(args, &[extra, &["--timeout", "60"]].concat()).fails(5, message);
     };
-    refused(&[], &[], "this node speaks only TLS");
-    refused(&other.args("client"), &[], "the peer's certificate was issued by a CA that is not in");
-    // It knows the node's authority, but not the other way round.
+    assert_rejected(&[], &[], "this node speaks only TLS");
+    assert_rejected(&other.args("client"), &[], "the peer's certificate was issued by a CA that is not in");
+    // The client trusts the node's CA, but the node does not trust the client's.
     fs::copy(certs.path("ca.pem"), other.path("ca.pem")).unwrap();
-    refused(&other.args("client"), &[], "unknown CA");
-    // One authority for two clusters.
+    assert_rejected(&other.args("client"), &[], "unknown CA");
+    // Two clusters share one CA.
     fs::remove_file(certs.path("client.pem")).unwrap();
     fs::remove_file(certs.path("client-key.pem")).unwrap();
     certs.add(&["--cluster", "bills"]);
-    refused(&certs.args("client"), &[], "not valid for name \"client.kv.openconsensus\"");
-    refused(
+    assert_rejected(&certs.args("client"), &[], "not valid for name \"client.kv.openconsensus\"");
+    assert_rejected(
         &certs.args("client"),
         &["--cluster", "bills"],
         "not valid for name \"node.bills.openconsensus\"",
     );
-    // It is over at once.
+    // A certificate that is valid for 0 days expires immediately.
     fs::remove_file(certs.path("client.pem")).unwrap();
     fs::remove_file(certs.path("client-key.pem")).unwrap();
     certs.add(&["--days", "0"]);
-    until("the end of a certificate", || {
-        let ended = put(&certs.args("client"), &["--timeout", "1"]);
-        if ended.err.contains("it has expired") { Ok(()) } else { Err(format!("{ended:?}")) }
+    until("the certificate to expire", || {
+        let result = put(&certs.args("client"), &["--timeout", "1"]);
+        if result.err.contains("it has expired") { Ok(()) } else { Err(format!("{result:?}")) }
     });
 }
 
-/// In a rolling change, the next node would be restarted while the peers of this one refuse it.
+/// Otherwise a rolling restart would move on to the next node while the peers reject this one.
 #[test]
-fn a_node_with_the_certificate_of_another_one_does_not_start() {
-    let folder = tempfile::tempdir().unwrap();
-    let certs = Certs::new(&folder.path().join("certs"), &["1"]);
-    let node = Node::new(folder.path(), 2);
-    for (name, says) in [("node-1", "node-2.kv.openconsensus"), ("client", "node-2.kv.openconsensus")] {
-        node.start_fails(&[&["--join"], &*texts(&certs.args(name))].concat()).fails(
+fn node_with_wrong_certificate_does_not_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let certs = Certs::new(&directory.path().join("certs"), &["1"]);
+    let node = Node::new(directory.path(), 2);
+    for (name, message) in [("node-1", "node-2.kv.openconsensus"), ("client", "node-2.kv.openconsensus")] {
+        node.start_fails(&[&["--join"], &*as_strs(&certs.args(name))].concat()).fails(
             2,
-            &format!("{name}.pem: invalid peer certificate: certificate not valid for name \"{says}\""),
+            &format!("{name}.pem: invalid peer certificate: certificate not valid for name \"{message}\""),
         );
     }
 }
@@ -134,41 +135,41 @@ fn renewal_replaces_an_expired_ca_and_keeps_the_rest_of_its_file() {
 
     fs::write(certs.path("ca.pem"), expired).unwrap();
     let started =
-        Node::new(directory.path(), 1).start_fails(&[&["--join"], &*texts(&certs.args("node-1"))].concat());
+        Node::new(directory.path(), 1).start_fails(&[&["--join"], &*as_strs(&certs.args("node-1"))].concat());
     started.fails(2, "a CA whose certificate has expired");
 }
 
-/// The operator heard only that the node did not answer, and looked for it where it was.
+/// The error must name the certificate problem. "No response" would make the operator look for a node that is down.
 #[test]
 #[ignore = "needs a long run"]
-fn a_node_of_another_authority_is_not_added_and_its_certificate_is_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let certs = Certs::new(&folder.path().join("certs"), &["1"]);
-    let other = Certs::new(&folder.path().join("other"), &["2"]);
-    let [mut node, mut new] = [1, 2].map(|id| Node::new(folder.path(), id));
+fn member_add_reports_untrusted_certificate() {
+    let directory = tempfile::tempdir().unwrap();
+    let certs = Certs::new(&directory.path().join("certs"), &["1"]);
+    let other = Certs::new(&directory.path().join("other"), &["2"]);
+    let [mut node, mut new] = [1, 2].map(|id| Node::new(directory.path(), id));
     let list = format!("1={}", node.address);
-    node.start(&[&["--init", list.as_str()], &*texts(&certs.args("node-1"))].concat());
-    new.start(&[&["--join"], &*texts(&other.args("node-2"))].concat());
+    node.start(&[&["--init", list.as_str()], &*as_strs(&certs.args("node-1"))].concat());
+    new.start(&[&["--join"], &*as_strs(&other.args("node-2"))].concat());
     let member = format!("2={}", new.address);
-    let added = node.kv(&[&["member", "add", &member], &*texts(&certs.args("client"))].concat());
+    let added = node.kv(&[&["member", "add", &member], &*as_strs(&certs.args("client"))].concat());
     added.fails(5, "the peer's certificate was issued by a CA that is not in");
 }
 
-/// A node has taken its port and still opens its files: it answers nobody yet. A write that was never sent to it was of
-/// unknown outcome, and no other node was asked.
+/// A starting node has bound its port but does not respond until its files are open. The write was never sent to it, so
+/// the client must try another node instead of reporting an unknown outcome.
 #[test]
-fn a_write_goes_elsewhere_when_a_node_does_not_answer_yet() {
-    let folder = tempfile::tempdir().unwrap();
-    let certs = Certs::new(&folder.path().join("certs"), &["1"]);
-    let mut node = Node::new(folder.path(), 1);
+fn write_fails_over_when_handshake_hangs() {
+    let directory = tempfile::tempdir().unwrap();
+    let certs = Certs::new(&directory.path().join("certs"), &["1"]);
+    let mut node = Node::new(directory.path(), 1);
     let list = format!("1={}", node.address);
-    node.start(&[&["--init", list.as_str()], &*texts(&certs.args("node-1"))].concat());
+    node.start(&[&["--init", list.as_str()], &*as_strs(&certs.args("node-1"))].concat());
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoints = format!("{},{}", silent.local_addr().unwrap(), node.address);
-    kv(&[&["put", "a", "1", "--endpoints", &endpoints], &*texts(&certs.args("client"))].concat()).ok();
+    kv(&[&["put", "a", "1", "--endpoints", &endpoints], &*as_strs(&certs.args("client"))].concat()).ok();
 }
 
-/// Clients that write without a pause, and end with the first write that was not carried out.
+/// Clients that write continuously. Each stops at its first failed write.
 struct Load {
     stop: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
@@ -176,10 +177,10 @@ struct Load {
 }
 
 impl Load {
-    /// Every second write goes through a stream, if `streams`.
+    /// If `streams` is set, every second write goes through a stream.
     fn begin(runtime: &Runtime, endpoints: &str, tls: Option<Tls>, streams: bool) -> Self {
         let endpoints = endpoints.split(',').map(str::to_owned).collect();
-        let client = Client::new(endpoints, ClientOptions { tls, timeout: PATIENCE, ..Default::default() });
+        let client = Client::new(endpoints, ClientOptions { tls, timeout: TIMEOUT, ..Default::default() });
         let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let task = |key: usize| {
             let (client, stop, written) = (client.clone(), stop.clone(), written.clone());
@@ -204,14 +205,14 @@ impl Load {
         Self { stop, written, tasks }
     }
 
-    /// Waits until some more writes are done, and `time` is over.
-    fn goes_on(&self, time: Duration) {
+    /// Waits until 50 more writes have succeeded and `time` has passed, or until a client has stopped.
+    fn wait_for_progress(&self, time: Duration) {
         let (begin, before) = (Instant::now(), self.written.load(Ordering::Relaxed));
         until("more writes", || {
             let written = self.written.load(Ordering::Relaxed) - before;
             let has_ended = self.tasks.iter().any(JoinHandle::is_finished);
-            let is_over = 50 <= written && time <= begin.elapsed();
-            if is_over || has_ended { Ok(()) } else { Err(format!("{written} writes")) }
+            let is_done = 50 <= written && time <= begin.elapsed();
+            if is_done || has_ended { Ok(()) } else { Err(format!("{written} writes")) }
         });
     }
 
@@ -223,20 +224,20 @@ impl Load {
     }
 }
 
-/// Restarts a node, and waits until it is back: it follows a leader before the next one leaves.
+/// Restarts a node and waits until it serves reads, so that a rolling restart never has two nodes down.
 fn restart(node: &mut Node, args: &[String], client: &[&str]) {
     assert!(node.terminate().success(), "{}", node.log());
-    node.start(&texts(args));
+    node.start(&as_strs(args));
     until("a node that has caught up", || {
         let read = node.kv(&[&["get", "started", "--timeout", "5"], client].concat());
         if read.code == Some(0) { Ok(()) } else { Err(format!("{read:?}")) }
     });
 }
 
-/// From plain connections to TLS, and from one authority to another: nobody has to stop writing for that.
+/// Migrates from plaintext to TLS and then rotates the CA, all under write load.
 #[test]
 #[ignore = "needs a long run"]
-fn a_cluster_changes_to_tls_and_to_another_authority_without_a_failed_write() {
+fn tls_migration_and_ca_rotation_fail_no_writes() {
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::start_with_two_ports();
     let certs = Certs::new(&cluster.folder.path().join("certs"), &["1", "2", "3"]);
@@ -245,58 +246,58 @@ fn a_cluster_changes_to_tls_and_to_another_authority_without_a_failed_write() {
     let of_node = |id: u64| certs.args(&format!("node-{id}"));
 
     let plain = Load::begin(&runtime, &cluster.endpoints(), None, false);
-    plain.goes_on(Duration::ZERO);
+    plain.wait_for_progress(Duration::ZERO);
     for node in &mut cluster.nodes {
         let args = [of_node(node.id), vec!["--tls-optional".into()]].concat();
         restart(node, &args, &[]);
     }
     let encrypted = Load::begin(&runtime, &cluster.endpoints(), Some(certs.client()), false);
-    encrypted.goes_on(Duration::ZERO);
+    encrypted.wait_for_progress(Duration::ZERO);
     plain.end(&runtime);
     for node in &mut cluster.nodes {
         let args = of_node(node.id);
-        restart(node, &args, &texts(&client));
+        restart(node, &args, &as_strs(&client));
     }
     encrypted.end(&runtime);
     let encrypted = Load::begin(&runtime, &cluster.endpoints(), Some(certs.client()), true);
     cluster.kv(&["get", "started"]).fails(5, "this node speaks only TLS");
 
-    // First everybody trusts both, then certificates change, then the old authority goes. No process is restarted for that.
+    // Rotate without restarts: trust both CAs, replace the certificates, and then drop the old CA.
     let read = |certs: &Certs, name: &str| fs::read_to_string(certs.path(name)).unwrap();
     let write = |name: &str, text: &str| {
         fs::write(certs.path("new"), text).unwrap();
         fs::rename(certs.path("new"), certs.path(name)).unwrap();
     };
     write("ca.pem", &(read(&certs, "ca.pem") + &read(&next, "ca.pem")));
-    encrypted.goes_on(CONNECTION_AGE_MAX);
+    encrypted.wait_for_progress(CONNECTION_AGE_MAX);
     for name in ["node-1", "node-2", "node-3", "client"] {
         for file in [format!("{name}-key.pem"), format!("{name}.pem")] {
             write(&file, &read(&next, &file));
         }
     }
-    encrypted.goes_on(CONNECTION_AGE_MAX);
+    encrypted.wait_for_progress(CONNECTION_AGE_MAX);
     write("ca.pem", &read(&next, "ca.pem"));
-    encrypted.goes_on(CONNECTION_AGE_MAX);
-    // Both ways between this node and the others need new connections.
-    restart(&mut cluster.nodes[0], &of_node(1), &texts(&next.args("client")));
+    encrypted.wait_for_progress(CONNECTION_AGE_MAX);
+    // The restart forces new peer connections in both directions.
+    restart(&mut cluster.nodes[0], &of_node(1), &as_strs(&next.args("client")));
     encrypted.end(&runtime);
 }
 
-/// Clients keep the port that they know, and are never sent to that of the peers.
+/// Clients keep using the old port, and are never redirected to the peer port.
 #[test]
 #[ignore = "needs a long run"]
-fn a_cluster_gets_ports_for_peers_alone_without_a_failed_write() {
+fn adding_peer_ports_fails_no_writes() {
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::start(3, &[]);
     let known = cluster.endpoints();
     let load = Load::begin(&runtime, &known, None, true);
-    load.goes_on(Duration::ZERO);
+    load.wait_for_progress(Duration::ZERO);
     for node in &mut cluster.nodes {
         node.address = format!("{}/{}", free_address(), node.address);
         restart(node, &[], &[]);
         node.kv(&["member", "address", &format!("{}={}", node.id, node.address)]).ok();
     }
-    load.goes_on(Duration::ZERO);
+    load.wait_for_progress(Duration::ZERO);
     load.end(&runtime);
     kv(&["get", "started", "--endpoints", &known]).ok();
     let (peers, _) = cluster.nodes[0].address.split_once('/').unwrap();
@@ -304,67 +305,67 @@ fn a_cluster_gets_ports_for_peers_alone_without_a_failed_write() {
         .fails(3, "only peers are served on this port");
 }
 
-/// Other machines must not reach a node that believes everybody.
+/// A node that authenticates no peer or client must not be reachable from other machines by default.
 #[test]
-fn without_tls_a_node_listens_on_this_machine_only_unless_it_is_told_to() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut node = Node::new(folder.path(), 1);
+fn plaintext_beyond_loopback_requires_insecure() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), 1);
     let port = node.address.rsplit(':').next().unwrap().to_owned();
     let here = node.address.clone();
     node.address = format!("0.0.0.0:{port}");
     let args = ["--join", "--advertise", &here];
     node.start_fails(&args).fails(2, "other machines can reach 0.0.0.0");
-    assert!(!node.dir.exists(), "it has touched its folder");
-    // While a cluster changes over, whoever comes without TLS is served too.
-    let certs = Certs::new(&folder.path().join("certs"), &["1"]).args("node-1");
-    let optional = [&args[..], &["--tls-optional"], &texts(&certs)].concat();
+    assert!(!node.dir.exists(), "the data directory was created");
+    // `--tls-optional` also accepts plaintext connections, so the same rule applies.
+    let certs = Certs::new(&directory.path().join("certs"), &["1"]).args("node-1");
+    let optional = [&args[..], &["--tls-optional"], &as_strs(&certs)].concat();
     node.start_fails(&optional).fails(2, "other machines can reach 0.0.0.0");
     node.start(&[&args[..], &["--insecure"]].concat());
 }
 
-/// Everybody in the network could read them, though the node spoke TLS with everybody else.
+/// The metrics port has no TLS, even if the node's other ports do.
 #[test]
-fn metrics_are_for_this_machine_only_unless_the_node_is_told_otherwise() {
-    let folder = tempfile::tempdir().unwrap();
-    let certs = Certs::new(&folder.path().join("certs"), &["1"]);
-    let mut node = Node::new(folder.path(), 1);
+fn metrics_beyond_loopback_require_insecure() {
+    let directory = tempfile::tempdir().unwrap();
+    let certs = Certs::new(&directory.path().join("certs"), &["1"]);
+    let mut node = Node::new(directory.path(), 1);
     let tls = certs.args("node-1");
-    let args = [&["--join", "--metrics", "0.0.0.0:0"], &texts(&tls)[..]].concat();
+    let args = [&["--join", "--metrics", "0.0.0.0:0"], &as_strs(&tls)[..]].concat();
     node.start_fails(&args)
         .fails(2, "other machines can reach 0.0.0.0:0, and there is no TLS on the port for metrics");
-    assert!(!node.dir.exists(), "it has touched its folder");
+    assert!(!node.dir.exists(), "the data directory was created");
     node.start(&[&args[..], &["--insecure"]].concat());
 }
 
-/// The commands of the README, as they stand there but for the ports.
+/// Runs the TLS commands of the README, with free ports and a longer election timeout.
 #[test]
-fn the_readme_tells_how_to_try_it_out() {
+fn readme_tls_commands_work() {
     let readme = include_str!("../../README.md");
     let (_, section) = readme.split_once("## TLS\n").expect("a section");
     let (_, script) = section.split_once("```sh\n").expect("commands");
-    let (script, _) = script.split_once("```").expect("their end");
-    let folder = tempfile::tempdir().unwrap();
-    let nodes: Vec<Node> = (1..=3).map(|id| Node::new(folder.path(), id)).collect();
+    let (script, _) = script.split_once("```").expect("a closing fence");
+    let directory = tempfile::tempdir().unwrap();
+    let nodes: Vec<Node> = (1..=3).map(|id| Node::new(directory.path(), id)).collect();
     let mut script = format!("set -e\ntrap 'kill $(jobs -p)' EXIT\n{script}");
     for node in &nodes {
         script = script.replace(&format!("127.0.0.1:700{}", node.id), &node.address);
     }
-    // As in all tests: on a busy machine a slow leader keeps its leadership.
+    // As in the other tests, a busy machine must not cause an election.
     script = script.replace("--init $LIST", "--init $LIST --election-timeout-ms 2000");
-    // The port of each node in the loop.
+    // Maps the loop variable to each node's address.
     let ports = nodes.iter().map(|node| format!("{}) echo {};;", node.id, node.address)).collect::<String>();
     script = script.replace("127.0.0.1:700$i", &format!("$(case $i in {ports} esac)"));
     let program = Path::new(env!("CARGO_BIN_EXE_kv"));
     let path = format!("{}:{}", program.parent().unwrap().display(), std::env::var("PATH").unwrap());
-    let ended = Program::new("bash")
+    let result = Program::new("bash")
         .args(["-c", &script])
         .env("PATH", path)
         .env("KV_TIMEOUT", "60")
-        .current_dir(folder.path())
+        .current_dir(directory.path())
         .output()
         .unwrap();
-    let (out, err) = (String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
-    assert!(ended.status.success() && out.ends_with("hello\n"), "{out}\n{err}");
+    let (out, err) = (String::from_utf8_lossy(&result.stdout), String::from_utf8_lossy(&result.stderr));
+    assert!(result.status.success() && out.ends_with("hello\n"), "{out}\n{err}");
 }
 
 #[test]
@@ -382,18 +383,18 @@ fn tls_faults_appear_in_the_fencing_log_and_the_status() {
     let [certs, other] = ["1", "2"].map(|id| Certs::new(&directory.path().join(id), &[id]));
     let [mut node, mut old] = [1, 2].map(|id| Node::new(directory.path(), id));
     let args = [certs.args("node-1"), vec![format!("--init=1={}", node.address)]].concat();
-    node.start(&texts(&args));
+    node.start(&as_strs(&args));
     node.kill();
     fs::write(node.dir.join("fence-targets"), format!("{} {}\n", "7".repeat(32), old.address)).unwrap();
-    node.start(&texts(&args));
+    node.start(&as_strs(&args));
     let shows = |words: &[&str], text: String| {
         if text.lines().any(|line| words.iter().all(|word| line.contains(word))) { Ok(()) } else { Err(text) }
     };
     until("a closed port", || shows(&["INFO", "cannot fence"], node.log()));
-    old.start(&[&["--join"], &*texts(&other.args("node-2"))].concat());
+    old.start(&[&["--join"], &*as_strs(&other.args("node-2"))].concat());
     until("an untrusted node", || shows(&["WARN", "cannot fence", "certificate"], node.log()));
 
     fs::write(certs.path("node-1.pem"), "corrupt").unwrap();
-    let status = || node.kv(&[&["status"], &*texts(&certs.args("client"))].concat()).out;
+    let status = || node.kv(&[&["status"], &*as_strs(&certs.args("client"))].concat()).out;
     until("a failed reload", || shows(&["node 1: TLS reload failed"], status()));
 }

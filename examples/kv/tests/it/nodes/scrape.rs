@@ -1,24 +1,24 @@
-//! What Prometheus gets of a node, and whether it would be content with that.
+//! Scrapes a node's metrics and validates them as Prometheus would.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use super::{Node, PATIENCE};
+use super::{Node, TIMEOUT};
 
 /// Sends a request and returns status line, headers and body.
-pub(crate) fn ask(address: &str, request: &str) -> (String, String, String) {
+pub(crate) fn http_request(address: &str, request: &str) -> (String, String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {answer:?}"));
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {response:?}"));
     let (status, headers) = head.split_once("\r\n").unwrap();
     (status.to_owned(), headers.to_lowercase(), body.to_owned())
 }
 
-/// Where the node says that its metrics are.
+/// Returns the metrics address from the node's ready line.
 pub(crate) fn metrics_address(node: &Node) -> String {
     let url = node.ready.split("metrics at http://").nth(1).unwrap_or_else(|| panic!("{}", node.ready));
     url.trim().strip_suffix("/metrics").unwrap().to_owned()
@@ -31,12 +31,12 @@ pub(crate) struct Scrape {
     pub values: BTreeMap<String, f64>,
 }
 
-/// What ends the names of the series of a histogram.
-const PARTS: [&str; 3] = ["_bucket", "_sum", "_count"];
+/// The name suffixes of a histogram's series.
+const HISTOGRAM_SUFFIXES: [&str; 3] = ["_bucket", "_sum", "_count"];
 
 impl Scrape {
     pub(crate) fn of(address: &str) -> Self {
-        let (status, headers, body) = ask(address, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n");
+        let (status, headers, body) = http_request(address, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n");
         assert_eq!(status, "HTTP/1.1 200 OK");
         assert!(headers.contains("content-type: text/plain; version=0.0.4"), "{headers}");
         Self::parse(&body)
@@ -50,29 +50,29 @@ impl Scrape {
         for line in text.lines().filter(|line| !line.is_empty()) {
             if let Some(comment) = line.strip_prefix("# ") {
                 let words: Vec<_> = comment.splitn(3, ' ').collect();
-                let [what, name, text] = words[..] else { panic!("not whole: {line}") };
+                let [what, name, text] = words[..] else { panic!("incomplete comment: {line}") };
                 let before = match what {
                     "HELP" => helps.insert(name.to_owned(), text.to_owned()),
                     "TYPE" => scrape.kinds.insert(name.to_owned(), text.to_owned()),
                     _ => panic!("neither HELP nor TYPE: {line}"),
                 };
-                assert!(!text.is_empty() && before.is_none(), "says nothing, or is told twice: {line}");
+                assert!(!text.is_empty() && before.is_none(), "empty or duplicate comment: {line}");
                 continue;
             }
             let (series, value) = line.rsplit_once(' ').unwrap_or_else(|| panic!("no value: {line}"));
             let (name, labels) = series.split_once('{').unwrap_or_else(|| panic!("no label: {line}"));
             let family = scrape.family(name).unwrap_or_else(|| panic!("a value before its TYPE: {line}"));
             assert!(helps.contains_key(family), "no HELP: {line}");
-            let labels = labels.strip_suffix('}').unwrap_or_else(|| panic!("labels do not end: {line}"));
+            let labels = labels.strip_suffix('}').unwrap_or_else(|| panic!("unterminated labels: {line}"));
             let mut names = Vec::new();
             for label in labels.split("\",") {
                 let (label, value) = label.split_once("=\"").unwrap_or_else(|| panic!("{line}"));
                 assert!(!value.trim_end_matches('"').contains(['"', '\n']), "{line}");
                 names.push(label);
             }
-            assert_eq!(complaint(family, &scrape.kinds[family], &names), None, "{line}");
-            let value: f64 = value.parse().unwrap_or_else(|_| panic!("no number: {line}"));
-            assert_eq!(scrape.values.insert(series.to_owned(), value), None, "told twice: {line}");
+            assert_eq!(lint(family, &scrape.kinds[family], &names), None, "{line}");
+            let value: f64 = value.parse().unwrap_or_else(|_| panic!("not a number: {line}"));
+            assert_eq!(scrape.values.insert(series.to_owned(), value), None, "duplicate series: {line}");
         }
         scrape
     }
@@ -80,7 +80,7 @@ impl Scrape {
     /// The family that a series belongs to.
     fn family<'a>(&self, name: &'a str) -> Option<&'a str> {
         let histogram = || {
-            let family = PARTS.iter().find_map(|part| name.strip_suffix(part))?;
+            let family = HISTOGRAM_SUFFIXES.iter().find_map(|part| name.strip_suffix(part))?;
             (self.kinds.get(family)? == "histogram").then_some(family)
         };
         if self.kinds.contains_key(name) { Some(name) } else { histogram() }
@@ -88,10 +88,10 @@ impl Scrape {
 
     #[track_caller]
     pub(crate) fn value(&self, series: &str) -> f64 {
-        *self.values.get(series).unwrap_or_else(|| panic!("{series} is not there: {:#?}", self.values.keys()))
+        *self.values.get(series).unwrap_or_else(|| panic!("{series} is missing: {:#?}", self.values.keys()))
     }
 
-    /// All series that never fall.
+    /// Returns the monotonic series: counters and histograms.
     pub(crate) fn counters(&self) -> impl Iterator<Item = (&String, f64)> {
         let is_counter = |series: &str| {
             let family = self.family(series.split('{').next().unwrap_or_default());
@@ -104,8 +104,8 @@ impl Scrape {
     }
 }
 
-/// What `promtool check metrics` would say of a family and the labels of one of its series.
-pub(crate) fn complaint(name: &str, kind: &str, labels: &[&str]) -> Option<String> {
+/// Returns the problem that `promtool check metrics` would report for a family and the labels of one of its series.
+pub(crate) fn lint(name: &str, kind: &str, labels: &[&str]) -> Option<String> {
     let is_snake_case = |name: &str| {
         name.starts_with(|c: char| c.is_ascii_lowercase())
             && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
@@ -115,7 +115,7 @@ pub(crate) fn complaint(name: &str, kind: &str, labels: &[&str]) -> Option<Strin
     let is_total = stem != name;
     let reserved_labels: &[&str] = if kind == "histogram" { &["quantile"] } else { &["le", "quantile"] };
     if !["counter", "gauge", "histogram"].contains(&kind) {
-        return Some(format!("{kind} is no type"));
+        return Some(format!("{kind} is not a metric type"));
     }
     if !is_snake_case(name) || !labels.iter().all(|label| is_snake_case(label)) {
         return Some("not in snake case".into());
@@ -123,7 +123,8 @@ pub(crate) fn complaint(name: &str, kind: &str, labels: &[&str]) -> Option<Strin
     if is_total != (kind == "counter") {
         return Some("counters end in _total, and nothing else does".into());
     }
-    if PARTS.iter().any(|part| name.ends_with(part)) || labels.iter().any(|one| reserved_labels.contains(one))
+    if HISTOGRAM_SUFFIXES.iter().any(|part| name.ends_with(part))
+        || labels.iter().any(|one| reserved_labels.contains(one))
     {
         return Some("a name that is reserved for parts of a histogram or summary".into());
     }
@@ -133,10 +134,10 @@ pub(crate) fn complaint(name: &str, kind: &str, labels: &[&str]) -> Option<Strin
     if let Some(word) = words.iter().find(|word| ABBREVIATIONS.contains(word)) {
         return Some(format!("{word} abbreviates a unit"));
     }
-    for (place, word) in words.iter().enumerate() {
+    for (index, word) in words.iter().enumerate() {
         match base_unit(word) {
             Some(base) if base != *word => return Some(format!("use {base} instead of {word}")),
-            Some(_) if place + 1 < words.len() => return Some(format!("{word} is a unit, and comes last")),
+            Some(_) if index + 1 < words.len() => return Some(format!("{word} is a unit, and comes last")),
             Some(_) | None => {}
         }
     }
@@ -146,7 +147,7 @@ pub(crate) fn complaint(name: &str, kind: &str, labels: &[&str]) -> Option<Strin
 const ABBREVIATIONS: [&str; 14] =
     ["s", "ms", "us", "ns", "sec", "b", "kb", "mb", "gb", "tb", "pb", "m", "h", "d"];
 
-/// The unit to use where a word is a unit of time or of data.
+/// Returns the base unit if `word` is a unit of time or size.
 fn base_unit(word: &str) -> Option<&'static str> {
     const PREFIXES: [&str; 13] = [
         "", "nano", "micro", "milli", "kilo", "kibi", "mega", "mebi", "giga", "gibi", "tera", "tebi", "peta",
