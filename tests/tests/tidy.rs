@@ -753,12 +753,14 @@ fn the_readme_has_two_commands() {
 
 /// The README's program is compiled and run as an example.
 #[test]
-fn the_readme_program_is_the_map_example() {
-    let example = read("examples/counter/src/bin/map.rs");
+fn the_readme_program_is_the_lease_example() {
+    let example = read("examples/lease/src/main.rs");
     assert!(
-        fenced(&read("README.md"), "rust") == [example],
-        "the program in README.md differs from examples/counter/src/bin/map.rs: copy it again"
+        fenced(&read("README.md"), "rust") == [example.as_str()],
+        "the program in README.md differs from examples/lease/src/main.rs: copy it again"
     );
+    let lines = example.lines().count();
+    assert!(lines <= 60, "the README's program has {lines} lines, at most 60");
 }
 
 #[test]
