@@ -1,15 +1,15 @@
-//! Addresses and lists of nodes, as they are written on the command line.
+//! Parses addresses and node lists from the command line.
 //!
-//! The address of a node is `host:port`, or `host:port/host:port` if it has a port for peers and another one for clients.
+//! A node's address is `host:port`, or `host:port/host:port` if it has separate ports for peers and clients.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// Checks that `text` is the address of a node (an IPv6 host in brackets), and returns it.
+/// Validates a node address, and returns it. An IPv6 host must be in brackets.
 ///
 /// # Errors
 ///
-/// What is wrong with it, and what would be right.
+/// It is malformed. The message shows the expected form.
 pub fn parse_address(text: &str) -> Result<String, String> {
     // The slashes of a URL do not separate two ports.
     let (peers, clients) = if text.contains("://") { (text, None) } else { split(text) };
@@ -18,47 +18,47 @@ pub fn parse_address(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Where peers reach a node, and where clients do if that is another port.
+/// Splits an address into its peer part and, if there is a separate port, its client part.
 pub fn split(address: &str) -> (&str, Option<&str>) {
     address.split_once('/').map_or((address, None), |(peers, clients)| (peers, Some(clients)))
 }
 
-/// Where clients reach a node.
+/// The `host:port` that clients connect to.
 pub fn for_clients(address: &str) -> &str {
     let (peers, clients) = split(address);
     clients.unwrap_or(peers)
 }
 
-/// Checks that `text` is one `host:port`, and returns it.
+/// Validates a single `host:port`, and returns it.
 ///
 /// # Errors
 ///
-/// What is wrong with it, and what would be right.
+/// It is malformed. The message shows the expected form.
 pub fn parse_port(text: &str) -> Result<String, String> {
-    let wrong =
+    let invalid =
         |reason: &str| format!("{text:?} is not an address: {reason}; write host:port, as in 127.0.0.1:7001");
     if text.contains("://") {
-        return Err(wrong("it is a URL"));
+        return Err(invalid("it is a URL"));
     }
-    let (host, port) = text.rsplit_once(':').ok_or_else(|| wrong("it has no port"))?;
+    let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid("it has no port"))?;
     if host.is_empty() {
-        return Err(wrong("it has no host"));
+        return Err(invalid("it has no host"));
     }
     if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-        return Err(wrong("an IPv6 host stands in brackets"));
+        return Err(invalid("an IPv6 host must be in brackets"));
     }
     if host.contains(|c: char| c.is_whitespace() || "/=,@#?".contains(c)) {
-        return Err(wrong("the host has characters that no host has"));
+        return Err(invalid("the host contains invalid characters"));
     }
-    port.parse::<u16>().map_err(|_| wrong("the port is not a number from 0 to 65535"))?;
+    port.parse::<u16>().map_err(|_| invalid("the port is not a number from 0 to 65535"))?;
     Ok(text.to_owned())
 }
 
-/// Checks that `text` is an address at which others can reach a node, and returns it.
+/// Validates an address that other nodes will connect to, and returns it.
 ///
 /// # Errors
 ///
-/// What is wrong with it, and what would be right.
+/// It is malformed or not [reachable](is_reachable).
 pub fn parse_reachable(text: &str) -> Result<String, String> {
     let address = parse_address(text)?;
     if is_reachable(&address) {
@@ -67,28 +67,29 @@ pub fn parse_reachable(text: &str) -> Result<String, String> {
     Err(format!("peers cannot connect to {address}: name a host and a port that they can reach"))
 }
 
-/// Checks that `text` is `host:port=host:port`, and returns both addresses.
+/// Parses the address override `host:port=host:port` into its two addresses.
 ///
 /// # Errors
 ///
-/// What is wrong with it, and what would be right.
+/// It is malformed. The message shows the expected form.
+#[doc(alias = "parse_override")]
 pub fn parse_detour(text: &str) -> Result<(String, String), String> {
-    let wrong = || format!("{text:?} is not host:port=host:port, as in 10.0.0.2:7001=127.0.0.1:9002");
-    let (from, to) = text.split_once('=').ok_or_else(wrong)?;
+    let invalid = || format!("{text:?} is not host:port=host:port, as in 10.0.0.2:7001=127.0.0.1:9002");
+    let (from, to) = text.split_once('=').ok_or_else(invalid)?;
     Ok((parse_port(from)?, parse_port(to)?))
 }
 
-/// Whether others can connect to `address`: it has ports, and no host that is "every interface".
+/// Whether other nodes can connect to `address`: it has neither port 0 nor a wildcard host.
 pub fn is_reachable(address: &str) -> bool {
     !has_any_port(address) && !is_any_host(address)
 }
 
-/// Whether `address` leaves a port to the system.
+/// Whether `address` has port 0, for which the operating system picks a free port.
 pub fn has_any_port(address: &str) -> bool {
     address.split('/').any(|part| part.ends_with(":0"))
 }
 
-/// Whether a host of `address` stands for every interface of the machine.
+/// Whether `address` has a wildcard host: `0.0.0.0` or `[::]`.
 pub fn is_any_host(address: &str) -> bool {
     address.split('/').any(|part| {
         let host = part.rsplit_once(':').map_or(part, |(host, _)| host);
@@ -99,9 +100,9 @@ pub fn is_any_host(address: &str) -> bool {
 /// One node: `id=host:port`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeAddress {
-    /// Its id.
+    /// The node id.
     pub id: u64,
-    /// Where it is reached.
+    /// The address that peers and clients connect to.
     pub address: String,
 }
 
@@ -120,7 +121,7 @@ impl FromStr for NodeAddress {
     }
 }
 
-/// The first members of a cluster: `1=host:port,2=host:port,...`, each id and each address once.
+/// A list of nodes, such as the initial members: `1=host:port,2=host:port,...`. Ids and addresses are unique.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeList(pub BTreeMap<u64, String>);
 
@@ -129,9 +130,7 @@ impl FromStr for NodeList {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text.trim().is_empty() {
-            return Err(
-                "the list is empty: name every first member, as in 1=127.0.0.1:7001,2=127.0.0.1:7002".into(),
-            );
+            return Err("the list is empty: name every node, as in 1=127.0.0.1:7001,2=127.0.0.1:7002".into());
         }
         let mut nodes = BTreeMap::new();
         for item in text.split(',') {
@@ -142,7 +141,9 @@ impl FromStr for NodeList {
                 ));
             }
             if let Some(known) = nodes.insert(id, address.clone()) {
-                return Err(format!("node {id} is named twice, at {known} and at {address}: each id once"));
+                return Err(format!(
+                    "node {id} is named twice, at {known} and at {address}: list each id once"
+                ));
             }
         }
         Ok(Self(nodes))
@@ -155,10 +156,10 @@ mod tests {
 
     #[test]
     fn addresses_are_host_and_port() {
-        for right in ["127.0.0.1:7001", "node-1.example:80", "[::1]:7001", "localhost:0", "a:1/b:2"] {
-            assert_eq!(parse_address(right).as_deref(), Ok(right));
+        for valid in ["127.0.0.1:7001", "node-1.example:80", "[::1]:7001", "localhost:0", "a:1/b:2"] {
+            assert_eq!(parse_address(valid).as_deref(), Ok(valid));
         }
-        for wrong in [
+        for invalid in [
             "",
             "7001",
             ":7001",
@@ -171,12 +172,12 @@ mod tests {
             "a:1/",
             "a:1/b:2/c:3",
         ] {
-            assert!(parse_address(wrong).unwrap_err().contains("host:port"), "{wrong}");
+            assert!(parse_address(invalid).unwrap_err().contains("host:port"), "{invalid}");
         }
     }
 
     #[test]
-    fn peers_and_clients_may_have_ports_of_their_own() {
+    fn peers_and_clients_may_have_separate_ports() {
         assert_eq!((split("a:1"), for_clients("a:1")), (("a:1", None), "a:1"));
         assert_eq!((split("a:1/b:2"), for_clients("a:1/b:2")), (("a:1", Some("b:2")), "b:2"));
         assert!(is_reachable("a:1/b:2"));
@@ -186,10 +187,10 @@ mod tests {
     }
 
     #[test]
-    fn a_list_names_each_node_once() {
+    fn node_list_rejects_duplicate_and_malformed_entries() {
         let list: NodeList = "2=b:2,1=a:1".parse().unwrap();
         assert_eq!(list.0, BTreeMap::from([(1, "a:1".to_owned()), (2, "b:2".to_owned())]));
-        for (wrong, says) in [
+        for (invalid, expected) in [
             ("", "empty"),
             (" ", "empty"),
             ("1=a:1,", "id=host:port"),
@@ -200,8 +201,8 @@ mod tests {
             ("1=0.0.0.0:1", "peers cannot connect"),
             ("1=a:0", "peers cannot connect"),
         ] {
-            let error = wrong.parse::<NodeList>().unwrap_err();
-            assert!(error.contains(says), "{wrong}: {error}");
+            let error = invalid.parse::<NodeList>().unwrap_err();
+            assert!(error.contains(expected), "{invalid}: {error}");
         }
     }
 }

@@ -46,19 +46,19 @@ pub use tls::TlsArgs;
 /// The meaning of each exit code, for the end of a help text.
 pub const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
-  1  done with a negative result (key absent, comparison failed, malformed line), or a local error
-  2  the command line is wrong
-  3  no node could serve the request in time; nothing has happened
-  4  outcome unknown: it may have happened, or may happen still
-  5  refused: nothing has happened, and the same request will be refused again
+  0  success
+  1  a negative result, such as a missing key or a failed comparison, or a local error
+  2  invalid command line
+  3  no node could serve the request in time; it had no effect
+  4  outcome unknown: the request may have taken effect, or may still
+  5  refused: the request had no effect, and a retry is rejected too
   6  the node has stopped because its disk, its state machine or one of its loops failed";
 
-/// Seconds as a decimal number.
+/// Parses a decimal number of seconds.
 ///
 /// # Errors
 ///
-/// When it is not one, or out of range.
+/// `text` is not a number from 0.001 to 86400.
 pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is not a number of seconds"))?;
     if !(0.001..=86_400.0).contains(&seconds) {

@@ -39,22 +39,21 @@ pub(crate) use rpc::send_unary;
 pub(crate) use subscription::EncodedSubscription;
 pub use subscription::{Applied, Gap, SubscribeError, Subscription};
 
-/// Timeouts of a client.
+/// The timeouts, backoff and TLS settings of a client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// How long one call may take, all its retries included. Default 10 s.
+    /// The timeout of one call, including its retries. Default 10 s.
     pub timeout: Duration,
-    /// How long a connection may take to be made before another node is tried. Default 1 s. If all nodes time out, a call
-    /// doubles this and `attempt_timeout`, up to three times.
+    /// How long to wait for a connection before trying another node. Default 1 s. If all nodes time out, a call doubles
+    /// this and `attempt_timeout`, up to three times.
     pub connect_timeout: Duration,
     /// How long to wait for a read or a session write before trying another node. Default 2 s.
     pub attempt_timeout: Duration,
-    /// The shortest wait before a retry; it doubles with each. The wait is drawn at random between half of it and all
-    /// of it. Default 10 ms.
+    /// The initial backoff, which doubles with each retry. Jitter shortens each wait by up to half. Default 10 ms.
     pub back_off_min: Duration,
-    /// The longest wait before a retry. Default 100 ms.
+    /// The maximum backoff. Default 100 ms.
     pub back_off_max: Duration,
-    /// How to speak TLS. Default `None`: connections are plain.
+    /// The TLS settings. Default `None`, for plaintext.
     pub tls: Option<Tls>,
 }
 
@@ -71,53 +70,52 @@ impl Default for ClientOptions {
     }
 }
 
-/// Why a call did not return what was asked for: a variant per different reaction of the caller.
+/// Why a call failed. Each variant needs a different reaction from the caller.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// No node has answered before the deadline, and the write may have happened, or may happen still. Read before writing
-    /// again; only what may happen twice without harm may be retried blindly. Reads never end so.
+    /// The outcome is unknown: the write may have taken effect, or may still. Read the state before writing again,
+    /// unless the write is idempotent. A read never fails with this.
     #[error("outcome unknown: {reason}")]
     Unknown {
-        /// What was seen of it.
+        /// Why the outcome is unknown.
         reason: String,
     },
-    /// Nothing has happened, and the same request will be refused again. The text says what would be right.
+    /// The request had no effect, and a retry is rejected too. The text has the remedy.
     #[error("refused: {0}")]
     Refused(String),
-    /// It was tried and did not succeed; nothing is lost.
+    /// The operation was attempted and failed. No data is lost.
     #[error("failed: {0}")]
     Failed(String),
-    /// Nothing has happened: the request would have had to wait for its turn, and asked not to. Slow down and try again.
-    /// Only those are told so that have asked.
+    /// The request had no effect: the node is overloaded, and the request asked not to wait. Back off and retry.
     #[error("{0}")]
     Busy(String),
-    /// No node could serve the request before the deadline. Nothing has happened: safe to retry.
+    /// No node could serve the request before the deadline. It had no effect, so a retry is safe.
     #[error("no node could serve the request within {waited_ms} ms; last: {last}")]
     Unavailable {
-        /// How long it was tried.
+        /// How long the client tried.
         waited_ms: u64,
-        /// What the last attempt ended with.
+        /// The error of the last attempt.
         last: String,
     },
 }
 
-/// What became of a change of the membership.
+/// The result of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberChange {
-    /// The entry of the membership that is now committed.
+    /// The log index of the committed membership.
     pub index: u64,
-    /// What remains to be done, if anything: a learner that is still catching up, say.
+    /// What is still pending, such as a learner that is catching up.
     pub note: Option<String>,
 }
 
 /// A snapshot that was built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotTaken {
-    /// The index of the entry that it ends with.
+    /// The index of its last entry.
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
-    /// How many bytes it has, where that is known.
+    /// Its size, if known.
     pub size_bytes: Option<u64>,
 }
 

@@ -1,4 +1,5 @@
-//! The page that shows a cluster, and the data for which it asks once a second. Nodes are asked only while somebody looks.
+//! The dashboard page, and the cluster status that it polls once a second. Nodes are queried only while a browser
+//! polls.
 
 mod attention;
 mod timeline;
@@ -14,19 +15,19 @@ use crate::Profile;
 use crate::client::status::{ClusterStatus, MemberFault, cluster_status};
 use crate::client::{Admin, ClientError, ClientOptions, Connection};
 use crate::http::{Latest, Pages, Reply, reply, text};
-use attention::{Matter, matters};
+use attention::{Warning, warnings};
 use timeline::Event;
 pub use timeline::Timeline;
 
 const PAGE: &str = include_str!("dashboard/page.html");
-const PLACES: &str = "the page is at /, and its data at /cluster.json\n";
+const INDEX: &str = "the page is at /, and its data at /cluster.json\n";
 
-/// How long a node may take to say how it is.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// How often nodes are asked who leads, where that has to be asked.
+/// How long a node may take to send its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a host that is not a node polls for the leader.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Shows a cluster to whoever asks.
+/// Serves the dashboard of a cluster.
 #[derive(Debug)]
 pub struct Dashboard {
     host: String,
@@ -37,21 +38,22 @@ pub struct Dashboard {
     latest: Latest,
 }
 
-/// All that the page is told.
+/// The body of `/cluster.json`.
 #[derive(Serialize)]
 struct View<'a> {
-    /// Who serves the page, and asks the others.
+    /// The process that serves the page and queries the nodes.
     host: &'a str,
     #[serde(flatten)]
     cluster: &'a ClusterStatus,
     faults: Vec<MemberFault<'a>>,
-    attention: Vec<Matter<'a>>,
-    /// The latest comes first.
+    attention: Vec<Warning<'a>>,
+    /// Newest first.
     events: Vec<Event>,
 }
 
 impl Dashboard {
-    /// The page of `host`, which finds the cluster through `endpoints`. Who leads is in the `timeline`.
+    /// A dashboard that finds the cluster through `endpoints`. `host` names the serving process on the page, and
+    /// `timeline` supplies the leadership changes.
     pub fn new(
         profile: Profile,
         host: String,
@@ -59,8 +61,12 @@ impl Dashboard {
         tls: Option<Tls>,
         timeline: Arc<Timeline>,
     ) -> Self {
-        let options =
-            ClientOptions { timeout: PATIENCE, connect_timeout: PATIENCE, tls, ..ClientOptions::default() };
+        let options = ClientOptions {
+            timeout: STATUS_TIMEOUT,
+            connect_timeout: STATUS_TIMEOUT,
+            tls,
+            ..ClientOptions::default()
+        };
         Self {
             host,
             client: Connection::new(profile, endpoints, options).into(),
@@ -71,14 +77,15 @@ impl Dashboard {
         }
     }
 
-    /// Notes who leads, where the host is no node that would know.
+    /// Polls the cluster, and records leadership changes in the timeline. For a host that is not a node. Never
+    /// resolves.
     pub fn watch(&self) -> impl Future<Output = ()> + use<> {
         let (client, timeline) = (self.client.clone(), self.timeline.clone());
         async move {
             loop {
-                if let Ok(cluster) = cluster_status(&client, PATIENCE).await {
+                if let Ok(cluster) = cluster_status(&client, STATUS_TIMEOUT).await {
                     let terms = cluster.members.iter().filter_map(|one| Some(one.status.as_ref()?.term));
-                    timeline.note(terms.max().unwrap_or_default(), cluster.leader);
+                    timeline.record(terms.max().unwrap_or_default(), cluster.leader);
                 }
                 tokio::time::sleep(WATCH_INTERVAL).await;
             }
@@ -86,12 +93,12 @@ impl Dashboard {
     }
 
     async fn data(&self) -> Result<String, ClientError> {
-        let cluster = cluster_status(&self.client, PATIENCE).await?;
+        let cluster = cluster_status(&self.client, STATUS_TIMEOUT).await?;
         let view = View {
             host: &self.host,
             cluster: &cluster,
             faults: cluster.faults(),
-            attention: matters(&cluster, &self.alerts),
+            attention: warnings(&cluster, &self.alerts),
             events: self.timeline.events(),
         };
         Ok(serde_json::json!(view).to_string())
@@ -103,10 +110,10 @@ impl Pages for Dashboard {
         match path {
             "/" => reply(StatusCode::OK, "text/html; charset=utf-8", self.page.clone()),
             "/cluster.json" => match self.latest.or(self.data()).await {
-                Ok(told) => reply(StatusCode::OK, "application/json", told),
+                Ok(json) => reply(StatusCode::OK, "application/json", json),
                 Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
             },
-            _ => text(StatusCode::NOT_FOUND, PLACES),
+            _ => text(StatusCode::NOT_FOUND, INDEX),
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Ports on which something is only told: metrics, and the page that shows a cluster. There is no TLS on them, and nothing can be
-//! changed.
+//! A read-only HTTP server without TLS, for metrics and the dashboard.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -18,42 +17,44 @@ use tokio::task::JoinHandle;
 
 use crate::process::outcome::{Failure, Result};
 
-/// How long one question may take, from the first byte to the last.
+/// The time limit of a connection, which serves one request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many may be asked at the same time. Further ones wait until they are accepted.
+/// The limit on concurrent connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 16;
 
-/// Data is not fetched again before.
-const INTERVAL: Duration = Duration::from_millis(900);
+/// How long [`Latest`] caches a value.
+const CACHE_TTL: Duration = Duration::from_millis(900);
 
-/// An answer over HTTP.
+/// An HTTP response.
 pub type Reply = Response<Full<Bytes>>;
 
-/// What is told.
+/// The content of a server.
 pub trait Pages: Send + Sync + 'static {
-    /// What is at `path`.
+    /// The response to a `GET` of `path`.
     fn at(&self, path: &str) -> impl Future<Output = Reply> + Send;
 }
 
-/// A port that is taken, on which nobody is answered yet.
+/// A bound port that accepts no connections yet.
 #[derive(Debug)]
 pub struct Port {
     listener: TcpListener,
 }
 
-/// A port on which everybody is answered until this is dropped.
+/// A running HTTP server. Dropping it closes the port.
 #[derive(Debug)]
+#[doc(alias = "HttpServer")]
 pub struct Telling {
     address: SocketAddr,
     task: JoinHandle<()>,
 }
 
 impl Port {
-    /// Takes the port, if one is wanted. Only this machine can reach it, unless the operator wants it otherwise.
+    /// Binds `address`, if there is one. It must be a loopback address, unless `insecure`. Errors name the port's
+    /// purpose, `what`.
     ///
     /// # Errors
     ///
-    /// It cannot be taken, or others could reach it.
+    /// Binding fails, or the address is not loopback.
     pub async fn bind(address: Option<&str>, what: &str, insecure: bool) -> Result<Option<Self>> {
         let Some(address) = address else { return Ok(None) };
         let listener = TcpListener::bind(address)
@@ -63,16 +64,16 @@ impl Port {
             return Ok(Some(Self { listener }));
         }
         Err(Failure::usage(format!(
-            "other machines can reach {address}, and there is no TLS on the port for {what}: listen for them on 127.0.0.1, \
-             or say --insecure where the network is trusted"
+            "other machines can reach {address}, and there is no TLS on the port for {what}: listen on 127.0.0.1, \
+             or pass --insecure if the network is trusted"
         )))
     }
 
-    /// Answers everybody who asks.
+    /// Serves `pages` on a background task.
     ///
     /// # Errors
     ///
-    /// The port has no address any more.
+    /// The socket's local address is unavailable.
     pub fn serve(self, pages: impl Pages) -> Result<Telling> {
         let address = self.listener.local_addr()?;
         let task = tokio::spawn(accept(self.listener, Arc::new(pages)));
@@ -81,7 +82,7 @@ impl Port {
 }
 
 impl Telling {
-    /// Where it listens.
+    /// The bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -109,14 +110,14 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
                 tokio::spawn(async move {
                     let serving = tokio::time::timeout(CONNECTION_TIMEOUT, serve_connection(stream, pages));
                     if let Ok(Err(error)) = serving.await {
-                        tracing::debug!(%error, "a connection over HTTP was interrupted");
+                        tracing::debug!(%error, "an HTTP connection failed");
                     }
                     drop(permit);
                 });
             }
             Err(error) => {
-                // Out of file descriptors, most likely: asking again at once would not help.
-                tracing::warn!(%error, "a connection over HTTP was not accepted");
+                // The process is probably out of file descriptors, so an immediate retry would fail too.
+                tracing::warn!(%error, "cannot accept an HTTP connection");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }
@@ -124,17 +125,17 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
 }
 
 async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::Result<()> {
-    let answer = service_fn(move |request| {
+    let service = service_fn(move |request| {
         let pages = pages.clone();
-        async move { Ok::<_, Infallible>(answer(&*pages, &request).await) }
+        async move { Ok::<_, Infallible>(respond(&*pages, &request).await) }
     });
     hyper::server::conn::http1::Builder::new()
         .keep_alive(false)
-        .serve_connection(TokioIo::new(stream), answer)
+        .serve_connection(TokioIo::new(stream), service)
         .await
 }
 
-async fn answer<B>(pages: &impl Pages, request: &Request<B>) -> Reply {
+async fn respond<B>(pages: &impl Pages, request: &Request<B>) -> Reply {
     if [Method::GET, Method::HEAD].contains(request.method()) {
         return pages.at(request.uri().path()).await;
     }
@@ -143,17 +144,18 @@ async fn answer<B>(pages: &impl Pages, request: &Request<B>) -> Reply {
     reply
 }
 
-/// Plain text, in the form that Prometheus wants too.
+/// A plain-text response, with the content type of Prometheus's text format.
 pub fn text(status: StatusCode, text: impl Into<Bytes>) -> Reply {
     reply(status, "text/plain; version=0.0.4; charset=utf-8", text)
 }
 
-/// Data that is the same for all who look, and is fetched once a second at most.
+/// Caches one value for all requests, so that it is fetched about once a second at most.
 #[derive(Debug, Default)]
+#[doc(alias = "Cache")]
 pub struct Latest(Mutex<Option<(Instant, String)>>);
 
 impl Latest {
-    /// What was fetched last, or what `fetch` gets now. Whoever comes in the meantime waits for the same answer.
+    /// The cached value, or the result of `fetch` if that has expired. Concurrent callers wait for the same fetch.
     ///
     /// # Errors
     ///
@@ -163,18 +165,18 @@ impl Latest {
         fetch: impl Future<Output = std::result::Result<String, E>>,
     ) -> std::result::Result<String, E> {
         let mut latest = self.0.lock().await;
-        if let Some((at, told)) = &*latest
-            && at.elapsed() < INTERVAL
+        if let Some((at, value)) = &*latest
+            && at.elapsed() < CACHE_TTL
         {
-            return Ok(told.clone());
+            return Ok(value.clone());
         }
-        let told = fetch.await?;
-        *latest = Some((Instant::now(), told.clone()));
-        Ok(told)
+        let value = fetch.await?;
+        *latest = Some((Instant::now(), value.clone()));
+        Ok(value)
     }
 }
 
-/// A body of some kind.
+/// A response whose content type is `kind`.
 pub fn reply(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Reply {
     let mut reply = Response::new(Full::new(body.into()));
     *reply.status_mut() = status;

@@ -118,7 +118,7 @@ impl<P: Service> Node<P> {
         let raft = self.handle.raft();
         if raft.metrics().latest().fatal.is_none() && self.supervisor.failure.clone().now_or_never().is_none()
         {
-            leave(raft).await;
+            transfer_leadership(raft).await;
         }
         raft.shutdown().await;
         self.serving.shutdown().await;
@@ -194,11 +194,11 @@ async fn first_failure(tasks: &mut Tasks) -> Failure {
     std::future::pending().await
 }
 
-async fn leave<C: NodeTypes>(raft: &Raft<C>) {
+async fn transfer_leadership<C: NodeTypes>(raft: &Raft<C>) {
     match tokio::time::timeout(TRANSFER_TIMEOUT, raft.leave()).await {
         Ok(Ok(None)) => {}
         Ok(Ok(Some(leader))) => tracing::info!("node {leader} leads now"),
-        Ok(Err(error)) => tracing::warn!("leaving without a new leader: {error}"),
-        Err(_) => tracing::warn!("leaving without a new leader: the leadership transfer timed out"),
+        Ok(Err(error)) => tracing::warn!("stopping without a new leader: {error}"),
+        Err(_) => tracing::warn!("stopping without a new leader: the leadership transfer timed out"),
     }
 }

@@ -29,7 +29,7 @@ pub trait Fallible {
     fn failure(&self) -> Option<&Failure>;
 }
 
-/// Implements [`Fallible`](crate::proto::Fallible) for messages that have the field `failure`.
+/// Implements [`crate::proto::Fallible`] for messages that have the field `failure`.
 #[macro_export]
 macro_rules! fallible {
     ($($response:ty),+ $(,)?) => {

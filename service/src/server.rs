@@ -3,17 +3,17 @@
 pub(crate) mod access;
 mod admin;
 mod backup;
+mod concurrency;
 mod control;
 mod data;
+mod disk_space;
 pub mod failures;
 mod health;
 pub mod history;
 mod intake;
 mod outcomes;
 pub mod outgoing;
-mod room;
 mod status;
-mod turns;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,27 +23,27 @@ use openconsensus_store_common::reserve::Reserve;
 
 pub use admin::AdminService;
 pub(crate) use admin::{LEADER_ONLY, NetworkStatus};
+pub use concurrency::ConcurrencyLimit;
 pub(crate) use data::DataService;
-pub use intake::{Guarded, Held, Intake};
+pub use disk_space::ensure_disk_space;
+pub use intake::{Guarded, Intake, RequestPermits};
 pub use outcomes::Outcomes;
-pub use room::check_room;
 pub use status::DiskBytes;
 pub(crate) use status::STATE_MARKERS;
-pub use turns::Turns;
 
-/// What the service tells of the node beside its metrics.
+/// The facts about a node that its status reports in addition to its metrics.
 #[derive(Clone, Debug)]
 pub struct NodeInfo {
     /// The name of the cluster.
     pub cluster: String,
-    /// Where peers reach this node.
+    /// The advertised address.
     pub address: String,
-    /// Where its files are.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Where its log is: a folder or a file.
+    /// The log's directory or file.
     pub log: PathBuf,
-    /// The room that is set aside on its disk.
+    /// The disk reserve.
     pub reserve: Arc<Reserve>,
-    /// When it was started.
+    /// When the node started.
     pub started: Instant,
 }

@@ -1,4 +1,4 @@
-//! Timeouts and limits that a node is started with, and that can be changed while it runs.
+//! The timeouts and limits of a node, which can be changed at runtime.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -49,8 +49,8 @@ pub struct ConfigArgs {
     /// A node is unhealthy if a log write, or the time from commit to apply, takes this long
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().write_stall_timeout_ms, value_name = "MS"))]
     write_stall_timeout_ms: u64,
-    /// Enable leader leases for `get --lease`, with this bound on clock drift in parts per million, for example 1000.
-    /// Lease reads can be stale if the drift is larger
+    /// Enable lease reads, with this bound on clock drift in parts per million, for example 1000. Lease reads can be
+    /// stale if the drift is larger
     #[cfg_attr(feature = "cli", arg(long, value_name = "PPM"))]
     lease_drift_ppm: Option<u64>,
 }
@@ -116,7 +116,7 @@ impl ConfigArgs {
             tuning: Tuning {
                 heartbeat_interval_ms: self.heartbeat_interval_ms,
                 log_keep_bytes: snapshot_after_bytes.unwrap_or(defaults.log_keep_bytes),
-                // Who has a network, or machines, that need long timeouts needs them here too.
+                // A deployment that needs a long election timeout also needs longer for a leadership transfer.
                 transfer_timeout_ms: defaults
                     .transfer_timeout_ms
                     .max(election.saturating_mul(2))
@@ -131,21 +131,21 @@ impl ConfigArgs {
     }
 }
 
-/// What can be changed of a node that runs: each value under the name that it has as an option of `serve`, and `log`.
+/// The settings that can be changed at runtime. Their names are those of the options of `serve`, and `log`.
 #[derive(Clone, Debug)]
 pub struct Settings {
     args: Arc<Mutex<ConfigArgs>>,
-    /// That of the start: what serves clients has been set up for no more.
+    /// The command limit at startup. The request limits were derived from it, so it cannot be exceeded later.
     command_bytes_max: u64,
     /// The source of the values that have no name here.
     tuning: Tuning,
 }
 
-/// The name of the filter of the log.
+/// The name of the log filter's setting.
 const LOG: &str = "log";
 
 impl Settings {
-    /// Those of a node that is started with `args`.
+    /// The settings of a node that starts with `args`.
     pub fn new(args: ConfigArgs) -> Self {
         Self {
             command_bytes_max: args.command_bytes,
@@ -154,12 +154,12 @@ impl Settings {
         }
     }
 
-    /// Those of a node that is started with `config`.
+    /// The settings of a node that starts with `config`.
     pub(crate) fn of(config: &Config) -> Self {
         Self { tuning: config.tuning.clone(), ..Self::new(ConfigArgs::of(config)) }
     }
 
-    /// As they are now. One that follows from others is empty.
+    /// The current values. One that is derived from others is empty.
     pub fn values(&self) -> BTreeMap<String, String> {
         let args = self.args.lock().unwrap_or_else(PoisonError::into_inner);
         let mut values = texts(&fields(&args));
@@ -167,11 +167,11 @@ impl Settings {
         values
     }
 
-    /// Changes some of them for `raft`, or none if one is wrong.
+    /// Applies `changes` to `raft`: all of them, or none if one is invalid.
     ///
     /// # Errors
     ///
-    /// What is wrong, and what would be right.
+    /// A name is unknown, or a value is invalid. The message says what is allowed.
     pub fn change<C: NodeTypes>(
         &self,
         raft: &Raft<C>,
@@ -198,7 +198,7 @@ impl Settings {
                     .into(),
             };
             next = serde_json::from_value(fields.clone().into())
-                .map_err(|_| format!("{name} is empty, but it follows from no other value: name a number"))?;
+                .map_err(|_| format!("{name} is empty, but has no derived default: give a number"))?;
         }
         if self.command_bytes_max < next.command_bytes {
             return Err(format!(
@@ -216,7 +216,7 @@ impl Settings {
 fn fields(args: &ConfigArgs) -> serde_json::Map<String, Value> {
     match serde_json::json!(args) {
         Value::Object(fields) => fields,
-        other => unreachable!("arguments are fields with names, not {other}"),
+        other => unreachable!("a struct serializes as an object, not as {other}"),
     }
 }
 

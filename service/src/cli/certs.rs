@@ -65,19 +65,19 @@ fn run(args: &Request<'_>, nodes: &[u64]) -> Result<Exit> {
     let (any_node, client) = (dns_name(Subject::AnyNode)?, dns_name(Subject::Client)?);
     let admin = admin_dns_name(args.cluster).map_err(Failure::usage)?;
     fs::create_dir_all(args.dir)?;
-    let authority = Authority::open(args)?;
+    let ca = Ca::open(args)?;
     let mut written = vec!["ca".to_owned()];
     // Nodes call each other as clients too.
     for id in nodes.iter().map(u64::to_string) {
         let names = vec![dns_name(Subject::Node(&id))?, any_node.clone(), client.clone()];
-        written.push(authority.certify(args, &format!("node-{id}"), names)?);
+        written.push(ca.issue(args, &format!("node-{id}"), names)?);
     }
     let shared = nodes.is_empty().then(|| ("node", vec![any_node, client.clone()]));
     let others = [("client", vec![client.clone()]), ("admin", vec![admin, client])];
     for (name, names) in shared.into_iter().chain(others) {
         // A later run adds a node, or replaces a certificate that was deleted.
         if !args.dir.join(format!("{name}.pem")).exists() {
-            written.push(authority.certify(args, name, names)?);
+            written.push(ca.issue(args, name, names)?);
         }
     }
     say!("{}: {}", args.dir.display(), written.join(", "))?;
@@ -89,9 +89,9 @@ const SUBJECT: &str = "Subject: CN=";
 /// The name of a CA whose key file has no such line.
 const FORMER_CA_NAME: &str = "authority of openconsensus";
 
-struct Authority(Issuer<'static, KeyPair>);
+struct Ca(Issuer<'static, KeyPair>);
 
-impl Authority {
+impl Ca {
     /// The CA in the directory, or a new one.
     fn open(args: &Request<'_>) -> Result<Self> {
         let key_file = args.dir.join("ca-key.pem");
@@ -132,7 +132,7 @@ impl Authority {
     }
 
     /// Writes a certificate and its key, and returns their name.
-    fn certify(&self, args: &Request<'_>, name: &str, names: Vec<String>) -> Result<String> {
+    fn issue(&self, args: &Request<'_>, name: &str, names: Vec<String>) -> Result<String> {
         let is_server = names.contains(&Subject::AnyNode.dns_name(args.cluster).map_err(Failure::usage)?);
         let mut params = params(args, &format!("{name} of {}", args.cluster), names)?;
         params.use_authority_key_identifier_extension = true;
@@ -153,14 +153,14 @@ fn params(args: &Request<'_>, name: &str, names: Vec<String>) -> Result<Certific
     let mut params = CertificateParams::new(names).map_err(Failure::usage)?;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_err(Failure::negative)?;
     let now = date_time_ymd(1970, 1, 1) + now;
-    // The clocks of machines differ.
+    // Backdated to tolerate clock skew.
     params.not_before = now - DAY;
     params.not_after = now + DAY * args.days;
     params.distinguished_name.push(DnType::CommonName, name);
     Ok(params)
 }
 
-/// Writes a file that only its owner may read. One that is there stays.
+/// Creates a file that only its owner may read. Fails if it exists.
 fn write_new(path: &Path, text: &str) -> Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
@@ -177,7 +177,7 @@ mod tests {
     /// The CA name in a certificate that the CA in `dir` signs.
     fn issuer(dir: &Path) -> Vec<u8> {
         let args = Request { program: "test", dir, cluster: "test", days: 1 };
-        let (ca, key) = (Authority::open(&args).unwrap(), KeyPair::generate().unwrap());
+        let (ca, key) = (Ca::open(&args).unwrap(), KeyPair::generate().unwrap());
         let certificate = params(&args, "leaf", Vec::new()).unwrap().signed_by(&key, &ca.0).unwrap();
         let der = certificate.der();
         // The first common name: its OID, the tag of a UTF-8 string, and then the length.

@@ -60,7 +60,7 @@ impl<P: Program> ClientArgs<P> {
         Ok(Connection::clone(&*self.admin()?).into())
     }
 
-    /// The first node that was named.
+    /// The first address of `--endpoints`.
     pub fn first_endpoint(&self) -> &str {
         self.endpoints.first().map_or("", String::as_str)
     }

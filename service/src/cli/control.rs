@@ -1,4 +1,5 @@
-//! `snapshot`, `purge`, `campaign`, `elections`, `heartbeats`, `forget-leader` and `config`: they steer one node.
+//! The commands that control one node: `snapshot`, `purge`, `campaign`, `elections`, `heartbeats`, `forget-leader` and
+//! `config`.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +12,12 @@ use crate::cli::ClientArgs;
 use crate::client::Admin;
 use crate::process::outcome::{Exit, Result, say};
 
-/// Which node is asked.
+/// The flags of a command that targets one node.
 #[derive(Clone, Debug, Args)]
 pub struct NodeArgs<P: Program> {
     #[command(flatten)]
     client: ClientArgs<P>,
-    /// The node that is asked; by default the first endpoint
+    /// The target node; by default the first endpoint
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     node: Option<String>,
     /// Print JSON
@@ -52,7 +53,7 @@ pub struct SnapshotArgs<P: Program> {
 pub struct PurgeArgs<P: Program> {
     #[command(flatten)]
     node: NodeArgs<P>,
-    /// The index of the last entry to purge; by default as far as the snapshot goes
+    /// The index of the last entry to purge; by default the last one in the snapshot
     upto: Option<u64>,
 }
 
@@ -103,9 +104,9 @@ pub struct ConfigArgs<P: Program> {
 
 #[derive(Clone, Debug, Subcommand)]
 enum ConfigCommand<P: Program> {
-    /// Show all that can be changed
+    /// Show all settings that can be changed at runtime
     Show(NodeArgs<P>),
-    /// Change values until the node is restarted. To keep them, start it with them too
+    /// Change settings until the node restarts. To keep them, also pass them to `serve`
     Set {
         #[command(flatten)]
         node: NodeArgs<P>,
@@ -128,15 +129,15 @@ fn parse_change(text: &str) -> std::result::Result<(String, String), String> {
 /// Those of the client.
 pub async fn snapshot<P: Program>(args: SnapshotArgs<P>) -> Result<Exit> {
     let args = args.node;
-    let taken = args.client().await?.snapshot(args.node()).await?;
-    let size = taken.size_bytes.map_or_else(String::new, |bytes| format!(" and has {bytes} bytes"));
+    let snapshot = args.client().await?.snapshot(args.node()).await?;
+    let size = snapshot.size_bytes.map_or_else(String::new, |bytes| format!(" and has {bytes} bytes"));
     let text = format!(
         "{} has a snapshot that ends with entry {} of term {}{size}",
         args.node(),
-        taken.index,
-        taken.term
+        snapshot.index,
+        snapshot.term
     );
-    let json = json!({ "index": taken.index, "term": taken.term, "size_bytes": taken.size_bytes });
+    let json = json!({ "index": snapshot.index, "term": snapshot.term, "size_bytes": snapshot.size_bytes });
     args.print(&text, &json)?;
     Ok(Exit::Done)
 }
@@ -154,11 +155,11 @@ pub async fn purge<P: Program>(args: PurgeArgs<P>) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Lets a node start an election.
+/// Forces a node to start an election.
 ///
 /// # Errors
 ///
-/// Those of the client; a negative one when it was not elected.
+/// Those of the client. The exit code is [`Exit::Negative`] if the node is not elected.
 pub async fn campaign<P: Program>(args: CampaignArgs<P>) -> Result<Exit> {
     let args = args.node;
     let term = args.client().await?.campaign(args.node()).await?;
@@ -166,7 +167,7 @@ pub async fn campaign<P: Program>(args: CampaignArgs<P>) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Pauses the elections that a node starts on its own, or lets them go on.
+/// Pauses or resumes a node's election timer.
 ///
 /// # Errors
 ///
@@ -179,7 +180,7 @@ pub async fn elections<P: Program>(args: PauseArgs<P>) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Pauses the heartbeats that a node sends while it leads, or lets them go on.
+/// Pauses or resumes the heartbeats that a node sends as leader.
 ///
 /// # Errors
 ///
@@ -193,7 +194,7 @@ pub async fn heartbeats<P: Program>(args: PauseArgs<P>) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Lets a node forget who leads.
+/// Makes a node forget its leader.
 ///
 /// # Errors
 ///
@@ -201,12 +202,12 @@ pub async fn heartbeats<P: Program>(args: PauseArgs<P>) -> Result<Exit> {
 pub async fn forget_leader<P: Program>(args: ForgetLeaderArgs<P>) -> Result<Exit> {
     let args = args.node;
     args.client().await?.forget_leader(args.node()).await?;
-    let text = format!("{} knows of no leader until it hears of one, and may vote for any", args.node());
+    let text = format!("{} has forgotten its leader, and may vote for any candidate", args.node());
     args.print(&text, &json!({ "forgotten": true }))?;
     Ok(Exit::Done)
 }
 
-/// Shows or changes timeouts, limits and the log of a node.
+/// Shows or changes a node's timeouts, limits and log filter.
 ///
 /// # Errors
 ///

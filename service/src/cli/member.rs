@@ -24,12 +24,12 @@ pub struct MemberArgs<P: Program> {
     command: MemberCommand<P>,
 }
 
-/// What all changes have in common.
+/// The flags that all membership changes share.
 #[derive(Clone, Debug, Args)]
 struct ChangeArgs<P: Program> {
     #[command(flatten)]
     client: ClientArgs<P>,
-    /// Print the entry of the new membership as JSON
+    /// Print the log index of the new membership as JSON
     #[arg(long)]
     json: bool,
 }
@@ -60,7 +60,7 @@ enum MemberCommand<P: Program> {
         /// The node, as in 4=127.0.0.1:7004
         #[arg(value_name = "ID=HOST:PORT")]
         node: NodeAddress,
-        /// Wait until it has caught up, for so many seconds at most
+        /// Wait up to this many seconds for it to catch up
         #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
         wait: Option<Duration>,
     },
@@ -70,7 +70,7 @@ enum MemberCommand<P: Program> {
         change: ChangeArgs<P>,
         /// Their ids or addresses
         #[arg(required = true, value_name = "ID|HOST:PORT")]
-        members: Vec<MemberName>,
+        members: Vec<MemberRef>,
     },
     /// Remove voters or learners
     Remove {
@@ -78,7 +78,7 @@ enum MemberCommand<P: Program> {
         change: ChangeArgs<P>,
         /// Their ids or addresses
         #[arg(required = true, value_name = "ID|HOST:PORT")]
-        members: Vec<MemberName>,
+        members: Vec<MemberRef>,
     },
     /// Demote voters to learners
     Demote {
@@ -86,14 +86,14 @@ enum MemberCommand<P: Program> {
         change: ChangeArgs<P>,
         /// Their ids or addresses
         #[arg(required = true, value_name = "ID|HOST:PORT")]
-        members: Vec<MemberName>,
+        members: Vec<MemberRef>,
     },
     /// Replace a lost or corrupt member with a new, empty node. If interrupted, run it again
     Replace {
         #[command(flatten)]
         change: ChangeArgs<P>,
         /// The member to remove: its id or address
-        old: MemberName,
+        old: MemberRef,
         /// Its replacement, with an unused id, as in 4=127.0.0.1:7004
         #[arg(value_name = "ID=HOST:PORT")]
         node: NodeAddress,
@@ -101,7 +101,7 @@ enum MemberCommand<P: Program> {
         #[arg(long, default_value = "60", value_name = "SECONDS", value_parser = parse_seconds)]
         wait: Duration,
     },
-    /// Change where a member is reached
+    /// Change a member's address
     Address {
         #[command(flatten)]
         change: ChangeArgs<P>,
@@ -125,8 +125,8 @@ pub struct TransferArgs<P: Program> {
     #[command(flatten)]
     client: ClientArgs<P>,
     /// The id or address of the new leader; by default the leader chooses
-    target: Option<MemberName>,
-    /// Ask this node and no other; it need not lead
+    target: Option<MemberRef>,
+    /// Send the request only to this node, which need not be the leader
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     node: Option<String>,
     /// Print the new leader as JSON
@@ -134,14 +134,14 @@ pub struct TransferArgs<P: Program> {
     json: bool,
 }
 
-/// A member as an operator names it.
+/// A member, given by its id or its address.
 #[derive(Clone, Debug)]
-enum MemberName {
+enum MemberRef {
     Id(u64),
     Address(String),
 }
 
-impl FromStr for MemberName {
+impl FromStr for MemberRef {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -152,7 +152,7 @@ impl FromStr for MemberName {
     }
 }
 
-impl MemberName {
+impl MemberRef {
     /// The id. An address must be that of exactly one member other than `except`; either of a member's two ports will do.
     async fn resolve(&self, admin: &Admin, except: Option<u64>) -> Result<u64> {
         let address = match self {
@@ -179,7 +179,7 @@ impl MemberName {
     }
 }
 
-async fn resolve_all(admin: &Admin, members: &[MemberName]) -> Result<Vec<u64>> {
+async fn resolve_all(admin: &Admin, members: &[MemberRef]) -> Result<Vec<u64>> {
     let mut ids = Vec::new();
     for member in members {
         ids.push(member.resolve(admin, None).await?);
@@ -229,7 +229,7 @@ pub async fn member<P: Program>(args: MemberArgs<P>) -> Result<Exit> {
             let change = with_lag(&admin, node.id, admin.member_add(node.id, &node.address, wait)).await?;
             args.print(&change, &format!("node {} at {} is a learner", node.id, node.address))?;
             if change.note.is_some() {
-                // It was waited for, and in vain.
+                // `--wait` expired before the learner caught up.
                 return Ok(Exit::Negative);
             }
         }
@@ -258,7 +258,7 @@ pub async fn member<P: Program>(args: MemberArgs<P>) -> Result<Exit> {
             let change =
                 with_lag(&admin, node.id, admin.member_replace(old, node.id, &node.address, wait)).await?;
             let is_done = change.note.is_none();
-            let what = if is_done { "has taken" } else { "is to take" };
+            let what = if is_done { "has taken" } else { "will take" };
             args.print(
                 &change,
                 &format!("node {} at {} {what} the place of node {old}", node.id, node.address),
@@ -306,7 +306,7 @@ async fn print_members(client: &Admin, is_json: bool) -> Result<()> {
     Ok(())
 }
 
-/// Hands leadership over.
+/// Transfers leadership.
 ///
 /// # Errors
 ///

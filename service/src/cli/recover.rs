@@ -64,8 +64,8 @@ pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) 
     ))?;
     if survivor.log_lost.is_some() {
         args.print(&format!(
-            "This is a last resort: the log of node {id} is lost, and no other directory is as recent as its state. Writes are \
-             lost, too, that its log had after entry {last}, acknowledged or not."
+            "This is a last resort: the log of node {id} is lost, and no other directory is as recent as its state. The writes \
+             that its log had after entry {last} are lost too, acknowledged or not."
         ))?;
     }
     args.confirm(&survivor.dir)?;
@@ -122,7 +122,7 @@ fn describe<C: NodeTypes>(inspection: &Inspection<C>) -> String {
         ),
         Inspection::Usable(Survivor { dir, id, log, log_lost: Some(lost), .. }) => {
             format!(
-                "{}: node {id}, whose log is lost; its state has all up to entry {}: {lost}",
+                "{}: node {id}, whose log is lost; its state is complete up to entry {}: {lost}",
                 dir.display(),
                 log.last
             )

@@ -22,15 +22,15 @@ pub struct StatusArgs<P: Program> {
     json: bool,
 }
 
-/// Shows the members.
+/// Prints the status of every member. The result is negative if no leader responds.
 ///
 /// # Errors
 ///
-/// When no endpoint answers.
+/// No endpoint responds.
 pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
     let client = args.client.admin()?;
-    let patience = client.timeout().min(Duration::from_secs(2));
-    let cluster = cluster_status(&client, patience).await?;
+    let timeout = client.timeout().min(Duration::from_secs(2));
+    let cluster = cluster_status(&client, timeout).await?;
     let cluster_id = client.cluster_id().map(format_id);
     if args.json {
         let mut json = P::amend_status(serde_json::json!(cluster));
@@ -52,15 +52,15 @@ pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
             say!("{line}")?;
         }
     }
-    // Without a leader the cluster takes no writes: worth a code of its own to a script.
+    // A cluster without a leader accepts no writes, so scripts get a distinct exit code.
     Ok(if cluster.leader.is_some() { Exit::Done } else { Exit::Negative })
 }
 
-/// A line under the header, and no other.
+/// A table style whose only rule is under the header.
 pub(super) const UNDER_HEADER: TableStyle =
     TableStyle::new().header_separator(LineStyle::none().fill('─').junction('─'));
 
-/// A row for each member.
+/// The status table, with one row per member.
 pub fn table(cluster: &ClusterStatus) -> Table {
     let mut table = Table::new();
     table.load_style(UNDER_HEADER);
@@ -99,8 +99,8 @@ pub fn table(cluster: &ClusterStatus) -> Table {
                 s.applied_index.to_string(),
                 lag(s.applied_index),
                 s.snapshot_index.to_string(),
-                size(s.log_bytes),
-                size(s.state_bytes),
+                format_bytes(s.log_bytes),
+                format_bytes(s.state_bytes),
             ],
         };
         let is_known = status.as_ref().is_some_and(|status| status.health.is_some());
@@ -111,35 +111,35 @@ pub fn table(cluster: &ClusterStatus) -> Table {
     table
 }
 
-/// How long things take on the leader, from which it can be seen where writes are slow.
+/// The leader's latency by stage, which shows where writes are slow.
 fn latency_table(status: &NodeStatus) -> Table {
     let mut table = Table::new();
     table.load_style(UNDER_HEADER);
-    let of = format!("node {} since its start", status.id);
-    table.set_header([of.as_str(), "count", "mean", "p50", "p99", "max"]);
+    let title = format!("node {} since its start", status.id);
+    table.set_header([title.as_str(), "count", "mean", "p50", "p99", "max"]);
     for latency in &status.latencies {
-        let times = [latency.mean_ns, latency.p50_ns, latency.p99_ns, latency.max_ns].map(time);
+        let times = [latency.mean_ns, latency.p50_ns, latency.p99_ns, latency.max_ns].map(format_duration);
         table.add_row([latency.what.clone(), latency.count.to_string()].into_iter().chain(times));
     }
     table
 }
 
-/// What waits on the leader.
+/// The leader's queue depths.
 fn queue_line(status: &NodeStatus) -> String {
     let queues = status.queues.unwrap_or_default();
     format!(
         "waiting on node {}: {} admitted, {} uncommitted, {} received, {} to apply; {} writers, {} readers",
         status.id,
-        size(queues.admitted_bytes),
-        size(queues.uncommitted_bytes),
-        size(queues.received_bytes),
-        size(queues.apply_backlog_bytes),
+        format_bytes(queues.admitted_bytes),
+        format_bytes(queues.uncommitted_bytes),
+        format_bytes(queues.received_bytes),
+        format_bytes(queues.apply_backlog_bytes),
         queues.writers_waiting,
         queues.reads_under_way,
     )
 }
 
-fn time(ns: u64) -> String {
+fn format_duration(ns: u64) -> String {
     let (unit, name) = match ns {
         0..1_000 => return format!("{ns} ns"),
         1_000..1_000_000 => (1e3, "µs"),
@@ -149,7 +149,7 @@ fn time(ns: u64) -> String {
     format!("{:.1} {name}", ns as f64 / unit)
 }
 
-fn size(bytes: u64) -> String {
+fn format_bytes(bytes: u64) -> String {
     let (unit, name) = match bytes {
         0..0x400 => return format!("{bytes} B"),
         0x400..0x10_0000 => (1 << 10, "KiB"),
@@ -209,21 +209,21 @@ mod tests {
     }
 
     #[test]
-    fn times_are_told_in_the_unit_that_suits_them() {
+    fn durations_are_scaled_to_a_readable_unit() {
         assert_eq!(
-            [0, 999, 1_000, 15_360, 5_300_000, 2_000_000_000].map(time),
+            [0, 999, 1_000, 15_360, 5_300_000, 2_000_000_000].map(format_duration),
             ["0 ns", "999 ns", "1.0 µs", "15.4 µs", "5.3 ms", "2.0 s"]
         );
     }
 
     #[test]
-    fn sizes_are_told_in_the_unit_that_suits_them() {
-        let sizes = [0, 1023, 1536, 5 << 20, 3 << 30, 7 << 40].map(size);
+    fn sizes_are_scaled_to_a_readable_unit() {
+        let sizes = [0, 1023, 1536, 5 << 20, 3 << 30, 7 << 40].map(format_bytes);
         assert_eq!(sizes, ["0 B", "1023 B", "1.50 KiB", "5.00 MiB", "3.00 GiB", "7.00 TiB"]);
     }
 
     #[test]
-    fn a_cluster_without_a_leader_says_so() {
+    fn missing_leader_is_reported() {
         let cluster = ClusterStatus { leader: None, members: vec![member(1, "follower", 2, 10, 10)] };
         assert_eq!(remarks(&cluster), ["no leader has responded"]);
         assert!(table(&cluster).to_string().contains('?'));

@@ -11,7 +11,7 @@ use crate::Program;
 use crate::process::outcome::{Failure, Result};
 use crate::tls::Tls;
 
-/// Where the certificates are.
+/// The certificate files and the connection age limit.
 #[derive(Clone, Debug, Args)]
 pub struct TlsArgs<P: Program> {
     /// Enable TLS with this certificate
@@ -38,7 +38,7 @@ pub struct TlsArgs<P: Program> {
 }
 
 impl<P: Program> TlsArgs<P> {
-    /// What they come to, if they were given.
+    /// Loads the certificates, or returns `None` without `--tls-cert`. With `optional`, plaintext is allowed too.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! The calls that look at nodes and manage the cluster.
+//! `Admin`: the calls that inspect nodes and manage the cluster.
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -81,14 +81,14 @@ impl Admin {
         self.unary(plan, &path, Request::new(proto::CompareRequest { wait_ms: millis(wait) })).await
     }
 
-    /// What the node at `endpoint` knows of itself. Tried once, so that a node that is down is known quickly.
+    /// The local status of the node at `endpoint`. It does not retry, so a node that is down is detected quickly.
     ///
     /// # Errors
     ///
     /// `Unavailable` when it does not respond.
     pub async fn status(&self, endpoint: &str) -> Result<NodeStatus, ClientError> {
-        let answer = self.status_at(self.plan(Target::Once(endpoint), Safety::Read)).await?;
-        answer.status.ok_or_else(|| ClientError::Failed(format!("{endpoint} answered without a status")))
+        let response = self.status_at(self.plan(Target::Once(endpoint), Safety::Read)).await?;
+        response.status.ok_or_else(|| ClientError::Failed(format!("{endpoint} responded without a status")))
     }
 
     /// Builds a snapshot on the node at `endpoint`, without retrying. The call is idempotent, so a timeout is
@@ -98,32 +98,32 @@ impl Admin {
     ///
     /// `Unavailable`, or `Refused` when there is nothing to take a snapshot of.
     pub async fn snapshot(&self, endpoint: &str) -> Result<SnapshotTaken, ClientError> {
-        let answer = self
+        let response = self
             .admin_call::<proto::SnapshotResponse>(
                 self.plan(Target::Once(endpoint), Safety::LongRead),
                 "Snapshot",
                 proto::SnapshotRequest {},
             )
             .await?;
-        Ok(SnapshotTaken { index: answer.index, term: answer.term, size_bytes: answer.size_bytes })
+        Ok(SnapshotTaken { index: response.index, term: response.term, size_bytes: response.size_bytes })
     }
 
-    /// Purges the log of the node at `endpoint` up to and including the entry at `upto`, or as far as its snapshot goes,
-    /// and returns index and term of the last entry that is purged. Tried once; doing it again does no harm.
+    /// Purges the log of the node at `endpoint` through the entry `upto`, or by default through its snapshot. Returns
+    /// the index and term of the last purged entry. The call is idempotent, but is not retried.
     ///
     /// # Errors
     ///
     /// `Refused` if the snapshot does not cover `upto`. `Unavailable` if the node does not respond, or is sending or
     /// receiving a snapshot.
     pub async fn purge(&self, endpoint: &str, upto: Option<u64>) -> Result<(u64, u64), ClientError> {
-        let answer = self
+        let response = self
             .admin_call::<proto::PurgeResponse>(
                 self.plan(Target::Once(endpoint), Safety::LongRead),
                 "Purge",
                 proto::PurgeRequest { upto },
             )
             .await?;
-        Ok((answer.index, answer.term))
+        Ok((response.index, response.term))
     }
 
     /// The leader's effective membership, or without a leader the latest among the reachable nodes.
@@ -142,8 +142,8 @@ impl Admin {
     /// `Unavailable` when no node responds in time.
     pub async fn any_status(&self) -> Result<NodeStatus, ClientError> {
         let plan = Plan { needs_leader: false, ..self.plan(Target::Any, Safety::Read) };
-        let answer = self.status_at(plan).await?;
-        let mut status = answer.status.unwrap_or_default();
+        let response = self.status_at(plan).await?;
+        let mut status = response.status.unwrap_or_default();
         if status.leader.is_none() {
             // It may have lost its data, or have been removed. Others may know more.
             let all = self.connections.endpoints().iter().map(|endpoint| self.status(endpoint));
@@ -196,8 +196,8 @@ impl Admin {
             .is_none_or(|(ours, theirs)| ours.to_string() == *theirs)
     }
 
-    /// Adds a node that receives the log but does not vote. With `wait`, returns when it has caught up or that time
-    /// is over.
+    /// Adds a learner, which receives the log but does not vote. With `wait`, it waits up to that long for the learner
+    /// to catch up.
     ///
     /// # Errors
     ///
@@ -212,8 +212,8 @@ impl Admin {
         let request = proto::AddMemberRequest { id, address: address.to_owned(), wait_ms: millis(wait) };
         let mut plan = self.plan(Target::Leader, Safety::Write);
         plan.timeout += wait;
-        let answer = self.admin_call::<proto::MemberResponse>(plan, "AddMember", request).await?;
-        Ok(MemberChange { index: answer.index, note: answer.note })
+        let response = self.admin_call::<proto::MemberResponse>(plan, "AddMember", request).await?;
+        Ok(MemberChange { index: response.index, note: response.note })
     }
 
     /// Replaces the member `old` with node `id`, whose data directory is empty, and waits up to `wait` for completion. A
@@ -233,8 +233,8 @@ impl Admin {
             proto::ReplaceMemberRequest { old, id, address: address.to_owned(), wait_ms: millis(wait) };
         let mut plan = self.plan(Target::Leader, Safety::Write);
         plan.timeout += wait;
-        let answer = self.admin_call::<proto::MemberResponse>(plan, "ReplaceMember", request).await?;
-        Ok(MemberChange { index: answer.index, note: answer.note })
+        let response = self.admin_call::<proto::MemberResponse>(plan, "ReplaceMember", request).await?;
+        Ok(MemberChange { index: response.index, note: response.note })
     }
 
     /// Promotes learners to voters.
@@ -243,14 +243,14 @@ impl Admin {
     ///
     /// See [`ClientError`]; `Refused` when one of them is not a learner or not a member.
     pub async fn member_promote(&self, ids: &[u64]) -> Result<MemberChange, ClientError> {
-        let answer = self
+        let response = self
             .admin_call::<proto::MemberResponse>(
                 self.plan(Target::Leader, Safety::Write),
                 "PromoteMembers",
                 proto::PromoteMembersRequest { ids: ids.to_vec() },
             )
             .await?;
-        Ok(MemberChange { index: answer.index, note: answer.note })
+        Ok(MemberChange { index: response.index, note: response.note })
     }
 
     /// Removes voters or learners.
@@ -259,14 +259,14 @@ impl Admin {
     ///
     /// See [`ClientError`]; `Refused` when one of them is not a member, or no voter would be left.
     pub async fn member_remove(&self, ids: &[u64]) -> Result<MemberChange, ClientError> {
-        let answer = self
+        let response = self
             .admin_call::<proto::MemberResponse>(
                 self.plan(Target::Leader, Safety::Write),
                 "RemoveMembers",
                 proto::RemoveMembersRequest { ids: ids.to_vec() },
             )
             .await?;
-        Ok(MemberChange { index: answer.index, note: answer.note })
+        Ok(MemberChange { index: response.index, note: response.note })
     }
 
     /// Demotes voters to learners.
@@ -275,30 +275,30 @@ impl Admin {
     ///
     /// See [`ClientError`]; `Refused` when one of them is not a voter, or no voter would be left.
     pub async fn member_demote(&self, ids: &[u64]) -> Result<MemberChange, ClientError> {
-        let answer = self
+        let response = self
             .admin_call::<proto::MemberResponse>(
                 self.plan(Target::Leader, Safety::Write),
                 "DemoteMembers",
                 proto::DemoteMembersRequest { ids: ids.to_vec() },
             )
             .await?;
-        Ok(MemberChange { index: answer.index, note: answer.note })
+        Ok(MemberChange { index: response.index, note: response.note })
     }
 
     /// Changes the address of member `id`.
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` when it is not a member, or reached there already.
+    /// See [`ClientError`]; `Refused` when it is not a member, or already has that address.
     pub async fn member_move(&self, id: u64, address: &str) -> Result<MemberChange, ClientError> {
-        let answer = self
+        let response = self
             .admin_call::<proto::MemberResponse>(
                 self.plan(Target::Leader, Safety::Write),
                 "MoveMember",
                 proto::MoveMemberRequest { id, address: address.to_owned() },
             )
             .await?;
-        Ok(MemberChange { index: answer.index, note: answer.note })
+        Ok(MemberChange { index: response.index, note: response.note })
     }
 
     /// Transfers leadership to `target`, or to the most up-to-date voter. Returns the new leader.
@@ -311,7 +311,8 @@ impl Admin {
         self.transfer_at(Target::Any, target).await
     }
 
-    /// As [`transfer`](Self::transfer), asked of the node at `endpoint` and of no other, whether it leads or not.
+    /// As [`transfer`](Self::transfer), but sends the request only to the node at `endpoint`, which need not be the
+    /// leader.
     ///
     /// # Errors
     ///
@@ -320,15 +321,15 @@ impl Admin {
         self.transfer_at(Target::Only(endpoint), target).await
     }
 
-    async fn transfer_at(&self, asked: Target<'_>, target: Option<u64>) -> Result<u64, ClientError> {
-        let answer = self
+    async fn transfer_at(&self, via: Target<'_>, target: Option<u64>) -> Result<u64, ClientError> {
+        let response = self
             .admin_call::<proto::TransferResponse>(
-                self.plan(asked, Safety::Write),
+                self.plan(via, Safety::Write),
                 "Transfer",
                 proto::TransferRequest { target },
             )
             .await?;
         self.connections.forget_leader();
-        Ok(answer.leader)
+        Ok(response.leader)
     }
 }

@@ -5,17 +5,17 @@ use super::{Admin, BackupParts, ClientError};
 use crate::proto;
 
 impl Admin {
-    /// The whole state at one moment, through the node at `endpoint`, as the bytes of a file that
-    /// [`Backup`](openconsensus_store_state::Backup) reads. It contains every write that was acknowledged before.
+    /// Streams a point-in-time backup from the node at `endpoint`. It contains every write that was acknowledged before
+    /// the call. [`BackupFile::download`](crate::repair::BackupFile::download) saves it.
     ///
     /// # Errors
     ///
-    /// `Unavailable` when that node could not confirm in time that it has them all.
+    /// `Unavailable` if the node cannot confirm in time that it is up to date.
     pub async fn backup(&self, endpoint: &str) -> Result<BackupParts, ClientError> {
         self.backup_at(Target::Only(endpoint), proto::Consistency::Linearizable).await
     }
 
-    /// As [`backup`](Self::backup), but what the node has, without asking any other: it may be old.
+    /// As [`backup`](Self::backup), but of the node's local state, which may be stale. It needs no quorum.
     ///
     /// # Errors
     ///

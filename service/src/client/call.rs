@@ -17,39 +17,39 @@ use super::{ClientError, Connection, millis};
 use crate::proto::failure::Kind;
 use crate::proto::{Failure, Fallible};
 
-/// A retry is not begun when it would have less time than this (or a quarter of all, if that is less): a write that
-/// certainly has not happened must not become one of unknown outcome for want of a few milliseconds.
+/// The least time that a retry needs before the deadline, capped at a quarter of the timeout. A retry with less would
+/// likely time out, and turn a write that definitely had no effect into one with an unknown outcome.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 
-/// Whom to ask.
+/// Which node a call is sent to.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Target<'a> {
-    /// The leader, wherever it is.
+    /// The leader.
     Leader,
     /// Any node.
     Any,
-    /// The node at this address, until the deadline.
+    /// The node at this address, with retries until the deadline.
     Only(&'a str),
-    /// The node at this address, one time.
+    /// The node at this address, without retries.
     Once(&'a str),
 }
 
-/// What a request does.
+/// Whether a request may be retried after an attempt with an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Safety {
-    /// It changes something: never sent twice.
+    /// A write that is not idempotent. It is retried only if the last attempt definitely had no effect.
     Write,
-    /// It changes something, once, however often it is sent.
-    Once,
-    /// It changes nothing.
+    /// A write that is safe to retry, for example because a session deduplicates it.
+    IdempotentWrite,
+    /// A read.
     Read,
-    /// It changes nothing, and one attempt may take all of the time.
+    /// A read or an idempotent operation, one attempt of which may use the whole timeout.
     LongRead,
 }
 
-/// How a call is to be made.
+/// The target, retry policy and timeout of a call. Made by [`Connection::plan`].
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Plan<'a> {
@@ -64,19 +64,19 @@ pub struct Plan<'a> {
 #[derive(Debug)]
 enum Attempt<R> {
     Done(R),
-    /// It makes sense to try again, at `leader` if one is named. Nothing has happened, unless the outcome `is_open`.
-    Again {
+    /// The call may be retried, at `leader` if there is a hint. The attempt had no effect, unless `is_unknown`.
+    Retry {
         reason: String,
         leader: Option<String>,
-        is_open: bool,
+        is_unknown: bool,
     },
-    /// The node and the client do not trust each other. Another node may be the right one.
-    Stranger(String),
+    /// The client or the node has rejected the other's certificate. Another node may work.
+    Untrusted(String),
     /// The node belongs to another cluster.
     WrongCluster(String),
     /// The request reached no member.
     NotSent(String),
-    Ended(ClientError),
+    Failed(ClientError),
 }
 
 /// What the attempts of a call say about whether a retry can help.
@@ -94,12 +94,12 @@ impl Rejections {
         if let Attempt::WrongCluster(reason) = attempt {
             self.wrong_cluster = Some(format!("{address}: {reason}"));
         }
-        if matches!(attempt, Attempt::Again { .. }) {
+        if matches!(attempt, Attempt::Retry { .. }) {
             self.members.insert(address.to_owned());
         } else {
             self.members.remove(address);
         }
-        if matches!(attempt, Attempt::Stranger(_) | Attempt::WrongCluster(_)) {
+        if matches!(attempt, Attempt::Untrusted(_) | Attempt::WrongCluster(_)) {
             self.addresses.insert(address.to_owned());
         } else {
             self.addresses.clear();
@@ -127,7 +127,7 @@ impl Rejections {
 }
 
 impl Connection {
-    /// The node that a call would ask first. `None` when there is no endpoint.
+    /// The address of a call's first attempt. `None` if there is no endpoint.
     pub fn address_for(&self, target: Target<'_>) -> Option<String> {
         match target {
             Target::Leader | Target::Any => self.connections.preferred(),
@@ -146,22 +146,22 @@ impl Connection {
         F: Fn(Stub) -> Fut,
         Fut: Future<Output = Result<tonic::Response<R>, Status>>,
     {
-        let mut open = None;
-        let outcome = self.attempts(plan, &mut open, send).await;
-        match open {
-            // Whatever else the last attempt has come to, it says nothing of the ones before.
-            Some(reason) if outcome.as_ref().map_or(true, |answer| answer.failure().is_some()) => {
+        let mut unknown = None;
+        let outcome = self.attempts(plan, &mut unknown, send).await;
+        match unknown {
+            // An earlier attempt may have taken effect, whatever the error of the last one.
+            Some(reason) if outcome.as_ref().map_or(true, |response| response.failure().is_some()) => {
                 Err(ClientError::Unknown { reason })
             }
             _ => outcome,
         }
     }
 
-    /// `open` gets the reason why nobody knows whether an attempt has done anything.
+    /// Retries until the call ends. Sets `unknown` to the reason whenever an attempt has an unknown outcome.
     async fn attempts<R, F, Fut>(
         &self,
         plan: Plan<'_>,
-        open: &mut Option<String>,
+        unknown: &mut Option<String>,
         send: F,
     ) -> Result<R, ClientError>
     where
@@ -173,63 +173,64 @@ impl Connection {
         let deadline = started + plan.timeout;
         let mut timeouts = Timeouts::new(self.options.connect_timeout, self.attempt_timeout());
         let mut back_off = self.options.back_off_min;
-        // A node that names the leader is believed at once, but two that name each other are not.
-        let mut may_hop = true;
+        // A leader hint is followed without backoff, but not twice in a row, since two nodes may point at each other.
+        let mut may_redirect = true;
         let mut rejections = Rejections::default();
         self.check_endpoints(plan.target).boxed().await?;
         loop {
             let Some(address) = self.address_for(plan.target) else {
-                return Err(ClientError::Refused("no endpoint is given: name at least one host:port".into()));
+                return Err(ClientError::Refused("no endpoints: pass at least one host:port".into()));
             };
             let attempt = self.attempt(&address, plan, (deadline, &mut timeouts), &send).await;
             rejections.record(&address, &attempt);
             let (reason, leader) = match attempt {
-                Attempt::Done(answer) => {
+                Attempt::Done(response) => {
                     if matches!(plan.target, Target::Leader) {
                         self.connections.remember_leader(&address);
                     }
-                    return Ok(answer);
+                    return Ok(response);
                 }
-                Attempt::Ended(error) => {
+                Attempt::Failed(error) => {
                     if matches!(error, ClientError::Unknown { .. }) {
                         self.connections.avoid(&address);
                     }
                     return Err(error);
                 }
-                Attempt::Stranger(reason) | Attempt::WrongCluster(reason) | Attempt::NotSent(reason) => {
+                Attempt::Untrusted(reason) | Attempt::WrongCluster(reason) | Attempt::NotSent(reason) => {
                     self.connections.mark_unreachable(&address);
                     if rejections.is_final(plan.target, self.endpoints()) {
                         return Err(ClientError::Refused(format!("{address}: {reason}")));
                     }
                     (reason, None)
                 }
-                Attempt::Again { reason, leader, is_open } => {
-                    if is_open {
-                        *open = Some(reason.clone());
+                Attempt::Retry { reason, leader, is_unknown } => {
+                    if is_unknown {
+                        *unknown = Some(reason.clone());
                         self.unknown_attempts.fetch_add(1, Ordering::Relaxed);
                         timeouts.on_unknown_outcome();
                     }
                     (reason, leader)
                 }
             };
-            let pause =
-                !self.turn_to(plan.target, &address, leader) || !std::mem::replace(&mut may_hop, false);
+            let pause = !self.choose_next(plan.target, &address, leader)
+                || !std::mem::replace(&mut may_redirect, false);
             let wait = back_off.mul_f64(0.5 + fastrand::f64() / 2.0);
             let once = matches!(plan.target, Target::Once(_));
-            let least = RETRY_MIN.min(plan.timeout / 4);
-            if once || (pause && deadline <= Instant::now() + wait + least) {
+            let retry_min = RETRY_MIN.min(plan.timeout / 4);
+            if once || (pause && deadline <= Instant::now() + wait + retry_min) {
                 return Err(rejections.into_error(started.elapsed(), format!("{address}: {reason}")));
             }
             if pause {
                 tokio::time::sleep(wait).await;
                 back_off = (back_off * 2).min(self.options.back_off_max);
-                may_hop = true;
+                may_redirect = true;
             }
         }
     }
 
-    /// Chooses whom to ask next, when the node at `address` could not serve the request. Returns whether it has named another leader.
-    fn turn_to(&self, target: Target<'_>, address: &str, leader: Option<String>) -> bool {
+    /// Chooses the next node after `address` could not serve the request. Returns whether it follows a hint to another
+    /// leader.
+    fn choose_next(&self, target: Target<'_>, address: &str, leader: Option<String>) -> bool {
         match (target, leader) {
             (Target::Leader | Target::Any, Some(leader)) if leader != address => {
                 self.connections.remember_leader(&leader);
@@ -260,7 +261,7 @@ impl Connection {
         let connecting = self.connections.node_within(address, pin.clone(), target, timeouts.connect());
         let node = match tokio::time::timeout_at(until, connecting).await {
             Ok(Ok(node)) => node,
-            Ok(Err(status)) if is_refusal(&status) => return Attempt::Stranger(describe(&status)),
+            Ok(Err(status)) if is_untrusted(&status) => return Attempt::Untrusted(describe(&status)),
             Ok(Err(status)) if !has_connect_timed_out(&status) => return Attempt::NotSent(describe(&status)),
             Ok(Err(_)) | Err(_) => {
                 timeouts.on_timeout(address);
@@ -280,7 +281,7 @@ impl Connection {
             let hint = needs_leader
                 .then(|| format!("; `{} status` shows whether it has a leader", self.profile.name));
             let hint = hint.unwrap_or_default();
-            return open(safety, format!("no response from {address} in time{hint}"));
+            return unknown(safety, format!("no response from {address} in time{hint}"));
         };
         let metadata = response.as_ref().map_or_else(Status::metadata, tonic::Response::metadata);
         if let Some(Err(wrong)) = id_in(metadata).map(|id| pin.observe(id)) {
@@ -289,108 +290,108 @@ impl Connection {
             return if is_rejected {
                 Attempt::WrongCluster(wrong.to_string())
             } else {
-                open(safety, wrong.to_string())
+                unknown(safety, wrong.to_string())
             };
         }
         match response {
             Err(status) => {
                 self.connections.mark_unreachable(address);
-                judge_status(address, safety, &status)
+                classify_status(address, safety, &status)
             }
-            Ok(answer) => {
+            Ok(response) => {
                 timeouts.on_response();
-                let mut answer = answer.into_inner();
-                match answer.failure().map(Failure::kind) {
-                    None | Some(Kind::SessionOver) => Attempt::Done(answer),
-                    Some(_) => judge_failure(safety, answer.take_failure().unwrap_or_default()),
+                let mut response = response.into_inner();
+                match response.failure().map(Failure::kind) {
+                    None | Some(Kind::SessionOver) => Attempt::Done(response),
+                    Some(_) => classify_failure(safety, response.take_failure().unwrap_or_default()),
                 }
             }
         }
     }
 }
 
-/// Nobody knows what became of the request.
-fn open<R>(safety: Safety, reason: String) -> Attempt<R> {
+/// The result of an attempt whose outcome is unknown.
+fn unknown<R>(safety: Safety, reason: String) -> Attempt<R> {
     match safety {
-        Safety::Write => Attempt::Ended(ClientError::Unknown { reason }),
-        Safety::Once => Attempt::Again { reason, leader: None, is_open: true },
-        Safety::Read | Safety::LongRead => again(reason, None),
+        Safety::Write => Attempt::Failed(ClientError::Unknown { reason }),
+        Safety::IdempotentWrite => Attempt::Retry { reason, leader: None, is_unknown: true },
+        Safety::Read | Safety::LongRead => retry(reason, None),
     }
 }
 
-/// Nothing has happened, and it makes sense to try again.
-fn again<R>(reason: String, leader: Option<String>) -> Attempt<R> {
-    Attempt::Again { reason, leader, is_open: false }
+/// The result of an attempt that had no effect, and may be retried.
+fn retry<R>(reason: String, leader: Option<String>) -> Attempt<R> {
+    Attempt::Retry { reason, leader, is_unknown: false }
 }
 
-/// The transport failed, or the server refused before it looked at the request.
-fn judge_status<R>(address: &str, safety: Safety, status: &Status) -> Attempt<R> {
+/// Classifies a gRPC error: the transport failed, or the server rejected the request before serving it.
+fn classify_status<R>(address: &str, safety: Safety, status: &Status) -> Attempt<R> {
     let reason = describe(status);
-    if is_refusal(status) {
-        return Attempt::Stranger(reason);
+    if is_untrusted(status) {
+        return Attempt::Untrusted(reason);
     }
     if is_not_sent(status) || matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) {
         return Attempt::NotSent(reason);
     }
     if status.code() == Code::PermissionDenied {
-        return Attempt::Ended(ClientError::Refused(reason));
+        return Attempt::Failed(ClientError::Refused(reason));
     }
-    // The server reads a request whole before it acts on it, and answers so when it is over the limit.
+    // This is tonic's status for a request over the size limit, which it rejects before the service sees it.
     if status.code() == Code::OutOfRange {
-        return Attempt::Ended(ClientError::Refused(format!("the request is too large: {reason}")));
+        return Attempt::Failed(ClientError::Refused(format!("the request is too large: {reason}")));
     }
-    open(safety, format!("{address}: {reason}"))
+    unknown(safety, format!("{address}: {reason}"))
 }
 
-/// A node has answered that the request was not carried out.
-fn judge_failure<R>(safety: Safety, failure: Failure) -> Attempt<R> {
+/// Classifies a response that reports a failure.
+fn classify_failure<R>(safety: Safety, failure: Failure) -> Attempt<R> {
     let kind = failure.kind();
     let Failure { text, leader_address, .. } = failure;
     match kind {
-        Kind::NotLeader | Kind::NotReady => again(text, leader_address),
-        Kind::Dropped | Kind::Stopped => again(text, None),
-        Kind::TooLarge | Kind::Refused => Attempt::Ended(ClientError::Refused(text)),
-        Kind::Failed => Attempt::Ended(ClientError::Failed(text)),
-        Kind::Busy => Attempt::Ended(ClientError::Busy(text)),
-        Kind::Unknown | Kind::SessionOver | Kind::Unspecified => open(safety, text),
+        Kind::NotLeader | Kind::NotReady => retry(text, leader_address),
+        Kind::Dropped | Kind::Stopped => retry(text, None),
+        Kind::TooLarge | Kind::Refused => Attempt::Failed(ClientError::Refused(text)),
+        Kind::Failed => Attempt::Failed(ClientError::Failed(text)),
+        Kind::Busy => Attempt::Failed(ClientError::Busy(text)),
+        Kind::Unknown | Kind::SessionOver | Kind::Unspecified => unknown(safety, text),
     }
 }
 
-/// Whether a certificate is missing or refused, on either side.
-fn is_refusal(status: &Status) -> bool {
+/// Whether either side has rejected the other's certificate, or its lack of one.
+fn is_untrusted(status: &Status) -> bool {
     let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
     status.code() == Code::Unauthenticated
-        || chain(status).any(|error| error.downcast_ref().is_some_and(is_denied))
+        || causes(status).any(|error| error.downcast_ref().is_some_and(is_denied))
 }
 
 /// Whether the request cannot have reached a node.
 pub(crate) fn is_not_sent(status: &Status) -> bool {
-    chain(status).any(|error| {
-        // The connection could not even be made.
+    causes(status).any(|error| {
+        // Connecting failed.
         error.is::<tonic::ConnectError>() || is_connect_timeout(error)
-            // The connection ended while the request waited for its turn on it.
+            // The connection closed while the request was still queued.
             || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
     })
 }
 
 pub(super) fn has_connect_timed_out(status: &Status) -> bool {
-    chain(status).any(is_connect_timeout)
+    causes(status).any(is_connect_timeout)
 }
 
-/// tonic has no name for it. Nothing else that it waits for ends so.
+/// tonic has no error type for a connect timeout, but none of its other errors wraps `Elapsed` in an `io::Error`.
 fn is_connect_timeout(error: &(dyn Error + 'static)) -> bool {
     let inner = error.downcast_ref().and_then(io::Error::get_ref);
     inner.is_some_and(|inner| inner.is::<tokio::time::error::Elapsed>())
 }
 
-/// A status in words, with the causes that its own text leaves out.
+/// The message of `status`, followed by the causes that it omits.
 pub(crate) fn describe(status: &Status) -> String {
     let mut text = if status.message().is_empty() {
         status.code().description().to_owned()
     } else {
         status.message().to_owned()
     };
-    for cause in chain(status).map(ToString::to_string) {
+    for cause in causes(status).map(ToString::to_string) {
         if !text.contains(&cause) && cause != "transport error" {
             text = format!("{text}: {cause}");
         }
@@ -398,7 +399,7 @@ pub(crate) fn describe(status: &Status) -> String {
     text
 }
 
-fn chain(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
     let mut next = status.source();
     std::iter::from_fn(move || {
         let error = next?;

@@ -42,24 +42,24 @@ impl Connection {
         }
     }
 
-    /// The same client, whose calls may take `timeout` each.
+    /// A clone whose calls each have this `timeout`.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { options: ClientOptions { timeout, ..self.options.clone() }, ..self.clone() }
     }
 
-    /// The same client, whose attempts may each take the whole timeout: for calls that no other node can serve.
+    /// A clone whose attempts may each use the whole timeout, for calls that no other node can serve.
     #[cfg(feature = "cli")]
     pub(crate) fn without_attempt_timeout(mut self) -> Self {
         self.options.attempt_timeout = Duration::MAX;
         self
     }
 
-    /// How long one call may take.
+    /// The timeout of one call, including its retries.
     pub fn timeout(&self) -> Duration {
         self.options.timeout
     }
 
-    /// The same client, which counts its unknown attempts separately.
+    /// Gives this client its own count of [unknown attempts](Self::unknown_attempts), starting at zero.
     pub fn with_own_count(self) -> Self {
         Self { unknown_attempts: Arc::default(), ..self }
     }
@@ -69,12 +69,12 @@ impl Connection {
         self.unknown_attempts.load(Ordering::Relaxed)
     }
 
-    /// How long one node may take to answer.
+    /// How long to wait for one node's response.
     pub fn attempt_timeout(&self) -> Duration {
         self.options.attempt_timeout.min(self.options.timeout)
     }
 
-    /// The endpoints that it was made with.
+    /// The configured endpoints.
     pub fn endpoints(&self) -> &[String] {
         self.connections.endpoints()
     }
@@ -84,7 +84,7 @@ impl Connection {
         self.profile
     }
 
-    /// The options that it was made with.
+    /// The configured options.
     pub fn options(&self) -> &ClientOptions {
         &self.options
     }
@@ -98,7 +98,7 @@ impl Connection {
         self.connections.node(address, self.identity.pin_for(target), target).await
     }
 
-    /// Records that `address` leads, or that another node said so.
+    /// Records `address` as the leader, after a response or a leader hint.
     pub fn remember_leader(&self, address: &str) {
         self.connections.remember_leader(address);
     }
@@ -113,7 +113,7 @@ impl Connection {
         self.connections.is_old(since)
     }
 
-    /// The plan of a call that may take the client's timeout.
+    /// The plan for a call with the client's timeout.
     pub fn plan<'a>(&self, target: Target<'a>, safety: Safety) -> Plan<'a> {
         Plan {
             target,

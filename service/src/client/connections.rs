@@ -1,4 +1,4 @@
-//! The connections of a client, and what it knows of the leader.
+//! A client's connection pool and leader hint.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,7 +44,7 @@ impl Interceptor for Metadata {
     }
 }
 
-/// One connection per address, made when it is first needed and again when it broke.
+/// One connection per address. Each is opened on first use, and reconnects after a failure.
 #[derive(Debug)]
 pub(crate) struct Connections {
     endpoints: Vec<String>,
@@ -58,15 +58,15 @@ pub(crate) struct Connections {
 #[derive(Debug, Default)]
 struct State {
     nodes: BTreeMap<String, Arc<Node>>,
-    /// Where the leader answered last, or is said to be.
+    /// The address of the last known leader.
     leader: Option<String>,
-    /// Counts up; which of `endpoints` to ask when no leader is known.
+    /// Selects the endpoint to use while no leader is known, modulo the number of endpoints.
     next: usize,
     /// The last leader that the client could not reach, and when.
     unreachable: Option<(AsciiMetadataValue, Instant)>,
 }
 
-/// A connection as soon as it is made, and since when it may have existed.
+/// A lazily opened connection, and a lower bound on the time when it was opened.
 #[derive(Debug)]
 struct Node {
     channel: OnceCell<Channel>,
@@ -104,7 +104,7 @@ impl Connections {
         &self.endpoints
     }
 
-    /// Whom to ask: the leader, or one of the endpoints when none is known. `None` when there is no endpoint.
+    /// The known leader, or else the current endpoint. `None` if there is neither.
     pub(super) fn preferred(&self) -> Option<String> {
         let state = self.state();
         state.leader.clone().or_else(|| self.endpoints.get(state.next % self.endpoints.len().max(1)).cloned())
@@ -119,7 +119,7 @@ impl Connections {
         }
     }
 
-    /// `address` leads, or is said to.
+    /// Records `address` as the leader.
     pub(super) fn remember_leader(&self, address: &str) {
         let mut state = self.state();
         if state.leader.as_deref() != Some(address) {
@@ -127,12 +127,12 @@ impl Connections {
         }
     }
 
-    /// Nothing is known of the leader.
     pub(super) fn forget_leader(&self) {
         self.state().leader = None;
     }
 
-    /// `address` could not serve a request: another one is asked next, unless that has been settled meanwhile.
+    /// Records that `address` could not serve a request. Moves on to the next endpoint, unless another leader is known
+    /// by now.
     pub(super) fn avoid(&self, address: &str) {
         let mut state = self.state();
         if state.leader.as_deref() == Some(address) {
@@ -216,7 +216,7 @@ impl Connections {
         self.dialer.connect(endpoint).await.map_err(|error| Status::from_error(Box::new(error)))
     }
 
-    /// Nothing that holds the lock can leave the state half changed, so a panic elsewhere does not matter.
+    /// Ignores poisoning, because no holder of the lock can leave the state inconsistent.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

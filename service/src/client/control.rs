@@ -1,4 +1,4 @@
-//! The calls that steer one node. Each is tried once: to ask another node instead would steer another node.
+//! The calls that control one node. They are not retried, and never go to another node.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,16 @@ use super::{Admin, ClientError, millis};
 use crate::proto;
 
 impl Admin {
-    /// Lets the node at `endpoint` start an election now, and returns the term in which it leads then.
+    /// Forces the node at `endpoint` to start an election, and returns the term that it wins.
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` when it does not vote, `Failed` when another node was elected, or when it is bound
-    /// by a promise to its leader.
+    /// See [`ClientError`]; `Refused` if it is not a voter, `Failed` if it does not win or its leader's lease forbids
+    /// it to campaign.
     pub async fn campaign(&self, endpoint: &str) -> Result<u64, ClientError> {
-        // So that its answer comes in time.
+        // Leaves time for the response to arrive before the client's deadline.
         let wait = self.timeout() / 2;
-        let answer = self
+        let response = self
             .admin_call::<proto::CampaignResponse>(
                 self.plan(Target::Once(endpoint), Safety::Write),
                 "Campaign",
@@ -24,14 +24,14 @@ impl Admin {
             )
             .await?;
         self.connections.forget_leader();
-        Ok(answer.term)
+        Ok(response.term)
     }
 
-    /// Lets the node at `endpoint` start no elections on its own (`true`), or start them again (`false`).
+    /// Pauses or resumes the election timer of the node at `endpoint`. Idempotent.
     ///
     /// # Errors
     ///
-    /// `Unavailable` when it does not respond. Doing it again does no harm.
+    /// `Unavailable` if it does not respond.
     pub async fn pause_elections(&self, endpoint: &str, pause: bool) -> Result<(), ClientError> {
         self.admin_call::<proto::DoneResponse>(
             self.plan(Target::Once(endpoint), Safety::LongRead),
@@ -42,11 +42,11 @@ impl Admin {
         .map(drop)
     }
 
-    /// Lets the node at `endpoint` send no periodic heartbeats while it leads (`true`), or send them again (`false`).
+    /// Pauses or resumes the periodic heartbeats that the node at `endpoint` sends as leader. Idempotent.
     ///
     /// # Errors
     ///
-    /// `Unavailable` when it does not respond. Doing it again does no harm.
+    /// `Unavailable` if it does not respond.
     pub async fn pause_heartbeats(&self, endpoint: &str, pause: bool) -> Result<(), ClientError> {
         self.admin_call::<proto::DoneResponse>(
             self.plan(Target::Once(endpoint), Safety::LongRead),
@@ -57,12 +57,11 @@ impl Admin {
         .map(drop)
     }
 
-    /// Lets the node at `endpoint` forget who leads, so that it may vote for another at once.
+    /// Makes the node at `endpoint` forget its leader, so that it can vote at once. Idempotent.
     ///
     /// # Errors
     ///
-    /// `Refused` when it leads itself, and where nodes use lease reads. `Unavailable` when it does not respond; doing it
-    /// again does no harm.
+    /// `Refused` if it is the leader, or lease reads are enabled. `Unavailable` if it does not respond.
     pub async fn forget_leader(&self, endpoint: &str) -> Result<(), ClientError> {
         self.admin_call::<proto::DoneResponse>(
             self.plan(Target::Once(endpoint), Safety::LongRead),
@@ -73,25 +72,25 @@ impl Admin {
         .map(drop)
     }
 
-    /// Changes timeouts, limits and the log of the node at `endpoint` until it is restarted. Returns how all of them are then,
-    /// by the names that they have as options of `serve`. Without changes it only asks.
+    /// Changes the timeouts, limits and log filter of the node at `endpoint` until it restarts, and returns all
+    /// settings. The keys are the option names of `serve`, and `changes` may be empty. Idempotent.
     ///
     /// # Errors
     ///
-    /// `Refused` when a value is wrong or cannot change while the node runs; nothing has changed then. `Unavailable` when it
-    /// does not respond; doing it again does no harm.
+    /// `Refused` if a value is invalid or cannot change at runtime; no setting changes then. `Unavailable` if the node
+    /// does not respond.
     pub async fn configure(
         &self,
         endpoint: &str,
         changes: BTreeMap<String, String>,
     ) -> Result<BTreeMap<String, String>, ClientError> {
-        let answer = self
+        let response = self
             .admin_call::<proto::ConfigResponse>(
                 self.plan(Target::Once(endpoint), Safety::LongRead),
                 "Config",
                 proto::ConfigRequest { changes },
             )
             .await?;
-        Ok(answer.values)
+        Ok(response.values)
     }
 }

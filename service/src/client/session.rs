@@ -21,12 +21,12 @@ impl CurrentSession {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The session, if it can have further writes.
+    /// The session, unless there is none or it is full.
     fn get(&self) -> Option<Arc<SessionNumbers>> {
         self.lock().clone().filter(|session| session.has_room())
     }
 
-    /// `session` takes the place of `before`, unless another one has.
+    /// Replaces the session with `session`, if it is still `before`.
     fn replace(&self, before: Option<&Arc<SessionNumbers>>, session: Option<Arc<SessionNumbers>>) {
         let mut current = self.lock();
         if current.as_ref().map(Arc::as_ptr) == before.map(Arc::as_ptr) {
@@ -36,7 +36,7 @@ impl CurrentSession {
 }
 
 impl Connection {
-    /// The session of this client. Begins one if there is none that can have further writes.
+    /// The client's session. Starts a new one if there is none, or the current one is full.
     ///
     /// # Errors
     ///
@@ -47,11 +47,11 @@ impl Connection {
             return Ok(session);
         }
         let (plan, path) = (self.plan(Target::Any, Safety::Read), self.admin_path("BeginSession"));
-        let begun: proto::Session =
+        let started: proto::Session =
             self.unary(plan, &path, Request::new(proto::BeginSessionRequest {})).await?;
-        let session = Arc::new(SessionNumbers::new(begun.into()));
+        let session = Arc::new(SessionNumbers::new(started.into()));
         self.session.replace(before.as_ref(), Some(session.clone()));
-        // Of several that have begun at the same time the first one is used.
+        // If concurrent calls have each started a session, they all use the first.
         Ok(self.session.get().unwrap_or(session))
     }
 
@@ -67,7 +67,7 @@ impl Connection {
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
         let deadline = Instant::now() + self.timeout();
-        // A session may have ended unnoticed. Then nothing was carried out, and another one begins.
+        // If the session has expired, nothing was applied, so the write is retried in a new one.
         for _ in 0..2 {
             let client = self.until(deadline);
             let session = client.session().await?;
@@ -79,11 +79,11 @@ impl Connection {
             self.session.replace(Some(&session), None);
         }
         Err(ClientError::Failed(
-            "two sessions of this client were over at once: the cluster has too many".into(),
+            "two sessions in a row expired immediately: the cluster has too many clients".into(),
         ))
     }
 
-    /// The same client, whose calls end at the deadline.
+    /// A clone whose timeout is the time from now until `deadline`.
     pub fn until(&self, deadline: Instant) -> Self {
         self.with_timeout(deadline.saturating_duration_since(Instant::now()))
     }
@@ -110,7 +110,7 @@ impl Connection {
     {
         let numbers: Vec<u64> = writes.iter().map(|write| write.name().number).collect();
         let attempt = |node| send(node, writes[0].name().into(), numbers.clone());
-        let response = self.call(self.plan(Target::Leader, Safety::Once), attempt).await?;
+        let response = self.call(self.plan(Target::Leader, Safety::IdempotentWrite), attempt).await?;
         if let Some(failure) = response.failure() {
             debug_assert_eq!(failure.kind(), Kind::SessionOver, "a call returns no other failure");
             return Ok(None);

@@ -12,23 +12,23 @@ use crate::address::for_clients;
 use crate::client::{Admin, ClientError};
 use crate::proto::{Fault, Member, NodeStatus, PeerStatus};
 
-/// One member, and what it says of itself.
+/// A member, and the status that it reports.
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberStatus {
-    /// The member as the membership names it.
+    /// Its entry in the membership.
     pub member: Member,
-    /// What the node at its address says.
+    /// Its status, if it has responded.
     pub status: Option<NodeStatus>,
-    /// Why that is not known or not to be trusted: it does not answer, or another node does.
+    /// What is wrong: it does not respond, another node responds at its address, or it has moved.
     pub error: Option<String>,
 }
 
-/// All members.
+/// The status of all members.
 #[derive(Clone, Debug, Serialize)]
 pub struct ClusterStatus {
-    /// The leader, if a node that leads has answered.
+    /// The leader, if it has responded.
     pub leader: Option<u64>,
-    /// In the order of their ids.
+    /// The members, ordered by id.
     pub members: Vec<MemberStatus>,
 }
 
@@ -66,29 +66,29 @@ impl ClusterStatus {
     }
 }
 
-/// Asks a node for the membership, and then every member at the same time. A node has `patience` to answer.
+/// Gets the membership from any node, and then the status of all members concurrently. Each has `timeout` to respond.
 ///
 /// # Errors
 ///
-/// When no endpoint of the client answers.
-pub async fn cluster_status(client: &Admin, patience: Duration) -> Result<ClusterStatus, ClientError> {
+/// No endpoint responds.
+pub async fn cluster_status(client: &Admin, timeout: Duration) -> Result<ClusterStatus, ClientError> {
     let first = client.any_status().await?;
     let mut members = first.membership.clone().unwrap_or_default().members;
     if members.is_empty() {
-        // It belongs to no cluster yet, and is all there is to show.
+        // The node belongs to no cluster yet, so it is the only one to show.
         members.push(Member { id: first.id, address: first.address.clone(), kind: "no member yet".into() });
     }
-    let mut asked = JoinSet::new();
+    let mut calls = JoinSet::new();
     for member in members {
-        let (client, cluster) = (client.with_timeout(patience), first.cluster_id.clone());
-        asked.spawn(async move { ask(&client, member, cluster).await });
+        let (client, cluster) = (client.with_timeout(timeout), first.cluster_id.clone());
+        calls.spawn(async move { fetch_status(&client, member, cluster).await });
     }
-    let mut all: Vec<MemberStatus> = asked.join_all().await;
+    let mut all: Vec<MemberStatus> = calls.join_all().await;
     if all.iter().any(|one| one.status.is_none()) {
-        find_moved(&client.with_timeout(patience), &mut all, first.cluster_id.as_deref()).await;
+        find_moved(&client.with_timeout(timeout), &mut all, first.cluster_id.as_deref()).await;
     }
     all.sort_by_key(|one| one.member.id);
-    // Of two that believe to lead, the one with the higher term is right.
+    // If two nodes claim to lead, the one with the lower term is deposed.
     let leads = |one: &&MemberStatus| one.status.as_ref().is_some_and(|status| status.role == "leader");
     let leader = all
         .iter()
@@ -98,7 +98,7 @@ pub async fn cluster_status(client: &Admin, patience: Duration) -> Result<Cluste
     Ok(ClusterStatus { leader, members: all })
 }
 
-/// Looks among the endpoints for members that now advertise another address.
+/// Searches the endpoints for members that now advertise another address.
 async fn find_moved(client: &Admin, all: &mut [MemberStatus], cluster: Option<&str>) {
     let name = client.profile().name;
     let mut endpoints = client.endpoints().to_vec();
@@ -121,9 +121,9 @@ async fn find_moved(client: &Admin, all: &mut [MemberStatus], cluster: Option<&s
     }
 }
 
-/// Asks a member of the cluster with the id `cluster`.
-async fn ask(client: &Admin, member: Member, cluster: Option<String>) -> MemberStatus {
-    // One that belongs to no cluster may have lost its data.
+/// Gets the status of `member`, and checks that the responder is that node of `cluster`.
+async fn fetch_status(client: &Admin, member: Member, cluster: Option<String>) -> MemberStatus {
+    // A node without a cluster may be a member that has lost its data.
     let is_ours = |theirs: &Option<String>| theirs.is_none() || *theirs == cluster;
     match client.member_status(&member).await {
         Ok(status) if status.id == member.id && is_ours(&status.cluster_id) => {
@@ -141,7 +141,7 @@ async fn ask(client: &Admin, member: Member, cluster: Option<String>) -> MemberS
     }
 }
 
-/// What does not fit into the table.
+/// The warnings that `status` prints below its table, and that the dashboard shows.
 pub(crate) fn remarks(cluster: &ClusterStatus) -> Vec<String> {
     let known: BTreeMap<u64, &NodeStatus> =
         cluster.members.iter().filter_map(|one| Some((one.member.id, one.status.as_ref()?))).collect();

@@ -43,7 +43,7 @@ impl Timeouts {
     pub(super) fn attempt(&self, safety: Safety) -> Option<Duration> {
         match safety {
             Safety::Write | Safety::LongRead => None,
-            Safety::Read | Safety::Once => Some(self.ping()),
+            Safety::Read | Safety::IdempotentWrite => Some(self.ping()),
         }
     }
 

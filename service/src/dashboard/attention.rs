@@ -1,10 +1,10 @@
-//! What needs attention: what `status` remarks, with the advice of `alerts.yml`.
+//! The dashboard's warnings: the remarks of `status`, each with the advice from `alerts.yml`.
 
 use serde::Serialize;
 
 use crate::client::status::{ClusterStatus, remarks};
 
-/// Words of a remark, and the rule for the same matter. What is most urgent comes first.
+/// A fragment of a remark, and the name of the matching alert rule. Most urgent first.
 const RULES: [(&str, &str); 5] = [
     ("no leader has responded", "NoLeader"),
     ("does not respond to the leader", "MemberSilent"),
@@ -13,33 +13,33 @@ const RULES: [(&str, &str); 5] = [
     ("its elections are paused", "ElectionsPaused"),
 ];
 
-/// Remarks with these words are about what passes by itself.
-const PASSING: [&str; 4] = [
-    "it builds a snapshot",
-    "it installs a snapshot",
-    "it hands over to node",
+/// Fragments of the remarks about transient conditions, which need no attention.
+const TRANSIENT: [&str; 4] = [
+    "it is building a snapshot",
+    "it is installing a snapshot",
+    "it is transferring leadership to node",
     "a membership change is in progress",
 ];
 
-/// Something that needs attention.
+/// A remark that needs an operator's attention.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Matter<'a> {
+pub(super) struct Warning<'a> {
     what: String,
-    /// What to do, where `what` does not say it.
+    /// The description of the matching alert rule, if there is one.
     advice: Option<&'a str>,
 }
 
-/// All that needs attention, the most urgent first.
-pub(super) fn matters<'a>(cluster: &ClusterStatus, alerts: &'a str) -> Vec<Matter<'a>> {
-    let rule = |remark: &str| RULES.iter().position(|(words, _)| remark.contains(words));
+/// The warnings about `cluster`, most urgent first.
+pub(super) fn warnings<'a>(cluster: &ClusterStatus, alerts: &'a str) -> Vec<Warning<'a>> {
+    let rule = |remark: &str| RULES.iter().position(|(fragment, _)| remark.contains(fragment));
     let mut remarks = remarks(cluster);
-    remarks.retain(|remark| !PASSING.iter().any(|words| remark.contains(words)));
+    remarks.retain(|remark| !TRANSIENT.iter().any(|fragment| remark.contains(fragment)));
     remarks.sort_by_key(|remark| rule(remark).unwrap_or(RULES.len()));
     let advice = |remark: &str| advice(alerts, RULES[rule(remark)?].1);
-    remarks.into_iter().map(|what| Matter { advice: advice(&what), what }).collect()
+    remarks.into_iter().map(|what| Warning { advice: advice(&what), what }).collect()
 }
 
-/// The description of a rule, each of which is one line.
+/// The description of `rule` in the rule file `alerts`. It must fit on one line.
 fn advice<'a>(alerts: &'a str, rule: &str) -> Option<&'a str> {
     let (_, rule) = alerts.split_once(&format!("{rule}\n"))?;
     let (_, text) = rule.split_once(" description: ")?;
@@ -50,7 +50,7 @@ fn advice<'a>(alerts: &'a str, rule: &str) -> Option<&'a str> {
 mod tests {
     use super::*;
 
-    /// They would be forgotten when a remark or a rule gets another name.
+    /// Rewording a remark or renaming a rule would otherwise silently break the match.
     #[test]
     fn all_remarks_and_rules_exist() {
         let sources = [
@@ -58,8 +58,11 @@ mod tests {
             include_str!("../server/status.rs"),
             include_str!("../../../stores/common/src/reserve.rs"),
         ];
-        for words in RULES.iter().map(|(words, _)| words).chain(&PASSING) {
-            assert!(sources.iter().any(|source| source.contains(words)), "nobody says {words:?}");
+        for fragment in RULES.iter().map(|(fragment, _)| fragment).chain(&TRANSIENT) {
+            assert!(
+                sources.iter().any(|source| source.contains(fragment)),
+                "no remark contains {fragment:?}"
+            );
         }
         let alerts = crate::alerts::rules(&crate::Profile::default());
         for (_, rule) in RULES {

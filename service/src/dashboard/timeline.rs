@@ -1,4 +1,4 @@
-//! Who has led a cluster, and since when.
+//! `Timeline`: the recent leadership changes of a cluster.
 
 use crate::NodeTypes;
 use std::collections::VecDeque;
@@ -8,10 +8,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use openconsensus::MetricsWatch;
 use serde::Serialize;
 
-/// How many events are remembered.
+/// The number of events to retain.
 const EVENTS_MAX: usize = 20;
 
-/// Elections and changes of the leadership, as one observer sees them.
+/// The elections and leadership changes that one observer has seen.
 #[derive(Debug, Default)]
 pub struct Timeline {
     state: Mutex<State>,
@@ -19,42 +19,42 @@ pub struct Timeline {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The term and its leader, as they were seen last.
+    /// The last observed term and its leader.
     seen: Option<(u64, Option<u64>)>,
-    /// The latest comes first.
+    /// Newest first.
     events: VecDeque<Event>,
 }
 
-/// Something that has happened.
+/// An election or a leadership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Event {
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     at_ms: u64,
     what: String,
 }
 
 impl Timeline {
-    /// Notes what a node sees, for as long as it lives.
+    /// Records the changes in a node's metrics. Never resolves.
     pub(crate) async fn follow<C: NodeTypes>(&self, mut metrics: MetricsWatch<C>) {
         loop {
             let now = metrics.changed().await;
-            self.note(now.term, now.leader);
+            self.record(now.term, now.leader);
         }
     }
 
-    /// Notes who leads in the latest term.
-    pub(crate) fn note(&self, term: u64, leader: Option<u64>) {
+    /// Adds an event if the term or the leader has changed.
+    pub(crate) fn record(&self, term: u64, leader: Option<u64>) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let before = state.seen.replace((term, leader));
         let what = match (before, leader) {
             (Some(before), _) if before == (term, leader) => return,
             (_, Some(leader)) => format!("node {leader} leads in term {term}"),
-            // What was before the first look is not known.
+            // The first observation has no earlier state to compare with.
             (None, None) => return,
-            (Some((earlier, Some(led))), None) if earlier == term => {
-                format!("node {led} does not lead any more")
+            (Some((earlier, Some(former))), None) if earlier == term => {
+                format!("node {former} is no longer the leader")
             }
-            (Some(_), None) => format!("an election has begun, in term {term}"),
+            (Some(_), None) => format!("an election has started in term {term}"),
         };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         state.events.push_front(Event { at_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX), what });
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_change_of_the_leadership_is_told_once() {
+    fn each_leadership_change_is_recorded_once() {
         let timeline = Timeline::default();
         for (term, leader) in [
             (4, None),
@@ -83,15 +83,15 @@ mod tests {
             (5, Some(2)),
             (6, Some(3)),
         ] {
-            timeline.note(term, leader);
+            timeline.record(term, leader);
         }
-        let told: Vec<String> = timeline.events().into_iter().rev().map(|event| event.what).collect();
+        let events: Vec<String> = timeline.events().into_iter().rev().map(|event| event.what).collect();
         assert_eq!(
-            told,
+            events,
             [
                 "node 1 leads in term 4",
-                "node 1 does not lead any more",
-                "an election has begun, in term 5",
+                "node 1 is no longer the leader",
+                "an election has started in term 5",
                 "node 2 leads in term 5",
                 "node 3 leads in term 6",
             ]

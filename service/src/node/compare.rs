@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use openconsensus::Raft;
 
-/// The least time that a comparison may take, however short the interval.
+/// The minimum timeout of a comparison, however short the interval.
 const TIMEOUT_MIN: Duration = Duration::from_secs(600);
 
-/// Runs a comparison after each `interval` in which this node turns out to lead. An interval of zero runs none.
+/// Runs a comparison after each `interval`, if this node leads then. An interval of zero disables it.
 pub(super) async fn every<C: NodeTypes>(interval: Duration, raft: Raft<C>) -> Infallible {
     if interval.is_zero() {
         return std::future::pending().await;

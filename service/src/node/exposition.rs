@@ -16,9 +16,9 @@ use super::usage::Usage;
 use crate::http::{Pages, Reply, reply, text};
 use crate::server::DiskBytes;
 
-const PLACES: &str = "the metrics are at /metrics, and the checks at /health, /live and /ready\n";
+const INDEX: &str = "the metrics are at /metrics, and the checks at /health, /live and /ready\n";
 
-/// What is told of one node.
+/// Serves the metrics port of one node.
 pub(super) struct Exposition<C: NodeTypes> {
     raft: Raft<C>,
     discovery: Arc<Discovery<C>>,
@@ -48,8 +48,8 @@ impl<C: NodeTypes> Pages for Exposition<C> {
                 Ok(reason) => text(StatusCode::OK, format!("{reason}\n")),
                 Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
             },
-            "/" => text(StatusCode::OK, PLACES),
-            _ => text(StatusCode::NOT_FOUND, PLACES),
+            "/" => text(StatusCode::OK, INDEX),
+            _ => text(StatusCode::NOT_FOUND, INDEX),
         }
     }
 }

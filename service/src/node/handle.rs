@@ -67,7 +67,7 @@ impl<P: Service> NodeHandle<P> {
     /// followers proxy its `leader_only` methods for clients that cannot reach the leader.
     ///
     /// A request counts until its extensions are dropped. A method with a stream of requests must release each with
-    /// [`Held::take`](crate::server::Held::take), or it blocks the node's other large requests.
+    /// [`RequestPermits::take`](crate::server::RequestPermits::take), or it blocks the node's other large requests.
     pub fn manage<S>(&self, service: S, leader_only: &'static [&'static str]) -> Services
     where
         S: tonic::codegen::Service<

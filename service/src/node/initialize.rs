@@ -20,7 +20,7 @@ pub(super) fn members_to_bootstrap<C: NodeTypes>(
                 tracing::warn!("the members know node {id} at {known}, but it is at {address}");
             }
             Some(_) => {}
-            None => tracing::warn!("node {id} is not a member, as far as its log tells"),
+            None => tracing::warn!("node {id} is not in the latest membership of its log"),
         }
         return Ok(None);
     }
@@ -37,11 +37,11 @@ pub(super) fn members_to_bootstrap<C: NodeTypes>(
     Ok(None)
 }
 
-/// Initializes the cluster if this node has the lowest id of the first members; the others wait for it. So the same
-/// command line starts each of them, in any order, and only one makes the first entry.
+/// Initializes the cluster if this node has the lowest id of the initial members; the others wait for it. All nodes can
+/// therefore start with the same flags in any order, and only one writes the first entry.
 ///
-/// An empty folder of the lowest id may also mean that its disk was lost. The others say then that they belong to a cluster,
-/// and nothing is initialized.
+/// That node may also be empty because it has lost its disk. The others then report that they belong to a cluster, and
+/// nothing is initialized.
 pub(super) async fn initialize<C: NodeTypes>(raft: &Raft<C>, list: &NodeList) -> Result<()> {
     match list.0.keys().next() {
         Some(lowest) if *lowest == raft.id() => {}
@@ -51,10 +51,10 @@ pub(super) async fn initialize<C: NodeTypes>(raft: &Raft<C>, list: &NodeList) ->
         }
         None => return Err(Failure::usage("--init names no node")),
     }
-    let mut told = String::new();
+    let mut logged = String::new();
     loop {
-        let news = match raft.initialize(list.0.clone()).await {
-            // A leader may have found this node meanwhile.
+        let status = match raft.initialize(list.0.clone()).await {
+            // A leader may have contacted this node meanwhile.
             Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => return Ok(()),
             Err(InitializeError::Join(JoinError::Silent { nodes, .. })) => {
                 format!("bootstrap is waiting for these nodes to start: {nodes:?}")
@@ -69,9 +69,9 @@ pub(super) async fn initialize<C: NodeTypes>(raft: &Raft<C>, list: &NodeList) ->
             Err(InitializeError::Fatal(fatal)) => return Err(Failure::fatal(fatal)),
             Err(error) => return Err(Failure::refused(error)),
         };
-        if told != news {
-            tracing::info!("{news}");
-            told = news;
+        if logged != status {
+            tracing::info!("{status}");
+            logged = status;
         }
     }
 }

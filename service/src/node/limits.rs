@@ -1,4 +1,4 @@
-//! What clients may take of a node, so that it goes on for all others and for its peers.
+//! The limits on clients, which keep one from starving other clients or the node's peers.
 
 use openconsensus_network_grpc::GrpcConfig;
 
@@ -7,43 +7,44 @@ use crate::process::open_files;
 use crate::process::outcome::{Failure, Result};
 use crate::server::Intake;
 
-/// Limits that fit together, and to the configuration.
+/// Client limits, validated against each other and the Raft configuration.
 #[derive(Clone, Debug)]
 pub(super) struct Limits {
     client_connections: u64,
     request_bytes: usize,
-    /// The most bytes of one request.
+    /// The size limit of one request.
     pub(super) request_bytes_max: usize,
 }
 
 impl Limits {
     pub(super) fn new(plan: &Plan) -> Result<Self> {
         let config = &plan.config;
-        // Twice the limit of a command: one that is over it is refused with the numbers, not cut off by the transport.
-        let one = config.command_bytes_max.saturating_mul(2).saturating_add(1 << 20);
-        if plan.request_bytes < one.saturating_mul(2) {
+        // Twice the command limit, so that an oversized command gets an error with both sizes instead of a transport
+        // error.
+        let request_max = config.command_bytes_max.saturating_mul(2).saturating_add(1 << 20);
+        if plan.request_bytes < request_max.saturating_mul(2) {
             return Err(Failure::usage(format!(
-                "--request-bytes is {}: with commands of {} bytes a request may have {one}, and two must fit; allowed: {} \
+                "--request-bytes is {}: with commands of {} bytes a request may have {request_max}, and two must fit; allowed: {} \
                  or more",
                 plan.request_bytes,
                 config.command_bytes_max,
-                one.saturating_mul(2)
+                request_max.saturating_mul(2)
             )));
         }
         let bytes = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         Ok(Self {
             client_connections: plan.client_connections,
             request_bytes: bytes(plan.request_bytes),
-            request_bytes_max: bytes(one),
+            request_bytes_max: bytes(request_max),
         })
     }
 
-    /// The room for requests.
+    /// The byte budget for pending requests.
     pub(super) fn intake(&self) -> Intake {
         Intake::new(self.request_bytes, self.request_bytes_max)
     }
 
-    /// The transport, with as many connections for clients as there may be open files for them.
+    /// The transport settings, with client connections capped to fit the open-file limit.
     pub(super) fn transport(&self, cluster: &str) -> GrpcConfig {
         let client_connections_max = open_files::client_connections_max(self.client_connections);
         let default = GrpcConfig::new(cluster);

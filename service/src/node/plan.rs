@@ -168,7 +168,7 @@ fn check_peers(peers: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Where others reach this node. `None`: where it turns out to listen.
+/// The advertised address, or `None` if it depends on the bound port.
 fn own_address(listen: &str, advertise: Option<String>) -> Result<Option<String>> {
     let advertise = advertise.or_else(|| (!has_any_port(listen)).then(|| listen.to_owned()));
     let address = advertise.as_deref().unwrap_or(listen);
@@ -179,22 +179,18 @@ fn own_address(listen: &str, advertise: Option<String>) -> Result<Option<String>
     }
     if split(address).1.is_some() != split(listen).1.is_some() {
         return Err(Failure::usage(
-            "--listen and --advertise do not fit together: name one port in both, or in both one for peers and one for clients",
+            "--listen and --advertise do not match: give both a single port, or both separate ports for peers and clients",
         ));
     }
     Ok(advertise)
 }
 
-/// A first member must be in the list, under the address at which the others will look for it.
-///
-/// # Errors
-///
-/// What does not fit, and what would.
+/// Checks that the initial members in `list` include node `id`, at its advertised address.
 pub(super) fn check_own_entry(id: u64, advertise: Option<&str>, list: &NodeList) -> Result<()> {
     let ids: Vec<String> = list.0.keys().map(u64::to_string).collect();
     let Some(listed) = list.0.get(&id) else {
         return Err(Failure::usage(format!(
-            "--init names nodes {} and not this one, node {id}: name every first member, or start with --join",
+            "--init names nodes {} and not this one, node {id}: name every initial member, or start with --join",
             ids.join(", ")
         )));
     };
@@ -202,11 +198,11 @@ pub(super) fn check_own_entry(id: u64, advertise: Option<&str>, list: &NodeList)
         Some(own) if own == listed => Ok(()),
         Some(own) => Err(Failure::usage(format!(
             "--init says that node {id} is at {listed}, but this node is at {own}: correct the list, or --listen, or \
-             say --advertise {listed}"
+             pass --advertise {listed}"
         ))),
         None => Err(Failure::usage(format!(
-            "--init says that node {id} is at {listed}, but --listen takes any free port: listen on that of {listed}, \
-             or say --advertise {listed}"
+            "--init says that node {id} is at {listed}, but --listen picks any free port: listen on the port of {listed}, \
+             or pass --advertise {listed}"
         ))),
     }
 }

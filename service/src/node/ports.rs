@@ -1,4 +1,4 @@
-//! The ports and connections of a node, with TLS or without.
+//! The listeners and peer connections of a node, with or without TLS.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,11 @@ use crate::tls;
 /// The flow-control window on a port without peers. A connection buffers twice as much.
 const CLIENT_WINDOW_BYTES: u64 = 4 << 20;
 
-/// Ports that are taken, and on which nobody is served yet.
+/// Bound ports that serve no calls yet.
 pub(super) struct Ports {
     address: String,
     peers: GrpcServer,
-    /// `None` where they share the port of the peers.
+    /// `None` if clients share the peer port.
     clients: Option<GrpcServer>,
 }
 
@@ -30,8 +30,8 @@ pub(super) struct Serving {
 }
 
 impl Ports {
-    /// Takes the ports that the operator has named.
-    pub(super) async fn take(plan: &Plan) -> Result<Self> {
+    /// Binds the node's listen address.
+    pub(super) async fn bind(plan: &Plan) -> Result<Self> {
         let (peers, clients) = address::split(&plan.listen);
         let peers = bind(peers, plan).await?;
         let mut address = peers.local_addr().to_string();
@@ -45,7 +45,7 @@ impl Ports {
         Ok(Self { address, peers, clients })
     }
 
-    /// Where this node listens.
+    /// The bound address.
     pub(super) fn address(&self) -> &str {
         &self.address
     }
@@ -69,26 +69,26 @@ impl Ports {
 }
 
 impl Serving {
-    /// Where this node listens.
+    /// The bound address.
     pub(super) fn address(&self) -> &str {
         &self.address
     }
 
-    /// Frees the ports, when the calls under way have ended or their time is over.
+    /// Frees the ports, once the calls in flight have finished or timed out.
     pub(super) async fn shutdown(self) {
         join_all(self.servers.into_iter().map(grpc::Serving::shutdown)).await;
     }
 }
 
-/// Takes a port. Where nobody has to speak TLS, only this machine can reach it, unless the operator wants it otherwise.
+/// Binds one port. If TLS is not required, the address must be loopback unless the plan is `insecure`.
 async fn bind(address: &str, plan: &Plan) -> Result<GrpcServer> {
     let server = GrpcServer::bind(address).await.map_err(Failure::refused)?;
-    let is_open = plan.tls.as_ref().is_none_or(tls::is_optional);
-    if is_open && !plan.insecure && !server.local_addr().ip().is_loopback() {
+    let allows_plaintext = plan.tls.as_ref().is_none_or(tls::is_optional);
+    if allows_plaintext && !plan.insecure && !server.local_addr().ip().is_loopback() {
         return Err(Failure::usage(format!(
             "other machines can reach {address}, and without TLS any client there controls the cluster: give \
-             --tls-cert, --tls-key and --tls-ca (`{} certs` makes some to try it out) and not --tls-optional, or say \
-             --insecure where the network is trusted",
+             --tls-cert, --tls-key and --tls-ca (`{} certs` creates test certificates) without --tls-optional, or pass \
+             --insecure if the network is trusted",
             plan.profile.name
         )));
     }
@@ -98,7 +98,7 @@ async fn bind(address: &str, plan: &Plan) -> Result<GrpcServer> {
     })
 }
 
-/// The way to the peers.
+/// The transport to the peers.
 pub(super) fn network<C: NodeTypes, K: EntryCodec<C>>(
     plan: &Plan,
     id: u64,

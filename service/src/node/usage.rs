@@ -10,7 +10,7 @@ use openconsensus_store_common::reserve::Room;
 
 use crate::server::{DiskBytes, NetworkStatus, NodeInfo, Outcomes};
 
-/// Where it is read from.
+/// The sources of these metrics.
 pub(super) struct Usage {
     profile: Profile,
     info: NodeInfo,
@@ -28,7 +28,7 @@ impl Usage {
         Self { profile, info, network, outcomes }
     }
 
-    /// What its files take.
+    /// The sizes of the node's files.
     pub(super) async fn disk(&self) -> DiskBytes {
         DiskBytes::of(&self.info).await
     }
@@ -87,7 +87,7 @@ fn add_gauges(scrape: &mut Scrape, node: u64, gauges: &[(String, &str, Option<u6
     }
 }
 
-/// `None` where the system does not say.
+/// `None` on a system without `/proc`.
 fn resident_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
@@ -95,7 +95,7 @@ fn resident_bytes() -> Option<u64> {
     Some(kib << 10)
 }
 
-/// `None` where the system does not say.
+/// `None` on a system without `/proc`.
 fn open_files() -> Option<u64> {
     Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64)
 }
@@ -112,23 +112,23 @@ mod tests {
 
     use super::*;
 
-    /// A node that took no more data said so in its status and its log, where no alarm looks.
+    /// Alerts see only metrics, so it is not enough to report a full disk in the status and the log.
     #[tokio::test]
-    async fn the_metrics_say_how_much_room_is_left_and_whether_the_reserve_is_in_use() {
+    async fn metrics_report_free_space_and_reserve_use() {
         let dir = tempfile::tempdir().unwrap();
         let free = Arc::new(AtomicU64::new(1 << 30));
         let seen = free.clone();
         let reserve = Reserve::open_with(dir.path(), 1 << 20, move |_| Ok(seen.load(Ordering::SeqCst)));
         let info = NodeInfo {
-            cluster: "kv".into(),
+            cluster: "test".into(),
             address: "h:1".into(),
             data_dir: dir.path().into(),
             log: dir.path().join("log"),
             reserve: Arc::new(reserve.unwrap()),
             started: Instant::now(),
         };
-        let network = GrpcNetwork::<Kv>::new(GrpcConfig::new("kv"), 7).unwrap();
-        let usage = Usage::new(Profile::new("kv", "1"), info, Box::new(network), Outcomes::default());
+        let network = GrpcNetwork::<Kv>::new(GrpcConfig::new("test"), 7).unwrap();
+        let usage = Usage::new(Profile::new("test", "1"), info, Box::new(network), Outcomes::default());
         let disk = usage.disk().await;
         let in_use = || {
             let mut scrape = Scrape::default();
@@ -139,8 +139,8 @@ mod tests {
                 let line = text.lines().find_map(|line| line.strip_prefix(series.as_str()));
                 line.unwrap_or_else(|| panic!("{name} is not in {text}")).parse::<u64>().unwrap()
             };
-            assert!(0 < value("kv_disk_free_bytes"));
-            value("kv_disk_reserve_in_use")
+            assert!(0 < value("test_disk_free_bytes"));
+            value("test_disk_reserve_in_use")
         };
         assert_eq!(in_use(), 0);
         free.store(1 << 17, Ordering::SeqCst);

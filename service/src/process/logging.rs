@@ -20,7 +20,7 @@ static FILTER: OnceLock<Handle<Targets, Registry>> = OnceLock::new();
 /// Starts logging. A thread writes the lines; while standard error is blocked, those beyond 1 MiB are dropped and counted.
 pub fn start(filter: Targets) {
     let (filter, handle) = reload::Layer::new(filter);
-    // A process begins once.
+    // A process starts logging only once.
     let _ = FILTER.set(handle);
     tracing_subscriber::registry()
         .with(filter)
@@ -53,29 +53,29 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
     }
 }
 
-/// What is a filter: a level, or levels for parts of the program.
+/// Parses a log filter: a level, or a comma-separated list that also has `target=level` directives.
 ///
 /// # Errors
 ///
-/// It is none.
+/// The filter is invalid.
 pub fn parse(filter: &str) -> Result<Targets, String> {
-    let wrong = |reason: String| format!("log is {filter:?}, which is no filter: {reason}");
-    // A level with a typo would be taken for a part of the program, and nothing else would be logged.
+    let invalid = |reason: String| format!("log is {filter:?}, which is no filter: {reason}");
+    // A mistyped level would parse as a target, and silence all other output.
     let is_level = |part: &str| !part.is_empty() && part.parse::<LevelFilter>().is_ok();
     if let Some(part) = filter.split(',').find(|part| !part.contains('=') && !is_level(part)) {
-        return Err(wrong(format!("{part:?} is no level; write info, say, or openconsensus=info")));
+        return Err(invalid(format!("{part:?} is no level; use, for example, info or openconsensus=info")));
     }
-    filter.parse().map_err(|error: ParseError| wrong(error.to_string()))
+    filter.parse().map_err(|error: ParseError| invalid(error.to_string()))
 }
 
-/// The filter at this moment.
+/// The current filter, or an empty string if logging has not started.
 pub fn filter() -> String {
     FILTER.get().and_then(|filter| filter.with_current(ToString::to_string).ok()).unwrap_or_default()
 }
 
-/// Lets something else through from now on.
+/// Replaces the filter.
 pub fn change(filter: Targets) {
     if let Some(Err(error)) = FILTER.get().map(|handle| handle.reload(filter)) {
-        tracing::error!(%error, "the filter of the log is not changed");
+        tracing::error!(%error, "cannot change the log filter");
     }
 }

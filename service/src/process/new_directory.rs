@@ -33,7 +33,7 @@ impl NewDirectory {
     /// `target` is not empty, is in use, or cannot be created.
     pub fn create(target: &Path) -> Result<Self> {
         Self::claim(target)
-            .map_err(|error| Failure::refused(format!("cannot make {}: {error}", target.display())))
+            .map_err(|error| Failure::refused(format!("cannot create {}: {error}", target.display())))
     }
 
     fn claim(target: &Path) -> io::Result<Self> {

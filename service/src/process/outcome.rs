@@ -1,13 +1,13 @@
-//! How a command of the program ends: exit codes, and the error that carries one.
+//! Exit codes, the error that carries one, and output that tolerates a closed pipe.
 //!
 //! | code | meaning |
 //! | --- | --- |
-//! | 0 | done |
-//! | 1 | done, with a negative result (the key is absent, the comparison failed, a line was malformed), or a local error (a file cannot be read) |
-//! | 2 | the command line is wrong |
-//! | 3 | no node could serve the request in time; nothing has happened |
-//! | 4 | the outcome is unknown: it may have happened, or may happen still |
-//! | 5 | refused: nothing has happened, and the same request will be refused again |
+//! | 0 | success |
+//! | 1 | a negative result, such as a missing key or a failed comparison, or a local error, such as an unreadable file |
+//! | 2 | invalid command line |
+//! | 3 | no node could serve the request in time; it had no effect |
+//! | 4 | outcome unknown: the request may have taken effect, or may still |
+//! | 5 | refused: the request had no effect, and a retry is rejected too |
 //! | 6 | the node has stopped because its disk, its state machine or one of its loops failed |
 
 use std::fmt;
@@ -16,26 +16,26 @@ use std::process::ExitCode;
 
 use super::stderr;
 
-/// What most functions of the program return.
+/// A result whose error has an exit code.
 pub type Result<T, E = Failure> = std::result::Result<T, E>;
 
 /// The meaning of an exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done.
+    /// Success.
     Done = 0,
-    /// A negative result, or an error of this process alone.
+    /// A negative result, or a local error.
     Negative = 1,
-    /// The command line is wrong.
+    /// The command line is invalid.
     Usage = 2,
-    /// No node could serve the request in time. Nothing has happened.
+    /// No node could serve the request in time. It had no effect.
     Unavailable = 3,
-    /// It may have happened, or may happen still.
+    /// The request may have taken effect, or may still.
     Unknown = 4,
-    /// Nothing has happened, and the same request will be refused again.
+    /// The request had no effect, and a retry is rejected too.
     Refused = 5,
-    /// The node has stopped for good.
+    /// The node has stopped after a fatal error.
     Fatal = 6,
 }
 
@@ -51,27 +51,27 @@ impl From<Exit> for ExitCode {
 pub struct Failure {
     /// The code to exit with.
     pub exit: Exit,
-    /// What is wrong, and what would be right.
+    /// The cause, and the remedy if there is one.
     pub text: String,
 }
 
 impl Failure {
-    /// An error of this process alone, or a negative result.
+    /// A local error, or a negative result.
     pub fn negative(text: impl fmt::Display) -> Self {
         Self { exit: Exit::Negative, text: text.to_string() }
     }
 
-    /// The command line is wrong.
+    /// The command line is invalid.
     pub fn usage(text: impl fmt::Display) -> Self {
         Self { exit: Exit::Usage, text: text.to_string() }
     }
 
-    /// Nothing has happened, and the same request will be refused again.
+    /// The request had no effect, and a retry is rejected too.
     pub fn refused(text: impl fmt::Display) -> Self {
         Self { exit: Exit::Refused, text: text.to_string() }
     }
 
-    /// The node has stopped for good.
+    /// The node has stopped after a fatal error.
     pub fn fatal(text: impl fmt::Display) -> Self {
         Self { exit: Exit::Fatal, text: text.to_string() }
     }
@@ -83,12 +83,11 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Whether what was written was taken: `false` when the reader of standard output has gone, as `head` does when it has
-/// seen enough.
+/// Whether a write to standard output succeeded. Returns `false` if the reader has closed the pipe, as `head` does.
 ///
 /// # Errors
 ///
-/// Every other error of the output.
+/// Any other error of the output.
 pub fn unless_closed(written: io::Result<()>) -> Result<bool> {
     match written {
         Ok(()) => Ok(true),

@@ -1,16 +1,16 @@
-//! `Progress`: how far something is, for people who wait.
+//! `Progress`: a progress line on the terminal.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How often it is drawn at most.
-const TICK: Duration = Duration::from_millis(100);
-/// Goes to the beginning of the line, and clears it.
+/// The minimum interval between redraws.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
+/// Returns the cursor to the start of the line, and clears it.
 const CLEAR: &str = "\r\x1b[K";
 
-/// A line on standard error that is drawn again and again, and goes away in the end. Clones share it. On anything but a terminal
-/// nothing is drawn.
+/// A line on standard error that is redrawn in place, and cleared at the end. Clones share it. It is drawn only if
+/// standard error is a terminal.
 #[derive(Clone, Debug)]
 pub struct Progress(Option<Arc<Mutex<Option<Line>>>>);
 
@@ -21,16 +21,16 @@ struct Line {
     unit: &'static str,
     done: u64,
     total: Option<u64>,
-    began: Instant,
+    started: Instant,
     drawn: Instant,
 }
 
 impl Progress {
-    /// Of so many bytes, lines or whatever `unit` names; `None` where nobody knows how many.
+    /// Counts up to `total` in `unit`, such as bytes or lines. `total` is `None` if it is unknown.
     pub fn new(unit: &'static str, total: Option<u64>) -> Self {
-        let began = Instant::now();
+        let started = Instant::now();
         // Dropping a `Line` writes an escape sequence, so only a terminal gets one.
-        let line = || Line { activity: None, unit, done: 0, total, began, drawn: began };
+        let line = || Line { activity: None, unit, done: 0, total, started, drawn: started };
         Self(io::stderr().is_terminal().then(|| Arc::new(Mutex::new(Some(line())))))
     }
 
@@ -41,7 +41,7 @@ impl Progress {
         if let Some(line) = progress.0.as_ref().map(Arc::downgrade) {
             let redraw = move || {
                 while line.upgrade().map(|line| Self(Some(line)).advance(0)).is_some() {
-                    std::thread::sleep(TICK);
+                    std::thread::sleep(REDRAW_INTERVAL);
                 }
             };
             // The work does not depend on its progress line.
@@ -62,28 +62,28 @@ impl Progress {
         self.0.is_some()
     }
 
-    /// Nothing is drawn, wherever it is.
+    /// A progress line that is never drawn.
     pub fn hidden() -> Self {
         Self(None)
     }
 
-    /// From now on so many are known of.
+    /// Sets the total, and restarts the clock for the estimate of the remaining time.
     pub fn expect(&self, total: u64) {
-        self.with(|line| (line.total, line.began) = (Some(total), Instant::now()));
+        self.with(|line| (line.total, line.started) = (Some(total), Instant::now()));
     }
 
-    /// So many more are done.
+    /// Adds `more` to the count.
     pub fn advance(&self, more: u64) {
         self.with(|line| {
             line.done += more;
-            if TICK <= line.drawn.elapsed() {
+            if REDRAW_INTERVAL <= line.drawn.elapsed() {
                 line.drawn = Instant::now();
-                write(format_args!("{CLEAR}{}", line.text(line.began.elapsed())));
+                write(format_args!("{CLEAR}{}", line.text(line.started.elapsed())));
             }
         });
     }
 
-    /// Tells something that stays.
+    /// Prints a permanent line above the progress line, even if that is hidden.
     pub fn say(&self, text: &str) {
         if self.with(|_| write(format_args!("{CLEAR}{text}\n"))).is_none() {
             write(format_args!("{text}\n"));
@@ -122,7 +122,7 @@ impl Drop for Line {
     }
 }
 
-/// That nobody reads standard error stops nothing.
+/// Ignores errors: a closed standard error must not stop the command.
 fn write(text: std::fmt::Arguments<'_>) {
     let _ = io::stderr().write_fmt(text);
 }
@@ -132,9 +132,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_says_how_much_is_done_and_how_long_the_rest_will_take() {
+    fn line_shows_progress_and_remaining_time() {
         let now = Instant::now();
-        let mut line = Line { activity: None, unit: "lines", done: 50, total: None, began: now, drawn: now };
+        let mut line =
+            Line { activity: None, unit: "lines", done: 50, total: None, started: now, drawn: now };
         assert_eq!(line.text(Duration::from_secs(3)), "50 lines");
         line.total = Some(200);
         assert_eq!(line.text(Duration::from_secs(3)), "25 % of 200 lines, 9 s left");

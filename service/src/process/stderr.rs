@@ -21,7 +21,8 @@ struct Queue {
     is_writing: bool,
 }
 
-/// Queues a message, even if the queue is full. [`crate::program::run`] flushes it before the process exits.
+/// Queues a message, even if the queue is full. [`program::run`](super::program::run) flushes it before the process
+/// exits.
 pub fn line(text: impl Display) {
     push(format!("{text}\n").as_bytes(), usize::MAX);
 }

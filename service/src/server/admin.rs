@@ -11,8 +11,8 @@ use tonic::Status;
 
 use super::failures::{IntoFailure, refused};
 use super::health::HealthTracker;
-use super::outgoing::{Answers, only};
-use super::{DiskBytes, NodeInfo, Outcomes, Turns, backup, control, status};
+use super::outgoing::{ResponseStream, only};
+use super::{ConcurrencyLimit, DiskBytes, NodeInfo, Outcomes, backup, control, status};
 use crate::address::parse_reachable;
 use crate::grpc::raw::{Methods, Responses, decode, streaming, unary, unknown_method};
 use crate::proto::{self, Failure, Fallible};
@@ -76,7 +76,7 @@ pub struct AdminService<C: NodeTypes> {
     info: NodeInfo,
     settings: Settings,
     outcomes: Outcomes,
-    turns: Turns,
+    scan_limit: ConcurrencyLimit,
     health: Arc<HealthTracker<C>>,
     tls: Option<Tls>,
 }
@@ -102,7 +102,7 @@ impl<C: NodeTypes> AdminService<C> {
             info,
             settings,
             outcomes: Outcomes::new(profile),
-            turns: Turns::default(),
+            scan_limit: ConcurrencyLimit::default(),
             tls: None,
         }
     }
@@ -127,9 +127,9 @@ impl<C: NodeTypes> AdminService<C> {
         &self.outcomes
     }
 
-    /// The limit on concurrent reads of the whole state.
-    pub fn turns(&self) -> &Turns {
-        &self.turns
+    /// The limit on concurrent scans and backups.
+    pub fn scan_limit(&self) -> &ConcurrencyLimit {
+        &self.scan_limit
     }
 
     fn counted<R: Fallible>(&self, call: &'static str, response: R) -> R {
@@ -147,12 +147,13 @@ impl<C: NodeTypes> AdminService<C> {
     }
 
     /// Serves `Backup`.
-    pub async fn backup(&self, request: proto::BackupRequest) -> Answers<proto::BackupPart> {
+    pub async fn backup(&self, request: proto::BackupRequest) -> ResponseStream<proto::BackupPart> {
         let freshness = request.consistency().into();
-        let begun = backup::send(&self.raft, &self.turns, &self.profile, &self.info.cluster, freshness).await;
-        let part = begun.as_ref().err().cloned().map(backup::no_backup).unwrap_or_default();
+        let started =
+            backup::send(&self.raft, &self.scan_limit, &self.profile, &self.info.cluster, freshness).await;
+        let part = started.as_ref().err().cloned().map(backup::failure_part).unwrap_or_default();
         let part = self.counted("backup", part);
-        begun.unwrap_or_else(|_| only(part))
+        started.unwrap_or_else(|_| only(part))
     }
 
     /// Serves `Compare`.
@@ -327,7 +328,7 @@ impl<C: NodeTypes> fmt::Debug for AdminService<C> {
 fn member_response<C: NodeTypes>(changed: Result<LogId, ChangeMembershipError<C>>) -> proto::MemberResponse {
     match changed {
         Ok(log_id) => proto::MemberResponse { index: log_id.index, ..Default::default() },
-        // It was added, which is what was asked for first.
+        // The learner was added; only the wait for it to catch up has expired.
         Err(error @ ChangeMembershipError::StillCatchingUp { .. }) => {
             proto::MemberResponse { note: Some(error.to_string()), ..Default::default() }
         }
@@ -352,10 +353,14 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_added_only_where_peers_can_reach_it() {
+    fn unreachable_member_address_is_rejected() {
         assert_eq!(check_address("h:1"), Ok(()));
-        for wrong in ["h", "h:0", "0.0.0.0:1", "http://h:1"] {
-            assert_eq!(check_address(wrong).unwrap_err().kind(), proto::failure::Kind::Refused, "{wrong}");
+        for invalid in ["h", "h:0", "0.0.0.0:1", "http://h:1"] {
+            assert_eq!(
+                check_address(invalid).unwrap_err().kind(),
+                proto::failure::Kind::Refused,
+                "{invalid}"
+            );
         }
     }
 }

@@ -1,44 +1,44 @@
-//! Backups: snapshots on their way to a client.
+//! Streams a snapshot to a client as a backup.
 
 use futures::StreamExt;
 use openconsensus::{Freshness, Raft};
 
-use super::Turns;
+use super::ConcurrencyLimit;
 use super::failures::{IntoFailure, failed};
-use super::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
+use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
 use crate::proto::{BackupPart, Failure};
 use crate::repair::backup_stream;
 use crate::{NodeTypes, Profile};
 
-/// Streams a snapshot that is as fresh as requested. It takes a turn, because it keeps files open.
+/// Streams a snapshot that is as fresh as requested. It counts towards `limit`, because it keeps files open.
 pub(super) async fn send<C: NodeTypes>(
     raft: &Raft<C>,
-    turns: &Turns,
+    limit: &ConcurrencyLimit,
     program: &Profile,
     cluster: &str,
     freshness: Freshness,
-) -> Result<Answers<BackupPart>, Failure> {
+) -> Result<ResponseStream<BackupPart>, Failure> {
     let upto = raft.read_with(freshness).await.map_err(IntoFailure::into_failure)?;
-    let turn = turns.acquire().await?;
+    let permit = limit.acquire().await?;
     let snapshot = raft.open_snapshot(upto).await.map_err(IntoFailure::into_failure)?;
     let mut data = backup_stream(program, cluster, snapshot).await.map_err(failed)?;
     let (outgoing, parts) = Outgoing::new(1);
     tokio::spawn(async move {
-        let _turn = turn;
+        let _permit = permit;
         while let Some(part) = data.next().await {
             let part = match part {
                 Ok(data) => BackupPart { failure: None, data: data.to_vec() },
-                Err(error) => return outgoing.end_with(Ok(no_backup(failed(error)))),
+                Err(error) => return outgoing.end_with(Ok(failure_part(failed(error)))),
             };
             match outgoing.send(Ok(part)).await {
                 Ok(()) => {}
                 Err(Stopped::Gone) => return,
                 Err(Stopped::Unread) => {
-                    let why = format!(
-                        "the backup was ended: nothing of it was read for {} s",
+                    let reason = format!(
+                        "the backup was aborted: the client read nothing for {} s",
                         UNREAD_MAX.as_secs()
                     );
-                    return outgoing.end_with(Ok(no_backup(failed(why))));
+                    return outgoing.end_with(Ok(failure_part(failed(reason))));
                 }
             }
         }
@@ -46,7 +46,7 @@ pub(super) async fn send<C: NodeTypes>(
     Ok(parts)
 }
 
-/// Nothing but a failure.
-pub(super) fn no_backup(failure: Failure) -> BackupPart {
+/// A part that has only `failure`.
+pub(super) fn failure_part(failure: Failure) -> BackupPart {
     BackupPart { failure: Some(failure), data: Vec::new() }
 }

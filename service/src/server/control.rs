@@ -1,4 +1,4 @@
-//! What steers one node: purges, campaigns and pauses, answered when they have come to something.
+//! Serves purges, campaigns, pauses and comparisons. Each call waits for its effect before it responds.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use super::failures::{IntoFailure, failed, refused};
 use crate::NodeTypes;
 use crate::proto::{CompareResponse, Failure, ReplicaDigest};
 
-/// A node notices in a moment what it was told; a node that does not has other troubles.
-const NOTICED_WITHIN: Duration = Duration::from_secs(5);
+/// How long to wait for a pause to appear in the metrics. A healthy node needs far less.
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Purges the log up to `upto`, or as far as the latest snapshot goes.
+/// Purges the log through `upto`, or by default through the latest snapshot.
 pub(super) async fn purge<C: NodeTypes>(raft: &Raft<C>, upto: Option<u64>) -> Result<LogId, Failure> {
-    // Only the node itself knows how far its latest snapshot goes: what it publishes comes a little later.
+    // The metrics may lag the latest snapshot, so its index is taken from the error of a purge that goes too far.
     let purged = match (raft.purge_log(upto.unwrap_or(u64::MAX)).await, upto) {
         (Err(PurgeError::NotInSnapshot { snapshot: LogId::ZERO, .. }), _) => {
             return Err(refused(
@@ -26,8 +26,7 @@ pub(super) async fn purge<C: NodeTypes>(raft: &Raft<C>, upto: Option<u64>) -> Re
     purged.map_err(IntoFailure::into_failure)
 }
 
-/// Lets the node campaign, and waits until there is a leader in a later term, for `wait` at most. Returns the term in
-/// which this node leads.
+/// Forces an election, and waits up to `wait` for a leader in a later term. Returns the term if this node won.
 pub(super) async fn campaign<C: NodeTypes>(raft: &Raft<C>, wait: Duration) -> Result<u64, Failure> {
     let before = raft.metrics().latest();
     if before.role == RoleName::Leader {
@@ -37,10 +36,10 @@ pub(super) async fn campaign<C: NodeTypes>(raft: &Raft<C>, wait: Duration) -> Re
         return Err(refused(format!("node {} does not vote: only voters are elected", before.id)));
     }
     raft.force_campaign().map_err(IntoFailure::into_failure)?;
-    let refusals = |metrics: &RaftMetrics<C>| metrics.counters.campaigns_refused;
+    let rejections = |metrics: &RaftMetrics<C>| metrics.counters.campaigns_refused;
     let is_over = |metrics: &RaftMetrics<C>| {
-        let is_led = before.term < metrics.term && metrics.leader.is_some();
-        is_led || refusals(&before) < refusals(metrics)
+        let has_new_leader = before.term < metrics.term && metrics.leader.is_some();
+        has_new_leader || rejections(&before) < rejections(metrics)
     };
     let after = match raft.wait(wait).until("the end of the election", is_over).await {
         Ok(after) => after,
@@ -49,8 +48,8 @@ pub(super) async fn campaign<C: NodeTypes>(raft: &Raft<C>, wait: Duration) -> Re
     };
     match after.leader {
         Some(leader) if leader == after.id => Ok(after.term),
-        _ if refusals(&before) < refusals(&after) => Err(failed(format!(
-            "node {} is bound by a promise to its leader, which reads by lease rely on: let that leader transfer \
+        _ if rejections(&before) < rejections(&after) => Err(failed(format!(
+            "node {} cannot campaign, because lease reads rely on its promise to the leader: have that leader transfer \
              leadership, or wait until it is gone",
             after.id
         ))),
@@ -63,23 +62,23 @@ pub(super) async fn campaign<C: NodeTypes>(raft: &Raft<C>, wait: Duration) -> Re
     }
 }
 
-/// Pauses elections or lets them go on, and waits until the node has noticed.
+/// Pauses or resumes elections, and waits until that has taken effect.
 pub(super) async fn pause_elections<C: NodeTypes>(raft: &Raft<C>, pause: bool) -> Result<(), Failure> {
     raft.pause_elections(pause).map_err(IntoFailure::into_failure)?;
-    noticed(raft, |metrics| metrics.elections_paused == pause).await
+    wait_for_effect(raft, |metrics| metrics.elections_paused == pause).await
 }
 
-/// Pauses heartbeats or lets them go on, and waits until the node has noticed.
+/// Pauses or resumes heartbeats, and waits until that has taken effect.
 pub(super) async fn pause_heartbeats<C: NodeTypes>(raft: &Raft<C>, pause: bool) -> Result<(), Failure> {
     raft.pause_heartbeats(pause).map_err(IntoFailure::into_failure)?;
-    noticed(raft, |metrics| metrics.heartbeats_paused == pause).await
+    wait_for_effect(raft, |metrics| metrics.heartbeats_paused == pause).await
 }
 
-async fn noticed<C: NodeTypes>(
+async fn wait_for_effect<C: NodeTypes>(
     raft: &Raft<C>,
-    is_true: impl Fn(&RaftMetrics<C>) -> bool,
+    condition: impl Fn(&RaftMetrics<C>) -> bool,
 ) -> Result<(), Failure> {
-    match raft.wait(NOTICED_WITHIN).until("the node to notice", is_true).await {
+    match raft.wait(EFFECT_TIMEOUT).until("the change to take effect", condition).await {
         Ok(_) => Ok(()),
         Err(WaitError::Fatal(fatal)) => Err(fatal.into_failure()),
         Err(error) => Err(failed(error)),

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::failures::{IntoFailure, failed, not_ready, refused};
 use super::history::Format;
-use super::{Turns, check_room};
+use super::{ConcurrencyLimit, ensure_disk_space};
 use crate::application::{AppliedBatch, CommandOf, TypesOf};
 use crate::grpc::raw::{Methods, RawServer, Responses, decode, streaming, unary, unknown_method};
 use crate::payload::catch_panic;
@@ -33,16 +33,16 @@ const DECODERS_MAX: usize = 4;
 
 pub(crate) struct DataService<A: Application> {
     node: NodeHandle<A>,
-    queries: Turns,
-    decoders: Turns,
+    queries: ConcurrencyLimit,
+    decoders: ConcurrencyLimit,
 }
 
 impl<A: Application> DataService<A> {
     pub(crate) fn services(node: &NodeHandle<A>) -> Services {
         let service = Self {
             node: node.clone(),
-            queries: Turns::new(QUERIES_MAX, "queries"),
-            decoders: Turns::new(DECODERS_MAX, "large writes"),
+            queries: ConcurrencyLimit::new(QUERIES_MAX, "queries"),
+            decoders: ConcurrencyLimit::new(DECODERS_MAX, "large writes"),
         };
         node.manage(RawServer::new(service.into(), node.request_bytes_max()), &["Write"])
     }
@@ -56,7 +56,7 @@ impl<A: Application> DataService<A> {
         let numbers: Vec<_> = request.commands.iter().map(|command| command.number).collect();
         let parse = move || parse_commands::<A>(request.commands, encoding);
         let commands = if is_small { parse()? } else { run_blocking(&self.decoders, parse).await? };
-        check_room(&self.node.admin().info().reserve, || commands.iter().all(A::only_deletes))?;
+        ensure_disk_space(&self.node.admin().info().reserve, || commands.iter().all(A::only_deletes))?;
         let commands = match session {
             Some(session) => in_session(session, &numbers, commands).map_err(refused)?,
             None => commands.into(),
@@ -185,14 +185,14 @@ fn parse_commands<A: Application>(
     commands.into_iter().zip(1..).map(parse).collect()
 }
 
-/// Holds the turn until `run` returns, even if the client leaves.
+/// Holds a permit until `run` returns, even if the client disconnects.
 async fn run_blocking<T: Send + 'static>(
-    turns: &Turns,
+    limit: &ConcurrencyLimit,
     run: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    let turn = turns.acquire().await?;
+    let permit = limit.acquire().await?;
     let task = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+        let _permit = permit;
         run()
     });
     task.await.map_err(not_ready)?

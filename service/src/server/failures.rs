@@ -1,4 +1,4 @@
-//! What each error means to a client. The kind says what it may do next.
+//! Converts errors to the protocol's [`Failure`], whose kind tells a client whether to retry.
 
 use openconsensus::{
     ChangeMembershipError, CompareError, Fatal, ForgetLeaderError, JoinError, LeaderHint, PurgeError,
@@ -10,17 +10,17 @@ use crate::address::for_clients;
 use crate::proto::Failure;
 use crate::proto::failure::Kind;
 
-/// Nothing has happened, and the same request will be refused again.
+/// The request had no effect, and a retry is rejected too.
 pub fn refused(text: impl ToString) -> Failure {
     without_leader(Kind::Refused, text)
 }
 
-/// Nothing has happened, and another node, or this one later, may succeed.
+/// The request had no effect, and a retry may succeed on another node or later.
 pub fn not_ready(text: impl ToString) -> Failure {
     without_leader(Kind::NotReady, text)
 }
 
-/// It was tried and did not succeed; nothing is lost.
+/// The operation was attempted and failed. No data is lost.
 pub fn failed(text: impl ToString) -> Failure {
     without_leader(Kind::Failed, text)
 }
@@ -55,7 +55,7 @@ impl<C: NodeTypes> IntoFailure for WriteError<C> {
             Self::NoSessions | Self::Unencodable { .. } => (Kind::Refused, None),
             Self::SchemaUnsupported { .. } => (Kind::NotReady, None),
             Self::Fatal(_) => (Kind::Stopped, None),
-            // Also what a later version of the library may add: nothing is known of it.
+            // A variant that a later version of the library adds must count as unknown too.
             Self::Unknown { .. } | _ => (Kind::Unknown, None),
         };
         failure(kind, &self, leader)
@@ -82,7 +82,7 @@ impl<C: NodeTypes> IntoFailure for ChangeMembershipError<C> {
             | Self::Transferring
             | Self::NotCaughtUp { .. }
             | Self::NotActive { .. } => (Kind::NotReady, None),
-            // The leader has asked it for long enough.
+            // The leader has already waited for the node, so the client must not retry automatically.
             Self::Join(JoinError::Silent { .. }) | Self::StillCatchingUp { .. } => (Kind::Failed, None),
             Self::Mismatch { .. }
             | Self::UnknownNode { .. }
@@ -186,9 +186,9 @@ mod tests {
         assert_eq!(kind(WriteError::SchemaUnsupported { version: 2, reason: String::new() }), Kind::NotReady);
     }
 
-    /// Only kv's own client knows what an address with two ports means.
+    /// A client generated from the schema does not understand an address with two ports.
     #[test]
-    fn a_client_is_sent_to_the_port_of_the_leader_that_is_for_clients() {
+    fn leader_hint_names_the_client_port() {
         let leader = Some(LeaderHint { id: 2, node: Some("a:1/b:2".into()) });
         let failure = WriteError::<Kv>::NotLeader { leader }.into_failure();
         assert_eq!(failure.leader_address.as_deref(), Some("b:2"));

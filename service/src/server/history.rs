@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::failures::{IntoFailure, not_ready};
-use super::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
+use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
 use crate::NodeTypes;
 use crate::proto::Failure;
 use crate::proto::data::Gap;
@@ -190,7 +190,7 @@ impl<B> History<B> {
         raft: Raft<C>,
         format: F,
         after: Index,
-    ) -> Answers<F::Response>
+    ) -> ResponseStream<F::Response>
     where
         B: Send + Sync + 'static,
     {
@@ -235,8 +235,10 @@ impl<B> History<B> {
                 Ok(()) => due = Instant::now() + PROGRESS_INTERVAL,
                 Err(Stopped::Gone) => return None,
                 Err(Stopped::Unread) => {
-                    let text =
-                        format!("no change was read for {} s: read as they come", UNREAD_MAX.as_secs());
+                    let text = format!(
+                        "no change was read for {} s: read the stream continuously",
+                        UNREAD_MAX.as_secs()
+                    );
                     return Some(Err(Status::aborted(text)));
                 }
             }

@@ -1,7 +1,7 @@
-//! `Intake`: how many bytes of requests a node takes from all of its clients together.
+//! `Intake`: admission control that limits the total bytes of a node's pending requests.
 //!
-//! A request gets its room before its bytes are read, and keeps it until it is answered. While there is no room, the node does
-//! not read the request from its connection, nor anything behind it.
+//! A request acquires its share of the budget before its body is read, and holds it until it is served. While the
+//! budget is exhausted, the node reads neither that request nor the later ones of its stream.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,13 +18,13 @@ use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use tonic::{Extensions, Status};
 
-/// A request is given up when nothing more of it has arrived for so long, because others need its room.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// A partly received request fails after stalling for this long, so that its share of the budget is released.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Requests up to this size never wait for larger ones: an eighth of the room is only for them.
+/// Requests up to this size never wait for larger ones: an eighth of the budget is reserved for them.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
-/// The room for requests that are not answered yet. Clones share it.
+/// The byte budget for pending requests. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Intake {
     small: Arc<Semaphore>,
@@ -33,10 +33,10 @@ pub struct Intake {
 }
 
 impl Intake {
-    /// Room for `bytes_max` of requests, each of which has `request_bytes_max` at most.
+    /// A budget of `bytes_max`, for requests of up to `request_bytes_max` each.
     pub fn new(bytes_max: usize, request_bytes_max: usize) -> Self {
         let small = (bytes_max / 8).max(SMALL_BYTES_MAX);
-        // One request must always fit, and a semaphore counts no further.
+        // The largest request must fit, and a semaphore has at most `MAX_PERMITS`.
         let large = (bytes_max - bytes_max / 8).clamp(request_bytes_max, Semaphore::MAX_PERMITS);
         Self {
             small: Arc::new(Semaphore::new(small)),
@@ -45,50 +45,50 @@ impl Intake {
         }
     }
 
-    /// Lets the requests of `service` in as there is room.
+    /// Wraps `service`, so that its requests wait for the budget.
     pub fn before<S>(self, service: S) -> Guarded<S> {
         Guarded { service, intake: self }
     }
 
-    /// Where requests of `bytes` have their room, and how much they take of it.
+    /// The semaphore for a request of `bytes`, and the number of permits that it needs.
     fn share(&self, bytes: usize) -> (Arc<Semaphore>, u32) {
-        let room = if bytes <= SMALL_BYTES_MAX { &self.small } else { &self.large };
-        // More is refused as soon as its length is read.
-        (room.clone(), u32::try_from(bytes.min(self.request_bytes_max)).unwrap_or(u32::MAX))
+        let semaphore = if bytes <= SMALL_BYTES_MAX { &self.small } else { &self.large };
+        // The decoder rejects a larger request as soon as it reads the length.
+        (semaphore.clone(), u32::try_from(bytes.min(self.request_bytes_max)).unwrap_or(u32::MAX))
     }
 
-    fn room_at_once(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let (room, bytes) = self.share(bytes);
-        room.try_acquire_many_owned(bytes).ok()
+    fn try_acquire(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let (semaphore, bytes) = self.share(bytes);
+        semaphore.try_acquire_many_owned(bytes).ok()
     }
 
-    async fn room(&self, bytes: usize) -> OwnedSemaphorePermit {
-        let (room, bytes) = self.share(bytes);
-        room.acquire_many_owned(bytes).await.expect("the semaphore is never closed")
+    async fn acquire(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let (semaphore, bytes) = self.share(bytes);
+        semaphore.acquire_many_owned(bytes).await.expect("the semaphore is never closed")
     }
 }
 
-/// The room that the requests of one call have.
+/// The share of the [`Intake`] budget that the requests of one call hold.
 #[derive(Debug, Default)]
-pub struct Held(Mutex<Vec<OwnedSemaphorePermit>>);
+pub struct RequestPermits(Mutex<Vec<OwnedSemaphorePermit>>);
 
-impl Held {
-    /// That of the call which a request belongs to.
+impl RequestPermits {
+    /// The permits of the call that has these request extensions.
     pub fn of(request: &Extensions) -> Arc<Self> {
         request.get::<Arc<Self>>().cloned().unwrap_or_default()
     }
 
-    /// The room of what has arrived since the last time: to be dropped when it is answered.
+    /// Takes the permits of the messages received since the last `take`. Drop them once those messages are served.
     pub fn take(&self) -> Vec<OwnedSemaphorePermit> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn add(&self, room: OwnedSemaphorePermit) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(room);
+    fn add(&self, permit: OwnedSemaphorePermit) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(permit);
     }
 }
 
-/// A service whose requests wait for room.
+/// A service whose requests wait for the budget of an [`Intake`].
 #[derive(Clone, Debug)]
 pub struct Guarded<S> {
     service: S,
@@ -109,32 +109,32 @@ impl<S: Service<http::Request<Body>>> Service<http::Request<Body>> for Guarded<S
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> S::Future {
-        let held = Arc::<Held>::default();
-        request.extensions_mut().insert(held.clone());
+        let permits = Arc::<RequestPermits>::default();
+        request.extensions_mut().insert(permits.clone());
         let intake = self.intake.clone();
-        self.service.call(request.map(|body| Body::new(Arriving::new(body, intake, held))))
+        self.service.call(request.map(|body| Body::new(LimitedBody::new(body, intake, permits))))
     }
 }
 
-/// The messages of a call as they come in.
-struct Arriving {
+/// A request body that acquires budget for each message before yielding it.
+struct LimitedBody {
     body: Body,
     intake: Intake,
-    held: Arc<Held>,
+    permits: Arc<RequestPermits>,
     framing: Framing,
-    /// Was read, and waits until there is room for the messages that begin in it.
+    /// A received frame, which waits for the budget of the messages that start in it.
     waiting: Option<(Frame<Bytes>, BoxFuture<'static, OwnedSemaphorePermit>)>,
-    /// When to give up a message that has begun and not ended.
-    silent: Option<Pin<Box<Sleep>>>,
+    /// The stall timer of a partly received message.
+    stall_timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Arriving {
-    fn new(body: Body, intake: Intake, held: Arc<Held>) -> Self {
-        Self { body, intake, held, framing: Framing::default(), waiting: None, silent: None }
+impl LimitedBody {
+    fn new(body: Body, intake: Intake, permits: Arc<RequestPermits>) -> Self {
+        Self { body, intake, permits, framing: Framing::default(), waiting: None, stall_timer: None }
     }
 }
 
-impl HttpBody for Arriving {
+impl HttpBody for LimitedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -147,29 +147,30 @@ impl HttpBody for Arriving {
                 Poll::Ready(Some(Ok(frame))) => frame,
                 Poll::Ready(end) => return Poll::Ready(end),
                 Poll::Pending => {
-                    if let Some(silent) = &mut self.silent {
-                        ready!(silent.as_mut().poll(context));
-                        let text = format!("nothing of the request came for {} s", SILENCE_MAX.as_secs());
+                    if let Some(stall_timer) = &mut self.stall_timer {
+                        ready!(stall_timer.as_mut().poll(context));
+                        let text = format!("nothing of the request came for {} s", STALL_TIMEOUT.as_secs());
                         return Poll::Ready(Some(Err(Status::deadline_exceeded(text))));
                     }
                     return Poll::Pending;
                 }
             };
-            let begun = frame.data_ref().map_or(0, |data| self.framing.advance(data));
-            self.silent = self.framing.is_within().then(|| Box::pin(tokio::time::sleep(SILENCE_MAX)));
-            if begun == 0 {
+            let announced = frame.data_ref().map_or(0, |data| self.framing.advance(data));
+            self.stall_timer =
+                self.framing.is_mid_message().then(|| Box::pin(tokio::time::sleep(STALL_TIMEOUT)));
+            if announced == 0 {
                 return Poll::Ready(Some(Ok(frame)));
             }
-            if let Some(room) = self.intake.room_at_once(begun) {
-                self.held.add(room);
+            if let Some(permit) = self.intake.try_acquire(announced) {
+                self.permits.add(permit);
                 return Poll::Ready(Some(Ok(frame)));
             }
             let intake = self.intake.clone();
-            self.waiting = Some((frame, Box::pin(async move { intake.room(begun).await })));
+            self.waiting = Some((frame, Box::pin(async move { intake.acquire(announced).await })));
         }
-        let Some((_, room)) = &mut self.waiting else { return Poll::Pending };
-        let room = ready!(room.as_mut().poll(context));
-        self.held.add(room);
+        let Some((_, acquiring)) = &mut self.waiting else { return Poll::Pending };
+        let permit = ready!(acquiring.as_mut().poll(context));
+        self.permits.add(permit);
         Poll::Ready(self.waiting.take().map(|(frame, _)| Ok(frame)))
     }
 
@@ -182,42 +183,42 @@ impl HttpBody for Arriving {
     }
 }
 
-/// Where in the messages of a call the reader is: before each stand a flag and four bytes with its length.
+/// The position in a stream of gRPC messages. Each has a header: a flag byte and a four-byte length.
 #[derive(Debug, Default)]
 struct Framing {
-    /// The first `head_bytes` of them are known.
-    head: [u8; Self::HEAD_BYTES],
-    head_bytes: usize,
-    /// Of the present message.
-    left: usize,
+    /// The first `header_bytes` are valid.
+    header: [u8; Self::HEADER_BYTES],
+    header_bytes: usize,
+    /// The bytes of the current message that have yet to arrive.
+    remaining: usize,
 }
 
 impl Framing {
-    const HEAD_BYTES: usize = 5;
+    const HEADER_BYTES: usize = 5;
 
-    /// Reads on. Returns how long the messages are that begin here.
+    /// Consumes `data`. Returns the total length of the messages whose headers end in it.
     fn advance(&mut self, mut data: &[u8]) -> usize {
-        let mut begun = 0;
+        let mut announced = 0;
         while !data.is_empty() {
-            let of_message = self.left.min(data.len());
-            self.left -= of_message;
-            data = &data[of_message..];
-            let of_head = data.len().min(Self::HEAD_BYTES - self.head_bytes);
-            self.head[self.head_bytes..][..of_head].copy_from_slice(&data[..of_head]);
-            self.head_bytes += of_head;
-            data = &data[of_head..];
-            if self.head_bytes == Self::HEAD_BYTES {
-                let [_, length @ ..] = self.head;
-                self.left = u32::from_be_bytes(length) as usize;
-                self.head_bytes = 0;
-                begun += self.left;
+            let message_part = self.remaining.min(data.len());
+            self.remaining -= message_part;
+            data = &data[message_part..];
+            let header_part = data.len().min(Self::HEADER_BYTES - self.header_bytes);
+            self.header[self.header_bytes..][..header_part].copy_from_slice(&data[..header_part]);
+            self.header_bytes += header_part;
+            data = &data[header_part..];
+            if self.header_bytes == Self::HEADER_BYTES {
+                let [_, length @ ..] = self.header;
+                self.remaining = u32::from_be_bytes(length) as usize;
+                self.header_bytes = 0;
+                announced += self.remaining;
             }
         }
-        begun
+        announced
     }
 
-    fn is_within(&self) -> bool {
-        0 < self.left || 0 < self.head_bytes
+    fn is_mid_message(&self) -> bool {
+        0 < self.remaining || 0 < self.header_bytes
     }
 }
 
@@ -226,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_told_apart_wherever_they_are_cut() {
+    fn framing_is_independent_of_chunk_boundaries() {
         let lengths = [0, 1, 300, 5, 70_000];
         let mut sent = Vec::new();
         for length in lengths {
@@ -236,21 +237,21 @@ mod tests {
         }
         for piece in [1, 2, 5, 7, 1000, sent.len()] {
             let mut framing = Framing::default();
-            let begun: usize = sent.chunks(piece).map(|data| framing.advance(data)).sum();
-            assert_eq!(begun, lengths.iter().sum::<u32>() as usize, "in pieces of {piece}");
-            assert!(!framing.is_within());
+            let announced: usize = sent.chunks(piece).map(|data| framing.advance(data)).sum();
+            assert_eq!(announced, lengths.iter().sum::<u32>() as usize, "in pieces of {piece}");
+            assert!(!framing.is_mid_message());
             framing.advance(&sent[..6]);
-            assert!(framing.is_within());
+            assert!(framing.is_mid_message());
         }
     }
 
     #[tokio::test]
     async fn small_requests_do_not_wait_for_large_ones() {
         let intake = Intake::new(1 << 20, 900 << 10);
-        let large = intake.room(900 << 10).await;
-        let mut next = Box::pin(intake.room(900 << 10));
+        let large = intake.acquire(900 << 10).await;
+        let mut next = Box::pin(intake.acquire(900 << 10));
         assert!(futures::poll!(&mut next).is_pending());
-        drop(intake.room(100).await);
+        drop(intake.acquire(100).await);
         drop(large);
         drop(next.await);
     }

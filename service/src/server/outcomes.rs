@@ -1,4 +1,4 @@
-//! How many requests of clients have ended how.
+//! Counts client requests by call and outcome.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,7 +9,7 @@ use crate::metrics::Scrape;
 use crate::proto::failure::Kind;
 use crate::proto::{Failure, Fallible};
 
-/// Counts answers since the start of the node. Clones count together.
+/// The request counters since the node started. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Outcomes {
     profile: Profile,
@@ -21,11 +21,12 @@ impl Outcomes {
         Self { profile, counts: Arc::default() }
     }
 
-    /// Counts an answer to `call`.
-    pub fn count<A: Fallible>(&self, call: &'static str, answer: &A) {
-        let outcome = answer.failure().map_or("done", outcome);
+    /// Counts a response to `call`.
+    pub fn count<A: Fallible>(&self, call: &'static str, response: &A) {
+        let outcome = response.failure().map_or("done", outcome);
         let mut calls = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        // All outcomes begin at 0 together: Prometheus does not see that a counter grows which begins at 12.
+        // Creates the counters of all outcomes at 0, because Prometheus misses the increase of a counter that first
+        // appears above 0.
         let outcomes = calls.entry(call).or_insert_with(|| OUTCOMES.map(|outcome| (outcome, 0)).into());
         *outcomes.entry(outcome).or_default() += 1;
     }

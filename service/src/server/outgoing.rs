@@ -1,4 +1,4 @@
-//! Answers on their way to a client that may be slow, or may never take them.
+//! Streams responses to a client that may read slowly, or not at all.
 
 use std::time::Duration;
 
@@ -6,40 +6,42 @@ use tokio::sync::mpsc::{self, OwnedPermit};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// A call ends when its client has read no answers for so long, because others need the memory.
+/// A call ends if its client reads no response for this long, so that its memory is released.
 pub const UNREAD_MAX: Duration = Duration::from_secs(10);
 
-/// The answers of one call, as the connection takes them.
-pub type Answers<T> = ReceiverStream<Result<T, Status>>;
+/// The responses of one streaming call, for tonic to send.
+pub type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 
-/// Where they come from: a task of its own, so that what it does goes on whether the client reads or not.
+/// The sending half of a [`ResponseStream`]. Use it in a separate task, which then runs whether or not the client
+/// reads.
 #[derive(Debug)]
 pub struct Outgoing<T> {
-    answers: mpsc::Sender<Result<T, Status>>,
-    /// Room that is never used up: whoever is given up learns why when it reads on.
+    responses: mpsc::Sender<Result<T, Status>>,
+    /// A slot reserved for the final response, so that a client that timed out learns why when it resumes reading.
     last: OwnedPermit<Result<T, Status>>,
 }
 
-/// Why the answers ended early.
+/// Why a stream ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stopped {
-    /// The client has gone.
+    /// The client has disconnected.
     Gone,
-    /// It has read nothing for [`UNREAD_MAX`].
+    /// The client has read nothing for [`UNREAD_MAX`].
     Unread,
 }
 
 impl<T> Outgoing<T> {
-    /// Room for `waiting` answers that are not taken yet.
-    pub fn new(waiting: usize) -> (Self, Answers<T>) {
-        let (answers, taken) = mpsc::channel(waiting + 1);
-        let last = answers.clone().try_reserve_owned().unwrap_or_else(|_| unreachable!("it is empty"));
-        (Self { answers, last }, ReceiverStream::new(taken))
+    /// A stream that buffers up to `capacity` responses, in addition to the final one.
+    pub fn new(capacity: usize) -> (Self, ResponseStream<T>) {
+        let (responses, receiver) = mpsc::channel(capacity + 1);
+        let last =
+            responses.clone().try_reserve_owned().unwrap_or_else(|_| unreachable!("the channel is empty"));
+        (Self { responses, last }, ReceiverStream::new(receiver))
     }
 
-    /// Hands over the next answer when there is room for it.
-    pub async fn send(&self, answer: Result<T, Status>) -> Result<(), Stopped> {
-        self.answers.send_timeout(answer, UNREAD_MAX).await.map_err(|error| match error {
+    /// Queues a response, waiting up to [`UNREAD_MAX`] for buffer space.
+    pub async fn send(&self, response: Result<T, Status>) -> Result<(), Stopped> {
+        self.responses.send_timeout(response, UNREAD_MAX).await.map_err(|error| match error {
             mpsc::error::SendTimeoutError::Timeout(_) => {
                 tracing::info!("a client is given up: it has read nothing for {} s", UNREAD_MAX.as_secs());
                 Stopped::Unread
@@ -48,15 +50,15 @@ impl<T> Outgoing<T> {
         })
     }
 
-    /// Ends with one more answer, for which there is always room.
-    pub fn end_with(self, answer: Result<T, Status>) {
-        self.last.send(answer);
+    /// Ends the stream with a final response. Never waits.
+    pub fn end_with(self, response: Result<T, Status>) {
+        self.last.send(response);
     }
 }
 
-/// A stream of one answer.
-pub fn only<T>(answer: T) -> Answers<T> {
-    let (outgoing, answers) = Outgoing::new(0);
-    outgoing.end_with(Ok(answer));
-    answers
+/// A stream of one response.
+pub fn only<T>(response: T) -> ResponseStream<T> {
+    let (outgoing, responses) = Outgoing::new(0);
+    outgoing.end_with(Ok(response));
+    responses
 }

@@ -1,4 +1,4 @@
-//! What a node says of itself.
+//! Builds the status that a node reports about itself.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::Profile;
 use crate::proto::{Counters, Latency, Member, Membership, NodeStatus, PeerError, PeerStatus, Queues};
 use crate::tls::Tls;
 
-/// Everything but the health, which [`HealthTracker`](super::health::HealthTracker) adds.
+/// Everything but the health, which `HealthTracker` adds.
 pub(super) fn node_status<C: NodeTypes>(
     metrics: &RaftMetrics<C>,
     info: &NodeInfo,
@@ -58,14 +58,14 @@ pub(super) fn node_status<C: NodeTypes>(
         conditions: conditions(metrics, &info.reserve, network),
         lease_ms: metrics.lease_ms,
         stranger: metrics.stranger.map(|stranger| stranger.id),
-        // While a node gets the log of a cluster, it may come upon an earlier one there.
+        // A joining node may be replaying the log of a cluster from before a recovery, whose id would mislead.
         cluster_id: (metrics.standing != Standing::Outsider)
             .then(|| metrics.membership.membership.cluster().to_string()),
         health: None,
     }
 }
 
-/// What an operator should know of a node beside its numbers.
+/// The human-readable warnings in a node's status.
 fn conditions<C: NodeTypes>(
     metrics: &RaftMetrics<C>,
     reserve: &Reserve,
@@ -74,25 +74,25 @@ fn conditions<C: NodeTypes>(
     let conditions = [
         (metrics.elections_paused, "its elections are paused"),
         (metrics.heartbeats_paused, "its heartbeats are paused"),
-        (metrics.disk_stalled, "its disk hangs"),
-        (metrics.is_building_snapshot, "it builds a snapshot"),
-        (metrics.is_installing_snapshot, "it installs a snapshot"),
+        (metrics.disk_stalled, "its disk is stalled"),
+        (metrics.is_building_snapshot, "it is building a snapshot"),
+        (metrics.is_installing_snapshot, "it is installing a snapshot"),
         (metrics.standing == Standing::Removed, "it was removed from the cluster"),
     ];
     let holds = conditions.into_iter().filter(|(holds, _)| *holds).map(|(_, what)| what.to_owned());
-    let room = (reserve.room() != Room::Enough).then(|| reserve.to_string());
-    // Only a leader can refuse what clients write.
+    let low_space = (reserve.room() != Room::Enough).then(|| reserve.to_string());
+    // Only the leader can reject client writes.
     let leads = metrics.role == RoleName::Leader;
-    let room = room.map(|room| match leads {
-        true => room,
+    let low_space = low_space.map(|text| match leads {
+        true => text,
         false => format!(
-            "{room}; the leader may have more room and go on, until this node has none left and stops"
+            "{text}; the leader may have more room and keep accepting writes, until this node has none left and stops"
         ),
     });
     holds
-        .chain(metrics.transfer_to.map(|to| format!("it hands over to node {to}")))
-        .chain(room)
-        .chain(impostors(metrics))
+        .chain(metrics.transfer_to.map(|to| format!("it is transferring leadership to node {to}")))
+        .chain(low_space)
+        .chain(identity_faults(metrics))
         .chain(refused_calls(network))
         .collect()
 }
@@ -100,21 +100,21 @@ fn conditions<C: NodeTypes>(
 /// What is wrong with the node's own certificate, key or CA file.
 pub(super) async fn tls_faults(tls: Option<&Tls>) -> Vec<String> {
     let Some(tls) = tls else { return Vec::new() };
-    let Ok(status) = tokio::time::timeout(DISK_PATIENCE, tls.status()).await else { return Vec::new() };
+    let Ok(status) = tokio::time::timeout(DISK_TIMEOUT, tls.status()).await else { return Vec::new() };
     let invalid = status.error.map(|error| format!("its TLS files are invalid: {error}"));
     let stale =
         status.reload_error.map(|error| format!("TLS reload failed, so it uses the previous files: {error}"));
     invalid.into_iter().chain(stale).collect()
 }
 
-/// Callers that were not even listened to.
+/// The last call that the transport has rejected, and the count of such calls.
 fn refused_calls(network: &dyn NetworkStatus) -> Option<String> {
     let RefusedCalls { count, last, .. } = network.refused_calls();
     Some(format!("{} ({count} such calls since its start)", last?))
 }
 
-/// Nodes that are not who they should be, as this one sees it. None of that is mended by itself.
-fn impostors<C: NodeTypes>(metrics: &RaftMetrics<C>) -> impl Iterator<Item = String> {
+/// The peers and senders that belong to another cluster or have lost data. Each needs an operator.
+fn identity_faults<C: NodeTypes>(metrics: &RaftMetrics<C>) -> impl Iterator<Item = String> {
     let peers = members(metrics).filter_map(|(id, peer)| match peer.other_cluster {
         Some(cluster) => Some(format!(
             "a node of cluster {cluster} responds at the address of node {id}: correct the address{}",
@@ -122,11 +122,11 @@ fn impostors<C: NodeTypes>(metrics: &RaftMetrics<C>) -> impl Iterator<Item = Str
         )),
         None => peer.replaced.then(|| format!("node {id} has lost its data, or some of it: {REPLACE}")),
     });
-    let stranger = metrics.stranger.map(|stranger| {
-        let why = mistake(&stranger, metrics.membership.membership.cluster());
-        format!("it has rejected {} messages, the last of them of {why}", metrics.counters.messages_refused)
+    let rejections = metrics.stranger.map(|sender| {
+        let why = describe_rejection(&sender, metrics.membership.membership.cluster());
+        format!("it has rejected {} messages, the last one from {why}", metrics.counters.messages_refused)
     });
-    peers.chain(stranger)
+    peers.chain(rejections)
 }
 
 /// Both ids in full: a mistyped one may differ only in its last digits.
@@ -138,14 +138,14 @@ fn id_mismatch(theirs: ClusterId, ours: ClusterId) -> String {
     )
 }
 
-/// What is wrong with a node whose messages are refused in cluster `ours`, and what is to be done.
-fn mistake<C: NodeTypes>(stranger: &Stranger<C>, ours: ClusterId) -> String {
-    let Stranger { id, recipient, is_impossible } = stranger;
+/// Why this node of cluster `ours` rejects the messages of `sender`, and the remedy.
+fn describe_rejection<C: NodeTypes>(sender: &Stranger<C>, ours: ClusterId) -> String {
+    let Stranger { id, recipient, is_impossible } = sender;
     let theirs = recipient.cluster;
     if *is_impossible {
-        format!("node {id}, and no cluster can have come to what they say: stop that node")
+        format!("node {id}, with values that no cluster can reach: stop that node")
     } else if ours.is_none() || theirs.is_none() || theirs == ours {
-        format!("node {id}, and for data that this node does not have: {REPLACE}")
+        format!("node {id}, addressed to data that this node does not have: {REPLACE}")
     } else {
         format!(
             "node {id} of cluster {theirs}, which takes this node for one of its own: correct the address there, or stop \
@@ -176,7 +176,7 @@ fn membership<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Membership {
     }
 }
 
-/// The peers of a leader without those that were removed: these are only told so.
+/// The leader's peers, except removed ones, which it tracks only to notify them of their removal.
 fn members<C: NodeTypes>(metrics: &RaftMetrics<C>) -> impl Iterator<Item = (&u64, &PeerMetrics)> {
     metrics.peers.iter().filter(|(id, _)| metrics.membership.membership.is_member(**id))
 }
@@ -216,8 +216,8 @@ fn latencies<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Vec<Latency> {
         ("disk.purge", &disk.purge),
         ("apply", &apply.call),
     ];
-    let happened = all.into_iter().filter(|(_, histogram)| 0 < histogram.count());
-    happened
+    let sampled = all.into_iter().filter(|(_, histogram)| 0 < histogram.count());
+    sampled
         .map(|(what, histogram)| Latency {
             what: what.into(),
             count: histogram.count(),
@@ -243,7 +243,7 @@ fn queues<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Queues {
     }
 }
 
-/// Of members only: what went wrong with a node that is none any more is of no interest.
+/// The last connection error of each member. Errors of former members are omitted.
 fn peer_errors<C: NodeTypes>(metrics: &RaftMetrics<C>, network: &dyn NetworkStatus) -> Vec<PeerError> {
     let members = metrics.membership.membership.nodes().keys();
     members.filter_map(|id| Some(PeerError { id: *id, text: network.last_error(*id)? })).collect()
@@ -264,34 +264,34 @@ fn counters<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Counters {
     }
 }
 
-/// How long the disk may take to say how large files are. One that hangs must not keep a node from telling so.
-const DISK_PATIENCE: Duration = Duration::from_millis(500);
+/// How long the status waits for the disk. A node with a stalled disk must still be able to report that.
+const DISK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What the files of a node take; 0 where the disk does not say so in time.
+/// The sizes of a node's files. They are 0 if the disk does not respond in time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskBytes {
     /// The log.
     pub log: u64,
-    /// The keys and values.
+    /// The state machine.
     pub state: u64,
     /// The snapshots.
     pub snapshots: u64,
-    /// The room that is left on the disk of the data folder, if it says so in time. What is set aside is not in it.
+    /// The free space on the data directory's disk, excluding the reserve. `None` if it is unknown.
     pub free: Option<u64>,
 }
 
 impl DiskBytes {
-    /// As it is now. Looked up on another thread: a disk that hangs must not hold up heartbeats.
+    /// Measures the files on a blocking thread, so that a stalled disk cannot delay heartbeats.
     pub async fn of(info: &NodeInfo) -> Self {
         let info = info.clone();
-        let looking = tokio::task::spawn_blocking(move || Self::look(&info));
-        match tokio::time::timeout(DISK_PATIENCE, looking).await {
+        let measuring = tokio::task::spawn_blocking(move || Self::measure(&info));
+        match tokio::time::timeout(DISK_TIMEOUT, measuring).await {
             Ok(found) => found.unwrap_or_default(),
             Err(_) => Self::default(),
         }
     }
 
-    fn look(info: &NodeInfo) -> Self {
+    fn measure(info: &NodeInfo) -> Self {
         Self {
             log: tree_bytes(&info.log),
             state: STATE_MARKERS.iter().map(|name| tree_bytes(&info.data_dir.join(name))).sum(),
@@ -319,23 +319,23 @@ mod tests {
 
     use super::*;
 
-    /// One node had sent a term that no cluster comes to. The status told people to replace the node that had refused it.
+    /// An impossible term is the sender's fault, so the status must not advise replacing the node that rejected it.
     #[test]
-    fn each_reason_to_refuse_messages_has_a_cure_of_its_own() {
+    fn each_rejection_reason_has_its_own_remedy() {
         let (ours, theirs, store) = (ClusterId::new(7 << 96), ClusterId::new(8 << 96), StoreId::new(1));
         let of = |cluster, is_impossible| Stranger::<Kv> {
             id: 3,
             recipient: Recipient { cluster, store, group: 0 },
             is_impossible,
         };
-        for (stranger, ours, says) in [
+        for (stranger, ours, expected) in [
             (of(ours, true), ours, "stop that node"),
             (of(ours, false), ours, "replace it, under a new id"),
             (of(theirs, false), ClusterId::NONE, "replace it, under a new id"),
             (of(theirs, false), ours, "node 3 of cluster 00000008, which takes this node for one of its own"),
         ] {
-            let said = mistake(&stranger, ours);
-            assert!(said.contains(says), "{stranger:?}: {said}");
+            let text = describe_rejection(&stranger, ours);
+            assert!(text.contains(expected), "{stranger:?}: {text}");
         }
     }
 }

@@ -84,8 +84,8 @@ fn missing(own: &Report, probes: &Probes) -> Vec<String> {
 
 /// The step of a node that has found only empty nodes.
 fn bootstrap_step(own: &Report, reports: &BTreeMap<&str, &Report>, probes: &Probes) -> Step {
-    if let Some(mistake) = find_mistake(own, reports) {
-        return Step::Blocked(format!("cannot bootstrap: {mistake}"));
+    if let Some(problem) = find_misconfiguration(own, reports) {
+        return Step::Blocked(format!("cannot bootstrap: {problem}"));
     }
     let missing = missing(own, probes);
     if !missing.is_empty() {
@@ -101,7 +101,7 @@ fn bootstrap_step(own: &Report, reports: &BTreeMap<&str, &Report>, probes: &Prob
     }
 }
 
-fn find_mistake(own: &Report, reports: &BTreeMap<&str, &Report>) -> Option<String> {
+fn find_misconfiguration(own: &Report, reports: &BTreeMap<&str, &Report>) -> Option<String> {
     let list = own.peers.join(",");
     for (address, report) in reports {
         let advertised = &report.address;

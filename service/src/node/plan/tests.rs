@@ -31,7 +31,7 @@ impl Application for Empty {
 }
 
 #[derive(Parser)]
-struct Line {
+struct Cli {
     #[command(flatten)]
     serve: crate::cli::ServeArgs<Empty>,
 }
@@ -39,42 +39,42 @@ struct Line {
 fn plan(dir: &Path, line: &str) -> Result<Plan> {
     let mut args = vec!["serve", "--data-dir", dir.to_str().unwrap()];
     args.extend(line.split_whitespace());
-    let builder = Line::try_parse_from(args).map_err(Failure::usage)?.serve.builder(InMemory::default())?;
+    let builder = Cli::try_parse_from(args).map_err(Failure::usage)?.serve.builder(InMemory::default())?;
     let advertise = builder.plan.check(|dir| builder.store.exists(dir))?;
     Limits::new(&builder.plan)?;
     Ok(Plan { advertise, ..builder.plan })
 }
 
 #[test]
-fn a_first_member_is_in_the_list_at_its_own_address() {
+fn initial_member_must_be_listed_at_its_own_address() {
     let dir = tempfile::tempdir().unwrap();
     let list = "--init 1=h:1,2=h:2";
     let first = plan(dir.path(), &format!("--id 1 --listen h:1 {list}")).unwrap();
     assert_eq!(first.origin, Origin::First("1=h:1,2=h:2".parse().unwrap()));
     assert_eq!(first.advertise.as_deref(), Some("h:1"));
     assert!(plan(dir.path(), &format!("--id 2 --listen 0.0.0.0:9 --advertise h:2 {list}")).is_ok());
-    for (wrong, says) in [
+    for (invalid, message) in [
         (format!("--id 3 --listen h:3 {list}"), "not this one, node 3"),
         (format!("--id 1 --listen h:7 {list}"), "node 1 is at h:1, but this node is at h:7"),
         (format!("--id 1 --listen h:0 {list}"), "any free port"),
         (format!("--id 1 --listen 0.0.0.0:1 {list}"), "--advertise"),
-        (format!("--id 1 --listen h:1/h:3 --advertise h:1 {list}"), "do not fit together"),
+        (format!("--id 1 --listen h:1/h:3 --advertise h:1 {list}"), "do not match"),
         ("--id 1 --listen h:1 --init 1=h:1,1=h:2".into(), "named twice"),
         ("--id 1 --listen h:1".into(), "has no data"),
         (format!("--id 1 --listen h:1 --join {list}"), "cannot be used with"),
         (format!("--id 1 --listen h:1 {list} --heartbeat-interval-ms 900"), "heartbeat_interval_ms"),
     ] {
-        let error = plan(dir.path(), &wrong).unwrap_err();
-        assert!(error.text.contains(says), "{wrong}: {error}");
+        let error = plan(dir.path(), &invalid).unwrap_err();
+        assert!(error.text.contains(message), "{invalid}: {error}");
         assert_eq!(error.exit, Exit::Usage);
     }
 }
 
 #[test]
-fn a_node_runs_on_as_many_threads_as_are_wanted() {
+fn threads_flag_sizes_the_runtime() {
     let runtime = |line: &str| {
         let args = format!("serve --id 1 --listen h:1 --data-dir x {line}");
-        let line = Line::try_parse_from(args.split_whitespace()).map_err(|error| error.to_string())?;
+        let line = Cli::try_parse_from(args.split_whitespace()).map_err(|error| error.to_string())?;
         line.serve.runtime().map_err(|error| error.to_string())
     };
     let one = runtime("--threads 1").unwrap();
@@ -82,14 +82,14 @@ fn a_node_runs_on_as_many_threads_as_are_wanted() {
     let three = runtime("--threads 3").unwrap();
     assert_eq!(three.handle().runtime_flavor(), RuntimeFlavor::MultiThread);
     assert_eq!(three.metrics().num_workers(), 3);
-    let processors = std::thread::available_parallelism().unwrap().get();
-    let expected = if processors <= 2 { 1 } else { processors };
+    let cores = std::thread::available_parallelism().unwrap().get();
+    let expected = if cores <= 2 { 1 } else { cores };
     assert_eq!(runtime("").unwrap().metrics().num_workers(), expected);
     assert!(runtime("--threads 0").unwrap_err().contains("0 is not in 1..=1024"));
 }
 
 #[test]
-fn with_data_nothing_need_be_said_and_the_list_is_not_looked_at() {
+fn node_with_data_ignores_bootstrap_flags() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(plan(dir.path(), "--id 1 --listen h:1 --join").unwrap().origin, Origin::Joins);
     fs::write(dir.path().join("snapshot-store"), "").unwrap();
@@ -97,9 +97,9 @@ fn with_data_nothing_need_be_said_and_the_list_is_not_looked_at() {
     assert!(plan(dir.path(), "--id 1 --listen h:1 --init 2=h:2").is_ok());
 }
 
-/// A typing mistake was enough for a node to put its files into `/etc`.
+/// A typo in `--data-dir` must not make a node write its files into `/etc`.
 #[test]
-fn a_folder_with_files_of_somebody_else_is_refused() {
+fn directory_with_foreign_files_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("lost+found")).unwrap();
     assert!(plan(dir.path(), "--id 1 --listen h:1 --join").is_ok(), "the root of a new file system");
@@ -108,31 +108,31 @@ fn a_folder_with_files_of_somebody_else_is_refused() {
         let error = plan(dir.path(), &format!("--id 1 --listen h:1 {how}")).unwrap_err();
         assert!(error.text.contains("is not a data directory: it has passwd"), "{how}: {error}");
     }
-    // As `/var` has one.
+    // For example, `/var` has an unrelated `log`.
     fs::create_dir(dir.path().join("log")).unwrap();
-    assert!(plan(dir.path(), "--id 1 --listen h:1 --join").is_err(), "the log is of somebody else");
+    assert!(plan(dir.path(), "--id 1 --listen h:1 --join").is_err(), "the log belongs to another program");
     fs::write(dir.path().join("state.redb"), "").unwrap();
-    assert!(plan(dir.path(), "--id 1 --listen h:1").is_ok(), "a node was here before");
+    assert!(plan(dir.path(), "--id 1 --listen h:1").is_ok(), "the directory has a store");
 }
 
-/// A first start had failed for want of room, and the second one took what was left of it for files of somebody else.
+/// A first start that fails on a full disk leaves files, which the next start must recognize as its own.
 #[test]
-fn a_node_that_did_not_get_far_at_its_first_start_can_be_started_again() {
+fn interrupted_first_start_can_be_repeated() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("reserve"), "").unwrap();
     assert_eq!(plan(dir.path(), "--id 1 --listen h:1 --join").unwrap().origin, Origin::Joins);
 }
 
 #[test]
-fn the_room_for_requests_has_room_for_one() {
+fn request_budget_must_fit_two_requests() {
     let dir = tempfile::tempdir().unwrap();
     let error = plan(dir.path(), "--id 1 --listen h:1 --join --request-bytes 1000000").unwrap_err();
     assert!(error.text.contains("allowed: 18874368 or more"), "{error}");
 }
 
-/// Without a limit in bytes, 1.5 GiB of log were kept for a state of 2 MiB.
+/// A limit in entries alone can retain 1.5 GiB of log for a state of 2 MiB.
 #[test]
-fn the_log_is_limited_in_bytes_unless_told_otherwise() {
+fn log_is_limited_in_bytes_by_default() {
     let dir = tempfile::tempdir().unwrap();
     let config = |more: &str| plan(dir.path(), &format!("--id 1 --listen h:1 --join {more}")).unwrap().config;
     let limited = config("");
@@ -143,9 +143,9 @@ fn the_log_is_limited_in_bytes_unless_told_otherwise() {
 #[test]
 fn peers_must_be_able_to_reach_the_node() {
     let dir = tempfile::tempdir().unwrap();
-    for wrong in ["0.0.0.0:1", "[::]:1", "0.0.0.0:0", "h:1 --advertise h:0"] {
-        let error = plan(dir.path(), &format!("--id 1 --join --listen {wrong}")).unwrap_err();
-        assert!(error.text.contains("cannot connect"), "{wrong}: {error}");
+    for invalid in ["0.0.0.0:1", "[::]:1", "0.0.0.0:0", "h:1 --advertise h:0"] {
+        let error = plan(dir.path(), &format!("--id 1 --join --listen {invalid}")).unwrap_err();
+        assert!(error.text.contains("cannot connect"), "{invalid}: {error}");
     }
     let any = plan(dir.path(), "--id 1 --join --listen 127.0.0.1:0").unwrap();
     assert_eq!(any.advertise, None);

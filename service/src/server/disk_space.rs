@@ -10,7 +10,7 @@ use crate::proto::Failure;
 /// # Errors
 ///
 /// `REFUSED`, with the remedy.
-pub fn check_room(reserve: &Reserve, only_deletes: impl FnOnce() -> bool) -> Result<(), Failure> {
+pub fn ensure_disk_space(reserve: &Reserve, only_deletes: impl FnOnce() -> bool) -> Result<(), Failure> {
     let is_admitted = match reserve.room() {
         Room::Enough => true,
         Room::Low => only_deletes(),
