@@ -24,7 +24,7 @@ pub use connection::client_dialer::Dialer;
 pub use connection::connector::{ByteStream, Connector};
 pub use connection::endpoint::{AddressError, Endpoint};
 pub use network::{GrpcNetwork, NewNetworkError};
-pub use receive::admission::is_admin;
+pub use receive::admission::{ON_BEHALF_OF_CLIENT_KEY, is_admin};
 pub use receive::listener::{BindError, GrpcServer, Serving};
 pub use receive::raft_service::GrpcService;
 pub use receive::rejections::RefusedCalls;

@@ -103,6 +103,7 @@ pub async fn restore<S: Store>(
     let snapshot = backup.snapshot(target.progress.clone())?;
     let restored = restore_cluster_with(id, address, TokioRuntime, log, state, snapshot, options).await;
     let cluster_id = restored.map_err(Failure::refused)?;
+    id_file::write(new.path(), id)?;
     new.finish()?;
     Ok(NewCluster { cluster, cluster_id, id })
 }
@@ -147,6 +148,7 @@ pub async fn recover<S: Store>(
         }
         targets.save_in(new.path())?;
     }
+    id_file::write(new.path(), *id)?;
     new.finish()?;
     Ok(NewCluster { cluster: cluster.clone(), cluster_id, id: *id })
 }

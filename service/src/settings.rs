@@ -156,7 +156,7 @@ impl Settings {
 
     /// The settings of a node that starts with `config`.
     pub(crate) fn of(config: &Config) -> Self {
-        Self { tuning: config.tuning.clone(), ..Self::new(ConfigArgs::of(config)) }
+        Self { tuning: config.tuning, ..Self::new(ConfigArgs::of(config)) }
     }
 
     /// The current values. One that is derived from others is empty.
@@ -206,7 +206,7 @@ impl Settings {
                 next.command_bytes, self.command_bytes_max
             ));
         }
-        raft.reconfigure(next.config_with(self.tuning.clone())).map_err(|error| error.to_string())?;
+        raft.reconfigure(next.config_with(self.tuning)).map_err(|error| error.to_string())?;
         *args = next;
         log.into_iter().for_each(logging::change);
         Ok(())

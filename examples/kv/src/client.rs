@@ -1,5 +1,6 @@
 //! The `kv` client: key-value calls on top of the service crate's [`Admin`] and [`Connection`].
 
+mod admin;
 mod data;
 mod watch;
 mod writer;

@@ -15,8 +15,8 @@ use openconsensus_redb::kv::KvReader;
 use openconsensus_service::Program;
 use openconsensus_service::proto::in_session;
 use openconsensus_service::server::failures::{IntoFailure, not_ready, refused};
-use openconsensus_service::server::outgoing::{Answers, only};
-use openconsensus_service::server::{AdminService, Held};
+use openconsensus_service::server::outgoing::{ResponseStream, only};
+use openconsensus_service::server::{AdminService, RequestPermits};
 use openconsensus_store_common::reserve::Reserve;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -65,7 +65,7 @@ impl KvService {
         (reader, changes): (KvReader, Arc<Changes>),
         scan_time_max: Duration,
     ) -> Self {
-        let scans = Scans::new(reader.clone(), admin.turns().clone(), scan_time_max);
+        let scans = Scans::new(reader.clone(), admin.scan_limit().clone(), scan_time_max);
         Self { raft: admin.raft().clone(), reader, scans, changes, admin }
     }
 
@@ -154,10 +154,10 @@ fn check_command(command: &kv::Command) -> Result<(), Failure> {
 
 #[async_trait::async_trait]
 impl KvProtocol for KvService {
-    type ApplyStreamStream = Answers<proto::ApplyResponse>;
-    type BackupStream = Answers<proto::BackupPart>;
+    type ApplyStreamStream = ResponseStream<proto::ApplyResponse>;
+    type BackupStream = ResponseStream<proto::BackupPart>;
     type ScanStream = pages::Pages;
-    type WatchStream = Answers<proto::WatchAnswer>;
+    type WatchStream = ResponseStream<proto::WatchAnswer>;
 
     async fn begin_session(&self, _: Request<proto::BeginSessionRequest>) -> RpcResult<proto::Session> {
         Ok(Response::new(self.admin.begin_session()))
@@ -165,7 +165,7 @@ impl KvProtocol for KvService {
 
     async fn apply(&self, request: Request<proto::ApplyRequest>) -> RpcResult<proto::ApplyResponse> {
         // The request counts against the intake limit until this returns.
-        let _held = Held::of(request.extensions());
+        let _held = RequestPermits::of(request.extensions());
         let response = apply(&self.raft, &self.admin.info().reserve, request.into_inner()).await;
         self.respond("apply", legacy::limit(response, legacy::VALUE_BYTES_MAX))
     }
@@ -173,8 +173,8 @@ impl KvProtocol for KvService {
     async fn apply_stream(
         &self,
         requests: Request<Streaming<proto::ApplyRequest>>,
-    ) -> RpcResult<Answers<proto::ApplyResponse>> {
-        let held = Held::of(requests.extensions());
+    ) -> RpcResult<ResponseStream<proto::ApplyResponse>> {
+        let held = RequestPermits::of(requests.extensions());
         let (raft, reserve, outcomes) =
             (self.raft.clone(), self.admin.info().reserve.clone(), self.admin.outcomes().clone());
         Ok(Response::new(streams::serve(raft, reserve, requests.into_inner(), held, outcomes)))

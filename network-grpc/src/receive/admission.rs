@@ -166,9 +166,20 @@ impl Caller {
 /// False on a plaintext connection, also where TLS is optional or the feature `tls` is off, and on a connection that no
 /// [`GrpcServer`](crate::GrpcServer) accepted. The names are checked once per connection, which is closed if its certificate expires
 /// or is revoked.
+///
+/// Also false for a request with the metadata [`ON_BEHALF_OF_CLIENT_KEY`].
 pub fn is_admin(extensions: &Extensions) -> bool {
-    extensions.get::<Arc<Caller>>().is_some_and(|caller| caller.credentials.is_admin())
+    extensions.get::<OnBehalfOfClient>().is_none()
+        && extensions.get::<Arc<Caller>>().is_some_and(|caller| caller.credentials.is_admin())
 }
+
+/// A metadata key, with any value, by which a caller gives up its admin rights for one request. A node adds it when it proxies the
+/// request of a client that is no admin.
+pub const ON_BEHALF_OF_CLIENT_KEY: &str = "openconsensus-on-behalf-of-client";
+
+/// The extension of a request that has [`ON_BEHALF_OF_CLIENT_KEY`].
+#[derive(Clone)]
+pub(crate) struct OnBehalfOfClient;
 
 /// An admitted connection, which holds its slot until it is dropped.
 pub(crate) type Connection = Guarded<Transport, (Arc<Caller>, OwnedSemaphorePermit)>;

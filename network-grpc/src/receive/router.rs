@@ -12,7 +12,7 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 
-use crate::receive::admission::Caller;
+use crate::receive::admission::{Caller, ON_BEHALF_OF_CLIENT_KEY, OnBehalfOfClient};
 
 type Request = http::Request<Body>;
 type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
@@ -153,6 +153,9 @@ impl Router {
         };
         if let Err(status) = Caller::admit_client(request.extensions_mut()) {
             return reject(status);
+        }
+        if request.headers().contains_key(ON_BEHALF_OF_CLIENT_KEY) {
+            request.extensions_mut().insert(OnBehalfOfClient);
         }
         match clients.find_handler(&request) {
             Some(call) => call(request),

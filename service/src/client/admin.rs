@@ -75,8 +75,7 @@ impl Admin {
     pub async fn compare(&self, wait: Duration) -> Result<proto::CompareResponse, ClientError> {
         // An attempt may use the whole timeout, so a short call first skips the endpoints that hang.
         self.status_at(self.plan(Target::Any, Safety::Read)).await?;
-        let mut plan = self.plan(Target::Leader, Safety::LongRead);
-        plan.timeout += wait;
+        let plan = Plan { work: wait, ..self.plan(Target::Leader, Safety::LongRead) };
         let path = format!("/{}/Compare", proto::ADMIN_SERVICE);
         self.unary(plan, &path, Request::new(proto::CompareRequest { wait_ms: millis(wait) })).await
     }

@@ -56,6 +56,8 @@ pub struct Plan<'a> {
     pub(super) target: Target<'a>,
     pub(super) safety: Safety,
     pub(super) timeout: Duration,
+    /// How much longer an attempt may take that began within the timeout.
+    pub(super) work: Duration,
     /// Whether a missing leader can explain a timeout.
     pub(super) needs_leader: bool,
 }
@@ -181,7 +183,7 @@ impl Connection {
             let Some(address) = self.address_for(plan.target) else {
                 return Err(ClientError::Refused("no endpoints: pass at least one host:port".into()));
             };
-            let attempt = self.attempt(&address, plan, (deadline, &mut timeouts), &send).await;
+            let attempt = self.attempt(&address, plan, (deadline + plan.work, &mut timeouts), &send).await;
             rejections.record(&address, &attempt);
             let (reason, leader) = match attempt {
                 Attempt::Done(response) => {

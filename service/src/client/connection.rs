@@ -119,6 +119,7 @@ impl Connection {
             target,
             safety,
             timeout: self.options.timeout,
+            work: Duration::ZERO,
             needs_leader: !matches!(target, Target::Once(_)),
         }
     }

@@ -140,7 +140,7 @@ fn read(path: &Path) -> Result<Content> {
 }
 
 /// The lock makes one temporary name enough, so a crash leaves no unknown file.
-fn write(dir: &Path, id: u64) -> Result<u64> {
+pub(crate) fn write(dir: &Path, id: u64) -> Result<u64> {
     let (temporary, path) = (dir.join(TEMPORARY), dir.join(FILE));
     let write = || {
         let mut file = files::private().create(true).truncate(true).open(&temporary)?;

@@ -115,6 +115,11 @@ impl Plan {
             check_peers(peers)?;
         }
         match &self.peer_tls() {
+            Some(tls) if self.require_admin && tls::is_optional(tls) => {
+                return Err(Failure::usage(
+                    "--tls-require-admin conflicts with --tls-optional: a plaintext caller could act as a node",
+                ));
+            }
             Some(tls) => tls::check_names(tls, self.id.unwrap_or_default())?,
             None if self.require_admin => return Err(Failure::usage("admin certificates need TLS")),
             None => {}

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 
 use openconsensus::Raft;
 use openconsensus_network_grpc::cluster::{CLUSTER_ID_KEY, format_id};
+use openconsensus_network_grpc::{ON_BEHALF_OF_CLIENT_KEY, is_admin};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
@@ -105,11 +106,16 @@ impl<C: NodeTypes> Upstream<C> {
             wanted == for_clients(address) || wanted == "leader" && metrics.leader == Some(**id)
         })?;
         let (service, method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
-        let is_admin = [ADMIN_SERVICE, self.profile.admin_service].contains(&service);
-        let needs_leader = leader_only.contains(&method) || is_admin && LEADER_ONLY.contains(&method);
-        let is_eligible = is_admin && method == "Status" || needs_leader && metrics.leader == Some(*id);
+        let is_admin_service = [ADMIN_SERVICE, self.profile.admin_service].contains(&service);
+        let needs_leader = leader_only.contains(&method) || is_admin_service && LEADER_ONLY.contains(&method);
+        let is_eligible =
+            is_admin_service && method == "Status" || needs_leader && metrics.leader == Some(*id);
         if *id == metrics.id || !is_eligible {
             return None;
+        }
+        if !is_admin(request.extensions()) {
+            // The leader sees this node's certificate, which has admin rights.
+            request.headers_mut().insert(ON_BEHALF_OF_CLIENT_KEY, http::HeaderValue::from_static("1"));
         }
         request.headers_mut().insert(CLUSTER_ID_KEY, format_id(membership.cluster()).parse().ok()?);
         // An override of only the peer port says nothing about a separate client port.

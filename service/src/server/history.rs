@@ -18,6 +18,8 @@ use crate::NodeTypes;
 use crate::proto::Failure;
 use crate::proto::data::Gap;
 
+type Batches<B> = Vec<Arc<Stored<B>>>;
+
 /// The default size of a history.
 pub const HISTORY_BYTES: usize = 32 << 20;
 
@@ -144,7 +146,7 @@ impl<B> History<B> {
     }
 
     /// About a page of batches, and the index up to which they are complete.
-    fn batches(&self, after: Index) -> Result<(Vec<Arc<Stored<B>>>, Index), Gap> {
+    fn batches(&self, after: Index) -> Result<(Batches<B>, Index), Gap> {
         let retained = self.lock();
         if after < retained.after {
             return Err(Gap { after, oldest: retained.after, last: self.last() });

@@ -60,6 +60,7 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Re
         identity: &Identity,
         settings: &StoreOptions,
     ) -> Result<Opened<Self>, OpenError> {
+        StoreKind::Redb.check_directory(dir)?;
         let (path, snapshots) = (dir.join(StoreKind::Redb.marker()), dir.join("snapshots"));
         let application = self.application.clone();
         let state = RedbStateMachine::open_with_codec(

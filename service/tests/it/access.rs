@@ -1,20 +1,24 @@
 //! Admin certificates, over TLS with the files of `certs`.
 
-use std::future::poll_fn;
+use std::convert::Infallible;
+use std::future::{Ready, poll_fn, ready};
 use std::path::Path;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use openconsensus_harness::poll;
+use openconsensus_network_grpc::is_admin;
 use openconsensus_service::client::Target;
 use openconsensus_service::proto::{ADMIN_SERVICE, CompareRequest, CompareResponse, FORWARD_KEY};
 use openconsensus_service::{Admin, ClientError, ClientOptions, Exit, Tls, TlsConfig};
 use prost::Message as _;
 use tonic::body::Body;
-use tonic::codegen::{Service as _, http};
+use tonic::codegen::{Service, http};
+use tonic::server::NamedService;
 use tonic::{Code, Status};
 
-use crate::common::{Cluster, INTERVAL, TIMEOUT, options};
+use crate::common::{Cluster, INTERVAL, TIMEOUT, builder, options};
 use crate::repair::{run, stop, text};
 
 fn tls(dir: &Path, name: &str) -> Tls {
@@ -24,8 +28,12 @@ fn tls(dir: &Path, name: &str) -> Tls {
 
 /// Makes one call that asks `address` to proxy it to the leader.
 async fn proxied(client: &Admin, address: &str, method: &str, message: &[u8]) -> Result<Bytes, Status> {
+    proxied_path(client, address, &format!("/{ADMIN_SERVICE}/{method}"), message).await
+}
+
+async fn proxied_path(client: &Admin, address: &str, path: &str, message: &[u8]) -> Result<Bytes, Status> {
     let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
-    let request = http::Request::post(format!("/{ADMIN_SERVICE}/{method}"))
+    let request = http::Request::post(path)
         .header("content-type", "application/grpc")
         .header(FORWARD_KEY, "leader")
         .body(Body::new(Full::new(Bytes::from(frame))));
@@ -88,4 +96,64 @@ async fn only_an_admin_certificate_passes_restricted_calls() {
     for node in cluster.nodes {
         stop(node).await;
     }
+}
+
+/// Fails each call with the node's id and the caller's role.
+#[derive(Clone)]
+struct WhoAmI(u64);
+
+impl NamedService for WhoAmI {
+    const NAME: &'static str = "test.WhoAmI";
+}
+
+impl Service<http::Request<Body>> for WhoAmI {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = Ready<Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let role = if is_admin(request.extensions()) { "admin" } else { "client" };
+        ready(Ok(Status::aborted(format!("{} {role}", self.0)).into_http()))
+    }
+}
+
+#[tokio::test]
+async fn proxied_call_keeps_the_role_of_its_caller() {
+    let dir = tempfile::tempdir().unwrap();
+    run(&["certs", text(dir.path()), "--cluster", "test"]).await.unwrap();
+    let cluster = Cluster::start(2, |builder| {
+        let builder = builder.tls(tls(dir.path(), "node").with_shared_node_identity());
+        builder.services(|node| node.manage(WhoAmI(node.id()), &["Role"]))
+    })
+    .await;
+    for role in ["client", "admin"] {
+        let options = ClientOptions { tls: Some(tls(dir.path(), role)), ..options() };
+        let caller = Admin::new(cluster.addresses.clone(), options);
+        let seen_by_other_node = poll(TIMEOUT, INTERVAL, async || {
+            for (id, address) in (1..).zip(&cluster.addresses) {
+                let status = proxied_path(&caller, address, "/test.WhoAmI/Role", &[]).await.unwrap_err();
+                if let Some(seen) = status.message().strip_prefix(&format!("{} ", 3 - id)) {
+                    return Ok(seen.to_owned());
+                }
+            }
+            Err("no node has proxied the call")
+        });
+        assert_eq!(seen_by_other_node.await.unwrap(), role);
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn admin_certificates_cannot_be_required_while_plaintext_is_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    run(&["certs", text(dir.path()), "--cluster", "test"]).await.unwrap();
+    let config = TlsConfig { optional: true, ..tls(dir.path(), "node").config().clone() };
+    let builder = builder(&dir.path().join("data"), "127.0.0.1:0").wait_to_be_added();
+    let error =
+        builder.tls(Tls::new(config).unwrap()).require_admin_certificates().start().await.unwrap_err();
+    assert!(error.exit == Exit::Usage && error.text.contains("--tls-optional"), "{error}");
 }

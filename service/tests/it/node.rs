@@ -3,10 +3,10 @@
 use futures::StreamExt;
 use futures::channel::mpsc;
 use openconsensus_harness::poll;
-use openconsensus_service::{Exit, Leader};
+use openconsensus_service::{Admin, ClientError, Exit, Leader};
 use tokio::time::timeout;
 
-use crate::common::{Cluster, Counters, INTERVAL, TIMEOUT, add, addresses, builder};
+use crate::common::{Cluster, Counters, INTERVAL, TIMEOUT, add, addresses, builder, options};
 
 /// Reports the leader when its task is dropped.
 struct ReportOnDrop(Leader<Counters>, mpsc::UnboundedSender<Leader<Counters>>);
@@ -68,4 +68,14 @@ async fn panic_of_a_leader_task_stops_the_node() {
         assert!(failure.text.contains(&format!("run {run} failed")), "{failure}");
         node.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn comparison_without_a_leader_ends_at_the_timeout() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path(), "127.0.0.1:0").wait_to_be_added().start().await.unwrap();
+    let admin = Admin::new(vec![node.address().into()], options()).with_timeout(10 * INTERVAL);
+    let compared = timeout(TIMEOUT, admin.compare(10 * TIMEOUT)).await.unwrap();
+    assert!(matches!(compared, Err(ClientError::Unavailable { .. })), "{compared:?}");
+    node.shutdown().await;
 }

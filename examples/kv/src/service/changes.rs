@@ -10,7 +10,7 @@ use openconsensus_redb::kv::KeyChanges;
 use openconsensus_service::proto::data::Gap;
 use openconsensus_service::server::failures::{not_ready, refused};
 use openconsensus_service::server::history::{Format, History};
-use openconsensus_service::server::outgoing::Answers;
+use openconsensus_service::server::outgoing::ResponseStream;
 
 use crate::proto::{ChangedEntry, ChangedKey, Failure, WatchAnswer, WatchRequest};
 
@@ -42,7 +42,12 @@ impl Changes {
     }
 
     /// Streams the changes after `after` to the keys in `request`.
-    pub(super) fn watch(&self, request: WatchRequest, after: Index, raft: Raft<Kv>) -> Answers<WatchAnswer> {
+    pub(super) fn watch(
+        &self,
+        request: WatchRequest,
+        after: Index,
+        raft: Raft<Kv>,
+    ) -> ResponseStream<WatchAnswer> {
         self.0.stream(raft, Watched(request), after)
     }
 }

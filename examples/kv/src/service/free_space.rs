@@ -1,14 +1,14 @@
 //! Which commands a node accepts when its disk is nearly full.
 
 use openconsensus_memstore::kv::Command;
-use openconsensus_service::server::check_room;
+use openconsensus_service::server::ensure_disk_space;
 use openconsensus_store_common::reserve::Reserve;
 
 use crate::proto::Failure;
 
 /// Accepts only deletes while the disk is nearly full, and nothing when it is full.
 pub(super) fn check(reserve: &Reserve, commands: &[Command]) -> Result<(), Failure> {
-    check_room(reserve, || commands.iter().all(only_removes))
+    ensure_disk_space(reserve, || commands.iter().all(only_removes))
 }
 
 /// Whether a command can only remove values.

@@ -4,12 +4,12 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use openconsensus_redb::kv::{KvReader, KvView};
-use openconsensus_service::server::Turns;
+use openconsensus_service::server::ConcurrencyLimit;
 
 use crate::format::escape;
 use crate::proto::{ChecksumResponse, Failure, KeyValue, ScanPage, ScanRequest};
 use openconsensus_service::server::failures::{failed as ended, not_ready};
-use openconsensus_service::server::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
+use openconsensus_service::server::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
 
 /// The approximate size of a page, in bytes of keys and values.
 const PAGE_BYTES: usize = 256 << 10;
@@ -18,25 +18,25 @@ const PAGE_BYTES: usize = 256 << 10;
 const PAGE_KEYS_MAX: usize = 4096;
 
 /// The response stream of a scan.
-pub(super) type Pages = Answers<ScanPage>;
+pub(super) type Pages = ResponseStream<ScanPage>;
 
 /// Runs scans and checksums, with limited concurrency.
 #[derive(Debug)]
 pub(super) struct Scans {
     reader: KvReader,
-    turns: Turns,
+    scan_limit: ConcurrencyLimit,
     /// The time limit of a scan.
     time_max: Duration,
 }
 
 impl Scans {
-    pub(super) fn new(reader: KvReader, turns: Turns, time_max: Duration) -> Self {
-        Self { reader, turns, time_max }
+    pub(super) fn new(reader: KvReader, scan_limit: ConcurrencyLimit, time_max: Duration) -> Self {
+        Self { reader, scan_limit, time_max }
     }
 
     /// Scans a view of the current state.
     pub(super) async fn scan(&self, request: ScanRequest) -> Result<Pages, Failure> {
-        let turn = self.turns.acquire().await?;
+        let turn = self.scan_limit.acquire().await?;
         let view = self.reader.fresh_view().await.map_err(not_ready)?;
         let (outgoing, pages) = Outgoing::new(1);
         let time_max = self.time_max;
@@ -69,7 +69,7 @@ impl Scans {
 
     /// The checksum of the current state.
     pub(super) async fn checksum(&self) -> Result<ChecksumResponse, Failure> {
-        let turn = self.turns.acquire().await?;
+        let turn = self.scan_limit.acquire().await?;
         let view = self.reader.fresh_view().await.map_err(not_ready)?;
         let read = move || {
             let _turn = turn;

@@ -12,9 +12,9 @@ use tonic::Status;
 use super::apply;
 use crate::legacy;
 use crate::proto::{ApplyRequest, ApplyResponse};
-use openconsensus_service::server::Held;
 use openconsensus_service::server::Outcomes;
-use openconsensus_service::server::outgoing::{Answers, Outgoing, Stopped, UNREAD_MAX};
+use openconsensus_service::server::RequestPermits;
+use openconsensus_service::server::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
 
 /// Maximum requests in flight on one stream. Flow control holds back the rest, so a client that does not read its
 /// responses blocks only itself.
@@ -29,9 +29,9 @@ pub(super) fn serve(
     raft: Raft<Kv>,
     reserve: Arc<Reserve>,
     requests: impl Stream<Item = Result<ApplyRequest, Status>> + Send + 'static,
-    held: Arc<Held>,
+    held: Arc<RequestPermits>,
     outcomes: Outcomes,
-) -> Answers<ApplyResponse> {
+) -> ResponseStream<ApplyResponse> {
     let (outgoing, responses) = Outgoing::new(RESPONSES_MAX);
     tokio::spawn(async move {
         let stopped = raft.stopped();

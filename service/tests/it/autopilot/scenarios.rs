@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openconsensus::{ChangeMembershipError, MembershipChange, Standing};
-use openconsensus_tests::Cluster;
+use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults};
 
 use super::autopilot;
 use super::oracle::{DEAD_TIME, STABLE_TIME};
@@ -176,4 +176,24 @@ async fn pause_of_the_leader_does_not_count_as_observation() {
     assert_members(&world, &[1], &[2]);
     world.run_for(DEAD_TIME).await.unwrap();
     assert_members(&world, &[1], &[]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn bootstrap_that_loses_a_member_does_not_end_with_one_voter() {
+    let cluster = Cluster::new(ClusterOptions::default());
+    cluster.network().set_faults(LinkFaults { delay: SECOND / 100..SECOND / 50, ..LinkFaults::default() });
+    for id in 1..=3 {
+        cluster.start(id).await;
+    }
+    let founder = cluster.raft(1);
+    let wait = founder.wait(DEAD_TIME);
+    tokio::select! {
+        result = founder.initialize((1..=3).map(|id| (id, Cluster::address(id))).collect()) => panic!("{result:?}"),
+        leader = wait.leader() => leader.unwrap(),
+    };
+    cluster.crash(3).await;
+
+    let run = autopilot(3, STABLE_TIME, DEAD_TIME).run(&founder);
+    tokio::time::timeout(3 * DEAD_TIME, run).await.expect_err("the founder still leads");
+    assert_eq!(cluster.metrics(1).membership.log_id.index, 1);
 }

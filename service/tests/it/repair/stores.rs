@@ -239,9 +239,21 @@ async fn check_store<S: Queryable<Types = Types>>(store: S, amount: impl Fn(&S::
     );
     recover_from(&store, &dirs, &without_log).await.unwrap();
     for dir in [with_log, without_log] {
+        assert!(fs::read_to_string(dir.join("node-id")).unwrap().contains("id 5\n"));
         let (_log, _state, reader) = open(&store, &dir, 5);
         assert_eq!(S::read(&reader, &amount).unwrap(), (7, 2));
     }
+}
+
+/// The survivor may have the latest writes, so recovery must stop instead of skipping it.
+#[tokio::test]
+async fn survivor_of_another_store_without_its_log_is_not_skipped() {
+    let (root, old) = (tempfile::tempdir().unwrap(), InMemory::<Counters>::default());
+    let dirs = [restore_bytes(&old, root.path(), &backup_bytes(snapshot(&old).await).await).await.unwrap()];
+    fs::remove_dir_all(dirs[0].join("log")).unwrap();
+    let survey =
+        Survey::take(&Redb::<Types, Amounts>::default(), &dirs, &target(&root.path().join("new"))).await;
+    assert_refused(survey, "snapshot-store");
 }
 
 #[tokio::test]
