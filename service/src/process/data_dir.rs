@@ -46,22 +46,6 @@ pub fn claim_empty(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn non_empty_directory_is_rejected() {
-        let dir = tempfile::tempdir().unwrap();
-        let inner = dir.path().join("new").join("inner");
-        claim_empty(&inner).unwrap();
-        fs::create_dir(inner.join(LOST_AND_FOUND)).unwrap();
-        claim_empty(&inner).unwrap();
-        let error = claim_empty(dir.path()).unwrap_err();
-        assert!(error.to_string().ends_with("is not empty: name a new or an empty one"), "{error}");
-    }
-}
-
 /// Checks the target of a recovery.
 ///
 /// # Errors
@@ -77,5 +61,21 @@ pub fn check_outside(target: &Path, survivors: &[PathBuf]) -> Result<()> {
             target.display(),
             dir.display()
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn non_empty_directory_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let inner = dir.path().join("new").join("inner");
+        claim_empty(&inner).unwrap();
+        fs::create_dir(inner.join(LOST_AND_FOUND)).unwrap();
+        claim_empty(&inner).unwrap();
+        let error = claim_empty(dir.path()).unwrap_err();
+        assert!(error.to_string().ends_with("is not empty: name a new or an empty one"), "{error}");
     }
 }
