@@ -1,0 +1,60 @@
+//! A lease service: each name has at most one holder, until the lease is released or expires.
+
+use openconsensus_service::{Application, BoxError, InMemory, Leader, Stamp, State};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, process::ExitCode, time::Duration};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Leases(BTreeMap<String, Lease>);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Lease {
+    holder: String,
+    token: (u64, u64), // The fencing token: the term and log index of the grant.
+    expires_ms: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Command {
+    Acquire { name: String, holder: String, seconds: u64 }, // Also renews.
+    Release { name: String, holder: String },
+    Expire,
+}
+
+impl State for Leases {
+    type Command = Command;
+    type Response = Option<Lease>; // The lease after the command, which may be another holder's.
+    fn apply(&mut self, command: &Command, Stamp { log_id, time }: Stamp) -> Option<Lease> {
+        let (Command::Acquire { name, holder, .. } | Command::Release { name, holder }) = command else {
+            self.0.retain(|_, lease| time.as_millis() < lease.expires_ms);
+            return None;
+        };
+        let mut lease = self.0.remove(name).filter(|lease| lease.holder != *holder);
+        if let (None, Command::Acquire { seconds, .. }) = (&lease, command) {
+            let expires_ms = (time + Duration::from_secs(*seconds)).as_millis();
+            lease = Some(Lease { holder: holder.clone(), token: (log_id.term, log_id.index), expires_ms });
+        }
+        lease.map(|lease| self.0.entry(name.clone()).or_insert(lease).clone())
+    }
+}
+
+impl Application for Leases {
+    const NAME: &str = "lease";
+    type Store = InMemory<Self>;
+    type Query = String;
+    type Output = Option<Lease>;
+    fn query(leases: &Self, name: String) -> Result<Option<Lease>, BoxError> {
+        Ok(leases.0.get(&name).cloned())
+    }
+}
+
+async fn expire(leader: Leader<Leases>) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let _ = leader.write(Command::Expire).await; // The next round retries a failed write.
+    }
+}
+
+fn main() -> ExitCode {
+    openconsensus_service::main_with::<Leases>(|node| node.leader_task(expire))
+}
