@@ -1,0 +1,91 @@
+# Three nodes of the lease service. See ../docs/deploying.md.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: lease
+data:
+  # Outside the pod template, so that a new list starts no rolling update while the cluster is scaled.
+  LEASE_PEERS: lease-0.lease:7000,lease-1.lease:7000,lease-2.lease:7000
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: lease
+spec:
+  clusterIP: None
+  # A pod becomes ready only after its peers have reached it.
+  publishNotReadyAddresses: true
+  selector: { app: lease }
+  ports:
+    - { name: grpc, port: 7000 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: lease
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app: lease }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: lease
+spec:
+  serviceName: lease
+  replicas: 3
+  selector:
+    matchLabels: { app: lease }
+  template:
+    metadata:
+      labels: { app: lease }
+    spec:
+      # The node ends itself at most 15 s after SIGTERM.
+      terminationGracePeriodSeconds: 30
+      securityContext: { runAsUser: 1000, runAsNonRoot: true, fsGroup: 1000 }
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app: lease }
+      containers:
+        - name: lease
+          image: registry.example.com/lease:1
+          command: [lease, serve]
+          args:
+            - --listen=0.0.0.0:7000
+            - --advertise=$(POD).lease:7000
+            - --data-dir=/var/lib/lease/data
+            - --tls-require-admin
+            - --metrics=0.0.0.0:9000
+            # For the metrics port. The other port still requires TLS.
+            - --insecure
+          envFrom:
+            - configMapRef: { name: lease }
+          env:
+            - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: LEASE_ENDPOINTS, value: "$(LEASE_PEERS)" }
+            - { name: LEASE_TLS_CERT, value: /etc/lease/node.pem }
+            - { name: LEASE_TLS_KEY, value: /etc/lease/node-key.pem }
+            - { name: LEASE_TLS_CA, value: /etc/lease/ca.pem }
+          ports:
+            - { name: grpc, containerPort: 7000 }
+            - { name: metrics, containerPort: 9000 }
+          # Allows 10 minutes to load the state.
+          startupProbe: { httpGet: { path: /live, port: metrics }, periodSeconds: 2, failureThreshold: 300 }
+          livenessProbe: { httpGet: { path: /live, port: metrics }, timeoutSeconds: 5 }
+          readinessProbe: { httpGet: { path: /ready, port: metrics }, periodSeconds: 5, timeoutSeconds: 5 }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/lease }
+            - { name: tls, mountPath: /etc/lease, readOnly: true }
+      volumes:
+        - { name: tls, secret: { secretName: lease-tls, defaultMode: 0440 } }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 10Gi }
