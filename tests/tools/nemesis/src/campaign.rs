@@ -10,9 +10,9 @@ use clap::ValueEnum;
 use openconsensus_tests::linearizability::{KvModel, Limits, Outcome, Report, check};
 
 use crate::Error;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Kv, LeaseModel, Leases};
 use crate::fault::Fault;
-use crate::load::{KvHistory, Load, Reads};
+use crate::load::{HistoryOf, Load, Reads, Workload};
 use crate::sharded::Sharded;
 use crate::summary::Summary;
 use crate::target::Target;
@@ -38,6 +38,22 @@ pub enum Against {
     Kv,
     /// Hosts of a sharded store, whose regions split and move during the run
     Shards,
+    /// Nodes of the lease service, which find each other by address
+    Lease,
+}
+
+impl Against {
+    /// Checks the history file of an earlier run against this program.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be read, or is not such a history.
+    pub fn recheck(self, path: &Path) -> Result<Report, Error> {
+        match self {
+            Self::Kv | Self::Shards => check_file::<KvModel>(path),
+            Self::Lease => check_file::<LeaseModel>(path),
+        }
+    }
 }
 
 /// The settings of a run, which injects faults into five processes under load.
@@ -46,7 +62,7 @@ pub enum Against {
 pub struct Campaign {
     /// The program under test.
     pub against: Against,
-    /// The executable that runs a node when given `kv serve` or `shards serve` and their arguments.
+    /// The executable that runs a node when given `kv serve` or `shards serve` and their arguments, or that of `lease`.
     pub program: PathBuf,
     /// How long faults are injected.
     pub duration: Duration,
@@ -90,7 +106,8 @@ impl Campaign {
     /// As for [`run`](Self::run).
     pub async fn run_delayed(&self, delay: Duration, progress: impl FnMut(&str)) -> Result<Summary, Failed> {
         match self.against {
-            Against::Kv => self.run_on::<Cluster>(delay, progress).await,
+            Against::Kv => self.run_on::<Cluster<Kv>>(delay, progress).await,
+            Against::Lease => self.run_on::<Cluster<Leases>>(delay, progress).await,
             Against::Shards => self.run_on::<Sharded>(delay, progress).await,
         }
     }
@@ -133,7 +150,7 @@ impl Campaign {
             return Err(setup_failure(format!("{}: {error}", path.display())));
         }
         progress("checking the history");
-        let report = check(&KvModel::new(), &history, &Limits::default());
+        let report = check(&T::Workload::default(), &history, &Limits::default());
         let failed = |error| Failed { error, history: Some(path.clone()), report: Some(report.clone()) };
         if !report.is_linearizable() {
             let also = result.err().map(|error| format!("\n\nand: {error}")).unwrap_or_default();
@@ -145,14 +162,15 @@ impl Campaign {
             failed(target.processes().with_logs(error + &also.unwrap_or_default()))
         })?;
         self.check_after_shutdown(target, &history).await.map_err(failed)?;
-        Ok(timeline.summary(self.seed, &history, keys, target.statistics(), report))
+        let keys = keys.unwrap_or(report.keys as u64);
+        Ok(timeline.summary::<T::Workload>(self.seed, &history, keys, target.statistics(), report))
     }
 
     /// Stops all nodes, and checks for failures that the history does not show.
     async fn check_after_shutdown<T: Target>(
         &self,
         target: &mut T,
-        history: &KvHistory,
+        history: &HistoryOf<T::Workload>,
     ) -> Result<(), Error> {
         let unknown = history.counts().unknown;
         if T::WRITE_OUTCOMES_ARE_KNOWN && 0 < unknown {
@@ -171,14 +189,14 @@ impl Campaign {
         Ok(())
     }
 
-    /// Injects and heals faults while the clients run, then verifies the final state. Returns the number of keys.
+    /// Injects and heals faults while the clients run, then verifies the final state. Returns the result of [`Target::check`].
     async fn inject_faults<T: Target>(
         &self,
         target: &mut T,
-        load: &mut Load,
+        load: &mut Load<T::Workload>,
         timeline: &mut Timeline,
         progress: &mut impl FnMut(&str),
-    ) -> Result<u64, Error> {
+    ) -> Result<Option<u64>, Error> {
         let mut rng = fastrand::Rng::with_seed(self.seed);
         let mut faults = Vec::new();
         if !load.wait_for_write(Duration::ZERO, RECOVERY_TIMEOUT).await {
@@ -255,7 +273,14 @@ impl Timeline {
         }
     }
 
-    fn summary(self, seed: u64, history: &KvHistory, keys: u64, seen: String, report: Report) -> Summary {
+    fn summary<W: Workload>(
+        self,
+        seed: u64,
+        history: &HistoryOf<W>,
+        keys: u64,
+        seen: String,
+        report: Report,
+    ) -> Summary {
         let operations = history.operations();
         let end = operations.iter().filter_map(|operation| operation.ended).map(|end| end.at_ns).max();
         Summary {
@@ -267,7 +292,7 @@ impl Timeline {
                 .leader_outages
                 .iter()
                 .filter_map(|(from, until)| {
-                    let served = served_after(history, *from)?;
+                    let served = served_after::<W>(history, *from)?;
                     // Service that resumed only after healing does not measure an election.
                     until.is_some_and(|until| served < until).then(|| served - *from)
                 })
@@ -281,25 +306,29 @@ impl Timeline {
 }
 
 /// The earliest completion time of an acknowledged write that started at or after `from`.
-fn served_after(history: &KvHistory, from: Duration) -> Option<Duration> {
+fn served_after<W: Workload>(history: &HistoryOf<W>, from: Duration) -> Option<Duration> {
     let writes = history.operations().iter().filter(|operation| {
         let is_acknowledged = match operation.outcome {
             Outcome::Returned(_) => true,
             Outcome::Absent | Outcome::Unknown => false,
         };
-        let is_write = operation.request.action != openconsensus_tests::linearizability::KvAction::Get;
+        let is_write = W::is_write(&operation.request);
         is_acknowledged && is_write && from <= Duration::from_nanos(operation.called.at_ns)
     });
     writes.filter_map(|operation| operation.ended).map(|end| Duration::from_nanos(end.at_ns)).min()
 }
 
-/// Checks the history file of an earlier run.
+/// Checks the history file of an earlier run against `kv` or `shards`.
 ///
 /// # Errors
 ///
 /// The file cannot be read, or is not a history.
 pub fn recheck(path: &Path) -> Result<Report, Error> {
-    let read = File::open(path).and_then(|file| KvHistory::read(BufReader::new(file)));
+    Against::Kv.recheck(path)
+}
+
+fn check_file<W: Workload>(path: &Path) -> Result<Report, Error> {
+    let read = File::open(path).and_then(|file| HistoryOf::<W>::read(BufReader::new(file)));
     let history = read.map_err(|error| format!("{}: {error}", path.display()))?;
-    Ok(check(&KvModel::new(), &history, &Limits::default()))
+    Ok(check(&W::default(), &history, &Limits::default()))
 }

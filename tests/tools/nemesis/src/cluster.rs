@@ -1,22 +1,35 @@
-//! The `kv` target: processes that form one Raft group.
+//! The targets `kv` and `lease`: processes that form one Raft group.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::marker::PhantomData;
 use std::ops::Range;
 use std::time::Duration;
 
-use kv::client::{Checksum, Client, ClientError, ClientOptions, NodeStatus};
+use openconsensus_service::proto::NodeStatus;
+use openconsensus_service::{Admin, ClientError, ClientOptions};
+use openconsensus_tests::linearizability::Outcome;
 
+pub(crate) use self::kv::Kv;
 use crate::Error;
-use crate::load::Reads;
+use crate::load::{Client, Reads, Workload};
 use crate::processes::Processes;
 use crate::seen::Seen;
 use crate::target::Target;
-use client::KvClient;
+pub(crate) use lease::Leases;
+pub(crate) use lease_model::LeaseModel;
 
-mod client;
+mod kv;
+mod lease;
+mod lease_model;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The timeout of a read. Longer than an election, so that most reads succeed.
+const READ_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Longer than any fault lasts, so that every write has a known outcome.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The election timeout is a little above the default, because all nodes share one machine. Frequent snapshots make a
 /// node that was down catch up from one. Leases enable lease reads. Small segments make the WAL rotate often.
@@ -35,38 +48,60 @@ const SETTINGS: [&str; 12] = [
     "65536",
 ];
 
-/// A cluster of `kv` nodes.
+/// A program on `openconsensus-service`.
+pub(crate) trait Program: Sized {
+    type Workload: Workload;
+    type Client: Client<Self::Workload>;
+
+    /// The arguments before `serve`.
+    const PREFIX: &[&str];
+
+    /// The flags by which a node finds its cluster.
+    fn origin(processes: &Processes, is_first_start: bool) -> Vec<String>;
+
+    fn admin(endpoints: Vec<String>, options: ClientOptions) -> Admin;
+
+    /// A client of the workload. The timeout in `options` applies to its reads.
+    fn client(endpoints: Vec<String>, options: ClientOptions, reads: Reads) -> Self::Client;
+
+    /// Checks that all replicas converge. Returns the number of keys, if the program reports it.
+    async fn check_replicas(cluster: &mut Cluster<Self>, timeout: Duration) -> Result<Option<u64>, Error>;
+}
+
+/// A cluster of nodes of `P`.
 #[derive(Debug)]
-pub(crate) struct Cluster {
+pub(crate) struct Cluster<P> {
     name: String,
     processes: Processes,
-    client: Client,
+    client: Admin,
     /// Whether a node may have been demoted.
     may_have_learners: bool,
     seen: Seen,
+    program: PhantomData<P>,
 }
 
-impl Cluster {
-    fn start_node(&mut self, id: u64, more: &[&str]) -> Result<(), Error> {
+impl<P: Program> Cluster<P> {
+    fn start_node(&mut self, id: u64, is_first_start: bool) -> Result<(), Error> {
         let via: Vec<_> = self.processes.links_from(id).map(|(to, at)| format!("{to}={at}")).collect();
-        let mut args: Vec<OsString> =
-            ["kv", "--log", "info", "serve", "--cluster", &self.name].map(OsString::from).to_vec();
+        let mut args: Vec<OsString> = P::PREFIX.iter().map(OsString::from).collect();
+        args.extend(["--log", "info", "serve", "--cluster", &self.name].map(OsString::from));
         args.extend(["--data-dir".into(), self.processes.data_dir(id).as_os_str().to_owned()]);
         let (id_text, address, via) = (id.to_string(), self.processes.address(id), via.join(","));
         args.extend(["--id", &id_text, "--listen", &address, "--peer-via", &via].map(OsString::from));
-        args.extend(SETTINGS.iter().chain(more).map(OsString::from));
+        args.extend(SETTINGS.map(OsString::from));
+        args.extend(P::origin(&self.processes, is_first_start).into_iter().map(OsString::from));
         self.processes.start(id, &args)
     }
 
     /// A client for administrative requests, with a short timeout.
-    fn admin_client(&self) -> Client {
+    fn admin_client(&self) -> Admin {
         let options = ClientOptions { timeout: STATUS_TIMEOUT, ..ClientOptions::default() };
-        Client::new(self.processes.addresses(), options)
+        P::admin(self.processes.addresses(), options)
     }
 
     /// Promotes all learners, and returns their number. Returns `None` once all nodes are voters and the membership is
     /// not joint.
-    async fn promote_learners(&self, client: &Client) -> Result<Option<u64>, ClientError> {
+    async fn promote_learners(&self, client: &Admin) -> Result<Option<u64>, ClientError> {
         let membership = client.member_list().await?;
         let kind =
             |id: u64| membership.members.iter().find(|member| member.id == id).map(|member| &*member.kind);
@@ -89,40 +124,11 @@ impl Cluster {
         let statuses = futures::future::join_all(queries).await;
         statuses.into_iter().flatten().map(|status| (status.id, status)).collect()
     }
-
-    /// Waits until all nodes have the same applied index and checksum. Fails at once if two nodes differ at the same
-    /// index.
-    async fn wait_converged(&mut self, timeout: Duration) -> Result<Checksum, Error> {
-        // The inner result is final: divergence must not be retried.
-        let compare = async |this: &mut Self| {
-            let addresses = this.processes.addresses();
-            let queries = addresses.iter().map(|address| this.client.checksum(address));
-            let checksums = futures::future::join_all(queries).await;
-            let known: Vec<_> = checksums.iter().flatten().collect();
-            for (at, one) in known.iter().enumerate() {
-                if let Some(other) =
-                    known[..at].iter().find(|other| other.applied_index == one.applied_index && other != &one)
-                {
-                    return Ok(Err(format!(
-                        "two nodes differ at the same applied index: {other:?} and {one:?}"
-                    )));
-                }
-            }
-            match &known[..] {
-                [first, rest @ ..]
-                    if known.len() == addresses.len() && rest.iter().all(|other| other == first) =>
-                {
-                    Ok(Ok(**first))
-                }
-                _ => Err(format!("{checksums:?}")),
-            }
-        };
-        self.wait_until("all nodes to reach the same applied index", timeout, compare).await?
-    }
 }
 
-impl Target for Cluster {
-    type Client = KvClient;
+impl<P: Program> Target for Cluster<P> {
+    type Workload = P::Workload;
+    type Client = P::Client;
 
     const FAULT_MS: Range<u64> = 100..2_500;
 
@@ -135,17 +141,17 @@ impl Target for Cluster {
             connect_timeout: STATUS_TIMEOUT,
             ..ClientOptions::default()
         };
-        let members = processes.nodes.member_list();
         let mut cluster = Self {
             // Unique, so that the nodes reject messages from another run that used the same ports.
             name: format!("nemesis-{:08x}", fastrand::u32(..)),
             processes,
-            client: Client::new(Vec::new(), options),
+            client: P::admin(Vec::new(), options),
             may_have_learners: false,
             seen: Seen::default(),
+            program: PhantomData,
         };
         for id in cluster.processes.ids() {
-            cluster.start_node(id, &["--init", &members])?;
+            cluster.start_node(id, true)?;
         }
         Ok(cluster)
     }
@@ -155,7 +161,7 @@ impl Target for Cluster {
     }
 
     fn restart(&mut self, id: u64) -> Result<(), Error> {
-        self.start_node(id, &[])
+        self.start_node(id, false)
     }
 
     /// All nodes follow one leader.
@@ -181,11 +187,23 @@ impl Target for Cluster {
         count: u64,
         reads: Reads,
         seed: u64,
-    ) -> Result<(Vec<KvClient>, Vec<KvClient>), Error> {
+    ) -> Result<(Vec<P::Client>, Vec<P::Client>), Error> {
         let addresses = self.processes.addresses();
         let mut rng = fastrand::Rng::with_seed(seed);
-        let writers = (0..count).map(|_| KvClient::for_all_nodes(&addresses, reads, &mut rng)).collect();
-        let readers = addresses.iter().map(|address| KvClient::for_node(address, reads)).collect();
+        let options = ClientOptions {
+            timeout: READ_TIMEOUT,
+            connect_timeout: Duration::from_millis(300),
+            attempt_timeout: Duration::from_millis(700),
+            ..ClientOptions::default()
+        };
+        let writer = |_| {
+            let mut shuffled = addresses.clone();
+            rng.shuffle(&mut shuffled);
+            P::client(shuffled, options.clone(), reads)
+        };
+        let writers = (0..count).map(writer).collect();
+        let readers =
+            addresses.into_iter().map(|address| P::client(vec![address], options.clone(), reads)).collect();
         Ok((writers, readers))
     }
 
@@ -233,13 +251,15 @@ impl Target for Cluster {
     }
 
     /// Checks that all replicas converge.
-    async fn check(&mut self, timeout: Duration) -> Result<u64, Error> {
+    async fn check(&mut self, timeout: Duration) -> Result<Option<u64>, Error> {
         self.wait_healthy("all nodes to follow one leader", timeout).await?;
-        Ok(self.wait_converged(timeout).await?.keys)
+        P::check_replicas(self, timeout).await
     }
 
-    fn final_readers(&self, timeout: Duration) -> Vec<KvClient> {
-        self.processes.addresses().iter().map(|address| KvClient::with_timeout(address, timeout)).collect()
+    fn final_readers(&self, timeout: Duration) -> Vec<P::Client> {
+        let options = ClientOptions { timeout, ..ClientOptions::default() };
+        let reader = |address| P::client(vec![address], options.clone(), Reads::Linearizable);
+        self.processes.addresses().into_iter().map(reader).collect()
     }
 
     fn statistics(&self) -> String {
@@ -248,5 +268,14 @@ impl Target for Cluster {
 
     fn missing(&self) -> Vec<&'static str> {
         self.seen.missing()
+    }
+}
+
+/// Classifies a failed write for the history.
+fn failed_write<R>(error: &ClientError) -> Outcome<R> {
+    match error {
+        ClientError::Unknown { .. } | ClientError::Failed(_) => Outcome::Unknown,
+        // These errors promise that the write had no effect, and the checker verifies that.
+        ClientError::Unavailable { .. } | ClientError::Busy(_) | ClientError::Refused(_) => Outcome::Absent,
     }
 }

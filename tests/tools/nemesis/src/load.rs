@@ -1,17 +1,25 @@
 //! The workload: clients that each issue one operation at a time, and record it in a shared history.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod kv;
+
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use openconsensus_tests::linearizability::{History, KvAction, KvRequest, KvResponse, Outcome, Recorder};
+use openconsensus_tests::linearizability::{
+    History, KvModel, KvRequest, KvResponse, Model, Outcome, Recorder,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// The client history of a run.
+/// The client history of a run against `kv` or `shards`.
 pub type KvHistory = History<KvRequest, KvResponse>;
+
+pub(crate) type HistoryOf<W> = History<<W as Model>::Request, <W as Model>::Response>;
 
 /// The longest pause between two operations of a client.
 const PAUSE_MS_MAX: u64 = 20;
@@ -38,14 +46,43 @@ pub enum Reads {
     Stale,
 }
 
+/// A type that a history can hold.
+pub(crate) trait Recordable: Serialize + DeserializeOwned + Send + Sync + 'static {}
+
+impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Recordable for T {}
+
+/// Chooses operations on single keys. Its model specifies their responses.
+pub(crate) trait Workload:
+    Model<Key = String, Request: Recordable, Response: Recordable> + Default + 'static
+{
+    /// What a client remembers of earlier responses.
+    type Memory: Default + Send;
+
+    /// A read of `key`.
+    fn read(key: String) -> Self::Request;
+
+    /// A random operation of `client` on `key`. No other operation has the number `unique`.
+    fn choose(
+        key: String,
+        client: u64,
+        unique: u64,
+        memory: &Self::Memory,
+        rng: &mut fastrand::Rng,
+    ) -> Self::Request;
+
+    fn remember(_memory: &mut Self::Memory, _key: String, _response: &Self::Response) {}
+
+    fn is_write(request: &Self::Request) -> bool;
+}
+
 /// Reads and writes single keys of a store.
-pub(crate) trait Client: Send + 'static {
+pub(crate) trait Client<W: Workload = KvModel>: Send + 'static {
     /// Executes `request`, and returns its outcome. A failed read is [`Outcome::Absent`].
     fn execute(
         &mut self,
-        request: &KvRequest,
+        request: &W::Request,
         rng: &mut fastrand::Rng,
-    ) -> impl Future<Output = Outcome<KvResponse>> + Send;
+    ) -> impl Future<Output = Outcome<W::Response>> + Send;
 }
 
 /// The operations that a client issues.
@@ -56,26 +93,24 @@ enum Mix {
 }
 
 /// The running clients. Dropping it aborts them.
-#[derive(Debug)]
-pub(crate) struct Load {
-    shared: Arc<Shared>,
+pub(crate) struct Load<W: Workload> {
+    shared: Arc<Shared<W>>,
     must_stop: watch::Sender<bool>,
     clients: JoinSet<()>,
 }
 
-#[derive(Debug)]
-struct Shared {
+struct Shared<W: Workload> {
     start: Instant,
-    recorder: Recorder<KvRequest, KvResponse>,
-    /// Numbers the values, so that each is unique.
+    recorder: Recorder<W::Request, W::Response>,
+    /// Numbers the operations, so that each value is unique.
     values: AtomicU64,
     /// The latest start time of an acknowledged write, in nanoseconds since the start of the run.
     last_write_start: watch::Sender<u64>,
 }
 
-impl Load {
+impl<W: Workload> Load<W> {
     /// Starts the clients. `writers` also read; `seed` determines their choices.
-    pub(crate) fn start<C: Client>(writers: Vec<C>, readers: Vec<C>, seed: u64) -> Self {
+    pub(crate) fn start<C: Client<W>>(writers: Vec<C>, readers: Vec<C>, seed: u64) -> Self {
         let start = Instant::now();
         let shared = Arc::new(Shared {
             start,
@@ -116,14 +151,14 @@ impl Load {
 
     /// Has each of `readers` read every key that was ever used, so that the history covers the final state. Fails if a
     /// read fails.
-    pub(crate) async fn read_all(&self, readers: Vec<impl Client>) -> Result<(), String> {
+    pub(crate) async fn read_all(&self, readers: Vec<impl Client<W>>) -> Result<(), String> {
         let history = self.shared.recorder.history();
         let keys: BTreeSet<_> =
-            history.operations().iter().map(|operation| operation.request.key.clone()).collect();
+            history.operations().iter().map(|operation| W::default().key(&operation.request)).collect();
         let mut rng = fastrand::Rng::with_seed(0);
         for (id, mut client) in (FIRST_FINAL_READER_ID..).zip(readers) {
             for key in &keys {
-                let request = KvRequest::get(key);
+                let request = W::read(key.clone());
                 let call = self.shared.recorder.call(id, request.clone());
                 match client.execute(&request, &mut rng).await {
                     Outcome::Returned(response) => call.returned(response),
@@ -138,12 +173,12 @@ impl Load {
     }
 
     /// The history so far.
-    pub(crate) fn history(&self) -> KvHistory {
+    pub(crate) fn history(&self) -> HistoryOf<W> {
         self.shared.recorder.history()
     }
 }
 
-impl Shared {
+impl<W: Workload> Shared<W> {
     /// A random key among those in use.
     fn key(&self, rng: &mut fastrand::Rng) -> String {
         let era = self.start.elapsed().as_secs() / KEY_LIFETIME.as_secs();
@@ -152,46 +187,32 @@ impl Shared {
 }
 
 /// Issues random operations until told to stop.
-async fn run_client(
+async fn run_client<W: Workload>(
     (id, mix): (u64, Mix),
-    mut client: impl Client,
-    shared: Arc<Shared>,
+    mut client: impl Client<W>,
+    shared: Arc<Shared<W>>,
     mut rng: fastrand::Rng,
     must_stop: watch::Receiver<bool>,
 ) {
-    // The last value that this client read for each key, which its next compare-and-set expects.
-    let mut last_read: BTreeMap<String, Option<String>> = BTreeMap::new();
+    let mut memory = W::Memory::default();
     while !*must_stop.borrow() {
         let key = shared.key(&mut rng);
-        let fresh = || format!("v{}", shared.values.fetch_add(1, Ordering::Relaxed));
-        let action = match rng.u32(0..20) {
-            _ if mix == Mix::ReadOnly => KvAction::Get,
-            0..9 => KvAction::Get,
-            9..15 => KvAction::Put(fresh()),
-            15..19 => {
-                let expected = last_read.get(&key).cloned().flatten();
-                KvAction::CompareAndSet { expected, value: (rng.u32(0..8) != 0).then(fresh) }
+        let request = match mix {
+            Mix::ReadOnly => W::read(key.clone()),
+            Mix::ReadWrite => {
+                W::choose(key.clone(), id, shared.values.fetch_add(1, Ordering::Relaxed), &memory, &mut rng)
             }
-            _ => KvAction::Delete,
         };
-        let request = KvRequest { key: key.clone(), action };
         let called = nanos(shared.start.elapsed());
         let call = shared.recorder.call(id, request.clone());
         let outcome = client.execute(&request, &mut rng).await;
         if let Outcome::Returned(response) = &outcome {
-            if request.action != KvAction::Get {
+            if W::is_write(&request) {
                 shared
                     .last_write_start
                     .send_if_modified(|began| std::mem::replace(began, called.max(*began)) < called);
             }
-            match response {
-                KvResponse::Value(value) => drop(last_read.insert(key, value.clone())),
-                KvResponse::Compared { set: false, actual } => drop(last_read.insert(key, actual.clone())),
-                KvResponse::Done
-                | KvResponse::Previous(_)
-                | KvResponse::NotSet
-                | KvResponse::Compared { set: true, .. } => {}
-            }
+            W::remember(&mut memory, key, response);
         }
         call.ended(outcome);
         tokio::time::sleep(Duration::from_millis(rng.u64(0..PAUSE_MS_MAX))).await; // paces the clients

@@ -1,11 +1,11 @@
-//! `openconsensus-nemesis`: injects faults into five `kv` or `shards` processes and checks their client histories.
+//! `openconsensus-nemesis`: injects faults into five `kv`, `shards` or `lease` processes and checks their client histories.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use openconsensus_nemesis::{Against, Campaign, Failed, Reads, recheck};
+use openconsensus_nemesis::{Against, Campaign, Failed, Reads};
 
 /// Inject faults into five processes under load, and check that the client history is linearizable
 #[derive(Debug, Parser)]
@@ -28,7 +28,7 @@ struct Args {
     /// Keep data, logs and history in this directory, even on success; it must be new or empty
     #[arg(long, value_name = "FOLDER")]
     folder: Option<PathBuf>,
-    /// Only check this history file of an earlier run
+    /// Only check this history file of an earlier run against that program
     #[arg(long, value_name = "FILE")]
     check: Option<PathBuf>,
     /// Record stale reads as linearizable; the check must then fail
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
     }
     let args = Args::parse();
     let result = match &args.check {
-        Some(path) => recheck(path).and_then(|report| match report.is_linearizable() {
+        Some(path) => args.against.recheck(path).and_then(|report| match report.is_linearizable() {
             true => Ok(report.to_string()),
             false => Err(report.to_string()),
         }),
@@ -66,6 +66,21 @@ fn main() -> ExitCode {
     }
 }
 
+/// The executable of the nodes. Cargo puts `lease` beside the nemesis.
+fn node_program(against: Against, nemesis: &Path) -> Result<PathBuf, String> {
+    if against != Against::Lease {
+        return Ok(nemesis.to_owned());
+    }
+    let lease = nemesis.with_file_name("lease").with_extension(std::env::consts::EXE_EXTENSION);
+    if !lease.is_file() {
+        return Err(format!(
+            "{} is missing: run `cargo build -p lease` with the same profile",
+            lease.display()
+        ));
+    }
+    Ok(lease)
+}
+
 fn campaign(args: &Args) -> Result<String, String> {
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..));
     let program =
@@ -77,7 +92,7 @@ fn campaign(args: &Args) -> Result<String, String> {
     kv::process::claim_empty_folder(&folder).map_err(|error| error.to_string())?;
     let campaign = Campaign {
         against: args.against,
-        program: program.clone(),
+        program: node_program(args.against, &program)?,
         duration: Duration::from_secs(args.seconds),
         seed,
         clients: args.clients,
@@ -103,7 +118,9 @@ fn campaign(args: &Args) -> Result<String, String> {
                 args.clients,
                 args.client_delay_ms
             );
-            let check = history.map(|path| format!("\nto check again: {program} --check {}", path.display()));
+            let check = history.map(|path| {
+                format!("\nto check again: {program} --against {against} --check {}", path.display())
+            });
             Err(format!("{error}\n\n{again}{}", check.unwrap_or_default()))
         }
     }

@@ -1,4 +1,4 @@
-//! Accumulates the counters of `kv` nodes, to detect a run whose faults had no effect.
+//! Accumulates the counters of the nodes of one Raft group, to detect a run whose faults had no effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

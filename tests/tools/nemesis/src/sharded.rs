@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::ops::Range;
 use std::time::Duration;
 
+use openconsensus_tests::linearizability::KvModel;
 use shards::directory::{DIRECTORY, HOSTS_MAX};
 use shards::grpc::Grpc;
 use shards::load::GrpcClient;
@@ -139,6 +140,7 @@ impl Sharded {
 }
 
 impl Target for Sharded {
+    type Workload = KvModel;
     type Client = ShardsClient;
 
     /// Some faults last until their hosts are declared dead.
@@ -261,7 +263,7 @@ impl Target for Sharded {
     /// The operator samples continuously instead.
     async fn sample(&mut self) {}
 
-    async fn check(&mut self, timeout: Duration) -> Result<u64, Error> {
+    async fn check(&mut self, timeout: Duration) -> Result<Option<u64>, Error> {
         if let Some(operator) = &mut self.operator {
             operator.stop();
         }
@@ -271,7 +273,7 @@ impl Target for Sharded {
         }
         self.wait_healthy("all regions to have all replicas", timeout).await?;
         let pairs = self.client.scan(b"", b"", usize::MAX).await;
-        pairs.map(|pairs| pairs.len() as u64).map_err(|error| format!("the final scan failed: {error}"))
+        pairs.map(|pairs| Some(pairs.len() as u64)).map_err(|error| format!("the final scan failed: {error}"))
     }
 
     fn final_readers(&self, _timeout: Duration) -> Vec<ShardsClient> {

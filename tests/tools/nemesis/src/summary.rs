@@ -24,7 +24,7 @@ pub struct Summary {
     pub without_service: Vec<Duration>,
     /// The times from healing a fault until writes resumed.
     pub after_healing: Vec<Duration>,
-    /// The final number of keys.
+    /// The final number of keys, or for `lease` the number of names in the history.
     pub keys: u64,
     /// The target's own statistics, as text.
     pub seen: String,

@@ -7,15 +7,18 @@ use std::time::Duration;
 use openconsensus_harness::{Cluster, poll};
 
 use crate::Error;
-use crate::load::{Client, Reads};
+use crate::load::{Client, Reads, Workload};
 use crate::processes::{Processes, message};
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A replicated store whose nodes are processes.
 pub(crate) trait Target: Sized {
-    /// The client for the key-value workload.
-    type Client: Client;
+    /// The operations of the clients, and their specification.
+    type Workload: Workload;
+
+    /// The client that executes them.
+    type Client: Client<Self::Workload>;
 
     /// The duration of a fault: from less than one election timeout to many.
     const FAULT_MS: Range<u64>;
@@ -58,8 +61,8 @@ pub(crate) trait Target: Sized {
     /// Collects the counters of the nodes that respond.
     async fn sample(&mut self);
 
-    /// Verifies the final state after all clients have stopped. Returns the number of keys.
-    async fn check(&mut self, timeout: Duration) -> Result<u64, Error>;
+    /// Verifies the final state after all clients have stopped. Returns the number of keys, if the store reports it.
+    async fn check(&mut self, timeout: Duration) -> Result<Option<u64>, Error>;
 
     /// The clients for the final reads.
     fn final_readers(&self, timeout: Duration) -> Vec<Self::Client>;
@@ -70,8 +73,7 @@ pub(crate) trait Target: Sized {
     /// The kinds of event that a long run must have, and this one lacks.
     fn missing(&self) -> Vec<&'static str>;
 
-    /// Starts `count` nodes with data and logs in `dir`, and waits until they serve. `program` runs a node when given
-    /// the store's name, `serve` and its arguments.
+    /// Starts `count` nodes with data and logs in `dir`, and waits until they serve. `program` runs a node.
     async fn start(program: &Path, dir: &Path, count: u64, timeout: Duration) -> Result<Self, Error> {
         let mut nodes = Cluster::new(program, dir, "node-", count).map_err(message)?;
         loop {
