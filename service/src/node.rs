@@ -2,6 +2,7 @@
 
 mod builder;
 mod compare;
+mod copies;
 pub(crate) mod discovery;
 mod exposition;
 pub mod fencing;

@@ -14,6 +14,7 @@ use openconsensus_store_common::files;
 use openconsensus_store_common::reserve::Reserve;
 use tonic::codegen::Service as _;
 
+use super::copies;
 use super::discovery::{self, Discovery};
 use super::exposition::Exposition;
 use super::handle::Parts;
@@ -185,6 +186,7 @@ fn spawn_tasks<P: Service>(
         tasks.spawn(async move { initialize::initialize(&raft, &members).await });
     }
     tasks.spawn(targets.fence(ClusterGuard::for_node(&raft), plan.tls.clone()).map(|never| match never {}));
+    tasks.spawn(copies::check(raft.clone(), node.address().to_owned(), plan));
     tasks.spawn(compare::every(plan.compare_interval, raft).map(|never| match never {}));
     for task in &builder.leader_tasks {
         tasks.spawn(leader::run(node.clone(), task.clone()).map(Ok));

@@ -77,6 +77,8 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Re
     }
 
     fn inspect(&self, dir: &Path) -> Result<Option<Inspection<C>>, Error> {
+        // The directory of another store may hold the latest writes, so it must not pass for an unusable one.
+        StoreKind::Redb.check_directory(dir).map_err(Error::refused)?;
         let found = Inspection::of_redb(dir, MessagePackCodec).map_err(Error::refused)?;
         Ok(Some(found))
     }

@@ -219,6 +219,24 @@ async fn old_copy_of_a_volume_rejoins_under_a_new_id() {
     pods.stop(0..3).await;
 }
 
+#[tokio::test]
+async fn node_on_a_copy_of_a_running_member_stops() {
+    let mut pods = Pods::new(2);
+    pods.expected = 1;
+    pods.start([0]).await;
+    pods.await_status(0, "/health", 200).await;
+    pods.stop([0]).await;
+    copy_directory(&pods.dir(0), &pods.dir(1));
+
+    let copy = pods.builder(1).start().await.unwrap();
+    pods.start([0]).await;
+    let error = tokio::time::timeout(crate::common::TIMEOUT, copy.failed()).await.unwrap();
+    assert!(error.text.contains("is a copy of its directory"), "{error}");
+    copy.shutdown().await;
+    pods.await_status(0, "/health", 200).await;
+    pods.stop([0]).await;
+}
+
 fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {

@@ -483,6 +483,16 @@ fn message_without_store_id_does_not_depose_leader() {
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::Leader, term));
 }
 
+#[test]
+fn empty_node_reports_only_messages_for_another_store() {
+    let mut cluster = with_empty_stores([2]);
+    for (store, refused) in [(2, 0), (9, 1)] {
+        let recipient = Recipient { cluster: ClusterId::new(80), store: StoreId::new(store), group: 0 };
+        cluster.receive(2, 1, Message { recipient, ..Message::new(5, Body::TimeoutNowDeclined) });
+        assert_eq!((cluster.term(2), cluster.metrics(2).counters.messages_refused), (0, refused));
+    }
+}
+
 /// Records the names of this thread's tracing events.
 #[derive(Clone, Default)]
 struct Events(Arc<Mutex<Vec<&'static str>>>);

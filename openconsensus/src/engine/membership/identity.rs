@@ -61,6 +61,13 @@ impl<C: TypeConfig> Engine<C> {
         from: C::NodeId,
         message: &Message<C>,
     ) {
+        // A new member can get a message before the entry that names its cluster. Nothing is misaddressed then.
+        if message.recipient.store == self.store
+            && self.log.membership().cluster().is_none()
+            && !self.store.is_none()
+        {
+            return;
+        }
         let sender = Stranger { id: from, recipient: message.recipient, is_impossible: false };
         if self.record_rejected_sender(now, sender) {
             let Introduction { store, cluster, .. } = self.introduction();

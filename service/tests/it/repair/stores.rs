@@ -14,7 +14,7 @@ use openconsensus_service::repair::{
     BackupFile, Inspection, OldNodes, Survey, Target, backup_stream, recover, restore,
 };
 use openconsensus_service::store::{
-    Fjall, Identity, Opened, Queryable, Redb, StoreOptions, has_supplied_store,
+    Fjall, Identity, OpenError, Opened, Queryable, Redb, StoreOptions, has_supplied_store,
 };
 use openconsensus_service::{BoxError, Error, InMemory, Profile, Program, Store};
 use openconsensus_snapshot_store::{SnapshotStateMachine, StateReader};
@@ -251,8 +251,11 @@ async fn survivor_of_another_store_without_its_log_is_not_skipped() {
     let (root, old) = (tempfile::tempdir().unwrap(), InMemory::<Counters>::default());
     let dirs = [restore_bytes(&old, root.path(), &backup_bytes(snapshot(&old).await).await).await.unwrap()];
     fs::remove_dir_all(dirs[0].join("log")).unwrap();
-    let survey =
-        Survey::take(&Redb::<Types, Amounts>::default(), &dirs, &target(&root.path().join("new"))).await;
+    let new = Redb::<Types, Amounts>::default();
+    // `Outgrown` inspects by opening a copy, and skips a survivor whose state is corrupt.
+    let opened = new.open_without_log(&dirs[0], &Identity::new("test", 5), &StoreOptions::default());
+    assert!(matches!(opened, Err(OpenError::Foreign { .. })));
+    let survey = Survey::take(&new, &dirs, &target(&root.path().join("new"))).await;
     assert_refused(survey, "snapshot-store");
 }
 
