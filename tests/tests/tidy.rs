@@ -941,6 +941,8 @@ fn load() -> Vec<Source> {
     paths.sort();
     assert!(paths.len() > 20, "only {} files found: the workspace is elsewhere", paths.len());
     let texts = paths.iter().filter_map(|path| Some((path, fs::read_to_string(root().join(path)).ok()?)));
+    // A binary file can be valid UTF-8. Like git, this recognizes it by a NUL byte.
+    let texts = texts.filter(|(_, text)| !text.contains('\0'));
     let texts = texts.filter(|(_, text)| !text.starts_with("// This file is @generated"));
     let mut sources: Vec<Source> = texts.map(|(path, text)| Source::new(path, &text)).collect();
     let test_modules: Vec<String> = sources.iter().flat_map(Source::test_modules).collect();

@@ -230,7 +230,7 @@ async fn node_on_a_copy_of_a_running_member_stops() {
 
     let copy = pods.builder(1).start().await.unwrap();
     pods.start([0]).await;
-    let error = tokio::time::timeout(crate::common::TIMEOUT, copy.failed()).await.unwrap();
+    let error = tokio::time::timeout(TIMEOUT, copy.failed()).await.unwrap();
     assert!(error.text.contains("is a copy of its directory"), "{error}");
     copy.shutdown().await;
     pods.await_status(0, "/health", 200).await;

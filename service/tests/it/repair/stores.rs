@@ -178,7 +178,7 @@ async fn custom_store_is_restored_and_recovered_with_the_defaults() {
 
 #[tokio::test]
 async fn envelope_matches_its_golden_file_and_detects_every_change() {
-    const GOLDEN: &[u8] = include_bytes!("envelope-v1.backup");
+    const GOLDEN: &[u8] = include_bytes!("../../golden/envelope-v1.backup");
     let mut meta = snapshot(&Custom).await.meta;
     meta.size_bytes = Some(5);
     let bytes =
