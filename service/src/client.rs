@@ -31,7 +31,7 @@ use crate::tls::Tls;
 
 pub use admin::Admin;
 pub use call::{Plan, Safety, Target};
-pub(crate) use call::{describe, is_not_sent};
+pub(crate) use call::{describe, is_not_sent, is_untrusted};
 pub use connection::Connection;
 pub(crate) use connections::Connections;
 pub use connections::{Metadata, Stub};

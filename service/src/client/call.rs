@@ -360,7 +360,7 @@ fn classify_failure<R>(safety: Safety, failure: Failure) -> Attempt<R> {
 }
 
 /// Whether either side has rejected the other's certificate, or its lack of one.
-fn is_untrusted(status: &Status) -> bool {
+pub(crate) fn is_untrusted(status: &Status) -> bool {
     let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
     status.code() == Code::Unauthenticated
         || causes(status).any(|error| error.downcast_ref().is_some_and(is_denied))

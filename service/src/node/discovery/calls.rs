@@ -1,8 +1,6 @@
 //! The calling side of `discovery.proto`.
 
 use std::collections::BTreeMap;
-use std::error::Error;
-use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -14,7 +12,7 @@ use tonic::{Code, Request, Status};
 use super::SERVICE;
 use super::proto::{JoinRequest, JoinResponse, Outcome, Report};
 use super::rules::{Probe, Probes};
-use crate::client::{Connection, Target, describe, send_unary};
+use crate::client::{Connection, Target, describe, is_untrusted, send_unary};
 use crate::grpc::raw::decode;
 use crate::node::plan::Plan;
 use crate::{ClientOptions, Profile};
@@ -108,8 +106,5 @@ impl Caller {
 
 /// Whether one side has rejected the other's certificate, or its lack of one.
 fn is_rejection(status: &Status) -> bool {
-    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
-    let mut causes = std::iter::successors(status.source(), |&error| error.source());
-    matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied | Code::FailedPrecondition)
-        || causes.any(|error| error.downcast_ref().is_some_and(is_denied))
+    is_untrusted(status) || matches!(status.code(), Code::PermissionDenied | Code::FailedPrecondition)
 }
