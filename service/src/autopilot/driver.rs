@@ -37,9 +37,7 @@ pub(super) async fn run<C: NodeTypes>(autopilot: Autopilot, raft: &Raft<C>) {
         }
         view = history::advance(&view, now - sampled_at, &metrics, &watch.health());
         sampled_at = now;
-        // Any change would end the bootstrap, and the founder would then acknowledge writes as the only voter.
-        let is_bootstrapping = metrics.membership.log_id.index == 1 && !view.goal.is_empty();
-        if is_bootstrapping || !change.is_terminated() {
+        if !change.is_terminated() {
             continue;
         }
         match autopilot.decide(&view) {

@@ -19,11 +19,14 @@ pub(super) fn advance<C: NodeTypes>(
 ) -> View {
     let MembershipAt { log_id, membership } = &metrics.membership;
     let track = |id| (id, extend(previous.status(id), sample(id, metrics, health), gap.min(GAP_MAX)));
+    // Any change would end a bootstrap, and the founder would then acknowledge writes as the only voter.
+    let is_bootstrapping = log_id.index == 1 && !membership.goal().is_empty();
     View {
         voters: membership.all_voters().map(track).collect(),
         learners: membership.learners().map(track).collect(),
         goal: membership.goal().clone(),
-        is_changing: membership.is_joint()
+        is_changing: is_bootstrapping
+            || membership.is_joint()
             || metrics.committed < log_id.index
             || metrics.transfer_to.is_some(),
     }

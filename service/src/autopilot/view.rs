@@ -13,7 +13,7 @@ pub struct View {
     pub learners: BTreeMap<u64, Status>,
     /// The [target voters](openconsensus::Membership::goal) of a replacement or bootstrap that waits for learners to catch up.
     pub goal: BTreeSet<u64>,
-    /// Whether the membership is joint or uncommitted, or leadership is being transferred.
+    /// Whether a bootstrap is in progress, the membership is joint or uncommitted, or leadership is being transferred.
     pub is_changing: bool,
 }
 
