@@ -12,6 +12,7 @@ mod commands;
 mod compare;
 mod control;
 mod data;
+mod log;
 mod member;
 mod new_cluster;
 mod program;
@@ -36,6 +37,7 @@ pub use control::{
     config, elections, forget_leader, heartbeats, purge, snapshot,
 };
 pub use data::{Position, QueryArgs, SubscribeArgs, WriteArgs, query, subscribe, write};
+pub use log::{LogArgs, log};
 pub use member::{MemberArgs, TransferArgs, member, transfer};
 pub use program::{Command, GlobalArgs, main, main_with, main_with_store};
 pub use recover::{RecoverArgs, recover};

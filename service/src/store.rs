@@ -117,6 +117,12 @@ pub trait Store: Send + Sync + 'static {
         let _ = dir;
         Ok(None)
     }
+
+    /// Describes why the store in `dir` cannot be opened. Override it to name a command of the program, such as a migration.
+    fn explain(&self, dir: &Path, error: &OpenError) -> String {
+        let _ = dir;
+        error.to_string()
+    }
 }
 
 /// The result of [`Store::open`].

@@ -10,7 +10,7 @@ use openconsensus_service::cli::{
 
 use crate::commands::{CasArgs, DeleteArgs, GetArgs, PutArgs, ScanArgs, WatchArgs};
 use crate::outcome::{Exit, Result};
-use crate::{KvProgram, bench, commands, demo, export, import, log, migrate, serve};
+use crate::{KvProgram, bench, commands, demo, export, import, migrate, serve};
 
 pub use openconsensus_service::cli::parse_seconds;
 
@@ -55,8 +55,7 @@ enum Command {
     Compact(CompactArgs),
     #[command(flatten)]
     Admin(AdminCommand<KvProgram>),
-    /// Inspect or verify the log of a stopped node
-    Log(log::LogArgs),
+
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
     /// Kill the leader repeatedly under load, and verify that no acknowledged write is lost
@@ -91,7 +90,6 @@ async fn run(command: Command) -> Result<Exit> {
         Command::Compact(args) => migrate::check_not_interrupted(&args.data_dir)
             .and_then(|()| compact::run(&args, &["state.redb", "log.redb"])),
 
-        Command::Log(args) => log::log(args),
         Command::Bench(args) => bench::run(args).await,
         Command::Demo(args) => demo::run(args).await,
         Command::Completions(args) => completions(&args, Cli::command()),

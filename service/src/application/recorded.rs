@@ -88,6 +88,10 @@ impl<S: Store<Types: StoredConfig>> Store for Recorded<S> {
     fn inspect(&self, dir: &Path) -> Result<Option<Inspection<Self::Types>>, Error> {
         self.store.inspect(dir)
     }
+
+    fn explain(&self, dir: &Path, error: &OpenError) -> String {
+        self.store.explain(dir, error)
+    }
 }
 
 impl<S: Store<Types: StoredConfig>> Recorded<S> {

@@ -3,8 +3,8 @@
 use clap::{Args, Subcommand};
 
 use super::{
-    BackupArgs, CampaignArgs, CompareArgs, ConfigArgs, ForgetLeaderArgs, MemberArgs, PauseArgs, PurgeArgs,
-    RecoverArgs, RestoreArgs, SnapshotArgs, StatusArgs, TransferArgs,
+    BackupArgs, CampaignArgs, CompareArgs, ConfigArgs, ForgetLeaderArgs, LogArgs, MemberArgs, PauseArgs,
+    PurgeArgs, RecoverArgs, RestoreArgs, SnapshotArgs, StatusArgs, TransferArgs,
 };
 use crate::process::outcome::{Exit, Result, say};
 use crate::{Program, Store, alerts};
@@ -78,6 +78,8 @@ pub enum RepairCommand<P: Program> {
     Restore(RestoreArgs),
     /// Create a new cluster from the survivors after a permanent loss of quorum
     Recover(RecoverArgs),
+    /// Inspect or verify the log of a stopped node
+    Log(LogArgs),
 }
 
 impl<P: Program> RepairCommand<P> {
@@ -91,6 +93,7 @@ impl<P: Program> RepairCommand<P> {
             Self::Backup(args) => super::backup::<P, S>(args).await,
             Self::Restore(args) => super::restore(args, &P::PROFILE, store).await,
             Self::Recover(args) => super::recover(args, &P::PROFILE, store).await,
+            Self::Log(args) => super::log(args, store),
         }
     }
 }

@@ -94,7 +94,7 @@ pub enum Command<A: Application> {
     /// The admin commands.
     #[command(flatten)]
     Admin(AdminCommand<A>),
-    /// `backup`, `restore` and `recover`.
+    /// `backup`, `restore`, `recover` and `log`.
     #[command(flatten)]
     Repair(RepairCommand<A>),
     /// Print a completion script for a shell

@@ -41,7 +41,7 @@ impl LogStore {
     }
 
     /// The path of this store in `data_dir`.
-    pub(crate) fn path(self, data_dir: &Path) -> PathBuf {
+    fn path(self, data_dir: &Path) -> PathBuf {
         match self {
             Self::Wal => data_dir.join("log"),
             Self::Redb => data_dir.join("log.redb"),
@@ -53,7 +53,7 @@ impl LogStore {
     /// # Errors
     ///
     /// The directory has two logs, is partly migrated, or is unreadable.
-    pub(crate) fn of(data_dir: &Path) -> Result<Option<Self>> {
+    fn of(data_dir: &Path) -> Result<Option<Self>> {
         migrate::check_not_interrupted(data_dir)?;
         cli_common::new_directory::check_complete(data_dir)?;
         let unreadable = |path: &Path, error: io::Error| {
@@ -131,6 +131,10 @@ impl Store for KvStore {
         let log = WalLog::open(LogStore::Wal.path(dir), identity, &settings.wal(WalOptions::default()))?;
         let reader = KvReader::new(&state_machine);
         Ok((Log::Wal(log), state_machine, (reader, Arc::default())))
+    }
+
+    fn explain(&self, dir: &Path, error: &OpenError) -> String {
+        migrate::explain(dir, error)
     }
 
     fn inspect(&self, dir: &Path) -> Result<Option<Inspection<Kv>>> {

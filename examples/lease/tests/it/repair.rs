@@ -1,7 +1,7 @@
-//! `backup`, `restore` and `recover`, followed by the steps that they print.
+//! `backup`, `restore` and `recover`, followed by the steps that they print, and `log`.
 
 use crate::pods::Pods;
-use crate::token;
+use crate::{output, parse, token};
 
 /// Runs `restore` or `recover` for pod 0. Starts it with the printed command, and the other pods empty.
 fn rebuild(pods: &mut Pods, args: &[&str], dir: &str) {
@@ -44,4 +44,17 @@ fn leases_survive_a_restore_and_a_recovery_and_tokens_keep_growing() {
     assert_eq!(pods.cli.query("saved"), saved);
     assert_eq!(pods.cli.query("late"), restored);
     assert!(token(&restored) < token(&pods.cli.grant("late")));
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn log_of_a_stopped_node_is_verified_and_described() {
+    let mut pods = Pods::new(1);
+    pods.scale_up(1);
+    pods.cli.grant("n");
+    let (id, dir) = (pods.wait_voters(0..1)[0], pods.data_dir(0));
+    assert_eq!(output(&mut pods.cli.command("node", &["log", "verify", &dir])).status.code(), Some(5));
+    pods.stop(0);
+    assert!(pods.cli.admin(&["log", "verify", &dir]).starts_with("sound"));
+    assert_eq!(parse(&pods.cli.admin(&["log", "inspect", &dir, "--json"]))["groups"][0]["vote"], id);
 }
