@@ -42,7 +42,9 @@ fn processes_of(directory: &Path) -> Vec<u32> {
 #[test]
 #[ignore = "needs a long run"]
 fn leader_kill_under_load_loses_nothing() {
-    let output = demo(&["--lines", "2000", "--clients", "2", "--kills", "1", "--json"]).output().unwrap();
+    let mut command = demo(&["--lines", "2000", "--clients", "2", "--kills", "1", "--json"]);
+    // The settings for another cluster must not reach the nodes.
+    let output = command.env("KV_PEERS", "127.0.0.1:1").env("KV_TLS_CERT", "missing").output().unwrap();
     assert!(output.status.success(), "{}", text(&output));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["ok"], true);

@@ -27,7 +27,8 @@ impl Process {
     }
 
     /// Logs the command line, and starts the program in a process group of its own. A Ctrl-C at the terminal then reaches only the
-    /// caller, which decides how to stop its children.
+    /// caller, which decides how to stop its children. The program does not inherit its own `NAME_*` variables, except
+    /// `NAME_LOG`: they describe another cluster.
     ///
     /// # Errors
     ///
@@ -43,7 +44,16 @@ impl Process {
         let mut command = Command::new(&self.program);
         #[cfg(unix)]
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
+        for (name, _) in std::env::vars_os().filter(|(name, _)| self.is_setting(&name.to_string_lossy())) {
+            command.env_remove(name);
+        }
         self.spawn(command.args(args).stdout(log)).map(drop)
+    }
+
+    /// Whether an environment variable configures the program, as `KV_PEERS` does `kv`. Its log filter does not count.
+    fn is_setting(&self, variable: &str) -> bool {
+        let program = self.program.file_stem().unwrap_or_default().to_string_lossy().to_uppercase();
+        variable.strip_prefix(&format!("{program}_")).is_some_and(|setting| setting != "LOG")
     }
 
     /// Starts `command`, which runs the program directly or through a wrapper, and blocks until it prints its first line. Servers
