@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::FutureExt;
 use openconsensus::ConfigError;
 use tokio::io::AsyncBufReadExt;
 use tokio::net::TcpStream;
@@ -29,7 +30,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::connection::connector::{ByteStream, Connector, Dial};
+use crate::connection::connector::{ByteStream, Connector, open_channel};
 use crate::connection::dns::TcpConnector;
 use crate::connection::guarded::Guarded;
 use chain::Side;
@@ -219,8 +220,9 @@ impl Tls {
                 let address = uri.authority().map_or("", |authority| authority.as_str());
                 tls.connect_to(Subject::AnyNode, address).await
             }
+            .boxed()
         };
-        endpoint.connect_with_connector(Dial(Arc::new(dial))).await
+        open_channel(endpoint.clone(), Box::new(dial)).await
     }
 
     pub(crate) fn age_max(&self) -> Duration {

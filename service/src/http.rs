@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http_body_util::Full;
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use hyper::service::service_fn;
@@ -33,6 +34,8 @@ pub trait Pages: Send + Sync + 'static {
     /// The response to a `GET` of `path`.
     fn at(&self, path: &str) -> impl Future<Output = Reply> + Send;
 }
+
+type AnyPages = Arc<dyn Fn(String) -> BoxFuture<'static, Reply> + Send + Sync>;
 
 /// A bound port that accepts no connections yet.
 #[derive(Debug)]
@@ -75,8 +78,17 @@ impl Port {
     ///
     /// The socket's local address is unavailable.
     pub fn serve(self, pages: impl Pages) -> Result<Telling> {
+        let pages = Arc::new(pages);
+        self.serve_boxed(Arc::new(move |path| {
+            let pages = pages.clone();
+            Box::pin(async move { pages.at(&path).await })
+        }))
+    }
+
+    /// Not generic, so that the HTTP server is compiled once.
+    fn serve_boxed(self, pages: AnyPages) -> Result<Telling> {
         let address = self.listener.local_addr()?;
-        let task = tokio::spawn(accept(self.listener, Arc::new(pages)));
+        let task = tokio::spawn(accept(self.listener, pages));
         Ok(Telling { address, task })
     }
 }
@@ -100,7 +112,7 @@ impl Drop for Telling {
     }
 }
 
-async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
+async fn accept(listener: TcpListener, pages: AnyPages) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(permit) = connections.clone().acquire_owned().await else { return };
@@ -124,10 +136,10 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
     }
 }
 
-async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::Result<()> {
+async fn serve_connection(stream: TcpStream, pages: AnyPages) -> hyper::Result<()> {
     let service = service_fn(move |request| {
         let pages = pages.clone();
-        async move { Ok::<_, Infallible>(respond(&*pages, &request).await) }
+        async move { Ok::<_, Infallible>(respond(&pages, &request).await) }
     });
     hyper::server::conn::http1::Builder::new()
         .keep_alive(false)
@@ -135,9 +147,9 @@ async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::R
         .await
 }
 
-async fn respond<B>(pages: &impl Pages, request: &Request<B>) -> Reply {
+async fn respond<B>(pages: &AnyPages, request: &Request<B>) -> Reply {
     if [Method::GET, Method::HEAD].contains(request.method()) {
-        return pages.at(request.uri().path()).await;
+        return pages(request.uri().path().into()).await;
     }
     let mut reply = text(StatusCode::METHOD_NOT_ALLOWED, "only GET\n");
     reply.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));

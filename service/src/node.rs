@@ -144,7 +144,19 @@ impl<P: Service> fmt::Debug for Node<P> {
 }
 
 /// The background tasks of a node. A task that returns an error or panics stops the node.
-type Tasks = JoinSet<Result<()>>;
+#[derive(Default)]
+struct Tasks(JoinSet<Result<()>>);
+
+impl Tasks {
+    fn spawn(&mut self, task: impl Future<Output = Result<()>> + Send + 'static) {
+        self.spawn_boxed(task.boxed());
+    }
+
+    /// tokio compiles its scheduling code for each type of future.
+    fn spawn_boxed(&mut self, task: BoxFuture<'static, Result<()>>) {
+        self.0.spawn(task);
+    }
+}
 
 /// Stops the node at the first failure, whether or not the application awaits [`Node::failed`].
 struct Supervisor {
@@ -185,7 +197,7 @@ impl Supervisor {
 }
 
 async fn first_failure(tasks: &mut Tasks) -> Failure {
-    while let Some(ended) = tasks.join_next().await {
+    while let Some(ended) = tasks.0.join_next().await {
         match ended {
             Ok(Ok(())) => {}
             Ok(Err(failure)) => return failure,

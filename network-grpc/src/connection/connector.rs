@@ -1,7 +1,7 @@
 //! `Connector`: the extension point for transports other than plain TCP.
 
 use std::io;
-use std::sync::Arc;
+
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::Service;
 use tonic::transport::Uri;
+use tonic::transport::{Channel, Endpoint};
 
 /// Opens the peer connections of a [`GrpcNetwork`](crate::GrpcNetwork), for example over TLS, a tunnel or a Unix
 /// socket. `Tls` (feature `tls`) implements it.
@@ -42,14 +43,22 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-/// Adapts a dial function to the `Service` that tonic expects of a connector.
-pub(crate) struct Dial<F>(pub(crate) Arc<F>);
+type Dialling = BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
 
-impl<F, Fut> Service<Uri> for Dial<F>
-where
-    F: Fn() -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = io::Result<Box<dyn ByteStream>>> + Send,
-{
+/// Opens a channel whose connections come from `dial`. Nothing here is generic or `async`, so the HTTP/2 client is compiled once, in this
+/// crate.
+#[inline(never)]
+pub(crate) fn open_channel(
+    endpoint: Endpoint,
+    dial: Box<dyn Fn() -> Dialling + Send + Sync>,
+) -> BoxFuture<'static, Result<Channel, tonic::transport::Error>> {
+    Box::pin(async move { endpoint.connect_with_connector(Dial(dial)).await })
+}
+
+/// Adapts a dial function to the `Service` that tonic expects of a connector.
+struct Dial(Box<dyn Fn() -> Dialling + Send + Sync>);
+
+impl Service<Uri> for Dial {
     type Response = TokioIo<Box<dyn ByteStream>>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
@@ -59,7 +68,7 @@ where
     }
 
     fn call(&mut self, _uri: Uri) -> Self::Future {
-        let dial = self.0.clone();
-        Box::pin(async move { dial().await.map(TokioIo::new) })
+        let dialling = self.0();
+        Box::pin(async move { dialling.await.map(TokioIo::new) })
     }
 }

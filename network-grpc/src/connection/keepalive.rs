@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::{Stream, stream};
+use futures::{FutureExt, Stream, stream};
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::config::GrpcConfig;
-use crate::connection::connector::{ByteStream, Dial};
+use crate::connection::connector::{ByteStream, open_channel};
 use crate::connection::guarded::{Guarded, Traffic};
 
 /// Disables the ping timeout of the HTTP/2 library.
@@ -58,7 +58,7 @@ impl Keepalive {
         dial: impl Fn() -> F + Send + Sync + 'static,
     ) -> Result<Channel, tonic::transport::Error>
     where
-        F: Future<Output = std::io::Result<Box<dyn ByteStream>>> + Send,
+        F: Future<Output = std::io::Result<Box<dyn ByteStream>>> + Send + 'static,
     {
         let guarded = move || {
             let dialled = dial();
@@ -66,12 +66,13 @@ impl Keepalive {
                 let stream = Guarded::new(dialled.await?, (), |traffic| self.dead(traffic));
                 Ok(Box::new(stream) as Box<dyn ByteStream>)
             }
+            .boxed()
         };
         let endpoint = endpoint
             .http2_keep_alive_interval(self.interval)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true);
-        endpoint.connect_with_connector(Dial(Arc::new(guarded))).await
+        open_channel(endpoint, Box::new(guarded)).await
     }
 
     /// Resolves when the connection is dead. It counts steps instead of reading the clock, so a pause of this process is one step.

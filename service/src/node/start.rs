@@ -71,7 +71,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
         intake: limits.intake(),
         request_bytes_max: limits.request_bytes_max,
     }));
-    let mut tasks = Tasks::new();
+    let mut tasks = Tasks::default();
     let services = client_services(builder, &handle, discovery.clone(), &mut tasks);
     let serving = ports.serve(&transport, network.service(raft.clone()), services);
     let must_restart = Arc::<AtomicBool>::default();
