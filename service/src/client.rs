@@ -16,10 +16,6 @@ mod identity;
 mod parts;
 mod rpc;
 mod session;
-#[cfg_attr(
-    not(any(feature = "cli", feature = "dashboard")),
-    expect(dead_code, reason = "they show faults and remarks")
-)]
 pub mod status;
 mod subscription;
 mod timeouts;

@@ -120,8 +120,9 @@ impl<C: TypeConfig> LocalNode<C> {
         let me = self.id.to_string();
         if hello.recipient_id != me {
             return Err(format!(
-                "it wants to reach node {}, this is node {me}; correct the address of node {}",
-                hello.recipient_id, hello.recipient_id
+                "it wants to reach node {0}, this is node {me}; correct the address of node {0}, or its data directory; replace it \
+                 if it has lost its data",
+                hello.recipient_id
             ));
         }
         if hello.sender_id == me {

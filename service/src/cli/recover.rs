@@ -108,7 +108,11 @@ impl RecoverArgs {
         self.print(&format!("Type yes to copy {} to {}:", source.display(), self.data_dir.display()))?;
         let mut input = String::new();
         io::stdin().lock().read_line(&mut input)?;
-        if input.trim() == "yes" { Ok(()) } else { Err(Failure::refused("nothing was changed")) }
+        if input.trim() == "yes" {
+            Ok(())
+        } else {
+            Err(Failure::refused("nothing was changed; confirm with yes, or pass --yes"))
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use openconsensus_network_grpc::cluster::format_id;
 
 use super::ClientArgs;
 use crate::Program;
-use crate::client::status::{ClusterStatus, MemberStatus, cluster_status, remarks};
+use crate::client::status::{ClusterStatus, MemberStatus, cluster_status};
 use crate::process::outcome::{Exit, Result, say};
 use crate::proto::NodeStatus;
 
@@ -48,7 +48,7 @@ pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
             }
             say!("{}", queue_line(status))?;
         }
-        for line in remarks(&cluster) {
+        for line in cluster.remarks() {
             say!("{line}")?;
         }
     }
@@ -194,13 +194,13 @@ mod tests {
         assert_eq!(rows[0][8], "0");
         assert_eq!(rows[1][8], "3");
         assert_eq!(rows[2][3], "unreachable");
-        assert_eq!(remarks(&cluster), ["node 3: unreachable: connection refused"]);
+        assert_eq!(cluster.remarks(), ["node 3: unreachable: connection refused"]);
 
         let mut cluster = cluster;
         let leader = cluster.members[0].status.as_mut().unwrap();
         leader.peers = [2, 3].map(|id| PeerStatus { id, ..PeerStatus::default() }).to_vec();
         assert_eq!(
-            remarks(&cluster),
+            cluster.remarks(),
             [
                 "node 2 does not respond to the leader",
                 "node 3 does not respond to the leader: unreachable: connection refused",
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn missing_leader_is_reported() {
         let cluster = ClusterStatus { leader: None, members: vec![member(1, "follower", 2, 10, 10)] };
-        assert_eq!(remarks(&cluster), ["no leader has responded"]);
+        assert_eq!(cluster.remarks(), ["no leader has responded"]);
         assert!(table(&cluster).to_string().contains('?'));
     }
 }

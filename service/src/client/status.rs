@@ -12,6 +12,8 @@ use crate::address::for_clients;
 use crate::client::{Admin, ClientError};
 use crate::proto::{Fault, Member, NodeStatus, PeerStatus};
 
+const EMPTY_NODE: &str = "an empty node has taken its place";
+
 /// A member, and the status that it reports.
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberStatus {
@@ -33,6 +35,7 @@ pub struct ClusterStatus {
 }
 
 /// A fault of a member.
+#[cfg(any(feature = "cli", feature = "dashboard"))]
 #[derive(Debug, Serialize)]
 pub(crate) struct MemberFault<'a> {
     node: u64,
@@ -41,7 +44,39 @@ pub(crate) struct MemberFault<'a> {
 }
 
 impl ClusterStatus {
+    /// The warnings and remedies that `status` prints below its table, and that the dashboard shows.
+    pub fn remarks(&self) -> Vec<String> {
+        let known: BTreeMap<u64, &NodeStatus> =
+            self.members.iter().filter_map(|one| Some((one.member.id, one.status.as_ref()?))).collect();
+        let mut remarks: Vec<_> = self.members.iter().flat_map(|one| health_remarks(self, one)).collect();
+        for (id, status) in &known {
+            if let Some(fatal) = &status.fatal {
+                remarks.push(format!("node {id} has stopped: {fatal}"));
+            }
+            remarks.extend(status.conditions.iter().map(|condition| format!("node {id}: {condition}")));
+        }
+        match self.leader_status() {
+        None if self.has_lost_majority() => remarks.push(
+            "no leader has responded, and a majority of the voters has lost its data: bring that back, or run `recover` on a node \
+             that has data".into()),
+        None => remarks.push("no leader has responded".into()),
+        Some(leader) if leader.membership.as_ref().is_some_and(|membership| membership.joint) => {
+            remarks.push("a membership change is in progress".into());
+        }
+        Some(_) => {}
+    }
+        remarks
+    }
+
+    fn has_lost_majority(&self) -> bool {
+        let voters = || self.members.iter().filter(|one| one.member.kind == "voter");
+        let lost =
+            voters().filter(|one| one.error.as_ref().is_some_and(|error| error.contains(EMPTY_NODE))).count();
+        0 < lost && voters().count() <= 2 * lost
+    }
+
     /// The faults of all members.
+    #[cfg(any(feature = "cli", feature = "dashboard"))]
     pub(crate) fn faults(&self) -> Vec<MemberFault<'_>> {
         let members = self.members.iter();
         members
@@ -129,9 +164,19 @@ async fn fetch_status(client: &Admin, member: Member, cluster: Option<String>) -
         Ok(status) if status.id == member.id && is_ours(&status.cluster_id) => {
             MemberStatus { member, status: Some(status), error: None }
         }
-        Ok(NodeStatus { id, cluster, cluster_id, .. }) => {
-            let cluster = [Some(cluster), cluster_id].into_iter().flatten().collect::<Vec<_>>().join(" ");
-            let error = format!("wrong node: {} responds as node {id} of cluster {cluster}", member.address);
+        Ok(NodeStatus { id, cluster: name, cluster_id, .. }) => {
+            let cause = match &cluster_id {
+                None => format!("; {EMPTY_NODE}"),
+                Some(_) if cluster_id == cluster => {
+                    format!(
+                        "; it runs on the data directory of node {id}, or the membership has the wrong address"
+                    )
+                }
+                Some(_) => String::new(),
+            };
+            let cluster = [Some(name), cluster_id].into_iter().flatten().collect::<Vec<_>>().join(" ");
+            let error =
+                format!("wrong node: {} responds as node {id} of cluster {cluster}{cause}", member.address);
             MemberStatus { member, status: None, error: Some(error) }
         }
         Err(ClientError::Unavailable { last, .. }) => {
@@ -139,27 +184,6 @@ async fn fetch_status(client: &Admin, member: Member, cluster: Option<String>) -
         }
         Err(error) => MemberStatus { member, status: None, error: Some(error.to_string()) },
     }
-}
-
-/// The warnings that `status` prints below its table, and that the dashboard shows.
-pub(crate) fn remarks(cluster: &ClusterStatus) -> Vec<String> {
-    let known: BTreeMap<u64, &NodeStatus> =
-        cluster.members.iter().filter_map(|one| Some((one.member.id, one.status.as_ref()?))).collect();
-    let mut remarks: Vec<_> = cluster.members.iter().flat_map(|one| health_remarks(cluster, one)).collect();
-    for (id, status) in &known {
-        if let Some(fatal) = &status.fatal {
-            remarks.push(format!("node {id} has stopped: {fatal}"));
-        }
-        remarks.extend(status.conditions.iter().map(|condition| format!("node {id}: {condition}")));
-    }
-    match cluster.leader_status() {
-        None => remarks.push("no leader has responded".into()),
-        Some(leader) if leader.membership.as_ref().is_some_and(|membership| membership.joint) => {
-            remarks.push("a membership change is in progress".into());
-        }
-        Some(_) => {}
-    }
-    remarks
 }
 
 /// Whether the leader and this client reach a member, and its faults with their remedies.

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::client::status::{ClusterStatus, remarks};
+use crate::client::status::ClusterStatus;
 
 /// A fragment of a remark, and the name of the matching alert rule. Most urgent first.
 const RULES: [(&str, &str); 5] = [
@@ -32,7 +32,7 @@ pub(super) struct Warning<'a> {
 /// The warnings about `cluster`, most urgent first.
 pub(super) fn warnings<'a>(cluster: &ClusterStatus, alerts: &'a str) -> Vec<Warning<'a>> {
     let rule = |remark: &str| RULES.iter().position(|(fragment, _)| remark.contains(fragment));
-    let mut remarks = remarks(cluster);
+    let mut remarks = cluster.remarks();
     remarks.retain(|remark| !TRANSIENT.iter().any(|fragment| remark.contains(fragment)));
     remarks.sort_by_key(|remark| rule(remark).unwrap_or(RULES.len()));
     let advice = |remark: &str| advice(alerts, RULES[rule(remark)?].1);

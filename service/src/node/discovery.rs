@@ -19,6 +19,7 @@ use self::rules::{Bootstrap, Probe};
 use super::plan::{Origin, Plan};
 use crate::NodeTypes;
 
+pub(crate) use rules::others_at;
 pub(super) use task::Task;
 
 /// The schema as an encoded `FileDescriptorSet`.
@@ -77,6 +78,20 @@ impl<C: NodeTypes> Discovery<C> {
         self.caller.fork().probe_all(&addresses).await.values().any(|probe| matches!(probe, Probe::Down(_)))
     }
 
+    /// Fails if most of the expected addresses belong to another cluster. It probes only those that are no members.
+    pub(super) async fn check_cluster(&self) -> Result<(), String> {
+        let metrics = self.raft.metrics().latest();
+        let members = metrics.membership.membership.nodes();
+        let is_member = |address: &&String| members.values().any(|member| member == *address);
+        let others: Vec<String> =
+            self.constant.peers.iter().filter(|address| !is_member(address)).cloned().collect();
+        if others.len() <= members.len() {
+            return Ok(());
+        }
+        let probes = self.caller.fork().probe_all(&others).await;
+        rules::find_larger_cluster(&self.report(&metrics), members.len(), &probes).map_or(Ok(()), Err)
+    }
+
     fn report(&self, metrics: &RaftMetrics<C>) -> Report {
         let membership = &metrics.membership.membership;
         Report {
@@ -95,7 +110,7 @@ impl<C: NodeTypes> Discovery<C> {
 /// Whether this node is a member that has its final role, and has replaced any earlier member at its address.
 pub(super) fn has_joined<C: NodeTypes>(metrics: &RaftMetrics<C>) -> bool {
     let (id, membership) = (metrics.id, &metrics.membership.membership);
-    let is_alone = |address: &String| rules::others_at(membership.nodes(), id, address).next().is_none();
+    let is_alone = |address: &String| others_at(membership.nodes(), id, address).next().is_none();
     matches!(metrics.standing, Standing::Voter | Standing::Learner)
         && membership.node(id).is_some_and(is_alone)
         && (membership.is_voter(id) || !membership.goal().contains(&id))

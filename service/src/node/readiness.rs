@@ -30,15 +30,10 @@ impl Health {
             Some(tls) => tls.status().await.error,
             None => None,
         };
-        let read = tokio::time::timeout(READ_TIMEOUT, raft.read()).await;
+        let serves_reads = confirms_read(&raft).await;
         let metrics = raft.metrics().latest();
         let lives = metrics.fatal.is_none();
-        Self {
-            has_leader: lives && metrics.leader.is_some(),
-            lives,
-            serves_reads: matches!(read, Ok(Ok(_))),
-            tls_error,
-        }
+        Self { has_leader: lives && metrics.leader.is_some(), lives, serves_reads, tls_error }
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -68,6 +63,7 @@ pub(super) async fn check_ready<C: NodeTypes>(
             Err("the node serves no reads".into())
         };
     }
+    discovery.check_cluster().await?;
     if has_joined(&raft.metrics().latest()) {
         Ok("the node is a member and serves reads")
     } else if discovery.awaits_learner().await {
@@ -79,6 +75,9 @@ pub(super) async fn check_ready<C: NodeTypes>(
 
 /// Whether the node has a leader, and has applied all that was committed before this call.
 pub(super) async fn serves_reads<C: NodeTypes>(raft: &Raft<C>) -> bool {
-    raft.metrics().latest().leader.is_some()
-        && matches!(tokio::time::timeout(READ_TIMEOUT, raft.read()).await, Ok(Ok(_)))
+    raft.metrics().latest().leader.is_some() && confirms_read(raft).await
+}
+
+async fn confirms_read<C: NodeTypes>(raft: &Raft<C>) -> bool {
+    matches!(tokio::time::timeout(READ_TIMEOUT, raft.read()).await, Ok(Ok(_)))
 }

@@ -1,6 +1,7 @@
 //! Nodes that know only the expected addresses: bootstrap, join, rejoin and readiness.
 
 mod ids;
+mod mistakes;
 mod model;
 mod pods;
 
@@ -72,47 +73,11 @@ async fn wiped_majority_bootstraps_no_second_cluster() {
         assert_eq!(pods.get(pod, "/ready").await, 503);
         assert!(pods.membership(pod).is_empty());
     }
-    pods.stop(0..3).await;
-}
-
-#[tokio::test]
-#[ignore = "needs some seconds"]
-async fn mistakes_block_the_bootstrap_and_are_logged() {
-    let mut pods = Pods::new(4);
-    let [a, b, c, d] = [0, 1, 2, 3].map(|pod| pods.addresses[pod].clone());
-    pods.start(0..2).await;
-
-    pods.spawn(2, pods.builder(2).peers([&b, &c]));
-    await_warning(&format!("differ: this node has {a},{b},{c}, and {c} has {b},{c}")).await;
-    pods.stop([2]).await;
-
-    pods.spawn(3, pods.builder(3));
-    await_warning(&format!("{d} is not in --peers {a},{b},{c}, so it can only join")).await;
-    pods.stop([3]).await;
-
-    let alias = d.replace("127.0.0.1", "localhost");
-    pods.spawn(3, pods.builder(3).peers([&d, &alias]));
-    await_warning(&format!("{alias} and {d} in --peers are the same node")).await;
-    assert!([0, 1, 3].iter().all(|pod| pods.membership(*pod).is_empty()));
-    pods.stop([3]).await;
-
-    pods.start([2]).await;
-    pods.await_voters().await;
-    pods.stop(0..3).await;
-}
-
-#[tokio::test]
-#[ignore = "needs some seconds"]
-async fn copied_advertise_replaces_no_live_member() {
-    let mut pods = Pods::new(4);
-    pods.start(0..3).await;
-    pods.await_voters().await;
-    let (members, copied) = (pods.membership(0), pods.addresses[2].clone());
-    pods.spawn(3, pods.builder(3).advertise(&copied));
-    await_warning(&format!("this node advertises {copied}, but node {} responds there", pods.node(2).id()))
-        .await;
-    pods.stop([3]).await;
-    assert_eq!(pods.membership(0), members);
+    let remarks = pods.remarks().await;
+    assert!(
+        remarks.contains("an empty node has taken its place") && remarks.contains("`recover`"),
+        "{remarks}"
+    );
     pods.stop(0..3).await;
 }
 
@@ -217,24 +182,6 @@ async fn old_copy_of_a_volume_rejoins_under_a_new_id() {
         assert_ne!(pods.node(0).raft().metrics().latest().term, before.term);
     }
     pods.stop(0..3).await;
-}
-
-#[tokio::test]
-async fn node_on_a_copy_of_a_running_member_stops() {
-    let mut pods = Pods::new(2);
-    pods.expected = 1;
-    pods.start([0]).await;
-    pods.await_status(0, "/health", 200).await;
-    pods.stop([0]).await;
-    copy_directory(&pods.dir(0), &pods.dir(1));
-
-    let copy = pods.builder(1).start().await.unwrap();
-    pods.start([0]).await;
-    let error = tokio::time::timeout(TIMEOUT, copy.failed()).await.unwrap();
-    assert!(error.text.contains("is a copy of its directory"), "{error}");
-    copy.shutdown().await;
-    pods.await_status(0, "/health", 200).await;
-    pods.stop([0]).await;
 }
 
 fn copy_directory(from: &Path, to: &Path) {

@@ -21,8 +21,8 @@ pub enum OpenError {
     ///
     /// A node whose handles were dropped closes its stores in the background. `Raft::shutdown` and `Host::shutdown` wait for that.
     #[error(
-        "{} is in use, by another process or by this process: stop the node that has it open, then start again (a dropped node \
-         closes its stores later; await its `shutdown` instead)", file.display()
+        "{} is in use, by another process or by this process: stop the node that has it open, or give each node a directory \
+         of its own (in a program, await a node's `shutdown`: a dropped node closes its stores later)", file.display()
     )]
     Locked {
         /// The file.

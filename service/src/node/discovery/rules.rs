@@ -218,8 +218,26 @@ fn must_abandon(own: &Report, bootstrap: &Bootstrap, reports: &BTreeMap<&str, &R
 pub(super) fn awaits_other_nodes(own: &Report, probes: &Probes) -> bool {
     let reports = || responses(probes).map(|(_, report)| report).chain([own]);
     let is_rejected = probes.values().any(|probe| matches!(probe, Probe::Rejected(_)));
-    let is_incomplete = !missing(own, probes).is_empty() || reports().all(|report| report.is_empty);
+    let is_starting = || {
+        let by_address = responses(probes).chain([(own.address.as_str(), own)]).collect();
+        reports().all(|report| report.is_empty) && find_misconfiguration(own, &by_address).is_none()
+    };
+    let is_incomplete = !missing(own, probes).is_empty() || is_starting();
     is_incomplete && !is_rejected && reports().all(|report| report.leader.is_none())
+}
+
+/// Why the node `own`, whose cluster has `members` nodes, is probably in the wrong one: more of its expected addresses follow the
+/// leader of another. That happens after an empty node has started with a list of only itself.
+pub(super) fn find_larger_cluster(own: &Report, members: usize, probes: &Probes) -> Option<String> {
+    let others =
+        || responses(probes).filter(|(_, report)| has_leader(report) && report.cluster_id != own.cluster_id);
+    let size = |cluster: &str| others().filter(|(_, report)| report.cluster_id == cluster).count();
+    let (address, other) = others().find(|(_, report)| members < size(&report.cluster_id))?;
+    Some(format!(
+        "this node is in cluster {}, but {address} is in cluster {}, which has more of the expected addresses: to join that one, \
+         back up this node if it has accepted writes, and restart it with an empty directory",
+        own.cluster_id, other.cluster_id
+    ))
 }
 
 /// A membership that is not joint, as its leader sees it.
@@ -287,7 +305,7 @@ pub(super) fn admit(members: &Members, id: u64, address: &str, promote: bool) ->
 }
 
 /// The members other than `id` that have the peer port of `address`.
-pub(super) fn others_at(nodes: &BTreeMap<u64, String>, id: u64, address: &str) -> impl Iterator<Item = u64> {
+pub(crate) fn others_at(nodes: &BTreeMap<u64, String>, id: u64, address: &str) -> impl Iterator<Item = u64> {
     let is_at = move |known: &str| known.split('/').next() == address.split('/').next();
     nodes.iter().filter(move |(other, known)| **other != id && is_at(known)).map(|(other, _)| *other)
 }

@@ -85,6 +85,9 @@ impl<C: NodeTypes> Task<C> {
             self.pace.wait().await;
         }
         tracing::info!("node {} is a member, and has caught up", self.node.raft.id());
+        if let Err(problem) = self.node.check_cluster().await {
+            tracing::warn!("{problem}");
+        }
         Ok(())
     }
 

@@ -7,13 +7,14 @@ use std::sync::{Mutex, Once};
 
 use openconsensus::{Config, Membership, MembershipChange};
 use openconsensus_harness::poll;
+use openconsensus_service::client::status::cluster_status;
 use openconsensus_service::node::Types;
-use openconsensus_service::{Error, NodeBuilder, NodeHandle, Tls};
+use openconsensus_service::{Admin, Error, NodeBuilder, NodeHandle, Tls};
 use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::common::{Counters, INTERVAL, TIMEOUT, add, addresses, builder};
+use crate::common::{Counters, INTERVAL, TIMEOUT, add, addresses, builder, options};
 
 pub(super) struct Pods {
     /// Sorted, so that node 0 is the founder.
@@ -119,6 +120,12 @@ impl Pods {
     pub(super) async fn await_status(&self, pod: usize, path: &'static str, status: u16) {
         let check = async || Some(self.get(pod, path).await).filter(|found| *found == status).ok_or(pod);
         poll(TIMEOUT, INTERVAL, check).await.expect(path);
+    }
+
+    /// What `status` prints below its table.
+    pub(super) async fn remarks(&self) -> String {
+        let admin = Admin::new(self.addresses.clone(), options());
+        cluster_status(&admin, TIMEOUT).await.unwrap().remarks().join("\n")
     }
 
     /// Waits until all running nodes know that they, and no others, are the members and voters.

@@ -1,0 +1,127 @@
+//! An operator's mistakes with lists, addresses and directories.
+
+use std::fs;
+
+use openconsensus_service::Admin;
+
+use super::copy_directory;
+use super::pods::{Pods, await_warning};
+use crate::common::{TIMEOUT, options};
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn mistakes_block_the_bootstrap_and_are_logged() {
+    let mut pods = Pods::new(4);
+    let [a, b, c, d] = [0, 1, 2, 3].map(|pod| pods.addresses[pod].clone());
+    pods.start(0..2).await;
+
+    pods.spawn(2, pods.builder(2).peers([&b, &c]));
+    await_warning(&format!("differ: this node has {a},{b},{c}, and {c} has {b},{c}")).await;
+    pods.await_status(0, "/ready", 503).await;
+    pods.stop([2]).await;
+
+    pods.spawn(3, pods.builder(3));
+    await_warning(&format!("{d} is not in --peers {a},{b},{c}, so it can only join")).await;
+    pods.stop([3]).await;
+
+    let alias = d.replace("127.0.0.1", "localhost");
+    pods.spawn(3, pods.builder(3).peers([&d, &alias]));
+    await_warning(&format!("{alias} and {d} in --peers are the same node")).await;
+    assert!([0, 1, 3].iter().all(|pod| pods.membership(*pod).is_empty()));
+    pods.stop([3]).await;
+
+    pods.start([2]).await;
+    pods.await_voters().await;
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn copied_advertise_replaces_no_live_member() {
+    let mut pods = Pods::new(4);
+    pods.start(0..3).await;
+    pods.await_voters().await;
+    let (members, copied) = (pods.membership(0), pods.addresses[2].clone());
+    pods.spawn(3, pods.builder(3).advertise(&copied));
+    await_warning(&format!("this node advertises {copied}, but node {} responds there", pods.node(2).id()))
+        .await;
+    pods.stop([3]).await;
+    assert_eq!(pods.membership(0), members);
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+async fn node_on_a_copy_of_a_running_member_stops() {
+    let mut pods = Pods::new(2);
+    pods.expected = 1;
+    pods.start([0]).await;
+    pods.await_status(0, "/health", 200).await;
+    pods.stop([0]).await;
+    copy_directory(&pods.dir(0), &pods.dir(1));
+
+    let copy = pods.builder(1).start().await.unwrap();
+    pods.start([0]).await;
+    let error = tokio::time::timeout(TIMEOUT, copy.failed()).await.unwrap();
+    assert!(error.text.contains("is a copy of its directory"), "{error}");
+    copy.shutdown().await;
+    pods.await_status(0, "/health", 200).await;
+    pods.stop([0]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn node_that_has_bootstrapped_alone_is_not_ready_with_the_full_list() {
+    let mut pods = Pods::new(3);
+    pods.start(0..3).await;
+    pods.await_voters().await;
+    pods.wipe(0).await;
+    pods.expected = 1;
+    pods.start([0]).await;
+    pods.await_status(0, "/health", 200).await;
+    pods.stop([0]).await;
+
+    pods.expected = 3;
+    pods.start([0]).await;
+    pods.await_status(0, "/health", 200).await;
+    pods.await_status(0, "/ready", 503).await;
+    await_warning(&format!("but {} is in cluster", pods.addresses[1])).await;
+    pods.await_status(1, "/ready", 200).await;
+
+    pods.wipe(0).await;
+    pods.start([0]).await;
+    pods.await_voters().await;
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn status_names_swapped_directories() {
+    let mut pods = Pods::new(3);
+    pods.start(0..3).await;
+    pods.await_voters().await;
+    let id = pods.node(2).id();
+    pods.stop(1..3).await;
+    for (from, to) in [(1, 3), (2, 1), (3, 2)] {
+        fs::rename(pods.dir(from), pods.dir(to)).unwrap();
+    }
+    pods.start(1..3).await;
+    let remarks = pods.remarks().await;
+    assert!(remarks.contains(&format!("it runs on the data directory of node {id}")), "{remarks}");
+    assert!(!remarks.contains("recover"), "{remarks}");
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn member_cannot_move_to_the_address_of_a_running_member() {
+    let mut pods = Pods::new(3);
+    pods.start(0..3).await;
+    pods.await_voters().await;
+    let (admin, members) = (Admin::new(pods.addresses.clone(), options()), pods.membership(0));
+    let leader = admin.any_status().await.unwrap();
+    let other = (0..3).map(|pod| pods.node(pod).id()).find(|id| *id != leader.id).unwrap();
+    let error = admin.member_move(other, &leader.address).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("node {} is running at {}", leader.id, leader.address)), "{error}");
+    assert_eq!(pods.membership(0), members);
+    pods.stop(0..3).await;
+}
