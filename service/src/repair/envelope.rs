@@ -22,6 +22,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use openconsensus::{Snapshot, SnapshotMeta, SnapshotStream, snapshot_stream};
 use openconsensus_store_common::invalid_data;
+use openconsensus_store_state::snapshot;
 use openconsensus_store_state::unsupported;
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +30,6 @@ use crate::{NodeTypes, Profile};
 
 const MAGIC: &[u8; 8] = b"OCBACKUP";
 const VERSION: u32 = 1;
-/// The start of a snapshot of a supplied store.
-const SUPPLIED_MAGIC: &[u8] = b"OCSNAP\r\n";
 const PREFIX_BYTES: u64 = 16;
 const CHECKSUM_BYTES: u64 = 4;
 /// Well below the size limit of a gRPC message.
@@ -55,7 +54,7 @@ pub async fn backup_stream<C: NodeTypes>(
     Snapshot { meta, mut data }: Snapshot<C>,
 ) -> io::Result<SnapshotStream> {
     let first = data.try_next().await?.unwrap_or_default();
-    let is_supplied = first.starts_with(SUPPLIED_MAGIC);
+    let is_supplied = first.starts_with(&snapshot::MAGIC);
     let data = snapshot_stream(stream::once(ready(Ok(first))).chain(data));
     if is_supplied {
         return Ok(data);

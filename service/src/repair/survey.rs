@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use openconsensus::{
-    ClusterId, HardState, Index, LogId, LogState, Membership, RaftLogReader, RaftLogStorage,
-    RaftStateMachine, latest_log,
+    ClusterId, Index, LogState, Membership, RaftLogReader, RaftLogStorage, RaftStateMachine,
 };
 use openconsensus_store_common::About;
+use openconsensus_store_state::survivors::{self, Candidate};
 
 use super::Target;
 use super::copy::Source;
@@ -110,15 +110,10 @@ impl<C: NodeTypes> Survey<C> {
             Inspection::Unusable { .. } => None,
         });
         let survivors: Vec<&Survivor<C>> = usable.collect();
-        for (position, survivor) in survivors.iter().enumerate() {
-            survivors[..position].iter().try_for_each(|other| other.check_same_cluster(survivor))?;
-        }
-        let logs: Vec<LogState<C>> = survivors.iter().map(|survivor| survivor.log.clone()).collect();
-        Ok(latest_log(&logs).map(|latest| {
-            let with_log = survivors.iter().find(|one| one.log_lost.is_none() && one.log.last == latest.last);
-            let survivor = with_log.copied().unwrap_or(survivors[latest.place]);
-            Choice { survivor, complete_upto: latest.complete_upto }
-        }))
+        let candidates: Vec<_> = survivors.iter().map(|survivor| survivor.candidate()).collect();
+        let latest = survivors::latest(&candidates).map_err(Failure::refused)?;
+        Ok(latest
+            .map(|latest| Choice { survivor: survivors[latest.place], complete_upto: latest.complete_upto }))
     }
 }
 
@@ -140,18 +135,8 @@ impl<C: NodeTypes> Survivor<C> {
         Ok(Self { dir: dir.into(), cluster: identity.cluster, cluster_id, id, log, log_lost })
     }
 
-    fn check_same_cluster(&self, other: &Self) -> Result<()> {
-        let (own, theirs) = (self.cluster_id, other.cluster_id);
-        if self.cluster == other.cluster && (own == theirs || own.is_none() || theirs.is_none()) {
-            return Ok(());
-        }
-        Err(Failure::refused(About(&self.dir).foreign(format!(
-            "it is of cluster {:?} with the id {own}, but {} of cluster {:?} with the id {theirs}, and only one of the two was in \
-             use last",
-            self.cluster,
-            other.dir.display(),
-            other.cluster
-        ))))
+    fn candidate(&self) -> Candidate<'_, C> {
+        Candidate::new(&self.dir, (&self.cluster, self.cluster_id), &self.log, self.log_lost.is_some())
     }
 }
 
@@ -206,16 +191,14 @@ async fn inspect_copy<S: Store>(store: &S, dir: &Path, target: &Target) -> Resul
 pub(super) async fn read<S: Store>(
     (mut log, mut state, _): Opened<S>,
 ) -> Result<(LogState<S::Types>, Vec<Membership<S::Types>>)> {
-    let (mut stored, mut applied) = (log.load().await?, state.applied_state().await?);
+    let (stored, mut applied) = (log.load().await?, state.applied_state().await?);
     // A volatile state starts empty. An unreadable snapshot matters only if recovery needs it, which then reports it.
     if let Ok(Some(snapshot)) = state.current_snapshot().await
         && applied.last_applied.index < snapshot.meta.last.index
     {
         applied = snapshot.meta.applied_state();
     }
-    if stored.last.index < applied.last_applied.index {
-        stored = empty_log_after(applied.last_applied, stored.hard_state);
-    }
+    let stored = survivors::covering(stored, applied.last_applied);
     let mut memberships = vec![applied.membership.membership];
     let (mut reader, mut next) = (log.reader(), applied.last_applied.index.max(stored.purged.index) + 1);
     while next <= stored.last.index {
@@ -227,9 +210,4 @@ pub(super) async fn read<S: Store>(
         memberships.extend(entries.iter().filter_map(|entry| entry.payload.membership().cloned()));
     }
     Ok((stored, memberships))
-}
-
-fn empty_log_after<C: NodeTypes>(applied: LogId, hard_state: HardState<C>) -> LogState<C> {
-    let (term, commit) = (hard_state.term.max(applied.term), hard_state.commit.max(applied.index));
-    LogState { hard_state: HardState { term, commit, ..hard_state }, purged: applied, last: applied }
 }

@@ -4,10 +4,9 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use openconsensus::{
-    ClusterId, Entries, EntryCodec, HardState, LatestLog, LogId, LogState, PostcardCodec, latest_log,
-};
+use openconsensus::{ClusterId, Entries, EntryCodec, HardState, LatestLog, LogState, PostcardCodec};
 use openconsensus_store_common::{Identity, files};
+use openconsensus_store_state::survivors::{self, Candidate};
 use openconsensus_store_state::{Codec, SendConfig, StoredConfig};
 use openconsensus_wal::disk::ReadOnly;
 use openconsensus_wal::inspect::{self, Content, Frame, Item, verify_decodable, verify_owned, walk};
@@ -86,7 +85,7 @@ impl<C: SendConfig> Survivor<C> {
             }
             Err(error) => (LogState::default(), None, Some(error)),
         };
-        let log = if log.last.index < applied.index { empty_log_after(applied, log.hard_state) } else { log };
+        let log = survivors::covering(log, applied);
         let cluster = cluster.unwrap_or_else(|| opened.applied.membership.membership.cluster());
         Ok(Self { folder, identity, cluster, log, log_lost })
     }
@@ -97,41 +96,17 @@ impl<C: SendConfig> Survivor<C> {
     ///
     /// [`OpenError::Foreign`] if the survivors belong to different clusters.
     pub fn latest(survivors: &[Self]) -> Result<Option<LatestLog>, OpenError> {
-        for (position, survivor) in survivors.iter().enumerate() {
-            if let Some(other) = survivors[..position].iter().find(|other| !survivor.is_same_cluster(other)) {
-                return Err(About(&other.folder).foreign(format!(
-                    "it is of {}, but {} of {}, and only one of the two was in use last",
-                    other.cluster_name(),
-                    survivor.folder.display(),
-                    survivor.cluster_name()
-                )));
-            }
-        }
-        let logs: Vec<LogState<C>> = survivors.iter().map(|survivor| survivor.log.clone()).collect();
-        let with_log = |last: LogId| {
-            survivors.iter().position(|survivor| survivor.log_lost.is_none() && survivor.log.last == last)
-        };
-        Ok(latest_log(&logs)
-            .map(|latest| LatestLog { place: with_log(latest.last).unwrap_or(latest.place), ..latest }))
+        survivors::latest(&survivors.iter().map(Self::candidate).collect::<Vec<_>>())
     }
 
-    /// Whether both nodes may have been members of the same cluster.
-    fn is_same_cluster(&self, other: &Self) -> bool {
-        let is_same_id = self.cluster == other.cluster || self.cluster.is_none() || other.cluster.is_none();
-        self.identity.cluster == other.identity.cluster && is_same_id
+    fn candidate(&self) -> Candidate<'_, C> {
+        Candidate::new(
+            &self.folder,
+            (&self.identity.cluster, self.cluster),
+            &self.log,
+            self.log_lost.is_some(),
+        )
     }
-
-    fn cluster_name(&self) -> String {
-        format!("cluster {:?} with the id {}", self.identity.cluster, self.cluster)
-    }
-}
-
-/// An empty log that is purged up to `applied`.
-fn empty_log_after<C: SendConfig>(applied: LogId, hard_state: HardState<C>) -> LogState<C> {
-    let HardState { term, commit, .. } = hard_state;
-    let hard_state =
-        HardState { term: term.max(applied.term), commit: commit.max(applied.index), ..hard_state };
-    LogState { hard_state, purged: applied, last: applied }
 }
 
 /// The state of a log, and the cluster id in its last membership.

@@ -15,6 +15,7 @@ mod opened;
 pub mod protocol;
 pub mod record;
 pub mod snapshot;
+pub mod survivors;
 pub mod thread;
 
 pub use backup::Backup;

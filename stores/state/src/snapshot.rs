@@ -8,5 +8,5 @@ mod transfer;
 
 pub use current::Current;
 pub use folder::{Folder, Unfinished};
-pub use format::{ChunkWriter, ContentReader, Frame, FrameReader, Header};
+pub use format::{ChunkWriter, ContentReader, Frame, FrameReader, Header, MAGIC};
 pub use transfer::{Built, Received, Sender, SnapshotFrames};

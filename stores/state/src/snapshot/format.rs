@@ -13,7 +13,8 @@ use crate::config::SendConfig;
 use crate::error::{invalid_data, unsupported};
 use crate::record::{encode, take};
 
-const MAGIC: [u8; 8] = *b"OCSNAP\r\n";
+/// The first bytes of every snapshot.
+pub const MAGIC: [u8; 8] = *b"OCSNAP\r\n";
 
 /// The content size of a full chunk.
 const CHUNK_BYTES: usize = 128 << 10;
