@@ -171,25 +171,12 @@ impl<P: Service> ServeArgs<P> {
     /// Why it could not start, or stopped by itself.
     pub async fn run(&self, builder: NodeBuilder<P>) -> Result<Exit> {
         let mut signals = Signals::new()?;
-        loop {
-            let node = builder.start().await?;
-            self.announce(&node);
-            let stopped = tokio::select! {
-                biased;
-                failure = node.failed() => Err(failure),
-                signal = signals.next() => Ok(signal),
-            };
-            let must_restart = stopped.is_err() && node.must_restart();
-            match &stopped {
-                Ok(signal) => tracing::info!("{signal}: stopping"),
-                Err(failure) if must_restart => tracing::warn!("{failure}"),
-                Err(failure) => signals.limit_shutdown(failure),
-            }
-            node.shutdown().await;
-            if !must_restart {
-                return stopped.map(|_| Exit::Done);
-            }
-        }
+        let limit_shutdown = signals.shutdown_limiter();
+        let shutdown = async {
+            let signal = signals.next().await;
+            tracing::info!("{signal}: stopping");
+        };
+        builder.run(shutdown, |node| self.announce(node), limit_shutdown).await.map(|()| Exit::Done)
     }
 
     /// Prints the one line on standard output, for which scripts wait.

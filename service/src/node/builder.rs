@@ -13,7 +13,7 @@ use super::leader::LeaderTask;
 use super::plan::{Origin, Plan};
 use super::{Leader, Node, NodeHandle, Service, start};
 use crate::address::NodeList;
-use crate::process::outcome::Result;
+use crate::process::outcome::{Failure, Result};
 use crate::settings::{ConfigArgs, Settings};
 
 type MakeServices<P> = Box<dyn Fn(&NodeHandle<P>) -> Services + Send + Sync>;
@@ -216,7 +216,17 @@ impl<P: Service> NodeBuilder<P> {
     pub async fn run_until(
         &self,
         shutdown: impl Future<Output = ()>,
+        on_start: impl FnMut(&Node<P>),
+    ) -> Result<()> {
+        self.run(shutdown, on_start, |_| {}).await
+    }
+
+    /// As [`run_until`](Self::run_until). Calls `on_failure` before it shuts down a node that will not restart.
+    pub(crate) async fn run(
+        &self,
+        shutdown: impl Future<Output = ()>,
         mut on_start: impl FnMut(&Node<P>),
+        on_failure: impl Fn(&Failure),
     ) -> Result<()> {
         let mut shutdown = std::pin::pin!(shutdown);
         loop {
@@ -227,11 +237,15 @@ impl<P: Service> NodeBuilder<P> {
                 failure = node.failed() => Err(failure),
                 () = &mut shutdown => Ok(()),
             };
-            let must_restart = node.must_restart();
-            node.shutdown().await;
-            match stopped {
+            let must_restart = stopped.is_err() && node.must_restart();
+            match &stopped {
+                Ok(()) => {}
                 Err(failure) if must_restart => tracing::warn!("{failure}"),
-                stopped => return stopped,
+                Err(failure) => on_failure(failure),
+            }
+            node.shutdown().await;
+            if !must_restart {
+                return stopped;
             }
         }
     }

@@ -49,8 +49,14 @@ impl Signals {
 
     /// Bounds a shutdown that `failure` has caused: the process exits with it after 15 s, or at the next signal.
     pub fn limit_shutdown(&self, failure: &Failure) {
+        self.shutdown_limiter()(failure);
+    }
+
+    /// [`limit_shutdown`](Self::limit_shutdown), for a caller that also awaits a signal.
+    pub(crate) fn shutdown_limiter(&self) -> impl Fn(&Failure) + use<> {
+        let failures = self.failures.clone();
         // The channel is full only if the timer is running already.
-        let _ = self.failures.try_send(failure.clone());
+        move |failure| drop(failures.try_send(failure.clone()))
     }
 }
 
