@@ -75,7 +75,7 @@ impl Default for ClientOptions {
 pub enum ClientError {
     /// The outcome is unknown: the write may have taken effect, or may still. Read the state before writing again,
     /// unless the write is idempotent. A read never fails with this.
-    #[error("outcome unknown: {reason}")]
+    #[error("outcome unknown: {}", reason.trim_start_matches("outcome unknown: "))]
     Unknown {
         /// Why the outcome is unknown.
         reason: String,

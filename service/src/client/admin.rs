@@ -18,6 +18,9 @@ use crate::proto::{self, Fallible, Member, Membership, NodeStatus};
 /// How long a member may take to send its status before the client also asks through an endpoint.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
 
+/// How long to wait for a member that may be down.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Administers a cluster: status, members, leadership, snapshots and backups. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Admin(Connection);
@@ -188,6 +191,25 @@ impl Admin {
         status.id == member.id && self.is_ours(status)
     }
 
+    /// A node that starts at the address of two members would replace one of them.
+    async fn check_swap(&self, id: u64, address: &str) -> Result<(), ClientError> {
+        let members = self.member_list().await?.members;
+        let Some(other) = members.iter().find(|other| other.id != id && other.address == address) else {
+            return Ok(());
+        };
+        let probe = self.with_timeout(PROBE_TIMEOUT);
+        for member in members.iter().filter(|member| member.id == id).chain([other]) {
+            if probe.status(&member.address).await.is_ok_and(|status| self.is_member(&status, member)) {
+                return Err(ClientError::Refused(format!(
+                    "{address} is the address of node {}, and node {} is running at {}: give node {id} an address of its own, or \
+                         remove the other member first",
+                    other.id, member.id, member.address
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// A node without a cluster counts: it may be a member that has lost its data.
     fn is_ours(&self, status: &NodeStatus) -> bool {
         self.cluster_id()
@@ -288,8 +310,10 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` when it is not a member, or already has that address.
+    /// See [`ClientError`]; `Refused` when it is not a member, or already has that address. Also when another member has it, and one
+    /// of the two is running where the membership says: only members that have swapped addresses may share one.
     pub async fn member_move(&self, id: u64, address: &str) -> Result<MemberChange, ClientError> {
+        self.check_swap(id, address).await?;
         let response = self
             .admin_call::<proto::MemberResponse>(
                 self.plan(Target::Leader, Safety::Write),

@@ -12,7 +12,11 @@ use crate::address::for_clients;
 use crate::client::{Admin, ClientError};
 use crate::proto::{Fault, Member, NodeStatus, PeerStatus};
 
+const WRONG_NODE: &str = "wrong node";
 const EMPTY_NODE: &str = "an empty node has taken its place";
+
+const MAJORITY_LOST: &str = "no leader has responded, and a majority of the voters is replaced by empty nodes: bring their data back, \
+                             or run `recover` on a node that has data";
 
 /// A member, and the status that it reports.
 #[derive(Clone, Debug, Serialize)]
@@ -56,22 +60,22 @@ impl ClusterStatus {
             remarks.extend(status.conditions.iter().map(|condition| format!("node {id}: {condition}")));
         }
         match self.leader_status() {
-        None if self.has_lost_majority() => remarks.push(
-            "no leader has responded, and a majority of the voters has lost its data: bring that back, or run `recover` on a node \
-             that has data".into()),
-        None => remarks.push("no leader has responded".into()),
-        Some(leader) if leader.membership.as_ref().is_some_and(|membership| membership.joint) => {
-            remarks.push("a membership change is in progress".into());
+            None if self.has_lost_majority() => remarks.push(MAJORITY_LOST.into()),
+            None => remarks.push("no leader has responded".into()),
+            Some(leader) if leader.membership.as_ref().is_some_and(|membership| membership.joint) => {
+                remarks.push("a membership change is in progress".into());
+            }
+            Some(_) => {}
         }
-        Some(_) => {}
-    }
         remarks
     }
 
     fn has_lost_majority(&self) -> bool {
         let voters = || self.members.iter().filter(|one| one.member.kind == "voter");
+        // A member that has moved has a status.
+        let missing = voters().filter(|one| one.status.is_none());
         let lost =
-            voters().filter(|one| one.error.as_ref().is_some_and(|error| error.contains(EMPTY_NODE))).count();
+            missing.filter(|one| one.error.as_ref().is_some_and(|error| error.contains(EMPTY_NODE))).count();
         0 < lost && voters().count() <= 2 * lost
     }
 
@@ -144,7 +148,7 @@ async fn find_moved(client: &Admin, all: &mut [MemberStatus], cluster: Option<&s
         let NodeStatus { id, address, .. } = &status;
         let member = all.iter_mut().find(|one| one.member.id == *id);
         if let Some(one) = member.filter(|one| one.member.address != *address) {
-            let other = one.error.take().filter(|error| error.starts_with("wrong node"));
+            let other = one.error.take().filter(|error| error.starts_with(WRONG_NODE));
             let other = other.map_or_else(String::new, |error| error + "; ");
             one.error = Some(format!(
                 "{other}it runs at {address}, but the membership has {}: run `{name} member address {id}={address}`; \
@@ -176,7 +180,7 @@ async fn fetch_status(client: &Admin, member: Member, cluster: Option<String>) -
             };
             let cluster = [Some(name), cluster_id].into_iter().flatten().collect::<Vec<_>>().join(" ");
             let error =
-                format!("wrong node: {} responds as node {id} of cluster {cluster}{cause}", member.address);
+                format!("{WRONG_NODE}: {} responds as node {id} of cluster {cluster}{cause}", member.address);
             MemberStatus { member, status: None, error: Some(error) }
         }
         Err(ClientError::Unavailable { last, .. }) => {
@@ -206,7 +210,10 @@ fn health_remarks(cluster: &ClusterStatus, one: &MemberStatus) -> Vec<String> {
         }
         match &mut contact {
             Some(contact) if is_active == Some(false) && name == HealthFault::Unreachable.name() => {
-                *contact = format!("{contact}; {remedy}");
+                // Another node at its address is cause enough.
+                if !contact.contains(WRONG_NODE) {
+                    *contact = format!("{contact}; {remedy}");
+                }
             }
             _ => faults.push(format!("node {id} is unhealthy: {cause}; {remedy}")),
         }

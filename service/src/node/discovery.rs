@@ -19,7 +19,6 @@ use self::rules::{Bootstrap, Probe};
 use super::plan::{Origin, Plan};
 use crate::NodeTypes;
 
-pub(crate) use rules::others_at;
 pub(super) use task::Task;
 
 /// The schema as an encoded `FileDescriptorSet`.
@@ -110,7 +109,7 @@ impl<C: NodeTypes> Discovery<C> {
 /// Whether this node is a member that has its final role, and has replaced any earlier member at its address.
 pub(super) fn has_joined<C: NodeTypes>(metrics: &RaftMetrics<C>) -> bool {
     let (id, membership) = (metrics.id, &metrics.membership.membership);
-    let is_alone = |address: &String| others_at(membership.nodes(), id, address).next().is_none();
+    let is_alone = |address: &String| rules::others_at(membership.nodes(), id, address).next().is_none();
     matches!(metrics.standing, Standing::Voter | Standing::Learner)
         && membership.node(id).is_some_and(is_alone)
         && (membership.is_voter(id) || !membership.goal().contains(&id))

@@ -15,7 +15,6 @@ use super::outgoing::{ResponseStream, only};
 use super::{ConcurrencyLimit, DiskBytes, NodeInfo, Outcomes, backup, control, status};
 use crate::address::parse_reachable;
 use crate::grpc::raw::{Methods, Responses, decode, streaming, unary, unknown_method};
-use crate::node::discovery::others_at;
 use crate::proto::{self, Failure, Fallible};
 use crate::settings::Settings;
 use crate::tls::Tls;
@@ -206,26 +205,11 @@ impl<C: NodeTypes> AdminService<C> {
     /// Serves `MoveMember`.
     pub async fn move_member(&self, request: proto::MoveMemberRequest) -> proto::MemberResponse {
         let proto::MoveMemberRequest { id, address } = request;
-        if let Err(failure) = check_address(&address).and_then(|()| self.check_vacant(id, &address)) {
+        if let Err(failure) = check_address(&address) {
             return self
                 .counted("member", proto::MemberResponse { failure: Some(failure), ..Default::default() });
         }
         self.change(MembershipChange::UpdateNodes([(id, address)].into())).await
-    }
-
-    /// Rejects the address of a member other than `id` that responds to this leader. Members that have swapped addresses do not.
-    fn check_vacant(&self, id: u64, address: &str) -> Result<(), Failure> {
-        let metrics = self.raft.metrics().latest();
-        let is_running = |other: &u64| {
-            metrics.leader == Some(*other) && metrics.id == *other
-                || metrics.peers.get(other).is_some_and(|peer| peer.active)
-        };
-        match others_at(metrics.membership.membership.nodes(), id, address).find(is_running) {
-            Some(other) => Err(refused(format!(
-                "node {other} is running at {address}: give node {id} an address of its own"
-            ))),
-            None => Ok(()),
-        }
     }
 
     /// Serves `ReplaceMember`.

@@ -226,16 +226,18 @@ pub(super) fn awaits_other_nodes(own: &Report, probes: &Probes) -> bool {
     is_incomplete && !is_rejected && reports().all(|report| report.leader.is_none())
 }
 
-/// Why the node `own`, whose cluster has `members` nodes, is probably in the wrong one: more of its expected addresses follow the
-/// leader of another. That happens after an empty node has started with a list of only itself.
+/// Why the node `own`, whose cluster has `members` nodes, is not ready: more of its expected addresses follow the
+/// leader of another. That happens after an empty node has started with a list of only itself, or beside the old nodes
+/// of a restored cluster.
 pub(super) fn find_larger_cluster(own: &Report, members: usize, probes: &Probes) -> Option<String> {
     let others =
         || responses(probes).filter(|(_, report)| has_leader(report) && report.cluster_id != own.cluster_id);
     let size = |cluster: &str| others().filter(|(_, report)| report.cluster_id == cluster).count();
     let (address, other) = others().find(|(_, report)| members < size(&report.cluster_id))?;
     Some(format!(
-        "this node is in cluster {}, but {address} is in cluster {}, which has more of the expected addresses: to join that one, \
-         back up this node if it has accepted writes, and restart it with an empty directory",
+        "this node is in cluster {}, but {address} is in cluster {}, which has more of the expected addresses. If this node was \
+         restored or recovered, restart the others with empty directories. If it has bootstrapped by mistake, back it up, and \
+         restart it with an empty directory",
         own.cluster_id, other.cluster_id
     ))
 }
@@ -305,7 +307,7 @@ pub(super) fn admit(members: &Members, id: u64, address: &str, promote: bool) ->
 }
 
 /// The members other than `id` that have the peer port of `address`.
-pub(crate) fn others_at(nodes: &BTreeMap<u64, String>, id: u64, address: &str) -> impl Iterator<Item = u64> {
+pub(super) fn others_at(nodes: &BTreeMap<u64, String>, id: u64, address: &str) -> impl Iterator<Item = u64> {
     let is_at = move |known: &str| known.split('/').next() == address.split('/').next();
     nodes.iter().filter(move |(other, known)| **other != id && is_at(known)).map(|(other, _)| *other)
 }

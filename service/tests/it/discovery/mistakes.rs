@@ -107,21 +107,23 @@ async fn status_names_swapped_directories() {
     pods.start(1..3).await;
     let remarks = pods.remarks().await;
     assert!(remarks.contains(&format!("it runs on the data directory of node {id}")), "{remarks}");
-    assert!(!remarks.contains("recover"), "{remarks}");
+    assert!(!remarks.contains("recover") && !remarks.contains("network path"), "{remarks}");
     pods.stop(0..3).await;
 }
 
 #[tokio::test]
 #[ignore = "needs some seconds"]
-async fn member_cannot_move_to_the_address_of_a_running_member() {
+async fn running_member_cannot_take_the_address_of_another() {
     let mut pods = Pods::new(3);
     pods.start(0..3).await;
     pods.await_voters().await;
     let (admin, members) = (Admin::new(pods.addresses.clone(), options()), pods.membership(0));
-    let leader = admin.any_status().await.unwrap();
-    let other = (0..3).map(|pod| pods.node(pod).id()).find(|id| *id != leader.id).unwrap();
-    let error = admin.member_move(other, &leader.address).await.unwrap_err().to_string();
-    assert!(error.contains(&format!("node {} is running at {}", leader.id, leader.address)), "{error}");
-    assert_eq!(pods.membership(0), members);
+    let id = pods.node(0).id();
+    for _ in 0..2 {
+        let error = admin.member_move(id, &pods.addresses[2]).await.unwrap_err().to_string();
+        assert!(error.contains(&format!("node {id} is running at {}", pods.addresses[0])), "{error}");
+        assert_eq!(pods.membership(0), members);
+        pods.stop([2]).await;
+    }
     pods.stop(0..3).await;
 }
