@@ -98,7 +98,7 @@ pub struct Engine<C: TypeConfig> {
     /// Local reads that wait for a leader or its response, in order of arrival. A leader's are in [`Leader::reads`].
     reads: Vec<PendingRead>,
     /// The lease promise to a leader. It is not part of `role`, because it survives changes of role and term.
-    promise: Option<Promise<C>>,
+    promise: Option<Box<Promise<C>>>,
     /// Lengthens the commit stall timeout after this node has stepped down because of a stall.
     stall_backoff: StallBackoff,
     /// The peers that have responded to a heartbeat since this node last stopped leading.
@@ -139,6 +139,8 @@ pub struct Engine<C: TypeConfig> {
     activity: Activity,
     /// See [`delay_commits`](Self::delay_commits).
     commit_delay: Duration,
+    /// See [`defer_applies`](Self::defer_applies).
+    defers_applies: bool,
     /// The operator has paused automatic elections.
     elections_paused: bool,
     /// The operator has paused periodic heartbeats.
@@ -153,10 +155,10 @@ fingerprint! { Engine<C> {
     part: role, log, writes, snapshots, timers, activity, apply_delay;
     parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies, slow_leadership;
     // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators, and the wall
-    // clock only to state machines. Ids count up from `process`. Only the driver enforces schemas. Any
+    // clock only to state machines. Ids count up from `process`. Only the driver enforces schemas and defers applies. Any
     // health report may be lost, so it does not matter when the next one is due. Late responders only lengthen an election timeout.
     nothing: config, commit_delay, clock, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, sent_report, late_responders
+        schemas, sent_report, late_responders, defers_applies
 } }
 
 /// Why the driver should queue writes for now.
@@ -210,7 +212,8 @@ impl<C: TypeConfig> Engine<C> {
         let mut rng = Rng::new(recovered.seed);
         // Ids start at random, so that a response to a request from before a restart matches no new request.
         let last_id = rng.next_u64() >> 1;
-        let promise = Promise::after_start(&config, &recovered, now);
+        let promise = Promise::after_start(&config, &recovered, now).map(Box::new);
+
         let snapshots = Snapshots::new(recovered.snapshot, recovered.seed, now);
         let mut engine = Self {
             config,
@@ -250,6 +253,7 @@ impl<C: TypeConfig> Engine<C> {
             is_steady: false,
             activity: Activity::new(recovered.is_watched, now),
             commit_delay: Duration::ZERO,
+            defers_applies: false,
             elections_paused: false,
             heartbeats_paused: false,
             failed: false,

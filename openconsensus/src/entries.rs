@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::preload::preload;
 use crate::types::{Commands, Entry, Index, LogId, LogTime, Payload, TypeConfig};
 
 mod batch;
@@ -152,16 +153,19 @@ impl<C: TypeConfig> Entries<C> {
     }
 
     /// Whether the view has no entries.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         matches!(self.repr, Repr::Empty)
     }
 
     /// The first entry's log id.
+    #[inline]
     pub fn first(&self) -> Option<LogId> {
         self.chunks().first().map(Chunk::first)
     }
 
     /// The last entry's log id.
+    #[inline]
     pub fn last(&self) -> Option<LogId> {
         self.chunks().last().map(Chunk::last)
     }
@@ -239,11 +243,21 @@ impl<C: TypeConfig> Entries<C> {
 
     /// A subsequence that includes the first entry, the first entry of each term, and every membership entry. Callers
     /// that track only terms and memberships can skip the other entries.
+    #[inline]
     pub(crate) fn notable(&self) -> impl Iterator<Item = &Entry<C>> {
         self.chunks().iter().flat_map(Chunk::notable)
     }
 
+    /// Loads the first allocation.
+    #[inline(always)]
+    pub(crate) fn preload(&self) {
+        if let Repr::One(Chunk { batch, .. }) = &self.repr {
+            preload!(Arc::strong_count(batch), batch.bytes, batch.entries.len(), batch.has_membership);
+        }
+    }
+
     /// Whether any entry is a membership.
+    #[inline]
     pub(crate) fn has_memberships(&self) -> bool {
         self.notable().any(|entry| matches!(entry.payload, Payload::Membership(_)))
     }

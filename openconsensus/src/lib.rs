@@ -44,6 +44,7 @@ mod message;
 mod metrics;
 mod network;
 mod owner;
+mod preload;
 mod raft;
 mod receiver;
 mod request_network;

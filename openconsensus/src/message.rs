@@ -318,12 +318,14 @@ impl<C: TypeConfig> Body<C> {
 
 impl<C: TypeConfig> Message<C> {
     /// Creates a message without a recipient, which the [`Engine`](crate::engine::Engine) fills in.
+    #[inline]
     pub fn new(term: Term, body: Body<C>) -> Self {
         Self { recipient: Recipient::default(), between: None, term, body }
     }
 
     /// Whether a correct peer could send this to a node in the term `own`: its terms and indexes are in range, and
     /// consistent with each other.
+    #[inline]
     pub(crate) fn is_possible(&self, own: Term) -> bool {
         let is_body_possible = match &self.body {
             Body::VoteRequest { last, .. } => is_possible(*last),

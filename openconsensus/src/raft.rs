@@ -125,7 +125,7 @@ impl<C: TypeConfig> Raft<C> {
 
     /// The leader of the current term, if it is known.
     pub(crate) fn leader(&self) -> Option<C::NodeId> {
-        self.shared().watch.published().leader
+        self.shared().watch.published().metrics.leader
     }
 
     pub(crate) fn is_quiesced(&self) -> bool {

@@ -90,6 +90,7 @@ fn the_engine_imports_nothing_of_the_driver_and_no_runtime() {
 fn layers_import_only_from_lower_layers() {
     const LAYERS: &[&str] = &[
         "runtime",
+        "preload",
         "types",
         "sync",
         "clock",

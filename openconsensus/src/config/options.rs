@@ -22,6 +22,7 @@ const HELD_INTERVALS: u64 = 4;
 #[non_exhaustive]
 pub struct NodeOptions {
     pub(crate) log_hold_bytes_max: Option<u64>,
+    pub(crate) follower_batching_ms: Option<u64>,
 }
 
 impl NodeOptions {
@@ -38,6 +39,19 @@ impl NodeOptions {
     #[must_use]
     pub fn log_hold_bytes_max(mut self, bytes: u64) -> Self {
         self.log_hold_bytes_max = Some(bytes);
+        self
+    }
+
+    /// Lets followers apply a steady stream of writes in batches, once in this time, which saves CPU time. The default is 6 ms, or 80 ms
+    /// on a [`Host`](crate::Host), and 0 disables it. It is capped at half the heartbeat interval, and at a quarter of
+    /// [`write_stall_timeout_ms`](crate::Tuning::write_stall_timeout_ms).
+    ///
+    /// The leader also waits up to half this time for an append that can carry its commit index. So a follower's state lags by up to
+    /// one and a half times this much, and a [`Freshness::Entry`](crate::Freshness::Entry) read there waits up to half of it.
+    /// Linearizable reads and forwarded writes do not wait, nor does a write after a pause.
+    #[must_use]
+    pub fn follower_batching_ms(mut self, ms: u64) -> Self {
+        self.follower_batching_ms = Some(ms);
         self
     }
 }

@@ -1,6 +1,7 @@
 //! A node as its worker sees it: an engine, its stores and its pending requests. It has no task and runs only during a
 //! visit.
 
+mod batching;
 mod compare;
 mod effects;
 mod fault_log;
@@ -34,9 +35,11 @@ use crate::driver::stores::machine::Machine;
 use crate::driver::write::pending::Pending;
 use crate::engine::{Effects, Engine, Input, SnapshotId};
 use crate::error::Fatal;
+use crate::preload::{Depth, preload};
 use crate::sync::{Reasons, TaskGuard};
 use crate::types::{GroupId, TypeConfig};
 
+use batching::Batching;
 use compare::Comparisons;
 use peers::Peers;
 use publish::Publisher;
@@ -70,8 +73,7 @@ pub(crate) struct Replica<C: TypeConfig> {
     clock_jumps: Option<u64>,
     /// The previous visit deferred its timeout.
     has_deferred: bool,
-    /// A write before this time counts as part of a steady stream, for which commit messages are delayed.
-    steady_until: Instant,
+    batching: Batching,
     /// The write queue may hold commands.
     has_writes: bool,
     /// Cached from `shared`, so that most visits need not touch it.
@@ -127,7 +129,7 @@ impl<C: TypeConfig> Replica<C> {
             timeout: Some(now),
             clock_jumps: None,
             has_deferred: false,
-            steady_until: now,
+            batching: Batching::new(now),
             has_writes: false,
             is_quiesced: false,
             is_traced: !shared.span.is_disabled(),
@@ -144,6 +146,49 @@ impl<C: TypeConfig> Replica<C> {
     /// `None` for a standalone node.
     pub(crate) fn group(&self) -> Option<GroupId> {
         self.hosted.as_ref().map(|(context, _)| context.group)
+    }
+
+    /// Loads what a visit uses at `depth`.
+    #[inline(always)]
+    pub(crate) fn preload(&self, depth: Depth, is_signalled: bool) {
+        self.engine.preload(depth);
+        match depth {
+            Depth::Inline => {
+                preload!(self.timeout, self.clock_jumps, self.has_writes, self.group());
+                self.batching.preload();
+                preload!(
+                    self.log.can_start(),
+                    self.machine.busy_since(),
+                    self.log_hold.is_empty(),
+                    self.comparisons.is_some()
+                );
+                preload!(
+                    self.publisher.next_deadline(),
+                    self.pending.next_deadline(),
+                    self.requests.next_deadline()
+                );
+                self.log.preload();
+                self.machine.preload();
+                self.stages.preload();
+                self.peers.preload();
+                self.publisher.preload();
+                self.requests.preload();
+                self.hosted.iter().for_each(|(_, presence)| presence.preload());
+            }
+            Depth::One => {
+                if self.engine.leading_term().is_some() {
+                    self.machine.preload_task();
+                }
+                if is_signalled {
+                    preload!(Arc::as_ptr(&self.shared.signal), Arc::as_ptr(&self.shared.writes));
+                }
+            }
+            Depth::Two if is_signalled => {
+                preload!(self.shared.writes.in_flight());
+                self.shared.signal.preload();
+            }
+            Depth::Two | Depth::Three => {}
+        }
     }
 
     /// Passes all input to the engine and executes its effects, without waiting for anything. Returns when the next visit is due, or why
@@ -167,6 +212,7 @@ impl<C: TypeConfig> Replica<C> {
         self.take_inputs(round, reasons, is_due, messages)?;
         self.start_schema_checks(round);
         let comparison_deadline = self.poll_comparisons(round.now);
+        self.batch_applies(round.now);
         self.execute_effects(round);
         let mut passes = 0;
         while self.log.can_start() || self.machine.can_start() {
@@ -201,7 +247,11 @@ impl<C: TypeConfig> Replica<C> {
         self.requests.release_replies();
         let clients = earliest(self.pending.next_deadline(), self.requests.next_deadline());
         self.timeout = earliest(self.engine.next_deadline(), clients);
-        Ok(earliest(self.timeout, earliest(self.publisher.next_deadline(), comparison_deadline)))
+        let apply_deadline = self.schedule_apply(round.now);
+        Ok(earliest(
+            earliest(self.timeout, apply_deadline),
+            earliest(self.publisher.next_deadline(), comparison_deadline),
+        ))
     }
 
     /// Whether to defer the timeout by one round. Late in a slow round, the engine would also fire timers that queued
@@ -235,6 +285,8 @@ impl<C: TypeConfig> Replica<C> {
         if !was_interrupted {
             // A panic here is ignored, because the node keeps its first reason for stopping.
             drop(guarded(|| {
+                // Completes the final metrics. The node keeps its first reason for stopping.
+                drop(self.collect_unawaited(round));
                 if self.log.has_failed() {
                     // A leader asks the most up-to-date voter to take over.
                     self.engine.step(round.now, Input::StorageFailed);

@@ -142,6 +142,11 @@ impl Node {
         writes
     }
 
+    fn advance_ms(&self, ms: u64) {
+        self.runtime.advance(Duration::from_millis(ms));
+        self.runtime.run();
+    }
+
     fn elect(&self) {
         for _ in 0..100 {
             self.runtime.run();
@@ -612,6 +617,7 @@ fn shutdown_waits_for_append_in_flight() {
 }
 
 mod backpressure;
+mod batching;
 mod disk;
 mod failures;
 mod known_bugs;

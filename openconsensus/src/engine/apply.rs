@@ -8,6 +8,35 @@ use crate::types::{LogId, TypeConfig};
 use super::{Apply, Dirty, Engine, Role};
 
 impl<C: TypeConfig> Engine<C> {
+    /// While `defers`, committed entries stay in the log, as if the state machine were busy. The driver must end that in time.
+    #[inline]
+    pub(crate) fn defer_applies(&mut self, defers: bool) {
+        if std::mem::replace(&mut self.defers_applies, defers) && self.may_dispatch() {
+            self.dirty = self.dirty.max(Dirty::Replication);
+        }
+    }
+
+    /// Whether the committed entries that are not applied are so few that a larger batch would be cheaper: fewer than `entries` and
+    /// `bytes`, and no membership.
+    #[inline]
+    pub(crate) fn has_small_backlog(&self, entries: u64, bytes: u64) -> bool {
+        let (applied, committed) = (self.log.applied().index, self.log.committed());
+        committed - applied < entries
+            && (self.log.tail_bytes() < bytes || self.log.sizes().between(applied, committed) < bytes)
+            && self.log.membership_at().log_id.index <= applied
+    }
+
+    /// Whether the state machine has been given all committed entries.
+    #[inline]
+    pub(crate) fn has_dispatched_all(&self) -> bool {
+        self.log.committed() <= self.log.dispatched()
+    }
+
+    #[inline]
+    pub(super) fn may_dispatch(&self) -> bool {
+        !self.defers_applies && !self.has_dispatched_all()
+    }
+
     /// The next committed and locally durable entries to apply, up to the limits on unapplied entries. Called once per
     /// collection of effects.
     pub(super) fn apply(&mut self) -> Option<Apply<C>> {

@@ -117,7 +117,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Often the write only releases an acknowledgement.
     pub(super) fn mark_persisted(&mut self) {
         if !self.is_steady
-            || self.log.dispatched() < self.log.committed()
+            || self.may_dispatch()
             || self.config.tuning.tail_bytes_max < self.log.tail_bytes()
             || self.as_leader().is_some_and(|leader| leader.may_commit(&self.log))
         {
@@ -176,7 +176,7 @@ impl<C: TypeConfig> Engine<C> {
             leader.commit_stall.track(now, self.log.committed() < self.log.last().index);
         }
         self.observe_apply(now);
-        if self.log.dispatched() < self.log.committed() {
+        if self.may_dispatch() {
             effects.apply = self.apply();
         }
         if self.writes.has_work(&self.log) {

@@ -58,6 +58,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Asserts the invariants of a state.
+    #[inline]
     pub(super) fn check_now(&self) {
         let log = &self.log;
         let (purged, applied, dispatched) = (log.purged().index, log.applied().index, log.dispatched());

@@ -11,6 +11,7 @@ mod tick;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
+use super::progress::Progress;
 use crate::config::ValidConfig;
 use crate::engine::election::transfer::{RejectedTransfer, Transfer};
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
@@ -31,6 +32,7 @@ use crate::entries::NewEntries;
 use crate::leadership::LeadershipEvent;
 use crate::message::{Body, Message};
 use crate::metrics::Counters;
+use crate::preload::{Depth, preload};
 use crate::types::{Entry, Index, LogId, Membership, Payload, Term, TypeConfig};
 
 use rounds::RoundTimes;
@@ -188,6 +190,27 @@ impl<C: TypeConfig> Leader<C> {
             woken_in: 0,
             checkpoint: None,
             deferred_changes: Vec::new(),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn preload(&self, depth: Depth) {
+        match depth {
+            Depth::Inline => {}
+            Depth::One => {
+                preload!(self.peers.is_empty(), self.term_start, self.reads.len(), self.transfer.is_some());
+                preload!(
+                    self.deferred_changes.len(),
+                    self.checkpoint.is_some(),
+                    self.commit_stall.clone(),
+                    self.since
+                );
+            }
+            Depth::Two => {
+                preload!(self.rounds.sent_at(u64::MAX));
+                self.peers.values().for_each(Progress::preload);
+            }
+            Depth::Three => self.peers.values().for_each(|peer| preload!(peer.oldest_inflight_round())),
         }
     }
 

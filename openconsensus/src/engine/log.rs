@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use crate::entries::{Entries, check_order};
+use crate::preload::{Depth, preload};
 use crate::storage::AppliedState;
 use crate::types::{
     Entry, Index, LogId, LogTime, Membership, MembershipAt, Payload, StoreId, Term, TypeConfig,
@@ -120,10 +121,12 @@ impl<C: TypeConfig> Log<C> {
     }
 
     /// The effective membership: the latest in the log, committed or not (Raft paper, section 6).
+    #[inline]
     pub(super) fn membership(&self) -> &Membership<C> {
         &self.membership_at().membership
     }
 
+    #[inline]
     pub(super) fn membership_at(&self) -> &MembershipAt<C> {
         self.memberships.last().expect("`memberships` is never empty")
     }
@@ -158,11 +161,13 @@ impl<C: TypeConfig> Log<C> {
         after.checked_sub(1).map(|position| self.terms[position].term)
     }
 
+    #[inline]
     pub(super) fn log_id_at(&self, index: Index) -> Option<LogId> {
         self.term_at(index).map(|term| LogId { term, index })
     }
 
     /// Whether `id` is in the log, or is the last purged entry.
+    #[inline]
     pub(super) fn contains(&self, id: LogId) -> bool {
         self.term_at(id.index) == Some(id.term)
     }
@@ -286,6 +291,7 @@ impl<C: TypeConfig> Log<C> {
         self.memberships.insert(0, membership);
     }
 
+    #[inline]
     pub(super) fn commit_to(&mut self, index: Index) {
         assert!(index <= self.last.index, "commit {index} is beyond the last entry {}", self.last);
         self.committed = self.committed.max(index);
@@ -311,11 +317,13 @@ impl<C: TypeConfig> Log<C> {
         self.written < self.last.index
     }
 
+    #[inline]
     pub(super) fn stable_to(&mut self, index: Index) {
         assert!(index <= self.written, "{index} cannot be stable: only {} was written", self.written);
         self.stable = self.stable.max(index);
     }
 
+    #[inline]
     pub(super) fn dispatched_to(&mut self, index: Index) {
         assert!(
             index <= self.committed.min(self.stable),
@@ -326,6 +334,7 @@ impl<C: TypeConfig> Log<C> {
         self.dispatched = index;
     }
 
+    #[inline]
     pub(super) fn applied_to(&mut self, last: LogId) {
         assert!(
             self.applied.index <= last.index && last.index <= self.dispatched,
@@ -341,6 +350,7 @@ impl<C: TypeConfig> Log<C> {
     }
 
     /// The entries starting at `from` that fit into `bytes_max`, but at least one. `None` if they are not in memory.
+    #[inline]
     pub(super) fn recent(&self, from: Index, bytes_max: u64) -> Option<Entries<C>> {
         self.tail.from(from, bytes_max)
     }
@@ -356,6 +366,25 @@ impl<C: TypeConfig> Log<C> {
         if self.tail.start() <= upto {
             self.tail.shrink(0, upto.min(self.stable));
             self.sizes.merge_if_many(upto.min(self.applied.index), snapshot);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn preload(&self, depth: Depth) {
+        match depth {
+            Depth::Inline => preload!(
+                self.last,
+                self.applied,
+                self.committed,
+                self.terms.len(),
+                self.memberships.len(),
+                self.tail.bytes()
+            ),
+            Depth::One => {
+                preload!(self.purged(), self.membership_at().log_id, self.sizes.all(), self.tail.start())
+            }
+            Depth::Two => self.membership().preload(false),
+            Depth::Three => self.membership().preload(true),
         }
     }
 

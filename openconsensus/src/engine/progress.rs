@@ -10,6 +10,7 @@ use crate::engine::effects::{LogReadId, SnapshotId};
 use crate::engine::health::report::ReceivedReport;
 use crate::engine::{fingerprint, millis};
 use crate::metrics::ProgressName;
+use crate::preload::preload;
 use crate::types::{ClusterId, Index};
 
 /// The back-off before resending a snapshot or lost entries doubles at most this many times.
@@ -181,6 +182,19 @@ impl Progress {
     /// Whether there is evidence that the peer was alive within the last `ms`.
     pub(super) fn is_alive_within(&self, ms: u64, now: Instant) -> bool {
         self.alive_at(now).is_some_and(|at| now < at + millis(ms))
+    }
+
+    #[inline(always)]
+    pub(super) fn preload(&self) {
+        preload!(
+            self.matched,
+            self.commit_awaited,
+            self.contact,
+            self.not_before,
+            self.removal_deadline,
+            self.presence
+        );
+        preload!(self.inflight.bytes, self.wrong_store.is_some(), self.state == ProgressState::Probe);
     }
 
     pub(super) fn shrink_to_fit(&mut self) {

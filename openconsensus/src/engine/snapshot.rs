@@ -34,10 +34,10 @@ pub(super) struct Snapshots<C: TypeConfig> {
     /// on a snapshot, above all a purge, must check this.
     pub(super) last: LogId,
     /// The metadata of the current snapshot. After a restart only `last` is known.
-    pub(super) meta: Option<SnapshotMeta<C>>,
+    pub(super) meta: Option<Box<SnapshotMeta<C>>>,
     /// When the current snapshot was built or installed, or else when the node started.
     pub(super) since: Instant,
-    pub(super) building: Option<Building>,
+    pub(super) building: Option<Box<Building>>,
     /// The number of failed builds and unreadable snapshots since a snapshot was last known to be intact.
     failures: u32,
     /// The end of the back-off for automatic builds.
@@ -96,7 +96,7 @@ impl<C: TypeConfig> Snapshots<C> {
     /// Makes `meta` the current snapshot.
     pub(super) fn replace(&mut self, meta: SnapshotMeta<C>, now: Instant) {
         self.last = meta.last;
-        self.meta = Some(meta);
+        self.meta = Some(Box::new(meta));
         self.since = now;
         self.not_before = None;
     }
@@ -112,6 +112,7 @@ impl<C: TypeConfig> Snapshots<C> {
 
 impl<C: TypeConfig> Engine<C> {
     /// A cheap test for whether [`compact`](Self::compact) may have work. It errs towards `true`.
+    #[inline]
     pub(super) fn may_compact(&self) -> bool {
         let (config, bytes) = (&*self.config, self.log.sizes().all());
         let (snapshot, purged) = (self.snapshots.last.index, self.log.purged().index);
@@ -166,7 +167,7 @@ impl<C: TypeConfig> Engine<C> {
 
     fn build_snapshot(&mut self, requests: Vec<RequestId>) {
         let id = SnapshotId(self.next_id());
-        self.snapshots.building = Some(Building { id, requests });
+        self.snapshots.building = Some(Box::new(Building { id, requests }));
         self.effects.snapshots.push(SnapshotEffect::Build { id });
     }
 
@@ -183,7 +184,7 @@ impl<C: TypeConfig> Engine<C> {
         let is_current = self.snapshots.last.index == self.log.dispatched();
         match &self.snapshots.meta {
             Some(meta) if is_current => {
-                let meta = meta.clone();
+                let meta = SnapshotMeta::clone(meta);
                 self.reply(request, Reply::SnapshotBuilt(meta));
             }
             Some(_) | None => self.build_snapshot(vec![request]),

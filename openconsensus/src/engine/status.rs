@@ -1,11 +1,11 @@
 //! Accessors and metrics.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::metrics::{Counters, PeerMetrics, QueueMetrics, RaftMetrics, RoleName};
+use crate::metrics::{Counters, Histograms, PeerMetrics, QueueMetrics, RaftMetrics, RoleName};
 use crate::types::{Index, LogId, MembershipAt, Term, TypeConfig};
 
 use super::leader::Leader;
@@ -132,7 +132,7 @@ impl<C: TypeConfig> Engine<C> {
                 ..QueueMetrics::default()
             },
             counters: self.counters,
-            histograms: Arc::default(),
+            histograms: Histograms::empty(),
             fatal: None,
         }
     }

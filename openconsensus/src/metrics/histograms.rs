@@ -100,3 +100,11 @@ default_to_empty! {
     DiskTimes: save_hard_state append truncate purge append_entries append_bytes;
     ApplyTimes: call entries;
 }
+
+impl Histograms {
+    /// Shared, because the metrics of every node on a host have them.
+    pub(crate) fn empty() -> Arc<Self> {
+        static EMPTY: LazyLock<Arc<Histograms>> = LazyLock::new(Arc::default);
+        EMPTY.clone()
+    }
+}

@@ -92,7 +92,7 @@ impl<C: TypeConfig> Raft<C> {
     }
 
     fn applied(&self) -> Result<Index, ReadError<C>> {
-        let metrics = self.shared().watch.latest();
+        let metrics = &self.shared().watch.latest().metrics;
         metrics.fatal.clone().map_or(Ok(metrics.applied.index), |fatal| Err(fatal.into()))
     }
 }

@@ -54,7 +54,8 @@ impl<C: TypeConfig> Raft<C> {
     /// up-to-date node: an id from a lagging one may already count as expired.
     pub fn new_session(&self) -> SessionId {
         let shared = self.shared();
-        let after = shared.watch.latest().applied.index.max(shared.session_applied.load(Ordering::Relaxed));
+        let after =
+            shared.watch.latest().metrics.applied.index.max(shared.session_applied.load(Ordering::Relaxed));
         SessionId { after, random: shared.clock.random_bits() as u64 }
     }
 

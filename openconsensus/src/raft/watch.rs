@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 
-use crate::driver::Shared;
+use crate::driver::{Published, Shared};
 use crate::health::Health;
 use crate::metrics::{Histograms, RaftMetrics};
 use crate::sync::{Latest, Watch, lock};
@@ -12,9 +12,9 @@ use crate::types::TypeConfig;
 
 /// Watches a node's metrics. Cheap to clone; a clone inherits which metrics were seen. Does not keep the node alive.
 pub struct MetricsWatch<C: TypeConfig> {
-    watch: Watch<RaftMetrics<C>>,
+    watch: Watch<Published<C>>,
     host_histograms: Option<Arc<Latest<Histograms>>>,
-    health: Arc<Mutex<Health<C>>>,
+
     has_diverged: Arc<Mutex<Option<bool>>>,
 }
 
@@ -24,29 +24,24 @@ impl<C: TypeConfig> MetricsWatch<C> {
         Self {
             watch: Watch::new(shared.watch.clone()),
             host_histograms: shared.host_histograms.clone(),
-            health: shared.health.clone(),
+
             has_diverged: shared.has_diverged.clone(),
         }
     }
 
-    fn with_histograms(&self, mut metrics: Arc<RaftMetrics<C>>) -> Arc<RaftMetrics<C>> {
-        if let Some(histograms) = &self.host_histograms {
-            Arc::make_mut(&mut metrics).histograms = histograms.published();
-        }
-        metrics
+    fn complete(&self, published: &Published<C>) -> Arc<RaftMetrics<C>> {
+        published.complete(self.host_histograms.as_ref().map(|histograms| histograms.published()))
     }
 
     /// Returns the latest metrics, without marking them as seen for [`changed`](Self::changed).
     pub fn latest(&self) -> Arc<RaftMetrics<C>> {
-        self.with_histograms(self.watch.source.latest())
+        self.complete(&self.watch.source.latest())
     }
 
     /// The health of this node and, on a leader, of its peers. It is published with the metrics, so [`changed`](Self::changed) waits
     /// for both.
     pub fn health(&self) -> Health<C> {
-        // Marks the metrics as wanted, so that a host keeps them fresh.
-        self.watch.source.latest();
-        lock(&self.health).clone()
+        self.watch.source.latest().health.clone()
     }
 
     /// Whether this node was among the [diverged](crate::Comparison::diverged) ones when it was last
@@ -61,8 +56,8 @@ impl<C: TypeConfig> MetricsWatch<C> {
     /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). A stopped node publishes final metrics with
     /// [`fatal`](crate::RaftMetrics::fatal) set; after those, this never resolves.
     pub async fn changed(&mut self) -> Arc<RaftMetrics<C>> {
-        let metrics = poll_fn(|cx| self.watch.poll_changed(cx)).await;
-        self.with_histograms(metrics)
+        let published = poll_fn(|cx| self.watch.poll_changed(cx)).await;
+        self.complete(&published)
     }
 }
 
@@ -71,7 +66,7 @@ impl<C: TypeConfig> Clone for MetricsWatch<C> {
         Self {
             watch: self.watch.clone(),
             host_histograms: self.host_histograms.clone(),
-            health: self.health.clone(),
+
             has_diverged: self.has_diverged.clone(),
         }
     }

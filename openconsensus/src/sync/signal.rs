@@ -8,6 +8,7 @@ use std::task::{Wake, Waker};
 use futures::task::AtomicWaker;
 
 use super::lock;
+use crate::preload::preload;
 
 /// Why a slot needs a visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +107,11 @@ impl Signal {
         if is_first {
             self.queue.notify();
         }
+    }
+
+    #[inline(always)]
+    pub(crate) fn preload(&self) {
+        preload!(self.reasons.load(Ordering::Relaxed));
     }
 
     /// Returns the reasons raised since the previous call.

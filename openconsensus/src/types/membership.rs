@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::identity::{ClusterId, StoreId};
 use super::ids::LogId;
 use super::type_config::TypeConfig;
+use crate::preload::preload;
 
 /// A cluster's voters and learners.
 ///
@@ -215,6 +216,7 @@ impl<C: TypeConfig> Membership<C> {
     }
 
     /// The store of a node that is or was a member. An id is never used again for another store.
+    #[inline]
     pub fn store(&self, id: C::NodeId) -> Option<StoreId> {
         self.member(id).map_or_else(|| self.parts.stores.get(&id).copied(), |(_, store)| *store)
     }
@@ -224,6 +226,28 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.stores.values().copied()
     }
 
+    /// Loads what every message consults: the fields, or the `items` that they point to.
+    #[inline(always)]
+    pub(crate) fn preload(&self, items: bool) {
+        let parts = &*self.parts;
+        if items {
+            preload!(
+                parts.members.first().map(|(id, _)| *id),
+                parts.members.last().map(|(id, _)| *id),
+                parts.voters.first().copied()
+            );
+            preload!(parts.nodes.first_key_value().map(|(id, _)| *id));
+        } else {
+            preload!(
+                parts.cluster,
+                parts.members.len(),
+                parts.nodes.len(),
+                parts.outgoing.len(),
+                parts.goal.len()
+            );
+        }
+    }
+
     #[inline]
     fn member(&self, id: C::NodeId) -> Option<&(C::NodeId, Option<StoreId>)> {
         self.parts.members.iter().find(|(member, _)| *member == id)
@@ -231,6 +255,7 @@ impl<C: TypeConfig> Membership<C> {
 
     /// Whether `id` is a member with this store. A membership entry from an earlier cluster may list another store
     /// under the same id.
+    #[inline]
     pub(crate) fn names(&self, id: C::NodeId, store: StoreId) -> bool {
         self.member(id).is_some_and(|(_, own)| own.unwrap_or_default() == store)
     }
@@ -281,11 +306,13 @@ impl<C: TypeConfig> Membership<C> {
     }
 
     /// Whether `id` is a voter or a learner.
+    #[inline]
     pub fn is_member(&self, id: C::NodeId) -> bool {
         self.member(id).is_some()
     }
 
     /// Whether `id` votes in either set.
+    #[inline]
     pub fn is_voter(&self, id: C::NodeId) -> bool {
         self.parts.voters.contains(&id) || self.parts.outgoing.contains(&id)
     }

@@ -19,11 +19,6 @@ use super::requests::{Readers, Requester};
 /// The most commands in one batch, which bounds the latency that batching adds to the first.
 const COMMANDS_MAX: usize = 4096;
 
-/// How long a commit index may wait to be piggybacked on the next append. On a host, each group's writes are further
-/// apart.
-const COMMIT_DELAY: Duration = Duration::from_millis(1);
-const HOSTED_COMMIT_DELAY: Duration = Duration::from_millis(20);
-
 /// The reads of one visit: ReadIndex reads, then lease reads.
 type Reads<C> = [Option<Readers<C>>; 2];
 
@@ -53,6 +48,8 @@ impl<C: TypeConfig> Replica<C> {
             let durable = self.log.poll(&self.waker, now, &mut round.times)?;
             let applied = self.machine.poll(&self.waker)?;
             self.completed(round, durable, applied);
+        } else {
+            self.collect_unawaited(round)?;
         }
         let reads = (!round.events.is_empty()).then(|| self.accept_events(round));
         for message in messages {
@@ -77,7 +74,10 @@ impl<C: TypeConfig> Replica<C> {
             Input::Receive { from, message } if message.body.is_comparison() => {
                 self.on_compare_message(now, from, message);
             }
-            input => self.engine.step(now, input),
+            input => {
+                self.batching.on_receive(now, &input);
+                self.engine.step(now, input);
+            }
         }
     }
 
@@ -88,8 +88,9 @@ impl<C: TypeConfig> Replica<C> {
             durable = self.log.poll(&self.waker, round.now, &mut round.times)?;
         }
         if self.machine.can_start() {
+            let entries_max = self.engine.config().tuning.apply_entries_max;
             applied =
-                self.machine.start(&self.waker, round.now, self.engine.config().tuning.apply_entries_max)?;
+                self.machine.start(&self.waker, round.now, entries_max, self.awaits_apply(round.now))?;
         }
         if durable.is_some() {
             self.engine.lend_buffers(&mut round.effects);
@@ -101,16 +102,28 @@ impl<C: TypeConfig> Replica<C> {
         Ok(())
     }
 
+    /// Takes the result of an `apply` whose end has woken no task.
+    #[inline]
+    pub(super) fn collect_unawaited(&mut self, round: &mut Round<C>) -> Result<(), Box<Fatal>> {
+        if self.machine.is_unawaited() {
+            let applied = self.machine.try_complete()?;
+            self.completed(round, None, applied);
+        }
+        Ok(())
+    }
+
     fn completed(&mut self, round: &mut Round<C>, durable: Option<WriteId>, applied: Option<Applied>) {
         let (now, times) = (round.now, &mut round.times);
         if let Some(write) = durable {
             self.engine.step(now, Input::Persisted { write });
         }
-        if let Some(Applied { last, began }) = applied {
-            record(&mut times.apply_call, began, now, 1);
+        if let Some(Applied { last, began, ended }) = applied {
+            // A call within this round began at the time of the round, and so ends at it.
+            let ended = ended.min(now);
+            record(&mut times.apply_call, began, ended, 1);
             times.apply_entries.record(last.index - self.engine.applied().index);
             self.publisher.is_stale = true;
-            self.stages.applied(times, now, last);
+            self.stages.applied(times, ended, last);
             self.engine.step(now, Input::Applied { last });
             self.requests.applied(now, last.index, times);
         }
@@ -192,8 +205,8 @@ impl<C: TypeConfig> Replica<C> {
 
     /// Submits one batch from the write queue, and rejects the `try_write`s that would have to wait.
     fn submit_writes(&mut self, now: Instant) {
-        let (writes, leads) = (&self.shared.writes, self.engine.leading_term().is_some());
-        if !leads && self.engine.is_resting() && writes.has_work(|| false) {
+        let leads = self.engine.leading_term().is_some();
+        if !leads && self.engine.is_resting() && self.shared.writes.has_work(|| false) {
             // A quiesced follower must wake to learn whether it has a leader to forward to.
             self.engine.step(now, Input::Wake);
         }
@@ -207,12 +220,9 @@ impl<C: TypeConfig> Replica<C> {
         let bytes_max = if leads { u64::MAX } else { self.engine.config().tuning.append_bytes_max };
         if hold.is_none()
             && let Some(Taken { commands, responders, since, is_drained }) =
-                writes.take(COMMANDS_MAX, bytes_max)
+                self.shared.writes.take(COMMANDS_MAX, bytes_max)
         {
-            // Delaying the commit message pays only if another write follows in time. The previous gap predicts that.
-            let delay = if self.hosted.is_some() { HOSTED_COMMIT_DELAY } else { COMMIT_DELAY };
-            let is_steady = now < std::mem::replace(&mut self.steady_until, now + delay);
-            self.engine.delay_commits(if is_steady { delay } else { Duration::ZERO });
+            self.batch_commits(now);
             let request = self.requests.add(Requester::Write(responders, since));
             self.engine.step(now, Input::Write { request, commands });
             if is_drained {
@@ -220,7 +230,7 @@ impl<C: TypeConfig> Replica<C> {
                 return;
             }
         }
-        let limit = self.engine.config().uncommitted_bytes_max;
+        let (writes, limit) = (&self.shared.writes, self.engine.config().uncommitted_bytes_max);
         for mut responder in writes.take_try_writes(hold.is_some()) {
             responder.fail(&match hold {
                 Some(WriteHold::Transfer | WriteHold::Founding) => WriteError::Transferring,

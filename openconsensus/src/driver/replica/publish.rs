@@ -6,9 +6,10 @@ use tracing::Span;
 use tracing::field::Empty;
 
 use crate::driver::round::Round;
+use crate::driver::state::published::Published;
 use crate::engine::Engine;
 use crate::metrics::{RaftMetrics, RoleName, Standing};
-use crate::sync::lock;
+use crate::preload::preload;
 use crate::types::{LogId, Term, TypeConfig};
 
 use super::Replica;
@@ -29,7 +30,7 @@ pub(super) struct Publisher<C: TypeConfig> {
     /// A reader wants newer metrics.
     pub(super) is_wanted: bool,
     /// Open while this node campaigns.
-    election: Option<Span>,
+    election: Option<Box<Span>>,
     faults: FaultLog<C>,
 }
 
@@ -46,6 +47,7 @@ struct Summary<C: TypeConfig> {
 
 impl<C: TypeConfig> Replica<C> {
     /// Publishes changed metrics if they are due, or if the summary has changed.
+    #[inline]
     pub(super) fn publish_if_due(&mut self, round: &mut Round<C>) {
         let Publisher { summary, is_wanted, not_before, not_after, is_stale, .. } = &self.publisher;
         let due = if *is_wanted { not_before } else { not_after };
@@ -75,8 +77,7 @@ impl<C: TypeConfig> Replica<C> {
         trace_changes(&before, &publisher.summary, &metrics);
         let health = engine.health(round.now);
         publisher.faults.log_changes(round.now, &health, &metrics, shared.is_hosted());
-        *lock(&shared.health) = health;
-        shared.watch.publish(metrics);
+        shared.watch.publish(Published::new(metrics, health, shared.is_hosted()));
         if before != publisher.summary
             && let Some((context, _)) = &self.hosted
         {
@@ -102,6 +103,11 @@ impl<C: TypeConfig> Publisher<C> {
         }
     }
 
+    #[inline(always)]
+    pub(super) fn preload(&self) {
+        preload!(self.summary.term, self.summary.snapshot, self.not_after);
+    }
+
     /// When a waiting reader should get newer metrics.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         (self.is_stale && self.is_wanted).then_some(self.not_before)
@@ -109,9 +115,10 @@ impl<C: TypeConfig> Publisher<C> {
 
     /// Maintains the election span, which lasts from the first pre-vote until this node leads or follows.
     fn trace_election(&mut self, role: RoleName, metrics: &RaftMetrics<C>) {
-        let begin =
-            || tracing::info_span!("raft.election", node = %metrics.id, term = Empty, outcome = Empty);
-        let end = |span: Span, outcome| {
+        let begin = || {
+            Box::new(tracing::info_span!("raft.election", node = %metrics.id, term = Empty, outcome = Empty))
+        };
+        let end = |span: Box<Span>, outcome| {
             span.record("term", metrics.term);
             span.record("outcome", outcome);
         };
@@ -132,6 +139,7 @@ impl<C: TypeConfig> Publisher<C> {
 
 impl<C: TypeConfig> Summary<C> {
     /// Runs on every visit that leaves the metrics stale, so it must be much cheaper than building them all.
+    #[inline]
     fn of(engine: &Engine<C>) -> Self {
         Self {
             role: engine.role(),

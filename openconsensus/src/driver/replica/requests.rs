@@ -12,6 +12,7 @@ use crate::driver::write::responders::Responder;
 use crate::engine::{Input, Reply, RequestId};
 use crate::error::{ReadError, WriteError};
 use crate::metrics::{Recorder, record};
+use crate::preload::preload;
 use crate::runtime::SnapshotStream;
 use crate::types::{Index, LogId, TypeConfig};
 
@@ -74,10 +75,21 @@ impl<C: TypeConfig> Requests<C> {
         }
     }
 
+    #[inline(always)]
+    pub(super) fn preload(&self) {
+        preload!(self.requesters.len(), self.replies.len());
+    }
+
     pub(super) fn shrink(&mut self) {
         self.requesters.shrink_to_fit();
         self.readers.shrink_to_fit();
         self.entry_readers.shrink_to_fit();
+    }
+
+    /// Whether no caller waits for the engine or for an index.
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.requesters.is_empty() && self.readers.is_empty() && self.entry_readers.is_empty()
     }
 
     /// Registers a request and returns its id.
@@ -219,6 +231,7 @@ impl<C: TypeConfig> Requests<C> {
     }
 
     /// When [`expire`](Self::expire) is due.
+    #[inline]
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let entries = self.entry_readers.iter().map(|(_, deadline, _)| *deadline);
         entries.chain(self.readers.front().map(|(_, deadline, _)| *deadline)).min()

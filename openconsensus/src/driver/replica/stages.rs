@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use crate::engine::Engine;
 use crate::metrics::{Recorder, record};
+use crate::preload::preload;
 use crate::types::{Index, LogId, Term, TypeConfig};
 
 /// The batches that this leader has appended but not yet applied. Timestamps are those of the worker's rounds.
@@ -27,6 +28,11 @@ struct Batch {
 }
 
 impl Stages {
+    #[inline(always)]
+    pub(super) fn preload(&self) {
+        preload!(self.batches.len());
+    }
+
     pub(super) fn shrink(&mut self) {
         self.batches.shrink_to_fit();
     }
@@ -45,6 +51,7 @@ impl Stages {
     }
 
     /// Records the batches that have become durable or committed.
+    #[inline]
     pub(super) fn observe<C: TypeConfig>(&mut self, times: &mut Recorder, now: Instant, engine: &Engine<C>) {
         if !self.batches.is_empty() {
             self.advance(times, now, engine.leading_term(), engine.stable(), engine.committed());

@@ -173,7 +173,7 @@ impl<C: TypeConfig> Incoming<C> {
                 let state = lock(&self.state);
                 (state.last_contact.max(began), state.data.is_none())
             };
-            if is_broken && shared.watch.latest().term != self.term {
+            if is_broken && shared.watch.latest().metrics.term != self.term {
                 return "the transfer was interrupted, and its leader was replaced".into();
             }
             let now = clock.now();

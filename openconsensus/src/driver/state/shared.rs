@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Instant;
 
+use super::published::Published;
 use crate::clock::Clock;
 use crate::config::{Config, ValidConfig};
 use crate::driver::write::admission::Admission;
@@ -13,7 +14,7 @@ use crate::engine::Input;
 use crate::error::{ConfigError, Fatal, WriteError};
 use crate::health::Health;
 use crate::metrics::{Histograms, RaftMetrics, RoleName};
-use crate::sync::{Inbox, Latest, Reasons, RunQueue, Signal, TaskGuard, Tasks, lock};
+use crate::sync::{Inbox, Latest, Reasons, RunQueue, Signal, TaskGuard, Tasks};
 use crate::types::{Index, TypeConfig};
 
 use super::backlog::Backlog;
@@ -68,9 +69,7 @@ pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) writes: Arc<WriteQueue<C>>,
     /// Received messages that the worker has not processed yet.
     pub(crate) received: Arc<Backlog>,
-    pub(crate) watch: Arc<Latest<RaftMetrics<C>>>,
-    /// Updated just before each publication of `watch`.
-    pub(crate) health: Arc<Mutex<Health<C>>>,
+    pub(crate) watch: Arc<Latest<Published<C>>>,
     /// The verdict of the latest replica comparison that had one for this node.
     pub(crate) has_diverged: Arc<Mutex<Option<bool>>>,
     pub(crate) leadership: Arc<Latest<Leadership>>,
@@ -100,7 +99,8 @@ impl<C: TypeConfig> Shared<C> {
         let (signal, clock) = (Signal::new(resources.run_queue.clone()), resources.clock.clone());
         let (tasks, guard) = Tasks::new();
         let (budgets, host_histograms) = resources.host.clone().unzip();
-        let watch = Latest::on_demand(metrics, budgets.is_some().then(|| signal.clone()));
+        let published = Published::new(metrics, Health::default(), budgets.is_some());
+        let watch = Latest::on_demand(published, budgets.is_some().then(|| signal.clone()));
         let host_in_flight = budgets.as_ref().map(|budgets| budgets.in_flight.clone());
         let Budgets { throttle, received, .. } = budgets.unwrap_or_else(|| Budgets::new(&config));
         let shared = Self {
@@ -124,7 +124,7 @@ impl<C: TypeConfig> Shared<C> {
             command_bytes_max: config.command_bytes_max.into(),
             config: RwLock::new(config),
             watch,
-            health: Arc::default(),
+
             has_diverged: Arc::default(),
             leadership: Latest::new(Leadership::default()),
             clock,
@@ -187,15 +187,17 @@ impl<C: TypeConfig> Shared<C> {
         let error = WriteError::Fatal(reason.clone());
         self.writes.close().for_each(|mut responder| responder.fail(&error));
         self.leadership.close();
-        lock(&self.health).peers.clear();
-        self.watch.publish(RaftMetrics {
+        let last = self.watch.published();
+        let metrics = RaftMetrics {
             role: RoleName::Follower,
             leader: None,
             lease_ms: None,
             peers: BTreeMap::new(),
             fatal: Some(reason),
-            ..(*self.watch.published()).clone()
-        });
+            ..RaftMetrics::clone(&last.metrics)
+        };
+        let health = Health { own: last.health.own, peers: Vec::new() };
+        self.watch.publish(Published::new(metrics, health, self.is_hosted()));
     }
 
     /// Why the node has stopped, if it has.

@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use anyerror::AnyError;
 use futures::channel::oneshot;
@@ -62,6 +63,32 @@ pub(crate) enum Work<C: TypeConfig> {
     Digest(Capture),
 }
 
+/// A call of the state machine that has not begun.
+pub(super) enum Queued<C: TypeConfig> {
+    Entries(Committed<C>),
+    Work(Box<Work<C>>),
+}
+
+/// A call with its state machine. The thread that runs it also allocates its future, which is much cheaper than freeing another
+/// thread's allocation.
+pub(super) struct Job<C: TypeConfig> {
+    pub(super) applier: Box<dyn AnyApplier<C>>,
+    pub(super) call: Queued<C>,
+    pub(super) entries_max: u64,
+}
+
+impl<C: TypeConfig> IntoFuture for Job<C> {
+    type Output = Done<C>;
+    type IntoFuture = Call<C>;
+
+    fn into_future(self) -> Call<C> {
+        match self.call {
+            Queued::Entries(committed) => self.applier.start_apply(committed, self.entries_max),
+            Queued::Work(work) => self.applier.start_work(*work),
+        }
+    }
+}
+
 /// The result of a call, which also returns ownership of the state machine.
 pub(super) struct Done<C: TypeConfig> {
     pub(super) applier: Box<dyn AnyApplier<C>>,
@@ -69,6 +96,7 @@ pub(super) struct Done<C: TypeConfig> {
     pub(super) result: Result<Option<LogId>, Box<Fatal>>,
     /// The entries that did not fit into the call.
     pub(super) remaining: Option<Box<Committed<C>>>,
+    pub(super) ended: Instant,
 }
 
 pub(super) type Call<C> = BoxFuture<'static, Done<C>>;
@@ -120,14 +148,14 @@ where
         Box::pin(async move {
             let result = self.apply_prefix(&mut committed, entries_max).await.map(Some);
             let remaining = (!committed.apply.range.is_empty()).then(|| Box::new(committed));
-            Done { applier: self, result, remaining }
+            Done { ended: self.runtime.now(), applier: self, result, remaining }
         })
     }
 
     fn start_work(mut self: Box<Self>, work: Work<C>) -> Call<C> {
         Box::pin(async move {
             let result = self.work(work).await.map(|()| None).map_err(Box::new);
-            Done { applier: self, result, remaining: None }
+            Done { ended: self.runtime.now(), applier: self, result, remaining: None }
         })
     }
 }

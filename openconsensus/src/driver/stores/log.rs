@@ -12,6 +12,7 @@ use crate::engine::{LogWrite, WriteId};
 use crate::entries::Entries;
 use crate::error::Fatal;
 use crate::metrics::{Histogram, Recorder, record};
+use crate::preload::preload;
 use crate::runtime::{BoxFuture, MaybeSend};
 use crate::storage::RaftLogStorage;
 use crate::types::{HardState, Index, LogId, TypeConfig};
@@ -87,6 +88,7 @@ impl<C: TypeConfig> LogWriter<C> {
     }
 
     /// Queues a write. Adjacent calls of one kind are merged.
+    #[inline]
     pub(crate) fn push(&mut self, write: LogWrite<C>) {
         let (queued, previous) = (&mut self.queued, self.pushed);
         if let Some(state) = write.hard_state {
@@ -121,6 +123,7 @@ impl<C: TypeConfig> LogWriter<C> {
     }
 
     /// Whether [`poll`](Self::poll) has work that no waker will announce.
+    #[inline]
     pub(crate) fn can_start(&self) -> bool {
         self.in_flight.is_none() && self.reported != self.pushed
     }
@@ -180,6 +183,11 @@ impl<C: TypeConfig> LogWriter<C> {
         };
         let future = self.store.take().expect("no call is in flight").call(call);
         self.in_flight = Some(InFlight { future, completes, began, action, histogram });
+    }
+
+    #[inline(always)]
+    pub(crate) fn preload(&self) {
+        preload!(self.store.is_some(), self.queued.is_empty(), self.durable);
     }
 
     pub(crate) fn shrink(&mut self) {

@@ -11,24 +11,21 @@ use futures::FutureExt;
 use crate::driver::state::task::poll_guarded;
 use crate::entries::Entries;
 use crate::error::Fatal;
+use crate::preload::preload;
 use crate::runtime::{AsyncRuntime, BoxFuture};
 use crate::storage::{RaftLogReader, RaftStateMachine};
 use crate::types::{LogId, TypeConfig};
 
-use super::applier::{AnyApplier, Applier, Call, Committed, Done, Work};
+use super::applier::{AnyApplier, Applier, Call, Committed, Done, Job, Queued, Work};
 use super::digest::Capture;
 use super::fifo::Fifo;
 use super::offload::Offload;
-
-enum Queued<C: TypeConfig> {
-    Entries(Committed<C>),
-    Work(Box<Work<C>>),
-}
 
 /// A completed call of `apply`.
 pub(crate) struct Applied {
     pub(crate) last: LogId,
     pub(crate) began: Instant,
+    pub(crate) ended: Instant,
 }
 
 pub(crate) struct Machine<C: TypeConfig> {
@@ -36,11 +33,14 @@ pub(crate) struct Machine<C: TypeConfig> {
     applier: Option<Box<dyn AnyApplier<C>>>,
     /// When the call in flight began.
     in_flight: Option<Instant>,
+    /// The end of the call in flight wakes no task.
+    is_unawaited: bool,
     /// The call in flight, if the worker polls it directly.
     inline: Option<Call<C>>,
     /// The task that runs calls which may block. An idle node has none.
-    offload: Option<Offload<Done<C>>>,
+    offload: Option<Offload<C>>,
     queued: Fifo<Queued<C>>,
+
     /// A digest request. It runs before all queued calls once the state has reached its index, and no batch crosses
     /// that index.
     capture: Option<Box<Capture>>,
@@ -56,14 +56,17 @@ impl<C: TypeConfig> Machine<C> {
         Self {
             applier: Some(Box::new(applier)),
             in_flight: None,
+            is_unawaited: false,
             inline: None,
             offload: None,
             queued: Fifo::new(),
+
             capture: None,
             failed,
         }
     }
 
+    #[inline]
     pub(crate) fn push_entries(&mut self, committed: Committed<C>) {
         self.queued.push_back(Queued::Entries(committed));
     }
@@ -82,6 +85,7 @@ impl<C: TypeConfig> Machine<C> {
         self.in_flight
     }
 
+    #[inline]
     pub(crate) fn can_start(&self) -> bool {
         self.applier.as_ref().is_some_and(|applier| {
             !self.queued.is_empty()
@@ -89,12 +93,28 @@ impl<C: TypeConfig> Machine<C> {
         })
     }
 
-    /// Starts the next call, which may complete at once. Requires [`can_start`](Self::can_start).
+    pub(crate) fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    /// Whether a digest request waits for its index.
+    pub(crate) fn awaits_capture(&self) -> bool {
+        self.capture.is_some()
+    }
+
+    /// Whether the call in flight needs [`try_complete`](Self::try_complete) or [`poll`](Self::poll), although no waker says so.
+    pub(crate) fn is_unawaited(&self) -> bool {
+        self.is_unawaited
+    }
+
+    /// Starts the next call, which may complete at once. Requires [`can_start`](Self::can_start). Unless `is_awaited`, the end of an
+    /// `apply` that empties the queue does not wake `waker`.
     pub(crate) fn start(
         &mut self,
         waker: &Waker,
         now: Instant,
         mut entries_max: u64,
+        is_awaited: bool,
     ) -> Result<Option<Applied>, Box<Fatal>> {
         let applier = self.applier.take().expect("no call is in flight");
         if let Some(capture) = self.capture.take_if(|capture| capture.index <= applier.applied()) {
@@ -102,30 +122,31 @@ impl<C: TypeConfig> Machine<C> {
         } else if let Some(capture) = &self.capture {
             entries_max = entries_max.min(capture.index - applier.applied());
         }
-        let next = self.queued.pop_front().expect("a call is queued");
+        let mut call = self.queued.pop_front().expect("a call is queued");
         // Entries that are not in memory need the log reader, which may block too.
-        let is_in_memory = matches!(&next, Queued::Entries(committed) if !committed.apply.entries.is_empty());
+        let is_in_memory = matches!(&call, Queued::Entries(committed) if !committed.apply.entries.is_empty());
         let may_block = !is_in_memory || applier.may_block();
         if may_block && self.offload.is_none() {
-            let (offload, task) = Offload::new();
+            let (offload, task) = Offload::new(waker.clone());
             applier.spawn(task);
             self.offload = Some(offload);
         }
-        let call = match next {
-            Queued::Entries(mut committed) => {
-                if !self.queued.is_empty() {
-                    self.merge_next(&mut committed, entries_max);
-                }
-                applier.start_apply(committed, entries_max)
+        let mut is_last = false;
+        if let Queued::Entries(committed) = &mut call {
+            if !self.queued.is_empty() {
+                self.merge_next(committed, entries_max);
             }
-            Queued::Work(work) => applier.start_work(*work),
-        };
+            is_last =
+                is_in_memory && self.queued.is_empty() && committed.apply.entries.len() as u64 <= entries_max;
+        }
+        let job = Job { applier, call, entries_max };
         self.in_flight = Some(now);
         if may_block && let Some(offload) = &self.offload {
-            offload.start(call, waker);
+            self.is_unawaited = is_last && !is_awaited;
+            offload.start(job, (!self.is_unawaited).then_some(waker));
             return Ok(None);
         }
-        self.inline = Some(call);
+        self.inline = Some(job.into_future());
         self.poll_call(waker)
     }
 
@@ -157,21 +178,46 @@ impl<C: TypeConfig> Machine<C> {
         Ok(applied)
     }
 
+    /// Takes the result of an unawaited call, if that has ended.
+    pub(crate) fn try_complete(&mut self) -> Result<Option<Applied>, Box<Fatal>> {
+        let polled = self.offload.as_ref().expect("an unawaited call is offloaded").poll(None);
+        self.complete(polled)
+    }
+
     fn poll_call(&mut self, waker: &Waker) -> Result<Option<Applied>, Box<Fatal>> {
-        let Some(began) = self.in_flight else { return Ok(None) };
+        if self.in_flight.is_none() {
+            return Ok(None);
+        }
+        self.is_unawaited = false;
         let polled = match &mut self.inline {
             Some(call) => poll_guarded(call, &mut Context::from_waker(waker)),
-            None => self.offload.as_ref().expect("a call that is not inline is offloaded").poll(waker),
+            None => self.offload.as_ref().expect("a call that is not inline is offloaded").poll(Some(waker)),
         };
+        self.complete(polled)
+    }
+
+    fn complete(&mut self, polled: Poll<Result<Done<C>, Box<Fatal>>>) -> Result<Option<Applied>, Box<Fatal>> {
         let Poll::Ready(end) = polled else { return Ok(None) };
-        (self.in_flight, self.inline) = (None, None);
-        let Done { applier, result, remaining } = end?;
+        let began = self.in_flight.take().expect("a call is in flight");
+        (self.is_unawaited, self.inline) = (false, None);
+        let Done { applier, result, remaining, ended } = end?;
         self.applier = Some(applier);
         let last = result?;
         if let Some(remaining) = remaining {
             self.queued.push_front(Queued::Entries(*remaining));
         }
-        Ok(last.map(|last| Applied { last, began }))
+        Ok(last.map(|last| Applied { last, began, ended }))
+    }
+
+    #[inline(always)]
+    pub(crate) fn preload(&self) {
+        preload!(self.applier.is_some(), self.queued.is_empty(), self.capture.is_some());
+    }
+
+    /// Loads the state that the worker shares with the task of an offloaded call.
+    #[inline(always)]
+    pub(crate) fn preload_task(&self) {
+        self.offload.iter().for_each(Offload::preload);
     }
 
     pub(crate) fn shrink(&mut self) {

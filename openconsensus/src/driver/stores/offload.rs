@@ -1,86 +1,109 @@
-//! A task that runs futures which may block, one at a time. Waking it is much cheaper than spawning a task for each.
+//! A task that runs the calls of a state machine that may block, one at a time. Waking it is much cheaper than spawning a task for each.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, Waker};
 
 use crate::driver::state::task::poll_guarded;
 use crate::error::Fatal;
-use crate::runtime::{BoxFuture, MaybeSend};
+use crate::preload::preload;
+use crate::runtime::BoxFuture;
 use crate::sync::lock;
+use crate::types::TypeConfig;
 
-/// The owner's end. Dropping it ends the task after its current future.
-pub(super) struct Offload<T>(End<T>);
+use super::applier::{Call, Done, Job};
+
+/// The owner's end. Dropping it ends the task after its current call.
+pub(super) struct Offload<C: TypeConfig>(End<C>);
 
 /// Closes the exchange when dropped.
-struct End<T>(Arc<Mutex<Exchange<T>>>);
+struct End<C: TypeConfig>(Arc<Mutex<Exchange<C>>>);
 
-struct Exchange<T> {
-    next: Option<BoxFuture<'static, T>>,
-    output: Option<Result<T, Box<Fatal>>>,
+struct Exchange<C: TypeConfig> {
+    next: Option<Job<C>>,
+    output: Option<Result<Done<C>, Box<Fatal>>>,
     task: Option<Waker>,
     owner: Option<Waker>,
     is_closed: bool,
 }
 
-impl<T: MaybeSend + 'static> Offload<T> {
-    /// Also returns the task, which the caller must spawn.
-    pub(super) fn new() -> (Self, BoxFuture<'static, ()>) {
+enum Step<C: TypeConfig> {
+    Idle,
+    Yielded(Job<C>),
+    Running(Call<C>),
+}
+
+impl<C: TypeConfig> Offload<C> {
+    /// Also returns the task, which the caller must spawn. A call that fails wakes `node`, even if no owner awaits it.
+    pub(super) fn new(node: Waker) -> (Self, BoxFuture<'static, ()>) {
         let exchange = Exchange { next: None, output: None, task: None, owner: None, is_closed: false };
         let exchange = Arc::new(Mutex::new(exchange));
-        let (end, mut running) = (End(exchange.clone()), None);
-        (Self(End(exchange)), Box::pin(poll_fn(move |cx| end.serve(&mut running, cx))))
+        let (end, mut step) = (End(exchange.clone()), Step::Idle);
+        (Self(End(exchange)), Box::pin(poll_fn(move |cx| end.serve(&mut step, &node, cx))))
     }
 
-    /// Starts `future`, and wakes `owner` when it ends. The previous output must have been taken.
-    pub(super) fn start(&self, future: BoxFuture<'static, T>, owner: &Waker) {
+    /// Starts `job`, and wakes `owner`, if given, when it ends. The previous output must have been taken.
+    pub(super) fn start(&self, job: Job<C>, owner: Option<&Waker>) {
         let mut exchange = lock(&self.0.0);
-        (exchange.next, exchange.owner) = (Some(future), Some(owner.clone()));
+        (exchange.next, exchange.owner) = (Some(job), owner.cloned());
         let woken = if exchange.is_closed { exchange.owner.take() } else { exchange.task.take() };
         drop(exchange);
         woken.into_iter().for_each(Waker::wake);
     }
 
-    /// Fails if the future has panicked, or the executor has dropped the task.
-    pub(super) fn poll(&self, owner: &Waker) -> Poll<Result<T, Box<Fatal>>> {
+    #[inline(always)]
+    pub(super) fn preload(&self) {
+        preload!(self.0.0.is_poisoned());
+    }
+
+    /// Fails if the call has panicked, or the executor has dropped the task.
+    pub(super) fn poll(&self, owner: Option<&Waker>) -> Poll<Result<Done<C>, Box<Fatal>>> {
         let mut exchange = lock(&self.0.0);
         match exchange.output.take() {
             Some(output) => Poll::Ready(output),
             None if exchange.is_closed => Poll::Ready(Err(Fatal::Stopped.into())),
             None => {
-                exchange.owner = Some(owner.clone());
+                exchange.owner = owner.cloned();
                 Poll::Pending
             }
         }
     }
 }
 
-impl<T> End<T> {
-    /// Completes at most one future per poll. The executor may queue the tasks that a future woke on this thread, where
-    /// the next future could block them.
-    fn serve(&self, running: &mut Option<BoxFuture<'static, T>>, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(future) = running else {
-            let mut exchange = lock(&self.0);
-            let Some(next) = exchange.next.take() else { return exchange.wait(cx) };
-            drop(exchange);
-            *running = Some(next);
-            // This may be the executor's only running thread, which then also drives its timers and sockets. Yielding
-            // makes tokio wake another thread, which takes those over if the future blocks.
-            cx.waker().wake_by_ref();
+impl<C: TypeConfig> End<C> {
+    /// Completes at most one call per poll. The executor may queue the tasks that a call woke on this thread, where
+    /// the next call could block them.
+    fn serve(&self, step: &mut Step<C>, node: &Waker, cx: &mut Context<'_>) -> Poll<()> {
+        let mut call = match std::mem::replace(step, Step::Idle) {
+            Step::Running(call) => call,
+            Step::Yielded(job) => job.into_future(),
+            Step::Idle => {
+                let mut exchange = lock(&self.0);
+                let Some(job) = exchange.next.take() else { return exchange.wait(cx) };
+                drop(exchange);
+                *step = Step::Yielded(job);
+                // This may be the executor's only running thread, which then also drives its timers and sockets. Yielding
+                // makes tokio wake another thread, which takes those over if the call blocks.
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+        };
+        let Poll::Ready(output) = poll_guarded(&mut call, cx) else {
+            *step = Step::Running(call);
             return Poll::Pending;
         };
-        let output = ready!(poll_guarded(future, cx));
-        *running = None;
+        drop(call);
+        let has_failed = !output.as_ref().is_ok_and(|done| done.result.is_ok());
         let mut exchange = lock(&self.0);
         exchange.output = Some(output);
         let (owner, end) = (exchange.owner.take(), exchange.wait(cx));
         drop(exchange);
-        owner.into_iter().for_each(Waker::wake);
+        owner.or_else(|| has_failed.then(|| node.clone())).into_iter().for_each(Waker::wake);
         end
     }
 }
 
-impl<T> Exchange<T> {
+impl<C: TypeConfig> Exchange<C> {
     fn wait(&mut self, cx: &Context<'_>) -> Poll<()> {
         if self.is_closed {
             return Poll::Ready(());
@@ -90,7 +113,7 @@ impl<T> Exchange<T> {
     }
 }
 
-impl<T> Drop for End<T> {
+impl<C: TypeConfig> Drop for End<C> {
     fn drop(&mut self) {
         let mut exchange = lock(&self.0);
         exchange.is_closed = true;

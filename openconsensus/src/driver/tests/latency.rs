@@ -8,11 +8,6 @@ impl Node {
         self.raft.metrics().latest().histograms.clone()
     }
 
-    fn advance_ms(&self, ms: u64) {
-        self.runtime.advance(Duration::from_millis(ms));
-        self.runtime.run();
-    }
-
     /// A peer acknowledges the whole log. Unlike `ack`, this does not advance the clock.
     fn ack_all(&self, from: u64) {
         let metrics = self.raft.metrics().latest();
@@ -142,7 +137,8 @@ fn commit_message_is_delayed_only_for_steady_writes() {
         node.ack_all(2);
         assert_eq!(commits(), before + 1);
     }
-    node.runtime.advance(Duration::from_millis(1));
-    node.runtime.run();
+    node.advance_ms(2);
+    assert_eq!(commits(), before + 1);
+    node.advance_ms(1);
     assert_eq!(commits(), before + 2);
 }

@@ -198,3 +198,57 @@ fn host_survives_network_panic() {
     fixture.network.with(|state| state.panics = false);
     assert!(fixture.write_all().iter().all(|response| *response == Ok(1)));
 }
+
+/// A quiesced group whose latest write was part of a stream, so that the end of its `apply` causes no visit.
+fn write_steadily(fixture: &Fixture, fault: Option<Fault>) -> (Raft<U64>, PendingWrite<'static>) {
+    let raft = fixture.raft(0);
+    assert_eq!(fixture.runtime.run_until(raft.write(1)), Some(Ok(1)));
+    fixture.runtime.run();
+    fixture.stores.0[0].1.with(|state| state.apply_fault = fault);
+    let writer = raft.clone();
+    let mut write: PendingWrite<'static> = Box::pin(async move { writer.write(1).await });
+    assert!(write.as_mut().now_or_never().is_none());
+    fixture.runtime.run();
+    (raft, write)
+}
+
+#[test]
+fn unawaited_apply_is_collected_in_time_and_before_a_shutdown() {
+    for shuts_down in [false, true] {
+        let fixture = Fixture::new(1, false);
+        let (raft, write) = write_steadily(&fixture, None);
+        assert_eq!(fixture.runtime.run_until(write), Some(Ok(2)));
+        if shuts_down {
+            fixture.runtime.run_until(raft.shutdown()).unwrap();
+        } else {
+            fixture.advance_ms(3000);
+            assert_eq!(fixture.runtime.tasks(), 2, "the group is idle");
+        }
+        assert_eq!(
+            raft.metrics().latest().applied,
+            fixture.stores.0[0].1.with(|state| state.applied.last_applied)
+        );
+    }
+}
+
+#[test]
+fn failure_of_unawaited_apply_stops_the_node_at_once() {
+    for fault in [Fault::Error, Fault::Panic] {
+        let fixture = Fixture::new(1, false);
+        let (raft, _write) = write_steadily(&fixture, Some(fault));
+        assert!(matches!(raft.metrics().latest().fatal, Some(Fatal::StateMachine(_) | Fatal::Panicked(_))));
+    }
+}
+
+#[test]
+fn read_and_next_write_follow_a_slow_unawaited_apply_at_once() {
+    for reads in [false, true] {
+        let fixture = Fixture::new(1, false);
+        let (raft, _write) = write_steadily(&fixture, Some(Fault::Hangs));
+        let mut next =
+            Box::pin(async { if reads { raft.read().await.is_ok() } else { raft.write(1).await.is_ok() } });
+        assert_eq!(fixture.runtime.run_until(next.as_mut()), None);
+        fixture.stores.0[0].1.release();
+        assert_eq!(fixture.runtime.run_until(next), Some(true));
+    }
+}

@@ -8,7 +8,8 @@ use crate::driver::round::Round;
 use crate::driver::state::task::guarded;
 use crate::engine::Input;
 use crate::error::Fatal;
-use crate::message::Message;
+use crate::message::{Body, Message};
+use crate::preload::Depth;
 use crate::types::TypeConfig;
 
 use super::group_map::GroupMap;
@@ -18,6 +19,12 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Each sweep shrinks the message buffer to this capacity.
 const KEPT_MESSAGES_MAX: usize = 64;
+
+/// How many replicas are preloaded together.
+const PRELOADED: usize = 16;
+
+/// Fewer replicas stay in the CPU cache anyway.
+const PRELOADED_SLOTS_MIN: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Slots<C: TypeConfig> {
@@ -159,13 +166,34 @@ impl<C: TypeConfig> Slots<C> {
 
     /// Makes up to `visits_max` of this round's visits.
     pub(super) fn visit_due(&mut self, round: &mut Round<C>, visits_max: usize) {
-        for _ in 0..visits_max {
+        for visits in 0..visits_max {
+            if visits % PRELOADED == 0 && PRELOADED_SLOTS_MIN <= self.slots.len() {
+                self.preload();
+            }
             let Some(index) = self.due.pop_front() else { break };
             self.visit(index, round);
         }
         if self.due.is_empty() {
             self.envelopes.clear();
         }
+    }
+
+    /// Preloads the replicas of the next visits, and the entries that they receive.
+    #[inline(never)]
+    fn preload(&self) {
+        let slots = || self.due.iter().take(PRELOADED).map(|index| &self.slots[*index]);
+        let replicas = || slots().filter_map(|slot| Some((slot.replica.as_deref()?, slot.is_signalled)));
+        replicas().for_each(|(replica, is_signalled)| replica.preload(Depth::Inline, is_signalled));
+        for (first, _) in slots().filter_map(|slot| slot.envelopes) {
+            if let Some(Input::Receive { message, .. }) = &self.envelopes[first as usize].content
+                && let Body::Append { entries, .. } = &message.body
+            {
+                entries.preload();
+            }
+        }
+        replicas().for_each(|(replica, is_signalled)| replica.preload(Depth::One, is_signalled));
+        replicas().for_each(|(replica, is_signalled)| replica.preload(Depth::Two, is_signalled));
+        replicas().for_each(|(replica, is_signalled)| replica.preload(Depth::Three, is_signalled));
     }
 
     fn visit(&mut self, index: usize, round: &mut Round<C>) {

@@ -70,6 +70,7 @@ impl<C: TypeConfig> Pending<C> {
 
     /// Removes the responders of the entries before `end`, which are about to be applied, and returns them in index
     /// order.
+    #[inline]
     pub(crate) fn take_before(&mut self, end: Index) -> VecDeque<Responder<C>> {
         self.end = self.end.max(end);
         if self.orphans.is_empty() && self.leading.back().is_none_or(|last| last.end() <= end) {
@@ -123,7 +124,14 @@ impl<C: TypeConfig> Pending<C> {
         self.orphans.shrink_to_fit();
     }
 
+    /// Whether a forwarded write, or one of an earlier term, waits for its entry.
+    #[inline]
+    pub(crate) fn has_orphans(&self) -> bool {
+        !self.orphans.is_empty()
+    }
+
     /// When [`expire`](Self::expire) is due.
+    #[inline]
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.orphans.iter().map(|(_, deadline)| *deadline).min()
     }

@@ -69,8 +69,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Sets the timer of a quiesced follower that may have news. A healthy one has applied its entries before the next message
-    /// arrives, so it rarely needs the timer.
+    /// Sets the timer of a quiesced follower that may have news. It has none if it has applied its entries before the next
+    /// message arrives.
     #[inline]
     pub(in crate::engine) fn schedule_report(&mut self, now: Instant) {
         let SentReport { refresh_at, repeats, .. } = self.sent_report;

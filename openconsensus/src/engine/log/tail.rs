@@ -170,6 +170,7 @@ impl<C: TypeConfig> Tail<C> {
     }
 
     /// The entries of `range` that are in memory.
+    #[inline]
     pub(in crate::engine) fn range(&self, range: Range<Index>) -> Entries<C> {
         if let Some(last) = self.chunks.back()
             && last.start <= range.start

@@ -124,11 +124,13 @@ impl<C: TypeConfig> Writes<C> {
     }
 
     /// Whether the staged write has any content.
+    #[inline]
     pub(in crate::engine) fn has_work(&self, log: &Log<C>) -> bool {
         log.has_unwritten() || self.staged != Staged::default()
     }
 
     /// The write that makes the entry at `index` durable.
+    #[inline]
     pub(in crate::engine) fn of_entry(&self, index: Index, log: &Log<C>) -> WriteId {
         if index <= log.stable() {
             return self.done;
@@ -181,6 +183,7 @@ impl<C: TypeConfig> Writes<C> {
     }
 
     /// Takes the staged write, if it has any content.
+    #[inline]
     pub(in crate::engine) fn take(
         &mut self,
         now: Instant,

@@ -95,7 +95,8 @@ impl<C: TypeConfig> Engine<C> {
         }
         let promise_ms = self.config.election_timeout_ms;
         let start_up_until = self.promise.as_ref().and_then(|promise| promise.start_up_until);
-        self.promise = Some(Promise { to: Some(leader), until: now + millis(promise_ms), start_up_until });
+        self.promise =
+            Some(Box::new(Promise { to: Some(leader), until: now + millis(promise_ms), start_up_until }));
         if self.writes.is_done(self.writes.of_hard_state()) { promise_ms } else { 0 }
     }
 

@@ -73,7 +73,12 @@ impl Fixture {
                 if !machine.can_start() {
                     return Poll::Pending;
                 }
-                end = machine.start(cx.waker(), shared.clock.now(), shared.config().tuning.apply_entries_max);
+                end = machine.start(
+                    cx.waker(),
+                    shared.clock.now(),
+                    shared.config().tuning.apply_entries_max,
+                    true,
+                );
             }
         });
         spawn(&fixture.runtime, &fixture.shared, visits);
