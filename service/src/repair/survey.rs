@@ -99,7 +99,8 @@ impl<C: NodeTypes> Survey<C> {
         &self.inspections
     }
 
-    /// The most up-to-date survivor; see [`latest_log`]. In a tie, it prefers one whose log is intact. `None` if none has data.
+    /// The most up-to-date survivor; see [`latest_log`](openconsensus::latest_log). In a tie, it prefers one whose log is intact.
+    /// `None` if none has data.
     ///
     /// # Errors
     ///

@@ -90,7 +90,8 @@ impl<C: SendConfig> Survivor<C> {
         Ok(Self { folder, identity, cluster, log, log_lost })
     }
 
-    /// The most up-to-date survivor; see [`latest_log`]. In a tie, prefers one whose log is intact. `None` if all are empty.
+    /// The most up-to-date survivor; see [`latest_log`](openconsensus::latest_log). In a tie, it prefers one whose log is intact.
+    /// `None` if all are empty.
     ///
     /// # Errors
     ///
