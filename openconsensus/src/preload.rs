@@ -12,7 +12,7 @@ pub(crate) enum Depth {
     Three,
 }
 
-/// Loads each of the values, which must be `Copy`. Name one for each cache line.
+/// Loads each of the values. Name one for each cache line.
 macro_rules! preload {
     ($($value:expr),+ $(,)?) => {{
         $(std::hint::black_box($value);)+

@@ -55,7 +55,6 @@ enum Command {
     Compact(CompactArgs),
     #[command(flatten)]
     Admin(AdminCommand<KvProgram>),
-
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
     /// Kill the leader repeatedly under load, and verify that no acknowledged write is lost
@@ -89,7 +88,6 @@ async fn run(command: Command) -> Result<Exit> {
         Command::Migrate(args) => migrate::run(&args),
         Command::Compact(args) => migrate::check_not_interrupted(&args.data_dir)
             .and_then(|()| compact::run(&args, &["state.redb", "log.redb"])),
-
         Command::Bench(args) => bench::run(args).await,
         Command::Demo(args) => demo::run(args).await,
         Command::Completions(args) => completions(&args, Cli::command()),

@@ -1,7 +1,6 @@
 //! `Connector`: the extension point for transports other than plain TCP.
 
 use std::io;
-
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -10,8 +9,7 @@ use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::Service;
-use tonic::transport::Uri;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Channel, Endpoint, Uri};
 
 /// Opens the peer connections of a [`GrpcNetwork`](crate::GrpcNetwork), for example over TLS, a tunnel or a Unix
 /// socket. `Tls` (feature `tls`) implements it.

@@ -285,7 +285,7 @@ impl<C: TypeConfig> Replica<C> {
         if !was_interrupted {
             // A panic here is ignored, because the node keeps its first reason for stopping.
             drop(guarded(|| {
-                // Completes the final metrics. The node keeps its first reason for stopping.
+                // Completes the final metrics.
                 drop(self.collect_unawaited(round));
                 if self.log.has_failed() {
                     // A leader asks the most up-to-date voter to take over.

@@ -11,7 +11,6 @@ mod tick;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
-use super::progress::Progress;
 use crate::config::ValidConfig;
 use crate::engine::election::transfer::{RejectedTransfer, Transfer};
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
@@ -21,8 +20,8 @@ use crate::engine::health::overload::Succession;
 use crate::engine::log::Log;
 use crate::engine::log::clock::LogClock;
 use crate::engine::membership::change::DeferredChange;
-use crate::engine::progress::ProgressState;
 use crate::engine::progress::peers::Peers;
+use crate::engine::progress::{Progress, ProgressState};
 use crate::engine::quiesce::Checkpoint;
 use crate::engine::read::LeaderRead;
 use crate::engine::snapshot::Snapshots;

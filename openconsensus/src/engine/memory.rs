@@ -1,9 +1,9 @@
 //! The memory of an engine, of which a host may run thousands: releases what is unused, and preloads what a write needs.
 
-use super::timer::Timer;
 use crate::preload::{Depth, preload};
 use crate::types::TypeConfig;
 
+use super::timer::Timer;
 use super::{Engine, Role};
 
 impl<C: TypeConfig> Engine<C> {

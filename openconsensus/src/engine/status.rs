@@ -1,7 +1,6 @@
 //! Accessors and metrics.
 
 use std::collections::BTreeMap;
-
 use std::time::Instant;
 
 use crate::config::ValidConfig;

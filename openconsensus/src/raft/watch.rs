@@ -14,7 +14,6 @@ use crate::types::TypeConfig;
 pub struct MetricsWatch<C: TypeConfig> {
     watch: Watch<Published<C>>,
     host_histograms: Option<Arc<Latest<Histograms>>>,
-
     has_diverged: Arc<Mutex<Option<bool>>>,
 }
 
@@ -24,7 +23,6 @@ impl<C: TypeConfig> MetricsWatch<C> {
         Self {
             watch: Watch::new(shared.watch.clone()),
             host_histograms: shared.host_histograms.clone(),
-
             has_diverged: shared.has_diverged.clone(),
         }
     }
@@ -66,7 +64,6 @@ impl<C: TypeConfig> Clone for MetricsWatch<C> {
         Self {
             watch: self.watch.clone(),
             host_histograms: self.host_histograms.clone(),
-
             has_diverged: self.has_diverged.clone(),
         }
     }

@@ -202,7 +202,7 @@ impl Admin {
             if probe.status(&member.address).await.is_ok_and(|status| self.is_member(&status, member)) {
                 return Err(ClientError::Refused(format!(
                     "{address} is the address of node {}, and node {} is running at {}: give node {id} an address of its own, or \
-                         remove the other member first",
+                     remove the other member first",
                     other.id, member.id, member.address
                 )));
             }

@@ -22,8 +22,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use openconsensus::{Snapshot, SnapshotMeta, SnapshotStream, snapshot_stream};
 use openconsensus_store_common::invalid_data;
-use openconsensus_store_state::snapshot;
-use openconsensus_store_state::unsupported;
+use openconsensus_store_state::{snapshot, unsupported};
 use serde::{Deserialize, Serialize};
 
 use crate::{NodeTypes, Profile};

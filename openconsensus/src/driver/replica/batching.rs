@@ -73,20 +73,21 @@ impl<C: TypeConfig> Replica<C> {
     /// Decides whether this visit leaves committed entries for a later one. Call it after the inputs.
     #[inline]
     pub(super) fn batch_applies(&mut self, now: Instant) {
+        // The metrics of a plain node always count as wanted.
+        let is_watched = self.hosted.is_some() && self.publisher.is_wanted;
         self.batching.defers = now < self.batching.apply_at
             && self.engine.leading_term().is_none()
+            && !is_watched
             && !self.pending.has_orphans()
             && self.is_unobserved()
- // The metrics of a plain node always count as wanted.
- && !(self.hosted.is_some() && self.publisher.is_wanted)
- && self.engine.has_small_backlog(ENTRIES_MAX, BYTES_MAX);
+            && self.engine.has_small_backlog(ENTRIES_MAX, BYTES_MAX);
         self.engine.defer_applies(self.batching.defers);
     }
 
-    /// Call it when the engine dispatches entries.
+    /// Call it when the engine dispatches entries. Those that its limits hold back have waited long enough.
     #[inline]
     pub(super) fn on_dispatch(&mut self, now: Instant) {
-        if self.engine.leading_term().is_none() {
+        if self.engine.leading_term().is_none() && self.engine.has_dispatched_all() {
             self.batching.apply_at = now + self.window();
         }
     }

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Instant;
 
-use super::published::Published;
 use crate::clock::Clock;
 use crate::config::{Config, ValidConfig};
 use crate::driver::write::admission::Admission;
@@ -21,6 +20,7 @@ use super::backlog::Backlog;
 use super::event::Event;
 use super::incoming::Incoming;
 use super::leadership::Leadership;
+use super::published::Published;
 use super::throttle::Throttle;
 
 /// The limits that all nodes of a host share.
@@ -124,7 +124,6 @@ impl<C: TypeConfig> Shared<C> {
             command_bytes_max: config.command_bytes_max.into(),
             config: RwLock::new(config),
             watch,
-
             has_diverged: Arc::default(),
             leadership: Latest::new(Leadership::default()),
             clock,

@@ -40,7 +40,6 @@ pub(crate) struct Machine<C: TypeConfig> {
     /// The task that runs calls which may block. An idle node has none.
     offload: Option<Offload<C>>,
     queued: Fifo<Queued<C>>,
-
     /// A digest request. It runs before all queued calls once the state has reached its index, and no batch crosses
     /// that index.
     capture: Option<Box<Capture>>,
@@ -60,7 +59,6 @@ impl<C: TypeConfig> Machine<C> {
             inline: None,
             offload: None,
             queued: Fifo::new(),
-
             capture: None,
             failed,
         }

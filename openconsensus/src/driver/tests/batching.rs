@@ -68,6 +68,15 @@ fn reader_commit_message_and_large_batch_end_the_wait() {
 }
 
 #[test]
+fn entries_beyond_the_apply_limit_wait_for_one_window_only() {
+    let config = Config { tuning: Tuning { apply_entries_max: 1, ..Tuning::default() }, ..Config::default() };
+    let node = follower(config, NodeOptions::default());
+    node.append(3..20, 19);
+    node.advance_ms(6);
+    assert_eq!(node.take_batches().len(), 17);
+}
+
+#[test]
 fn forwarded_write_does_not_wait() {
     let node = follower(Config { forward_writes: true, ..Config::default() }, NodeOptions::default());
     let mut writes = node.pending_writes(1);
