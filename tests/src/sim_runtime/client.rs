@@ -203,18 +203,24 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         request: impl Future<Output = T> + MaybeSend + 'static,
     ) -> Option<T> {
         let (reply, response) = oneshot::channel();
-        let open = PendingGuard::new(self.shared.open_requests.clone());
-        self.world().spawn(async move {
-            let result = request.await;
-            drop(open);
+        self.spawn_request(async move {
             // The caller may have timed out.
-            let _ = reply.send(result);
+            let _ = reply.send(request.await);
         });
         let timer = std::pin::pin!(self.world().let_pass(timeout));
         match select(response, timer).await {
             Either::Left((response, _)) => response.ok(),
             Either::Right(((), _)) => None,
         }
+    }
+
+    /// Runs `request` as a task, which counts as an open request until it ends.
+    pub(super) fn spawn_request(&self, request: impl Future<Output = ()> + MaybeSend + 'static) {
+        let open = PendingGuard::new(self.shared.open_requests.clone());
+        self.world().spawn(async move {
+            request.await;
+            drop(open);
+        });
     }
 
     /// The number of requests that have not completed.

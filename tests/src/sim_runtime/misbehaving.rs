@@ -50,7 +50,7 @@ async fn run(cluster: &SimCluster<KvApplication>, is_stopped: &AtomicBool) {
         let Some(id) = cluster.some_leader() else { continue };
         if let Some(any) = cluster.some_node().filter(|_| random.u8(0..3) == 0) {
             written += 1;
-            cluster.world().spawn(call_repeatedly(cluster.clone(), cluster.raft(any), written));
+            cluster.spawn_request(call_repeatedly(cluster.clone(), cluster.raft(any), written));
         }
         let raft = cluster.raft(id);
         let commands: Vec<Command> = (0..random.u64(1..30))
