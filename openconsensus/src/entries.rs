@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::preload::preload;
+use crate::prefetch::{Depth, prefetch, prefetch_shared};
 use crate::types::{Commands, Entry, Index, LogId, LogTime, Payload, TypeConfig};
 
 mod batch;
@@ -248,11 +248,14 @@ impl<C: TypeConfig> Entries<C> {
         self.chunks().iter().flat_map(Chunk::notable)
     }
 
-    /// Loads the first allocation.
+    /// Prefetches the batch, then its first entry.
     #[inline(always)]
-    pub(crate) fn preload(&self) {
-        if let Repr::One(Chunk { batch, .. }) = &self.repr {
-            preload!(Arc::strong_count(batch), batch.bytes, batch.entries.len(), batch.has_membership);
+    pub(crate) fn prefetch(&self, depth: Depth) {
+        let Repr::One(Chunk { batch, start, .. }) = &self.repr else { return };
+        match depth {
+            Depth::One => prefetch_shared(batch),
+            Depth::Two => prefetch(&batch.entries[*start]),
+            Depth::Three => {}
         }
     }
 

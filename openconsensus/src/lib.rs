@@ -44,7 +44,7 @@ mod message;
 mod metrics;
 mod network;
 mod owner;
-mod preload;
+mod prefetch;
 mod raft;
 mod receiver;
 mod request_network;

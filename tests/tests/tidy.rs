@@ -30,7 +30,8 @@ const RECOVER: &str = "openconsensus/src/driver/recovery/recover.rs";
 const REPAIR: &str = "openconsensus/src/driver/recovery/repair.rs";
 
 /// The only dependencies of the core that may be mandatory.
-const CORE_REQUIRED: &[&str] = &["anyerror", "bytes", "futures", "siphasher", "thiserror", "tracing"];
+const CORE_REQUIRED: &[&str] =
+    &["anyerror", "branches", "bytes", "futures", "siphasher", "thiserror", "tracing"];
 /// Dependencies that a feature may add.
 const CORE_OPTIONAL: &[&str] = &["metrics-facade", "postcard", "rmp-serde", "serde", "smol", "tokio"];
 
@@ -90,7 +91,7 @@ fn the_engine_imports_nothing_of_the_driver_and_no_runtime() {
 fn layers_import_only_from_lower_layers() {
     const LAYERS: &[&str] = &[
         "runtime",
-        "preload",
+        "prefetch",
         "types",
         "sync",
         "clock",

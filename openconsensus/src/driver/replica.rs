@@ -35,7 +35,7 @@ use crate::driver::stores::machine::Machine;
 use crate::driver::write::pending::Pending;
 use crate::engine::{Effects, Engine, Input, SnapshotId};
 use crate::error::Fatal;
-use crate::preload::{Depth, preload};
+use crate::prefetch::{Depth, prefetch, prefetch_shared};
 use crate::sync::{Reasons, TaskGuard};
 use crate::types::{GroupId, TypeConfig};
 
@@ -148,46 +148,29 @@ impl<C: TypeConfig> Replica<C> {
         self.hosted.as_ref().map(|(context, _)| context.group)
     }
 
-    /// Loads what a visit uses at `depth`.
+    /// Prefetches what a visit uses at `depth`.
     #[inline(always)]
-    pub(crate) fn preload(&self, depth: Depth, is_signalled: bool) {
-        self.engine.preload(depth);
+    pub(crate) fn prefetch(&self, depth: Depth, is_signalled: bool) {
+        self.engine.prefetch(depth);
         match depth {
-            Depth::Inline => {
-                preload!(self.timeout, self.clock_jumps, self.has_writes, self.group());
-                self.batching.preload();
-                preload!(
-                    self.log.can_start(),
-                    self.machine.busy_since(),
-                    self.log_hold.is_empty(),
-                    self.comparisons.is_some()
-                );
-                preload!(
-                    self.publisher.next_deadline(),
-                    self.pending.next_deadline(),
-                    self.requests.next_deadline()
-                );
-                self.log.preload();
-                self.machine.preload();
-                self.stages.preload();
-                self.peers.preload();
-                self.publisher.preload();
-                self.requests.preload();
-                self.hosted.iter().for_each(|(_, presence)| presence.preload());
-            }
             Depth::One => {
-                if self.engine.leading_term().is_some() {
-                    self.machine.preload_task();
-                }
+                self.log.prefetch();
                 if is_signalled {
-                    preload!(Arc::as_ptr(&self.shared.signal), Arc::as_ptr(&self.shared.writes));
+                    prefetch(&self.shared.signal);
+                    prefetch(&self.shared.writes);
                 }
             }
             Depth::Two if is_signalled => {
-                preload!(self.shared.writes.in_flight());
-                self.shared.signal.preload();
+                prefetch_shared(&self.shared.signal);
+                prefetch_shared(&self.shared.writes);
             }
-            Depth::Two | Depth::Three => {}
+            Depth::Two => {}
+            Depth::Three => {
+                if self.engine.leading_term().is_some() {
+                    self.stages.prefetch();
+                    self.machine.prefetch();
+                }
+            }
         }
     }
 
@@ -210,6 +193,7 @@ impl<C: TypeConfig> Replica<C> {
         let is_due =
             self.timeout.is_some_and(|timeout| timeout <= round.started) && !self.defers_timeout(round);
         self.take_inputs(round, reasons, is_due, messages)?;
+        round.upcoming.step();
         self.start_schema_checks(round);
         let comparison_deadline = self.poll_comparisons(round.now);
         self.batch_applies(round.now);
@@ -223,6 +207,7 @@ impl<C: TypeConfig> Replica<C> {
             passes += 1;
             self.start_store_calls(round)?;
         }
+        round.upcoming.step();
         self.orphan_writes(round.now, self.engine.leading_term());
         self.track_held_log(round.now);
         self.peers.update(self.engine.membership_at());

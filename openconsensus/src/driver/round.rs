@@ -12,6 +12,7 @@ use crate::driver::state::event::Event;
 use crate::driver::state::task::guarded;
 use crate::engine::Effects;
 use crate::metrics::{Histograms, Recorder};
+use crate::prefetch::Gradual;
 use crate::sync::Latest;
 use crate::types::TypeConfig;
 
@@ -36,6 +37,8 @@ pub(crate) struct Round<C: TypeConfig> {
     pub(crate) events: Vec<Event<C>>,
     pub(crate) times: Recorder,
     pub(crate) histograms: Arc<Latest<Histograms>>,
+    /// The replica of a later visit. The current visit prefetches a part of it after each of its stages.
+    pub(crate) upcoming: Gradual,
     histograms_due: Instant,
     /// Present if leases are on.
     clock_watch: Option<ClockWatch>,
@@ -56,6 +59,7 @@ impl<C: TypeConfig> Round<C> {
             events: Vec::new(),
             times: Recorder::default(),
             histograms: Latest::new(Histograms::default()),
+            upcoming: Gradual::default(),
             histograms_due: now,
             clock_watch: ClockWatch::of(config),
             id,

@@ -31,7 +31,7 @@ use crate::entries::NewEntries;
 use crate::leadership::LeadershipEvent;
 use crate::message::{Body, Message};
 use crate::metrics::Counters;
-use crate::preload::{Depth, preload};
+use crate::prefetch::{Depth, prefetch};
 use crate::types::{Entry, Index, LogId, Membership, Payload, Term, TypeConfig};
 
 use rounds::RoundTimes;
@@ -193,23 +193,14 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     #[inline(always)]
-    pub(super) fn preload(&self, depth: Depth) {
+    pub(super) fn prefetch(&self, depth: Depth) {
         match depth {
-            Depth::Inline => {}
-            Depth::One => {
-                preload!(self.peers.is_empty(), self.term_start, self.reads.len(), self.transfer.is_some());
-                preload!(
-                    self.deferred_changes.len(),
-                    self.checkpoint.is_some(),
-                    self.commit_stall.clone(),
-                    self.since
-                );
-            }
+            Depth::One => prefetch(self),
             Depth::Two => {
-                preload!(self.rounds.sent_at(u64::MAX));
-                self.peers.values().for_each(Progress::preload);
+                self.peers.iter().for_each(|(_, progress)| prefetch(progress));
+                self.rounds.prefetch();
             }
-            Depth::Three => self.peers.values().for_each(|peer| preload!(peer.oldest_inflight_round())),
+            Depth::Three => self.peers.values().for_each(Progress::prefetch),
         }
     }
 

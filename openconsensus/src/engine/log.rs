@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use crate::entries::{Entries, check_order};
-use crate::preload::{Depth, preload};
+use crate::prefetch::{Depth, prefetch};
 use crate::storage::AppliedState;
 use crate::types::{
     Entry, Index, LogId, LogTime, Membership, MembershipAt, Payload, StoreId, Term, TypeConfig,
@@ -370,21 +370,14 @@ impl<C: TypeConfig> Log<C> {
     }
 
     #[inline(always)]
-    pub(super) fn preload(&self, depth: Depth) {
-        match depth {
-            Depth::Inline => preload!(
-                self.last,
-                self.applied,
-                self.committed,
-                self.terms.len(),
-                self.memberships.len(),
-                self.tail.bytes()
-            ),
-            Depth::One => {
-                preload!(self.purged(), self.membership_at().log_id, self.sizes.all(), self.tail.start())
-            }
-            Depth::Two => self.membership().preload(false),
-            Depth::Three => self.membership().preload(true),
+    pub(super) fn prefetch(&self, depth: Depth) {
+        if depth == Depth::One {
+            self.terms.last().into_iter().for_each(prefetch);
+            prefetch(self.membership_at());
+            self.tail.prefetch();
+            self.sizes.prefetch();
+        } else {
+            self.membership().prefetch(depth);
         }
     }
 

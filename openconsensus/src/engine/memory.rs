@@ -1,9 +1,8 @@
-//! The memory of an engine, of which a host may run thousands: releases what is unused, and preloads what a write needs.
+//! The memory of an engine, of which a host may run thousands: releases what is unused, and prefetches what a write needs.
 
-use crate::preload::{Depth, preload};
+use crate::prefetch::Depth;
 use crate::types::TypeConfig;
 
-use super::timer::Timer;
 use super::{Engine, Role};
 
 impl<C: TypeConfig> Engine<C> {
@@ -21,36 +20,15 @@ impl<C: TypeConfig> Engine<C> {
         self.log.shrink_tail(self.config.tuning.tail_bytes_max);
     }
 
-    /// Loads what the replication of a write uses at `depth`.
+    /// Prefetches what the replication of a write uses at `depth`.
     #[inline(always)]
-    pub(crate) fn preload(&self, depth: Depth) {
-        self.log.preload(depth);
-        if depth == Depth::Inline {
-            let (sent, received) = (&self.counters.sent, &self.counters.received);
-            preload!(
-                self.term,
-                self.store,
-                self.voted_for,
-                self.is_steady,
-                self.activity.is_watched,
-                self.removal.was_member
-            );
-            preload!(sent.appends, sent.bytes, received.appends, received.bytes, self.snapshots.last.index);
-            preload!(self.effects.messages.len(), self.effects.replies.len(), self.effects.leadership.len());
-            preload!(
-                self.held_replies.len(),
-                self.awaited_transfers.len(),
-                self.snapshots.installing.is_some()
-            );
-            preload!(self.apply_delay.backlog().is_some(), self.sent_report, self.clock, self.commit_delay);
-            preload!(
-                self.timers.is_set(Timer::Election),
-                self.timers.is_set(Timer::Commit),
-                self.writes.done_and_next()
-            );
-            preload!(self.writes.busy_since(), self.as_leader().is_some());
-        } else if let Role::Leader(leader) = &self.role {
-            leader.preload(depth);
+    pub(crate) fn prefetch(&self, depth: Depth) {
+        self.log.prefetch(depth);
+        if depth == Depth::One {
+            self.writes.prefetch();
+        }
+        if let Role::Leader(leader) = &self.role {
+            leader.prefetch(depth);
         }
     }
 

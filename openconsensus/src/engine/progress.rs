@@ -10,7 +10,7 @@ use crate::engine::effects::{LogReadId, SnapshotId};
 use crate::engine::health::report::ReceivedReport;
 use crate::engine::{fingerprint, millis};
 use crate::metrics::ProgressName;
-use crate::preload::preload;
+use crate::prefetch::prefetch_ends;
 use crate::types::{ClusterId, Index};
 
 /// The back-off before resending a snapshot or lost entries doubles at most this many times.
@@ -185,16 +185,8 @@ impl Progress {
     }
 
     #[inline(always)]
-    pub(super) fn preload(&self) {
-        preload!(
-            self.matched,
-            self.commit_awaited,
-            self.contact,
-            self.not_before,
-            self.removal_deadline,
-            self.presence
-        );
-        preload!(self.inflight.bytes, self.wrong_store.is_some(), self.state == ProgressState::Probe);
+    pub(super) fn prefetch(&self) {
+        prefetch_ends(&self.inflight.appends);
     }
 
     pub(super) fn shrink_to_fit(&mut self) {

@@ -8,7 +8,6 @@ use std::task::{Wake, Waker};
 use futures::task::AtomicWaker;
 
 use super::lock;
-use crate::preload::preload;
 
 /// Why a slot needs a visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,11 +106,6 @@ impl Signal {
         if is_first {
             self.queue.notify();
         }
-    }
-
-    #[inline(always)]
-    pub(crate) fn preload(&self) {
-        preload!(self.reasons.load(Ordering::Relaxed));
     }
 
     /// Returns the reasons raised since the previous call.

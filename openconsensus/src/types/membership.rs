@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::identity::{ClusterId, StoreId};
 use super::ids::LogId;
 use super::type_config::TypeConfig;
-use crate::preload::preload;
+use crate::prefetch::{Depth, prefetch};
 
 /// A cluster's voters and learners.
 ///
@@ -226,25 +226,17 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.stores.values().copied()
     }
 
-    /// Loads what every message consults: the fields, or the `items` that they point to.
+    /// Prefetches what every message consults.
     #[inline(always)]
-    pub(crate) fn preload(&self, items: bool) {
+    pub(crate) fn prefetch(&self, depth: Depth) {
         let parts = &*self.parts;
-        if items {
-            preload!(
-                parts.members.first().map(|(id, _)| *id),
-                parts.members.last().map(|(id, _)| *id),
-                parts.voters.first().copied()
-            );
-            preload!(parts.nodes.first_key_value().map(|(id, _)| *id));
-        } else {
-            preload!(
-                parts.cluster,
-                parts.members.len(),
-                parts.nodes.len(),
-                parts.outgoing.len(),
-                parts.goal.len()
-            );
+        match depth {
+            Depth::One => {}
+            Depth::Two => prefetch(parts),
+            Depth::Three => {
+                prefetch(&*parts.members);
+                prefetch(&*parts.voters);
+            }
         }
     }
 

@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use crate::engine::{Engine, Input};
 use crate::message::host::replica_hash;
-use crate::preload::preload;
 use crate::sync::lock;
 use crate::types::{GroupId, LogId, TypeConfig};
 
@@ -42,11 +41,6 @@ impl<C: TypeConfig> Presence<C> {
             reported: 0,
             is_stalled: false,
         }
-    }
-
-    #[inline(always)]
-    pub(crate) fn preload(&self) {
-        preload!(self.registered, self.reported);
     }
 
     /// Call before the first step of a visit.

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use crate::engine::Input;
 use crate::message::{Body, Message};
-use crate::preload::preload;
 use crate::sync::Reasons;
 use crate::types::TypeConfig;
 
@@ -43,11 +42,6 @@ impl Batching {
         if let Input::Receive { message: Message { body: Body::Commit { .. }, .. }, .. } = input {
             self.apply_at = now;
         }
-    }
-
-    #[inline(always)]
-    pub(super) fn preload(&self) {
-        preload!(self.apply_at, self.defers);
     }
 }
 

@@ -17,6 +17,7 @@ impl<C: TypeConfig> Replica<C> {
     /// Follows the field order of [`Effects`](crate::engine::Effects), and leaves the round's buffers empty.
     pub(super) fn execute_effects(&mut self, round: &mut Round<C>) {
         self.engine.collect_effects(round.now, &mut round.effects);
+        round.upcoming.step();
         if let Some(write) = round.effects.write.take() {
             // A node persists its vote before it leads, so this refreshes the wall-clock time before every leadership.
             if write.hard_state.is_some() {
@@ -45,6 +46,7 @@ impl<C: TypeConfig> Replica<C> {
                 self.execute_snapshot(round, effect);
             }
         }
+        round.upcoming.step();
         self.stages.observe(&mut round.times, round.now, &self.engine);
         if !round.effects.leadership.is_empty() {
             self.shared.leadership.publish_events(std::mem::take(&mut round.effects.leadership));

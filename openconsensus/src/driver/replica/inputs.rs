@@ -51,6 +51,7 @@ impl<C: TypeConfig> Replica<C> {
         } else {
             self.collect_unawaited(round)?;
         }
+        round.upcoming.step();
         let reads = (!round.events.is_empty()).then(|| self.accept_events(round));
         for message in messages {
             self.receive(now, message);
@@ -95,6 +96,7 @@ impl<C: TypeConfig> Replica<C> {
         if durable.is_some() {
             self.engine.lend_buffers(&mut round.effects);
         }
+        round.upcoming.step();
         self.completed(round, durable, applied);
         if durable.is_some() || self.engine.has_effects() {
             self.execute_effects(round);

@@ -11,7 +11,6 @@ use crate::engine::Engine;
 use crate::error::JoinError;
 use crate::message::Message;
 use crate::network::NetworkError;
-use crate::preload::preload;
 use crate::sync::lock;
 use crate::types::{MembershipAt, TypeConfig};
 
@@ -46,11 +45,6 @@ impl<C: TypeConfig> Peers<C> {
             outbox.batch(C::host(peer), None).push(message.clone());
         }
         outbox.batch(C::host(peer), node)
-    }
-
-    #[inline(always)]
-    pub(super) fn preload(&self) {
-        preload!(self.known.log_id, self.unreachable.len());
     }
 
     pub(super) fn unreachable(&mut self, now: Instant, peer: C::NodeId) {

@@ -9,7 +9,6 @@ use crate::driver::round::Round;
 use crate::driver::state::published::Published;
 use crate::engine::Engine;
 use crate::metrics::{RaftMetrics, RoleName, Standing};
-use crate::preload::preload;
 use crate::types::{LogId, Term, TypeConfig};
 
 use super::Replica;
@@ -101,11 +100,6 @@ impl<C: TypeConfig> Publisher<C> {
             election: None,
             faults: FaultLog::new(now),
         }
-    }
-
-    #[inline(always)]
-    pub(super) fn preload(&self) {
-        preload!(self.summary.term, self.summary.snapshot, self.not_after);
     }
 
     /// When a waiting reader should get newer metrics.

@@ -12,7 +12,6 @@ use crate::driver::write::responders::Responder;
 use crate::engine::{Input, Reply, RequestId};
 use crate::error::{ReadError, WriteError};
 use crate::metrics::{Recorder, record};
-use crate::preload::preload;
 use crate::runtime::SnapshotStream;
 use crate::types::{Index, LogId, TypeConfig};
 
@@ -73,11 +72,6 @@ impl<C: TypeConfig> Requests<C> {
             replies: Vec::new(),
             applied,
         }
-    }
-
-    #[inline(always)]
-    pub(super) fn preload(&self) {
-        preload!(self.requesters.len(), self.replies.len());
     }
 
     pub(super) fn shrink(&mut self) {

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::engine::Engine;
 use crate::metrics::{Recorder, record};
-use crate::preload::preload;
+use crate::prefetch::prefetch_ends;
 use crate::types::{Index, LogId, Term, TypeConfig};
 
 /// The batches that this leader has appended but not yet applied. Timestamps are those of the worker's rounds.
@@ -29,8 +29,8 @@ struct Batch {
 
 impl Stages {
     #[inline(always)]
-    pub(super) fn preload(&self) {
-        preload!(self.batches.len());
+    pub(super) fn prefetch(&self) {
+        prefetch_ends(&self.batches);
     }
 
     pub(super) fn shrink(&mut self) {

@@ -12,7 +12,7 @@ use crate::engine::{LogWrite, WriteId};
 use crate::entries::Entries;
 use crate::error::Fatal;
 use crate::metrics::{Histogram, Recorder, record};
-use crate::preload::preload;
+use crate::prefetch::prefetch;
 use crate::runtime::{BoxFuture, MaybeSend};
 use crate::storage::RaftLogStorage;
 use crate::types::{HardState, Index, LogId, TypeConfig};
@@ -186,8 +186,8 @@ impl<C: TypeConfig> LogWriter<C> {
     }
 
     #[inline(always)]
-    pub(crate) fn preload(&self) {
-        preload!(self.store.is_some(), self.queued.is_empty(), self.durable);
+    pub(crate) fn prefetch(&self) {
+        self.store.as_deref().into_iter().for_each(prefetch);
     }
 
     pub(crate) fn shrink(&mut self) {

@@ -11,7 +11,7 @@ use futures::FutureExt;
 use crate::driver::state::task::poll_guarded;
 use crate::entries::Entries;
 use crate::error::Fatal;
-use crate::preload::preload;
+use crate::prefetch::prefetch;
 use crate::runtime::{AsyncRuntime, BoxFuture};
 use crate::storage::{RaftLogReader, RaftStateMachine};
 use crate::types::{LogId, TypeConfig};
@@ -207,15 +207,11 @@ impl<C: TypeConfig> Machine<C> {
         Ok(last.map(|last| Applied { last, began, ended }))
     }
 
+    /// Prefetches what starting a call touches.
     #[inline(always)]
-    pub(crate) fn preload(&self) {
-        preload!(self.applier.is_some(), self.queued.is_empty(), self.capture.is_some());
-    }
-
-    /// Loads the state that the worker shares with the task of an offloaded call.
-    #[inline(always)]
-    pub(crate) fn preload_task(&self) {
-        self.offload.iter().for_each(Offload::preload);
+    pub(crate) fn prefetch(&self) {
+        self.offload.iter().for_each(Offload::prefetch);
+        self.applier.as_deref().into_iter().for_each(prefetch);
     }
 
     pub(crate) fn shrink(&mut self) {

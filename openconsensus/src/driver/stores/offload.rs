@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 
 use crate::driver::state::task::poll_guarded;
 use crate::error::Fatal;
-use crate::preload::preload;
+use crate::prefetch::prefetch_shared;
 use crate::runtime::BoxFuture;
 use crate::sync::lock;
 use crate::types::TypeConfig;
@@ -52,8 +52,8 @@ impl<C: TypeConfig> Offload<C> {
     }
 
     #[inline(always)]
-    pub(super) fn preload(&self) {
-        preload!(self.0.0.is_poisoned());
+    pub(super) fn prefetch(&self) {
+        prefetch_shared(&self.0.0);
     }
 
     /// Fails if the call has panicked, or the executor has dropped the task.

@@ -9,7 +9,7 @@ use crate::driver::state::task::guarded;
 use crate::engine::Input;
 use crate::error::Fatal;
 use crate::message::{Body, Message};
-use crate::preload::Depth;
+use crate::prefetch::{Depth, prefetch};
 use crate::types::TypeConfig;
 
 use super::group_map::GroupMap;
@@ -20,11 +20,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Each sweep shrinks the message buffer to this capacity.
 const KEPT_MESSAGES_MAX: usize = 64;
 
-/// How many replicas are preloaded together.
-const PRELOADED: usize = 16;
-
 /// Fewer replicas stay in the CPU cache anyway.
-const PRELOADED_SLOTS_MIN: usize = 64;
+const PREFETCHED_SLOTS_MIN: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Slots<C: TypeConfig> {
@@ -166,9 +163,9 @@ impl<C: TypeConfig> Slots<C> {
 
     /// Makes up to `visits_max` of this round's visits.
     pub(super) fn visit_due(&mut self, round: &mut Round<C>, visits_max: usize) {
-        for visits in 0..visits_max {
-            if visits % PRELOADED == 0 && PRELOADED_SLOTS_MIN <= self.slots.len() {
-                self.preload();
+        for _ in 0..visits_max {
+            if PREFETCHED_SLOTS_MIN <= self.slots.len() {
+                self.prefetch(round);
             }
             let Some(index) = self.due.pop_front() else { break };
             self.visit(index, round);
@@ -178,22 +175,30 @@ impl<C: TypeConfig> Slots<C> {
         }
     }
 
-    /// Preloads the replicas of the next visits, and the entries that they receive.
+    /// Advances the pipeline of prefetches by one visit. The nearer a visit is, the deeper its pointers are followed.
     #[inline(never)]
-    fn preload(&self) {
-        let slots = || self.due.iter().take(PRELOADED).map(|index| &self.slots[*index]);
-        let replicas = || slots().filter_map(|slot| Some((slot.replica.as_deref()?, slot.is_signalled)));
-        replicas().for_each(|(replica, is_signalled)| replica.preload(Depth::Inline, is_signalled));
-        for (first, _) in slots().filter_map(|slot| slot.envelopes) {
-            if let Some(Input::Receive { message, .. }) = &self.envelopes[first as usize].content
-                && let Body::Append { entries, .. } = &message.body
-            {
-                entries.preload();
-            }
+    fn prefetch(&self, round: &mut Round<C>) {
+        let slot = |visits_ahead: usize| self.due.get(visits_ahead).map(|index| &self.slots[*index]);
+        slot(6).into_iter().for_each(prefetch);
+        if let Some(replica) = slot(4).and_then(|slot| slot.replica.as_deref()) {
+            round.upcoming.begin(replica);
         }
-        replicas().for_each(|(replica, is_signalled)| replica.preload(Depth::One, is_signalled));
-        replicas().for_each(|(replica, is_signalled)| replica.preload(Depth::Two, is_signalled));
-        replicas().for_each(|(replica, is_signalled)| replica.preload(Depth::Three, is_signalled));
+        self.prefetch_slot(slot(3), Depth::One);
+        self.prefetch_slot(slot(2), Depth::Two);
+        self.prefetch_slot(slot(1), Depth::Three);
+    }
+
+    /// Prefetches the slot's replica, and the entries that it receives.
+    #[inline(always)]
+    fn prefetch_slot(&self, slot: Option<&Slot<C>>, depth: Depth) {
+        let Some(Slot { replica: Some(replica), envelopes, is_signalled, .. }) = slot else { return };
+        replica.prefetch(depth, *is_signalled);
+        if let Some((first, _)) = envelopes
+            && let Some(Input::Receive { message, .. }) = &self.envelopes[*first as usize].content
+            && let Body::Append { entries, .. } = &message.body
+        {
+            entries.prefetch(depth);
+        }
     }
 
     fn visit(&mut self, index: usize, round: &mut Round<C>) {

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::engine::fingerprint;
+use crate::prefetch::prefetch;
 
 /// The most send times that are kept per election timeout.
 const TIMES_MAX: u32 = 256;
@@ -49,6 +50,11 @@ impl RoundTimes {
         }
         let after = self.sent.partition_point(|sent| sent.round <= round);
         Some(self.sent.get(after.checked_sub(1)?)?.at)
+    }
+
+    #[inline(always)]
+    pub(super) fn prefetch(&self) {
+        self.sent.back().into_iter().for_each(prefetch);
     }
 
     pub(in crate::engine) fn keep_latest(&mut self) {

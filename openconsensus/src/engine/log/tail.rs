@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use crate::engine::{Fingerprint, fingerprint};
 use crate::entries::Entries;
+use crate::prefetch::prefetch_ends;
 use crate::types::{Index, TypeConfig};
 
 /// How many items at the end are scanned before falling back to binary search.
@@ -64,6 +65,11 @@ impl<C: TypeConfig> Tail<C> {
 
     pub(in crate::engine) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    #[inline(always)]
+    pub(in crate::engine) fn prefetch(&self) {
+        prefetch_ends(&self.chunks);
     }
 
     /// The first index in memory, or the index of the next entry when there is none.
@@ -217,6 +223,11 @@ impl Sizes {
     /// Starts with the entries up to `last` counting as zero bytes.
     pub(in crate::engine) fn new(last: Index) -> Self {
         Self { marks: VecDeque::from([Mark { index: last, total: 0 }]) }
+    }
+
+    #[inline(always)]
+    pub(in crate::engine) fn prefetch(&self) {
+        prefetch_ends(&self.marks);
     }
 
     /// Hashes the sums relative to `after`. Only differences matter, and only those after that index.

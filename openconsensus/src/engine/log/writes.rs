@@ -7,6 +7,7 @@ use crate::engine::effects::{LogWrite, WriteId};
 use crate::engine::log::Log;
 use crate::engine::{Reply, RequestId, fingerprint};
 use crate::message::{AppendResult, Body, Message};
+use crate::prefetch::prefetch_ends;
 use crate::types::{HardState, Index, LogId, TypeConfig};
 
 /// The staged write, the writes in flight, and the messages that wait for them.
@@ -85,6 +86,11 @@ impl<C: TypeConfig> Writes<C> {
 
     pub(in crate::engine) fn new() -> Self {
         Self { next: WriteId(1), ..Self::default() }
+    }
+
+    #[inline(always)]
+    pub(in crate::engine) fn prefetch(&self) {
+        prefetch_ends(&self.in_flight);
     }
 
     pub(in crate::engine) fn shrink_to_fit(&mut self) {
