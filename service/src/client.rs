@@ -13,6 +13,7 @@ mod control;
 mod data;
 mod feed;
 mod identity;
+mod merge;
 mod parts;
 mod rpc;
 mod session;
@@ -33,6 +34,7 @@ pub(crate) use connections::Connections;
 pub use connections::{Metadata, Stub};
 pub use data::Client;
 pub use feed::{Feed, Page};
+pub use merge::{Merger, Responses, WriteProtocol};
 pub use parts::{BackupParts, Part, Parts};
 pub(crate) use rpc::send_unary;
 #[cfg(feature = "cli")]

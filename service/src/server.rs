@@ -14,6 +14,7 @@ mod intake;
 mod outcomes;
 pub mod outgoing;
 mod status;
+mod streams;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub use intake::{Guarded, Intake, RequestPermits};
 pub use outcomes::Outcomes;
 pub use status::DiskBytes;
 pub(crate) use status::STATE_MARKERS;
+pub use streams::serve_stream;
 
 /// The facts about a node that its status reports in addition to its metrics.
 #[derive(Clone, Debug)]

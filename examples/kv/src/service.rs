@@ -3,7 +3,6 @@
 mod changes;
 mod free_space;
 mod pages;
-mod streams;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +15,7 @@ use openconsensus_service::Program;
 use openconsensus_service::proto::in_session;
 use openconsensus_service::server::failures::{IntoFailure, not_ready, refused};
 use openconsensus_service::server::outgoing::{ResponseStream, only};
-use openconsensus_service::server::{AdminService, RequestPermits};
+use openconsensus_service::server::{AdminService, RequestPermits, serve_stream};
 use openconsensus_store_common::reserve::Reserve;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -175,9 +174,19 @@ impl KvProtocol for KvService {
         requests: Request<Streaming<proto::ApplyRequest>>,
     ) -> RpcResult<ResponseStream<proto::ApplyResponse>> {
         let held = RequestPermits::of(requests.extensions());
-        let (raft, reserve, outcomes) =
-            (self.raft.clone(), self.admin.info().reserve.clone(), self.admin.outcomes().clone());
-        Ok(Response::new(streams::serve(raft, reserve, requests.into_inner(), held, outcomes)))
+        let (raft, admin) = (self.raft.clone(), self.admin.clone());
+        let stopped = async move { raft.stopped().await };
+        let handle = move |request| {
+            let admin = admin.clone();
+            async move {
+                let budget = legacy::stream_value_bytes_max(&request);
+                let response =
+                    legacy::limit(apply(admin.raft(), &admin.info().reserve, request).await, budget);
+                admin.outcomes().count("apply", &response);
+                response
+            }
+        };
+        Ok(Response::new(serve_stream(requests.into_inner(), held, stopped, handle)))
     }
 
     async fn get(&self, request: Request<proto::GetRequest>) -> RpcResult<proto::GetResponse> {

@@ -7,27 +7,32 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
 use openconsensus::{ClusterId, EntryCodec, Freshness, Index, MessagePackCodec, TypeConfig};
 use openconsensus_store_state::StoredConfig;
 use prost::Message;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::rpc::send_unary;
+use super::rpc::{EncodedRequests, send_stream, send_unary};
 use super::{
-    Admin, ClientError, ClientOptions, Connection, Safety, Stub, SubscribeError, Subscription, Target,
+    Admin, ClientError, ClientOptions, Connection, Merger, Responses, Safety, Stub, SubscribeError,
+    Subscription, Target, WriteProtocol,
 };
 use crate::application::TypesOf;
 use crate::grpc::raw::decode;
+use crate::proto::Session;
 use crate::proto::data::{self, Encoding, Payload, QueryRequest, QueryResponse, WriteRequest, WriteResponse};
 use crate::{Application, CommandOf, Program, ResponseOf};
 
 /// A client of the application `A`. It finds the leader, and retries until its [timeout](ClientOptions::timeout).
 ///
-/// Clones share connections and the session, and calls run concurrently. It dereferences to [`Admin`].
+/// Clones share connections and the session, and calls run concurrently. Concurrent writes are [merged](Merger) on one stream. It
+/// dereferences to [`Admin`].
 pub struct Client<A> {
     admin: Admin,
+    merger: Merger<Write>,
     application: PhantomData<fn() -> A>,
 }
 
@@ -48,7 +53,7 @@ impl<A: Application> Client<A> {
     /// See [`Connection::with_timeout`].
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Connection::with_timeout(self, timeout).into()
+        Self { admin: Connection::with_timeout(self, timeout).into(), ..self.clone() }
     }
 
     /// See [`Connection::with_cluster_id`].
@@ -74,8 +79,8 @@ impl<A: Application> Client<A> {
     /// As for `write`.
     pub async fn write_indexed(&self, command: &CommandOf<A>) -> Result<(ResponseOf<A>, Index), ClientError> {
         let command = encode_command::<TypesOf<A>>(command)?;
-        let written = self.write_encoded(vec![command], Encoding::MessagePack).await?;
-        Ok((written.responses[0].parse_result().map_err(ClientError::unreadable_response)?, written.index))
+        let (response, index) = write_merged(&self.merger, self, command).await?;
+        Ok((response.parse_result().map_err(ClientError::unreadable_response)?, index))
     }
 
     /// Applies up to [`COMMANDS_MAX`](data::COMMANDS_MAX) commands in order, each exactly once. Other writes may interleave.
@@ -145,7 +150,7 @@ impl<A: Application> Client<A> {
 
 impl<A> From<Connection> for Client<A> {
     fn from(connection: Connection) -> Self {
-        Self { admin: connection.into(), application: PhantomData }
+        Self { admin: connection.into(), merger: Merger::default(), application: PhantomData }
     }
 }
 
@@ -159,7 +164,7 @@ impl<A> Deref for Client<A> {
 
 impl<A> Clone for Client<A> {
     fn clone(&self) -> Self {
-        Self { admin: self.admin.clone(), application: PhantomData }
+        Self { admin: self.admin.clone(), merger: self.merger.clone(), application: PhantomData }
     }
 }
 
@@ -200,10 +205,9 @@ impl Connection {
     ) -> BoxFuture<'_, Result<WriteResponse, ClientError>> {
         Box::pin(async move {
             let Some(count) = NonZero::new(commands.len()) else { return Ok(WriteResponse::default()) };
-            let send = |node, session, numbers: Vec<u64>| {
-                let command = |(payload, number)| data::Command { payload: Some(payload), number };
-                let commands = commands.iter().cloned().zip(numbers).map(command).collect();
-                send_write(node, WriteRequest { commands, encoding: encoding.into(), session: Some(session) })
+            let send = |node, session, numbers| {
+                let request = Write::request(session, numbers, commands.clone());
+                Write::unary(node, WriteRequest { encoding: encoding.into(), ..request })
             };
             let written = self.write_once(count, send).await?;
             match written.responses.len() {
@@ -233,10 +237,60 @@ impl Connection {
     }
 }
 
-async fn send_write(node: Stub, request: WriteRequest) -> Result<Response<WriteResponse>, Status> {
-    let request = Request::new(Bytes::from(request.encode_to_vec()));
-    let (metadata, bytes, extensions) = send_unary(node, &path("Write"), request).await?.into_parts();
-    Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
+/// Not generic, so it is compiled once for all applications.
+fn write_merged<'a>(
+    merger: &'a Merger<Write>,
+    connection: &'a Connection,
+    command: Payload,
+) -> BoxFuture<'a, Result<(Payload, Index), ClientError>> {
+    merger.write(connection, command).boxed()
+}
+
+/// The calls `Write` and `WriteStream`, with MessagePack.
+struct Write;
+
+impl WriteProtocol for Write {
+    type Command = Payload;
+    type Output = (Payload, Index);
+    type Request = WriteRequest;
+    type Response = WriteResponse;
+
+    fn size_bytes(command: &Payload) -> usize {
+        command.encoded_len()
+    }
+
+    fn request(session: Session, numbers: Vec<u64>, commands: Vec<Payload>) -> WriteRequest {
+        let command = |(payload, number)| data::Command { payload: Some(payload), number };
+        let commands = commands.into_iter().zip(numbers).map(command).collect();
+        WriteRequest { commands, encoding: Encoding::MessagePack.into(), session: Some(session) }
+    }
+
+    fn outputs(response: WriteResponse) -> Vec<(Payload, Index)> {
+        response.responses.into_iter().map(|payload| (payload, response.index)).collect()
+    }
+
+    fn unary(
+        node: Stub,
+        request: WriteRequest,
+    ) -> BoxFuture<'static, Result<Response<WriteResponse>, Status>> {
+        let request = Request::new(Bytes::from(request.encode_to_vec()));
+        Box::pin(async move {
+            let (metadata, bytes, extensions) = send_unary(node, &path("Write"), request).await?.into_parts();
+            Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
+        })
+    }
+
+    fn stream(
+        node: Stub,
+        requests: ReceiverStream<WriteRequest>,
+    ) -> BoxFuture<'static, Result<Responses<WriteResponse>, Status>> {
+        let requests =
+            Request::new(EncodedRequests(requests.map(|request| request.encode_to_vec().into()).boxed()));
+        Box::pin(async move {
+            let responses = send_stream(node, &path("WriteStream"), requests).await?.into_inner();
+            Ok(responses.map(|bytes| decode(bytes?)).boxed())
+        })
+    }
 }
 
 pub(super) fn path(method: &str) -> String {

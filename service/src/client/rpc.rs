@@ -1,8 +1,12 @@
 //! Calls by method name.
 
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, Stream, StreamExt};
 use prost::Message;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -103,8 +107,28 @@ pub(crate) async fn send_unary(
 }
 
 async fn send(node: Stub, path: &str, request: Request<Bytes>) -> Result<Response<Streaming<Bytes>>, Status> {
+    send_stream(node, path, request.map(|message| EncodedRequests(stream::iter([message]).boxed()))).await
+}
+
+/// Opens a call with any number of requests.
+pub(super) async fn send_stream(
+    node: Stub,
+    path: &str,
+    requests: Request<EncodedRequests>,
+) -> Result<Response<Streaming<Bytes>>, Status> {
     let path = PathAndQuery::try_from(path).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let mut client = Grpc::new(node).max_decoding_message_size(usize::MAX);
     client.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
-    client.server_streaming(request, path, RawCodec).await
+    client.streaming(requests, path, RawCodec).await
+}
+
+/// Hides the lifetime of the box, with which the compiler cannot prove that a call is `Send`.
+pub(super) struct EncodedRequests(pub(super) BoxStream<'static, Bytes>);
+
+impl Stream for EncodedRequests {
+    type Item = Bytes;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        self.0.poll_next_unpin(context)
+    }
 }

@@ -12,8 +12,8 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::{Service, http};
-use tonic::server::{NamedService, ServerStreamingService};
-use tonic::{Request, Response, Status};
+use tonic::server::{NamedService, ServerStreamingService, StreamingService};
+use tonic::{Request, Response, Status, Streaming};
 
 /// Passes messages through unchanged.
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,13 +73,19 @@ pub(crate) fn streaming<M: Message>(
     responses.map(|response| Ok(response?.encode_to_vec().into())).boxed()
 }
 
-/// A gRPC service whose calls each have one request.
+/// A gRPC service.
 pub(crate) trait Methods: Send + Sync + 'static {
     /// The full name of the service.
     const NAME: &'static str;
 
-    /// Serves one call. An unknown `method` must fail with [`unknown_method`].
+    /// Serves a call with one request. An unknown `method` must fail with [`unknown_method`].
     fn call(&self, method: &str, request: Bytes) -> impl Future<Output = Result<Responses, Status>> + Send;
+
+    /// The handler of `method`, if that takes a stream of requests.
+    fn stream_handler(self: &Arc<Self>, method: &str) -> Option<StreamHandler> {
+        let _ = method;
+        None
+    }
 }
 
 pub(crate) fn unknown_method(method: &str) -> Status {
@@ -119,6 +125,9 @@ impl<M: Methods> Service<http::Request<Body>> for RawServer<M> {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let method = Arc::<str>::from(request.uri().path().rsplit('/').next().unwrap_or_default());
+        if let Some(handler) = self.methods.stream_handler(&method) {
+            return serve_requests(handler, request, self.request_bytes_max);
+        }
         let methods = self.methods.clone();
         let handler = Handler(Box::new(move |message| {
             let (methods, method) = (methods.clone(), method.clone());
@@ -136,6 +145,28 @@ fn serve(
 ) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
     let mut server = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(request_bytes_max);
     async move { Ok(server.server_streaming(handler, request).await) }.boxed()
+}
+
+fn serve_requests(
+    handler: StreamHandler,
+    request: http::Request<Body>,
+    request_bytes_max: usize,
+) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
+    let mut server = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(request_bytes_max);
+    async move { Ok(server.streaming(handler, request).await) }.boxed()
+}
+
+/// Serves a call with a stream of requests.
+pub(crate) struct StreamHandler(pub(crate) Box<dyn Fn(Request<Streaming<Bytes>>) -> Responses + Send>);
+
+impl StreamingService<Bytes> for StreamHandler {
+    type Response = Bytes;
+    type ResponseStream = Responses;
+    type Future = std::future::Ready<Result<Response<Responses>, Status>>;
+
+    fn call(&mut self, requests: Request<Streaming<Bytes>>) -> Self::Future {
+        std::future::ready(Ok(Response::new((self.0)(requests))))
+    }
 }
 
 type Call = BoxFuture<'static, Result<Responses, Status>>;

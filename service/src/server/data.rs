@@ -1,6 +1,7 @@
 //! `DataService`: serves `data.proto` for an [`Application`].
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use openconsensus::{Freshness, Index, LeaderHint, Raft, WriteError};
@@ -10,9 +11,11 @@ use tonic::Status;
 
 use super::failures::{IntoFailure, failed, not_ready, refused};
 use super::history::Format;
-use super::{ConcurrencyLimit, ensure_disk_space};
+use super::{ConcurrencyLimit, RequestPermits, ensure_disk_space, serve_stream};
 use crate::application::{AppliedBatch, CommandOf, TypesOf};
-use crate::grpc::raw::{Methods, RawServer, Responses, decode, streaming, unary, unknown_method};
+use crate::grpc::raw::{
+    Methods, RawServer, Responses, StreamHandler, decode, streaming, unary, unknown_method,
+};
 use crate::payload::catch_panic;
 use crate::proto::data::{
     self, Applied, COMMANDS_MAX, Encoding, Gap, Payload, QueryRequest, QueryResponse, SubscribeRequest,
@@ -44,10 +47,17 @@ impl<A: Application> DataService<A> {
             queries: ConcurrencyLimit::new(QUERIES_MAX, "queries"),
             decoders: ConcurrencyLimit::new(DECODERS_MAX, "large writes"),
         };
-        node.manage(RawServer::new(service.into(), node.request_bytes_max()), &["Write"])
+        node.manage(RawServer::new(service.into(), node.request_bytes_max()), &["Write", "WriteStream"])
     }
 
-    async fn write(&self, request: Bytes) -> Result<WriteResponse, Failure> {
+    async fn write(&self, request: Bytes) -> WriteResponse {
+        let failed = |failure| WriteResponse { failure: Some(failure), ..Default::default() };
+        let response = self.try_write(request).await.unwrap_or_else(failed);
+        self.node.admin().outcomes().count("write", &response);
+        response
+    }
+
+    async fn try_write(&self, request: Bytes) -> Result<WriteResponse, Failure> {
         // First, because only the leader's disk space and version count.
         check_leader(self.node.raft())?;
         let is_small = request.len() <= INLINE_BYTES_MAX;
@@ -115,12 +125,7 @@ impl<A: Application> Methods for DataService<A> {
     async fn call(&self, method: &str, request: Bytes) -> Result<Responses, Status> {
         let outcomes = self.node.admin().outcomes();
         Ok(match method {
-            "Write" => {
-                let failed = |failure| WriteResponse { failure: Some(failure), ..Default::default() };
-                let response = self.write(request).await.unwrap_or_else(failed);
-                outcomes.count("write", &response);
-                unary(&response)
-            }
+            "Write" => unary(&self.write(request).await),
             "Query" => {
                 let failed = |failure| QueryResponse { failure: Some(failure), ..Default::default() };
                 let response = self.query(decode(request)?).await.unwrap_or_else(failed);
@@ -130,6 +135,20 @@ impl<A: Application> Methods for DataService<A> {
             "Subscribe" => self.subscribe(decode(request)?).await,
             _ => return Err(unknown_method(method)),
         })
+    }
+
+    fn stream_handler(self: &Arc<Self>, method: &str) -> Option<StreamHandler> {
+        let service = (method == "WriteStream").then(|| self.clone())?;
+        Some(StreamHandler(Box::new(move |requests| {
+            let (service, raft) = (service.clone(), service.node.raft().clone());
+            let handle = move |request| {
+                let service = service.clone();
+                async move { service.write(request).await }
+            };
+            let (permits, stopped) =
+                (RequestPermits::of(requests.extensions()), async move { raft.stopped().await });
+            streaming(serve_stream(requests.into_inner(), permits, stopped, handle))
+        })))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The typed client and its protocol.
 
+mod merging;
 mod payloads;
 mod subscriptions;
 

@@ -1,7 +1,6 @@
 //! Reads and writes.
 
 use openconsensus::Freshness;
-use openconsensus::NumberedWrite;
 use openconsensus_service::client::{Part, Parts, Safety, Stub, Target};
 use std::num::NonZero;
 use tonic::Status;
@@ -40,7 +39,7 @@ impl Client {
         responses.pop().ok_or_else(|| unknown("the response is empty"))
     }
 
-    pub(super) async fn apply_in_session(
+    async fn apply_in_session(
         &self,
         commands: Vec<proto::Command>,
         no_wait: bool,
@@ -48,17 +47,6 @@ impl Client {
         let Some(count) = NonZero::new(commands.len()) else { return Ok(Vec::new()) };
         let send = |node, session, numbers| send_apply(node, session, numbers, commands.clone(), no_wait);
         responses(self.write_once(count, send).await?, count.get())
-    }
-
-    /// Retries a write under its session sequence number. Returns `None` if the session has expired and nothing was
-    /// applied.
-    pub(super) async fn apply_numbered(
-        &self,
-        write: NumberedWrite<'_>,
-        command: &proto::Command,
-    ) -> Result<Option<Vec<Response>>, ClientError> {
-        let send = |node, session, numbers| send_apply(node, session, numbers, vec![command.clone()], false);
-        self.write_numbered(&[write], send).await?.map(|response| responses(response, 1)).transpose()
     }
 
     /// Reads `key` linearizably: the result reflects every write that was acknowledged before the call.

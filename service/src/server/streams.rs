@@ -4,17 +4,10 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
-use openconsensus::Raft;
-use openconsensus_memstore::kv::Kv;
-use openconsensus_store_common::reserve::Reserve;
 use tonic::Status;
 
-use super::apply;
-use crate::legacy;
-use crate::proto::{ApplyRequest, ApplyResponse};
-use openconsensus_service::server::Outcomes;
-use openconsensus_service::server::RequestPermits;
-use openconsensus_service::server::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
+use super::RequestPermits;
+use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
 
 /// Maximum requests in flight on one stream. Flow control holds back the rest, so a client that does not read its
 /// responses blocks only itself.
@@ -23,27 +16,23 @@ const REQUESTS_MAX: usize = 64;
 /// Maximum buffered responses. The connection sends all that are buffered in one write.
 const RESPONSES_MAX: usize = 16;
 
-/// Serves one stream. When the client closes it or the node stops, it ends after the responses to the requests in
-/// flight. It is aborted if the client stops reading.
-pub(super) fn serve(
-    raft: Raft<Kv>,
-    reserve: Arc<Reserve>,
-    requests: impl Stream<Item = Result<ApplyRequest, Status>> + Send + 'static,
-    held: Arc<RequestPermits>,
-    outcomes: Outcomes,
-) -> ResponseStream<ApplyResponse> {
+/// Serves a stream of writes with `handle`, in a task. `permits` are [those of the call](RequestPermits::of).
+///
+/// When the client closes the stream or `stopped` resolves, the call ends after the responses to the requests in flight. It is aborted if
+/// the client stops reading.
+pub fn serve_stream<Q: Send + 'static, R: Send + 'static, F: Future<Output = R> + Send + 'static>(
+    requests: impl Stream<Item = Result<Q, Status>> + Send + 'static,
+    permits: Arc<RequestPermits>,
+    stopped: impl Future<Output: Send> + Send + 'static,
+    handle: impl Fn(Q) -> F + Send + 'static,
+) -> ResponseStream<R> {
     let (outgoing, responses) = Outgoing::new(RESPONSES_MAX);
     tokio::spawn(async move {
-        let stopped = raft.stopped();
-        let handle = move |request: Result<ApplyRequest, Status>| {
-            let (raft, reserve, outcomes, bytes) =
-                (raft.clone(), reserve.clone(), outcomes.clone(), held.take());
+        let handle = move |request: Result<Q, Status>| {
+            let (permits, handling) = (permits.take(), request.map(&handle));
             async move {
-                let request = request?;
-                let budget = legacy::stream_value_bytes_max(&request);
-                let response = legacy::limit(apply(&raft, &reserve, request).await, budget);
-                outcomes.count("apply", &response);
-                drop(bytes);
+                let response = handling?.await;
+                drop(permits);
                 Ok(response)
             }
         };

@@ -1,0 +1,186 @@
+//! The task that owns a merger's stream.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use futures::StreamExt;
+use openconsensus::SessionWrite;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{Responses, WriteProtocol};
+use crate::client::{Connection, Target};
+use crate::proto::failure::Kind;
+use crate::proto::{Fallible, Session};
+
+/// Maximum requests in flight. Commands that arrive meanwhile form the next request, so merging needs no timer.
+const REQUESTS_MAX: usize = 2;
+
+/// Maximum commands in a request.
+const COMMANDS_MAX: usize = 1024;
+
+/// Maximum bytes in a request, unless it has a single command.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+
+/// The stream is closed after this long without a write.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A command that waits to be sent.
+pub(super) struct Queued<P: WriteProtocol> {
+    pub(super) command: P::Command,
+    pub(super) write: SessionWrite,
+    pub(super) responder: Responder<P>,
+}
+
+/// Delivers the result to the caller. Dropping it means that the outcome is unknown.
+type Responder<P> = oneshot::Sender<Result<<P as WriteProtocol>::Output, NotApplied>>;
+
+/// The command was not applied, possibly because of another command in its request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NotApplied;
+
+/// Starts a task that sends `first`, and then the commands of the returned queue. Each has a caller that waits, which bounds the queue.
+pub(super) fn spawn<P: WriteProtocol>(
+    connection: Connection,
+    first: Queued<P>,
+) -> mpsc::UnboundedSender<Queued<P>> {
+    let (queue, commands) = mpsc::unbounded_channel();
+    tokio::spawn(Task { connection, commands, next: vec![first] }.run());
+    queue
+}
+
+struct Task<P: WriteProtocol> {
+    connection: Connection,
+    commands: mpsc::UnboundedReceiver<Queued<P>>,
+    /// Commands that were dequeued but not yet sent.
+    next: Vec<Queued<P>>,
+}
+
+/// Each request gets one response, in order.
+struct OpenStream<P: WriteProtocol> {
+    address: String,
+    since: Instant,
+    requests: mpsc::Sender<P::Request>,
+    responses: Responses<P::Response>,
+    /// The send time of each request, and the callers of its commands.
+    in_flight: VecDeque<(Instant, Vec<Responder<P>>)>,
+}
+
+impl<P: WriteProtocol> Task<P> {
+    /// Serves one stream. The callers that it leaves make unary calls, which find the leader, and later callers start another task.
+    async fn run(mut self) {
+        if let Some(open) = self.open().await {
+            self.drive(open).await;
+        }
+        self.commands.close();
+        while 0 < self.commands.recv_many(&mut self.next, COMMANDS_MAX).await {}
+        report_not_applied::<P>(self.next.into_iter().map(|queued| queued.responder));
+    }
+
+    async fn open(&self) -> Option<OpenStream<P>> {
+        let address = self.connection.address_for(Target::Leader)?;
+        let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
+        let opening = async {
+            let node = self.connection.stub(&address, Target::Leader).await?;
+            P::stream(node, ReceiverStream::new(outgoing)).await
+        };
+        let Ok(Ok(responses)) = timeout(self.connection.options().connect_timeout, opening).await else {
+            self.connection.avoid(&address);
+            return None;
+        };
+        Some(OpenStream { address, since: Instant::now(), requests, responses, in_flight: VecDeque::new() })
+    }
+
+    /// Sends requests until the stream is idle or old, breaks, or leads to a node that is not the leader.
+    async fn drive(&mut self, mut open: OpenStream<P>) {
+        let mut is_usable = true;
+        loop {
+            is_usable &= !self.connection.is_old(open.since);
+            let may_send = is_usable && open.in_flight.len() < REQUESTS_MAX;
+            if may_send && !self.next.is_empty() {
+                self.send_next(&mut open);
+                continue;
+            }
+            let wait = match open.in_flight.front() {
+                Some((since, _)) => self.connection.options().attempt_timeout.saturating_sub(since.elapsed()),
+                None if is_usable => IDLE_TIMEOUT,
+                None => return,
+            };
+            tokio::select! {
+                biased;
+                // Polled even with nothing in flight, to detect a closed stream at once.
+                response = open.responses.next() => match response {
+                    Some(Ok(response)) => is_usable &= self.deliver(&mut open, response),
+                    Some(Err(_)) | None => break,
+                },
+                count = self.commands.recv_many(&mut self.next, COMMANDS_MAX), if may_send => is_usable = 0 < count,
+                () = sleep(wait) => break,
+            }
+        }
+        if !open.in_flight.is_empty() {
+            self.connection.avoid(&open.address);
+        }
+    }
+
+    /// Sends as many commands of one session as fit into a request. Skips those whose caller has gone.
+    fn send_next(&mut self, open: &mut OpenStream<P>) {
+        let mut session = Session::from(self.next[0].write);
+        let (id, mut bytes) = (self.next[0].write.session, 0);
+        let fitting = self.next.iter().take_while(|queued| {
+            bytes += P::size_bytes(&queued.command);
+            bytes <= REQUEST_BYTES_MAX && queued.write.session == id
+        });
+        let count = fitting.count().max(1);
+        let (mut numbers, mut commands, mut responders) = (Vec::new(), Vec::new(), Vec::new());
+        for queued in self.next.drain(..count).filter(|queued| !queued.responder.is_closed()) {
+            session.oldest_open = session.oldest_open.max(queued.write.oldest_open);
+            numbers.push(queued.write.number);
+            commands.push(queued.command);
+            responders.push(queued.responder);
+        }
+        if responders.is_empty() {
+            return;
+        }
+        // The channel has capacity for all requests in flight, so this fails only if the stream is closed.
+        match open.requests.try_send(P::request(session, numbers, commands)) {
+            Ok(()) => open.in_flight.push_back((Instant::now(), responders)),
+            Err(_) => report_not_applied::<P>(responders),
+        }
+    }
+
+    /// Delivers the response to the oldest request. Returns whether the stream is still usable.
+    fn deliver(&self, open: &mut OpenStream<P>, mut response: P::Response) -> bool {
+        let Some((_, waiting)) = open.in_flight.pop_front() else { return false };
+        if let Some(failure) = response.take_failure() {
+            let kind = failure.kind();
+            if !matches!(kind, Kind::Unknown | Kind::Unspecified) {
+                report_not_applied::<P>(waiting);
+            }
+            if matches!(kind, Kind::Refused | Kind::TooLarge | Kind::SessionOver) {
+                return true;
+            }
+            match failure.leader_address {
+                Some(leader) if leader != open.address => self.connection.remember_leader(&leader),
+                Some(_) | None => self.connection.avoid(&open.address),
+            }
+            return false;
+        }
+        self.connection.remember_leader(&open.address);
+        let outputs = P::outputs(response);
+        if outputs.len() != waiting.len() {
+            return false;
+        }
+        for (responder, output) in waiting.into_iter().zip(outputs) {
+            // The caller may have timed out.
+            let _ = responder.send(Ok(output));
+        }
+        true
+    }
+}
+
+fn report_not_applied<P: WriteProtocol>(waiting: impl IntoIterator<Item = Responder<P>>) {
+    for responder in waiting {
+        let _ = responder.send(Err(NotApplied));
+    }
+}
