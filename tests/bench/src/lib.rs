@@ -32,6 +32,7 @@
 
 mod allocations;
 pub mod hosts;
+mod link;
 mod lock_file;
 mod machine;
 mod options;
@@ -43,6 +44,7 @@ mod sample;
 mod table;
 
 pub use allocations::{Allocations, Counting, CountingAllocator};
+pub use link::Link;
 pub use lock_file::version_in;
 pub use machine::{Disk, Machine};
 pub use options::Options;

@@ -12,7 +12,6 @@
 
 mod limits;
 mod node;
-mod proxy;
 mod report;
 mod scenario;
 mod stores;

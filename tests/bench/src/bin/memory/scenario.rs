@@ -4,13 +4,14 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use openconsensus_bench::Link;
 use openconsensus_bench::resident_bytes_of;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 use super::node::{LogKind, Sample};
-use super::{Arguments, Failure, proxy};
+use super::{Arguments, Failure};
 
 /// The bandwidth to the slow follower.
 const SLOW_LINK_BYTES_PER_SECOND: u64 = 16 << 10;
@@ -113,7 +114,8 @@ pub(crate) async fn run(scenario: Scenario, arguments: &Arguments) -> Result<Vec
     let mut faulty = Node::start(3, arguments, &[]).await?;
     let faulty_address = match scenario {
         Scenario::SlowFollower => {
-            proxy::slow(faulty.address.clone(), SLOW_LINK_BYTES_PER_SECOND).await?.to_string()
+            let link = Link { bytes_per_second: Some(SLOW_LINK_BYTES_PER_SECOND), ..Link::default() };
+            link.to(faulty.address.clone())?.to_string()
         }
         Scenario::Healthy
         | Scenario::DeadFollower

@@ -1,4 +1,4 @@
-//! Closed-loop clients and their measurements.
+//! The clients and their measurements.
 
 use std::time::{Duration, Instant};
 
@@ -13,14 +13,19 @@ use crate::cluster::Cluster;
 /// The size of the key space. Keys are chosen uniformly at random.
 const KEYS: u64 = 10_000;
 
+/// Large values get fewer keys, so that the state stays within this size.
+const STATE_BYTES_MAX: u64 = 64 << 20;
+
 /// The request that clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Put,
     /// This many puts in one request.
     Batch(usize),
-    /// Puts through one stream that all clients share. Only with `kv`.
+    /// Puts that the client merges on one stream. Only with `kv`.
     Stream,
+    /// This many puts per second, whether or not the earlier ones have completed. The clients are only connections.
+    Offered(u32),
     /// Linearizable.
     Get,
 }
@@ -50,7 +55,7 @@ impl Load {
     ) -> Result<Sample, Failure> {
         cluster.find_leader().await?;
         let transports: Vec<Transport> = match self.operation {
-            Operation::Put | Operation::Batch(_) => {
+            Operation::Put | Operation::Batch(_) | Operation::Offered(_) => {
                 cluster.connect(connections).await?.into_iter().map(Transport::Connection).collect()
             }
             Operation::Get => {
@@ -78,7 +83,7 @@ impl Load {
 
     fn keys_per_request(self) -> usize {
         match self.operation {
-            Operation::Put | Operation::Stream | Operation::Get => 1,
+            Operation::Put | Operation::Stream | Operation::Offered(_) | Operation::Get => 1,
             Operation::Batch(keys) => keys,
         }
     }
@@ -96,6 +101,9 @@ impl Load {
 
     /// Lets all clients work for `length`.
     async fn run(self, transports: &[Transport], length: Duration) -> Result<Latencies, Failure> {
+        if let Operation::Offered(rate) = self.operation {
+            return self.offer(transports, rate, length).await;
+        }
         let until = Instant::now() + length;
         let mut clients = JoinSet::new();
         for number in 0..self.clients {
@@ -111,6 +119,42 @@ impl Load {
         Ok(latencies)
     }
 
+    /// Starts requests on a fixed schedule. Latency counts from the scheduled time, so a stall shows in every request that it delays.
+    async fn offer(
+        self,
+        transports: &[Transport],
+        rate: u32,
+        length: Duration,
+    ) -> Result<Latencies, Failure> {
+        let (ticks, mut due) = tokio::sync::mpsc::unbounded_channel();
+        // The timers of tokio round up to whole milliseconds.
+        std::thread::spawn(move || {
+            let start = Instant::now();
+            for offset in
+                (0..).map(|number| Duration::from_secs(number) / rate).take_while(|offset| *offset < length)
+            {
+                std::thread::sleep(offset.saturating_sub(start.elapsed()));
+                // The receiver is gone after an interrupt.
+                let _ = ticks.send(start + offset);
+            }
+        });
+        let (mut requests, mut random, value) =
+            (JoinSet::new(), fastrand::Rng::with_seed(0), value(self.value_bytes));
+        while let Some(scheduled) = due.recv().await {
+            let (mut transport, value) =
+                (transports[requests.len() % transports.len()].clone(), value.clone());
+            let key = random.u64(..KEYS);
+            requests.spawn(async move {
+                self.request(&mut transport, key, &value).await.map(|()| scheduled.elapsed())
+            });
+        }
+        let mut latencies = Latencies::new();
+        while let Some(ended) = requests.join_next().await {
+            latencies.record(ended??);
+        }
+        Ok(latencies)
+    }
+
     async fn client(
         self,
         mut transport: Transport,
@@ -122,7 +166,12 @@ impl Load {
         let mut latencies = Vec::new();
         loop {
             let sent = Instant::now();
-            self.request(&mut transport, random.u64(..KEYS), &value).await?;
+            self.request(
+                &mut transport,
+                random.u64(..KEYS.min(STATE_BYTES_MAX / self.value_bytes as u64)),
+                &value,
+            )
+            .await?;
             let completed = Instant::now();
             latencies.push(completed - sent);
             if until <= completed {
@@ -133,9 +182,10 @@ impl Load {
 
     async fn request(self, transport: &mut Transport, key_index: u64, value: &Bytes) -> Result<(), Failure> {
         match (transport, self.operation) {
-            (Transport::Connection(connection), Operation::Put | Operation::Stream) => {
-                connection.put(key(key_index), value.clone()).await
-            }
+            (
+                Transport::Connection(connection),
+                Operation::Put | Operation::Stream | Operation::Offered(_),
+            ) => connection.put(key(key_index), value.clone()).await,
             (Transport::Connection(connection), Operation::Batch(count)) => {
                 // The keys are distinct, because etcd rejects a transaction that sets a key twice.
                 let keys = (0..count as u64).map(|next| key((key_index + next) % KEYS)).collect();

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! This program starts both clusters with default settings and with their data under one directory. Both stay up for
-//! the whole run, and one idles while the other is measured. The closed-loop clients are tasks on one thread of this
+//! the whole run, and one idles while the other is measured. The clients are tasks on one thread of this
 //! process. They send gRPC to the leader, with the same library and number of connections on both sides. The `kv` nodes
 //! run this executable, or the build given with `--kv`.
 //!
@@ -20,8 +20,9 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::rc::Rc;
+use std::time::Duration;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use openconsensus_bench::{Contender, Failure, Options, Parameters, Report, parameters};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
@@ -30,11 +31,18 @@ use calls::Side;
 use cluster::{Cluster, Program};
 use load::{Load, Operation};
 
+/// As in the `kv` binary, whose nodes this program runs. The clients of both sides use it too.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Compare three kv processes with three etcd processes
 #[derive(Clone, Debug, Parser)]
 struct Args {
     #[command(flatten)]
     options: Options,
+    /// The set of cases
+    #[arg(long, value_enum, default_value = "basic")]
+    cases: Cases,
     /// Only cases whose name contains this text; an example name is `put, 64 clients, 128 B`
     #[arg(long, value_name = "TEXT", default_value = "")]
     only: String,
@@ -58,6 +66,30 @@ struct Args {
     directory: Option<PathBuf>,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Cases {
+    /// Single, batched and merged puts of small values, and linearizable gets
+    Basic,
+    /// Large values, and a fixed offered load
+    Loads,
+    /// Puts with a round trip of 2 ms between the nodes
+    Distant,
+}
+
+impl Cases {
+    fn benchmark(self) -> &'static str {
+        match self {
+            Self::Basic => "etcd",
+            Self::Loads => "etcd_loads",
+            Self::Distant => "etcd_distant",
+        }
+    }
+
+    fn round_trip(self) -> Duration {
+        Duration::from_millis(if matches!(self, Self::Distant) { 2 } else { 0 })
+    }
+}
+
 fn main() -> ExitCode {
     let mut args: Vec<_> = std::env::args_os().collect();
     if args.get(1).is_some_and(|first| first == "kv") {
@@ -78,7 +110,7 @@ fn run(args: &Args) -> Result<(), Failure> {
         Some(directory) => tempfile::tempdir_in(directory)?,
         None => tempfile::tempdir()?,
     };
-    let mut report = Report::new("etcd", &args.options).on_disk_of(directory.path())?;
+    let mut report = Report::new(args.cases.benchmark(), &args.options).on_disk_of(directory.path())?;
     let mut programs = kv_programs(&args.kv)?;
     match etcd_version(&args.etcd) {
         Some(version) => {
@@ -92,7 +124,8 @@ fn run(args: &Args) -> Result<(), Failure> {
     let mut clusters = Vec::new();
     for program in &programs {
         let data = directory.path().join(&program.name);
-        let cluster = runtime.block_on(unless_interrupted(Cluster::start(program, &data)))?;
+        let cluster =
+            runtime.block_on(unless_interrupted(Cluster::start(program, &data, args.cases.round_trip())))?;
         eprintln!("{}: processes {:?}", program.name, cluster.ids());
         clusters.push(Rc::new(RefCell::new(cluster)));
     }
@@ -124,7 +157,7 @@ fn measure(
     let mut contenders: Vec<(String, Load, &Rc<RefCell<Cluster>>)> = Vec::new();
     for (program, cluster) in programs.iter().zip(clusters) {
         match (program.side, load.operation) {
-            (Side::Kv, _) | (Side::Etcd, Operation::Put | Operation::Get) => {
+            (Side::Kv, _) | (Side::Etcd, Operation::Put | Operation::Offered(_) | Operation::Get) => {
                 contenders.push((program.name.clone(), load, cluster));
             }
             // etcd has no streaming put.
@@ -176,10 +209,25 @@ fn loads(args: &Args) -> Vec<(&'static str, Load)> {
         }
     };
     let all_clients = [1, 16, 64, 256];
-    add("put", Operation::Put, &all_clients, &[128, 1024]);
-    add("linearizable get", Operation::Get, &all_clients, &[128]);
-    add("batches of 16 puts", Operation::Batch(16), &[64], &[128, 1024]);
-    add("puts on a stream", Operation::Stream, &[64, 256], &[128, 1024]);
+    match args.cases {
+        Cases::Basic => {
+            add("put", Operation::Put, &all_clients, &[128, 1024]);
+            add("linearizable get", Operation::Get, &all_clients, &[128]);
+            add("batches of 16 puts", Operation::Batch(16), &[64], &[128, 1024]);
+            add("puts on a stream", Operation::Stream, &[64, 256], &[128, 1024]);
+        }
+        Cases::Loads => {
+            add(
+                "2000 puts/s offered",
+                Operation::Offered(if args.options.smoke { 100 } else { 2000 }),
+                &[4],
+                &[128],
+            );
+            add("put", Operation::Put, &[64], &[4 << 10]);
+            add("put", Operation::Put, &[4], &[256 << 10]);
+        }
+        Cases::Distant => add("put", Operation::Put, &all_clients, &[128]),
+    }
     loads.retain(|(name, load)| {
         format!("{name}, {} clients, {} B", load.clients, load.value_bytes).contains(&args.only)
             && (args.clients.is_empty() || args.clients.contains(&load.clients))
