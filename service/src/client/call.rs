@@ -19,7 +19,7 @@ use crate::proto::{Failure, Fallible};
 
 /// The least time that a retry needs before the deadline, capped at a quarter of the timeout. A retry with less would
 /// likely time out, and turn a write that definitely had no effect into one with an unknown outcome.
-const RETRY_MIN: Duration = Duration::from_millis(100);
+pub(super) const RETRY_MIN: Duration = Duration::from_millis(100);
 
 /// Which node a call is sent to.
 #[derive(Clone, Copy, Debug)]

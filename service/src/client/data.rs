@@ -255,6 +255,9 @@ impl WriteProtocol for Write {
     type Request = WriteRequest;
     type Response = WriteResponse;
 
+    /// With its framing, such a request still counts as small, so a node does not queue it after large ones.
+    const REQUEST_BYTES_MAX: usize = 48 << 10;
+
     fn size_bytes(command: &Payload) -> usize {
         command.encoded_len()
     }

@@ -4,24 +4,23 @@ mod task;
 
 use std::fmt;
 use std::num::NonZero;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use openconsensus::SessionWrite;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
+use super::call::RETRY_MIN;
 use super::{ClientError, Connection, Stub};
 use crate::proto::{Fallible, Session};
 use task::{NotApplied, Queued};
 
 /// A larger command gains nothing from sharing a request, and would delay the others.
-const MERGED_BYTES_MAX: usize = 64 << 10;
+const MERGED_BYTES_MAX: usize = 16 << 10;
 
 /// The responses of a stream.
 pub type Responses<T> = BoxStream<'static, Result<T, Status>>;
@@ -36,6 +35,9 @@ pub trait WriteProtocol: 'static {
     type Request: Send + 'static;
     /// The response to such a request.
     type Response: Fallible + Send + 'static;
+
+    /// The most bytes of commands in a request, unless it has only one.
+    const REQUEST_BYTES_MAX: usize = 1 << 20;
 
     /// The encoded size of `command`.
     fn size_bytes(command: &Self::Command) -> usize;
@@ -114,16 +116,20 @@ impl<P: WriteProtocol> Merger<P> {
         let session = connection.session().await?;
         let write = session.begin();
         let timeout = connection.attempt_timeout().min(deadline.saturating_duration_since(Instant::now()));
-        let result = self.enqueue(connection, write.name(), command.clone());
+        let ((responder, result), is_taken) = (oneshot::channel(), Arc::<AtomicBool>::default());
+        self.enqueue(
+            connection,
+            Queued { command: command.clone(), write: write.name(), responder, is_taken: is_taken.clone() },
+        );
         let is_in_doubt = match tokio::time::timeout(timeout, result).await {
             Ok(Ok(Ok(output))) => return Ok(output),
             Ok(Ok(Err(NotApplied))) => false,
-            Ok(Err(_)) | Err(_) => true,
+            Ok(Err(_)) | Err(_) => is_taken.swap(true, Ordering::Relaxed),
         };
         connection.unknown_attempts.fetch_add(is_in_doubt.into(), Ordering::Relaxed);
         // A unary call finds the leader, retries until the deadline, and returns an error that is specific to this command.
         let unary = connection.until(deadline);
-        let retried = if unary.timeout() == Duration::ZERO {
+        let retried = if unary.timeout() <= RETRY_MIN.min(connection.timeout() / 4) {
             Err(ClientError::Unavailable { waited_ms: 0, last: "no response in time".into() })
         } else {
             let send = |node, session, numbers| send_one::<P>(node, session, numbers, &command);
@@ -139,14 +145,7 @@ impl<P: WriteProtocol> Merger<P> {
         }
     }
 
-    fn enqueue(
-        &self,
-        connection: &Connection,
-        write: SessionWrite,
-        command: P::Command,
-    ) -> oneshot::Receiver<Result<P::Output, NotApplied>> {
-        let (responder, result) = oneshot::channel();
-        let queued = Queued { command, write, responder };
+    fn enqueue(&self, connection: &Connection, queued: Queued<P>) {
         let mut queue = self.0.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let unsent = match &*queue {
             Some(queue) => queue.send(queued).err().map(|error| error.0),
@@ -155,7 +154,6 @@ impl<P: WriteProtocol> Merger<P> {
         if let Some(queued) = unsent {
             *queue = Some(task::spawn(connection.clone(), queued));
         }
-        result
     }
 }
 

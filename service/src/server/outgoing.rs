@@ -50,6 +50,11 @@ impl<T> Outgoing<T> {
         })
     }
 
+    /// Resolves when the client has disconnected.
+    pub(crate) async fn closed(&self) {
+        self.responses.closed().await;
+    }
+
     /// Ends the stream with a final response. Never waits.
     pub fn end_with(self, response: Result<T, Status>) {
         self.last.send(response);

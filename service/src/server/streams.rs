@@ -9,8 +9,7 @@ use tonic::Status;
 use super::RequestPermits;
 use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
 
-/// Maximum requests in flight on one stream. Flow control holds back the rest, so a client that does not read its
-/// responses blocks only itself.
+/// Maximum requests in flight on one stream. Flow control holds back the others.
 const REQUESTS_MAX: usize = 64;
 
 /// Maximum buffered responses. The connection sends all that are buffered in one write.
@@ -39,7 +38,14 @@ pub fn serve_stream<Q: Send + 'static, R: Send + 'static, F: Future<Output = R> 
         // `buffered` starts the requests in order, regardless of their outcomes.
         let requests = requests.take_until(Box::pin(stopped));
         let mut completed = pin!(requests.map(handle).buffered(REQUESTS_MAX));
-        while let Some(response) = completed.next().await {
+        loop {
+            // A stream that waits for the byte budget does not notice a disconnect by itself.
+            let response = tokio::select! {
+                biased;
+                response = completed.next() => response,
+                () = outgoing.closed() => None,
+            };
+            let Some(response) = response else { return };
             match outgoing.send(response).await {
                 Ok(()) => {}
                 Err(Stopped::Gone) => return,

@@ -1,6 +1,8 @@
 //! The task that owns a merger's stream.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -20,9 +22,6 @@ const REQUESTS_MAX: usize = 2;
 /// Maximum commands in a request.
 const COMMANDS_MAX: usize = 1024;
 
-/// Maximum bytes in a request, unless it has a single command.
-const REQUEST_BYTES_MAX: usize = 1 << 20;
-
 /// The stream is closed after this long without a write.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -31,6 +30,8 @@ pub(super) struct Queued<P: WriteProtocol> {
     pub(super) command: P::Command,
     pub(super) write: SessionWrite,
     pub(super) responder: Responder<P>,
+    /// Set by the task before it sends the command, or by a caller that stops waiting. The first to set it decides.
+    pub(super) is_taken: Arc<AtomicBool>,
 }
 
 /// Delivers the result to the caller. Dropping it means that the outcome is unknown.
@@ -40,7 +41,7 @@ type Responder<P> = oneshot::Sender<Result<<P as WriteProtocol>::Output, NotAppl
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NotApplied;
 
-/// Starts a task that sends `first`, and then the commands of the returned queue. Each has a caller that waits, which bounds the queue.
+/// Starts a task that sends `first`, and then the commands of the returned queue.
 pub(super) fn spawn<P: WriteProtocol>(
     connection: Connection,
     first: Queued<P>,
@@ -129,11 +130,15 @@ impl<P: WriteProtocol> Task<P> {
         let (id, mut bytes) = (self.next[0].write.session, 0);
         let fitting = self.next.iter().take_while(|queued| {
             bytes += P::size_bytes(&queued.command);
-            bytes <= REQUEST_BYTES_MAX && queued.write.session == id
+            bytes <= P::REQUEST_BYTES_MAX && queued.write.session == id
         });
         let count = fitting.count().max(1);
         let (mut numbers, mut commands, mut responders) = (Vec::new(), Vec::new(), Vec::new());
-        for queued in self.next.drain(..count).filter(|queued| !queued.responder.is_closed()) {
+        for queued in self
+            .next
+            .drain(..count)
+            .filter(|queued| !queued.responder.is_closed() && !queued.is_taken.swap(true, Ordering::Relaxed))
+        {
             session.oldest_open = session.oldest_open.max(queued.write.oldest_open);
             numbers.push(queued.write.number);
             commands.push(queued.command);

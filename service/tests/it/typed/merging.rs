@@ -76,3 +76,25 @@ async fn merged_writes_follow_a_new_leader() {
     assert_eq!(add_concurrently(&client, 50).await, Vec::from_iter(101..=150));
     cluster.shutdown().await;
 }
+
+#[tokio::test]
+async fn merged_writes_that_were_never_sent_have_a_known_outcome() {
+    let (_dir, node) = single::<Counters>().await;
+    let (listener, (lossy, is_lossy)) =
+        (TcpListener::bind("127.0.0.1:0").await.unwrap(), watch::channel(false));
+    let options = ClientOptions { connect_timeout: TIMEOUT, ..options() };
+    let relayed = Client::<Counters>::with_options([listener.local_addr().unwrap().to_string()], options);
+    tokio::spawn(relay(listener, node.address().into(), is_lossy));
+    relayed.write(&add("a", 1)).await.unwrap();
+
+    // Without responses the stream never opens. Only the first write is a call of its own.
+    lossy.send_replace(true);
+    let (brief, command) = (relayed.with_timeout(Duration::from_millis(200)), add("a", 1));
+    let results = join_all((0..3).map(|_| brief.write(&command))).await;
+    assert!(
+        results[1..].iter().all(|result| matches!(result, Err(ClientError::Unavailable { .. }))),
+        "{results:?}"
+    );
+    assert!(node.query("a".into()).await.unwrap() <= 2);
+    node.shutdown().await;
+}
