@@ -126,6 +126,8 @@ impl<P: WriteProtocol> Task<P> {
 
     /// Sends as many commands of one session as fit into a request. Skips those whose caller has gone.
     fn send_next(&mut self, open: &mut OpenStream<P>) {
+        let room = COMMANDS_MAX - self.next.len();
+        self.next.extend(std::iter::from_fn(|| self.commands.try_recv().ok()).take(room));
         let mut session = Session::from(self.next[0].write);
         let (id, mut bytes) = (self.next[0].write.session, 0);
         let fitting = self.next.iter().take_while(|queued| {
