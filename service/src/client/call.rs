@@ -19,7 +19,9 @@ use crate::proto::{Failure, Fallible};
 
 /// The least time that a retry needs before the deadline, capped at a quarter of the timeout. A retry with less would
 /// likely time out, and turn a write that definitely had no effect into one with an unknown outcome.
-pub(super) const RETRY_MIN: Duration = Duration::from_millis(100);
+pub(super) fn retry_min(timeout: Duration) -> Duration {
+    Duration::from_millis(100).min(timeout / 4)
+}
 
 /// Which node a call is sent to.
 #[derive(Clone, Copy, Debug)]
@@ -218,8 +220,7 @@ impl Connection {
                 || !std::mem::replace(&mut may_redirect, false);
             let wait = back_off.mul_f64(0.5 + fastrand::f64() / 2.0);
             let once = matches!(plan.target, Target::Once(_));
-            let retry_min = RETRY_MIN.min(plan.timeout / 4);
-            if once || (pause && deadline <= Instant::now() + wait + retry_min) {
+            if once || (pause && deadline <= Instant::now() + wait + retry_min(plan.timeout)) {
                 return Err(rejections.into_error(started.elapsed(), format!("{address}: {reason}")));
             }
             if pause {

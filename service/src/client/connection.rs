@@ -14,6 +14,9 @@ use super::identity::Identity;
 use super::session::CurrentSession;
 use crate::Profile;
 
+/// A longer timeout, such as `Duration::MAX`, would overflow its deadline.
+const TIMEOUT_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+
 /// The link to one cluster, on which all clients are built. It finds the leader, retries, and numbers the writes of a session.
 ///
 /// Clones share connections, the session and the leader hint. Calls run concurrently.
@@ -56,7 +59,7 @@ impl Connection {
 
     /// The timeout of one call, including its retries.
     pub fn timeout(&self) -> Duration {
-        self.options.timeout
+        self.options.timeout.min(TIMEOUT_MAX)
     }
 
     /// Gives this client its own count of [unknown attempts](Self::unknown_attempts), starting at zero.
@@ -71,7 +74,7 @@ impl Connection {
 
     /// How long to wait for one node's response.
     pub fn attempt_timeout(&self) -> Duration {
-        self.options.attempt_timeout.min(self.options.timeout)
+        self.options.attempt_timeout.min(self.timeout())
     }
 
     /// The configured endpoints.
@@ -118,7 +121,7 @@ impl Connection {
         Plan {
             target,
             safety,
-            timeout: self.options.timeout,
+            timeout: self.timeout(),
             work: Duration::ZERO,
             needs_leader: !matches!(target, Target::Once(_)),
         }

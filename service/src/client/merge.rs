@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-use super::call::RETRY_MIN;
-use super::{ClientError, Connection, Stub};
+use super::call::retry_min;
+use super::{ClientError, Connection, Stub, millis};
 use crate::proto::{Fallible, Session};
 use task::{NotApplied, Queued};
 
@@ -70,7 +70,7 @@ pub struct Merger<P: WriteProtocol>(Arc<Shared<P>>);
 struct Shared<P: WriteProtocol> {
     callers: AtomicUsize,
     /// The input of the task that owns the stream. It is closed once that task has ended.
-    queue: Mutex<Option<mpsc::UnboundedSender<Queued<P>>>>,
+    queue: Mutex<Option<mpsc::Sender<Queued<P>>>>,
 }
 
 /// Counts a call of [`Merger::write`] until it ends or is cancelled.
@@ -112,16 +112,21 @@ impl<P: WriteProtocol> Merger<P> {
         connection: &Connection,
         command: P::Command,
     ) -> Result<P::Output, ClientError> {
-        let deadline = Instant::now() + connection.timeout();
+        let started = Instant::now();
+        let deadline = started + connection.timeout();
         let session = connection.session().await?;
         let write = session.begin();
         let timeout = connection.attempt_timeout().min(deadline.saturating_duration_since(Instant::now()));
         let ((responder, result), is_taken) = (oneshot::channel(), Arc::<AtomicBool>::default());
-        self.enqueue(
-            connection,
-            Queued { command: command.clone(), write: write.name(), responder, is_taken: is_taken.clone() },
-        );
-        let is_in_doubt = match tokio::time::timeout(timeout, result).await {
+        let queued =
+            Queued { command: command.clone(), write: write.name(), responder, is_taken: is_taken.clone() };
+        let attempt = async {
+            match self.queue(connection).send(queued).await {
+                Ok(()) => result.await,
+                Err(_) => Ok(Err(NotApplied)),
+            }
+        };
+        let is_in_doubt = match tokio::time::timeout(timeout, attempt).await {
             Ok(Ok(Ok(output))) => return Ok(output),
             Ok(Ok(Err(NotApplied))) => false,
             Ok(Err(_)) | Err(_) => is_taken.swap(true, Ordering::Relaxed),
@@ -129,8 +134,11 @@ impl<P: WriteProtocol> Merger<P> {
         connection.unknown_attempts.fetch_add(is_in_doubt.into(), Ordering::Relaxed);
         // A unary call finds the leader, retries until the deadline, and returns an error that is specific to this command.
         let unary = connection.until(deadline);
-        let retried = if unary.timeout() <= RETRY_MIN.min(connection.timeout() / 4) {
-            Err(ClientError::Unavailable { waited_ms: 0, last: "no response in time".into() })
+        let retried = if unary.timeout() <= retry_min(connection.timeout()) {
+            Err(ClientError::Unavailable {
+                waited_ms: millis(started.elapsed()),
+                last: "no response in time".into(),
+            })
         } else {
             let send = |node, session, numbers| send_one::<P>(node, session, numbers, &command);
             unary.write_numbered(&[write], send).await
@@ -145,15 +153,11 @@ impl<P: WriteProtocol> Merger<P> {
         }
     }
 
-    fn enqueue(&self, connection: &Connection, queued: Queued<P>) {
+    /// The input of the stream's task, which this starts if none runs.
+    fn queue(&self, connection: &Connection) -> mpsc::Sender<Queued<P>> {
         let mut queue = self.0.queue.lock().unwrap_or_else(PoisonError::into_inner);
-        let unsent = match &*queue {
-            Some(queue) => queue.send(queued).err().map(|error| error.0),
-            None => Some(queued),
-        };
-        if let Some(queued) = unsent {
-            *queue = Some(task::spawn(connection.clone(), queued));
-        }
+        queue.take_if(|queue| queue.is_closed());
+        queue.get_or_insert_with(|| task::spawn(connection.clone())).clone()
     }
 }
 

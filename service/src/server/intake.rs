@@ -124,13 +124,38 @@ struct LimitedBody {
     framing: Framing,
     /// A received frame, which waits for the budget of the messages that start in it.
     waiting: Option<(Frame<Bytes>, BoxFuture<'static, OwnedSemaphorePermit>)>,
+    /// The part of a frame that follows the end of a message.
+    rest: Option<Bytes>,
     /// The stall timer of a partly received message.
     stall_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl LimitedBody {
     fn new(body: Body, intake: Intake, permits: Arc<RequestPermits>) -> Self {
-        Self { body, intake, permits, framing: Framing::default(), waiting: None, stall_timer: None }
+        Self {
+            body,
+            intake,
+            permits,
+            framing: Framing::default(),
+            waiting: None,
+            rest: None,
+            stall_timer: None,
+        }
+    }
+
+    /// Ends a frame where the current message ends. That message already holds its share, so it must not wait for that of the next.
+    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(rest) = self.rest.take() {
+            return Poll::Ready(Some(Ok(Frame::data(rest))));
+        }
+        Pin::new(&mut self.body).poll_frame(context).map_ok(|mut frame| {
+            if let Some(data) = frame.data_mut()
+                && (1..data.len()).contains(&self.framing.remaining)
+            {
+                self.rest = Some(data.split_off(self.framing.remaining));
+            }
+            frame
+        })
     }
 }
 
@@ -143,7 +168,7 @@ impl HttpBody for LimitedBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if self.waiting.is_none() {
-            let frame = match Pin::new(&mut self.body).poll_frame(context) {
+            let frame = match self.poll_piece(context) {
                 Poll::Ready(Some(Ok(frame))) => frame,
                 Poll::Ready(end) => return Poll::Ready(end),
                 Poll::Pending => {
@@ -175,7 +200,7 @@ impl HttpBody for LimitedBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.waiting.is_none() && self.body.is_end_stream()
+        self.waiting.is_none() && self.rest.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -243,6 +268,41 @@ mod tests {
             framing.advance(&sent[..6]);
             assert!(framing.is_mid_message());
         }
+    }
+
+    struct Frames(Vec<Bytes>);
+
+    impl HttpBody for Frames {
+        type Data = Bytes;
+        type Error = Status;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+            Poll::Ready((!self.0.is_empty()).then(|| Ok(Frame::data(self.0.remove(0)))))
+        }
+    }
+
+    #[tokio::test]
+    async fn the_end_of_a_request_does_not_wait_for_the_share_of_the_next() {
+        let length = 900 << 10;
+        let request = [&[0][..], &u32::to_be_bytes(length), &vec![7; length as usize]].concat();
+        let sent = Bytes::from(request.repeat(2));
+        let (frames, permits) =
+            (Frames(vec![sent.slice(..100), sent.slice(100..)]), Arc::<RequestPermits>::default());
+        let mut body =
+            LimitedBody::new(Body::new(frames), Intake::new(1 << 20, length as usize), permits.clone());
+        let mut next = || {
+            let frame = Pin::new(&mut body).poll_frame(&mut Context::from_waker(std::task::Waker::noop()));
+            frame.map(|frame| frame.unwrap().unwrap().into_data().unwrap().len())
+        };
+        assert_eq!(
+            [next(), next(), next()],
+            [Poll::Ready(100), Poll::Ready(request.len() - 100), Poll::Pending]
+        );
+        drop(permits.take());
+        assert_eq!(next(), Poll::Ready(request.len()));
     }
 
     #[tokio::test]

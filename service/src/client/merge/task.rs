@@ -22,6 +22,9 @@ const REQUESTS_MAX: usize = 2;
 /// Maximum commands in a request.
 const COMMANDS_MAX: usize = 1024;
 
+/// Maximum queued commands, including those of cancelled calls. Further callers wait.
+const QUEUED_MAX: usize = 16 * COMMANDS_MAX;
+
 /// The stream is closed after this long without a write.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -41,19 +44,16 @@ type Responder<P> = oneshot::Sender<Result<<P as WriteProtocol>::Output, NotAppl
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NotApplied;
 
-/// Starts a task that sends `first`, and then the commands of the returned queue.
-pub(super) fn spawn<P: WriteProtocol>(
-    connection: Connection,
-    first: Queued<P>,
-) -> mpsc::UnboundedSender<Queued<P>> {
-    let (queue, commands) = mpsc::unbounded_channel();
-    tokio::spawn(Task { connection, commands, next: vec![first] }.run());
+/// Starts a task that sends the commands of the returned queue.
+pub(super) fn spawn<P: WriteProtocol>(connection: Connection) -> mpsc::Sender<Queued<P>> {
+    let (queue, commands) = mpsc::channel(QUEUED_MAX);
+    tokio::spawn(Task { connection, commands, next: Vec::new() }.run());
     queue
 }
 
 struct Task<P: WriteProtocol> {
     connection: Connection,
-    commands: mpsc::UnboundedReceiver<Queued<P>>,
+    commands: mpsc::Receiver<Queued<P>>,
     /// Commands that were dequeued but not yet sent.
     next: Vec<Queued<P>>,
 }
@@ -136,11 +136,10 @@ impl<P: WriteProtocol> Task<P> {
         });
         let count = fitting.count().max(1);
         let (mut numbers, mut commands, mut responders) = (Vec::new(), Vec::new(), Vec::new());
-        for queued in self
-            .next
-            .drain(..count)
-            .filter(|queued| !queued.responder.is_closed() && !queued.is_taken.swap(true, Ordering::Relaxed))
-        {
+        for queued in self.next.drain(..count) {
+            if queued.responder.is_closed() || queued.is_taken.swap(true, Ordering::Relaxed) {
+                continue;
+            }
             session.oldest_open = session.oldest_open.max(queued.write.oldest_open);
             numbers.push(queued.write.number);
             commands.push(queued.command);
