@@ -19,6 +19,13 @@ pub struct Link {
 /// A link that was idle for up to this long may catch up, which compensates for late wake-ups.
 const BURST: Duration = Duration::from_millis(2);
 
+/// The packets in flight in one direction of a connection.
+const PACKETS_MAX: usize = 256;
+
+/// A limited link reads small packets, so that it paces them evenly.
+const PACED_PACKET_BYTES: usize = 2 << 10;
+const PACKET_BYTES: usize = 64 << 10;
+
 /// Bytes, and when they arrive.
 type Packet = (Vec<u8>, Instant);
 
@@ -47,14 +54,15 @@ impl Link {
     fn forward(self, from: &TcpStream, to: &TcpStream, busy_until: Arc<Mutex<Instant>>) -> io::Result<()> {
         let (from, to) = (from.try_clone()?, to.try_clone()?);
         to.set_nodelay(true)?;
-        let (sender, receiver) = sync_channel(256);
+        let (sender, receiver) = sync_channel(PACKETS_MAX);
         spawn(move || self.transmit(from, &sender, &busy_until));
         spawn(move || deliver(&receiver, to));
         Ok(())
     }
 
     fn transmit(self, mut from: TcpStream, packets: &SyncSender<Packet>, busy_until: &Mutex<Instant>) {
-        let mut buffer = vec![0; if self.bytes_per_second.is_some() { 2 << 10 } else { 64 << 10 }];
+        let mut buffer =
+            vec![0; if self.bytes_per_second.is_some() { PACED_PACKET_BYTES } else { PACKET_BYTES }];
         while let Ok(count @ 1..) = from.read(&mut buffer) {
             if let Some(rate) = self.bytes_per_second {
                 let mut busy_until = busy_until.lock().unwrap_or_else(PoisonError::into_inner);

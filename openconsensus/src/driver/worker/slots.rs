@@ -23,6 +23,12 @@ const KEPT_MESSAGES_MAX: usize = 64;
 /// Fewer replicas stay in the CPU cache anyway.
 const PREFETCHED_SLOTS_MIN: usize = 64;
 
+/// How many visits ahead a replica is prefetched. Each [`Depth`] follows one visit later.
+const REPLICA_LEAD: usize = 4;
+
+/// How many visits ahead a slot is prefetched, so that its pointer to the replica is cached in time.
+const SLOT_LEAD: usize = REPLICA_LEAD + 2;
+
 #[derive(Default)]
 pub(super) struct Slots<C: TypeConfig> {
     slots: Vec<Slot<C>>,
@@ -179,13 +185,13 @@ impl<C: TypeConfig> Slots<C> {
     #[inline(never)]
     fn prefetch(&self, round: &mut Round<C>) {
         let slot = |visits_ahead: usize| self.due.get(visits_ahead).map(|index| &self.slots[*index]);
-        slot(6).into_iter().for_each(prefetch);
-        if let Some(replica) = slot(4).and_then(|slot| slot.replica.as_deref()) {
+        slot(SLOT_LEAD).into_iter().for_each(prefetch);
+        if let Some(replica) = slot(REPLICA_LEAD).and_then(|slot| slot.replica.as_deref()) {
             round.upcoming.begin(replica);
         }
-        self.prefetch_slot(slot(3), Depth::One);
-        self.prefetch_slot(slot(2), Depth::Two);
-        self.prefetch_slot(slot(1), Depth::Three);
+        self.prefetch_slot(slot(REPLICA_LEAD - 1), Depth::One);
+        self.prefetch_slot(slot(REPLICA_LEAD - 2), Depth::Two);
+        self.prefetch_slot(slot(REPLICA_LEAD - 3), Depth::Three);
     }
 
     /// Prefetches the slot's replica, and the entries that it receives.

@@ -14,11 +14,22 @@ pub(crate) struct Figure {
     pub(crate) is_headline: bool,
     /// Whether other modes of the first contender, named `NAME, MODE`, get rows too.
     pub(crate) shows_modes: bool,
+    /// Whether to show the highest value of all rounds instead of the median.
+    pub(crate) shows_max: bool,
 }
 
 impl Figure {
     fn new(benchmark: &'static str, case: Parameters, metric: &'static str, label: String) -> Self {
-        Self { benchmark, label, case, metric, peer: None, is_headline: false, shows_modes: false }
+        Self {
+            benchmark,
+            label,
+            case,
+            metric,
+            peer: None,
+            is_headline: false,
+            shows_modes: false,
+            shows_max: false,
+        }
     }
 
     fn against(self, peer: &'static str) -> Self {
@@ -27,6 +38,10 @@ impl Figure {
 
     fn in_all_modes(self) -> Self {
         Self { shows_modes: true, ..self }
+    }
+
+    fn max_of_rounds(self) -> Self {
+        Self { shows_max: true, ..self }
     }
 
     fn headline(self) -> Self {
@@ -47,20 +62,40 @@ fn with_clients(what: &str, clients: u64) -> String {
 }
 
 fn end_to_end() -> Vec<Figure> {
-    let kv = |operation: &str, clients: u64, metric, what| {
-        let case = parameters! { operation: operation, clients: clients, value_bytes: 128 };
-        Figure::new("etcd", case, metric, with_clients(what, clients)).against("etcd")
+    let kv = |benchmark, operation: &str, clients: u64, metric, what| {
+        let case = parameters! { operation: operation, clients: clients };
+        Figure::new(benchmark, case, metric, with_clients(what, clients)).against("etcd")
+    };
+    let offered = |metric, quantile| Figure {
+        label: format!("{quantile} latency in µs at 2000 puts/s offered (lower is better)"),
+        ..kv("etcd_loads", "2000 puts/s offered", 4, metric, "")
+    };
+    let slowest = |clients| {
+        kv("etcd", "put", clients, "max_us", "slowest put in a minute in µs (lower is better)")
+            .max_of_rounds()
     };
     let failover =
         |metric, label: &str| Figure::new("failover", parameters! { nodes: 3 }, metric, label.into());
     vec![
-        kv("put", 1, "keys_per_s", "durable puts/s").headline(),
-        kv("put", 64, "keys_per_s", "durable puts/s").headline(),
-        kv("put", 64, "p99_us", "p99 put latency in µs (lower is better)"),
-        kv("batches of 16 puts", 64, "keys_per_s", "puts/s in batches of 16"),
-        kv("puts on a stream", 64, "keys_per_s", "puts/s on one stream"),
-        kv("linearizable get", 1, "keys_per_s", "linearizable gets/s").headline(),
-        kv("linearizable get", 64, "keys_per_s", "linearizable gets/s").headline(),
+        kv("etcd", "put", 1, "keys_per_s", "durable puts/s").headline(),
+        kv("etcd", "put", 64, "keys_per_s", "durable puts/s").headline(),
+        kv("etcd", "put", 64, "p99_us", "p99 put latency in µs (lower is better)"),
+        slowest(1),
+        slowest(64),
+        kv("etcd_gets", "linearizable get", 1, "keys_per_s", "linearizable gets/s").headline(),
+        kv("etcd_gets", "linearizable get", 64, "keys_per_s", "linearizable gets/s").headline(),
+        kv("etcd_loads", "merged puts", 64, "keys_per_s", "puts/s, merged on one stream"),
+        kv("etcd_loads", "put", 64, "keys_per_s", "puts/s of 4 KiB"),
+        kv("etcd_loads", "put", 4, "keys_per_s", "puts/s of 256 KiB"),
+        offered("p50_us", "median"),
+        offered("p99_us", "p99"),
+        kv(
+            "etcd_distant",
+            "put",
+            1,
+            "p50_us",
+            "median put latency in µs with a 2 ms round trip (lower is better)",
+        ),
         failover("without_writes_ms", "ms from the kill to the next acknowledged write"),
         failover("restart_to_caught_up_ms", "ms from the restart until the node has caught up"),
     ]
@@ -108,11 +143,9 @@ fn state_machines() -> Vec<Figure> {
         ("restart_ms", "ms to open and read (lower is better)"),
         ("peak_mib", "peak resident MiB (lower is better)"),
     ] {
-        for (benchmark, megabytes, size) in [
-            ("state_stores", 200, "200 MB"),
-            ("state_stores", 2000, "2 GB"),
-            ("small_rows", 32, "2 million small rows"),
-        ] {
+        for (benchmark, megabytes, size) in
+            [("state_stores", 2000, "2 GB"), ("small_rows", 32, "2 million small rows")]
+        {
             let label = format!("fjall, {size}: {what}");
             figures.push(
                 Figure::new(benchmark, parameters! { megabytes: megabytes }, metric, label).against("redb"),
@@ -151,14 +184,7 @@ fn multi_raft() -> Vec<Figure> {
         ("killed_to_led_ms", "ms from a host's kill to the last new leader"),
         ("restart_to_served_ms", "ms from its restart to a read of every group"),
     ] {
-        for groups in [1000, 10_000] {
-            figures.push(Figure::new(
-                "many_groups",
-                parameters! { groups: groups },
-                metric,
-                format!("{what}, {groups} groups"),
-            ));
-        }
+        figures.push(Figure::new("many_groups", parameters! { groups: 10_000 }, metric, what.into()));
     }
     figures
 }
@@ -172,7 +198,6 @@ fn cost_of_groups() -> Vec<Figure> {
         Figure::new("engine_groups", parameters! { groups: 1000, commits: commits }, "entries_per_s", label)
             .against("raft-rs")
     };
-    let baseline = |metric, label| figure("baseline", 10_000, metric, label).against("commit");
     let host = |groups, metric, label| figure("shared_host", groups, metric, label);
     vec![
         figure("instructions", 1000, "instructions", "instructions per write (lower is better)")
@@ -180,9 +205,6 @@ fn cost_of_groups() -> Vec<Figure> {
             .against("raft-rs"),
         engines("broadcast"),
         engines("with the next append"),
-        baseline("ops_per_s", "durable writes/s, 10000 groups"),
-        baseline("cpu_us", "CPU µs per write, all hosts (lower is better)"),
-        baseline("idle_replica_kib", "resident KiB per new, idle replica (lower is better)"),
         host(1000, "fresh_replica_kib", "heap KiB per new, idle replica"),
         host(60, "used_by_fresh", "idle heap after 5000 batched writes, over new"),
         host(1000, "used_by_fresh", "idle heap after 100 unbatched writes, over new"),

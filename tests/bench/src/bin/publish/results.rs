@@ -5,7 +5,7 @@ use std::path::Path;
 use openconsensus_bench::{Failure, Report, Run};
 
 /// With fewer rounds, one outlier moves the median.
-const ROUNDS_MIN: usize = 3;
+const ROUNDS_MIN: usize = 5;
 
 /// Reads all reports in `directory`, which need not exist.
 pub(crate) fn read(directory: &Path) -> Result<Vec<Report>, Failure> {
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn results_that_cannot_be_reproduced_are_rejected() {
         let directory = tempfile::tempdir().unwrap();
-        let options = Options { rounds: 3, seconds: 1.0, out: Some(directory.path().into()), smoke: false };
+        let options = Options { rounds: 5, seconds: 1.0, out: Some(directory.path().into()), smoke: false };
         let store = |name, change: fn(&mut Run)| {
             let mut report = Report::new(name, &options);
             report.run = Run { debug_build: false, commit: "0123abc".into(), ..report.run };
@@ -63,7 +63,7 @@ mod tests {
         assert!(error(|run| run.smoke = true).contains("smoke"));
         assert!(error(|run| run.debug_build = true).contains("debug"));
         assert!(error(|run| run.commit += " changed").contains("clean"));
-        assert!(error(|run| run.rounds = 2).contains("rounds"));
+        assert!(error(|run| run.rounds = 4).contains("rounds"));
         assert!(error(|run| run.machine.cores += 1).contains("machine"));
     }
 }

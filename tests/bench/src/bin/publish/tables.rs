@@ -54,11 +54,18 @@ fn row<'a>(report: &'a Report, figure: &Figure, mode: &str) -> Result<Row<'a>, F
     let case = report.case(figure.case.clone()).ok_or_else(missing)?;
     let (first, others) = case.contenders.split_first().ok_or_else(missing)?;
     let first = case.contender(&format!("{}{mode}", first.name)).ok_or_else(missing)?;
-    let ours = first.spread(figure.metric).ok_or_else(missing)?;
+    let shown =
+        |all: Spread| if figure.shows_max { Spread { median: all.max, min: all.max, ..all } } else { all };
+    let ours = shown(first.spread(figure.metric).ok_or_else(missing)?);
     let Some(peer) = figure.peer else { return Ok(Row { ours, comparison: None }) };
     let comparisons = others.iter().filter(|other| other.name.starts_with(peer)).filter_map(|other| {
-        let ratio = case.ratio(&first.name, &other.name, figure.metric)?;
-        Some(Comparison { peer: &other.name, theirs: other.spread(figure.metric)?.median, ratio })
+        let theirs = shown(other.spread(figure.metric)?).median;
+        let ratio = if figure.shows_max {
+            Spread::of(&[ours.median / theirs])
+        } else {
+            case.ratio(&first.name, &other.name, figure.metric)
+        };
+        Some(Comparison { peer: &other.name, theirs, ratio: ratio? })
     });
     let best = comparisons.max_by(|one, other| one.theirs.total_cmp(&other.theirs)).ok_or_else(missing)?;
     Ok(Row { ours, comparison: Some(best) })
@@ -93,7 +100,7 @@ fn with_range(Spread { median, min, max }: Spread, unit: &str) -> String {
 
 fn headlines(reports: &[Report]) -> Result<String, Failure> {
     let mut text = format!(
-        "Median throughput ratios from interleaved runs on {} cores. Below 1, openconsensus is slower.\n\n\
+        "Median throughput ratios with default settings, from interleaved runs on {} cores. Below 1, openconsensus is slower.\n\n\
          | workload, three replicas | ratio | compared with |\n| --- | --: | --- |\n",
         reports[0].run.machine.cores
     );
@@ -101,6 +108,9 @@ fn headlines(reports: &[Report]) -> Result<String, Failure> {
         if let Some(report) = reports.iter().find(|report| report.benchmark == figure.benchmark)
             && let Some((comparison, peer)) = row(report, figure, "")?.comparison.zip(figure.peer)
         {
+            // The crate of raft-rs is named `raft`.
+            let version = report.run.versions.iter().find(|(name, _)| name == peer.trim_end_matches("-rs"));
+            let peer = version.map_or(peer.into(), |(_, version)| format!("{peer} {version}"));
             text += &format!("| {} | {} × | {peer} |\n", figure.label, number(comparison.ratio.median));
         }
     }
@@ -132,7 +142,8 @@ mod tests {
     use openconsensus_bench::{Options, Sample, parameters};
 
     fn engine(contenders: &[(&str, f64)]) -> [Report; 1] {
-        let mut report = Report::new("engine", &Options { rounds: 1, seconds: 1.0, out: None, smoke: false });
+        let mut report = Report::new("engine", &Options { rounds: 1, seconds: 1.0, out: None, smoke: false })
+            .version("raft", "0.7.0");
         for batch in [1, 256] {
             let sample =
                 |&(name, rate): &(&str, f64)| (name.into(), vec![Sample::new().with("entries_per_s", rate)]);
@@ -150,7 +161,7 @@ mod tests {
         let text = block(&reports, "engine").unwrap();
         assert!(text.contains("| 200 | raft-rs, b | 400 | 0.500 ×"), "{text}");
         assert!(text.contains(&reports[0].run.commit), "{text}");
-        assert!(block(&reports, "headlines").unwrap().contains("| 0.500 × | raft-rs |"));
+        assert!(block(&reports, "headlines").unwrap().contains("| 0.500 × | raft-rs 0.7.0 |"));
     }
 
     #[test]

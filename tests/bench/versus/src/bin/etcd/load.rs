@@ -133,7 +133,7 @@ impl Load {
             for offset in
                 (0..).map(|number| Duration::from_secs(number) / rate).take_while(|offset| *offset < length)
             {
-                std::thread::sleep(offset.saturating_sub(start.elapsed()));
+                std::thread::sleep(offset.saturating_sub(start.elapsed())); // paces
                 // The receiver is gone after an interrupt.
                 let _ = ticks.send(start + offset);
             }

@@ -41,7 +41,7 @@ struct Args {
     #[command(flatten)]
     options: Options,
     /// The set of cases
-    #[arg(long, value_enum, default_value = "basic")]
+    #[arg(long, value_enum, default_value = "puts")]
     cases: Cases,
     /// Only cases whose name contains this text; an example name is `put, 64 clients, 128 B`
     #[arg(long, value_name = "TEXT", default_value = "")]
@@ -68,9 +68,11 @@ struct Args {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Cases {
-    /// Single, batched and merged puts of small values, and linearizable gets
-    Basic,
-    /// Large values, and a fixed offered load
+    /// Single puts of small values
+    Puts,
+    /// Linearizable gets
+    Gets,
+    /// Merged, batched and large puts, and a fixed offered load
     Loads,
     /// Puts with a round trip of 2 ms between the nodes
     Distant,
@@ -79,7 +81,8 @@ enum Cases {
 impl Cases {
     fn benchmark(self) -> &'static str {
         match self {
-            Self::Basic => "etcd",
+            Self::Puts => "etcd",
+            Self::Gets => "etcd_gets",
             Self::Loads => "etcd_loads",
             Self::Distant => "etcd_distant",
         }
@@ -210,13 +213,11 @@ fn loads(args: &Args) -> Vec<(&'static str, Load)> {
     };
     let all_clients = [1, 16, 64, 256];
     match args.cases {
-        Cases::Basic => {
-            add("put", Operation::Put, &all_clients, &[128, 1024]);
-            add("linearizable get", Operation::Get, &all_clients, &[128]);
-            add("batches of 16 puts", Operation::Batch(16), &[64], &[128, 1024]);
-            add("puts on a stream", Operation::Stream, &[64, 256], &[128, 1024]);
-        }
+        Cases::Puts => add("put", Operation::Put, &all_clients, &[128, 1024]),
+        Cases::Gets => add("linearizable get", Operation::Get, &all_clients, &[128]),
         Cases::Loads => {
+            add("merged puts", Operation::Stream, &[64], &[128]);
+            add("batches of 16 puts", Operation::Batch(16), &[256], &[128]);
             add(
                 "2000 puts/s offered",
                 Operation::Offered(if args.options.smoke { 100 } else { 2000 }),

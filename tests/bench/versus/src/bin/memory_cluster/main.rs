@@ -57,8 +57,8 @@ enum Topology {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Contender {
     Openconsensus,
-    /// openconsensus with `apply_may_block`
-    ApplyTasks,
+    /// openconsensus without `apply_may_block`
+    InlineApply,
     Openraft,
 }
 
@@ -84,8 +84,8 @@ fn main() -> Result<(), Failure> {
         Report::new("memory_cluster", &args.options).version("openraft", &version_of("openraft"));
     for (topology, work) in cases(&args) {
         let options = &args.options;
-        let ours = |_| round::round::<ours::Nodes>(topology, work, options);
-        let tasks = |_| round::round::<ours::Nodes<true>>(topology, work, options);
+        let ours = |_| round::round::<ours::Nodes<true>>(topology, work, options);
+        let inline = |_| round::round::<ours::Nodes<false>>(topology, work, options);
         let theirs = |_| round::round::<openraft_nodes::Nodes>(topology, work, options);
         let case = parameters! {
             topology: topology.name(),
@@ -98,8 +98,8 @@ fn main() -> Result<(), Failure> {
         if is_wanted(Contender::Openconsensus) {
             contenders.push(("openconsensus", Box::new(ours)));
         }
-        if is_wanted(Contender::ApplyTasks) {
-            contenders.push(("openconsensus, apply in tasks", Box::new(tasks)));
+        if is_wanted(Contender::InlineApply) {
+            contenders.push(("openconsensus, inline apply", Box::new(inline)));
         }
         if is_wanted(Contender::Openraft) {
             contenders.push(("openraft", Box::new(theirs)));

@@ -64,8 +64,8 @@ struct Args {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Contender {
     Openconsensus,
-    /// openconsensus with `apply_may_block`
-    ApplyTasks,
+    /// openconsensus without `apply_may_block`
+    InlineApply,
     RaftRs,
     Openraft,
 }
@@ -74,7 +74,7 @@ impl Contender {
     fn name(self) -> &'static str {
         match self {
             Self::Openconsensus => "openconsensus",
-            Self::ApplyTasks => "openconsensus, apply in tasks",
+            Self::InlineApply => "openconsensus, inline apply",
             Self::RaftRs => "raft-rs",
             Self::Openraft => "openraft",
         }
@@ -82,8 +82,8 @@ impl Contender {
 
     fn round(self, groups: u64, work: Work, duration: Duration) -> Result<Sample, Failure> {
         match self {
-            Self::Openconsensus => round::<ours::Ours<false>>(groups, work, duration),
-            Self::ApplyTasks => round::<ours::Ours<true>>(groups, work, duration),
+            Self::Openconsensus => round::<ours::Ours<true>>(groups, work, duration),
+            Self::InlineApply => round::<ours::Ours<false>>(groups, work, duration),
             Self::RaftRs => round::<raft_rs::RaftRs>(groups, work, duration),
             Self::Openraft => round::<openraft::Groups>(groups, work, duration),
         }
@@ -91,8 +91,8 @@ impl Contender {
 
     fn counted_load(self, groups: u64, clients: u64) -> Result<(), Failure> {
         match self {
-            Self::Openconsensus => instructions::load::<ours::Ours<false>>(groups, clients),
-            Self::ApplyTasks => instructions::load::<ours::Ours<true>>(groups, clients),
+            Self::Openconsensus => instructions::load::<ours::Ours<true>>(groups, clients),
+            Self::InlineApply => instructions::load::<ours::Ours<false>>(groups, clients),
             Self::RaftRs => instructions::load::<raft_rs::RaftRs>(groups, clients),
             Self::Openraft => Err("openraft does not run on the simulated clock of --instructions".into()),
         }
@@ -132,7 +132,7 @@ fn main() -> Result<(), Failure> {
 
 /// One round is enough, because the load is deterministic.
 fn count_instructions(Args { options, groups, clients, only, .. }: Args) -> Result<(), Failure> {
-    let all = [Contender::Openconsensus, Contender::ApplyTasks, Contender::RaftRs];
+    let all = [Contender::Openconsensus, Contender::InlineApply, Contender::RaftRs];
     let contenders = if only.is_empty() { &all[..] } else { &only };
     let mut report = Report::new("instructions", &options).version("raft", &version_of("raft"));
     if options.smoke {
