@@ -12,8 +12,10 @@ mod log;
 mod reader;
 mod snapshot;
 mod state_machine;
+mod witness;
 
 pub use groups::MemGroups;
 pub use log::{MemLog, MemLogReader};
 pub use reader::{KvReader, KvView};
 pub use state_machine::{KvDisk, MemStateMachine};
+pub use witness::MemWitnessStorage;

@@ -2,7 +2,7 @@
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Extension {
     /// Exactly one of these.
-    #[prost(oneof = "extension::Body", tags = "1, 2, 3")]
+    #[prost(oneof = "extension::Body", tags = "1, 2, 3, 4")]
     pub body: ::core::option::Option<extension::Body>,
 }
 /// Nested message and enum types in `Extension`.
@@ -16,6 +16,10 @@ pub mod extension {
         CompareStatus(super::CompareStatus),
         #[prost(message, tag = "3")]
         CompareVerdict(super::CompareVerdict),
+        /// An encoded `MessagesRequest`, as one zstd frame that states its size: at most 4 MiB. It must be the only message of its batch, and
+        /// is sent only to a peer that has announced `openconsensus-compression: zstd`.
+        #[prost(bytes, tag = "4")]
+        CompressedRequest(::prost::bytes::Bytes),
     }
 }
 /// The three messages of a replica comparison. Documented as `Compare` in the crate openconsensus.

@@ -51,6 +51,7 @@
 //! | `openconsensus-wire` | `6-8`: see [`WIRE_VERSIONS`] | only the version in the `Hello` |
 //! | `openconsensus-schema` | `orders/1-2`: see [`Schema`](openconsensus::Schema) | undeclared, version 1 |
 //! | `openconsensus-keepalive-ms` | `2000`: the caller asks for empty responses at this interval | none are sent |
+//! | `openconsensus-compression` | `zstd`: the responder can decompress, or the caller's snapshot is compressed | no compression |
 //!
 //! A node rejects a peer that has another cluster name or codec, expects another node id, or has no wire or schema
 //! version in common. The error names both values. Both sides log it, and keep it for [`GrpcNetwork::last_error`] and
@@ -67,6 +68,11 @@
 //! An application may serve its clients on the same port. Client connections are limited and peers do not count towards that limit, so
 //! peers can always connect. A connection that makes no call is closed. [`Services`] holds the application's services, and can wrap them in
 //! middleware.
+//!
+//! # Compression
+//!
+//! With the feature `zstd`, `GrpcNetwork::with_compression` compresses snapshots, and requests of 4 KiB to 4 MiB that hold appends. A
+//! receiver rejects data that expands beyond 4 MiB or its `message_bytes_max`.
 //!
 //! # Security
 //!
@@ -108,6 +114,8 @@
 //! server, and [`GrpcService::with_check`] verifies callers' ids against their certificates there.
 //!
 //! # Threads
+//!
+//! The transport runs on tokio. For a node on another runtime, [`with_tokio`] supplies a private thread.
 //!
 //! tonic needs types that are `Send`, so this crate does not build together with the feature `single-threaded` of the
 //! core.

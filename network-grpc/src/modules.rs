@@ -6,6 +6,7 @@ mod connection;
 mod network;
 pub mod proto;
 mod receive;
+mod runtime;
 mod send;
 #[cfg(test)]
 mod testing;
@@ -29,6 +30,7 @@ pub use receive::listener::{BindError, GrpcServer, Serving};
 pub use receive::raft_service::GrpcService;
 pub use receive::rejections::RefusedCalls;
 pub use receive::router::{Next, Services};
+pub use runtime::with_tokio;
 pub use send::peer::{PeerError, PeerErrorKind, PeerStatus};
 #[cfg(feature = "tls")]
 pub use tls::{Subject, Tls, TlsConfig, TlsError, TlsStatus, admin_dns_name};

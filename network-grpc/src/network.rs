@@ -6,6 +6,7 @@ use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use async_compat::CompatExt as _;
 use openconsensus::{
     AnyError, BoxFuture, CodecError, CommandGuard, ConfigError, EntryCodec, InstallSnapshot,
     InstallSnapshotResponse, Message, NetworkError, PostcardCodec, RaftNetwork, Receiver, Schema,
@@ -65,7 +66,7 @@ pub enum NewNetworkError {
     #[error("the id of this node cannot be encoded: {0}")]
     Codec(#[from] CodecError),
     /// The constructor was called outside a tokio runtime.
-    #[error("GrpcNetwork::new must be called inside a tokio runtime")]
+    #[error("GrpcNetwork::new must be called inside a tokio runtime, or through with_tokio")]
     NoRuntime,
     /// Never returned: the constructor takes no address.
     #[deprecated(note = "the constructor takes no address")]
@@ -74,7 +75,8 @@ pub enum NewNetworkError {
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
-    /// Creates the network of node `id`. Its tasks run on the current tokio runtime.
+    /// Creates the network of node `id`. Its tasks run on the current tokio runtime. On another runtime, call it through
+    /// [`with_tokio`](crate::with_tokio).
     ///
     /// # Errors
     ///
@@ -118,6 +120,16 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
         resolver: impl Fn(C::NodeId, &str) -> Option<String> + Send + Sync + 'static,
     ) -> Self {
         *self.shared.local.resolver() = Some(Arc::new(resolver));
+        self
+    }
+
+    /// Compresses snapshots and large appends with zstd, for all clones of this network. Call it before the node starts.
+    ///
+    /// It applies to each peer that was built with the feature `zstd`, whether or not that peer compresses too. Other peers get plain data.
+    #[cfg(feature = "zstd")]
+    #[must_use]
+    pub fn with_compression(self) -> Self {
+        self.shared.local.compresses.store(true, std::sync::atomic::Ordering::Relaxed);
         self
     }
 
@@ -249,7 +261,7 @@ where
             request,
             data,
         };
-        transfer.run::<K>()
+        transfer.run::<K>().compat()
     }
 
     fn owner(&self) -> Option<openconsensus::Owner> {

@@ -27,7 +27,7 @@ pub use digest::StateDigest;
 pub struct Comparison<C: TypeConfig> {
     /// The last entry that the compared states contain.
     pub index: Index,
-    /// The digest of each member, or why there is none.
+    /// The digest of each member other than witnesses, or why there is none.
     pub digests: BTreeMap<C::NodeId, Result<StateDigest, NoDigest>>,
     /// The digest that a quorum of the voters has, if any. Learners do not count: they often hold a copy of the leader's state.
     pub majority: Option<StateDigest>,

@@ -34,7 +34,9 @@ mod schemas;
 mod snapshot;
 mod status;
 mod timer;
+mod witness;
 mod write;
+mod zones;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -164,7 +166,7 @@ fingerprint! { Engine<C> {
 /// Why the driver should queue writes for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteHold {
-    /// A leadership transfer is in progress, or this node has woken from quiescence and awaits its leader.
+    /// A leadership transfer is in progress, a witness leads, or this node has woken from quiescence and awaits its leader.
     Transfer,
     /// The cluster is bootstrapping and its future voters are catching up, so a write would have fewer replicas than configured.
     /// The leader still accepts local writes, and rejects forwarded ones.

@@ -256,6 +256,12 @@ pub enum WriteError<C: TypeConfig> {
         /// The nodes that hold it back.
         reason: String,
     },
+    /// Never appended: fewer zones are up than [`commit_zones`](crate::Membership::commit_zones). Retry when they are back, or lower it.
+    #[error("{reason}")]
+    ZonesUnavailable {
+        /// The zones that are down, and the remedy.
+        reason: String,
+    },
 }
 
 /// A failed read. Always safe to retry.
@@ -289,6 +295,9 @@ pub enum ReadError<C: TypeConfig> {
     /// The node has stopped.
     #[error(transparent)]
     Fatal(#[from] Fatal),
+    /// This node is a [witness](crate::Witness). Read at another node.
+    #[error("this node is a witness, which has no state; read at another node")]
+    Witness,
 }
 
 /// A failed bootstrap. Nothing was written, except with `Incomplete` and possibly `Fatal`.

@@ -57,6 +57,7 @@ mod sync;
 #[cfg(test)]
 mod testing;
 mod types;
+mod witness;
 
 pub use anyerror::AnyError;
 #[cfg(feature = "postcard")]
@@ -108,5 +109,7 @@ pub use storage::{
 pub use types::{
     ClusterId, CodecError, Commands, Condition, DeploymentId, Entry, GroupId, HardState, HostIdentity, Index,
     Introduction, LogId, LogTime, Membership, MembershipAt, MembershipChange, Payload, Recipient, Schema,
-    SchemaMismatch, SessionCommand, SessionId, SessionWrite, Stamp, StoreId, Term, TypeConfig,
+    SchemaMismatch, SessionCommand, SessionId, SessionWrite, Stamp, StoreId, Term, TypeConfig, ZoneLoss,
+    check_zone_name,
 };
+pub use witness::{OrWitness, Witness, WitnessStorage};

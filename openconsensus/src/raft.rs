@@ -146,6 +146,11 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().id
     }
 
+    /// Whether this node is a [witness](crate::Witness).
+    pub fn is_witness(&self) -> bool {
+        self.shared().is_witness
+    }
+
     fn push(&self, event: Event<C>) -> Result<(), Fatal> {
         self.shared().inbox.push(event).map_err(|_event| self.shared().reason())
     }

@@ -89,7 +89,12 @@ impl<C: TypeConfig> MembershipChange<C> {
     pub(crate) fn nodes(&self) -> Option<&BTreeMap<C::NodeId, C::Node>> {
         match self {
             Self::AddLearners(nodes) | Self::UpdateNodes(nodes) | Self::Set { nodes, .. } => Some(nodes),
-            Self::Promote(_) | Self::Demote(_) | Self::Remove(_) | Self::SetVoters(_) => None,
+            Self::Promote(_)
+            | Self::Demote(_)
+            | Self::Remove(_)
+            | Self::SetVoters(_)
+            | Self::SetZones(_)
+            | Self::SetCommitZones(_) => None,
         }
     }
 }

@@ -25,7 +25,7 @@ impl<C: TypeConfig> AppliedState<C> {
     /// [`ApplyBatch::split_off_rows`].
     ///
     /// Returns `None`, and you must reject the command, if `nodes` does not list exactly the members, `leader` is not a
-    /// voter, or the membership is changing.
+    /// voter, the membership is changing, or a member is a witness, which applies no command and so cannot split.
     pub fn split_off(
         membership: &Membership<C>,
         at: Stamp,

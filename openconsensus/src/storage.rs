@@ -275,6 +275,11 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
         true
     }
 
+    /// Whether this is a [`Witness`](crate::Witness). The default is `false`. A wrapper must forward it.
+    fn is_witness(&self) -> bool {
+        false
+    }
+
     /// Captures a consistent view of the state, which must be cheap, and returns a future that writes it out
     /// concurrently with `apply`.
     ///

@@ -310,7 +310,8 @@ pub struct Member {
     pub id: u64,
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// `voter` or `learner`; during joint consensus also `voter (leaving)`.
+    /// `voter` or `learner`; during joint consensus also `voter (leaving)`. For a witness: `witness`, `witness (learner)` or
+    /// `witness (leaving)`.
     #[prost(string, tag = "3")]
     pub kind: ::prost::alloc::string::String,
 }
@@ -566,6 +567,48 @@ pub struct ReplicaDigest {
     /// Whether it differs from the majority. Without a majority, all members that disagree have diverged.
     #[prost(bool, tag = "4")]
     pub diverged: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ZonesRequest {}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ZonesResponse {
+    /// In how many zones a write must be durable. 1 requires only a quorum.
+    #[prost(uint32, tag = "1")]
+    pub commit_zones: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub zones: ::prost::alloc::vec::Vec<Zone>,
+    /// The members without a zone.
+    #[prost(uint64, repeated, tag = "3")]
+    pub unassigned: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Zone {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<u64>,
+    /// What its loss would do: `survives`, `blocks_writes`, `needs_recovery` or `may_lose_writes`.
+    #[prost(string, tag = "3")]
+    pub loss: ::prost::alloc::string::String,
+    /// The same, human-readable.
+    #[prost(string, tag = "4")]
+    pub description: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetZonesRequest {
+    /// The zone of each member. An empty name removes the assignment.
+    #[prost(btree_map = "uint64, string", tag = "1")]
+    pub zones: ::prost::alloc::collections::BTreeMap<
+        u64,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetCommitZonesRequest {
+    #[prost(uint32, tag = "1")]
+    pub commit_zones: u32,
 }
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

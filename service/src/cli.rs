@@ -20,6 +20,7 @@ mod recover;
 mod serve;
 mod status;
 mod tls;
+mod zones;
 
 use std::time::Duration;
 
@@ -44,6 +45,7 @@ pub use recover::{RecoverArgs, recover};
 pub use serve::ServeArgs;
 pub use status::{StatusArgs, status, table};
 pub use tls::TlsArgs;
+pub use zones::{ZonesArgs, zones};
 
 /// The meaning of each exit code, for the end of a help text.
 pub const EXIT_CODES: &str = "\

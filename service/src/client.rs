@@ -20,6 +20,7 @@ mod session;
 pub mod status;
 mod subscription;
 mod timeouts;
+mod zones;
 
 use std::time::Duration;
 

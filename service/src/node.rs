@@ -19,6 +19,8 @@ mod readiness;
 pub(crate) mod retired;
 mod start;
 mod usage;
+pub(crate) mod witness;
+mod zone;
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -57,25 +57,21 @@ fallible!(
     TransferResponse,
 );
 
-impl Fallible for StatusResponse {
-    fn take_failure(&mut self) -> Option<Failure> {
-        None
-    }
+macro_rules! infallible {
+    ($($response:ty),+) => {
+        $(impl Fallible for $response {
+            fn take_failure(&mut self) -> Option<Failure> {
+                None
+            }
 
-    fn failure(&self) -> Option<&Failure> {
-        None
-    }
+            fn failure(&self) -> Option<&Failure> {
+                None
+            }
+        })+
+    };
 }
 
-impl Fallible for Session {
-    fn take_failure(&mut self) -> Option<Failure> {
-        None
-    }
-
-    fn failure(&self) -> Option<&Failure> {
-        None
-    }
-}
+infallible!(Session, StatusResponse, ZonesResponse);
 
 impl From<SessionId> for Session {
     fn from(SessionId { after, random }: SessionId) -> Self {

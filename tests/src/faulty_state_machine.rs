@@ -37,6 +37,10 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
         self.inner.failed()
     }
 
+    fn is_witness(&self) -> bool {
+        self.inner.is_witness()
+    }
+
     fn apply_may_block(&self) -> bool {
         self.inner.apply_may_block()
     }

@@ -11,7 +11,7 @@ macro_rules! chapters {
 chapters! {
     choosing getting_started openraft
     state_machine large_state serialization writes reads time groups
-    limits membership upgrades failures health operating observing comparing
+    limits membership zones upgrades failures health operating observing comparing
     log_storage network testing embedding
     faq errors names glossary
 }

@@ -106,6 +106,7 @@ fn layers_import_only_from_lower_layers() {
         "metrics",
         "owner",
         "storage",
+        "witness",
         "network",
         "schema_rules",
         "first_term",

@@ -225,6 +225,9 @@ impl KvProtocol for KvService {
 
     async fn checksum(&self, _: Request<proto::ChecksumRequest>) -> RpcResult<proto::ChecksumResponse> {
         let failed = |failure| proto::ChecksumResponse { failure: Some(failure), ..Default::default() };
+        if self.admin.raft().is_witness() {
+            return self.respond("checksum", failed(refused("this node is a witness, which has no state")));
+        }
         self.respond("checksum", self.scans.checksum().await.unwrap_or_else(failed))
     }
 

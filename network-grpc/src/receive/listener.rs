@@ -7,9 +7,11 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_compat::CompatExt as _;
 use futures::{Stream, stream};
 use openconsensus::{EntryCodec, TypeConfig};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::transport::Server;
@@ -21,9 +23,10 @@ use crate::receive::admission::{Admission, Connection};
 use crate::receive::raft_service::GrpcService;
 use crate::receive::rejections::Rejections;
 use crate::receive::router::{Router, Services};
+use crate::runtime::with_tokio;
 use crate::tls::Tls;
 
-/// A bound listener. Connections wait in its backlog until it is served.
+/// A bound listener. Connections wait in its backlog until it is served. Outside tokio, it uses the private runtime of [`with_tokio`].
 #[derive(Debug)]
 pub struct GrpcServer {
     listener: TcpListener,
@@ -82,7 +85,7 @@ impl GrpcServer {
             io::ErrorKind::AddrInUse => BindError::Occupied { address: address.to_owned() },
             _ => BindError::Refused { address: address.to_owned(), error },
         };
-        let listener = TcpListener::bind(address).await.map_err(failed)?;
+        let listener = TcpListener::bind(address).compat().await.map_err(failed)?;
         let local_addr = listener.local_addr().map_err(failed)?;
         Ok(Self { listener, local_addr, tls: None, calls_max: CALLS_MAX })
     }
@@ -154,7 +157,7 @@ impl GrpcServer {
             .http2_keepalive_timeout(Some(PING_TIMEOUT));
         let (stop, stopped) = oneshot::channel::<()>();
         let incoming = incoming(self.listener, Admission::new(config, self.tls, rejections));
-        let task = tokio::spawn(async move {
+        let task = with_tokio(Handle::current).spawn(async move {
             let signal = async move {
                 // Dropping the sender is the signal.
                 let _stop = stopped.await;
@@ -218,7 +221,8 @@ impl Serving {
     /// calls; any that remain continue in the background.
     pub async fn shutdown(mut self) {
         self.begin_shutdown();
-        if tokio::time::timeout(self.grace, &mut self.task).await.is_err() {
+        let stopped = async { tokio::time::timeout(self.grace, &mut self.task).await };
+        if stopped.compat().await.is_err() {
             tracing::warn!("calls were still in flight {} ms after the shutdown", self.grace.as_millis());
         }
     }

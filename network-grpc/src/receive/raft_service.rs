@@ -34,7 +34,7 @@ use crate::receive::undecodable;
 use crate::send::lane::describe;
 use crate::send::peer::Lane;
 use crate::send::routes::Routes;
-use crate::wire::versions;
+use crate::wire::{compression, versions};
 
 /// The receiving side of the transport, created by [`GrpcNetwork::service`](crate::GrpcNetwork::service). It checks
 /// each caller, decodes its messages and delivers them to the node. Cheap to clone; clones share their state.
@@ -210,7 +210,8 @@ impl<C: TypeConfig> Inner<C> {
                 request = requests.message() => request.map_err(|status| self.add_size_limit(&status))?,
             };
             let Some(request) = request else { return Ok(()) };
-            let messages = decode::<C, K>(peer, request)
+            let messages = unpack(request, self.shared.local.config.message_bytes_max_usize())
+                .and_then(|messages| decode::<C, K>(peer, messages))
                 .map_err(|reason| Status::invalid_argument(format!("from node {}: {reason}", peer.id)))?;
             peer.on_message_received();
             let receiver = self.receiver()?;
@@ -254,14 +255,26 @@ impl<C: TypeConfig> Inner<C> {
     }
 }
 
-/// Decodes the messages of a request.
+/// The messages of a request. A compressed one may expand to `bytes_max`.
+fn unpack(request: MessagesRequest, bytes_max: usize) -> Result<Vec<RaftMessage>, String> {
+    let batch = |request: MessagesRequest| match request.kind {
+        Some(messages_request::Kind::Batch(Batch { messages })) => Ok(messages),
+        _ => Err("after the first request only batches may follow".to_owned()),
+    };
+    let messages = batch(request)?;
+    if let [only] = &messages[..]
+        && let Some(frame) = only.compressed()
+    {
+        let request = MessagesRequest::decode(compression::decompress(&frame, bytes_max)?);
+        return batch(request.map_err(|error| format!("a compressed request cannot be decoded: {error}"))?);
+    }
+    Ok(messages)
+}
+
 fn decode<C: TypeConfig, K: EntryCodec<C>>(
     peer: &Routes<C>,
-    request: MessagesRequest,
+    messages: Vec<RaftMessage>,
 ) -> Result<Vec<Message<C>>, String> {
-    let Some(messages_request::Kind::Batch(Batch { messages })) = request.kind else {
-        return Err("after the first request only batches may follow".into());
-    };
     // Only large entries may keep the request's buffer, so only they need its size.
     let has_large = messages.iter().any(RaftMessage::has_large_entries);
     let bytes = if has_large { messages.iter().map(RaftMessage::encoded_len).sum() } else { usize::MAX };
@@ -316,6 +329,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
             keepalive::requested(&metadata).map(|()| Ok(MessagesResponse::default())).take_until(closed);
         let mut metadata = MetadataMap::new();
         versions::announce(&C::SCHEMA, &mut metadata);
+        compression::announce(&mut metadata);
         let (address, reason) = (Caller::address(&connection), inner.undecodable(&peer));
         if let Some(reason) = &reason {
             metadata.insert_bin(undecodable::REASON_KEY, MetadataValue::from_bytes(reason.as_bytes()));
@@ -366,7 +380,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
         let SnapshotPart { start, is_question, .. } = request.part;
         let expected_bytes =
             request.meta.size_bytes.map(|size| if is_question { 0 } else { size.saturating_sub(start) });
-        let (incoming, failure) = Incoming::new(requests, expected_bytes, inner.closing.subscribe());
+        let decompressed_max =
+            compression::is_announced(&metadata).then(|| self.config().message_bytes_max_usize());
+        let (incoming, failure) =
+            Incoming::new(requests, expected_bytes, decompressed_max, inner.closing.subscribe());
         let receiver = inner.receiver()?;
         let received = receiver.receive_snapshot(request, incoming.into_stream());
         let response = inner.unless_closed(received).await?.map_err(|fatal| {

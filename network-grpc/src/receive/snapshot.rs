@@ -12,12 +12,15 @@ use tonic::{Code, Status, Streaming};
 
 use crate::proto::{InstallSnapshotRequest, SnapshotEnd, install_snapshot_request::Kind};
 use crate::send::lane::describe;
+use crate::wire::compression;
 
 /// The receiving end of a transfer. It buffers nothing, so flow control slows the sender to the pace of the node.
 pub(crate) struct Incoming {
     requests: Streaming<InstallSnapshotRequest>,
     /// The length that the sender announced, if any.
     announced: Option<u64>,
+    /// If the chunks are compressed: the limit on the original size of each.
+    decompressed_max: Option<usize>,
     bytes: u64,
     checksum: crc32fast::Hasher,
     failure: Failure,
@@ -38,11 +41,23 @@ impl Incoming {
     pub(crate) fn new(
         requests: Streaming<InstallSnapshotRequest>,
         announced: Option<u64>,
+        decompressed_max: Option<usize>,
         closing: watch::Receiver<bool>,
     ) -> (Self, Failure) {
         let failure = Failure::default();
         let checksum = crc32fast::Hasher::new();
-        (Self { requests, announced, bytes: 0, checksum, failure: failure.clone(), closing }, failure)
+        (
+            Self {
+                requests,
+                announced,
+                decompressed_max,
+                bytes: 0,
+                checksum,
+                failure: failure.clone(),
+                closing,
+            },
+            failure,
+        )
     }
 
     /// The snapshot data. The stream ends with an error unless every byte has arrived and the checksum matches.
@@ -85,6 +100,10 @@ impl Incoming {
     }
 
     fn accept_chunk(&mut self, chunk: Bytes) -> Result<Bytes, Status> {
+        let chunk = match self.decompressed_max {
+            Some(limit) => compression::decompress(&chunk, limit).map_err(Status::data_loss)?,
+            None => chunk,
+        };
         self.bytes += chunk.len() as u64;
         self.checksum.update(&chunk);
         match self.announced {

@@ -21,6 +21,7 @@ use self::batch::{BatchEncoder, EncodedBatch, Rejected};
 use crate::proto::{self, MessagesRequest, MessagesResponse, RaftMessage, messages_request::Kind};
 use crate::send::peer::{Lane, Link, Peer, PeerErrorKind};
 use crate::wire::codec::{Encode, RequestCodec};
+use crate::wire::compression;
 
 /// Messages are dequeued and encoded about this many bytes at a time. That amortises the cost per request, and leaves
 /// the backlog of a slow peer in the bounded queue.
@@ -30,10 +31,32 @@ const DEQUEUE_BYTES: u64 = 1 << 20;
 const REQUEST_OVERHEAD_BYTES: usize = 16;
 const MESSAGE_OVERHEAD_BYTES: usize = 6;
 
+/// Smaller requests gain too little from compression.
+const COMPRESSED_BYTES_MIN: usize = 4 << 10;
+
 /// A `MessagesRequest` on the wire.
 pub(crate) enum Frame {
     Plain(MessagesRequest),
     Encoded(EncodedBatch),
+}
+
+impl Frame {
+    /// The compressed form, if this request is large and shrinks by at least an eighth.
+    fn compressed(&self) -> Option<Self> {
+        let size = match self {
+            Self::Plain(request) => request.encoded_len(),
+            Self::Encoded(batch) => batch.request_bytes(),
+        };
+        let mut bytes = (COMPRESSED_BYTES_MIN..=compression::BYTES_MAX)
+            .contains(&size)
+            .then(|| Vec::with_capacity(size))?;
+        match self {
+            Self::Plain(request) => request.encode_raw(&mut bytes),
+            Self::Encoded(batch) => batch.put_request(&mut bytes),
+        }
+        let frame = compression::compress(&bytes).ok().filter(|frame| frame.len() <= size - size / 8)?;
+        Some(Self::Plain(request(vec![RaftMessage::of_compressed(frame)])))
+    }
 }
 
 impl Encode for Frame {
@@ -68,6 +91,7 @@ pub(crate) struct Frames<C: TypeConfig, K> {
     call: u64,
     /// The largest request that both sides accept, in bytes.
     limit: usize,
+    compresses: bool,
     batch: BatchEncoder,
     ready: VecDeque<Frame>,
     codec: PhantomData<fn() -> K>,
@@ -82,10 +106,15 @@ impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
             lane,
             call,
             limit,
+            compresses: false,
             batch: BatchEncoder::default(),
             ready: VecDeque::new(),
             codec: PhantomData,
         }
+    }
+
+    pub(crate) fn compressing(self, compresses: bool) -> Self {
+        Self { compresses, ..self }
     }
 
     fn link(&self) -> &Link<C> {
@@ -162,7 +191,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Stream for Frames<C, K> {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Frame>> {
         loop {
             if let Some(request) = self.ready.pop_front() {
-                return Poll::Ready(Some(request));
+                let compressed = if self.compresses { request.compressed() } else { None };
+                return Poll::Ready(Some(compressed.unwrap_or(request)));
             }
             let bytes_max = DEQUEUE_BYTES.min(self.limit as u64);
             match ready!(self.link().queue.poll_take(self.call, bytes_max, context)) {

@@ -20,6 +20,7 @@ use crate::send::frames::{self, Frame, Frames};
 use crate::send::peer::{Lane, Link, Peer, PeerErrorKind};
 use crate::send::reporter::Reporter;
 use crate::send::routes::Routes;
+use crate::wire::compression;
 use crate::wire::handshake::LocalNode;
 use crate::wire::versions::{self, Negotiated, WIRE_VERSION};
 
@@ -48,6 +49,7 @@ struct Call<C: TypeConfig, K> {
     /// Why the peer drops this node's entries.
     undecodable: Option<String>,
     request_bytes_max: u64,
+    compresses: bool,
     frames: oneshot::Sender<Frames<C, K>>,
     responses: Streaming<MessagesResponse>,
 }
@@ -134,7 +136,16 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
 
     /// Sends messages until the call fails, or is replaced. Returns the replacement.
     async fn run_call(&self, call: Call<C, K>) -> Result<Call<C, K>, String> {
-        let Call { target, negotiated, undecodable, request_bytes_max, frames, mut responses, .. } = call;
+        let Call {
+            target,
+            negotiated,
+            undecodable,
+            request_bytes_max,
+            compresses,
+            frames,
+            mut responses,
+            ..
+        } = call;
         tracing::debug!(peer = %self.peer.id, lane = ?self.lane, address = %target, "connected");
         self.link().opened(negotiated);
         if let Some(reason) = undecodable {
@@ -143,7 +154,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         let open = OpenCall { link: self.link(), number: self.link().queue.begin_call() };
         let limit = usize::try_from(request_bytes_max).unwrap_or(usize::MAX);
         // This fails only if the connection has broken, and then the response stream fails too.
-        drop(frames.send(Frames::new(self.peer.clone(), self.lane, open.number, limit)));
+        drop(
+            frames
+                .send(Frames::new(self.peer.clone(), self.lane, open.number, limit).compressing(compresses)),
+        );
         let mut ended = std::pin::pin!(async {
             tokio::select! {
                 reason = self.receive(&mut responses) => reason,
@@ -225,6 +239,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
             negotiated: negotiated.map_err(|reason| (PeerErrorKind::Refused, reason))?,
             undecodable: undecodable.map(|reason| String::from_utf8_lossy(&reason).into_owned()),
             request_bytes_max: message_bytes_max.min(config.message_bytes_max),
+            compresses: self.lane == Lane::Bulk
+                && self.local.compresses()
+                && compression::is_announced(&metadata),
             frames,
             responses,
         })

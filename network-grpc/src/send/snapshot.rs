@@ -18,7 +18,7 @@ use crate::send::frames;
 use crate::send::lane::{self, describe};
 use crate::send::peer::{Lane, PeerErrorKind};
 use crate::wire::handshake::LocalNode;
-use crate::wire::versions;
+use crate::wire::{compression, versions};
 
 /// An outbound snapshot. It has its own connection, so that it uses none of the appends' flow control window and
 /// cancelling it discards all its buffered data.
@@ -46,14 +46,29 @@ impl<C: TypeConfig> SnapshotTransfer<C> {
             .map_err(|error| error.kind().with(describe_to(error.to_string())))?;
         let failure = Arc::new(OnceLock::new());
         let chunk_bytes_max = usize::try_from(local.config.snapshot_chunk_bytes).unwrap_or(usize::MAX);
-        let mut requests = tonic::Request::new(requests(start, data, chunk_bytes_max, failure.clone()));
-        versions::announce(&C::SCHEMA, requests.metadata_mut());
+        let (announcement, announced) = oneshot::channel();
         let mut client = RaftClient::new(channel.clone());
+        let transfer = async {
+            let compresses = local.compresses() && announced.await == Ok(true);
+            let chunk_bytes_max =
+                if compresses { chunk_bytes_max.min(compression::BYTES_MAX) } else { chunk_bytes_max };
+            let requests = requests(start, data, chunk_bytes_max, failure.clone());
+            let mut requests = tonic::Request::new(if compresses {
+                requests.then(compress).left_stream()
+            } else {
+                requests.right_stream()
+            });
+            versions::announce(&C::SCHEMA, requests.metadata_mut());
+            if compresses {
+                compression::announce(requests.metadata_mut());
+            }
+            client.install_snapshot(requests).await
+        };
         let result = tokio::select! {
             // The keepalive call must not queue after the data.
             biased;
-            never = keep_alive(&local, peer, channel) => match never {},
-            result = client.install_snapshot(requests) => result,
+            never = keep_alive(&local, peer, channel, announcement) => match never {},
+            result = transfer => result,
         };
         // A local read error is the cause of whatever error the peer returned.
         if let Some(reason) = failure.get() {
@@ -68,15 +83,30 @@ impl<C: TypeConfig> SnapshotTransfer<C> {
 }
 
 /// Keeps an empty `Messages` call open on the transfer's connection. Its keepalive responses show that the peer is
-/// alive.
-async fn keep_alive<C: TypeConfig>(local: &LocalNode<C>, peer: C::NodeId, channel: Channel) -> Infallible {
+/// alive. Reports through `announcement` whether the peer can decompress.
+async fn keep_alive<C: TypeConfig>(
+    local: &LocalNode<C>,
+    peer: C::NodeId,
+    channel: Channel,
+    announcement: oneshot::Sender<bool>,
+) -> Infallible {
     let (_open, closed) = oneshot::channel::<()>();
     let request = lane::request(local, local.hello(peer), Lane::Bulk, stream::pending().take_until(closed));
+    let opened = frames::call(channel, local.config.message_bytes_max_usize(), request).await;
+    let _ = announcement
+        .send(opened.as_ref().is_ok_and(|response| compression::is_announced(response.metadata())));
     // The transfer reports any failure.
-    if let Ok(mut responses) = frames::call(channel, local.config.message_bytes_max_usize(), request).await {
+    if let Ok(mut responses) = opened {
         while let Ok(Some(_)) = responses.get_mut().message().await {}
     }
     std::future::pending().await
+}
+
+async fn compress(request: InstallSnapshotRequest) -> InstallSnapshotRequest {
+    let Some(Kind::Chunk(chunk)) = &request.kind else { return request };
+    // The connection would otherwise compress a whole flow control window without a pause.
+    tokio::task::yield_now().await;
+    InstallSnapshotRequest { kind: Some(compression::compress(chunk).map_or_else(Kind::Abort, Kind::Chunk)) }
 }
 
 /// Classifies a failed call. The connection was established, so the peer is never reported as unreachable.

@@ -1,6 +1,7 @@
 //! The `Hello` that starts every call. It names the sender, recipient, cluster, wire version and codec.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -24,6 +25,8 @@ pub(crate) struct LocalNode<C: TypeConfig> {
     pub(crate) config: GrpcConfig,
     pub(crate) connector: Arc<dyn Connector>,
     resolver: Mutex<Option<Resolver<C>>>,
+    /// Whether it compresses what it sends, for peers that can decompress.
+    pub(crate) compresses: AtomicBool,
     pub(crate) id: C::NodeId,
     id_bytes: Bytes,
     codec: &'static str,
@@ -42,6 +45,7 @@ impl<C: TypeConfig> LocalNode<C> {
             config,
             connector,
             resolver: Mutex::new(None),
+            compresses: AtomicBool::new(false),
             id,
             id_bytes: id_bytes.into(),
             codec: K::NAME,
@@ -50,6 +54,10 @@ impl<C: TypeConfig> LocalNode<C> {
 
     pub(crate) fn resolver(&self) -> MutexGuard<'_, Option<Resolver<C>>> {
         self.resolver.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn compresses(&self) -> bool {
+        self.compresses.load(Ordering::Relaxed)
     }
 
     /// The address to dial for a peer that the membership lists at `address`.
@@ -142,7 +150,7 @@ impl<C: TypeConfig> LocalNode<C> {
 
 impl<C: TypeConfig> fmt::Debug for LocalNode<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { config, id, codec, connector: _, id_bytes: _, resolver: _ } = self;
+        let Self { config, id, codec, connector: _, id_bytes: _, resolver: _, compresses: _ } = self;
         f.debug_struct("LocalNode")
             .field("config", config)
             .field("id", id)

@@ -3,12 +3,15 @@
 mod admission;
 mod cluster;
 mod common;
+#[cfg(feature = "zstd")]
+mod compression;
 mod connector;
 mod links;
 mod messages;
 mod owner;
 mod resolver;
 mod services;
+mod smol;
 mod snapshots;
 mod streams;
 #[cfg(feature = "tls")]

@@ -23,6 +23,7 @@ use crate::network::{NetworkError, RaftNetwork};
 use crate::runtime::{BoxFuture, snapshot_stream};
 use crate::storage::{AppliedState, Snapshot};
 use crate::types::{LogId, Recipient, Term, TypeConfig};
+use crate::witness::without_state;
 
 use outgoing::Outgoing;
 
@@ -55,6 +56,7 @@ where
             return Input::SnapshotSent { id, response: None };
         };
         let Snapshot { meta, data } = match opened {
+            Ok(snapshot) if recipient.store.is_witness() => without_state(snapshot.meta),
             Ok(snapshot) => snapshot,
             Err(error) => return unreadable(id, None, &error.to_string(), &shared),
         };

@@ -242,6 +242,11 @@ pub enum Reply<C: TypeConfig> {
         /// The nodes that hold it back.
         reason: String,
     },
+    /// The commands of a `Write` were not appended and never will be: too few zones are up.
+    ZonesUnavailable {
+        /// The zones that are down, and the remedy.
+        reason: String,
+    },
 }
 
 #[cfg(test)]

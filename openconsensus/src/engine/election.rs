@@ -59,7 +59,7 @@ impl<C: TypeConfig> Engine<C> {
         let low = self.config.election_timeout_ms * 1000;
         let high = self.config.election_timeout_ms_max() * 1000;
         let timeout = std::time::Duration::from_micros(self.rng.between(low, high));
-        self.timers.set(Timer::Election, now + timeout);
+        self.timers.set(Timer::Election, now + (timeout + self.election_handicap()));
     }
 
     pub(super) fn on_election_timeout(&mut self, now: Instant) {

@@ -302,5 +302,7 @@ impl<C: TypeConfig<Node: Hash>> Fingerprinted<C> for Membership<C> {
         to.node_set(self.retiring());
         to.node_set(self.goal());
         to.value(to.by_name(self.nodes()));
+        to.value(to.by_name(self.nodes().keys().filter_map(|id| Some((id, self.zone(*id)?)))));
+        to.value(self.commit_zones());
     }
 }

@@ -104,6 +104,7 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(super) fn on_write_request(
         &mut self,
+        now: Instant,
         from: C::NodeId,
         process: u64,
         number: u64,
@@ -114,27 +115,37 @@ impl<C: TypeConfig> Engine<C> {
         let Some(commands) = commands.into_commands() else { return };
         if self.is_new_request(from, process, number) {
             let commands = commands.only_if(condition.map(|condition| *condition));
-            self.submit_write(Requester::Peer { peer: from, id: number }, commands);
+            self.submit_write(now, Requester::Peer { peer: from, id: number }, commands);
         }
     }
 
-    /// Rejects a write for its schema version. `WriteAnswer` is exhaustive, so the reason travels ahead in a message of its own. A peer
+    /// Rejects a write for its schema version or a lack of zones. `WriteAnswer` is exhaustive, so the reason travels ahead in a message of its own. A peer
     /// that misses or ignores it refers its callers to this leader.
-    pub(super) fn reject_forwarded_write(&mut self, peer: C::NodeId, number: u64, reason: String) {
-        let error = ChangeMembershipError::Join(JoinError::Refused { id: self.id, reason });
+    pub(super) fn reject_forwarded_write(
+        &mut self,
+        peer: C::NodeId,
+        number: u64,
+        error: ChangeMembershipError<C>,
+    ) {
         self.send(peer, Body::ChangeResponse { number: number | REASON, answer: Err(error.into()) });
         self.send(peer, Body::WriteResponse { number, answer: WriteAnswer::NotLeader });
     }
 
     /// Handles a `ChangeResponse` that matches no membership change.
     pub(super) fn on_rejection_reason(&mut self, number: u64, error: ChangeMembershipError<C>) {
-        if let ChangeMembershipError::Join(JoinError::Refused { reason, .. }) = error
-            && let Some(forwarded) =
-                self.forwarded.iter().find(|forwarded| forwarded.number | REASON == number)
-            && let Some(version) = forwarded.version
-            && let Some(request) = self.take_forwarded(forwarded.number)
-        {
-            self.reply(request, Reply::SchemaUnsupported { version, reason });
+        let Some(forwarded) = self.forwarded.iter().find(|forwarded| forwarded.number | REASON == number)
+        else {
+            return;
+        };
+        let reply = match (error, forwarded.version) {
+            (ChangeMembershipError::Join(JoinError::Refused { reason, .. }), Some(version)) => {
+                Reply::SchemaUnsupported { version, reason }
+            }
+            (ChangeMembershipError::Placement { reason }, _) => Reply::ZonesUnavailable { reason },
+            _ => return,
+        };
+        if let Some(request) = self.take_forwarded(forwarded.number) {
+            self.reply(request, reply);
         }
     }
 

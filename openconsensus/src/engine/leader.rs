@@ -303,6 +303,7 @@ impl<C: TypeConfig> Engine<C> {
         leader.sync_peers(cx, now);
         leader.start_read_round(cx, now, is_quiesced);
         leader.confirm_reads(cx);
+        leader.hand_over_if_witness(cx, now);
         leader.drive_transfer(cx);
         leader.replicate(cx, now);
         self.announce_commit(now);

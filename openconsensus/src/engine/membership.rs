@@ -6,6 +6,7 @@
 pub(super) mod change;
 pub(super) mod identity;
 pub(super) mod join;
+mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -15,7 +16,7 @@ use crate::error::{ChangeMembershipError, JoinError, check_member};
 use crate::health::HealthFault;
 use crate::message::{Body, Rest};
 use crate::metrics::Standing;
-use crate::types::{LogId, Membership, MembershipChange, Payload, StoreId, TypeConfig};
+use crate::types::{LogId, Membership, MembershipAt, MembershipChange, Payload, StoreId, TypeConfig};
 
 use super::election::transfer::Origin;
 use super::leader::{Context, Leader};
@@ -56,7 +57,24 @@ impl<C: TypeConfig> Leader<C> {
     ) -> Result<LogId, ChangeMembershipError<C>> {
         self.may_change(cx, expected)?;
         let membership = self.plan(cx, now, change)?.with_stores(stores);
+        self.check_placement(cx, now, &membership)
+            .map_err(|reason| ChangeMembershipError::Placement { reason })?;
         Ok(cx.append_one(Payload::Membership(membership)))
+    }
+
+    /// Checks the rules for witnesses and zones, for the membership `next` and the nodes that are up now.
+    fn check_placement(&self, cx: &Context<'_, C>, now: Instant, next: &Membership<C>) -> Result<(), String> {
+        next.check_placement()?;
+        // Witnesses can form a quorum that would drop the only current copy of the state.
+        let has_witness_voter = next.voters().iter().any(|id| next.is_witness(*id));
+        let is_current = |id| self.check_caught_up(cx, now, id).is_ok();
+        if has_witness_voter
+            && next.voters() != cx.log.membership().voters()
+            && !next.full_voters().any(is_current)
+        {
+            return Err("no remaining full voter is up to date, and witnesses have no state; wait until one has caught up".into());
+        }
+        self.check_zones_are_up(cx, now, next, next.retiring())
     }
 
     /// Checks the safety rules that apply to every change.
@@ -65,7 +83,11 @@ impl<C: TypeConfig> Leader<C> {
         cx: &Context<'_, C>,
         expected: Option<LogId>,
     ) -> Result<(), ChangeMembershipError<C>> {
-        if self.transfer.is_some() {
+        // A witness that bootstraps a cluster has no full voter to hand over to, and may have to replace one that was lost.
+        let membership = cx.log.membership();
+        if self.transfer.is_some()
+            || membership.is_witness(cx.id) && membership.full_voters().next().is_some()
+        {
             return Err(ChangeMembershipError::Transferring);
         }
         self.check_settled(cx, expected)
@@ -106,6 +128,12 @@ impl<C: TypeConfig> Leader<C> {
         self.apply_change(cx, change, &mut voters, &mut nodes)?;
         let mut goal = BTreeSet::new();
         match change {
+            MembershipChange::SetZones(zones) => {
+                return zoned(cx.log.membership_at(), current.with_zones(zones));
+            }
+            MembershipChange::SetCommitZones(zones) => {
+                return zoned(cx.log.membership_at(), current.with_commit_zones(*zones));
+            }
             // These leave the voters alone, so the goal of an earlier change remains.
             MembershipChange::AddLearners(_) | MembershipChange::UpdateNodes(_) => {
                 goal.clone_from(current.goal());
@@ -181,6 +209,10 @@ impl<C: TypeConfig> Leader<C> {
                 voters.clone_from(ids);
                 nodes.clone_from(all);
             }
+            MembershipChange::SetZones(zones) => {
+                zones.keys().try_for_each(|id| check_member(cx.log.membership(), *id))?
+            }
+            MembershipChange::SetCommitZones(_) => {}
         }
         Ok(())
     }
@@ -298,7 +330,9 @@ impl<C: TypeConfig> Leader<C> {
                 let mut nodes = membership.nodes().clone();
                 nodes.retain(|id, _| !membership.retiring().contains(id));
                 let next = membership.toward(goal.clone(), nodes);
-                cx.append_one(Payload::Membership(next));
+                if self.check_placement(cx, now, &next).is_ok() {
+                    cx.append_one(Payload::Membership(next));
+                }
             }
         }
     }
@@ -331,6 +365,21 @@ impl<C: TypeConfig> Leader<C> {
             cx.send(predecessor, Body::Heartbeat { round, commit, matched: LogId::ZERO });
         }
     }
+}
+
+/// Checks the membership `next`, which differs from `current` at most in its zones.
+fn zoned<C: TypeConfig>(
+    current: &MembershipAt<C>,
+    next: Membership<C>,
+) -> Result<Membership<C>, ChangeMembershipError<C>> {
+    if next == current.membership {
+        return Err(ChangeMembershipError::Empty);
+    }
+    // A second membership would end the hold on writes while the founder is the only voter.
+    if current.log_id.index == 1 && !current.membership.goal().is_empty() {
+        return Err(ChangeMembershipError::InProgress { pending: current.log_id });
+    }
+    Ok(next)
 }
 
 /// What a node knows about its own removal, in addition to its log.

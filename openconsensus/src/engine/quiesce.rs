@@ -203,14 +203,15 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether the log is not entirely committed and durable, a request or installation is pending, or an operator has
-    /// paused elections or heartbeats.
+    /// Whether the log is not entirely committed and durable, a request or installation is pending, a witness must hand over,
+    /// or an operator has paused elections or heartbeats.
     fn has_local_work(&self) -> bool {
         self.log.committed() < self.log.last().index
             || !self.writes.is_done(self.writes.of_all(&self.log))
             || self.snapshots.installing.is_some()
             || self.has_requests()
             || self.joining.is_some()
+            || self.leads_as_witness()
             || self.elections_paused
             || self.heartbeats_paused
     }

@@ -181,7 +181,7 @@ impl<C: TypeConfig> Engine<C> {
                 None => self.on_read_response(read, index),
             },
             Body::WriteRequest { process, number, condition, commands } => {
-                self.on_write_request(from, process, number, condition, commands);
+                self.on_write_request(now, from, process, number, condition, commands);
             }
             Body::WriteResponse { number, answer } => {
                 if let Some(request) = self.take_forwarded(number) {

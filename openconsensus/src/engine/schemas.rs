@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::entries::Entries;
+use crate::error::{ChangeMembershipError, JoinError};
 use crate::message::WriteAnswer;
 use crate::schema_rules as rules;
 use crate::types::{Commands, Condition, LogId, TypeConfig};
@@ -110,7 +111,10 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Appends, holds or rejects the commands of a local or forwarded write.
     #[inline]
-    pub(super) fn submit_write(&mut self, requester: Requester<C>, commands: Commands<C>) {
+    pub(super) fn submit_write(&mut self, now: Instant, requester: Requester<C>, commands: Commands<C>) {
+        if let Some(reason) = self.leading().and_then(|(leader, cx)| leader.zone_shortage(&cx, now)) {
+            return self.reject_for_zones(requester, reason);
+        }
         // Both conditions are constant for an application with one version.
         let version = commands.version();
         let is_new = 1 < version && self.schemas.version < version;
@@ -199,7 +203,11 @@ impl<C: TypeConfig> Engine<C> {
     fn reject_version(&mut self, requester: Requester<C>, version: u32, reason: String) {
         match requester {
             Requester::Local(request) => self.reply(request, Reply::SchemaUnsupported { version, reason }),
-            Requester::Peer { peer, id } => self.reject_forwarded_write(peer, id, reason),
+            Requester::Peer { peer, id } => self.reject_forwarded_write(
+                peer,
+                id,
+                ChangeMembershipError::Join(JoinError::Refused { id: self.id, reason }),
+            ),
         }
     }
 

@@ -122,7 +122,7 @@ impl<C: TypeConfig> Engine<C> {
             || config.snapshot_after_entries.is_some_and(|limit| lowest(limit) <= entries)
             || config.snapshot_after_bytes.is_some_and(|limit| lowest(limit) <= bytes)
             || config.tuning.snapshot_after_ms.is_some()
-            || config.log_keep_entries < snapshot - purged
+            || self.kept_entries() < snapshot - purged
             || config.tuning.log_keep_bytes < bytes
     }
 
@@ -291,7 +291,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let snapshot = self.snapshots.last.index;
         let purged = self.log.purged().index;
-        let kept = snapshot.saturating_sub(self.config.log_keep_entries);
+        let kept = snapshot.saturating_sub(self.kept_entries());
         let wanted = kept.max(self.log.sizes().start_of(self.config.tuning.log_keep_bytes, snapshot));
         if wanted <= purged {
             return;

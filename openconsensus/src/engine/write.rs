@@ -12,7 +12,11 @@ impl<C: TypeConfig> Engine<C> {
     /// Why the driver should queue writes for now, if it should. A write that it submits anyway gets `NotLeader` during
     /// a leadership transfer, and `Busy` while too many bytes are uncommitted.
     pub fn write_hold(&self) -> Option<WriteHold> {
-        if self.transfer_target().is_some() || self.awaits_next_leader() || self.is_waking() {
+        if self.transfer_target().is_some()
+            || self.awaits_next_leader()
+            || self.is_waking()
+            || self.awaits_full_leader()
+        {
             return Some(WriteHold::Transfer);
         }
         self.log_hold()
@@ -35,17 +39,22 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn on_write(&mut self, now: Instant, request: RequestId, commands: Commands<C>) {
-        if let Some(leader) = self.forwarding_target() {
+        // The response to a forwarded write comes from the local state machine.
+        if let Some(leader) = self.forwarding_target().filter(|_| !self.is_witness()) {
             return self.forward_write(now, request, commands, leader);
         }
-        self.submit_write(Requester::Local(request), commands);
+        self.submit_write(now, Requester::Local(request), commands);
     }
 
     /// Appends commands that have passed the schema gate, if this node is the leader and accepts writes, and responds.
     #[inline]
     pub(super) fn append_write(&mut self, requester: Requester<C>, commands: Commands<C>) {
         let is_forwarded = matches!(requester, Requester::Peer { .. });
-        let hold = if is_forwarded && self.is_draining() { self.log_hold() } else { self.write_hold() };
+        let hold = if is_forwarded && self.is_draining() && !self.is_witness() {
+            self.log_hold()
+        } else {
+            self.write_hold()
+        };
         let answer = if is_forwarded && hold == Some(WriteHold::Founding) {
             WriteAnswer::NotLeader
         } else {

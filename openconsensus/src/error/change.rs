@@ -154,6 +154,12 @@ pub enum ChangeMembershipError<C: TypeConfig> {
     /// The node has stopped. The outcome of a change in flight is unknown.
     #[error(transparent)]
     Fatal(#[from] Fatal),
+    /// Rejected: the change breaks a rule for [witnesses or zones](crate::guide::zones), or a member is not known to support them.
+    #[error("{reason}")]
+    Placement {
+        /// The rule, and the remedy.
+        reason: String,
+    },
 }
 
 fn role(is_voter: bool) -> &'static str {
@@ -197,9 +203,9 @@ pub enum TransferError<C: TypeConfig> {
         /// Its target.
         target: C::NodeId,
     },
-    /// Rejected: the target is not a voter, or a pending change takes its vote away.
+    /// Rejected: the target is a witness or no voter, or a pending change takes its vote away.
     #[error(
-        "node {target} does not vote, or is about to lose its vote; only voters can lead, name one of {voters:?}"
+        "node {target} does not vote, or is about to lose its vote, or is a witness; only voters can lead, name one of {voters:?}"
     )]
     NotAVoter {
         /// The target.
@@ -316,6 +322,7 @@ mod tests {
             E::Empty => ("would change nothing", "already matches"),
             E::Dropped => ("nothing was changed", "retry"),
             E::Unknown { .. } => ("may or may not be committed", "check the membership"),
+            E::Placement { .. } => ("all voters would be witnesses", "keep at least one full voter"),
             E::StillCatchingUp { .. } => ("still catching up", "wait longer"),
             E::Fatal(_) => ("the node", "has been shut down"),
         }

@@ -45,10 +45,10 @@ impl<C: TypeConfig> Orphan<C> {
     /// communicating, which avoids split votes.
     fn is_first_candidate(&self) -> bool {
         let metrics = self.raft.metrics().latest();
-        let voters = metrics.membership.membership.voters();
-        let survivors: Vec<_> = voters.iter().filter(|id| C::host(**id) != self.host).collect();
+        let voters = metrics.membership.membership.full_voters();
+        let survivors: Vec<_> = voters.filter(|id| C::host(*id) != self.host).collect();
         let first = survivors.get((self.group % survivors.len().max(1) as u64) as usize);
-        first.is_some_and(|id| **id == metrics.id)
+        first.is_some_and(|id| *id == metrics.id)
     }
 
     async fn await_new_leader(self, campaigns: bool, timeout: Duration) {

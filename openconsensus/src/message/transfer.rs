@@ -86,7 +86,7 @@ impl<C: TypeConfig> TransferError<C> {
         match refusal {
             TransferRefusal::InProgress { target } => Self::InProgress { target },
             TransferRefusal::NotAVoter { target } => {
-                Self::NotAVoter { target, voters: membership.voters().clone() }
+                Self::NotAVoter { target, voters: membership.full_voters().collect() }
             }
             TransferRefusal::NoTarget => Self::NoTarget,
             TransferRefusal::NotActive { target } => Self::NotActive { target },

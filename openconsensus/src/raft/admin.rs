@@ -143,6 +143,9 @@ impl<C: TypeConfig> Raft<C> {
     /// As for [`snapshot`](Self::snapshot). Also [`SnapshotError::Failed`] if this node has not applied `upto`, or if
     /// the snapshot is unreadable, in which case a retry builds another.
     pub async fn open_snapshot(&self, upto: Index) -> Result<Snapshot<C>, SnapshotError> {
+        if self.is_witness() {
+            return Err(SnapshotError::Failed(AnyError::error("this node is a witness, which has no state")));
+        }
         let mut last = self.snapshot().await?.last;
         if last.index < upto {
             // The call joined a build that was already running. The next build covers everything applied so far.

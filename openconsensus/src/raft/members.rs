@@ -239,11 +239,11 @@ impl<C: TypeConfig> Raft<C> {
     /// Returns the metrics after a linearizable read, so that they include every committed membership change and none
     /// that was truncated.
     async fn metrics_after_read(&self) -> Result<Arc<RaftMetrics<C>>, ChangeMembershipError<C>> {
-        match self.read().await {
+        match self.catch_up().await {
             // A new membership is published at once, before it is applied, so these metrics have it.
             Ok(_) => Ok(self.metrics().latest()),
             Err(ReadError::Fatal(fatal)) => Err(fatal.into()),
-            Err(ReadError::NotConfirmed { .. } | ReadError::Behind { .. }) => {
+            Err(ReadError::NotConfirmed { .. } | ReadError::Behind { .. } | ReadError::Witness) => {
                 Err(not_leader(&self.metrics().latest()))
             }
         }

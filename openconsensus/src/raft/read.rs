@@ -55,8 +55,11 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// [`ReadError::NotConfirmed`] if no leader confirms the read within
     /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms), or [`ReadError::Behind`] if this node lags. Reads are
-    /// always safe to retry.
+    /// always safe to retry. A witness returns [`ReadError::Witness`].
     pub async fn read_with(&self, freshness: Freshness) -> Result<Index, ReadError<C>> {
+        if self.is_witness() {
+            return Err(ReadError::Witness);
+        }
         match freshness {
             Freshness::Latest => self.read_latest(false).await,
             Freshness::LatestByLease => self.read_latest(true).await,
@@ -64,6 +67,16 @@ impl<C: TypeConfig> Raft<C> {
             Freshness::Within(age) => self.read_within(age).await,
             Freshness::Local => self.applied(),
         }
+    }
+
+    /// Like [`read`](Self::read), but also succeeds on a witness. Use it to check that a node has a leader and has caught up, never before
+    /// reading the state.
+    ///
+    /// # Errors
+    ///
+    /// As for [`read_with`](Self::read_with).
+    pub async fn catch_up(&self) -> Result<Index, ReadError<C>> {
+        self.read_latest(false).await
     }
 
     async fn read_latest(&self, by_lease: bool) -> Result<Index, ReadError<C>> {

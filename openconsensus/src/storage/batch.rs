@@ -54,6 +54,26 @@ impl<C: TypeConfig> ApplyBatch<C> {
         entries: Entries<C>,
         sessions: Option<&mut Sessions<C>>,
     ) -> Result<Self, LogId> {
+        let (mut batch, in_session) = Self::scan(before, entries);
+        batch.schema_version_before = sessions.as_deref().map_or(1, Sessions::schema_version);
+        batch.decisions = match (in_session, sessions) {
+            (None, None) => None,
+            (None, Some(sessions)) if batch.schema_version <= sessions.schema_version() => None,
+            (_, Some(sessions)) => Some(Arc::new(sessions.decide(&batch.entries, batch.schema_version))),
+            (Some(id), None) => return Err(id),
+        };
+        batch.commands -= batch.decisions.as_ref().map_or(0, |decisions| decisions.skipped.len());
+        Ok(batch)
+    }
+
+    /// A batch for a witness, which applies none of the commands.
+    pub(crate) fn without_commands(before: &AppliedState<C>, entries: Entries<C>) -> Self {
+        Self { commands: 0, schema_version: 1, ..Self::scan(before, entries).0 }
+    }
+
+    /// A batch that ignores sessions, and the last entry that belongs to one.
+    #[inline]
+    fn scan(before: &AppliedState<C>, entries: Entries<C>) -> (Self, Option<LogId>) {
         let mut applied_state = before.clone();
         if let Some(first) = entries.first() {
             let expected = before.last_applied.index + 1;
@@ -82,23 +102,16 @@ impl<C: TypeConfig> ApplyBatch<C> {
                 }
             }
         }
-        let schema_version_before = sessions.as_deref().map_or(1, Sessions::schema_version);
-        let decisions = match (in_session, sessions) {
-            (None, None) => None,
-            (None, Some(sessions)) if schema_version <= sessions.schema_version() => None,
-            (_, Some(sessions)) => Some(Arc::new(sessions.decide(&entries, schema_version))),
-            (Some(id), None) => return Err(id),
-        };
-        commands -= decisions.as_ref().map_or(0, |decisions| decisions.skipped.len());
-        Ok(Self {
+        let batch = Self {
             entries,
             commands,
             schema_version,
-            schema_version_before,
+            schema_version_before: 1,
             applied_state,
-            decisions,
+            decisions: None,
             cursor: None,
-        })
+        };
+        (batch, in_session)
     }
 
     /// The commands to apply, in order, each with its log id and timestamp. Omits other entries and duplicate session

@@ -119,7 +119,22 @@ impl DeploymentId {
     }
 }
 
+/// The bits of a store id that mark a witness, and their value. Bit 31 is 0, so that [`StoreId::next`] keeps the mark.
+const WITNESS_MASK: u128 = 0xffff_ffff_ffff_ffff_8000_0000;
+const WITNESS_MARK: u128 = (u64::from_be_bytes(*b"witness1") as u128) << 32;
+
 impl StoreId {
+    /// Creates the id of a [witness](crate::Witness) from random `bits`. It keeps 63 of them.
+    pub const fn of_witness(bits: u128) -> Self {
+        Self::new(bits & !WITNESS_MASK | WITNESS_MARK)
+    }
+
+    /// Whether this is the store of a witness. Every membership records its stores, so all nodes know the witnesses.
+    #[inline]
+    pub const fn is_witness(self) -> bool {
+        self.bits() & WITNESS_MASK == WITNESS_MARK
+    }
+
     /// Derives the store id of the group that entry `at` splits off this store. Every node derives the same id, and a
     /// collision with a random id is negligibly likely.
     pub(crate) fn split_off(self, at: LogId) -> Self {

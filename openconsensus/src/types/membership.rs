@@ -1,5 +1,9 @@
 //! Voters, learners, joint configurations, and the one quorum function.
 
+#[cfg(feature = "serde")]
+mod stored;
+mod zones;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -8,6 +12,9 @@ use super::identity::{ClusterId, StoreId};
 use super::ids::LogId;
 use super::type_config::TypeConfig;
 use crate::prefetch::{Depth, prefetch};
+
+use zones::Zones;
+pub use zones::{ZoneLoss, check_zone_name};
 
 /// A cluster's voters and learners.
 ///
@@ -21,34 +28,26 @@ pub struct Membership<C: TypeConfig> {
 
 /// Invariants: every node in `incoming`, `outgoing` and `goal` is in `nodes`; `goal` is empty during joint consensus.
 #[derive(Clone, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[cfg_attr(
-    feature = "serde",
-    serde(bound(
-        serialize = "C::NodeId: serde::Serialize, C::Node: serde::Serialize",
-        deserialize = "C::NodeId: serde::Deserialize<'de>, C::Node: serde::Deserialize<'de>"
-    ))
-)]
-// Keeps the reference count, which every apply changes, out of the cache lines that every message reads.
-#[repr(align(64))]
+// The first four fields separate the reference count, which every apply changes, from the cache lines that every message reads.
+#[repr(C)]
 struct Parts<C: TypeConfig> {
     incoming: BTreeSet<C::NodeId>,
-    /// Empty unless joint.
-    outgoing: BTreeSet<C::NodeId>,
     /// The members to remove when joint consensus ends or the goal is reached.
     retiring: BTreeSet<C::NodeId>,
-    nodes: BTreeMap<C::NodeId, C::Node>,
+    /// The store of every current and former member. Keeping former members prevents the reuse of a node id.
+    stores: BTreeMap<C::NodeId, StoreId>,
     /// The target voters, which take effect once all of them have caught up. Empty unless some of them are still
     /// learners.
     goal: BTreeSet<C::NodeId>,
+    /// Empty unless joint.
+    outgoing: BTreeSet<C::NodeId>,
+    nodes: BTreeMap<C::NodeId, C::Node>,
     cluster: ClusterId,
-    /// The store of every current and former member. Keeping former members prevents the reuse of a node id.
-    stores: BTreeMap<C::NodeId, StoreId>,
+    /// `None` unless a member has ever had a zone. The log may then still hold entries that only this release can read.
+    zones: Option<Box<Zones<C::NodeId>>>,
     /// `incoming` as a list. Every write consults this and `members`, and short lists are faster than trees.
-    #[cfg_attr(feature = "serde", serde(skip))]
     voters: Box<[C::NodeId]>,
     /// The keys of `nodes`, with their stores.
-    #[cfg_attr(feature = "serde", serde(skip))]
     members: Box<[(C::NodeId, Option<StoreId>)]>,
 }
 
@@ -62,6 +61,7 @@ impl<C: TypeConfig> Default for Parts<C> {
             goal: BTreeSet::new(),
             cluster: ClusterId::NONE,
             stores: BTreeMap::new(),
+            zones: None,
             voters: Box::default(),
             members: Box::default(),
         }
@@ -72,6 +72,9 @@ impl<C: TypeConfig> From<Parts<C>> for Membership<C> {
     fn from(mut parts: Parts<C>) -> Self {
         parts.voters = parts.incoming.iter().copied().collect();
         parts.members = parts.nodes.keys().map(|id| (*id, parts.stores.get(id).copied())).collect();
+        if let Some(zones) = &mut parts.zones {
+            zones.members.retain(|id, _| parts.nodes.contains_key(id));
+        }
         Self { parts: Arc::new(parts) }
     }
 }
@@ -128,8 +131,8 @@ impl<C: TypeConfig> Membership<C> {
     /// The first membership of the group that entry `at` splits off this one. `nodes` maps each member of this group to
     /// its node id in the new group, whose first leader is the counterpart of `leader`.
     ///
-    /// Returns `None` if a membership change is in progress, `nodes` does not map exactly the members, or `leader` is
-    /// not a voter.
+    /// Returns `None` if a membership change is in progress, `nodes` does not map exactly the members, `leader` is not a voter, or a
+    /// member is a witness.
     pub(crate) fn split_off(
         &self,
         at: LogId,
@@ -138,7 +141,11 @@ impl<C: TypeConfig> Membership<C> {
     ) -> Option<Self> {
         let parts = &*self.parts;
         let is_settled = !self.is_joint() && parts.goal.is_empty();
-        if !is_settled || !nodes.keys().eq(parts.nodes.keys()) || !parts.incoming.contains(&leader) {
+        if !is_settled
+            || self.has_witness()
+            || !nodes.keys().eq(parts.nodes.keys())
+            || !parts.incoming.contains(&leader)
+        {
             return None;
         }
         let renamed = || nodes.iter().map(|(old, new)| (*new, old));
@@ -150,6 +157,7 @@ impl<C: TypeConfig> Membership<C> {
             // in different clusters, and reject each other's messages.
             cluster: ClusterId::new(store(leader).bits()),
             stores: renamed().map(|(new, old)| (new, store(*old))).collect(),
+            zones: parts.zones.as_ref().map(|zones| Box::new(zones.renamed(nodes))),
             ..Parts::default()
         };
         Some(parts.into())
@@ -219,6 +227,43 @@ impl<C: TypeConfig> Membership<C> {
     #[inline]
     pub fn store(&self, id: C::NodeId) -> Option<StoreId> {
         self.member(id).map_or_else(|| self.parts.stores.get(&id).copied(), |(_, store)| *store)
+    }
+
+    /// Whether `id` is or was a [witness](crate::Witness).
+    #[inline]
+    pub fn is_witness(&self, id: C::NodeId) -> bool {
+        self.store(id).is_some_and(StoreId::is_witness)
+    }
+
+    /// The [`voters`](Self::voters) that are no witnesses.
+    pub fn full_voters(&self) -> impl Iterator<Item = C::NodeId> {
+        self.parts.voters.iter().copied().filter(|id| !self.is_witness(*id))
+    }
+
+    fn has_witness(&self) -> bool {
+        self.parts.nodes.keys().any(|id| self.is_witness(*id))
+    }
+
+    /// Whether it has a witness or a zone, which every member must support.
+    pub(crate) fn has_placement(&self) -> bool {
+        self.parts.zones.is_some() || self.has_witness()
+    }
+
+    /// Whether the members have confirmed their support for `change` before. The first witness may have joined without a response from a
+    /// member that was leaving, so it is no evidence for zones.
+    pub(crate) fn has_confirmed_support(&self, change: &MembershipChange<C>) -> bool {
+        self.parts.zones.is_some() || !change.concerns_zones() && self.has_witness()
+    }
+
+    /// Checks that the final voters include a full one, and that the zones are valid.
+    pub(crate) fn check_placement(&self) -> Result<(), String> {
+        let voters = if self.goal().is_empty() { self.voters() } else { self.goal() };
+        if voters.iter().all(|id| self.is_witness(*id)) {
+            return Err(
+                "all voters would be witnesses, which have no state; keep at least one full voter".into()
+            );
+        }
+        self.check_zones()
     }
 
     /// The stores of all current and former members.
@@ -336,33 +381,6 @@ impl<C: TypeConfig> Membership<C> {
     }
 }
 
-#[cfg(feature = "serde")]
-mod with_serde {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    use super::{Membership, Parts, TypeConfig};
-
-    impl<C: TypeConfig> Serialize for Membership<C>
-    where
-        C::NodeId: Serialize,
-        C::Node: Serialize,
-    {
-        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-            self.parts.serialize(serializer)
-        }
-    }
-
-    impl<'de, C: TypeConfig> Deserialize<'de> for Membership<C>
-    where
-        C::NodeId: Deserialize<'de>,
-        C::Node: Deserialize<'de>,
-    {
-        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-            Parts::deserialize(deserializer).map(Self::from)
-        }
-    }
-}
-
 /// The greatest value that a majority of `voters` has reached.
 fn majority_value<'a, I: Copy + 'a, V: Ord + Copy + Default>(
     voters: impl ExactSizeIterator<Item = &'a I>,
@@ -469,6 +487,16 @@ pub enum MembershipChange<C: TypeConfig> {
         /// All voters and learners, with their addresses.
         nodes: BTreeMap<C::NodeId, C::Node>,
     },
+    /// Assigns members to [zones](crate::guide::zones#zone-aware-commit). An empty name removes the assignment. Only the leader accepts it.
+    SetZones(BTreeMap<C::NodeId, String>),
+    /// Sets [`Membership::commit_zones`]. Lowering it also works while too few zones are up. Only the leader accepts it.
+    SetCommitZones(u32),
+}
+
+impl<C: TypeConfig> MembershipChange<C> {
+    pub(crate) fn concerns_zones(&self) -> bool {
+        matches!(self, Self::SetZones(_) | Self::SetCommitZones(_))
+    }
 }
 
 #[cfg(test)]

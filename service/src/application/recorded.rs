@@ -171,6 +171,10 @@ impl<C: StoredConfig, M: RaftStateMachine<C>> RaftStateMachine<C> for RecordedMa
         }
     }
 
+    fn is_witness(&self) -> bool {
+        self.machine.is_witness()
+    }
+
     fn apply_may_block(&self) -> bool {
         self.machine.apply_may_block()
     }

@@ -39,9 +39,12 @@ fn sample<C: NodeTypes>(id: u64, metrics: &RaftMetrics<C>, health: &Health<C>) -
     } else {
         (health.peer(id), metrics.peers.get(&id).is_some_and(|peer| peer.contact_ms.is_some()))
     };
+    let membership = &metrics.membership.membership;
+    // Only an operator may promote a witness: in place of a full voter, it would leave fewer copies of the state.
+    let is_held_back = membership.is_witness(id) && !membership.is_voter(id);
     match health.map(|health| health.fault) {
         // A new leader reports no fault of a silent peer until an election timeout has passed.
-        Some(None) if has_responded => Status::Healthy(Duration::ZERO),
+        Some(None) if has_responded && !is_held_back => Status::Healthy(Duration::ZERO),
         Some(Some(HealthFault::Unreachable | HealthFault::DataLost | HealthFault::WrongAddress)) => {
             Status::Down(Duration::ZERO)
         }

@@ -24,6 +24,9 @@ pub struct BackupArgs<P: Program> {
     /// Back up the node's local state, which may lack acknowledged writes. Works without a quorum
     #[arg(long)]
     local: bool,
+    /// Compress the file with zstd. `restore` recognizes it
+    #[arg(long)]
+    compress: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -73,6 +76,9 @@ pub async fn backup<P: Program, S: Store>(args: BackupArgs<P>) -> Result<Exit> {
             (Some(node), false) => admin.backup(node).await?,
             (None, false) => admin.backup_from_any().await?,
         };
+        if args.compress {
+            return BackupFile::<S>::download_compressed(parts, &args.file, &P::PROFILE, progress).await;
+        }
         BackupFile::<S>::download(parts, &args.file, &P::PROFILE, progress).await
     });
     let info = saved.await?;

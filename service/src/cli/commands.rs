@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 use super::{
     BackupArgs, CampaignArgs, CompareArgs, ConfigArgs, ForgetLeaderArgs, LogArgs, MemberArgs, PauseArgs,
-    PurgeArgs, RecoverArgs, RestoreArgs, SnapshotArgs, StatusArgs, TransferArgs,
+    PurgeArgs, RecoverArgs, RestoreArgs, SnapshotArgs, StatusArgs, TransferArgs, ZonesArgs,
 };
 use crate::process::outcome::{Exit, Result, say};
 use crate::{Program, Store, alerts};
@@ -40,6 +40,8 @@ pub enum AdminCommand<P: Program> {
     Certs(super::CertsArgs<P>),
     /// Print Prometheus alert rules for the nodes' metrics
     Alerts,
+    /// Show or assign zones, or set in how many a write must be durable
+    Zones(ZonesArgs<P>),
 }
 
 impl<P: Program> AdminCommand<P> {
@@ -52,6 +54,7 @@ impl<P: Program> AdminCommand<P> {
         match self {
             Self::Status(args) => super::status(args).await,
             Self::Member(args) => super::member(args).await,
+            Self::Zones(args) => super::zones(args).await,
             Self::Transfer(args) => super::transfer(args).await,
             Self::Compare(args) => super::compare(args).await,
             Self::Snapshot(args) => super::snapshot(args).await,

@@ -16,6 +16,7 @@ use openconsensus_wal::{OpenError, SegmentHeader};
 use serde_json::Value;
 
 use crate::Store;
+use crate::node::witness;
 use crate::process::new_directory;
 use crate::process::outcome::{Exit, Failure, Result, unless_closed};
 
@@ -83,7 +84,7 @@ fn find_log_dir(dir: &Path, has_store: &dyn Fn(&Path) -> Result<bool>) -> Result
     new_directory::check_complete(dir)?;
     // It fails if the directory must not be used.
     has_store(dir)?;
-    let (wal, redb) = (dir.join("log"), dir.join("log.redb"));
+    let (wal, redb) = (witness::wal_dir(dir), dir.join("log.redb"));
     if redb.exists() {
         return Err(Failure::refused(format!(
             "the log of this node is in {}, a database that is checked whenever the node starts; only a write-ahead log can \

@@ -26,7 +26,7 @@ pub struct MemberArgs<P: Program> {
 
 /// The flags that all membership changes share.
 #[derive(Clone, Debug, Args)]
-struct ChangeArgs<P: Program> {
+pub(super) struct ChangeArgs<P: Program> {
     #[command(flatten)]
     client: ClientArgs<P>,
     /// Print the log index of the new membership as JSON
@@ -35,11 +35,11 @@ struct ChangeArgs<P: Program> {
 }
 
 impl<P: Program> ChangeArgs<P> {
-    fn client(&self) -> Result<Admin> {
+    pub(super) fn client(&self) -> Result<Admin> {
         self.client.admin()
     }
 
-    fn print(&self, change: &MemberChange, what: &str) -> Result<()> {
+    pub(super) fn print(&self, change: &MemberChange, what: &str) -> Result<()> {
         if self.json {
             return say!("{}", json!({ "index": change.index, "note": change.note }));
         }
@@ -136,7 +136,7 @@ pub struct TransferArgs<P: Program> {
 
 /// A member, given by its id or its address.
 #[derive(Clone, Debug)]
-enum MemberRef {
+pub(super) enum MemberRef {
     Id(u64),
     Address(String),
 }
@@ -179,7 +179,7 @@ impl MemberRef {
     }
 }
 
-async fn resolve_all(admin: &Admin, members: &[MemberRef]) -> Result<Vec<u64>> {
+pub(super) async fn resolve_all(admin: &Admin, members: &[MemberRef]) -> Result<Vec<u64>> {
     let mut ids = Vec::new();
     for member in members {
         ids.push(member.resolve(admin, None).await?);
@@ -290,7 +290,7 @@ async fn check_address(client: &Admin, NodeAddress { id, address }: NodeAddress)
     warn(format_args!("node {id} does not respond at {}: {problem}", member.address));
 }
 
-fn list(ids: &[u64]) -> String {
+pub(super) fn list(ids: &[u64]) -> String {
     ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 

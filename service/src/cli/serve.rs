@@ -70,6 +70,15 @@ pub struct ServeArgs<P: Service> {
     /// Start empty and wait for `member add`. Ignored if the directory has data
     #[arg(long)]
     join: bool,
+    /// Run as a witness: a small node that votes and keeps the log, but has no state and serves no client. Pass it at every start
+    #[arg(long)]
+    witness: bool,
+    /// The zone of this node, which it has the leader record after each start. See `zones`
+    #[arg(long, env = env_name::<P>("ZONE"), value_name = "NAME", value_parser = super::zones::parse_zone)]
+    zone: Option<String>,
+    /// Compress the snapshots and large appends that this node sends, for each peer that supports it
+    #[arg(long)]
+    compress: bool,
     /// Override these peers' addresses in the membership: after all addresses have changed, or for tunnels and proxies
     #[arg(long, value_name = "2=HOST:PORT,...")]
     peer_via: Option<NodeList>,
@@ -158,6 +167,9 @@ impl<P: Service> ServeArgs<P> {
         plan.tls = self.tls.tls(&self.cluster, self.tls_optional)?;
         plan.require_admin = self.tls_require_admin;
         plan.insecure = self.insecure;
+        plan.is_witness = self.witness;
+        plan.zone.clone_from(&self.zone);
+        plan.compresses = self.compress;
         plan.metrics.clone_from(&self.metrics);
         plan.dashboard.clone_from(&self.dashboard);
         Ok(self.autopilot.autopilot()?.into_iter().fold(builder, NodeBuilder::autopilot))

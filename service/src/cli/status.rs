@@ -32,15 +32,23 @@ pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
     let timeout = client.timeout().min(Duration::from_secs(2));
     let cluster = cluster_status(&client, timeout).await?;
     let cluster_id = client.cluster_id().map(format_id);
+    // An earlier release does not know the call.
+    let zones = client.with_timeout(timeout).try_zones().await.filter(|zones| !zones.zones.is_empty());
     if args.json {
         let mut json = P::amend_status(serde_json::json!(cluster));
         json["cluster_id"] = cluster_id.into();
         json["faults"] = serde_json::json!(cluster.faults());
+        if let Some(zones) = zones {
+            json["zones"] = serde_json::json!(zones);
+        }
         say!("{json}")?;
     } else {
         say!("{}", table(&cluster).trim_fmt())?;
         if let Some(id) = cluster_id {
             say!("\ncluster id: {id}")?;
+        }
+        if let Some(zones) = &zones {
+            say!("\n{}", super::zones::describe(zones))?;
         }
         if let Some(status) = cluster.leader_status() {
             if !status.latencies.is_empty() {

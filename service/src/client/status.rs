@@ -71,7 +71,7 @@ impl ClusterStatus {
     }
 
     fn has_lost_majority(&self) -> bool {
-        let voters = || self.members.iter().filter(|one| one.member.kind == "voter");
+        let voters = || self.members.iter().filter(|one| matches!(&*one.member.kind, "voter" | "witness"));
         // A member that has moved has a status.
         let missing = voters().filter(|one| one.status.is_none());
         let lost =

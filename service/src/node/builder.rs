@@ -76,6 +76,26 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
+    /// Makes the node a [witness](openconsensus::Witness): it votes and keeps the log, but has no state and runs no leader task. Its
+    /// directory then serves no other kind of node, and its [reader](NodeHandle::reader) is empty or closed.
+    pub fn witness(mut self) -> Self {
+        self.plan.is_witness = true;
+        self
+    }
+
+    /// Sets the [zone](openconsensus::guide::zones#zone-aware-commit) of the node. It has the leader record the zone after each start.
+    pub fn zone(mut self, name: impl Into<String>) -> Self {
+        self.plan.zone = Some(name.into());
+        self
+    }
+
+    /// Compresses the snapshots and large appends that the node sends, for each peer that supports it.
+    #[cfg(feature = "zstd")]
+    pub fn compress(mut self) -> Self {
+        self.plan.compresses = true;
+        self
+    }
+
     /// Sets the address that peers and clients use, if it differs from the one that the node listens on.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.plan.advertise = Some(address.into());

@@ -11,7 +11,7 @@ use openconsensus_store_common::files;
 use openconsensus_wal::disk::ReadOnly;
 use openconsensus_wal::inspect::{self, Item};
 
-use super::retired;
+use super::{retired, witness};
 use crate::process::outcome::{Failure, Result};
 
 pub(crate) const FILE: &str = "node-id";
@@ -105,7 +105,7 @@ fn existing(dir: &Path) -> Result<u64> {
 /// The id in the write-ahead log, if the stores have a readable one.
 fn recorded_id(dir: &Path) -> Option<u64> {
     let mut id = None;
-    let walked = inspect::walk(&ReadOnly::new(dir.join("log")), |item| {
+    let walked = inspect::walk(&ReadOnly::new(witness::wal_dir(dir)), |item| {
         let Item::Segment { header, .. } = item else { return ControlFlow::Continue(()) };
         id = header.identity.node.parse().ok();
         ControlFlow::Break(())

@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use openconsensus::{Config, NodeOptions};
+use openconsensus::{Config, NodeOptions, check_zone_name};
 use openconsensus_wal::WalOptions;
 
-use super::{id_file, retired};
+use super::{id_file, retired, witness};
 use crate::Profile;
 use crate::address::{
     NodeList, has_any_port, is_any_host, is_reachable, parse_address, parse_reachable, split,
 };
 use crate::process::outcome::{Failure, Result};
-use crate::process::{data_dir, new_directory};
+use crate::process::{compressed, data_dir, new_directory};
 use crate::settings::ConfigArgs;
 use crate::tls::{self, Tls};
 
@@ -22,8 +22,16 @@ pub(crate) const REQUEST_BYTES: u64 = 256 << 20;
 pub(crate) const COMPARE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// What an interrupted first start can leave in a directory that has no store yet.
-const FIRST_FILES: &[&str] =
-    &["reserve", "snapshots", "log", id_file::FILE, id_file::TEMPORARY, id_file::LOCK, retired::DIRECTORY];
+const FIRST_FILES: &[&str] = &[
+    "reserve",
+    "snapshots",
+    "log",
+    id_file::FILE,
+    id_file::TEMPORARY,
+    id_file::LOCK,
+    retired::DIRECTORY,
+    witness::DIRECTORY,
+];
 
 /// How an empty node becomes a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +73,9 @@ pub(crate) struct Plan {
     pub(crate) metrics: Option<String>,
     pub(crate) dashboard: Option<String>,
     pub(super) compare_interval: Duration,
+    pub(crate) is_witness: bool,
+    pub(crate) zone: Option<String>,
+    pub(crate) compresses: bool,
 }
 
 impl Plan {
@@ -92,6 +103,9 @@ impl Plan {
             metrics: None,
             dashboard: None,
             compare_interval: COMPARE_INTERVAL,
+            is_witness: false,
+            zone: None,
+            compresses: false,
         }
     }
 
@@ -106,6 +120,10 @@ impl Plan {
         self.config.clone().validate().map_err(|error| Failure::usage(format!("configuration: {error}")))?;
         if self.cluster.is_empty() {
             return Err(Failure::usage("--cluster is empty: give the cluster a name"));
+        }
+        self.zone.as_deref().map_or(Ok(()), check_zone_name).map_err(Failure::usage)?;
+        if self.compresses {
+            compressed::check_available()?;
         }
         if let Some(segment_bytes) = self.log_segment_bytes {
             let wal = WalOptions { segment_bytes, ..WalOptions::default() };

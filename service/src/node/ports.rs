@@ -108,6 +108,8 @@ pub(super) fn network<C: NodeTypes, K: EntryCodec<C>>(
         Some(tls) => tls::secure_network(config, tls, id)?,
         None => GrpcNetwork::new(config, id).map_err(Failure::refused)?,
     };
+    #[cfg(feature = "zstd")]
+    let network = if plan.compresses { network.with_compression() } else { network };
     let overrides = plan.peer_via.0.clone();
     Ok(network.with_resolver(move |peer, _| overridden(&overrides, peer)))
 }

@@ -79,5 +79,5 @@ pub(super) async fn serves_reads<C: NodeTypes>(raft: &Raft<C>) -> bool {
 }
 
 async fn confirms_read<C: NodeTypes>(raft: &Raft<C>) -> bool {
-    matches!(tokio::time::timeout(READ_TIMEOUT, raft.read()).await, Ok(Ok(_)))
+    matches!(tokio::time::timeout(READ_TIMEOUT, raft.catch_up()).await, Ok(Ok(_)))
 }

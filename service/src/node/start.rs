@@ -26,19 +26,19 @@ use super::readiness::Health;
 use super::usage::Usage;
 use super::{
     Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, compare, fencing, id_file, initialize,
-    leader, retired,
+    leader, retired, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::grpc::raw::RawServer;
 use crate::http::{Port, Telling};
 use crate::process::outcome::{Failure, Result};
 use crate::server::{AdminService, NodeInfo, access};
-use crate::store::{Identity, Opened, StoreOptions};
+use crate::store::{Identity, StoreOptions};
 use crate::{Store, proto};
 
 pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {
     let plan = &builder.plan;
-    let advertise = plan.check(|dir| builder.store.exists(dir))?;
+    let advertise = plan.check(|dir| witness::has_stores(&*builder.store, plan.is_witness, dir))?;
     let limits = Limits::new(plan)?;
     fencing::check_not_fenced(&plan.data_dir)?;
     let targets = fencing::Targets::load(&plan.data_dir)?;
@@ -48,13 +48,20 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let dashboard = Port::bind(plan.dashboard.as_deref(), "the dashboard", plan.insecure).await?;
     let address = advertise.unwrap_or_else(|| ports.address().to_owned());
 
-    let ((log, state, reader), reserve, id, is_new) = open(builder.store.clone(), plan).await?;
+    let ((stores, reader), reserve, id, is_new) = open(builder.store.clone(), plan).await?;
     let abandoned = retired::abandoned(&plan.data_dir)?;
     let transport = limits.transport(&plan.cluster);
     let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;
     let (config, options) = (plan.config.clone(), plan.node_options.clone());
-    let started = Raft::start_with(id, config, TokioRuntime, network.clone(), log, state, options);
-    let raft = started.await.map_err(start_failure)?;
+    let started = match stores {
+        Stores::Full(log, state) => {
+            Raft::start_with(id, config, TokioRuntime, network.clone(), log, state, options).await
+        }
+        Stores::Witness((log, state)) => {
+            Raft::start_with(id, config, TokioRuntime, network.clone(), log, state, options).await
+        }
+    };
+    let raft = started.map_err(start_failure)?;
 
     let network = ports::skip_replaced_peers(network, plan, raft.metrics());
     let discovery = Arc::new(Discovery::new(raft.clone(), plan, address.clone(), abandoned));
@@ -101,10 +108,18 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     }
 }
 
+enum Stores<S: Store> {
+    Full(S::Log, S::StateMachine),
+    Witness(witness::Stores<S>),
+}
+
+type Opened<S> = (Stores<S>, <S as Store>::Reader);
+
 /// Opens the stores and the disk reserve. Also returns the node id, and whether the stores are new.
 async fn open<S: Store>(store: Arc<S>, plan: &Plan) -> Result<(Opened<S>, Reserve, u64, bool)> {
     let (dir, cluster, fixed_id) = (plan.data_dir.clone(), plan.cluster.clone(), plan.id);
     let (reserve_bytes, segment_bytes) = (plan.disk_reserve_bytes, plan.log_segment_bytes);
+    let is_witness = plan.is_witness;
     let opened = tokio::task::spawn_blocking(move || {
         let no_reserve = |error: io::Error| {
             Failure::refused(format!("cannot reserve disk space in {}: {error}", dir.display()))
@@ -113,8 +128,16 @@ async fn open<S: Store>(store: Arc<S>, plan: &Plan) -> Result<(Opened<S>, Reserv
         // Before the stores: on a full disk, the reserve is the only space that they can get.
         let reserve = Reserve::open_deferred(&dir, reserve_bytes).map_err(no_reserve)?;
         let options = StoreOptions { segment_bytes, free_bytes_min: reserve.free_bytes_min() };
-        let claim = id_file::claim(&dir, fixed_id, &|dir| store.exists(dir))?;
-        let opened = store.open(&dir, &Identity::new(cluster, claim.id), &options)?;
+        let claim = id_file::claim(&dir, fixed_id, &|dir| witness::has_stores(&*store, is_witness, dir))?;
+        let identity = Identity::new(cluster, claim.id);
+        let opened = if is_witness {
+            witness::open(&*store, &dir, &identity, &options)
+                .map(|(stores, reader)| (Stores::Witness(stores), reader))?
+        } else {
+            store
+                .open(&dir, &identity, &options)
+                .map(|(log, state, reader)| (Stores::Full(log, state), reader))?
+        };
         reserve.activate().map_err(no_reserve)?;
         Ok((opened, reserve, claim.id, claim.is_new))
     });
@@ -127,7 +150,7 @@ fn node_info(plan: &Plan, address: String, reserve: Reserve) -> NodeInfo {
         cluster: plan.cluster.clone(),
         address,
         data_dir: plan.data_dir.clone(),
-        log: if redb_log.exists() { redb_log } else { plan.data_dir.join("log") },
+        log: if redb_log.exists() { redb_log } else { witness::wal_dir(&plan.data_dir) },
         reserve: Arc::new(reserve),
         started: Instant::now(),
     }
@@ -187,6 +210,9 @@ fn spawn_tasks<P: Service>(
     }
     tasks.spawn(targets.fence(ClusterGuard::for_node(&raft), plan.tls.clone()).map(|never| match never {}));
     tasks.spawn(copies::check(raft.clone(), node.address().to_owned(), plan));
+    if let Some(name) = &plan.zone {
+        tasks.spawn(zone::record(raft.clone(), name.clone(), plan).map(Ok));
+    }
     tasks.spawn(compare::every(plan.compare_interval, raft).map(|never| match never {}));
     for task in &builder.leader_tasks {
         tasks.spawn(leader::run(node.clone(), task.clone()).map(Ok));

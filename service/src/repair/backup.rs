@@ -11,6 +11,7 @@ use openconsensus_store_state::Backup;
 use super::envelope::Envelope;
 use crate::client::BackupParts;
 use crate::process::atomic_file::AtomicFile;
+use crate::process::compressed;
 use crate::process::outcome::{Failure, Result};
 use crate::process::progress::Progress;
 use crate::{NodeTypes, Profile, Store};
@@ -20,6 +21,8 @@ use crate::{NodeTypes, Profile, Store};
 pub struct BackupFile<S: Store> {
     info: BackupInfo,
     content: Content<S::Types>,
+    /// The file that `content` reads, if the backup is compressed.
+    expanded: Option<AtomicFile>,
 }
 
 #[derive(Debug)]
@@ -43,7 +46,7 @@ pub struct BackupInfo {
 }
 
 impl<S: Store> BackupFile<S> {
-    /// Opens a backup of `program`, and verifies all its checksums.
+    /// Opens a backup of `program`, and verifies all its checksums. A compressed backup is expanded into the temporary directory.
     ///
     /// # Errors
     ///
@@ -53,6 +56,8 @@ impl<S: Store> BackupFile<S> {
         let found =
             path.metadata().map_err(|error| Failure::refused(format!("cannot read {name}: {error}")))?;
         let invalid = |error| Failure::refused(format!("{name} is not a valid backup: {error}"));
+        let expanded = compressed::expand(path).map_err(invalid)?;
+        let path = expanded.as_ref().map_or(path, AtomicFile::path);
         let content = match Envelope::open(path, program).map_err(invalid)? {
             Some(envelope) => Content::Custom(envelope),
             None => Content::Supplied(Backup::open_with_codec(path, S::Codec::default()).map_err(invalid)?),
@@ -63,7 +68,7 @@ impl<S: Store> BackupFile<S> {
         };
         let members = meta.membership.membership.nodes().keys().copied().collect();
         let info = BackupInfo { cluster: cluster.into(), last: meta.last, size_bytes: found.len(), members };
-        Ok(Self { info, content })
+        Ok(Self { info, content, expanded })
     }
 
     /// Saves the result of [`Admin::backup`](crate::Admin::backup) as `path`. It replaces an existing file only once it is complete,
@@ -73,10 +78,35 @@ impl<S: Store> BackupFile<S> {
     ///
     /// The transfer breaks, the backup is not one of `program`, or the file cannot be written.
     pub async fn download(
+        parts: BackupParts,
+        path: &Path,
+        program: &Profile,
+        progress: &Progress,
+    ) -> Result<BackupInfo> {
+        Self::save(parts, path, program, progress, false).await
+    }
+
+    /// As [`download`](Self::download), but compresses the verified backup with zstd. It needs space for both forms meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// As for `download`, or the feature `zstd` is off.
+    pub async fn download_compressed(
+        parts: BackupParts,
+        path: &Path,
+        program: &Profile,
+        progress: &Progress,
+    ) -> Result<BackupInfo> {
+        compressed::check_available()?;
+        Self::save(parts, path, program, progress, true).await
+    }
+
+    async fn save(
         mut parts: BackupParts,
         path: &Path,
         program: &Profile,
         progress: &Progress,
+        compresses: bool,
     ) -> Result<BackupInfo> {
         let unwritable = |error| Failure::negative(format!("cannot write {}: {error}", path.display()));
         let (mut output, mut bytes) = (AtomicFile::create(path).map_err(unwritable)?, 0);
@@ -86,7 +116,13 @@ impl<S: Store> BackupFile<S> {
             progress.describe(format_args!("downloaded {} MiB", bytes >> 20));
         }
         progress.describe(format_args!("verifying {} MiB", bytes >> 20));
-        let info = Self::open(output.path(), program)?.info;
+        let mut info = Self::open(output.path(), program)?.info;
+        if compresses {
+            progress.describe(format_args!("compressing {} MiB", bytes >> 20));
+            let plain = std::mem::replace(&mut output, AtomicFile::create(path).map_err(unwritable)?);
+            compressed::compress(plain.path(), &mut output).map_err(unwritable)?;
+            info.size_bytes = output.path().metadata().map_err(unwritable)?.len();
+        }
         output.commit().map_err(unwritable)?;
         Ok(info)
     }
@@ -101,7 +137,9 @@ impl<S: Store> BackupFile<S> {
             Content::Supplied(backup) => backup.snapshot()?,
             Content::Custom(envelope) => envelope.snapshot()?,
         };
-        let (mut bytes, total) = (0, self.info.size_bytes);
+        let expanded_bytes =
+            self.expanded.as_ref().map(|file| file.path().metadata().map(|found| found.len()));
+        let (mut bytes, total) = (0, expanded_bytes.unwrap_or(Ok(self.info.size_bytes))?);
         let data = data.inspect_ok(move |part| {
             bytes += part.len() as u64;
             progress.describe(format_args!("restored {} of {} MiB", bytes >> 20, total >> 20));

@@ -10,7 +10,7 @@ use openconsensus_store_state::survivors::{self, Candidate};
 
 use super::Target;
 use super::copy::Source;
-use crate::node::id_file;
+use crate::node::{id_file, witness};
 use crate::process::outcome::{Failure, Result};
 use crate::process::{data_dir, new_directory};
 use crate::store::{Identity, OpenError, Opened};
@@ -85,6 +85,13 @@ impl<C: NodeTypes> Survey<C> {
                 )));
             }
             target.progress.describe(format_args!("inspecting {}", dir.display()));
+            if witness::exists(dir)? {
+                inspections.push(Inspection::Unusable {
+                    dir: dir.clone(),
+                    reason: "it is a witness, which has no state".into(),
+                });
+                continue;
+            }
             let in_place = store.inspect(dir)?;
             inspections.push(match in_place {
                 Some(inspection) => inspection,

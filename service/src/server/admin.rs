@@ -29,9 +29,11 @@ pub(crate) const LEADER_ONLY: &[&str] = &[
     "MoveMember",
     "ReplaceMember",
     "Compare",
+    "SetZones",
+    "SetCommitZones",
 ];
 
-/// The methods that may need an admin certificate: all but `BeginSession` and `Status`.
+/// The methods that may need an admin certificate: all but `BeginSession`, `Status` and `Zones`.
 pub(super) const RESTRICTED: &[&str] = &[
     "Backup",
     "Compare",
@@ -49,6 +51,8 @@ pub(super) const RESTRICTED: &[&str] = &[
     "PauseHeartbeats",
     "ForgetLeader",
     "Config",
+    "SetZones",
+    "SetCommitZones",
 ];
 
 /// The part of the peer network that status and metrics report, without its codec.
@@ -223,6 +227,21 @@ impl<C: NodeTypes> AdminService<C> {
         self.counted("member", member_response(self.raft.replace(old, id, address, wait).await))
     }
 
+    /// Serves `Zones`.
+    pub fn zones(&self) -> proto::ZonesResponse {
+        status::zones(&self.raft.metrics().latest().membership.membership)
+    }
+
+    /// Serves `SetZones`.
+    pub async fn set_zones(&self, request: proto::SetZonesRequest) -> proto::MemberResponse {
+        self.change(MembershipChange::SetZones(request.zones)).await
+    }
+
+    /// Serves `SetCommitZones`.
+    pub async fn set_commit_zones(&self, request: proto::SetCommitZonesRequest) -> proto::MemberResponse {
+        self.change(MembershipChange::SetCommitZones(request.commit_zones)).await
+    }
+
     /// Serves `Transfer`.
     pub async fn transfer(&self, request: proto::TransferRequest) -> proto::TransferResponse {
         let response = match self.raft.transfer_leadership(request.target).await {
@@ -306,6 +325,9 @@ impl<C: NodeTypes> Methods for AdminService<C> {
             "DemoteMembers" => unary(&self.demote_members(decode(request)?).await),
             "MoveMember" => unary(&self.move_member(decode(request)?).await),
             "ReplaceMember" => unary(&self.replace_member(decode(request)?).await),
+            "Zones" => unary(&self.zones()),
+            "SetZones" => unary(&self.set_zones(decode(request)?).await),
+            "SetCommitZones" => unary(&self.set_commit_zones(decode(request)?).await),
             "Transfer" => unary(&self.transfer(decode(request)?).await),
             "Snapshot" => unary(&self.snapshot().await),
             "Purge" => unary(&self.purge(decode(request)?).await),

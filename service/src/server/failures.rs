@@ -53,7 +53,7 @@ impl<C: NodeTypes> IntoFailure for WriteError<C> {
             Self::Busy { .. } | Self::Transferring => (Kind::Busy, None),
             Self::SessionOver => (Kind::SessionOver, None),
             Self::NoSessions | Self::Unencodable { .. } => (Kind::Refused, None),
-            Self::SchemaUnsupported { .. } => (Kind::NotReady, None),
+            Self::SchemaUnsupported { .. } | Self::ZonesUnavailable { .. } => (Kind::NotReady, None),
             Self::Fatal(_) => (Kind::Stopped, None),
             // A variant that a later version of the library adds must count as unknown too.
             Self::Unknown { .. } | _ => (Kind::Unknown, None),
@@ -90,6 +90,7 @@ impl<C: NodeTypes> IntoFailure for ChangeMembershipError<C> {
             | Self::WrongRole { .. }
             | Self::BeingReplaced { .. }
             | Self::NoVoters
+            | Self::Placement { .. }
             | Self::NoNode { .. }
             | Self::QuorumSilent { .. }
             | Self::Join(_)

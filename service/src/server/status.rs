@@ -13,7 +13,9 @@ use openconsensus_store_state::StoreKind;
 use super::{NetworkStatus, NodeInfo};
 use crate::NodeTypes;
 use crate::Profile;
-use crate::proto::{Counters, Latency, Member, Membership, NodeStatus, PeerError, PeerStatus, Queues};
+use crate::proto::{
+    Counters, Latency, Member, Membership, NodeStatus, PeerError, PeerStatus, Queues, Zone, ZonesResponse,
+};
 use crate::tls::Tls;
 
 /// Everything but the health, which `HealthTracker` adds.
@@ -159,11 +161,17 @@ const REPLACE: &str = "replace it, under a new id";
 
 fn membership<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Membership {
     let membership = &metrics.membership.membership;
-    let kind = |id: u64| match (membership.voters().contains(&id), membership.outgoing_voters().contains(&id))
-    {
-        (true, _) => "voter",
-        (false, true) => "voter (leaving)",
-        (false, false) => "learner",
+    let kind = |id: u64| match (
+        membership.voters().contains(&id),
+        membership.outgoing_voters().contains(&id),
+        membership.is_witness(id),
+    ) {
+        (true, _, false) => "voter",
+        (false, true, false) => "voter (leaving)",
+        (false, false, false) => "learner",
+        (true, _, true) => "witness",
+        (false, true, true) => "witness (leaving)",
+        (false, false, true) => "witness (learner)",
     };
     Membership {
         index: metrics.membership.log_id.index,
@@ -173,6 +181,25 @@ fn membership<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Membership {
             .iter()
             .map(|(id, address)| Member { id: *id, address: address.clone(), kind: kind(*id).into() })
             .collect(),
+    }
+}
+
+pub(super) fn zones<C: NodeTypes>(membership: &openconsensus::Membership<C>) -> ZonesResponse {
+    let members =
+        |zone| membership.nodes().keys().copied().filter(|id| membership.zone(*id) == zone).collect();
+    let zones = membership.zones().into_iter().map(|name| {
+        let loss = membership.zone_loss(name);
+        Zone {
+            name: name.into(),
+            members: members(Some(name)),
+            loss: loss.name().into(),
+            description: loss.to_string(),
+        }
+    });
+    ZonesResponse {
+        commit_zones: membership.commit_zones(),
+        zones: zones.collect(),
+        unassigned: members(None),
     }
 }
 

@@ -8,3 +8,4 @@ mod node;
 mod outgrow;
 mod repair;
 mod typed;
+mod zones;

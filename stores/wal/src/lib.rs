@@ -52,6 +52,7 @@ mod segment_pool;
 mod shared;
 mod threads;
 mod torn_tail;
+mod witness;
 mod write_buffer;
 mod writer;
 
@@ -62,3 +63,4 @@ pub use open::{OpenReport, TornTail};
 pub use openconsensus_store_common::{Identity, OpenError};
 pub use options::WalOptions;
 pub use reader::WalReader;
+pub use witness::WitnessFiles;

@@ -61,6 +61,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
                     WriteError::Dropped
                     | WriteError::Busy { .. }
                     | WriteError::Transferring
+                    | WriteError::ZonesUnavailable { .. }
                     | WriteError::Fatal(_),
                 ) => world.let_pass(RETRY_DELAY).await,
                 Err(WriteError::TooLarge { .. }) => return Outcome::Absent,

@@ -100,13 +100,14 @@ impl<A: SimApplication> SimCluster<A> {
         self.app.state(&self.node(id).stores)
     }
 
-    /// Like [`SimGroup::converge`], and also asserts that all members have equal states.
+    /// Like [`SimGroup::converge`], and also asserts that all members other than witnesses have equal states.
     ///
     /// # Panics
     ///
     /// As [`SimGroup::converge`], and when the states differ.
     pub async fn converge(&self) {
-        let members = self.group.converge().await;
+        let mut members = self.group.converge().await;
+        members.retain(|id| !self.raft(*id).is_witness());
         let state = self.state(members[0]);
         for id in &members[1..] {
             assert_eq!(

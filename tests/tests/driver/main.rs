@@ -12,3 +12,5 @@ mod liveness;
 mod lost_disks;
 mod many_groups;
 mod sessions;
+mod witnesses;
+mod zones;

@@ -162,6 +162,7 @@ impl System {
                     format!("node {id} commits {log_id}, which no quorum of {membership} has on its disk")
                 });
             }
+            self.check_placement(state, id, log_id, command.is_some());
             Arc::make_mut(&mut state.history).committed.push((log_id, command, term));
             if command.is_some() {
                 state.note(Event::Committed);
@@ -189,12 +190,14 @@ impl System {
         }
     }
 
-    /// State Machine Safety (5.4.3): every state machine has applied a prefix of the committed commands.
+    /// State Machine Safety (5.4.3): every state machine has applied a prefix of the committed commands, and a witness none.
     fn check_machine(&self, state: &mut State, id: u64) {
         let image = &state.node(id).machine;
         let applied = image.applied.last_applied.index;
         let committed = state.history.committed.iter().take(applied as usize);
-        let expected = committed.filter_map(|(log_id, command, _)| Some((*log_id, (*command)?)));
+        let expected = committed
+            .filter(|_| self.witness != Some(id))
+            .filter_map(|(log_id, command, _)| Some((*log_id, (*command)?)));
         if applied <= state.history.committed.len() as Index && expected.eq(image.commands.iter().copied()) {
             return;
         }

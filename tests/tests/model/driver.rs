@@ -13,7 +13,7 @@ use crate::check::Before;
 use crate::envelope::{Envelope, Packet};
 use crate::node::{Arrival, HORIZON, Installation, meta_of, recover};
 use crate::state::{Event, Rule, State};
-use crate::system::{Fault, System, empty_disk};
+use crate::system::{Fault, System};
 
 impl System {
     /// Steps a node, executes its effects, and checks the rules.
@@ -148,7 +148,7 @@ impl System {
         }
         if self.loses_disk {
             // Dropping stale messages stays sound: the new store would reject those addressed to the old one.
-            node.disk = Arc::new(empty_disk(10 * id));
+            node.disk = Arc::new(self.empty_disk(id, 10 * id));
             node.machine = Arc::default();
             node.snapshot = None;
         }
@@ -327,7 +327,10 @@ impl System {
                 node.engine.step(now, Input::SnapshotBuilt { id: snapshot, meta });
             }
             SnapshotEffect::Send { id: snapshot, peer, term, recipient } => {
-                let image = node.snapshot.clone().expect("the sender has a snapshot");
+                let mut image = node.snapshot.clone().expect("the sender has a snapshot");
+                if recipient.store.is_witness() {
+                    Arc::make_mut(&mut image).commands.clear();
+                }
                 let request = InstallSnapshot {
                     recipient,
                     term,

@@ -57,6 +57,7 @@ mod driver;
 mod envelope;
 mod join;
 mod node;
+mod placement;
 mod priority;
 mod quiesce;
 mod run;
@@ -124,6 +125,14 @@ explore! {
     leader_without_priority_support_is_safe: priority_and_older_leader;
     snapshots_are_safe: snapshots;
     snapshots_of_volatile_state_machines_are_safe: volatile_snapshots;
+    a_witness_that_leads_is_safe: witness_ahead;
+    a_witness_sends_no_snapshot_to_a_full_voter: witness_snapshot;
+    a_witness_is_safe_beside_a_wiped_voter: witness_and_lost_disk;
+    a_witness_is_safe_with_a_lease: witness_and_lease;
+    a_witness_is_safe_during_joint_consensus: witness_and_joint_consensus;
+    a_quiesced_group_with_a_witness_responds_in_time: witness_and_quiescence;
+    commits_are_durable_in_two_zones: zones;
+    relaxing_the_zones_is_safe: relaxed_zones;
 }
 
 // ---- the checker finds injected faults

@@ -180,7 +180,9 @@ impl Node {
         assert_eq!(entries.range(), apply.range, "entries to apply are in memory or on disk");
         let batch = ApplyBatch::new(&self.machine.applied, entries);
         let machine = Arc::make_mut(&mut self.machine);
-        machine.commands.extend(batch.commands().map(|(at, command)| (at.log_id, *command)));
+        if !self.engine.is_witness() {
+            machine.commands.extend(batch.commands().map(|(at, command)| (at.log_id, *command)));
+        }
         machine.applied = batch.applied_state().clone();
         self.machine.applied.last_applied
     }

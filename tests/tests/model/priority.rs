@@ -49,6 +49,10 @@ impl System {
             return;
         }
         state.note(Event::Yielded);
+        if self.witness == Some(id) {
+            // It yields to any voter, also during a membership change.
+            return;
+        }
         let outranks = at.membership.is_voter(target) && Priorities::of(id) < Priorities::of(target);
         if !outranks || !is_committed || at.membership.is_joint() || was_transferring {
             state.violate(Rule::YieldsToPriority, || {

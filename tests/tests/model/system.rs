@@ -86,6 +86,12 @@ pub(crate) struct System {
     pub installs: bool,
     /// Election priorities by node id. The requests of the voters that outrank the leader are initially in flight.
     pub priorities: &'static [u32],
+    /// The voter that is a witness. The cluster is bootstrapped as in production.
+    pub witness: Option<u64>,
+    /// Initially, node 3 lacks a committed command.
+    pub has_lagging_voter: bool,
+    /// If not empty, the zone of each node. A commit requires two of them.
+    pub zones: &'static [&'static str],
     pub change: Option<MembershipChange<Test>>,
     pub budget: Budget,
     pub fault: Fault,
@@ -202,6 +208,9 @@ impl System {
             volatile_machine: false,
             installs: true,
             priorities: &[],
+            witness: None,
+            has_lagging_voter: false,
+            zones: &[],
             change: None,
             budget: Budget::default(),
             fault: Fault::Nothing,
@@ -223,9 +232,16 @@ impl System {
         Disk::new(HardState { term: 1, voted_for: None, commit: 1, ..HardState::default() }, vec![entry])
     }
 
+    /// The disk of node `id` before its first start, with the store number `store`.
+    pub(crate) fn empty_disk(&self, id: u64, store: u64) -> Disk {
+        let new_id = if self.witness == Some(id) { StoreId::of_witness } else { StoreId::new };
+        // Not consecutive, because a store that has lost data takes the next id.
+        Disk::new(HardState { store: new_id(u128::from(store) << 96), ..HardState::default() }, Vec::new())
+    }
+
     /// The initial state.
     fn first_state(&self) -> State {
-        let has_store_ids = self.loses_disk || self.newcomer.is_some();
+        let has_store_ids = self.loses_disk || self.newcomer.is_some() || self.has_placement();
         let split = self.is_split_off.then(|| split_off(self.size));
         let node = |id: u64| {
             let is_member = self.voters.contains(&id) || self.learners.contains(&id);
@@ -235,7 +251,7 @@ impl System {
                         HardState { term: *term, voted_for: *voted_for, commit: 1, ..HardState::default() };
                     Disk::new(hard_state, log_of(self.size, terms))
                 }
-                None if has_store_ids => empty_disk(id),
+                None if has_store_ids => self.empty_disk(id, id),
                 None if self.is_split_off => Disk::default(),
                 None if is_member => self.first_log(),
                 None => Disk::default(),
@@ -263,8 +279,10 @@ impl System {
                 self.settle(&mut state);
             }
         }
-        if self.loses_disk {
+        if self.loses_disk || self.has_lagging_voter {
             self.bootstrap(&mut state);
+        } else if self.has_placement() {
+            self.initialize_with_placement(&mut state);
         } else if let Some(newcomer) = self.newcomer {
             self.prepare_newcomer(&mut state, newcomer);
         } else if let Some(leader) = self.led_by {
@@ -491,12 +509,6 @@ impl System {
     }
 }
 
-/// The disk of a node that has never run.
-pub(crate) fn empty_disk(store: u64) -> Disk {
-    // Not consecutive, because a store that has lost data takes the next id.
-    Disk::new(HardState { store: StoreId::new(u128::from(store) << 96), ..HardState::default() }, Vec::new())
-}
-
 /// The number of parts in a write: the hard state, the truncation, the purge, and each entry.
 pub(crate) fn parts_of(write: &openconsensus::engine::LogWrite<Test>) -> usize {
     usize::from(write.hard_state.is_some())
@@ -658,7 +670,7 @@ impl Model for System {
         );
         may(self.may_quiesce, Property::sometimes("a node quiesces", |_, s: &State| s.saw(Event::Quiesced)));
         may(
-            !self.priorities.is_empty(),
+            !self.priorities.is_empty() || self.witness.is_some() && self.has_lagging_voter,
             Property::sometimes("a leader yields", |_, s: &State| s.saw(Event::Yielded)),
         );
         properties.extend(self.newcomer.map(Newcomer::expected_outcome));

@@ -6,6 +6,10 @@ use openconsensus::{Config, MembershipChange, Tuning};
 use openconsensus_tests::engines::{Test, nodes};
 
 use crate::join::Newcomer;
+pub(crate) use crate::placement::{
+    relaxed_zones, witness_ahead, witness_and_joint_consensus, witness_and_lease, witness_and_lost_disk,
+    witness_and_quiescence, witness_snapshot, zones,
+};
 use crate::state::{Budget, Rule};
 use crate::system::{Fault, System, config, permute_all, permute_followers, permute_none};
 
@@ -41,7 +45,7 @@ impl Bound {
         }
     }
 
-    fn pick(self, budgets: [Budget; 3]) -> Budget {
+    pub(crate) fn pick(self, budgets: [Budget; 3]) -> Budget {
         budgets[self as usize]
     }
 }
@@ -58,7 +62,7 @@ const NONE: Budget = Budget {
     snapshots: 0,
 };
 
-const fn of(timeouts: u8, writes: u8) -> Budget {
+pub(crate) const fn of(timeouts: u8, writes: u8) -> Budget {
     Budget { timeouts, writes, ..NONE }
 }
 

@@ -131,6 +131,10 @@ fn encode_rejection<C: TypeConfig, K: EntryCodec<C>>(error: &Error<C>) -> Result
         }
         Error::NotActive { id } => with_node(Reason::NotActive, id)?,
         Error::NoVoters => plain(Reason::NoVoters),
+        // The generated `Reason` is exhaustive, and earlier releases reject an unknown one.
+        Error::Placement { reason } => {
+            ChangeRefusal { text: Some(reason.clone()), ..plain(Reason::NoVoters) }
+        }
         Error::NoNode { id } => with_node(Reason::NoNode, id)?,
         Error::QuorumSilent { silent, voters } => {
             let (nodes, others) = (encode_nodes::<C, K>(silent)?, encode_nodes::<C, K>(voters)?);
@@ -177,7 +181,7 @@ fn decode_rejection<C: TypeConfig, K: EntryCodec<C>>(
         Reason::IsLearner => Error::WrongRole { id: id()?, is_voter: false },
         Reason::NotCaughtUp => Error::NotCaughtUp { id: id()?, behind: number(0), limit: number(1) },
         Reason::NotActive => Error::NotActive { id: id()? },
-        Reason::NoVoters => Error::NoVoters,
+        Reason::NoVoters => text.map_or(Error::NoVoters, |reason| Error::Placement { reason }),
         Reason::NoNode => Error::NoNode { id: id()? },
         Reason::QuorumSilent => Error::QuorumSilent { silent: nodes, voters: others },
         Reason::Empty => Error::Empty,
@@ -256,6 +260,7 @@ pub(super) mod tests {
             Error::NotCaughtUp { id, behind: 90, limit: 10 },
             Error::NotActive { id },
             Error::NoVoters,
+            Error::Placement { reason: "too few zones".into() },
             Error::NoNode { id },
             Error::QuorumSilent { silent: ids.clone(), voters: [3, 4, 5].into() },
             Error::Empty,

@@ -1,10 +1,11 @@
 //! Converts the messages of `extension.proto`, which travel inside a `ChangeRequest`.
 
+use bytes::Bytes;
 use openconsensus::{Body, CodecError, Compare, DigestStatus, StateDigest, TypeConfig};
 use prost::Message as _;
 
 use super::missing;
-use crate::proto::{ChangeRequest, change_request};
+use crate::proto::{ChangeRequest, RaftMessage, change_request, raft_message};
 use generated::compare_status::Kind;
 use generated::extension::Body as Proto;
 use generated::{CompareRequest, CompareStatus, CompareVerdict, Extension};
@@ -42,7 +43,26 @@ pub(super) fn encode(message: &Compare) -> Result<ChangeRequest, CodecError> {
         }
         _ => return Err(unknown()),
     };
-    Ok(ChangeRequest { nodes: Extension { body: Some(body) }.encode_to_vec().into(), ..Default::default() })
+    Ok(envelope(body))
+}
+
+fn envelope(body: Proto) -> ChangeRequest {
+    ChangeRequest { nodes: Extension { body: Some(body) }.encode_to_vec().into(), ..Default::default() }
+}
+
+impl RaftMessage {
+    /// The message that carries a compressed request.
+    pub(crate) fn of_compressed(frame: Bytes) -> Self {
+        let body = raft_message::Body::ChangeRequest(envelope(Proto::CompressedRequest(frame)));
+        Self { body: Some(body), ..Self::default() }
+    }
+
+    /// The compressed request that this message carries, if any.
+    pub(crate) fn compressed(&self) -> Option<Bytes> {
+        let Some(raft_message::Body::ChangeRequest(request)) = &self.body else { return None };
+        let extension = is_envelope(request).then(|| Extension::decode(request.nodes.clone()))?.ok()?;
+        if let Some(Proto::CompressedRequest(frame)) = extension.body { Some(frame) } else { None }
+    }
 }
 
 pub(super) fn decode<C: TypeConfig>(envelope: ChangeRequest) -> Result<Body<C>, CodecError> {
@@ -51,6 +71,9 @@ pub(super) fn decode<C: TypeConfig>(envelope: ChangeRequest) -> Result<Body<C>, 
         Proto::CompareRequest(CompareRequest { number, index }) => Compare::Request { number, index },
         Proto::CompareVerdict(CompareVerdict { number, has_diverged }) => {
             Compare::Verdict { number, has_diverged }
+        }
+        Proto::CompressedRequest(_) => {
+            return Err(CodecError("a compressed request must be alone in an uncompressed batch".into()));
         }
         Proto::CompareStatus(message) => {
             let bits = u128::from(message.digest_high) << 64 | u128::from(message.digest_low);

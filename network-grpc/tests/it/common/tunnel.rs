@@ -28,6 +28,7 @@ pub(crate) const RTT_300_MS: Shape =
 pub(crate) struct Tunnel {
     pub(crate) address: String,
     attempts: Arc<AtomicUsize>,
+    bytes: Arc<AtomicUsize>,
 }
 
 impl Tunnel {
@@ -38,20 +39,29 @@ impl Tunnel {
     /// Forwards the first `connections` connections, and closes all later ones. Runs until the runtime shuts down.
     pub(crate) async fn limited(target: &str, shape: Shape, connections: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let tunnel = Self { address: listener.local_addr().unwrap().to_string(), attempts: Arc::default() };
-        let (target, attempts) = (target.to_owned(), tunnel.attempts.clone());
+        let tunnel = Self {
+            address: listener.local_addr().unwrap().to_string(),
+            attempts: Arc::default(),
+            bytes: Arc::default(),
+        };
+        let (target, attempts, bytes) = (target.to_owned(), tunnel.attempts.clone(), tunnel.bytes.clone());
         tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
                 if attempts.fetch_add(1, Ordering::SeqCst) < connections
                     && let Ok(far) = TcpStream::connect(&target).await
                 {
                     let (near, far) = (near.into_split(), far.into_split());
-                    tokio::spawn(forward(near.0, far.1, shape));
-                    tokio::spawn(forward(far.0, near.1, shape));
+                    tokio::spawn(forward(near.0, far.1, shape, bytes.clone()));
+                    tokio::spawn(forward(far.0, near.1, shape, Arc::default()));
                 }
             }
         });
         tunnel
+    }
+
+    /// The bytes that were sent towards the target.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::SeqCst)
     }
 
     pub(crate) fn attempts(&self) -> usize {
@@ -59,11 +69,12 @@ impl Tunnel {
     }
 }
 
-async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, shape: Shape) {
+async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, shape: Shape, forwarded: Arc<AtomicUsize>) {
     let (queue, mut queued) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         let (mut buffer, mut sent) = (vec![0; 16 << 10], Instant::now());
         while let Ok(count @ 1..) = from.read(&mut buffer).await {
+            forwarded.fetch_add(count, Ordering::SeqCst);
             sent = sent.max(Instant::now()) + shape.per_byte * count as u32;
             if queue.send((sent + shape.delay, buffer[..count].to_vec())).is_err() {
                 return;

@@ -41,6 +41,9 @@ where
     S: RaftStateMachine<C>,
 {
     let is_new = state == LogState::default();
+    if !is_new {
+        check_kind(state.hard_state.store, state_machine.is_witness())?;
+    }
     let mut reader = CachingReader::new(log.reader(), &state).await?;
     let (applied, snapshot) = recover_state_machine(state_machine, &mut reader, &state).await?;
     if applied.last_applied.index < state.purged.index {
@@ -60,7 +63,8 @@ where
     }
     if is_new {
         // The store id must be durable before any peer learns it, so that it survives a crash.
-        state.hard_state.store = StoreId::new(runtime.random_bits());
+        let new_id = if state_machine.is_witness() { StoreId::of_witness } else { StoreId::new };
+        state.hard_state.store = new_id(runtime.random_bits());
         log.save_hard_state(state.hard_state).await.map_err(log_error("saving the store id"))?;
     }
     let LogState { hard_state, purged, last } = state;
@@ -83,6 +87,19 @@ where
         is_watched: false,
     };
     Ok((recovered, reader))
+}
+
+/// A node stays a witness or a full replica for as long as its store exists.
+fn check_kind(store: StoreId, is_witness: bool) -> Result<(), StartError> {
+    let kind = |is_witness| if is_witness { "a witness" } else { "a full replica" };
+    if store.is_witness() == is_witness {
+        return Ok(());
+    }
+    Err(StartError::Incompatible(format!(
+        "the log belongs to {}, but the node is started as {}; to change its kind, replace it with a new node",
+        kind(store.is_witness()),
+        kind(is_witness)
+    )))
 }
 
 /// How much of the start of the log recovery caches.

@@ -29,7 +29,8 @@ pub struct LatestLog {
 }
 
 /// Picks the most up-to-date survivor for [`recover_cluster`], given each one's result of
-/// [`load`](RaftLogStorage::load). Returns `None` if all logs are empty.
+/// [`load`](RaftLogStorage::load). Returns `None` if all logs are empty. Omit witnesses, from which no cluster can be
+/// recovered.
 ///
 /// As in an election, it compares the last entries by term, then by index. All logs must belong to the same cluster.
 pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
@@ -94,6 +95,7 @@ where
 {
     let term_min = term_min(&options, runtime.wall_clock())?;
     let mut state = load(&mut log).await?;
+    check_full(&state, &state_machine)?;
     if state.last == LogId::ZERO {
         let (applied, snapshot) =
             recover_state_machine(&mut state_machine, &mut log.reader(), &state).await?;
@@ -162,6 +164,7 @@ where
 {
     let term_min = term_min(&options, runtime.wall_clock())?;
     let mut state = load(&mut log).await?;
+    check_full(&state, &state_machine)?;
     let applied = state_machine.applied_state().await.map_err(state_machine_error("reading the state"))?;
     let last = state.last.max(applied.last_applied);
     if last != LogId::ZERO {
@@ -170,6 +173,18 @@ where
     save_term(backup.meta.last.term, &runtime, &mut state, &mut log).await?;
     state_machine.install_snapshot(backup).await.map_err(state_machine_error("restoring the backup"))?;
     bootstrap_new_cluster(id, node, runtime, term_min, state, log, state_machine).await
+}
+
+fn check_full<C: TypeConfig>(
+    log: &LogState<C>,
+    state_machine: &impl RaftStateMachine<C>,
+) -> Result<(), StartError> {
+    if log.hard_state.store.is_witness() || state_machine.is_witness() {
+        return Err(StartError::Incompatible(
+            "a witness has no state, so a new cluster must start from a full replica".into(),
+        ));
+    }
+    Ok(())
 }
 
 /// Saves the term of the restored state in an empty log. Recovery would otherwise see a state from a term that the log

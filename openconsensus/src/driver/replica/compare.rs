@@ -180,7 +180,7 @@ impl<C: TypeConfig> Replica<C> {
         let mut out = Vec::new();
         let engine = &self.engine;
         let state = self.comparisons.get_or_insert_default().reset_on_new_term(engine.term());
-        if engine.leading_term().is_none() {
+        if engine.leading_term().is_none() || engine.is_witness() {
             state.fail(&CompareError::NotLeader { leader: engine.leader_hint() });
             return out;
         }

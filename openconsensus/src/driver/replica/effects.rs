@@ -49,7 +49,11 @@ impl<C: TypeConfig> Replica<C> {
         round.upcoming.step();
         self.stages.observe(&mut round.times, round.now, &self.engine);
         if !round.effects.leadership.is_empty() {
-            self.shared.leadership.publish_events(std::mem::take(&mut round.effects.leadership));
+            let events = std::mem::take(&mut round.effects.leadership);
+            // The application of a witness has nothing to lead.
+            if !self.engine.is_witness() {
+                self.shared.leadership.publish_events(events);
+            }
         }
         self.publisher.is_stale |= round.effects.state_changed;
     }

@@ -155,6 +155,9 @@ impl<C: TypeConfig> Requests<C> {
             (Requester::Write(responders, _), Reply::SchemaUnsupported { version, reason }) => {
                 fail_writes(responders, &WriteError::SchemaUnsupported { version, reason });
             }
+            (Requester::Write(responders, _), Reply::ZonesUnavailable { reason }) => {
+                fail_writes(responders, &WriteError::ZonesUnavailable { reason });
+            }
             // Dropping a responder reports `Unknown`.
             (Requester::Write(responders, _), Reply::WriteUnanswered) => drop(responders),
             (Requester::Read(readers), Reply::ReadReady { index }) if index <= self.applied => {

@@ -61,6 +61,7 @@ pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) session_applied: AtomicU64,
     /// The state machine stores sessions.
     pub(crate) stores_sessions: bool,
+    pub(crate) is_witness: bool,
     pub(crate) admission: Admission<C>,
     config: RwLock<ValidConfig>,
     /// A copy from `config`. Every write reads it, and taking the lock would cost 5% of write throughput.
@@ -99,6 +100,7 @@ impl<C: TypeConfig> Shared<C> {
         let (signal, clock) = (Signal::new(resources.run_queue.clone()), resources.clock.clone());
         let (tasks, guard) = Tasks::new();
         let (budgets, host_histograms) = resources.host.clone().unzip();
+        let is_witness = metrics.store.is_witness();
         let published = Published::new(metrics, Health::default(), budgets.is_some());
         let watch = Latest::on_demand(published, budgets.is_some().then(|| signal.clone()));
         let host_in_flight = budgets.as_ref().map(|budgets| budgets.in_flight.clone());
@@ -111,6 +113,7 @@ impl<C: TypeConfig> Shared<C> {
             is_quiesced: AtomicBool::new(false),
             session_applied: AtomicU64::new(0),
             stores_sessions,
+            is_witness,
             admission,
             writes: WriteQueue::new(
                 config.uncommitted_bytes_max,

@@ -231,6 +231,18 @@ where
         Ok(entries)
     }
 
+    #[inline]
+    fn begin_batch(&mut self, entries: Entries<C>) -> Result<ApplyBatch<C>, Box<Fatal>> {
+        if self.state_machine.is_witness() {
+            return Ok(ApplyBatch::without_commands(&self.applied, entries));
+        }
+        ApplyBatch::begin(&self.applied, entries, self.sessions.as_mut()).map_err(|entry| {
+            Box::new(Fatal::StateMachine(AnyError::error(format!(
+                "the command of entry {entry} belongs to a session, and the state machine of this node keeps none"
+            ))))
+        })
+    }
+
     /// Calls `apply` once, and removes the applied entries and their responders from `committed`.
     async fn apply_prefix(
         &mut self,
@@ -252,11 +264,7 @@ where
             prefix
         };
         left.start = range.end;
-        let mut batch = ApplyBatch::begin(&self.applied, entries, self.sessions.as_mut()).map_err(|entry| {
-            Fatal::StateMachine(AnyError::error(format!(
-                "the command of entry {entry} belongs to a session, and the state machine of this node keeps none"
-            )))
-        })?;
+        let mut batch = self.begin_batch(entries)?;
         let (commands, version) = (batch.commands_len(), batch.schema_version());
         rules::check_apply(batch.entries(), version)?;
         // Safe to do before the call, because an error stops the node.

@@ -54,9 +54,12 @@ pub(in crate::engine) fn is_probation_id(id: u64) -> bool {
     id & PROBATION_BIT != 0
 }
 
-/// The priority of `id`, or 0 if it is no member.
+/// The priority of `id`, or 0 if it is a witness or no member.
 pub(in crate::engine) fn priority_in<C: TypeConfig>(membership: &Membership<C>, id: C::NodeId) -> u32 {
-    membership.node(id).map_or(0, |node| C::election_priority(id, node))
+    membership
+        .node(id)
+        .filter(|_| !membership.is_witness(id))
+        .map_or(0, |node| C::election_priority(id, node))
 }
 
 fn backoff_period(config: &ValidConfig, doublings: u32) -> Duration {

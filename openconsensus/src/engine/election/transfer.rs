@@ -39,7 +39,7 @@ pub(in crate::engine) enum Origin<C: TypeConfig> {
     Request(Requester<C>),
     /// The committed membership no longer has it as a voter. It steps down even if the transfer fails.
     Removal,
-    /// It cannot apply committed entries in time, and another voter can.
+    /// It cannot apply committed entries, in time or as a witness, and another voter can.
     Health,
 }
 
@@ -161,7 +161,7 @@ impl<C: TypeConfig> Leader<C> {
         target: C::NodeId,
     ) -> Result<(), TransferRefusal<C>> {
         // A voter of only the outgoing set would have to transfer leadership again when joint consensus ends.
-        if !cx.log.membership().voters().contains(&target) {
+        if !cx.log.membership().full_voters().any(|voter| voter == target) {
             return Err(TransferRefusal::NotAVoter { target });
         }
         let Some(progress) = self.peers.get(&target) else { return Ok(()) };
@@ -306,7 +306,9 @@ impl<C: TypeConfig> Leader<C> {
             }
             MembershipChange::AddLearners(_)
             | MembershipChange::Promote(_)
-            | MembershipChange::UpdateNodes(_) => false,
+            | MembershipChange::UpdateNodes(_)
+            | MembershipChange::SetZones(_)
+            | MembershipChange::SetCommitZones(_) => false,
         };
         if loses_vote && origin != Origin::Removal {
             self.end_transfer(cx, TransferRefusal::TimedOut { target });

@@ -12,6 +12,11 @@ use crate::health::HealthFault;
 use crate::types::TypeConfig;
 
 impl<C: TypeConfig> Leader<C> {
+    /// Whether this leader may start a transfer of its own accord.
+    pub(in crate::engine) fn may_hand_over(&self, now: Instant) -> bool {
+        self.transfer.is_none() && self.hand_over_not_before.is_none_or(|at| at <= now)
+    }
+
     /// Whether `id` is fit, has applied more than this leader, and takes at most half of its `delay`.
     fn does_better(&self, cx: &Context<'_, C>, now: Instant, id: C::NodeId, delay: Duration) -> bool {
         // A voter of an earlier release sends no report. It may be working on the same long command, and a transfer would only cost
@@ -39,7 +44,7 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         let Some((leader, mut cx)) = self.leading() else { return };
-        if leader.transfer.is_some() || leader.hand_over_not_before.is_some_and(|at| now < at) {
+        if !leader.may_hand_over(now) {
             return;
         }
         let mut better = leader.ranked_voters(&cx, now);

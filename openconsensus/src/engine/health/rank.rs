@@ -55,12 +55,17 @@ impl<C: TypeConfig> Leader<C> {
         })
     }
 
-    /// The other voters, from best to worst: by fitness, then priority. Among equals, one that reports its health comes first, and then
+    /// The other full voters, from best to worst: by fitness, then priority. Among equals, one that reports its health comes first, and then
     /// the longest log.
     pub(in crate::engine) fn ranked_voters(&self, cx: &Context<'_, C>, now: Instant) -> Vec<C::NodeId> {
         let membership = cx.log.membership();
-        let mut voters: Vec<_> =
-            membership.voters().iter().rev().copied().filter(|id| *id != cx.id).collect();
+        let mut voters: Vec<_> = membership
+            .voters()
+            .iter()
+            .rev()
+            .copied()
+            .filter(|id| *id != cx.id && !membership.is_witness(*id))
+            .collect();
         voters.sort_by_key(|id| {
             let priority = priority_in(membership, *id);
             let rank = |peer: &Progress| {

@@ -30,7 +30,10 @@ impl<C: TypeConfig> Engine<C> {
         let timeout = trial_timeout.unwrap_or_else(|| self.tolerated_delay(now));
         let Some((leader, cx)) = self.leading() else { return false };
         let (matched, last) = (leader.quorum_matched(&cx, Progress::matched), cx.log.last().index);
-        if last <= matched || matched < leader.expected_matched(&cx, now) {
+        if last <= matched
+            || matched < leader.expected_matched(&cx, now)
+            || leader.zone_shortage(&cx, now).is_some()
+        {
             leader.commit_samples = Vec::new();
             return false;
         }

@@ -61,6 +61,11 @@ impl<C: TypeConfig> Engine<C> {
         } else if self.is_disk_stalled(now) {
             tracing::warn!(name: "raft.disk_stalled", %node, term, "log storage is stalled; stepping down");
             self.hand_off_to_successor(now);
+        } else if self.is_stuck_witness(now) {
+            tracing::error!(
+                name: "raft.witness.stuck", %node, term,
+                "no full voter can catch up from the log of this witness; the cluster needs the full voter that is most up to date"
+            );
         } else if self.check_commit_stall(now) && self.hand_off_to_successor(now) {
             tracing::warn!(name: "raft.commit_stalled", %node, term, "replication to a quorum is stalled; stepping down");
             let StallBackoff { step_downs, commit_minus_term } = self.stall_backoff();
@@ -73,7 +78,7 @@ impl<C: TypeConfig> Engine<C> {
             return false;
         }
         self.step_down(now);
-        if self.has_committed_slowly(now) {
+        if self.has_committed_slowly(now) || self.is_witness() {
             // It has the longest log, and would win again if its successor lost.
             self.defer_campaign(now);
         }
@@ -128,7 +133,10 @@ impl<C: TypeConfig> Engine<C> {
         }
         let matched = leader.quorum_matched(&cx, Progress::matched);
         let expected = leader.expected_matched(&cx, now);
-        if matched != leader.commit_stall.matched || matched < expected {
+        if matched != leader.commit_stall.matched
+            || matched < expected
+            || leader.zone_shortage(&cx, now).is_some()
+        {
             leader.commit_stall = CommitStall { matched, since: Some(now) };
         }
         // A transfer may still succeed. It does not restart the clock, or repeated requests could hide a stall.
@@ -196,7 +204,15 @@ impl<C: TypeConfig> Leader<C> {
         let mut candidates: Vec<_> = self.peers.iter().filter(|(id, _)| voters.contains(id)).collect();
         candidates.retain(|(_, progress)| progress.is_alive_within(timeout_ms, now) && may_win(progress));
         // Priorities do not count: this leader cannot wait for a voter to catch up, and the longest log is the likeliest to win.
-        candidates.sort_by_key(|(_, progress)| (self.fitness(cx, now, progress), progress.matched()));
+        // A witness comes last, because it must hand over again, and not at all if it could only hand back.
+        let is_full = |id| !cx.log.membership().is_witness(id);
+        let is_alive = |id| self.peers.get(&id).is_some_and(|peer| peer.is_alive_within(timeout_ms, now));
+        if !cx.log.membership().full_voters().any(is_alive) {
+            return None;
+        }
+        candidates.sort_by_key(|(id, progress)| {
+            (is_full(**id), self.fitness(cx, now, progress), progress.matched())
+        });
         candidates.iter().rev().cycle().nth(step_downs).map(|(id, _)| **id)
     }
 }

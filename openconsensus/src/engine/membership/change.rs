@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use crate::engine::fingerprint::fingerprint;
 use crate::engine::leader::Requester;
+use crate::engine::log::Log;
 use crate::engine::progress::Progress;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Reply, RequestId, Role, millis};
@@ -24,7 +25,8 @@ pub(in crate::engine) struct PendingChange {
 
 fingerprint!(PendingChange { value: request, first; deadline: deadline });
 
-/// A change that waits until the peers of a woken leader have responded or timed out.
+/// A change that waits until the peers of a woken leader have responded or timed out, or until the entries that it
+/// [unblocks](Self::relaxed_zones) have committed.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct DeferredChange<C: TypeConfig> {
     requester: Requester<C>,
@@ -34,6 +36,15 @@ pub(in crate::engine) struct DeferredChange<C: TypeConfig> {
 
 // The request determines the change.
 fingerprint!(DeferredChange<C> { part: requester; nothing: change, expected });
+
+impl<C: TypeConfig> DeferredChange<C> {
+    /// The number of zones, if this is a valid request to lower it.
+    pub(in crate::engine) fn relaxed_zones(&self, log: &Log<C>) -> Option<u32> {
+        let MembershipChange::SetCommitZones(zones) = self.change else { return None };
+        let is_current = self.expected.is_none_or(|expected| expected == log.membership_at().log_id);
+        ((1..log.membership().commit_zones()).contains(&zones) && is_current).then_some(zones)
+    }
+}
 
 impl<C: TypeConfig> Engine<C> {
     /// Begins a change once the leader knows which peers respond. A host's heartbeat is not enough: a change that counts on a failed
@@ -70,7 +81,16 @@ impl<C: TypeConfig> Engine<C> {
         if leader.deferred_changes.is_empty() || leader.peers.values().any(is_unverified) {
             return;
         }
-        for DeferredChange { requester, change, expected } in std::mem::take(&mut leader.deferred_changes) {
+        let Some((leader, cx)) = self.leading() else { return };
+        let is_settled = leader.check_settled(&cx, None).is_ok();
+        // Fewer zones can unblock the log only if that many are up.
+        let zones_up = leader.zones_up(&cx, now, cx.log.membership(), &Default::default()).len().max(1);
+        let unblocks = |change: &DeferredChange<C>| {
+            change.relaxed_zones(cx.log).is_some_and(|zones| zones as usize <= zones_up)
+        };
+        let due: Vec<_> =
+            leader.deferred_changes.extract_if(.., |change| is_settled || !unblocks(change)).collect();
+        for DeferredChange { requester, change, expected } in due {
             self.validate_change(now, requester, change, expected);
         }
     }
@@ -88,7 +108,8 @@ impl<C: TypeConfig> Engine<C> {
         change: MembershipChange<C>,
         expected: Option<LogId>,
     ) {
-        let Some(leader) = self.forwarding_target() else {
+        // The wire format has no changes of zones.
+        let Some(leader) = self.forwarding_target().filter(|_| !change.concerns_zones()) else {
             return self.request_change(now, Requester::Local(request), change, expected);
         };
         let number = self.forward(now, request, unknown(LogId::ZERO));

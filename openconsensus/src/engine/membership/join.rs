@@ -7,7 +7,7 @@
 //! `docs/design/identity.md` explains why that is safe.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::engine::leader::Requester;
 use crate::engine::timer::Timer;
@@ -18,6 +18,8 @@ use crate::types::{
     ClusterId, Entry, Introduction, LogId, Membership, MembershipChange, Payload, StoreId, TypeConfig,
 };
 
+use super::support::{self, PROBE, Support};
+
 /// An identity handshake with the nodes that are about to become members.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Joining<C: TypeConfig> {
@@ -27,6 +29,7 @@ pub(in crate::engine) struct Joining<C: TypeConfig> {
     pending: BTreeMap<C::NodeId, C::Node>,
     /// The store ids of the nodes that have responded.
     stores: BTreeMap<C::NodeId, StoreId>,
+    support: Support<C>,
     deadline: Instant,
 }
 
@@ -35,6 +38,31 @@ pub(in crate::engine) struct Joining<C: TypeConfig> {
 enum Purpose<C: TypeConfig> {
     Bootstrap { request: RequestId, cluster: ClusterId, nodes: BTreeMap<C::NodeId, C::Node> },
     Change { requester: Requester<C>, change: MembershipChange<C>, expected: Option<LogId> },
+}
+
+impl<C: TypeConfig> Joining<C> {
+    /// Whether the result has a witness or a zone, as far as the responses show.
+    fn needs_support(&self, current: &Membership<C>) -> bool {
+        let concerns_zones =
+            matches!(&self.purpose, Purpose::Change { change, .. } if change.concerns_zones());
+        concerns_zones || current.has_placement() || self.stores.values().any(|store| store.is_witness())
+    }
+
+    /// Continues with the other members that stay, if the change brings the first witness or zone.
+    fn ask_members(&mut self, leader: C::NodeId, current: &Membership<C>) {
+        let Purpose::Change { change, .. } = &self.purpose else { return };
+        if self.support.asks_members || current.has_confirmed_support(change) || !self.needs_support(current)
+        {
+            return;
+        }
+        let stays = |id: &C::NodeId| match change {
+            MembershipChange::Set { nodes, .. } => nodes.contains_key(id),
+            _ => true,
+        };
+        self.pending = current.nodes().clone();
+        self.pending.retain(|id, _| *id != leader && stays(id));
+        self.support.asks_members = true;
+    }
 }
 
 /// New members whose schemas the leader needs.
@@ -46,7 +74,8 @@ pub(crate) struct NewcomerCheck<C: TypeConfig> {
 impl<C: TypeConfig> Fingerprinted<C> for Joining<C> {
     fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
         // The id determines the purpose.
-        let Self { purpose: _, id, pending, stores, deadline } = self;
+        let Self { purpose: _, id, pending, stores, support, deadline } = self;
+        to.part(support);
         to.value(id);
         to.node_set(pending.keys());
         to.value(to.by_name(stores));
@@ -99,7 +128,9 @@ impl<C: TypeConfig> Engine<C> {
         let planned = match self.leading() {
             Some((leader, cx)) => leader.may_change(&cx, expected).and_then(|()| {
                 let newcomers = leader.newcomers(&cx, now, &change)?;
-                if is_joining && !newcomers.is_empty() {
+                let is_first_zone =
+                    change.concerns_zones() && !cx.log.membership().has_confirmed_support(&change);
+                if is_joining && (!newcomers.is_empty() || is_first_zone) {
                     return Err(ChangeMembershipError::InProgress { pending: cx.log.membership_at().log_id });
                 }
                 Ok(newcomers)
@@ -122,9 +153,12 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Starts the handshake with `nodes`. It lasts until all have responded, or for two maximum election timeouts.
     fn start_handshake(&mut self, now: Instant, purpose: Purpose<C>, nodes: BTreeMap<C::NodeId, C::Node>) {
-        let deadline = now + millis(2 * self.config.election_timeout_ms_max());
+        let deadline = now + self.handshake_timeout();
         let (id, stores) = (self.next_id(), BTreeMap::new());
-        let joining = Joining { purpose, id, pending: nodes, stores, deadline };
+        let mut joining = Joining { purpose, id, pending: nodes, stores, support: Support::new(), deadline };
+        if joining.pending.is_empty() {
+            joining.ask_members(self.id, self.log.membership());
+        }
         if joining.pending.is_empty() {
             return self.join(now, joining);
         }
@@ -137,9 +171,15 @@ impl<C: TypeConfig> Engine<C> {
         let Some(joining) = &self.joining else { return };
         if joining.deadline <= now {
             let nodes = joining.pending.keys().copied().collect();
+            if joining.support.asks_members {
+                return self.end_joining(
+                    InitializeError::Empty,
+                    ChangeMembershipError::Placement { reason: support::unknown(&nodes) },
+                );
+            }
             return self.reject_join(JoinError::Silent { nodes, reason: None });
         }
-        let (question, deadline) = (joining.id, joining.deadline);
+        let (question, deadline) = (joining.id | PROBE, joining.deadline);
         for id in joining.pending.keys().copied().collect::<Vec<_>>() {
             self.send(id, Body::IdentityRequest { question });
         }
@@ -155,7 +195,10 @@ impl<C: TypeConfig> Engine<C> {
         question: u64,
         inviter: ClusterId,
     ) {
-        let mut who = self.introduction();
+        if self.is_witness() && question & PROBE == 0 {
+            return tracing::warn!(name: "raft.witness.unsupported", node = %self.id, %from, "a release without witnesses cannot add this node");
+        }
+        let (question, mut who) = (question & !PROBE, self.introduction());
         if who.cluster == inviter && self.has_never_joined() {
             who.cluster = ClusterId::NONE;
             // The stores are needed again, so the application must not delete them.
@@ -191,12 +234,16 @@ impl<C: TypeConfig> Engine<C> {
         question: u64,
         who: Introduction,
     ) {
-        let is_match = |joining: &&mut Joining<C>| joining.id == question;
+        let is_match = |joining: &&mut Joining<C>| joining.id == question & !PROBE;
         let Some(joining) = self.joining.as_deref_mut().filter(is_match) else {
             return self.check_peer_identity(from, who);
         };
         if joining.pending.remove(&from).is_none() {
             return;
+        }
+        joining.support.record(from, question);
+        if joining.support.asks_members {
+            return self.advance_handshake(now);
         }
         let membership = self.log.membership();
         let ours = membership.cluster();
@@ -210,10 +257,24 @@ impl<C: TypeConfig> Engine<C> {
             self.reject_join(JoinError::Founding { id: from });
         } else {
             joining.stores.insert(from, who.store);
-            if let Some(joining) = self.joining.take_if(|joining| joining.pending.is_empty()) {
-                self.on_identified(now, joining);
-            }
+            self.advance_handshake(now);
         }
+    }
+
+    /// Once all nodes have responded, asks the members if that is needed, and otherwise ends the handshake.
+    fn advance_handshake(&mut self, now: Instant) {
+        let Some(mut joining) = self.joining.take_if(|joining| joining.pending.is_empty()) else { return };
+        joining.ask_members(self.id, self.log.membership());
+        if joining.pending.is_empty() {
+            return self.on_identified(now, joining);
+        }
+        joining.deadline = now + self.handshake_timeout();
+        self.joining = Some(joining);
+        self.on_join_timeout(now);
+    }
+
+    fn handshake_timeout(&self) -> Duration {
+        millis(2 * self.config.election_timeout_ms_max())
     }
 
     /// Aborts the handshake, because this node has stopped leading or its storage has failed.
@@ -241,14 +302,26 @@ impl<C: TypeConfig> Engine<C> {
     /// Bootstraps the cluster or starts the change, after a successful handshake. The handshake of another request may
     /// still be in progress.
     fn join(&mut self, now: Instant, joining: Joining<C>) {
-        let Joining { purpose, stores, .. } = joining;
+        let needs_support = self.is_witness() || joining.needs_support(self.log.membership());
+        let support = if needs_support { joining.support.check() } else { Ok(()) };
+        let Joining { purpose, mut stores, .. } = joining;
         match purpose {
             Purpose::Bootstrap { request, cluster, nodes } => {
-                self.bootstrap(now, request, cluster, nodes, stores)
+                stores.insert(self.id, self.store);
+                let membership = Membership::founded(cluster, self.id, nodes, stores);
+                match support.and_then(|()| membership.check_placement()) {
+                    Ok(()) => self.bootstrap(now, request, membership),
+                    Err(reason) => {
+                        let error = InitializeError::Join(JoinError::Refused { id: self.id, reason });
+                        self.reply(request, Reply::InitializeFailed(error));
+                    }
+                }
             }
             Purpose::Change { requester, change, expected } => {
                 let started = match self.leading() {
-                    Some((leader, mut cx)) => leader.begin_change(&mut cx, now, &change, expected, &stores),
+                    Some((leader, mut cx)) => support
+                        .map_err(|reason| ChangeMembershipError::Placement { reason })
+                        .and_then(|()| leader.begin_change(&mut cx, now, &change, expected, &stores)),
                     None => Err(ChangeMembershipError::NotLeader { leader: self.leader_hint() }),
                 };
                 self.respond_to_change(requester, started);
@@ -256,14 +329,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    fn bootstrap(
-        &mut self,
-        now: Instant,
-        request: RequestId,
-        cluster: ClusterId,
-        nodes: BTreeMap<C::NodeId, C::Node>,
-        mut stores: BTreeMap<C::NodeId, StoreId>,
-    ) {
+    fn bootstrap(&mut self, now: Instant, request: RequestId, membership: Membership<C>) {
         // Another cluster may have added this node during the handshake.
         let last = self.log.last();
         if !self.log.membership().is_empty() || self.leader().is_some() {
@@ -275,9 +341,8 @@ impl<C: TypeConfig> Engine<C> {
         if self.term == 0 {
             self.become_follower(now, 1);
         }
-        stores.insert(self.id, self.store);
         let log_id = LogId { term: 1, index: 1 };
-        let payload = Payload::Membership(Membership::founded(cluster, self.id, nodes, stores));
+        let payload = Payload::Membership(membership);
         self.log.append(vec![Entry { log_id, time: self.clock.time(), payload }].into());
         let until = self.writes.of_entry(log_id.index, &self.log);
         let failure = Reply::InitializeFailed(InitializeError::Fatal(Fatal::Stopped));
@@ -289,7 +354,8 @@ impl<C: TypeConfig> Engine<C> {
     /// Continues after all nodes have identified themselves. The driver may have to check their schemas first.
     fn on_identified(&mut self, now: Instant, joining: Box<Joining<C>>) {
         self.timers.stop(Timer::Join);
-        if self.schemas.checks_newcomers() && matches!(joining.purpose, Purpose::Change { .. }) {
+        let has_newcomers = matches!(joining.purpose, Purpose::Change { .. }) && !joining.stores.is_empty();
+        if self.schemas.checks_newcomers() && has_newcomers {
             (self.joining, self.schemas.has_newcomers) = (Some(joining), true);
         } else {
             self.join(now, *joining);

@@ -11,7 +11,8 @@ use crate::message::Body;
 use crate::types::{Index, TypeConfig};
 
 impl<C: TypeConfig> Leader<C> {
-    /// The highest index that is durable on a quorum, given each peer's index by `matched`.
+    /// The highest index that is durable on a quorum and in enough zones, given each peer's index by `matched`. See [`durable_in_zones`](Self::durable_in_zones) for
+    /// how a pending request lowers the number of zones.
     ///
     /// The leader counts its own durable index like any other voter's, and not at all if it is no voter. So a quorum of
     /// followers can commit an entry before the leader has fsynced it (thesis 10.2.1).
@@ -20,13 +21,19 @@ impl<C: TypeConfig> Leader<C> {
         cx: &Context<'_, C>,
         matched: impl Fn(&Progress) -> Index,
     ) -> Index {
-        cx.log.membership().quorum_value(|id| match self.peers.get(&id) {
+        let durable = |id| match self.peers.get(&id) {
             _ if id == cx.id => cx.log.stable(),
             // The store that acknowledged those entries is lost or unreachable.
             Some(progress) if progress.wrong_store.is_some() => 0,
             Some(progress) => matched(progress),
             None => 0,
-        })
+        };
+        let index = cx.log.membership().quorum_value(durable);
+        if cx.log.membership().commit_zones() <= 1 {
+            index
+        } else {
+            index.min(self.durable_in_zones(cx, &durable))
+        }
     }
 
     /// A cheap necessary condition for a commit: with several voters, some peer must be beyond the commit index.

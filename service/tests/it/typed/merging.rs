@@ -80,7 +80,7 @@ async fn merged_writes_follow_a_new_leader() {
 #[tokio::test]
 async fn a_timeout_may_be_unlimited() {
     let (_dir, node) = single::<Counters>().await;
-    let client = client::<Counters>(&[node.address().into()]).with_timeout(Duration::MAX);
+    let client = client::<Counters>([node.address()]).with_timeout(Duration::MAX);
     assert_eq!(add_concurrently(&client, 3).await, [1, 2, 3]);
     node.shutdown().await;
 }

@@ -4,6 +4,7 @@ mod bank;
 mod compare;
 mod messages;
 mod msgpack;
+mod placement;
 mod protobuf;
 mod stored;
 mod stores;

@@ -79,13 +79,15 @@ struct Cluster<'a> {
     addresses: [String; 3],
     nodes: Vec<(&'a Program, Server)>,
     admin: Client,
+    /// Further flags for the nodes that start from now on.
+    options: &'static str,
 }
 
 impl<'a> Cluster<'a> {
     async fn start(program: &'a Program) -> Self {
         let addresses = addresses();
         let admin = Client::new(addresses.to_vec(), ClientOptions::default());
-        let mut cluster = Self { addresses, nodes: Vec::new(), admin };
+        let mut cluster = Self { addresses, nodes: Vec::new(), admin, options: "" };
         cluster.nodes = futures::future::join_all((0..3).map(|node| cluster.serve(node, program))).await;
         cluster.admin.with_timeout(DEADLINE).get("ready").await.unwrap();
         cluster
@@ -95,7 +97,7 @@ impl<'a> Cluster<'a> {
         let [a, b, c] = &self.addresses;
         let (id, address, store) = (node + 1, &self.addresses[node], ["wal", "redb", "wal"][node]);
         let identity = format!("--id {id} --listen {address} --init 1={a},2={b},3={c}");
-        let options = format!("--log-store {store} --election-timeout-ms 1000 {SMALL}");
+        let options = format!("--log-store {store} --election-timeout-ms 1000 {SMALL} {}", self.options);
         (program, program.serve(&format!("node-{id}"), &format!("{identity} {options}")).await)
     }
 
@@ -198,4 +200,43 @@ async fn a_rolling_upgrade_and_rollback_fail_no_write_and_lose_none() {
             expected.lines().count()
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn witnesses_zones_and_compression_wait_for_every_member() {
+    let directory = tempfile::tempdir().unwrap();
+    let [old, new] = ["RELEASED_KV", "KV"].map(|variable| Program::from_env(variable, directory.path()));
+    let mut cluster = Cluster::start(&old).await;
+    let (endpoints, load) = (cluster.addresses.join(","), Load::start(&cluster.addresses));
+    cluster.options = "--compress";
+    cluster.switch(0, &new, &load).await;
+    // The earlier release gets this snapshot uncompressed.
+    cluster.options = "";
+    cluster.send_snapshot(0, 2, &load).await;
+
+    let [address] = addresses();
+    let _witness = new.serve("witness", &format!("--id 4 --listen {address} --join --witness {SMALL}")).await;
+    let changes = [format!("member add 4={address}"), "zones set a 1".into()]
+        .map(|change| format!("{change} --endpoints {endpoints}"));
+    for change in &changes {
+        until("a rejection", async || {
+            cluster.lead(0).await;
+            let error = new.try_run(change).await.expect_err("two members lack support");
+            error
+                .contains("nodes {2, 3} run a release without witnesses and zones")
+                .then_some(())
+                .ok_or(error)
+        })
+        .await;
+    }
+    cluster.lead(1).await;
+    new.try_run(&changes[0]).await.expect_err("an earlier leader cannot add a witness");
+
+    for node in [1, 2] {
+        cluster.switch(node, &new, &load).await;
+    }
+    for change in &changes {
+        until("the change", async || new.try_run(change).await).await;
+    }
+    load.finish().await;
 }

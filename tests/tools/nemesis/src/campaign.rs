@@ -18,6 +18,7 @@ use crate::summary::Summary;
 use crate::target::Target;
 
 const NODES: u64 = 5;
+const WITNESS: u64 = 3;
 
 /// How long the store may take to serve, or to converge, once all faults are healed.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,6 +41,8 @@ pub enum Against {
     Shards,
     /// Nodes of the lease service, which find each other by address
     Lease,
+    /// As `kv`, but one node is a witness, and all compress
+    KvWitness,
 }
 
 impl Against {
@@ -50,7 +53,7 @@ impl Against {
     /// The file cannot be read, or is not such a history.
     pub fn recheck(self, path: &Path) -> Result<Report, Error> {
         match self {
-            Self::Kv | Self::Shards => check_file::<KvModel>(path),
+            Self::Kv | Self::KvWitness | Self::Shards => check_file::<KvModel>(path),
             Self::Lease => check_file::<LeaseModel>(path),
         }
     }
@@ -106,7 +109,7 @@ impl Campaign {
     /// As for [`run`](Self::run).
     pub async fn run_delayed(&self, delay: Duration, progress: impl FnMut(&str)) -> Result<Summary, Failed> {
         match self.against {
-            Against::Kv => self.run_on::<Cluster<Kv>>(delay, progress).await,
+            Against::Kv | Against::KvWitness => self.run_on::<Cluster<Kv>>(delay, progress).await,
             Against::Lease => self.run_on::<Cluster<Leases>>(delay, progress).await,
             Against::Shards => self.run_on::<Sharded>(delay, progress).await,
         }
@@ -118,8 +121,10 @@ impl Campaign {
         mut progress: impl FnMut(&str),
     ) -> Result<Summary, Failed> {
         let setup_failure = |error| Failed { error, history: None, report: None };
-        let mut target =
-            T::start(&self.program, &self.folder, NODES, RECOVERY_TIMEOUT).await.map_err(setup_failure)?;
+        let witness = (self.against == Against::KvWitness).then_some(WITNESS);
+        let mut target = T::start(&self.program, &self.folder, NODES, witness, RECOVERY_TIMEOUT)
+            .await
+            .map_err(setup_failure)?;
         target.processes().delay_clients(delay);
         let mut result = self.run_with(&mut target, &mut progress).await;
         if let Err(failed) = &mut result

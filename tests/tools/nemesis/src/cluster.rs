@@ -89,6 +89,8 @@ impl<P: Program> Cluster<P> {
         let (id_text, address, via) = (id.to_string(), self.processes.address(id), via.join(","));
         args.extend(["--id", &id_text, "--listen", &address, "--peer-via", &via].map(OsString::from));
         args.extend(SETTINGS.map(OsString::from));
+        args.extend(self.processes.witness.map(|_| "--compress".into()));
+        args.extend((self.processes.witness == Some(id)).then(|| "--witness".into()));
         args.extend(P::origin(&self.processes, is_first_start).into_iter().map(OsString::from));
         self.processes.start(id, &args)
     }
@@ -109,7 +111,7 @@ impl<P: Program> Cluster<P> {
             .processes
             .ids()
             .into_iter()
-            .filter(|id| kind(*id).is_some_and(|kind| kind != "voter"))
+            .filter(|id| kind(*id).is_some_and(|kind| kind != "voter" && kind != "witness"))
             .collect();
         if learners.is_empty() {
             return Ok(membership.joint.then_some(0));
@@ -259,7 +261,7 @@ impl<P: Program> Target for Cluster<P> {
     fn final_readers(&self, timeout: Duration) -> Vec<P::Client> {
         let options = ClientOptions { timeout, ..ClientOptions::default() };
         let reader = |address| P::client(vec![address], options.clone(), Reads::Linearizable);
-        self.processes.addresses().into_iter().map(reader).collect()
+        self.processes.full_addresses().into_iter().map(reader).collect()
     }
 
     fn statistics(&self) -> String {

@@ -30,6 +30,8 @@ const FILLER: &str = "filler";
 #[derive(Debug)]
 pub(crate) struct Processes {
     pub(crate) nodes: Cluster,
+    /// The node that has no state.
+    pub(crate) witness: Option<u64>,
     links: BTreeMap<(u64, u64), Link>,
     small_disk: Option<NodeDisk>,
     /// The state of the clients' links when there is no fault.
@@ -51,7 +53,7 @@ pub(crate) fn message(error: io::Error) -> Error {
 
 impl Processes {
     /// Opens the links between `nodes`, which need not run yet.
-    pub(crate) async fn new(nodes: Cluster) -> Result<Self, Error> {
+    pub(crate) async fn new(nodes: Cluster, witness: Option<u64>) -> Result<Self, Error> {
         let mut links = BTreeMap::new();
         for to in nodes.ids() {
             let target = nodes[to].address.parse().expect("the harness allocates socket addresses");
@@ -59,7 +61,7 @@ impl Processes {
                 links.insert((from, to), Link::new(target).await.map_err(message)?);
             }
         }
-        Ok(Self { nodes, links, small_disk: None, client_links: LinkState::Open })
+        Ok(Self { nodes, witness, links, small_disk: None, client_links: LinkState::Open })
     }
 
     /// Mounts a small disk as the data directory of the last node, before its first start. Without permission to mount, it prints a
@@ -132,6 +134,11 @@ impl Processes {
 
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.nodes.addresses()
+    }
+
+    /// The addresses of the nodes that have a state.
+    pub(crate) fn full_addresses(&self) -> Vec<String> {
+        self.ids().into_iter().filter(|id| self.witness != Some(*id)).map(|id| self.address(id)).collect()
     }
 
     pub(crate) fn data_dir(&self, id: u64) -> &Path {

@@ -74,10 +74,16 @@ pub(crate) trait Target: Sized {
     fn missing(&self) -> Vec<&'static str>;
 
     /// Starts `count` nodes with data and logs in `dir`, and waits until they serve. `program` runs a node.
-    async fn start(program: &Path, dir: &Path, count: u64, timeout: Duration) -> Result<Self, Error> {
+    async fn start(
+        program: &Path,
+        dir: &Path,
+        count: u64,
+        witness: Option<u64>,
+        timeout: Duration,
+    ) -> Result<Self, Error> {
         let mut nodes = Cluster::new(program, dir, "node-", count).map_err(message)?;
         loop {
-            let mut target = Self::bootstrap(Processes::new(nodes).await?)?;
+            let mut target = Self::bootstrap(Processes::new(nodes, witness).await?)?;
             let Err(error) = target.wait_healthy("the new nodes to serve", timeout).await else {
                 return Ok(target);
             };

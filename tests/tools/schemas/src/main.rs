@@ -85,6 +85,8 @@ fn generate() -> Result<Files, Box<dyn Error>> {
         "NodeHealth",
         "Fault",
         "ReplicaDigest",
+        "Zone",
+        "ZonesResponse",
     ] {
         admin = admin.message_attribute(format!(".openconsensus.admin.v1.{message}"), derive);
     }
@@ -95,7 +97,7 @@ fn generate() -> Result<Files, Box<dyn Error>> {
             "network-grpc/proto",
             "openconsensus/v1/extension.proto",
             "openconsensus.extension.v1.rs",
-            builder(),
+            builder().bytes("."),
         )?,
         compile("service/proto", "admin.proto", "openconsensus.admin.v1.rs", admin)?,
         describe("service/proto", "admin.proto", "openconsensus.admin.v1.binpb")?,

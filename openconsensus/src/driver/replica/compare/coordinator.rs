@@ -65,7 +65,12 @@ impl<C: TypeConfig> Coordinator<C> {
         };
         Self {
             id,
-            members: membership.nodes().keys().map(member).collect(),
+            members: membership
+                .nodes()
+                .keys()
+                .filter(|id| !membership.is_witness(**id))
+                .map(member)
+                .collect(),
             membership: membership.clone(),
             number,
             index: 0,

@@ -51,10 +51,19 @@ impl Figure {
 
 /// All figures, in the order in which they are shown.
 pub(crate) fn all() -> Vec<Figure> {
-    [end_to_end(), one_group(), logs(), state_machines(), multi_raft(), cost_of_groups(), codecs()]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        end_to_end(),
+        one_group(),
+        logs(),
+        state_machines(),
+        multi_raft(),
+        cost_of_groups(),
+        codecs(),
+        compression(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 fn with_clients(what: &str, clients: u64) -> String {
@@ -153,6 +162,15 @@ fn state_machines() -> Vec<Figure> {
         }
     }
     figures
+}
+
+fn compression() -> Vec<Figure> {
+    let figure = |(data, source): (&str, &str)| {
+        let label = format!("rows/s from the {source}, {data} values");
+        Figure::new("compression", parameters! { data: data, source: source }, "rows_per_s", label)
+            .against("plain")
+    };
+    [("json", "snapshot"), ("json", "log"), ("random", "snapshot"), ("random", "log")].map(figure).into()
 }
 
 fn codecs() -> Vec<Figure> {

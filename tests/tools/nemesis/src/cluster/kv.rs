@@ -47,7 +47,7 @@ impl Cluster<Kv> {
         let client = Client::from(Connection::clone(&self.client));
         // The inner result is final: divergence must not be retried.
         let compare = async |this: &mut Self| {
-            let addresses = this.processes.addresses();
+            let addresses = this.processes.full_addresses();
             let queries = addresses.iter().map(|address| client.checksum(address));
             let checksums = futures::future::join_all(queries).await;
             let known: Vec<_> = checksums.iter().flatten().collect();

@@ -1,0 +1,54 @@
+//! Whether nodes support witnesses and zones.
+//!
+//! An identity request has [`PROBE`] set in its id. An earlier release echoes the id, and a node with support clears that bit. Before the
+//! first witness or zone, the leader sends the request to all members. From then on, it suffices to check each new one.
+
+use std::collections::BTreeSet;
+
+use crate::engine::{Fingerprint, Fingerprinted};
+use crate::types::TypeConfig;
+
+/// Ids count up from 63 random bits, so none has this bit.
+pub(super) const PROBE: u64 = 1 << 63;
+
+/// What one handshake has found.
+#[derive(Clone, Debug)]
+pub(super) struct Support<C: TypeConfig> {
+    /// The nodes that run an earlier release.
+    lacking: BTreeSet<C::NodeId>,
+    /// The handshake has moved on from the new nodes to the members.
+    pub(super) asks_members: bool,
+}
+
+impl<C: TypeConfig> Fingerprinted<C> for Support<C> {
+    fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
+        to.node_set(&self.lacking);
+        to.value(self.asks_members);
+    }
+}
+
+impl<C: TypeConfig> Support<C> {
+    pub(super) fn new() -> Self {
+        Self { lacking: BTreeSet::new(), asks_members: false }
+    }
+
+    /// Records the response of `from`, which has the id `question`.
+    pub(super) fn record(&mut self, from: C::NodeId, question: u64) {
+        self.lacking.extend((question & PROBE != 0).then_some(from));
+    }
+
+    /// Fails if a node has responded without support.
+    pub(super) fn check(&self) -> Result<(), String> {
+        if self.lacking.is_empty() {
+            return Ok(());
+        }
+        Err(format!("nodes {:?} run a release without witnesses and zones; upgrade them first", self.lacking))
+    }
+}
+
+/// The reason to reject the first witness or zone while the members `silent` do not respond.
+pub(super) fn unknown<I: std::fmt::Debug>(silent: &BTreeSet<I>) -> String {
+    format!(
+        "all members must confirm that they support witnesses and zones, but nodes {silent:?} do not respond; start or remove them first"
+    )
+}

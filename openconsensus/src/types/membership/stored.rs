@@ -1,0 +1,125 @@
+//! The serde form of a membership.
+//!
+//! Format 1 has seven fields, and is written until a member gets a zone. Format 2 has [`FORMAT_2`] in place of the cluster id, and an
+//! eighth field. A positional format such as postcard learns from that marker whether the field follows. An earlier release that ignored
+//! the field would find itself in another cluster, instead of leading without the rule for zones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::marker::PhantomData;
+
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
+use serde::ser::SerializeStruct;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::{ClusterId, Membership, Parts, StoreId, TypeConfig, Zones};
+
+const NAME: &str = "Parts";
+const FIELDS: &[&str] = &["incoming", "outgoing", "retiring", "nodes", "goal", "cluster", "stores", "zones"];
+
+/// Not a small number, which tests and tools use as cluster ids.
+const FORMAT_2: ClusterId = ClusterId::new(u128::from_be_bytes(*b"membership/2\0\0\0\0"));
+
+#[derive(Deserialize)]
+#[serde(bound = "I: Ord + Deserialize<'de>, N: Deserialize<'de>")]
+struct Stored<I, N> {
+    incoming: BTreeSet<I>,
+    outgoing: BTreeSet<I>,
+    retiring: BTreeSet<I>,
+    nodes: BTreeMap<I, N>,
+    goal: BTreeSet<I>,
+    cluster: ClusterId,
+    stores: BTreeMap<I, StoreId>,
+    #[serde(default)]
+    zones: Option<StoredZones<BTreeMap<I, String>>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredZones<M> {
+    cluster: ClusterId,
+    members: M,
+    commit: u32,
+}
+
+impl<C: TypeConfig> Serialize for Membership<C>
+where
+    C::NodeId: Serialize,
+    C::Node: Serialize,
+{
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Parts {
+            incoming,
+            outgoing,
+            retiring,
+            nodes,
+            goal,
+            cluster,
+            stores,
+            zones,
+            voters: _,
+            members: _,
+        } = &*self.parts;
+        let mut fields = serializer.serialize_struct(NAME, FIELDS.len() - usize::from(zones.is_none()))?;
+        fields.serialize_field("incoming", incoming)?;
+        fields.serialize_field("outgoing", outgoing)?;
+        fields.serialize_field("retiring", retiring)?;
+        fields.serialize_field("nodes", nodes)?;
+        fields.serialize_field("goal", goal)?;
+        fields.serialize_field("cluster", if zones.is_some() { &FORMAT_2 } else { cluster })?;
+        fields.serialize_field("stores", stores)?;
+        if let Some(Zones { members, commit }) = zones.as_deref() {
+            fields.serialize_field(
+                "zones",
+                &Some(StoredZones { cluster: *cluster, members, commit: *commit }),
+            )?;
+        }
+        fields.end()
+    }
+}
+
+impl<'de, C: TypeConfig> Deserialize<'de> for Membership<C>
+where
+    C::NodeId: Deserialize<'de>,
+    C::Node: Deserialize<'de>,
+{
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let Stored { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones } =
+            deserializer.deserialize_struct(NAME, FIELDS, StoredVisitor(PhantomData))?;
+        let (cluster, zones) = match zones {
+            Some(StoredZones { cluster, members, commit }) => {
+                (cluster, Some(Box::new(Zones { members, commit })))
+            }
+            None if cluster == FORMAT_2 => return Err(Error::missing_field("zones")),
+            None => (cluster, None),
+        };
+        Ok(Parts { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones, ..Parts::default() }
+            .into())
+    }
+}
+
+struct StoredVisitor<I, N>(PhantomData<(I, N)>);
+
+impl<'de, I: Ord + Deserialize<'de>, N: Deserialize<'de>> Visitor<'de> for StoredVisitor<I, N> {
+    type Value = Stored<I, N>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a membership")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
+        Stored::deserialize(MapAccessDeserializer::new(map))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Self::Value, A::Error> {
+        let seq = &mut seq;
+        let (incoming, outgoing, retiring, nodes) = (next(seq)?, next(seq)?, next(seq)?, next(seq)?);
+        let (goal, cluster, stores) = (next(seq)?, next::<ClusterId, _>(seq)?, next(seq)?);
+        let zones = if cluster == FORMAT_2 { next(seq)? } else { None };
+        Ok(Stored { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones })
+    }
+}
+
+fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(seq: &mut A) -> Result<T, A::Error> {
+    seq.next_element()?.ok_or_else(|| Error::custom("a membership has too few fields"))
+}

@@ -1,0 +1,70 @@
+//! The stores of a witness. They are in a subdirectory, where no full replica and no recovery can mistake them for its own.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use openconsensus::Witness;
+use openconsensus_wal::{WalLog, WalOptions, WitnessFiles, inspect};
+
+use crate::Store;
+use crate::process::outcome::{Failure, Result};
+use crate::store::{Identity, StoreOptions};
+
+pub(super) const DIRECTORY: &str = "witness";
+
+/// Smaller than the default, because a witness should need little disk.
+const SEGMENT_BYTES: u64 = 4 << 20;
+
+/// The log and the state machine of a witness.
+pub(super) type Stores<S> = (WalLog<<S as Store>::Types, <S as Store>::Codec>, Witness<<S as Store>::Types>);
+
+/// The directory of the write-ahead log in `dir`, for either kind of node.
+pub(crate) fn wal_dir(dir: &Path) -> PathBuf {
+    if exists(dir).unwrap_or(false) { log(dir) } else { dir.join("log") }
+}
+
+fn log(dir: &Path) -> PathBuf {
+    dir.join(DIRECTORY).join("log")
+}
+
+/// Whether `dir` belongs to a witness.
+pub(crate) fn exists(dir: &Path) -> Result<bool> {
+    let log = log(dir);
+    inspect::exists(&log).map_err(|error| Failure::refused(format!("cannot read {}: {error}", log.display())))
+}
+
+/// Whether `dir` has the stores of this node. Fails if it has those of the other kind.
+pub(super) fn has_stores(store: &impl Store, is_witness: bool, dir: &Path) -> Result<bool> {
+    let (kind, remedy) = match (is_witness, store.exists(dir)?, exists(dir)?) {
+        (true, true, _) => ("a full replica", "without"),
+        (false, _, true) => ("a witness", "with"),
+        (_, has_full, has_witness) => return Ok(has_full || has_witness),
+    };
+    Err(Failure::refused(format!(
+        "{} belongs to {kind}: start it {remedy} --witness; to change its kind, replace it with a new node",
+        dir.display()
+    )))
+}
+
+/// Opens or creates the stores. The services of a node need a reader, so it also takes one from an empty `store`, which it deletes.
+pub(super) fn open<S: Store>(
+    store: &S,
+    dir: &Path,
+    identity: &Identity,
+    options: &StoreOptions,
+) -> Result<(Stores<S>, S::Reader)> {
+    let options =
+        StoreOptions { segment_bytes: options.segment_bytes.or(Some(SEGMENT_BYTES)), ..options.clone() };
+    let log =
+        WalLog::open(log(dir), identity, &options.wal(WalOptions::default())).map_err(Failure::refused)?;
+    let files = WitnessFiles::open(dir.join(DIRECTORY)).map_err(Failure::refused)?;
+
+    let empty = dir.join(DIRECTORY).join("empty");
+    // A failure leaves only an empty store, which the next start removes or opens.
+    let _ = fs::remove_dir_all(&empty);
+    fs::create_dir_all(&empty)?;
+    let (unused_log, unused_state, reader) = store.open(&empty, identity, &options)?;
+    drop((unused_log, unused_state));
+    let _ = fs::remove_dir_all(&empty);
+    Ok(((log, files.witness::<_, S::Codec>(0)), reader))
+}

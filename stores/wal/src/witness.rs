@@ -1,0 +1,157 @@
+//! `WitnessFiles`: the records of witnesses, one small file for each group.
+
+use std::io::{self, Write};
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, fs};
+
+use bytes::{Buf, BufMut, Bytes};
+use openconsensus::{
+    BoxFuture, EntryCodec, GroupId, LogId, LogTime, MembershipAt, SnapshotMeta, TypeConfig, Witness,
+    WitnessStorage,
+};
+use openconsensus_store_common::worker::{Work, Worker};
+use openconsensus_store_common::{About, OpenError, files, invalid_data};
+
+const MAGIC: &[u8; 8] = b"OCWITNES";
+const VERSION: u32 = 1;
+
+/// The magic, the version and five numbers.
+const HEADER_BYTES: usize = 8 + 4 + 5 * 8;
+
+/// Keeps the records of [`Witness`]es in a directory, with one I/O thread for all of them. Clones share the thread.
+///
+/// Keep the directory with the log of the same node or host, which checks the owner and holds the lock.
+#[derive(Clone)]
+pub struct WitnessFiles(Arc<Worker<Directory>>);
+
+impl WitnessFiles {
+    /// Opens `dir`, or creates it. This blocks.
+    ///
+    /// # Errors
+    ///
+    /// The directory or the thread cannot be created.
+    pub fn open(dir: impl AsRef<Path>) -> Result<Self, OpenError> {
+        let dir = dir.as_ref();
+        files::create_dir(dir)?;
+        // A killed process may have renamed a record without making that durable.
+        let worker = files::sync_dir(dir)
+            .and_then(|()| Worker::spawn("witness", dir.display().to_string(), Directory(dir.into())));
+        Ok(Self(Arc::new(worker.map_err(|error| About(dir).io(error))?)))
+    }
+
+    /// The witness of `group`, which is 0 for a standalone node. `K` encodes its membership.
+    pub fn witness<C: TypeConfig, K: EntryCodec<C>>(&self, group: GroupId) -> Witness<C> {
+        Witness::new(Record::<K> { files: self.clone(), group, codec: PhantomData })
+    }
+
+    /// Durably deletes the record of `group`, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Those of the file system.
+    pub fn remove(&self, group: GroupId) -> impl Future<Output = io::Result<()>> + Send + use<> {
+        self.0.handle().read(move |dir| {
+            unless_missing(fs::remove_file(dir.path(group)))?;
+            files::sync_dir(&dir.0)
+        })
+    }
+}
+
+impl fmt::Debug for WitnessFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WitnessFiles").finish_non_exhaustive()
+    }
+}
+
+struct Directory(PathBuf);
+
+impl Work for Directory {}
+
+impl Directory {
+    fn path(&self, group: GroupId) -> PathBuf {
+        self.0.join(file_name(group))
+    }
+
+    /// A failure leaves the old record or the new one, so it need not fail later calls.
+    fn replace(&self, group: GroupId, bytes: &[u8]) -> io::Result<()> {
+        let temporary = self.0.join("witness.new");
+        let mut file = files::private().create(true).truncate(true).open(&temporary)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        files::rename(&temporary, &self.path(group))
+    }
+}
+
+fn file_name(group: GroupId) -> String {
+    format!("{group}.witness")
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+struct Record<K> {
+    files: WitnessFiles,
+    group: GroupId,
+    codec: PhantomData<fn() -> K>,
+}
+
+impl<C: TypeConfig, K: EntryCodec<C>> WitnessStorage<C> for Record<K> {
+    fn load(&self) -> BoxFuture<'static, io::Result<Option<SnapshotMeta<C>>>> {
+        let group = self.group;
+        let reading = self.files.0.handle().read(move |dir| unless_missing(fs::read(dir.path(group))));
+        Box::pin(async move {
+            let meta = reading.await?.map(|bytes| decode::<C, K>(bytes.into())).transpose();
+            meta.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file_name(group))))
+        })
+    }
+
+    fn save(&self, meta: &SnapshotMeta<C>) -> BoxFuture<'static, io::Result<()>> {
+        let (group, bytes) = (self.group, encode::<C, K>(meta));
+        Box::pin(self.files.0.handle().read(move |dir| dir.replace(group, &bytes?)))
+    }
+}
+
+fn encode<C: TypeConfig, K: EntryCodec<C>>(meta: &SnapshotMeta<C>) -> io::Result<Vec<u8>> {
+    let SnapshotMeta { last, time, membership: MembershipAt { log_id, membership }, size_bytes: _ } = meta;
+    let mut bytes = MAGIC.to_vec();
+    bytes.put_u32_le(VERSION);
+    for number in [last.term, last.index, time.as_millis(), log_id.term, log_id.index] {
+        bytes.put_u64_le(number);
+    }
+    K::encode_membership(membership, &mut bytes).map_err(io::Error::other)?;
+    bytes.put_u32_le(crc32fast::hash(&bytes));
+    Ok(bytes)
+}
+
+fn decode<C: TypeConfig, K: EntryCodec<C>>(mut bytes: Bytes) -> io::Result<SnapshotMeta<C>> {
+    let mut checksum = bytes.split_off(bytes.len().saturating_sub(4));
+    if bytes.len() < HEADER_BYTES
+        || !bytes.starts_with(MAGIC)
+        || checksum.get_u32_le() != crc32fast::hash(&bytes)
+    {
+        return Err(invalid_data("the record of the witness is corrupt"));
+    }
+    bytes.advance(MAGIC.len());
+    let unsupported = |text: String| io::Error::new(io::ErrorKind::Unsupported, text);
+    let version = bytes.get_u32_le();
+    if version != VERSION {
+        return Err(unsupported(format!(
+            "it has format version {version}, but this program knows {VERSION}"
+        )));
+    }
+    let [term, index, time, membership_term, membership_index] = std::array::from_fn(|_| bytes.get_u64_le());
+    let membership = K::decode_membership(bytes).map_err(|error| unsupported(error.to_string()))?;
+    let membership = MembershipAt { log_id: LogId::new(membership_term, membership_index), membership };
+    Ok(SnapshotMeta {
+        last: LogId::new(term, index),
+        time: LogTime::from_millis(time),
+        membership,
+        size_bytes: Some(0),
+    })
+}

@@ -1,0 +1,286 @@
+//! Clusters with a witness, on plain nodes and on hosts.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use openconsensus::{
+    ChangeMembershipError, GroupId, Groups, MembershipChange, OrWitness, ReadError, StartError,
+    TransferError, Witness, WriteError,
+};
+use openconsensus_memstore::kv::Kv;
+use openconsensus_memstore::{KvReader, MemGroups, MemLog, MemStateMachine, MemWitnessStorage};
+use openconsensus_tests::linearizability::{KvModel, Limits, check};
+use openconsensus_tests::sim_runtime::{
+    Disturbances, KvApplication, KvWorkload, Sim, SimApplication, SimCluster, SimHosts, SimOptions,
+    WorkloadOptions, for_seeds,
+};
+use openconsensus_tests::{Outcome, StateKind, put};
+
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+type Machine = OrWitness<Kv, MemStateMachine>;
+
+/// The key-value store, on all nodes but the witnesses.
+pub(crate) struct App {
+    kv: KvApplication,
+    witnesses: Mutex<BTreeMap<u64, MemWitnessStorage<Kv>>>,
+}
+
+impl SimApplication for App {
+    type Types = Kv;
+    type Log = MemLog<Kv>;
+    type Machine = Machine;
+    type Reader = KvReader;
+    type State = Vec<(String, Vec<u8>)>;
+
+    fn open(&self, id: u64) -> (MemLog<Kv>, Machine, KvReader) {
+        let (log, machine, reader) = self.kv.open(id);
+        let witness = self.witnesses.lock().unwrap().get(&id).cloned().map(Witness::new);
+        (log, witness.map_or(OrWitness::Full(machine), OrWitness::Witness), reader)
+    }
+
+    /// Always gives an empty disk: a node does not start on a copy of the other kind.
+    fn replace_disk(&self, id: u64, _: Option<u64>) {
+        self.kv.replace_disk(id, None);
+        self.witnesses
+            .lock()
+            .unwrap()
+            .entry(id)
+            .and_modify(|storage| *storage = MemWitnessStorage::default());
+    }
+
+    fn state(&self, reader: &KvReader) -> Self::State {
+        self.kv.state(reader)
+    }
+
+    fn address(&self, id: u64) -> String {
+        self.kv.address(id)
+    }
+}
+
+fn app(witnesses: &[u64]) -> App {
+    let witnesses = witnesses.iter().map(|id| (*id, MemWitnessStorage::default())).collect();
+    App { kv: KvApplication::new(StateKind::Volatile), witnesses: Mutex::new(witnesses) }
+}
+
+/// Returns once a full voter leads all `voters`.
+pub(crate) async fn start(sim: &Sim, voters: u64, witnesses: &[u64], options: SimOptions) -> SimCluster<App> {
+    let cluster = SimCluster::of_voters(sim, voters, options, app(witnesses)).await;
+    write(&cluster, 0..1).await;
+    cluster.converge().await;
+    cluster
+}
+
+pub(crate) async fn write(cluster: &SimCluster<App>, keys: std::ops::Range<u64>) {
+    for key in keys {
+        let outcome =
+            cluster.write_once(&cluster.session().unwrap(), put(format!("k{key}"), "v"), TIMEOUT).await;
+        assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}: {cluster:?}");
+    }
+}
+
+/// Runs clients under random faults, and checks their history and that the cluster recovers.
+pub(crate) async fn run_campaign(cluster: &SimCluster<App>, faults: Disturbances) {
+    let workload =
+        KvWorkload::start(cluster, WorkloadOptions::default(), |reader: &KvReader, key| reader.get(key));
+    cluster.disturb(faults, Duration::from_secs(8)).await;
+    cluster.repair().await;
+    let history = workload.stop().await;
+    write(cluster, 100..101).await;
+    cluster.converge().await;
+    let report = check(&KvModel::default(), &history, &Limits::default());
+    assert!(report.is_linearizable(), "{report}");
+}
+
+#[test]
+fn history_with_a_witness_is_linearizable_under_random_faults() {
+    for_seeds("cargo test -p openconsensus-tests --test driver history_with_a_witness", 6, |sim| {
+        sim.run(async {
+            let (seed, mut options) = (sim.seed(), SimOptions::default());
+            // A lost disk is survivable only while the other full voter can catch up from the witness's log.
+            let losses = seed % 4 == 0;
+            if losses {
+                options.config.log_keep_entries = 100_000;
+                options.config.tuning.log_hold_entries_max = 100_000;
+            }
+            options.config.lease_clock_drift_ppm_max = (seed % 2 == 1).then_some(100_000);
+            let cluster = match seed % 5 {
+                0 if !losses => start(sim, 5, &[2, 5], options).await,
+                _ => start(sim, 3, &[1 + seed % 3], options).await,
+            };
+            run_campaign(&cluster, Disturbances { losses, ..Disturbances::all() }).await;
+        });
+    });
+}
+
+/// Only the leader and the witness have the writes, and the leader is lost with its disk.
+#[test]
+fn a_witness_passes_its_log_to_the_lagging_full_voter() {
+    for_seeds("cargo test -p openconsensus-tests --test driver a_witness_passes", 5, |sim| {
+        sim.run(async {
+            let cluster = start(sim, 3, &[3], SimOptions::default()).await;
+            let leader = cluster.leader().await;
+            let lagging = 3 - leader;
+            cluster.kill(lagging);
+            // More than a full node retains before its snapshot.
+            write(&cluster, 1..100).await;
+            cluster.kill(leader);
+            cluster.app().replace_disk(leader, None);
+            cluster.start(lagging).await;
+
+            write(&cluster, 100..101).await;
+            assert_eq!(cluster.leader().await, lagging);
+            cluster.start(4).await;
+            cluster.raft(lagging).replace(leader, 4, "node-4".into(), TIMEOUT).await.unwrap();
+            cluster.converge().await;
+            assert_eq!(cluster.state(4).len(), 101);
+        });
+    });
+}
+
+#[test]
+fn a_full_voter_beyond_the_log_of_the_witness_waits_for_the_other() {
+    for_seeds("cargo test -p openconsensus-tests --test driver a_full_voter_beyond", 2, |sim| {
+        sim.run(async {
+            let options = SimOptions::default();
+            let bound = options.config.tuning.log_hold_entries_max
+                + 2 * options.config.snapshot_after_entries.unwrap();
+            let cluster = start(sim, 3, &[3], options).await;
+            let leader = cluster.leader().await;
+            let lagging = 3 - leader;
+            cluster.kill(lagging);
+            write(&cluster, 1..400).await;
+            let witness = cluster.metrics(3);
+            assert!(witness.last.index - witness.purged.index <= bound, "{witness:?}");
+
+            cluster.kill(leader);
+            cluster.start(lagging).await;
+            assert_eq!(cluster.write(put("blocked", "v")).await, Outcome::Absent);
+            assert_eq!(cluster.metrics(lagging).counters.snapshots_installed, 0);
+
+            cluster.start(leader).await;
+            write(&cluster, 400..401).await;
+            cluster.converge().await;
+            assert_eq!(cluster.state(lagging).len(), 401);
+        });
+    });
+}
+
+#[test]
+fn a_witness_serves_no_client_and_keeps_its_kind() {
+    for_seeds("cargo test -p openconsensus-tests --test driver a_witness_serves", 1, |sim| {
+        sim.run(async {
+            let cluster = start(sim, 3, &[3], SimOptions::default()).await;
+            let (leader, witness) = (cluster.raft(cluster.leader().await), cluster.raft(3));
+            assert!(matches!(witness.read().await, Err(ReadError::Witness)));
+            assert!(matches!(
+                witness.write(put("k", "v")).await,
+                Err(WriteError::NotLeader { leader: Some(_) })
+            ));
+            assert!(witness.open_snapshot(0).await.is_err());
+            assert!(matches!(
+                leader.transfer_leadership(Some(3)).await,
+                Err(TransferError::NotAVoter { .. })
+            ));
+            let alone = leader.change_membership(MembershipChange::SetVoters([3].into()), None).await;
+            assert!(matches!(alone, Err(ChangeMembershipError::Placement { .. })), "{alone:?}");
+
+            cluster.stop(3).await;
+            cluster.app().witnesses.lock().unwrap().clear();
+            assert!(matches!(cluster.try_start(3).await, Err(StartError::Incompatible(_))));
+        });
+    });
+}
+
+#[test]
+fn witnesses_cannot_drop_the_only_current_state() {
+    for_seeds("cargo test -p openconsensus-tests --test driver witnesses_cannot_drop", 1, |sim| {
+        sim.run(async {
+            let cluster = start(sim, 4, &[3, 4], SimOptions::default()).await;
+            let leader = cluster.leader().await;
+            cluster.kill(3 - leader);
+            cluster.world().let_pass(Duration::from_secs(2)).await;
+            let removal =
+                cluster.raft(leader).change_membership(MembershipChange::Remove([leader].into()), None).await;
+            assert!(removal.unwrap_err().to_string().contains("no remaining full voter is up to date"));
+        });
+    });
+}
+
+#[test]
+fn witnesses_alone_cannot_bootstrap() {
+    for_seeds("cargo test -p openconsensus-tests --test driver witnesses_alone", 1, |sim| {
+        sim.run(async {
+            let cluster = SimCluster::new(sim, SimOptions::default(), app(&[1]));
+            cluster.start(1).await;
+            let error = cluster.raft(1).initialize([(1, "node-1".to_owned())].into()).await.unwrap_err();
+            assert!(error.to_string().contains("full voter"), "{error}");
+        });
+    });
+}
+
+/// The stores of a host that is the witness of every third group.
+#[derive(Clone)]
+struct HostStores {
+    host: u64,
+    full: MemGroups,
+    witnesses: Arc<Mutex<BTreeMap<GroupId, MemWitnessStorage<Kv>>>>,
+}
+
+impl Groups<Kv> for HostStores {
+    type Log = MemLog<Kv>;
+    type StateMachine = Machine;
+
+    async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
+        self.full.load().await
+    }
+
+    async fn open(&self, group: GroupId, id: u64) -> io::Result<(MemLog<Kv>, Machine)> {
+        let (log, machine) = self.full.open(group, id).await?;
+        if group % 3 != self.host % 3 {
+            return Ok((log, OrWitness::Full(machine)));
+        }
+        let storage = self.witnesses.lock().unwrap().entry(group).or_default().clone();
+        Ok((log, OrWitness::Witness(Witness::new(storage))))
+    }
+
+    async fn remove(&self, group: GroupId) -> io::Result<()> {
+        self.witnesses.lock().unwrap().remove(&group);
+        self.full.remove(group).await
+    }
+
+    fn invited(&self, group: GroupId, id: u64) -> bool {
+        self.full.invited(group, id)
+    }
+}
+
+#[test]
+fn quiesced_groups_with_witnesses_survive_the_loss_of_a_host() {
+    for_seeds("cargo test -p openconsensus-tests --test driver quiesced_groups_with_witnesses", 3, |sim| {
+        sim.run(async {
+            let stores =
+                |host| (host, HostStores { host, full: MemGroups::new(), witnesses: Arc::default() });
+            let stores: BTreeMap<_, _> = (1..=3).map(stores).collect();
+            let addresses = (1..=3).map(|host| (host, format!("host-{host}"))).collect();
+            let hosts =
+                SimHosts::start_all(sim, SimOptions::default(), addresses, move |host| stores[&host].clone())
+                    .await;
+            for group in 1..=3 {
+                hosts.begin(group, &[1, 2, 3]).await;
+            }
+            hosts
+                .disturb(Disturbances { membership: false, ..Disturbances::all() }, Duration::from_secs(3))
+                .await;
+            hosts.repair().await;
+            for group in hosts.groups() {
+                group.converge().await;
+            }
+            hosts.rest().await;
+            hosts.kill(1 + sim.seed() % 3);
+            hosts.answer_soon(|_| put("alive", "yes")).await;
+            hosts.check();
+        });
+    });
+}
