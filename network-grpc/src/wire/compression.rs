@@ -87,7 +87,9 @@ mod tests {
     #[test]
     fn malformed_frames_are_rejected() {
         let frame = compress(&b"abc".repeat(1000)).unwrap();
-        let unsized_frame = zstd::encode_all(&[7; 1000][..], 1).unwrap();
+        let mut encoder = zstd::Encoder::new(Vec::new(), 1).unwrap();
+        std::io::Write::write_all(&mut encoder, &[7; 1000]).unwrap();
+        let unsized_frame = encoder.finish().unwrap();
         let mut flipped = compress(b"too short to shrink").unwrap().to_vec();
         flipped[12] ^= 1;
         let truncated = (0..frame.len()).map(|end| frame[..end].to_vec());

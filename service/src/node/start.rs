@@ -8,8 +8,8 @@ use std::time::Instant;
 use futures::FutureExt;
 use futures::future::ready;
 use openconsensus::{Raft, StartError, TokioRuntime};
-use openconsensus_network_grpc::Services;
 use openconsensus_network_grpc::cluster::ClusterGuard;
+use openconsensus_network_grpc::{GrpcNetwork, Services};
 use openconsensus_store_common::files;
 use openconsensus_store_common::reserve::Reserve;
 use tonic::codegen::Service as _;
@@ -52,16 +52,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let abandoned = retired::abandoned(&plan.data_dir)?;
     let transport = limits.transport(&plan.cluster);
     let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;
-    let (config, options) = (plan.config.clone(), plan.node_options.clone());
-    let started = match stores {
-        Stores::Full(log, state) => {
-            Raft::start_with(id, config, TokioRuntime, network.clone(), log, state, options).await
-        }
-        Stores::Witness((log, state)) => {
-            Raft::start_with(id, config, TokioRuntime, network.clone(), log, state, options).await
-        }
-    };
-    let raft = started.map_err(start_failure)?;
+    let raft = stores.start(id, plan, network.clone()).await.map_err(start_failure)?;
 
     let network = ports::skip_replaced_peers(network, plan, raft.metrics());
     let discovery = Arc::new(Discovery::new(raft.clone(), plan, address.clone(), abandoned));
@@ -111,6 +102,25 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
 enum Stores<S: Store> {
     Full(S::Log, S::StateMachine),
     Witness(witness::Stores<S>),
+}
+
+impl<S: Store> Stores<S> {
+    async fn start(
+        self,
+        id: u64,
+        plan: &Plan,
+        network: GrpcNetwork<S::Types, S::Codec>,
+    ) -> Result<Raft<S::Types>, StartError> {
+        let (config, options) = (plan.config.clone(), plan.node_options.clone());
+        match self {
+            Self::Full(log, state) => {
+                Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
+            }
+            Self::Witness((log, state)) => {
+                Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
+            }
+        }
+    }
 }
 
 type Opened<S> = (Stores<S>, <S as Store>::Reader);

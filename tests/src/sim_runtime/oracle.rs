@@ -33,6 +33,8 @@ struct Observed {
     leaders: BTreeMap<Term, u64>,
     /// The first application of each index, on any node.
     applied: BTreeMap<Index, Applied>,
+    /// The entries that witnesses have passed and no state machine has applied yet.
+    witnessed: Vec<Applied>,
     violations: Vec<String>,
     /// The counts that the oracle keeps itself.
     counted: Coverage,
@@ -227,6 +229,21 @@ impl Oracle {
         }
     }
 
+    /// A witness applies no command, so its entry is compared once a state machine has applied that index.
+    fn on_witnessed(&self, node: u64, at: Stamp, entry: String) {
+        self.lock().witnessed.push(Applied { node, at, entry, response: None });
+    }
+
+    fn compare_witnessed(&self) {
+        let due: Vec<_> = {
+            let Observed { witnessed, applied, .. } = &mut *self.lock();
+            witnessed.extract_if(.., |entry| applied.contains_key(&entry.at.log_id.index)).collect()
+        };
+        for Applied { node, at, entry, .. } in due {
+            self.on_applied(node, at, entry, None);
+        }
+    }
+
     fn on_applied(&self, node: u64, at: Stamp, entry: String, response: Option<String>) {
         let mut observed = self.lock();
         let index = at.log_id.index;
@@ -348,8 +365,13 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
                 Payload::InSession(in_session) => session_key(&in_session.write, &in_session.command),
                 payload => format!("{payload:?}"),
             };
-            self.oracle.on_applied(self.node, entry.stamp(), shown, response);
+            if self.inner.is_witness() {
+                self.oracle.on_witnessed(self.node, entry.stamp(), shown);
+            } else {
+                self.oracle.on_applied(self.node, entry.stamp(), shown, response);
+            }
         }
+        self.oracle.compare_witnessed();
         Ok(responses)
     }
 

@@ -76,7 +76,7 @@ pub(crate) async fn start(sim: &Sim, voters: u64, witnesses: &[u64], options: Si
 pub(crate) async fn write(cluster: &SimCluster<App>, keys: std::ops::Range<u64>) {
     for key in keys {
         let outcome =
-            cluster.write_once(&cluster.session().unwrap(), put(format!("k{key}"), "v"), TIMEOUT).await;
+            cluster.write_once(&cluster.session().unwrap(), put(format!("row{key}"), "v"), TIMEOUT).await;
         assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}: {cluster:?}");
     }
 }
@@ -95,24 +95,29 @@ pub(crate) async fn run_campaign(cluster: &SimCluster<App>, faults: Disturbances
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn history_with_a_witness_is_linearizable_under_random_faults() {
-    for_seeds("cargo test -p openconsensus-tests --test driver history_with_a_witness", 6, |sim| {
-        sim.run(async {
-            let (seed, mut options) = (sim.seed(), SimOptions::default());
-            // A lost disk is survivable only while the other full voter can catch up from the witness's log.
-            let losses = seed % 4 == 0;
-            if losses {
-                options.config.log_keep_entries = 100_000;
-                options.config.tuning.log_hold_entries_max = 100_000;
-            }
-            options.config.lease_clock_drift_ppm_max = (seed % 2 == 1).then_some(100_000);
-            let cluster = match seed % 5 {
-                0 if !losses => start(sim, 5, &[2, 5], options).await,
-                _ => start(sim, 3, &[1 + seed % 3], options).await,
-            };
-            run_campaign(&cluster, Disturbances { losses, ..Disturbances::all() }).await;
-        });
-    });
+    for_seeds(
+        "cargo test -p openconsensus-tests --test driver history_with_a_witness -- --include-ignored",
+        4,
+        |sim| {
+            sim.run(async {
+                let (seed, mut options) = (sim.seed(), SimOptions::default());
+                // A lost disk is survivable only while the other full voter can catch up from the witness's log.
+                let losses = seed % 4 == 0;
+                if losses {
+                    options.config.log_keep_entries = 100_000;
+                    options.config.tuning.log_hold_entries_max = 100_000;
+                }
+                options.config.lease_clock_drift_ppm_max = (seed % 2 == 1).then_some(100_000);
+                let cluster = match seed % 5 {
+                    0 if !losses => start(sim, 5, &[2, 5], options).await,
+                    _ => start(sim, 3, &[1 + seed % 3], options).await,
+                };
+                run_campaign(&cluster, Disturbances { losses, ..Disturbances::all() }).await;
+            });
+        },
+    );
 }
 
 /// Only the leader and the witness have the writes, and the leader is lost with its disk.

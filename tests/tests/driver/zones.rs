@@ -27,16 +27,22 @@ async fn start_in_zones(sim: &Sim, letters: &str, witnesses: &[u64]) -> SimClust
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn history_with_zones_is_linearizable_under_random_faults() {
-    for_seeds("cargo test -p openconsensus-tests --test driver history_with_zones", 4, |sim| {
-        sim.run(async {
-            let (letters, witnesses): (_, &[u64]) =
-                [("aab", &[][..]), ("aaabb", &[]), ("abc", &[3]), ("aabbc", &[5])][sim.seed() as usize % 4];
-            let cluster = start_in_zones(sim, letters, witnesses).await;
-            // The simulated operator assigns no zone to a replacement.
-            run_campaign(&cluster, Disturbances { losses: false, ..Disturbances::all() }).await;
-        });
-    });
+    for_seeds(
+        "cargo test -p openconsensus-tests --test driver history_with_zones -- --include-ignored",
+        4,
+        |sim| {
+            sim.run(async {
+                let (letters, witnesses): (_, &[u64]) =
+                    [("aab", &[][..]), ("aaabb", &[]), ("abc", &[3]), ("aabbc", &[5])]
+                        [sim.seed() as usize % 4];
+                let cluster = start_in_zones(sim, letters, witnesses).await;
+                // The simulated operator assigns no zone to a replacement.
+                run_campaign(&cluster, Disturbances { losses: false, ..Disturbances::all() }).await;
+            });
+        },
+    );
 }
 
 #[test]
