@@ -30,21 +30,21 @@ impl Admin {
         self.unary(plan, &format!("/{ADMIN_SERVICE}/Zones"), Request::new(proto::ZonesRequest {})).await
     }
 
-    /// Assigns members to zones. An empty name removes the assignment.
+    /// Assigns members to zones. An empty name removes the assignment. Idempotent.
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` if nothing would change, a name is invalid, too few zones would remain, or a member is not known to
+    /// See [`ClientError`]; `Refused` if a name is invalid, too few zones would remain, or a member is not known to
     /// support zones.
     pub async fn set_zones(&self, zones: BTreeMap<u64, String>) -> Result<MemberChange, ClientError> {
         self.change_zones("SetZones", proto::SetZonesRequest { zones }).await
     }
 
-    /// Sets in how many zones a write must be durable. 1 requires only a quorum.
+    /// Sets in how many zones a write must be durable. 1 requires only a quorum. Idempotent.
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` if nothing would change, or fewer zones are up.
+    /// See [`ClientError`]; `Refused` if fewer zones are up.
     pub async fn set_commit_zones(&self, commit_zones: u32) -> Result<MemberChange, ClientError> {
         self.change_zones("SetCommitZones", proto::SetCommitZonesRequest { commit_zones }).await
     }

@@ -22,23 +22,30 @@ pub(crate) fn compress(from: &Path, to: &mut AtomicFile) -> io::Result<()> {
 }
 
 /// If `path` is compressed, expands it into a temporary file, which may take nine tenths of the free space.
-pub(crate) fn expand(path: &Path) -> io::Result<Option<AtomicFile>> {
+/// The outer error is a fault of this machine, and the inner one of the file.
+pub(crate) fn expand(path: &Path) -> Result<io::Result<Option<AtomicFile>>> {
     let mut start = Vec::new();
-    File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut start)?;
-    if start != MAGIC {
-        return Ok(None);
-    }
-    let dir = std::env::temp_dir();
-    let advise = |error: io::Error| {
-        io::Error::other(format!("cannot decompress it into {}, which TMPDIR sets: {error}", dir.display()))
+    let opened = File::open(path)
+        .and_then(|file| (&file).take(MAGIC.len() as u64).read_to_end(&mut start).map(|_| file));
+    let file = match opened {
+        Ok(file) if start == MAGIC => MAGIC.chain(file),
+        other => return Ok(other.map(|_| None)),
     };
-    let mut expanded = AtomicFile::create(&dir.join("openconsensus-expanded")).map_err(advise)?;
-    let bytes_max = free_bytes(&dir).map_err(advise)? / 10 * 9;
-    expand_within(File::open(path)?, bytes_max, &mut expanded).map_err(|error| match error.kind() {
-        io::ErrorKind::StorageFull => advise(error),
-        _ => io::Error::new(error.kind(), format!("cannot decompress it: {error}")),
-    })?;
-    Ok(Some(expanded))
+    check_available()?;
+    let dir = std::env::temp_dir();
+    let local = |error: io::Error| {
+        Failure::negative(format!(
+            "cannot decompress {} into {}, which TMPDIR sets: {error}",
+            path.display(),
+            dir.display()
+        ))
+    };
+    let mut expanded = AtomicFile::create(&dir.join("openconsensus-expanded")).map_err(local)?;
+    match expand_within(file, free_bytes(&dir).map_err(local)? / 10 * 9, &mut expanded) {
+        Ok(()) => Ok(Ok(Some(expanded))),
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => Err(local(error)),
+        Err(error) => Ok(Err(io::Error::new(error.kind(), format!("cannot decompress it: {error}")))),
+    }
 }
 
 fn expand_within(from: impl io::Read, bytes_max: u64, to: &mut impl io::Write) -> io::Result<()> {

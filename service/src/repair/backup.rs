@@ -56,7 +56,7 @@ impl<S: Store> BackupFile<S> {
         let found =
             path.metadata().map_err(|error| Failure::refused(format!("cannot read {name}: {error}")))?;
         let invalid = |error| Failure::refused(format!("{name} is not a valid backup: {error}"));
-        let expanded = compressed::expand(path).map_err(invalid)?;
+        let expanded = compressed::expand(path)?.map_err(invalid)?;
         let path = expanded.as_ref().map_or(path, AtomicFile::path);
         let content = match Envelope::open(path, program).map_err(invalid)? {
             Some(envelope) => Content::Custom(envelope),

@@ -145,6 +145,15 @@ impl<C: NodeTypes> AdminService<C> {
         self.counted("member", member_response(self.raft.change_membership(change, None).await))
     }
 
+    /// Idempotent, so that a runbook can repeat it during an outage.
+    async fn change_zones(&self, change: MembershipChange<C>) -> proto::MemberResponse {
+        let changed = match self.raft.change_membership(change, None).await {
+            Err(ChangeMembershipError::Empty) => Ok(self.raft.metrics().latest().membership.log_id),
+            changed => changed,
+        };
+        self.counted("member", member_response(changed))
+    }
+
     /// Serves `BeginSession`.
     pub fn begin_session(&self) -> proto::Session {
         self.raft.new_session().into()
@@ -234,12 +243,12 @@ impl<C: NodeTypes> AdminService<C> {
 
     /// Serves `SetZones`.
     pub async fn set_zones(&self, request: proto::SetZonesRequest) -> proto::MemberResponse {
-        self.change(MembershipChange::SetZones(request.zones)).await
+        self.change_zones(MembershipChange::SetZones(request.zones)).await
     }
 
     /// Serves `SetCommitZones`.
     pub async fn set_commit_zones(&self, request: proto::SetCommitZonesRequest) -> proto::MemberResponse {
-        self.change(MembershipChange::SetCommitZones(request.commit_zones)).await
+        self.change_zones(MembershipChange::SetCommitZones(request.commit_zones)).await
     }
 
     /// Serves `Transfer`.

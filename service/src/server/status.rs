@@ -94,9 +94,19 @@ fn conditions<C: NodeTypes>(
     holds
         .chain(metrics.transfer_to.map(|to| format!("it is transferring leadership to node {to}")))
         .chain(low_space)
+        .chain(unreachable_zones(metrics).filter(|_| leads))
         .chain(identity_faults(metrics))
         .chain(refused_calls(network))
         .collect()
+}
+
+/// The zones in which no member responds to this leader, if writes need several.
+fn unreachable_zones<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Option<String> {
+    let membership = &metrics.membership.membership;
+    let responsive = members(metrics).filter(|(_, peer)| peer.active).map(|(id, _)| *id).chain([metrics.id]);
+    let down = &membership.zones() - &responsive.filter_map(|id| membership.zone(id)).collect();
+    let (required, down) = (membership.commit_zones(), Vec::from_iter(down).join(", "));
+    (1 < required && !down.is_empty()).then(|| format!("no member responds in zone {down}, and a write needs {required} zones: if writes fail, lower that with `zones require`"))
 }
 
 /// What is wrong with the node's own certificate, key or CA file.

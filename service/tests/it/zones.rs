@@ -59,7 +59,18 @@ async fn a_cluster_with_a_witness_outlives_a_zone() {
             .ok_or("no cause")
     };
     poll(TIMEOUT, INTERVAL, rejected).await.unwrap();
-    admin.set_commit_zones(1).await.unwrap();
+    let reported = async || {
+        let conditions = admin.any_status().await.unwrap().conditions;
+        conditions
+            .iter()
+            .any(|text| text.contains("no member responds in zone a"))
+            .then_some(())
+            .ok_or(conditions)
+    };
+    poll(TIMEOUT, INTERVAL, reported).await.unwrap();
+    for _ in 0..2 {
+        admin.set_commit_zones(1).await.unwrap();
+    }
     assert_eq!(client.write(&add("n", 1)).await.unwrap(), 2);
 
     // The quorum now needs the witness, which restarts from its own snapshot.

@@ -15,6 +15,7 @@
 //! ```
 //!
 //! The small bound is explored completely in a release build, or with an explicit `MODEL_BOUND=small`, as in `.ci/run`.
+//! Only the models in which a witness can be elected stop early.
 //! Otherwise the exploration stops after a fixed number of steps, which limits its time and memory. The search is
 //! breadth-first, so a truncated one is complete for all depths below the one that it prints.
 //!

@@ -52,7 +52,7 @@ pub(crate) fn explore(system: System, steps_max: u64) -> Explored {
     let started = Instant::now();
     let threads = number("MODEL_THREADS").unwrap_or(1) as usize;
     let until = number("MODEL_SECONDS").map(|seconds| started + Duration::from_secs(seconds));
-    let steps_max = number("MODEL_STEPS").unwrap_or(steps_max);
+    let steps_max = number("MODEL_STEPS").unwrap_or(steps_max.min(system.steps_max));
     let checker = System { until, steps_max, ..system }
         .checker()
         .threads(threads)
