@@ -380,7 +380,7 @@ mod tests {
         let lines = include_str!("../../proto/admin.proto").lines();
         let methods = lines.filter_map(|line| line.strip_prefix("  rpc ")?.split('(').next());
         let public: Vec<_> = methods.filter(|method| !RESTRICTED.contains(method)).collect();
-        assert_eq!(public, ["BeginSession", "Status"]);
+        assert_eq!(public, ["BeginSession", "Status", "Zones"]);
     }
 
     #[test]
