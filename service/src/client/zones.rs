@@ -10,7 +10,7 @@ use super::{Admin, ClientError, MemberChange};
 use crate::proto::{self, ADMIN_SERVICE, MemberResponse, ZonesResponse};
 
 impl Admin {
-    /// The zones and what the loss of each would do, as the leader or else any node sees them.
+    /// The zones and what the loss of each would do, as the first node that responds sees them.
     ///
     /// # Errors
     ///

@@ -15,9 +15,10 @@
 //! ```
 //!
 //! The small bound is explored completely in a release build, or with an explicit `MODEL_BOUND=small`, as in `.ci/run`.
-//! Only the models in which a witness can be elected stop early.
 //! Otherwise the exploration stops after a fixed number of steps, which limits its time and memory. The search is
 //! breadth-first, so a truncated one is complete for all depths below the one that it prints.
+//!
+//! The models in which a witness can be elected have a step limit even then.
 //!
 //! `MODEL_STEPS` and `MODEL_SECONDS` set other limits. `MODEL_THREADS` parallelizes one large exploration; the default
 //! of one thread finds the shortest counterexample.
