@@ -90,6 +90,15 @@ impl<'a> Cluster<'a> {
         let mut cluster = Self { addresses, nodes: Vec::new(), admin, options: "" };
         cluster.nodes = futures::future::join_all((0..3).map(|node| cluster.serve(node, program))).await;
         cluster.admin.with_timeout(DEADLINE).get("ready").await.unwrap();
+        // The founder serves requests as the only voter, and cannot be replaced until the others have joined.
+        for node in 0..3 {
+            until("three voters", async || {
+                let membership = cluster.status(node).await.membership;
+                let voters = membership.members.iter().filter(|member| member.kind == "voter").count();
+                (voters == 3 && !membership.joint).then_some(()).ok_or(membership)
+            })
+            .await;
+        }
         cluster
     }
 
