@@ -18,7 +18,7 @@
 //! Otherwise the exploration stops after a fixed number of steps, which limits its time and memory. The search is
 //! breadth-first, so a truncated one is complete for all depths below the one that it prints.
 //!
-//! The models in which a witness can be elected have a step limit even then.
+//! Three models always have a step limit: a witness with snapshots, with a lease and with quiescence.
 //!
 //! `MODEL_STEPS` and `MODEL_SECONDS` set other limits. `MODEL_THREADS` parallelizes one large exploration; the default
 //! of one thread finds the shortest counterexample.

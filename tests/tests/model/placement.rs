@@ -55,36 +55,30 @@ impl System {
     }
 }
 
-/// An election of the witness is followed by a second one, so even the small bound has too many states to explore them all.
-const SMALL_STEPS_MAX: u64 = 100_000;
-
 /// Node 2 is a witness.
-fn with_witness(name: &'static str, bound: Bound, budget: Budget, system: System) -> System {
-    let steps_max = if bound == Bound::Small { SMALL_STEPS_MAX } else { u64::MAX };
-    System {
-        name,
-        budget,
-        steps_max,
-        witness: Some(2),
-        slow_disks: false,
-        permutations: permute_none(),
-        ..system
-    }
+fn with_witness(name: &'static str, budget: Budget, system: System) -> System {
+    System { name, budget, witness: Some(2), slow_disks: false, permutations: permute_none(), ..system }
+}
+
+/// Limits a model whose small bound has too many states, because a second election follows that of the witness.
+fn truncated(bound: Bound, system: System) -> System {
+    const SMALL_STEPS_MAX: u64 = 100_000;
+    System { steps_max: if bound == Bound::Small { SMALL_STEPS_MAX } else { u64::MAX }, ..system }
 }
 
 /// Only the leader and the witness have a committed command, so the witness may have to lead and hand over.
 pub(crate) fn witness_ahead(bound: Bound) -> System {
     let budget = bound.pick([of(1, 0), of(1, 1), Budget { crashes: 1, ..of(2, 1) }]);
-    System {
-        has_lagging_voter: true,
-        ..with_witness("a witness that is ahead", bound, budget, System::new(""))
-    }
+    System { has_lagging_voter: true, ..with_witness("a witness that is ahead", budget, System::new("")) }
 }
 
 /// As [`witness_ahead`], but the witness may have purged the command. It must not send its snapshot instead.
 pub(crate) fn witness_snapshot(bound: Bound) -> System {
     let budget = bound.pick([of(1, 0), of(1, 1), of(2, 1)].map(|budget| Budget { snapshots: 1, ..budget }));
-    System { name: "a witness and snapshots", budget, installs: false, ..witness_ahead(bound) }
+    truncated(
+        bound,
+        System { name: "a witness and snapshots", budget, installs: false, ..witness_ahead(bound) },
+    )
 }
 
 /// The full voter that has the command beside the leader restarts with an empty disk.
@@ -97,19 +91,19 @@ pub(crate) fn witness_and_lease(bound: Bound) -> System {
     let small = Budget { reads: 1, ..of(1, 0) };
     let budget =
         bound.pick([small, Budget { crashes: 1, ..small }, Budget { crashes: 1, timeouts: 2, ..small }]);
-    with_witness("a witness and a lease", bound, budget, systems::lease_reads(bound))
+    truncated(bound, with_witness("a witness and a lease", budget, systems::lease_reads(bound)))
 }
 
 /// The leader and the witness are removed at once, by joint consensus.
 pub(crate) fn witness_and_joint_consensus(bound: Bound) -> System {
     let budget = bound.pick([of(0, 0), of(1, 0), of(1, 1)].map(|budget| Budget { changes: 1, ..budget }));
     let change = Some(MembershipChange::SetVoters([3].into()));
-    System { change, ..with_witness("a witness and joint consensus", bound, budget, System::new("")) }
+    System { change, ..with_witness("a witness and joint consensus", budget, System::new("")) }
 }
 
 pub(crate) fn witness_and_quiescence(bound: Bound) -> System {
     let system = systems::quiesce(bound);
-    with_witness("a witness and quiescence", bound, system.budget, system)
+    truncated(bound, with_witness("a witness and quiescence", system.budget, system))
 }
 
 /// A quorum lies in one zone, and a commit requires two.

@@ -125,15 +125,18 @@ fn describe(model: &System, path: stateright::Path<crate::state::State, crate::s
 pub(crate) fn check_all(system: System) {
     let name = system.name;
     let steps_max = Bound::from_environment().steps_max();
+    let own_steps_max = system.steps_max;
     let explored = explore(system, steps_max);
     if let Some((rule, path)) = explored.violations.first_key_value() {
         panic!("{name}: {rule} is violated:\n{path}\nTo repeat: {}", command());
     }
-    if explored.is_complete {
+    let is_run_limited = steps_max < u64::MAX || number("MODEL_SECONDS").or(number("MODEL_STEPS")).is_some();
+    // A model's own limit must be high enough for every event.
+    if explored.is_complete || !is_run_limited {
         assert!(explored.missing.is_empty(), "{name}: never seen: {:?}", explored.missing);
     }
     assert!(
-        explored.is_complete || steps_max < u64::MAX || number("MODEL_SECONDS").is_some(),
+        explored.is_complete || is_run_limited || own_steps_max < u64::MAX,
         "{name}: the exploration stopped early, after {} states",
         explored.states
     );
