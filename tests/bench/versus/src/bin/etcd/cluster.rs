@@ -36,11 +36,13 @@ pub(crate) struct Program {
     path: PathBuf,
     /// Arguments that precede those of a node.
     pub(crate) prefix: Vec<OsString>,
+    /// Arguments that follow them.
+    pub(crate) suffix: Vec<OsString>,
 }
 
 impl Program {
     pub(crate) fn new(name: &str, side: Side, path: &Path) -> Self {
-        Self { name: name.to_owned(), side, path: path.to_owned(), prefix: Vec::new() }
+        Self { name: name.to_owned(), side, path: path.to_owned(), prefix: Vec::new(), suffix: Vec::new() }
     }
 }
 
@@ -91,7 +93,7 @@ impl Cluster {
                 Side::Etcd => etcd_args(number, addresses, peers, &routes, &data),
             };
             let mut process = Process::new(&program.path, directory.join(format!("{name}.log")));
-            process.start(&[program.prefix.clone(), args].concat())?;
+            process.start(&[program.prefix.clone(), args, program.suffix.clone()].concat())?;
             processes.push(process);
         }
         let addresses = addresses.to_vec();

@@ -115,6 +115,12 @@ fn run(args: &Args) -> Result<(), Failure> {
     };
     let mut report = Report::new(args.cases.benchmark(), &args.options).on_disk_of(directory.path())?;
     let mut programs = kv_programs(&args.kv)?;
+    if args.options.smoke {
+        // An unoptimized leader on a busy machine misses the default timeout, and the clients do not retry.
+        for program in &mut programs {
+            program.suffix.extend(["--election-timeout-ms", "5000"].map(Into::into));
+        }
+    }
     match etcd_version(&args.etcd) {
         Some(version) => {
             report = report.version("etcd", &version);
