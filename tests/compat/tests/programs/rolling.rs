@@ -93,7 +93,7 @@ impl<'a> Cluster<'a> {
         // The founder serves requests as the only voter, and cannot be replaced until the others have joined.
         for node in 0..3 {
             until("three voters", async || {
-                let membership = cluster.status(node).await.membership;
+                let membership = cluster.status(node).await.membership.unwrap_or_default();
                 let voters = membership.members.iter().filter(|member| member.kind == "voter").count();
                 (voters == 3 && !membership.joint).then_some(()).ok_or(membership)
             })
