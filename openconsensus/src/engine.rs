@@ -185,8 +185,8 @@ pub enum WriteHold {
 enum Role<C: TypeConfig> {
     /// With the leader of the current term, once that is known.
     Follower(Option<LeaderContact<C>>),
-    PreCandidate(Campaign<C>),
-    Candidate(Campaign<C>),
+    PreCandidate(Box<Campaign<C>>),
+    Candidate(Box<Campaign<C>>),
     Leader(Box<Leader<C>>),
 }
 

@@ -189,7 +189,7 @@ impl<C: TypeConfig> Engine<C> {
         let mut campaign = Campaign::new(self.next_id(), VoteKind::Pre, now);
         campaign.granted.insert(self.id);
         self.end_role();
-        self.role = Role::PreCandidate(campaign);
+        self.role = Role::PreCandidate(Box::new(campaign));
         self.restart_election_timer(now);
         self.request_votes();
         self.tally_votes(now);
@@ -202,7 +202,7 @@ impl<C: TypeConfig> Engine<C> {
         self.writes.stage_hard_state();
         self.counters.elections_started += 1;
         // The candidate's own vote counts only once it is durable, like any other: see `count_own_vote`.
-        self.role = Role::Candidate(Campaign::new(self.next_id(), kind, now));
+        self.role = Role::Candidate(Box::new(Campaign::new(self.next_id(), kind, now)));
         self.restart_election_timer(now);
         self.request_votes();
     }
@@ -216,7 +216,7 @@ impl<C: TypeConfig> Engine<C> {
             let others = self.log.membership().all_voters().filter(|voter| *voter != self.id).collect();
             // It leads only once its own vote is durable. Otherwise it could crash and lead this term a second time.
             let campaign = Campaign::new(self.next_id(), VoteKind::Normal, now);
-            self.role = Role::Candidate(Campaign { granted: others, ..campaign });
+            self.role = Role::Candidate(Box::new(Campaign { granted: others, ..campaign }));
         }
     }
 
