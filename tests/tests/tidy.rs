@@ -31,7 +31,7 @@ const REPAIR: &str = "openconsensus/src/driver/recovery/repair.rs";
 
 /// The only dependencies of the core that may be mandatory.
 const CORE_REQUIRED: &[&str] =
-    &["anyerror", "branches", "bytes", "futures", "siphasher", "thiserror", "tracing"];
+    &["anyerror", "branches", "bytes", "futures", "siphasher", "smallvec", "thiserror", "tracing"];
 /// Dependencies that a feature may add.
 const CORE_OPTIONAL: &[&str] = &["metrics-facade", "postcard", "rmp-serde", "serde", "smol", "tokio"];
 

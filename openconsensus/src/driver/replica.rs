@@ -167,6 +167,7 @@ impl<C: TypeConfig> Replica<C> {
             Depth::Two => {}
             Depth::Three => {
                 if self.engine.leading_term().is_some() {
+                    self.pending.prefetch();
                     self.stages.prefetch();
                     self.machine.prefetch();
                 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use crate::config::ValidConfig;
 use crate::driver::state::event::Event;
 use crate::driver::state::task::guarded;
+use crate::driver::stores::offload::Wakes;
 use crate::engine::Effects;
 use crate::metrics::{Histograms, Recorder};
 use crate::prefetch::Gradual;
@@ -39,6 +40,7 @@ pub(crate) struct Round<C: TypeConfig> {
     pub(crate) histograms: Arc<Latest<Histograms>>,
     /// The replica of a later visit. The current visit prefetches a part of it after each of its stages.
     pub(crate) upcoming: Gradual,
+    pub(crate) wakes: Wakes,
     histograms_due: Instant,
     /// Present if leases are on.
     clock_watch: Option<ClockWatch>,
@@ -60,6 +62,7 @@ impl<C: TypeConfig> Round<C> {
             times: Recorder::default(),
             histograms: Latest::new(Histograms::default()),
             upcoming: Gradual::default(),
+            wakes: Wakes::default(),
             histograms_due: now,
             clock_watch: ClockWatch::of(config),
             id,

@@ -6,4 +6,4 @@ pub(super) mod digest;
 mod fifo;
 pub(super) mod log;
 pub(super) mod machine;
-mod offload;
+pub(super) mod offload;

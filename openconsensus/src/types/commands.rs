@@ -1,5 +1,7 @@
 //! A batch of commands on its way to the log, and its precondition.
 
+use smallvec::SmallVec;
+
 use super::entry::Payload;
 use super::ids::{Index, Term};
 use super::session::{SessionCommand, SessionWrite};
@@ -19,7 +21,8 @@ pub enum Condition {
 /// An ordered batch of commands. `vec.into()` creates one without sessions.
 #[derive(Debug)]
 pub struct Commands<C: TypeConfig> {
-    commands: Vec<C::Command>,
+    /// A single command is inline, which saves a write to an idle group an allocation and a cache miss.
+    commands: SmallVec<[C::Command; 1]>,
     /// The position in `commands` of each command that belongs to a session, in ascending order.
     sessions: Vec<(usize, SessionWrite)>,
     condition: Option<Condition>,
@@ -29,7 +32,7 @@ pub struct Commands<C: TypeConfig> {
 
 impl<C: TypeConfig> From<Vec<C::Command>> for Commands<C> {
     fn from(commands: Vec<C::Command>) -> Self {
-        Self { commands, sessions: Vec::new(), condition: None, has_new_version: false }
+        Self { commands: commands.into(), sessions: Vec::new(), condition: None, has_new_version: false }
     }
 }
 
@@ -116,7 +119,7 @@ impl<C: TypeConfig> Commands<C> {
         let sessions =
             self.sessions.split_off(first).into_iter().map(|(position, write)| (position - at, write));
         Self {
-            commands: self.commands.split_off(at),
+            commands: self.commands.drain(at..).collect(),
             sessions: sessions.collect(),
             condition: self.condition,
             has_new_version: self.has_new_version,
@@ -153,7 +156,7 @@ impl<C: TypeConfig> IntoIterator for Commands<C> {
 /// The owning iterator of [`Commands`].
 #[derive(Debug)]
 pub struct IntoIter<C: TypeConfig> {
-    commands: std::iter::Enumerate<std::vec::IntoIter<C::Command>>,
+    commands: std::iter::Enumerate<smallvec::IntoIter<[C::Command; 1]>>,
     sessions: std::iter::Peekable<std::vec::IntoIter<(usize, SessionWrite)>>,
 }
 

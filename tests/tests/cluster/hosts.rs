@@ -387,22 +387,27 @@ async fn blocking_apply_does_not_stop_timers_of_idle_runtime() {
     let faulty = FaultyGroups::new();
     let blocks = faulty.blocks.clone();
     let (_network, hosts) = start_with_faulty_host(1, &Config::default(), faulty).await;
-    let raft = hosts[0].open(1, 1).await.unwrap();
-    raft.initialize(BTreeMap::from([(1, "1".to_owned())])).await.unwrap();
+    for group in 1..=3 {
+        let raft = hosts[0].open(group, 1).await.unwrap();
+        raft.initialize(BTreeMap::from([(1, "1".to_owned())])).await.unwrap();
+    }
     let pause = || tokio::time::sleep(Duration::from_millis(20)); // paces the steps, so that the runtime is idle
-    for _ in 0..10 {
+    // Group 1 blocks. Only the first call of a round yields, so it takes each position.
+    for groups in [&[1][..], &[1, 2], &[2, 1], &[2, 1, 3]].repeat(10) {
         let blocked = Blocked::new(blocks.clone());
         let (fired, timer) = std::sync::mpsc::channel();
-        let raft = raft.clone();
-        let write = tokio::spawn(async move {
+        let rafts: Vec<_> = groups.iter().map(|group| hosts[0].get(*group).unwrap()).collect();
+        let writes = tokio::spawn(async move {
             pause().await;
             let later = pause().map(|()| fired.send(()));
-            futures::join!(raft.write(put("k", "v")), later).0
+            futures::join!(join_all(rafts.iter().map(|raft| raft.write(put("k", "v")))), later).0
         });
         // The test's thread is not a worker, so this timeout fires even if the runtime's timers are stuck.
-        timer.recv_timeout(TIMEOUT).expect("a timer fires");
+        timer.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("no timer fires during writes to {groups:?}"));
         drop(blocked);
-        write.await.unwrap().unwrap();
+        for written in writes.await.unwrap() {
+            written.unwrap();
+        }
     }
 }
 

@@ -90,8 +90,9 @@ impl<C: TypeConfig> Replica<C> {
         }
         if self.machine.can_start() {
             let entries_max = self.engine.config().tuning.apply_entries_max;
+            let is_awaited = self.awaits_apply(round.now);
             applied =
-                self.machine.start(&self.waker, round.now, entries_max, self.awaits_apply(round.now))?;
+                self.machine.start(&self.waker, round.now, entries_max, is_awaited, &mut round.wakes)?;
         }
         if durable.is_some() {
             self.engine.lend_buffers(&mut round.effects);

@@ -8,7 +8,7 @@ use tracing::Span;
 use tracing::field::Empty;
 
 use crate::driver::state::event::{Reader, Request};
-use crate::driver::write::responders::Responder;
+use crate::driver::write::responders::Responders;
 use crate::engine::{Input, Reply, RequestId};
 use crate::error::{ReadError, WriteError};
 use crate::metrics::{Recorder, record};
@@ -27,7 +27,7 @@ pub(super) struct Readers<C: TypeConfig> {
 /// The callers of one engine request.
 pub(super) enum Requester<C: TypeConfig> {
     /// A batch of writes, and when the first was queued.
-    Write(Vec<Responder<C>>, Instant),
+    Write(Responders<C>, Instant),
     Read(Readers<C>),
     /// An administrative request, or a leader's request to install a snapshot.
     Other {
@@ -40,7 +40,7 @@ pub(super) enum Requester<C: TypeConfig> {
 /// Writes that were appended as consecutive entries, starting at `first`.
 pub(super) struct Appended<C: TypeConfig> {
     pub(super) first: LogId,
-    pub(super) responders: Vec<Responder<C>>,
+    pub(super) responders: Responders<C>,
     /// When the first was queued.
     pub(super) since: Instant,
 }
@@ -290,7 +290,7 @@ fn record_outcome<C: TypeConfig>(span: &Span, reply: &Reply<C>) {
     }
 }
 
-fn fail_writes<C: TypeConfig>(responders: Vec<Responder<C>>, error: &WriteError<C>) {
+fn fail_writes<C: TypeConfig>(responders: Responders<C>, error: &WriteError<C>) {
     responders.into_iter().for_each(|mut responder| responder.fail(error));
 }
 

@@ -1,6 +1,5 @@
 //! The single owner of a state machine: applies entries, responds to clients, and builds, opens and installs snapshots.
 
-use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -20,7 +19,7 @@ use crate::driver::state::incoming::Incoming;
 use crate::driver::state::shared::Shared;
 use crate::driver::state::task::{panic_text, spawn};
 use crate::driver::state::throttle::Priority;
-use crate::driver::write::responders::{Responder, respond_to_applied};
+use crate::driver::write::responders::{Responders, respond_to_applied};
 use crate::engine::{Apply, Input, SnapshotId};
 use crate::entries::Entries;
 use crate::error::{Fatal, WriteError};
@@ -38,7 +37,7 @@ use super::digest::Capture;
 /// Committed entries, and the responders of their writes.
 pub(crate) struct Committed<C: TypeConfig> {
     pub(crate) apply: Apply<C>,
-    pub(crate) responders: VecDeque<Responder<C>>,
+    pub(crate) responders: Responders<C>,
 }
 
 /// A call of the state machine other than `apply`.
@@ -303,7 +302,7 @@ where
         &mut self,
         batch: &ApplyBatch<C>,
         responses: Vec<C::Response>,
-        responders: &mut VecDeque<Responder<C>>,
+        responders: &mut Responders<C>,
     ) {
         let entries = batch.entries();
         let superseded = match &mut self.sessions {

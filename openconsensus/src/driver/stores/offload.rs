@@ -24,7 +24,18 @@ struct Exchange<C: TypeConfig> {
     output: Option<Result<Done<C>, Box<Fatal>>>,
     task: Option<Waker>,
     owner: Option<Waker>,
+    /// The task yields before it starts `next`.
+    yields: bool,
     is_closed: bool,
+}
+
+/// Decides which of the calls that a worker starts in one poll must yield first.
+///
+/// A call may block the executor's only running thread, which also drives its timers and sockets. Tokio wakes another thread to take
+/// those over when a task yields, or when one poll wakes a second task. So only the first task that a poll wakes has to yield.
+#[derive(Default)]
+pub(crate) struct Wakes {
+    has_woken_task: bool,
 }
 
 enum Step<C: TypeConfig> {
@@ -36,15 +47,18 @@ enum Step<C: TypeConfig> {
 impl<C: TypeConfig> Offload<C> {
     /// Also returns the task, which the caller must spawn. A call that fails wakes `node`, even if no owner awaits it.
     pub(super) fn new(node: Waker) -> (Self, BoxFuture<'static, ()>) {
-        let exchange = Exchange { next: None, output: None, task: None, owner: None, is_closed: false };
+        let exchange =
+            Exchange { next: None, output: None, task: None, owner: None, yields: true, is_closed: false };
         let exchange = Arc::new(Mutex::new(exchange));
         let (end, mut step) = (End(exchange.clone()), Step::Idle);
         (Self(End(exchange)), Box::pin(poll_fn(move |cx| end.serve(&mut step, &node, cx))))
     }
 
     /// Starts `job`, and wakes `owner`, if given, when it ends. The previous output must have been taken.
-    pub(super) fn start(&self, job: Job<C>, owner: Option<&Waker>) {
+    pub(super) fn start(&self, job: Job<C>, owner: Option<&Waker>, wakes: &mut Wakes) {
         let mut exchange = lock(&self.0.0);
+        // A task without a waker is new or still running, so this poll does not wake it.
+        exchange.yields = exchange.task.is_none() || !std::mem::replace(&mut wakes.has_woken_task, true);
         (exchange.next, exchange.owner) = (Some(job), owner.cloned());
         let woken = if exchange.is_closed { exchange.owner.take() } else { exchange.task.take() };
         drop(exchange);
@@ -80,12 +94,14 @@ impl<C: TypeConfig> End<C> {
             Step::Idle => {
                 let mut exchange = lock(&self.0);
                 let Some(job) = exchange.next.take() else { return exchange.wait(cx) };
+                let yields = exchange.yields;
                 drop(exchange);
-                *step = Step::Yielded(job);
-                // This may be the executor's only running thread, which then also drives its timers and sockets. Yielding
-                // makes tokio wake another thread, which takes those over if the call blocks.
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
+                if yields {
+                    *step = Step::Yielded(job);
+                    cx.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
+                job.into_future()
             }
         };
         let Poll::Ready(output) = poll_guarded(&mut call, cx) else {

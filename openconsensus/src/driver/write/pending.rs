@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::error::WriteError;
+use crate::prefetch::prefetch_ends;
 use crate::types::{Index, LogId, Term, TypeConfig};
 
-use super::responders::Responder;
+use super::responders::{Responder, Responders};
 
 /// The responders of appended writes, identified by index *and* term.
 ///
@@ -29,24 +30,13 @@ impl<C: TypeConfig> Pending<C> {
     }
 
     /// Adds writes that this node has just appended, starting at `first`. Those of other terms must have been orphaned.
-    pub(crate) fn appended(&mut self, first: LogId, responders: Vec<Responder<C>>) {
+    pub(crate) fn appended(&mut self, first: LogId, responders: Responders<C>) {
         assert!(!self.has_other_than(Some(first.term)), "writes of an earlier term were not orphaned");
-        let responders = assign_log_ids(first, responders);
-        if self.leading.is_empty() {
-            // Reuses the allocation.
-            self.leading = responders.into();
-        } else {
-            self.leading.extend(responders);
-        }
+        self.leading.extend(assign_log_ids(first, responders));
     }
 
     /// Adds forwarded writes that the leader has appended, starting at `first`. They fail as `Unknown` at `deadline`.
-    pub(crate) fn appended_elsewhere(
-        &mut self,
-        first: LogId,
-        responders: Vec<Responder<C>>,
-        deadline: Instant,
-    ) {
+    pub(crate) fn appended_elsewhere(&mut self, first: LogId, responders: Responders<C>, deadline: Instant) {
         // The leader's response may arrive after the entries have gone to the state machine. Their outcomes are then
         // lost, and dropping the responder reports `Unknown`.
         let is_in_time = |responder: &Responder<C>| self.end <= responder.entry().index;
@@ -71,12 +61,9 @@ impl<C: TypeConfig> Pending<C> {
     /// Removes the responders of the entries before `end`, which are about to be applied, and returns them in index
     /// order.
     #[inline]
-    pub(crate) fn take_before(&mut self, end: Index) -> VecDeque<Responder<C>> {
+    pub(crate) fn take_before(&mut self, end: Index) -> Responders<C> {
         self.end = self.end.max(end);
-        if self.orphans.is_empty() && self.leading.back().is_none_or(|last| last.end() <= end) {
-            return std::mem::take(&mut self.leading);
-        }
-        let mut taken = VecDeque::new();
+        let mut taken = Responders::new();
         while let Some(first) = self.leading.front_mut()
             && first.entry().index < end
         {
@@ -90,10 +77,10 @@ impl<C: TypeConfig> Pending<C> {
                     self.orphans.push((responder, deadline));
                 } else {
                     self.orphans.extend(split_at_index(&mut responder, end).map(|tail| (tail, deadline)));
-                    taken.push_back(responder);
+                    taken.push(responder);
                 }
             }
-            taken.make_contiguous().sort_by_key(|responder| responder.entry().index);
+            taken.sort_by_key(|responder| responder.entry().index);
         }
         taken
     }
@@ -117,6 +104,11 @@ impl<C: TypeConfig> Pending<C> {
     pub(crate) fn covered_by_snapshot(&mut self, last: Index) {
         // Dropping a responder reports `Unknown`.
         drop(self.take_before(last + 1));
+    }
+
+    #[inline(always)]
+    pub(crate) fn prefetch(&self) {
+        prefetch_ends(&self.leading);
     }
 
     pub(crate) fn shrink(&mut self) {
@@ -143,7 +135,7 @@ impl<C: TypeConfig> Pending<C> {
 }
 
 /// Assigns consecutive log ids to the commands, starting at `first`.
-fn assign_log_ids<C: TypeConfig>(mut first: LogId, mut responders: Vec<Responder<C>>) -> Vec<Responder<C>> {
+fn assign_log_ids<C: TypeConfig>(mut first: LogId, mut responders: Responders<C>) -> Responders<C> {
     for responder in &mut responders {
         responder.set_appended(first);
         first.index = responder.end();

@@ -10,7 +10,7 @@ use crate::config::WRITE_OVERHEAD_BYTES;
 use crate::sync::{Reasons, Signal, lock};
 use crate::types::{Commands, SessionWrite, TypeConfig};
 
-use super::responders::{Responder, ResponseHandle};
+use super::responders::{Responder, Responders, ResponseHandle};
 
 /// The commands that have not reached the engine yet, in arrival order.
 ///
@@ -55,7 +55,7 @@ struct Chunk<C: TypeConfig> {
 /// One or more commands for the engine, and their responders in the same order.
 pub(crate) struct Taken<C: TypeConfig> {
     pub(crate) commands: Commands<C>,
-    pub(crate) responders: Vec<Responder<C>>,
+    pub(crate) responders: Responders<C>,
     /// When the first command was queued.
     pub(crate) since: Instant,
     /// The queue is empty now, so its next command raises the signal.
@@ -232,7 +232,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         drop(state);
         Some(Taken {
             commands: chunk.commands,
-            responders: vec![chunk.responder],
+            responders: [chunk.responder].into(),
             since: chunk.since,
             is_drained: true,
         })
@@ -286,11 +286,11 @@ impl<C: TypeConfig> WriteQueue<C> {
         let since = chunks.first()?.since;
         if let [_] = chunks[..] {
             let Chunk { commands, responder, .. } = chunks.pop()?;
-            return Some(Taken { commands, responders: vec![responder], since, is_drained });
+            return Some(Taken { commands, responders: [responder].into(), since, is_drained });
         }
         let mut commands = Commands::default();
         commands.reserve(count);
-        let mut responders = Vec::with_capacity(chunks.len());
+        let mut responders = Responders::with_capacity(chunks.len());
         let mut emptied = Vec::new();
         for mut chunk in chunks {
             commands.append(&mut chunk.commands);

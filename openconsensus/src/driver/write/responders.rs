@@ -3,10 +3,11 @@
 //! Consecutive commands share one array of response slots, which saves an allocation per write. A [`Responder`] fills a
 //! range of the slots, and each caller reads its own through a [`ResponseHandle`].
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
+
+use smallvec::SmallVec;
 
 use crate::entries::Entries;
 use crate::error::WriteError;
@@ -22,6 +23,9 @@ pub(crate) const CALLERS_PER_ARRAY_MAX: usize = 64;
 /// The result of one command. The error is boxed because it is large and rare.
 pub(crate) type Outcome<C> = Result<<C as TypeConfig>::Response, Box<WriteError<C>>>;
 
+/// The responders of one batch, in order. A single one is inline.
+pub(crate) type Responders<C> = SmallVec<[Responder<C>; 1]>;
+
 /// The response slots of commands with consecutive queue sequence numbers.
 struct SlotArray<C: TypeConfig> {
     queue: Arc<WriteQueue<C>>,
@@ -32,7 +36,7 @@ struct SlotArray<C: TypeConfig> {
 
 struct State<C: TypeConfig> {
     /// One per command. Grown on demand: missing slots at the end count as empty.
-    slots: Vec<Slot<C>>,
+    slots: SmallVec<[Slot<C>; 1]>,
     /// The log id of the first command, or zero if it is unknown.
     entry: LogId,
 }
@@ -71,7 +75,7 @@ pub(crate) struct Responder<C: TypeConfig> {
 impl<C: TypeConfig> Responder<C> {
     /// Creates both halves for one caller's `count` commands, starting at sequence number `seq`.
     pub(crate) fn new(queue: &Arc<WriteQueue<C>>, seq: u64, count: usize) -> (Self, ResponseHandle<C>) {
-        let state = Mutex::new(State { slots: Vec::new(), entry: LogId::ZERO });
+        let state = Mutex::new(State { slots: SmallVec::new(), entry: LogId::ZERO });
         let array = Arc::new(SlotArray { queue: queue.clone(), seq, state });
         let handle = ResponseHandle { array: array.clone(), slots: 0..count, is_pending: true };
         (Self { array, slots: 0..count, entry: LogId::ZERO, bytes: 0 }, handle)
@@ -234,7 +238,7 @@ impl<C: TypeConfig> ResponseHandle<C> {
         let (first, outcomes) = (state.entry, std::mem::take(&mut state.slots));
         drop(state);
         self.is_pending = false;
-        Poll::Ready(combine(first, outcomes))
+        Poll::Ready(combine(first, outcomes.into_vec()))
     }
 }
 
@@ -283,7 +287,7 @@ pub(crate) fn respond_to_applied<C: TypeConfig>(
     entries: &Entries<C>,
     commands: usize,
     mut outcomes: impl Iterator<Item = Outcome<C>>,
-    responders: &mut VecDeque<Responder<C>>,
+    responders: &mut Responders<C>,
 ) -> Vec<LogId> {
     let range = entries.range();
     let has_command = |index: &Index| {
@@ -312,7 +316,7 @@ pub(crate) fn respond_to_applied<C: TypeConfig>(
             responder.fail(&WriteError::Dropped);
         }
     }
-    responders.retain(Responder::is_pending);
+    responders.retain(|responder| responder.is_pending());
     superseded
 }
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::engine::{Fingerprint, fingerprint};
 use crate::entries::Entries;
-use crate::prefetch::prefetch_ends;
+use crate::prefetch::{Depth, prefetch_ends};
 use crate::types::{Index, TypeConfig};
 
 /// How many items at the end are scanned before falling back to binary search.
@@ -187,9 +187,10 @@ impl<C: TypeConfig> Tail<C> {
         if let Some(chunk) = self.chunks.get(position).filter(|chunk| range.end <= chunk.end) {
             return chunk.slice(&range);
         }
-        let chunks = self.chunks.range(position..);
-        let parts = chunks.take_while(|chunk| chunk.start < range.end).map(|chunk| chunk.slice(&range));
-        Entries::concat(parts)
+        let chunks = self.chunks.range(position..).take_while(|chunk| chunk.start < range.end);
+        // Each slice increments a reference count, so the CPU would wait for one cache miss after another.
+        chunks.clone().for_each(|chunk| chunk.entries.prefetch(Depth::One));
+        Entries::concat(chunks.map(|chunk| chunk.slice(&range)))
     }
 }
 

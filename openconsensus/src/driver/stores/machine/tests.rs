@@ -1,6 +1,5 @@
 //! Tests of the state machine's queue and calls, with in-memory stores.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,8 +18,8 @@ use crate::driver::state::incoming::Incoming;
 use crate::driver::state::task::spawn;
 use crate::driver::state::throttle::Priority;
 use crate::driver::write::queue::tests::poll_each;
-use crate::driver::write::responders::ResponseHandle;
 use crate::driver::write::responders::tests::appended;
+use crate::driver::write::responders::{Responders, ResponseHandle};
 use crate::driver::{Event, Shared, snapshot};
 use crate::engine::{Apply, Input, SnapshotId};
 use crate::error::WriteError;
@@ -78,6 +77,7 @@ impl Fixture {
                     shared.clock.now(),
                     shared.config().tuning.apply_entries_max,
                     true,
+                    &mut Wakes::default(),
                 );
             }
         });
@@ -179,7 +179,7 @@ fn evicted_entries_are_read_from_the_log() {
     fixture.log.add(&entries(1, 1..9));
     for (in_memory, range) in [(Entries::empty(), 1..5), (entries(1, 5..7), 5..7), (Entries::empty(), 7..9)] {
         let apply = Apply { entries: in_memory, range };
-        fixture.push_entries(Committed { apply, responders: VecDeque::new() });
+        fixture.push_entries(Committed { apply, responders: Responders::new() });
     }
     fixture.runtime.run();
     let batches = fixture.state_machine.with(|state| state.batches.concat());
@@ -193,7 +193,7 @@ fn missing_committed_entry_stops_node() {
     fixture.log.with(|state| state.hole = Some(3));
     fixture.push_entries(Committed {
         apply: Apply { entries: Entries::empty(), range: 1..7 },
-        responders: VecDeque::new(),
+        responders: Responders::new(),
     });
     fixture.runtime.run();
     let fatal = fixture.shared.fatal().unwrap().to_string();
@@ -248,7 +248,7 @@ fn entries_apply_on_top_of_installed_snapshot() {
     let _cancel = fixture.install(eight_bytes(), Some(8));
     assert_eq!(fixture.reported(), ["installed 7 true"]);
     let apply = Apply { entries: entries(3, 10..11), range: 10..11 };
-    fixture.push_entries(Committed { apply, responders: VecDeque::new() });
+    fixture.push_entries(Committed { apply, responders: Responders::new() });
     fixture.runtime.run();
     assert_eq!(fixture.reported(), ["applied 10(t3)"]);
     assert_eq!(fixture.state_machine.with(|state| state.sum), 510);

@@ -31,21 +31,21 @@ fn push_many(
     queue.push_many(commands.into(), bytes, mode)
 }
 
-fn take(queue: &WriteQueue<U64>, count_max: usize) -> (Vec<u64>, Vec<Responder<U64>>) {
+fn take(queue: &WriteQueue<U64>, count_max: usize) -> (Vec<u64>, Responders<U64>) {
     queue
         .take(count_max, u64::MAX)
         .map_or_else(Default::default, |taken| (taken.commands.iter().copied().collect(), taken.responders))
 }
 
 /// The responders and handles of `count` single writes, taken but not yet appended.
-pub(in crate::driver) fn single_writes(count: usize) -> (Vec<Responder<U64>>, Vec<ResponseHandle<U64>>) {
+pub(in crate::driver) fn single_writes(count: usize) -> (Responders<U64>, Vec<ResponseHandle<U64>>) {
     let queue = queue(u64::MAX / BYTES);
     let handles = (0..count).map(|command| push(&queue, command as u64)).collect();
     (take(&queue, count).1, handles)
 }
 
 /// The responder and handle of one batch of `count` commands.
-pub(in crate::driver) fn batch_write(count: u64) -> (Vec<Responder<U64>>, ResponseHandle<U64>) {
+pub(in crate::driver) fn batch_write(count: u64) -> (Responders<U64>, ResponseHandle<U64>) {
     let queue = queue(count);
     let handle = push_many(&queue, (0..count).collect(), EnqueueMode::Batch).unwrap();
     (take(&queue, 1).1, handle)
@@ -72,7 +72,7 @@ pub(in crate::driver) fn poll_batch(
 }
 
 /// Responds to each command with the command itself.
-fn echo((commands, responders): (Vec<u64>, Vec<Responder<U64>>)) {
+fn echo((commands, responders): (Vec<u64>, Responders<U64>)) {
     assert_eq!(commands.len(), responders.iter().map(Responder::count).sum::<usize>());
     let mut commands = commands.into_iter();
     for mut responder in responders {

@@ -30,24 +30,21 @@ fn append(
 }
 
 /// The responders and handles of `count` entries from `first` on.
-pub(in crate::driver) fn appended(
-    first: LogId,
-    count: usize,
-) -> (VecDeque<Responder<U64>>, Vec<ResponseHandle<U64>>) {
+pub(in crate::driver) fn appended(first: LogId, count: usize) -> (Responders<U64>, Vec<ResponseHandle<U64>>) {
     let mut pending = Pending::new();
     let handles = append(&mut pending, first, count, start());
     (pending.take_before(Index::MAX), handles)
 }
 
 /// Applies commands of these terms from index `from` on. Each response is ten times the index.
-fn apply(from: Index, terms: &[Term], responders: &mut VecDeque<Responder<U64>>) -> Vec<LogId> {
+fn apply(from: Index, terms: &[Term], responders: &mut Responders<U64>) -> Vec<LogId> {
     let entry = |(term, index): (&Term, Index)| Entry::new(LogId::new(*term, index), Payload::Command(0));
     let entries: Vec<_> = terms.iter().zip(from..).map(entry).collect();
     let responses: Vec<_> = entries.iter().map(|entry| entry.log_id.index * 10).collect();
     respond_to_applied(&entries.into(), responses.len(), responses.into_iter().map(Ok), responders)
 }
 
-fn ranges(responders: &VecDeque<Responder<U64>>) -> Vec<(Term, Range<Index>)> {
+fn ranges(responders: &Responders<U64>) -> Vec<(Term, Range<Index>)> {
     responders.iter().map(|run| (run.entry().term, run.entry().index..run.end())).collect()
 }
 
