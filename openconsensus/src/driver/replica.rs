@@ -35,6 +35,7 @@ use crate::driver::stores::machine::Machine;
 use crate::driver::write::pending::Pending;
 use crate::engine::{Effects, Engine, Input, SnapshotId};
 use crate::error::Fatal;
+use crate::message::Message;
 use crate::prefetch::{Depth, prefetch, prefetch_shared};
 use crate::sync::{Reasons, TaskGuard};
 use crate::types::{GroupId, TypeConfig};
@@ -181,7 +182,7 @@ impl<C: TypeConfig> Replica<C> {
         &mut self,
         round: &mut Round<C>,
         is_signalled: bool,
-        messages: impl Iterator<Item = Input<C>>,
+        messages: impl Iterator<Item = (C::NodeId, Message<C>)>,
     ) -> Result<Option<Instant>, Box<Fatal>> {
         let _span = self.is_traced.then(|| self.shared.span.clone().entered());
         let reasons = if is_signalled { self.shared.signal.take() } else { Reasons::NONE };

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::config::ValidConfig;
 use crate::driver::state::event::Event;
 use crate::driver::state::task::guarded;
-use crate::driver::stores::offload::Wakes;
+use crate::driver::stores::offload::Yields;
 use crate::engine::Effects;
 use crate::metrics::{Histograms, Recorder};
 use crate::prefetch::Gradual;
@@ -40,7 +40,8 @@ pub(crate) struct Round<C: TypeConfig> {
     pub(crate) histograms: Arc<Latest<Histograms>>,
     /// The replica of a later visit. The current visit prefetches a part of it after each of its stages.
     pub(crate) upcoming: Gradual,
-    pub(crate) wakes: Wakes,
+    /// Reset at each poll of the worker.
+    pub(crate) yields: Yields,
     histograms_due: Instant,
     /// Present if leases are on.
     clock_watch: Option<ClockWatch>,
@@ -62,7 +63,7 @@ impl<C: TypeConfig> Round<C> {
             times: Recorder::default(),
             histograms: Latest::new(Histograms::default()),
             upcoming: Gradual::default(),
-            wakes: Wakes::default(),
+            yields: Yields::default(),
             histograms_due: now,
             clock_watch: ClockWatch::of(config),
             id,

@@ -16,7 +16,7 @@ use crate::driver::round::Round;
 use crate::driver::state::backlog::Counted;
 use crate::driver::state::shared::{Budgets, Resources};
 use crate::driver::state::task::guarded;
-use crate::driver::stores::offload::Wakes;
+use crate::driver::stores::offload::Yields;
 use crate::message::Message;
 use crate::network::RaftNetwork;
 use crate::runtime::AsyncRuntime;
@@ -134,7 +134,7 @@ impl<C: TypeConfig> Worker<C> {
             false
         };
         if has_worked {
-            self.round.wakes = Wakes::default();
+            self.round.yields = Yields::default();
             self.slots.visit_due(&mut self.round, VISITS_PER_POLL_MAX);
             if self.slots.due() == 0 {
                 self.counted.clear();

@@ -110,7 +110,7 @@ impl<C: TypeConfig> Commands<C> {
     }
 
     pub(crate) fn reserve(&mut self, count: usize) {
-        self.commands.reserve(count);
+        self.commands.reserve_exact(count);
     }
 
     /// Removes and returns the commands from position `at` on.

@@ -392,7 +392,7 @@ async fn blocking_apply_does_not_stop_timers_of_idle_runtime() {
         raft.initialize(BTreeMap::from([(1, "1".to_owned())])).await.unwrap();
     }
     let pause = || tokio::time::sleep(Duration::from_millis(20)); // paces the steps, so that the runtime is idle
-    // Group 1 blocks. Only the first call of a round yields, so it takes each position.
+    // Only the first call that a poll of the worker starts yields, so the blocking group 1 takes each position.
     for groups in [&[1][..], &[1, 2], &[2, 1], &[2, 1, 3]].repeat(10) {
         let blocked = Blocked::new(blocks.clone());
         let (fired, timer) = std::sync::mpsc::channel();

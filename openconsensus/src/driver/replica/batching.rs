@@ -5,8 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::engine::Input;
-use crate::message::{Body, Message};
+use crate::message::Body;
 use crate::sync::Reasons;
 use crate::types::TypeConfig;
 
@@ -38,8 +37,8 @@ impl Batching {
 
     /// A leader sends a commit message when its writes have paused or a client waits, so no larger batch is coming.
     #[inline]
-    pub(super) fn on_receive<C: TypeConfig>(&mut self, now: Instant, input: &Input<C>) {
-        if let Input::Receive { message: Message { body: Body::Commit { .. }, .. }, .. } = input {
+    pub(super) fn on_receive<C: TypeConfig>(&mut self, now: Instant, body: &Body<C>) {
+        if let Body::Commit { .. } = body {
             self.apply_at = now;
         }
     }

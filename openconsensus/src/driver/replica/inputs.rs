@@ -9,6 +9,7 @@ use crate::driver::stores::machine::Applied;
 use crate::driver::write::queue::Taken;
 use crate::engine::{Input, WriteHold, WriteId};
 use crate::error::{Fatal, WriteError};
+use crate::message::Message;
 use crate::metrics::record;
 use crate::sync::Reasons;
 use crate::types::TypeConfig;
@@ -29,7 +30,7 @@ impl<C: TypeConfig> Replica<C> {
         round: &mut Round<C>,
         reasons: Reasons,
         is_due: bool,
-        messages: impl Iterator<Item = Input<C>>,
+        messages: impl Iterator<Item = (C::NodeId, Message<C>)>,
     ) -> Result<(), Box<Fatal>> {
         if reasons.contains(Reasons::INBOX) {
             self.shared.inbox.take_now(&mut round.events);
@@ -53,8 +54,8 @@ impl<C: TypeConfig> Replica<C> {
         }
         round.upcoming.step();
         let reads = (!round.events.is_empty()).then(|| self.accept_events(round));
-        for message in messages {
-            self.receive(now, message);
+        for (from, message) in messages {
+            self.receive(now, from, message);
         }
         // Fire timers after the messages, one of which may be the leader's heartbeat.
         if is_due {
@@ -70,15 +71,12 @@ impl<C: TypeConfig> Replica<C> {
     }
 
     #[inline]
-    fn receive(&mut self, now: Instant, input: Input<C>) {
-        match input {
-            Input::Receive { from, message } if message.body.is_comparison() => {
-                self.on_compare_message(now, from, message);
-            }
-            input => {
-                self.batching.on_receive(now, &input);
-                self.engine.step(now, input);
-            }
+    fn receive(&mut self, now: Instant, from: C::NodeId, message: Message<C>) {
+        if message.body.is_comparison() {
+            self.on_compare_message(now, from, message);
+        } else {
+            self.batching.on_receive(now, &message.body);
+            self.engine.step(now, Input::Receive { from, message });
         }
     }
 
@@ -92,7 +90,7 @@ impl<C: TypeConfig> Replica<C> {
             let entries_max = self.engine.config().tuning.apply_entries_max;
             let is_awaited = self.awaits_apply(round.now);
             applied =
-                self.machine.start(&self.waker, round.now, entries_max, is_awaited, &mut round.wakes)?;
+                self.machine.start(&self.waker, round.now, entries_max, is_awaited, &mut round.yields)?;
         }
         if durable.is_some() {
             self.engine.lend_buffers(&mut round.effects);
@@ -148,7 +146,7 @@ impl<C: TypeConfig> Replica<C> {
                 }
                 Event::Receive { from, messages, counted } => {
                     for message in messages {
-                        self.receive(now, Input::Receive { from, message });
+                        self.receive(now, from, message);
                     }
                     drop(counted);
                 }

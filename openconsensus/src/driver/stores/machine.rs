@@ -19,7 +19,7 @@ use crate::types::{LogId, TypeConfig};
 use super::applier::{AnyApplier, Applier, Call, Committed, Done, Job, Queued, Work};
 use super::digest::Capture;
 use super::fifo::Fifo;
-use super::offload::{Offload, Wakes};
+use super::offload::{Offload, Yields};
 
 /// A completed call of `apply`.
 pub(crate) struct Applied {
@@ -113,7 +113,7 @@ impl<C: TypeConfig> Machine<C> {
         now: Instant,
         mut entries_max: u64,
         is_awaited: bool,
-        wakes: &mut Wakes,
+        yields: &mut Yields,
     ) -> Result<Option<Applied>, Box<Fatal>> {
         let applier = self.applier.take().expect("no call is in flight");
         if let Some(capture) = self.capture.take_if(|capture| capture.index <= applier.applied()) {
@@ -142,7 +142,7 @@ impl<C: TypeConfig> Machine<C> {
         self.in_flight = Some(now);
         if may_block && let Some(offload) = &self.offload {
             self.is_unawaited = is_last && !is_awaited;
-            offload.start(job, (!self.is_unawaited).then_some(waker), wakes);
+            offload.start(job, (!self.is_unawaited).then_some(waker), yields);
             return Ok(None);
         }
         self.inline = Some(job.into_future());

@@ -32,10 +32,19 @@ struct Exchange<C: TypeConfig> {
 /// Decides which of the calls that a worker starts in one poll must yield first.
 ///
 /// A call may block the executor's only running thread, which also drives its timers and sockets. Tokio wakes another thread to take
-/// those over when a task yields, or when one poll wakes a second task. So only the first task that a poll wakes has to yield.
+/// those over when a task yields, or when one poll wakes a second task. The first task yields, because no second may follow.
 #[derive(Default)]
-pub(crate) struct Wakes {
+pub(crate) struct Yields {
     has_woken_task: bool,
+}
+
+impl Yields {
+    /// `wakes_task` is false for a task that has not been polled yet. Such a task always yields, and does not count as the first.
+    fn is_needed(&mut self, wakes_task: bool) -> bool {
+        let is_covered = wakes_task && self.has_woken_task;
+        self.has_woken_task |= wakes_task;
+        !is_covered
+    }
 }
 
 enum Step<C: TypeConfig> {
@@ -55,10 +64,9 @@ impl<C: TypeConfig> Offload<C> {
     }
 
     /// Starts `job`, and wakes `owner`, if given, when it ends. The previous output must have been taken.
-    pub(super) fn start(&self, job: Job<C>, owner: Option<&Waker>, wakes: &mut Wakes) {
+    pub(super) fn start(&self, job: Job<C>, owner: Option<&Waker>, yields: &mut Yields) {
         let mut exchange = lock(&self.0.0);
-        // A task without a waker is new or still running, so this poll does not wake it.
-        exchange.yields = exchange.task.is_none() || !std::mem::replace(&mut wakes.has_woken_task, true);
+        exchange.yields = yields.is_needed(exchange.task.is_some());
         (exchange.next, exchange.owner) = (Some(job), owner.cloned());
         let woken = if exchange.is_closed { exchange.owner.take() } else { exchange.task.take() };
         drop(exchange);
@@ -136,5 +144,20 @@ impl<C: TypeConfig> Drop for End<C> {
         let woken = [exchange.task.take(), exchange.owner.take()];
         drop(exchange);
         woken.into_iter().flatten().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_tasks_and_the_first_woken_task_yield() {
+        let mut yields = Yields::default();
+        let wakes_task = [false, true, true, false, true];
+        assert_eq!(
+            wakes_task.map(|wakes_task| yields.is_needed(wakes_task)),
+            [true, true, false, true, false]
+        );
     }
 }

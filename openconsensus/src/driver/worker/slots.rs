@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use crate::driver::replica::{Replica, earliest};
 use crate::driver::round::Round;
 use crate::driver::state::task::guarded;
-use crate::engine::Input;
 use crate::error::Fatal;
 use crate::message::{Body, Message};
 use crate::prefetch::{Depth, prefetch};
@@ -63,7 +62,8 @@ struct Slot<C: TypeConfig> {
 type Address<C> = (<C as TypeConfig>::NodeId, usize);
 
 struct Envelope<C: TypeConfig> {
-    content: Option<Input<C>>,
+    /// The sender and its message.
+    content: Option<(C::NodeId, Message<C>)>,
     next: Option<u32>,
 }
 
@@ -113,8 +113,7 @@ impl<C: TypeConfig> Slots<C> {
         let found = self.groups.get(&message.recipient.group);
         let Some(&(_, index)) = found.filter(|(id, _)| *id == route.to) else { return };
         let at = u32::try_from(self.envelopes.len()).expect("a round has fewer than 2^32 messages");
-        self.envelopes
-            .push(Envelope { content: Some(Input::Receive { from: route.from, message }), next: None });
+        self.envelopes.push(Envelope { content: Some((route.from, message)), next: None });
         let (_, last) = self.schedule(index).envelopes.get_or_insert((at, at));
         let previous = std::mem::replace(last, at);
         if previous != at {
@@ -200,7 +199,7 @@ impl<C: TypeConfig> Slots<C> {
         let Some(Slot { replica: Some(replica), envelopes, is_signalled, .. }) = slot else { return };
         replica.prefetch(depth, *is_signalled);
         if let Some((first, _)) = envelopes
-            && let Some(Input::Receive { message, .. }) = &self.envelopes[*first as usize].content
+            && let Some((_, message)) = &self.envelopes[*first as usize].content
             && let Body::Append { entries, .. } = &message.body
         {
             entries.prefetch(depth);

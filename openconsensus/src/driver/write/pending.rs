@@ -63,7 +63,8 @@ impl<C: TypeConfig> Pending<C> {
     #[inline]
     pub(crate) fn take_before(&mut self, end: Index) -> Responders<C> {
         self.end = self.end.max(end);
-        let mut taken = Responders::new();
+        let mut taken =
+            Responders::with_capacity(self.leading.partition_point(|run| run.entry().index < end));
         while let Some(first) = self.leading.front_mut()
             && first.entry().index < end
         {

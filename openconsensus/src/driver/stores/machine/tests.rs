@@ -77,7 +77,7 @@ impl Fixture {
                     shared.clock.now(),
                     shared.config().tuning.apply_entries_max,
                     true,
-                    &mut Wakes::default(),
+                    &mut Yields::default(),
                 );
             }
         });
