@@ -100,7 +100,7 @@ fn with_range(Spread { median, min, max }: Spread, unit: &str) -> String {
 
 fn headlines(reports: &[Report]) -> Result<String, Failure> {
     let mut text = format!(
-        "Median throughput ratios with default settings, from interleaved runs on {} cores. Below 1, openconsensus is slower.\n\n\
+        "Median throughput ratios from interleaved runs on {} cores. Below 1, openconsensus is slower.\n\n\
          | workload, three replicas | ratio | compared with |\n| --- | --: | --- |\n",
         reports[0].run.machine.cores
     );
