@@ -152,7 +152,7 @@ impl<C: TypeConfig> Replica<C> {
     /// Prefetches what a visit uses at `depth`.
     #[inline(always)]
     pub(crate) fn prefetch(&self, depth: Depth, is_signalled: bool) {
-        self.engine.prefetch(depth);
+        self.engine.prefetch_at(depth);
         match depth {
             Depth::One => {
                 self.log.prefetch();

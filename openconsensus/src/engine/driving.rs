@@ -19,7 +19,8 @@
 //! [`Engine::holds_writes`]; [`Engine::write_hold`] gives the reason.
 //!
 //! **Many engines** on one thread can share one [`Effects`] and allocate nothing for it: call [`Engine::lend_buffers`] before the steps
-//! and [`Engine::collect_effects`] after them. [`Engine::delay_commits`] saves messages, and [`Beats`](crate::engine::Beats) lets idle groups quiesce.
+//! and [`Engine::collect_effects`] after them. [`Engine::prefetch`] shortens the wait for one that has left the CPU cache.
+//! [`Engine::delay_commits`] saves messages, and [`Beats`](crate::engine::Beats) lets idle groups quiesce.
 //!
 //! # Effects, in order
 //!

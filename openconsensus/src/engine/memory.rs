@@ -1,6 +1,6 @@
 //! The memory of an engine, of which a host may run thousands: releases what is unused, and prefetches what a write needs.
 
-use crate::prefetch::Depth;
+use crate::prefetch::{Depth, prefetch};
 use crate::types::TypeConfig;
 
 use super::{Engine, Role};
@@ -20,9 +20,21 @@ impl<C: TypeConfig> Engine<C> {
         self.log.shrink_tail(self.config.tuning.tail_bytes_max);
     }
 
-    /// Prefetches what the replication of a write uses at `depth`.
+    /// Loads what the replication of a write uses into the CPU cache. It affects nothing but speed.
+    ///
+    /// A driver of hundreds of engines can call it before it steps one that has not run recently. The CPU then waits for the cache misses
+    /// together, instead of one after another. On an engine that is cached, it only costs time.
+    pub fn prefetch(&self) {
+        prefetch(self);
+        prefetch(&*self.config);
+        self.prefetch_at(Depth::One);
+        self.prefetch_at(Depth::Two);
+        self.prefetch_at(Depth::Three);
+    }
+
+    /// The part of [`prefetch`](Self::prefetch) at `depth`.
     #[inline(always)]
-    pub(crate) fn prefetch(&self, depth: Depth) {
+    pub(crate) fn prefetch_at(&self, depth: Depth) {
         self.log.prefetch(depth);
         if depth == Depth::One {
             self.writes.prefetch();

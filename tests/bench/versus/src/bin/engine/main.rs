@@ -87,10 +87,10 @@ impl Which {
         }
     }
 
-    fn group(self, now: Instant, payload_bytes: u64) -> Box<dyn Group> {
+    fn group(self, now: Instant, payload_bytes: u64, is_cold: bool) -> Box<dyn Group> {
         match self {
-            Self::Openconsensus => Box::new(Ours::new(now, payload_bytes, Duration::ZERO)),
-            Self::OpenconsensusLazyCommit => Box::new(Ours::new(now, payload_bytes, PAUSE_MAX)),
+            Self::Openconsensus => Box::new(Ours::new(now, payload_bytes, Duration::ZERO, is_cold)),
+            Self::OpenconsensusLazyCommit => Box::new(Ours::new(now, payload_bytes, PAUSE_MAX, is_cold)),
             Self::RaftRsEach => Box::new(Theirs::new(now, Mode::Each)),
             Self::RaftRsTogether => Box::new(Theirs::new(now, Mode::Together)),
             Self::RaftRsLazyCommit => Box::new(Theirs::new(now, Mode::LazyCommit)),
@@ -159,7 +159,7 @@ impl Measured {
         let now = Instant::now();
         let is_lazy = matches!(which, Which::OpenconsensusLazyCommit | Which::RaftRsLazyCommit);
         let mut measured = Self {
-            groups: (0..groups).map(|_| which.group(now, payload)).collect(),
+            groups: (0..groups).map(|_| which.group(now, payload, 1 < groups)).collect(),
             now,
             template: vec![7; payload as usize],
             batch,

@@ -103,11 +103,13 @@ impl Node {
 
 pub(crate) struct Ours {
     nodes: Vec<Node>,
+    /// Other groups run between its commits, and evict it from the CPU cache.
+    is_cold: bool,
 }
 
 impl Ours {
     /// A group that has elected its leader.
-    pub(crate) fn new(now: Instant, payload_bytes: u64, commit_delay: Duration) -> Self {
+    pub(crate) fn new(now: Instant, payload_bytes: u64, commit_delay: Duration, is_cold: bool) -> Self {
         let entry_bytes = Entry::<App>::OVERHEAD_BYTES + payload_bytes;
         let config = Config {
             snapshot_after_entries: None,
@@ -126,7 +128,7 @@ impl Ours {
             logged: 0,
             applied: Applied::default(),
         };
-        let mut group = Self { nodes: (1..=NODES).map(node).collect() };
+        let mut group = Self { nodes: (1..=NODES).map(node).collect(), is_cold };
         let nodes = (1..=NODES).map(|id| (id, ())).collect();
         group.step(
             0,
@@ -158,6 +160,9 @@ impl Ours {
 impl Group for Ours {
     fn commit(&mut self, now: Instant, template: &[u8], batch: u64) {
         for slot in 0..self.nodes.len() {
+            if self.is_cold {
+                self.nodes[slot].engine.prefetch();
+            }
             if self.nodes[slot].engine.next_deadline().is_some_and(|deadline| deadline <= now) {
                 self.step(slot, now, Input::Timeout);
             }
