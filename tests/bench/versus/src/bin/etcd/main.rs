@@ -117,8 +117,9 @@ fn run(args: &Args) -> Result<(), Failure> {
     let mut programs = kv_programs(&args.kv)?;
     if args.options.smoke {
         // An unoptimized leader on a busy machine misses the default timeout, and the clients do not retry.
+        const SMOKE_ELECTION_TIMEOUT_MS: &str = "5000";
         for program in &mut programs {
-            program.suffix.extend(["--election-timeout-ms", "5000"].map(Into::into));
+            program.suffix.extend(["--election-timeout-ms", SMOKE_ELECTION_TIMEOUT_MS].map(Into::into));
         }
     }
     match etcd_version(&args.etcd) {
