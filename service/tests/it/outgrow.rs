@@ -1,5 +1,7 @@
 //! The conversion from the snapshot store to redb and fjall, and whole nodes on redb.
 
+mod golden;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -299,7 +301,13 @@ impl Stopped {
         write(&rafts, 2, "a", 1).await;
         node.shutdown().await;
         let dir = sites.dir(1);
-        let (log, mut state, _) = open::<Old>(&dir).unwrap();
+        Self::read(sites, &dir).await
+    }
+
+    /// Takes the expected state from the directory `unconverted`.
+    async fn read(sites: Sites, unconverted: &Path) -> Self {
+        let dir = sites.dir(1);
+        let (log, mut state, _) = open::<Old>(unconverted).unwrap();
         Self { log: log.opened_state().clone(), applied: state.applied_state().await.unwrap(), sites, dir }
     }
 

@@ -22,12 +22,13 @@ def document() -> dict[str, Json]:
     """rustdoc's JSON of each library crate, with the features of the whole workspace."""
     # The JSON output is unstable. By default it also omits public items that a hidden module defines.
     options = "-Z unstable-options --output-format json --document-hidden-items"
-    flags = {"RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": options}
+    # RUSTC_BOOTSTRAP reruns build scripts, which would invalidate the usual target directory.
+    flags = {"RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": options, "CARGO_TARGET_DIR": "target/api"}
     packages = [f"--package={name.replace('_', '-')}" for name in CRATES]
     unified = ["-Z", "feature-unification", "--config", "resolver.feature-unification='workspace'"]
     command = ["cargo", "doc", "--no-deps", "--lib", *packages, *unified]
     subprocess.run(command, cwd=ROOT, env=os.environ | flags, check=True)
-    crates = {name: json.loads((ROOT / f"target/doc/{name}.json").read_text()) for name in CRATES}
+    crates = {name: json.loads((ROOT / f"target/api/doc/{name}.json").read_text()) for name in CRATES}
     found = crates["openconsensus"]["format_version"]
     if found != FORMAT_VERSION:
         sys.exit(f"rustdoc writes format {found}; this program reads {FORMAT_VERSION}, that of Rust 1.95")

@@ -172,6 +172,7 @@ def member(syntax: Syntax, item: Json) -> str:
         f"{'self' if name == 'self' else '_'}: {syntax.type(type)}" for name, type in inner["sig"]["inputs"]
     )
     body = "std::future::pending()" if output.startswith(" -> impl Future") else "any()"
+    body = "std::iter::empty()" if output.startswith(" -> impl Iterator") else body
     prefix = "async " * inner["header"]["is_async"]
     return f"{prefix}fn {name}{scope.declare()}({', '.join(inputs)}){output}{scope.where()} {{ {body} }}"
 

@@ -177,6 +177,19 @@ async fn custom_store_is_restored_and_recovered_with_the_defaults() {
 }
 
 #[tokio::test]
+async fn released_backup_of_a_custom_store_is_restored() {
+    if let Some(file) = std::env::var_os("RECORD_ENVELOPE") {
+        return fs::write(file, in_envelope(snapshot(&Custom).await).await).unwrap();
+    }
+    let bytes =
+        fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/envelope-df0c0f0.backup")).unwrap();
+    let root = tempfile::tempdir().unwrap();
+    let restored = restore_bytes(&Custom, root.path(), &bytes).await.unwrap();
+    let (_log, _state, reader) = open(&Custom, &restored, 5);
+    assert_eq!(reader.read(Counters::clone).unwrap(), Counters([("n".into(), 7)].into()));
+}
+
+#[tokio::test]
 async fn envelope_matches_its_golden_file_and_detects_every_change() {
     const GOLDEN: &[u8] = include_bytes!("../../golden/envelope-v1.backup");
     let mut meta = snapshot(&Custom).await.meta;

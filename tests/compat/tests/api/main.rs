@@ -18,6 +18,7 @@ use openconsensus_memstore as memstore;
 use openconsensus_migrate as migrate;
 use openconsensus_network_grpc as grpc;
 use openconsensus_redb as redb_store;
+use openconsensus_service as service;
 use openconsensus_snapshot_store as snapshot_store;
 use openconsensus_store_common as common;
 use openconsensus_store_state as state;
@@ -57,3 +58,17 @@ include!("6790a9c/redb_store.rs");
 include!("6790a9c/snapshot_store.rs");
 include!("6790a9c/state.rs");
 include!("6790a9c/wal.rs");
+
+// Only the lines that the releases above lack.
+include!("df0c0f0/bounds.rs");
+include!("df0c0f0/common.rs");
+include!("df0c0f0/fjall_store.rs");
+include!("df0c0f0/grpc.rs");
+include!("df0c0f0/harness.rs");
+include!("df0c0f0/memstore.rs");
+include!("df0c0f0/raft.rs");
+include!("df0c0f0/redb_store.rs");
+include!("df0c0f0/service.rs");
+include!("df0c0f0/snapshot_store.rs");
+include!("df0c0f0/state.rs");
+include!("df0c0f0/wal.rs");

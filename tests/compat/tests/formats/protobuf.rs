@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-const SCHEMAS: [&str; 4] = [
+const SCHEMAS: [&str; 8] = [
+    include_str!("../../../../service/proto/admin.proto"),
+    include_str!("../../../../service/proto/data.proto"),
+    include_str!("../../../../service/proto/discovery.proto"),
+    include_str!("../../../../network-grpc/proto/openconsensus/v1/extension.proto"),
     include_str!("../../../../network-grpc/proto/openconsensus/v1/raft.proto"),
     include_str!("../../../../examples/kv/proto/kv.proto"),
     include_str!("../../../../examples/shards/proto/api.proto"),
@@ -10,8 +14,11 @@ const SCHEMAS: [&str; 4] = [
 ];
 
 /// What each release added.
-const RELEASED: [&str; 2] =
-    [include_str!("../../golden/ab677ea/protobuf.txt"), include_str!("../../golden/6790a9c/protobuf.txt")];
+const RELEASED: [&str; 3] = [
+    include_str!("../../golden/ab677ea/protobuf.txt"),
+    include_str!("../../golden/6790a9c/protobuf.txt"),
+    include_str!("../../golden/df0c0f0/protobuf.txt"),
+];
 
 /// Every declaration without its options, prefixed by its scope: `kv.v1.Counters: uint64 truncations = 3`.
 fn declarations(schema: &str) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! Directories that the stores of 6790a9c wrote open intact, accept writes, and open again.
+//! Directories that the stores of each release wrote open intact, accept writes, and open again.
 //!
 //! The data of `kv` and `shards`, in `tests/programs`, adds the redb stores with postcard.
 
@@ -24,6 +24,7 @@ use crate::bank::{
 };
 use crate::msgpack::Shape;
 
+const RELEASES: [&str; 2] = ["6790a9c", "df0c0f0"];
 /// The last term in the data. One node of each kind shut down after every term, and one crashed at the end of its only run.
 const TERMS: u64 = 6;
 /// The snapshot covers this term, and the log is purged up to the one before.
@@ -150,11 +151,11 @@ async fn follow(
     Ok(())
 }
 
-fn unpack(name: &str) -> TempDir {
+fn unpack(release: &str, name: &str) -> TempDir {
     let directory = tempfile::tempdir().unwrap();
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/6790a9c/stores.tar.gz");
+    let archive = format!("{}/golden/{release}/stores.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let tar =
-        std::process::Command::new("tar").args(["-xzf", archive, name]).current_dir(&directory).status();
+        std::process::Command::new("tar").args(["-xzf", &archive, name]).current_dir(&directory).status();
     assert!(tar.is_ok_and(|status| status.success()), "cannot unpack {name}");
     directory
 }
@@ -179,9 +180,11 @@ fn check<L: RaftLogStorage<Bank>, M: Machine>(name: &str, flushed: u64, open: im
     if record(name, &open) {
         return;
     }
-    let (golden, purged) = (unpack(name), last_of(SNAPSHOT_TERM - 1));
-    for (ending, durable) in [("shutdown", flushed), ("crash", SNAPSHOT_TERM)] {
-        println!("{name}, after a {ending}");
+    let purged = last_of(SNAPSHOT_TERM - 1);
+    let endings = |release| [(release, "shutdown", flushed), (release, "crash", SNAPSHOT_TERM)];
+    for (release, ending, durable) in RELEASES.into_iter().flat_map(endings) {
+        println!("{name} of {release}, after a {ending}");
+        let golden = unpack(release, name);
         let directory = golden.path().join(name).join(ending);
         let (mut log, mut machine) = open(&directory);
         let (_log, mut peer) = open(&golden.path().join(format!("peer-{ending}")));
@@ -280,7 +283,7 @@ fn a_released_state_opens_with_an_alias_and_an_added_field() {
         }
     }
 
-    let golden = unpack("snapshot-store");
+    let golden = unpack("6790a9c", "snapshot-store");
     let (_log, machine) = open_snapshot_store::<Later>(&golden.path().join("snapshot-store/shutdown"));
     let Ledger { accounts, shapes } = Model::after(SNAPSHOT_TERM).ledger;
     assert!(

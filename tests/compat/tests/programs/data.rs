@@ -1,11 +1,13 @@
 //! Data directories and backups that releases wrote open intact, accept writes, and open again.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
+use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::program::{Program, SMALL, golden, until};
+use crate::program::{ACQUIRE, Program, SMALL, golden, until};
 
 /// The addresses that `record-data` stored in the memberships.
 const ADDRESSES: [&str; 3] = ["127.0.0.1:19471", "127.0.0.1:19472", "127.0.0.1:19473"];
@@ -35,7 +37,7 @@ fn unpack(release: &str) -> (TempDir, String) {
 
 #[tokio::test]
 async fn released_data_opens_intact() {
-    for release in ["ab677ea", "6790a9c"] {
+    for release in ["ab677ea", "6790a9c", "df0c0f0"] {
         let (directory, expected) = unpack(release);
         let kv = Program::from_env("KV", directory.path());
         kv.run("log verify kv-wal-sigterm").await;
@@ -53,7 +55,13 @@ async fn released_data_opens_intact() {
 
 #[tokio::test]
 async fn a_released_deployment_of_shards_restarts_recovers_and_restores() {
-    let (directory, expected) = unpack("6790a9c");
+    for release in ["6790a9c", "df0c0f0"] {
+        check_deployment(release).await;
+    }
+}
+
+async fn check_deployment(release: &str) {
+    let (directory, expected) = unpack(release);
     let shards = Program::from_env("SHARDS", directory.path());
     shards
         .run(&format!("recover shards-host-1 shards-host-2 --data-dir recovered --address {ADDRESS}"))
@@ -77,4 +85,71 @@ async fn a_released_deployment_of_shards_restarts_recovers_and_restores() {
     servers[0].process.kill().await.unwrap();
     run("txn a=1 z=2").await;
     assert_eq!(run("export").await, format!("a\t1\n{expected}z\t2\n"));
+}
+
+/// Checks the two replicas and the witness of the program `name`, and its plain and compressed backups. Each of `reads` is a command
+/// and its output without white space.
+async fn check_zones(directory: &Path, name: &str, reads: &[(String, String)], write: &str) {
+    let (program, peers) = (&Program::from_env(&name.to_uppercase(), directory), ADDRESSES.join(","));
+    let run = async |args: &str| {
+        until(args, async || program.try_run(&format!("{args} --endpoints {ADDRESS}")).await).await
+    };
+    let read_and_write = async || {
+        for (read, expected) in reads {
+            assert_eq!(run(read).await.split_whitespace().collect::<String>(), *expected, "{read}");
+        }
+        run(write).await;
+    };
+    let recorded = |file: &str| fs::read_to_string(directory.join(format!("{name}-{file}.json"))).unwrap();
+    // Without `--zone` and `--id`, so both come from the data.
+    let serve = async |((zone, kind), address): ((&str, &str), &str)| {
+        let args = format!("--listen {address} --peers {peers} --election-timeout-ms 1000 {SMALL} {kind}");
+        program.serve(&format!("{name}-{zone}"), &args).await
+    };
+    let nodes = [("a", ""), ("b", ""), ("c", "--witness")].into_iter().zip(ADDRESSES);
+    let mut servers = futures::future::join_all(nodes.map(serve)).await;
+    read_and_write().await;
+    run("compare").await;
+    assert_eq!(
+        placement(&run("member list --json").await, &run("zones show --json").await),
+        placement(&recorded("members"), &recorded("zones"))
+    );
+    // The witness is needed for the quorum.
+    run("zones require 1").await;
+    servers[1].stop().await;
+    read_and_write().await;
+    drop(servers);
+
+    for backup in [format!("{name}-zones-backup"), format!("{name}-zones-backup.zst")] {
+        program.run(&format!("restore {backup} --address {ADDRESS} --data-dir {backup}-restored")).await;
+        let mut server =
+            program.serve(&format!("{backup}-restored"), &format!("--listen {ADDRESS} {SMALL}")).await;
+        read_and_write().await;
+        server.stop().await;
+    }
+}
+
+/// The stored facts in the JSON of `member list` and `zones show`.
+fn placement(members: &str, zones: &str) -> Vec<Value> {
+    let [members, zones] = [members, zones].map(|text| text.parse::<Value>().unwrap());
+    let mut facts = vec![members["index"].clone(), zones["commit_zones"].clone()];
+    for member in members["members"].as_array().unwrap() {
+        facts.extend(["id", "address", "kind"].map(|key| member[key].clone()));
+    }
+    for zone in zones["zones"].as_array().unwrap() {
+        facts.extend(["name", "members"].map(|key| zone[key].clone()));
+    }
+    facts
+}
+
+#[tokio::test]
+async fn released_witnesses_zones_and_generated_ids_open_intact() {
+    let (directory, pairs) = unpack("df0c0f0");
+    let export = ("export --prefix key".into(), pairs.split_whitespace().collect());
+    check_zones(directory.path(), "kv", &[export], "put later 1").await;
+
+    let leases = fs::read_to_string(directory.path().join("leases.tsv")).unwrap();
+    let leases = leases.lines().map(|line| line.split_once('\t').unwrap());
+    let queries: Vec<_> = leases.map(|(name, lease)| (format!("query {name:?}"), lease.into())).collect();
+    check_zones(directory.path(), "lease", &queries, &format!("write {ACQUIRE}")).await;
 }

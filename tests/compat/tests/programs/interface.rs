@@ -1,7 +1,7 @@
 //! Every released command, flag, environment variable, route, JSON key and metric still exists.
 //!
-//! With `RECORD` set to a directory, the tests write the names that no release has there. So they also run against released
-//! binaries, and skip what a binary's help does not offer; the comparison reports that as missing.
+//! With `RECORD` set to a directory, the tests write the names that no release has there. They skip a command whose help lacks
+//! `--json`; the comparison reports that as missing.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ use std::process::Stdio;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use crate::program::{DEADLINE, Program, addresses, golden, until};
+use crate::program::{ACQUIRE, DEADLINE, Program, SMALL, addresses, golden, until};
 
 /// The observed names, each as `place: name`.
 #[derive(Default)]
@@ -80,6 +80,46 @@ impl Interface {
             let line = format!("{command} {args} --json");
             self.json(command, &until(&line, async || program.try_run(&line).await).await);
         }
+    }
+
+    /// For a command that prints JSON lines until it is killed.
+    async fn first_line(&mut self, program: &Program, command: &str, args: &str) {
+        let mut child = program.command(&format!("{command} {args}")).stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        self.json(
+            command,
+            &tokio::time::timeout(DEADLINE, lines.next_line()).await.unwrap().unwrap().unwrap(),
+        );
+    }
+
+    /// The routes on the metrics port of a service.
+    async fn probes(&mut self, address: &str) {
+        for path in ["/", "/live", "/ready", "/health", "/metrics"] {
+            self.await_route(address, path).await;
+        }
+    }
+
+    async fn await_route(&mut self, address: &str, path: &str) {
+        until(path, async || {
+            self.route("metrics", address, path);
+            self.0.contains(&format!("route metrics: {path}")).then_some(()).ok_or("the status is not 200")
+        })
+        .await;
+    }
+
+    /// The commands that read the file `backup`, and the directory `1` of a stopped node.
+    async fn offline_commands(&mut self, program: &Program, address: &str) {
+        self.command(program, "log inspect", "1 --frames").await;
+        self.command(program, "log verify", "1").await;
+        self.command(program, "restore", "backup --check").await;
+        self.command(program, "restore", &format!("backup --id 7 --address {address} --data-dir restored"))
+            .await;
+        self.command(
+            program,
+            "recover",
+            &format!("1 --yes --no-fence --address {address} --data-dir recovered"),
+        )
+        .await;
     }
 
     fn route(&mut self, port: &str, address: &str, path: &str) {
@@ -167,26 +207,21 @@ async fn kv_keeps_its_interface() {
         ("purge", "2"),
         ("config show", ""),
         ("config set", "snapshot-after=5000"),
+        ("zones set", "a 1 2"),
+        ("zones require", "1"),
+        ("zones show", ""),
+        ("compare", ""),
+        ("backup", "backup"),
         ("status", ""),
+        ("zones unset", "1 2"),
     ] {
         seen.command(&kv, command, &format!("{args} --endpoints {first}")).await;
     }
     seen.json("export", &kv.run(&format!("export --format jsonl --prefix c --endpoints {first}")).await);
     if seen.offers("watch", "--json") {
-        let mut watch = kv
-            .command(&format!("watch a --after 1 --json --endpoints {first}"))
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
-        seen.json(
-            "watch",
-            &tokio::time::timeout(DEADLINE, lines.next_line()).await.unwrap().unwrap().unwrap(),
-        );
+        seen.first_line(&kv, "watch", &format!("a --after 1 --json --endpoints {first}")).await;
     }
-    for path in ["/", "/metrics", "/health"] {
-        seen.route("metrics", &metrics, path);
-    }
+    seen.probes(&metrics).await;
     if has_dashboard {
         seen.route("dashboard", &dashboard, "/");
         seen.route("dashboard", &dashboard, "/cluster.json");
@@ -207,10 +242,61 @@ async fn kv_keeps_its_interface() {
         seen.command(&kv, command, &format!("{args} --endpoints {first}")).await;
     }
     leader.stop().await;
-    seen.command(&kv, "log inspect", "1 --frames").await;
-    seen.command(&kv, "log verify", "1").await;
+    seen.offline_commands(&kv, &first).await;
     seen.json("demo", &kv.run("demo --json --lines 3000 --clients 16 --kills 1").await);
-    seen.assert_includes("kv.txt", &["6790a9c", "ab677ea", "e46b31e"]);
+    seen.assert_includes("kv.txt", &["df0c0f0", "6790a9c", "ab677ea", "e46b31e"]);
+}
+
+#[tokio::test]
+async fn lease_keeps_its_interface() {
+    let directory = tempfile::tempdir().unwrap();
+    let lease = Program::from_env("LEASE", directory.path());
+    let mut seen = Interface::from_help(&lease).await;
+    let [first, second, third, metrics, dashboard] = addresses();
+    let common = format!("--json --election-timeout-ms 2000 {SMALL}");
+    let pages = format!("--metrics {metrics} --dashboard {dashboard}");
+    let mut leader =
+        lease.serve("1", &format!("{common} --id 1 --listen {first} --init 1={first} {pages}")).await;
+    let _second = lease.serve("2", &format!("{common} --id 2 --listen {second} --join")).await;
+    let _witness = lease.serve("3", &format!("{common} --id 3 --listen {third} --join --witness")).await;
+    seen.json("serve", &leader.ready);
+
+    let endpoints = format!("--endpoints {first}");
+    let release = r#"{"Release":{"name":"a","holder":"h"}}"#;
+    for (command, json) in
+        [("write", r#""Expire""#), ("write", ACQUIRE), ("query", r#""a""#), ("write", release)]
+    {
+        seen.json(command, &lease.run(&format!("{command} {json} {endpoints} --timeout 60")).await);
+    }
+    seen.first_line(&lease, "subscribe", &format!("--after 1 {endpoints}")).await;
+    for (command, args) in [
+        ("member add", &*format!("2={second} --wait 60")),
+        ("member add", &format!("3={third} --wait 60")),
+        ("member promote", "2 3"),
+        ("member list", ""),
+        ("zones set", "a 1"),
+        ("zones set", "b 2"),
+        ("zones require", "2"),
+        ("zones show", ""),
+        ("compare", ""),
+        ("backup", "backup"),
+        ("snapshot", ""),
+        ("purge", "2"),
+        ("config show", ""),
+        ("config set", "snapshot-after=5000"),
+        ("status", ""),
+    ] {
+        seen.command(&lease, command, &format!("{args} {endpoints}")).await;
+    }
+    seen.probes(&metrics).await;
+    seen.route("dashboard", &dashboard, "/");
+    seen.route("dashboard", &dashboard, "/cluster.json");
+    for (command, args) in [("member demote", "3"), ("member remove", "3"), ("transfer", "2")] {
+        seen.command(&lease, command, &format!("{args} {endpoints}")).await;
+    }
+    leader.stop().await;
+    seen.offline_commands(&lease, &first).await;
+    seen.assert_includes("lease.txt", &["df0c0f0"]);
 }
 
 #[tokio::test]
@@ -232,12 +318,8 @@ async fn shards_keeps_its_interface() {
     seen.route("dashboard", &dashboard, "/");
     seen.route("dashboard", &dashboard, "/store.json");
     // It fails until the directory has received the host's first report.
-    until("a healthy host", async || {
-        seen.route("metrics", &metrics, "/health");
-        seen.0.contains("route metrics: /health").then_some(()).ok_or("unhealthy")
-    })
-    .await;
+    seen.await_route(&metrics, "/health").await;
     seen.route("metrics", &metrics, "/");
     seen.route("metrics", &metrics, "/metrics");
-    seen.assert_includes("shards.txt", &["6790a9c", "ab677ea"]);
+    seen.assert_includes("shards.txt", &["df0c0f0", "6790a9c", "ab677ea"]);
 }

@@ -1,6 +1,6 @@
-//! `kv` and `shards` as real processes, against the data, interfaces and nodes of earlier releases.
+//! `kv`, `lease` and `shards` as real processes, against the data, interfaces and nodes of earlier releases.
 //!
-//! `.ci/run compat` builds the binaries and names them in `KV`, `SHARDS` and `RELEASED_KV`.
+//! `.ci/run compat upgrade` builds the binaries and names them in `KV`, `LEASE`, `SHARDS` and `RELEASED_KV`.
 
 mod data;
 mod interface;

@@ -10,8 +10,11 @@ use tokio::process::Command;
 /// Generous, for debug builds on a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(90);
 
-/// Keeps the data directory of a `kv` node small.
+/// Keeps the data directory of a node small.
 pub(crate) const SMALL: &str = "--log-segment-bytes 1048576 --disk-reserve-bytes 0";
+
+/// A command of `lease`.
+pub(crate) const ACQUIRE: &str = r#"{"Acquire":{"name":"a","holder":"h","seconds":600}}"#;
 
 pub(crate) fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)
@@ -37,7 +40,7 @@ pub(crate) struct Program {
 impl Program {
     pub(crate) fn from_env(variable: &str, directory: &Path) -> Self {
         let binary = std::env::var_os(variable)
-            .unwrap_or_else(|| panic!("{variable} is not set: run `.ci/run compat`"));
+            .unwrap_or_else(|| panic!("{variable} is not set: run `.ci/run compat upgrade`"));
         Self { binary: binary.into(), directory: directory.into() }
     }
 

@@ -211,6 +211,7 @@ async fn a_rolling_upgrade_and_rollback_fail_no_write_and_lose_none() {
     }
 }
 
+/// `RELEASED_KV` must be a release without these features.
 #[tokio::test(flavor = "multi_thread")]
 async fn witnesses_zones_and_compression_wait_for_every_member() {
     let directory = tempfile::tempdir().unwrap();
