@@ -37,19 +37,19 @@ pub struct SeedFailure {
 
 /// Runs `simulation` with the seeds `1..=seeds`. The first seed runs twice, to check determinism.
 ///
-/// The environment variable `SEEDS` overrides the number of seeds, and `SEED` selects a single one. `SIM_TRACE=all`
-/// adds scheduler decisions to the trace of a failure. `repeat` is the command that runs this test, for the failure
-/// message.
+/// The environment variable `SEEDS` overrides the number of seeds, `SEEDS_AFTER` is added to each, and `SEED` selects a
+/// single one. `SIM_TRACE=all` adds scheduler decisions to the trace of a failure. `repeat` is the command that runs this
+/// test, for the failure message.
 ///
 /// # Panics
 ///
 /// If a simulation panics, with its seed, the command that reproduces it and the end of its trace. Also if the two runs
 /// of the first seed differ.
 pub fn for_seeds(repeat: &str, seeds: u64, simulation: impl Fn(&Sim)) {
-    let seeds = match (number("SEED"), number("SEEDS")) {
-        (Some(seed), _) => seed..=seed,
-        (None, Some(seeds)) => 1..=seeds,
-        (None, None) => 1..=seeds,
+    let after = number("SEEDS_AFTER").unwrap_or(0);
+    let seeds = match number("SEED") {
+        Some(seed) => seed..=seed,
+        None => after + 1..=after + number("SEEDS").unwrap_or(seeds),
     };
     let first = *seeds.start();
     for seed in seeds {

@@ -77,7 +77,7 @@ async fn lagging_state_survives_random_faults_multi_threaded() {
 async fn churn(state: StateKind) {
     let seed = match std::env::var("SEED") {
         Ok(seed) => seed.parse().expect("SEED must be a number"),
-        Err(_) => fastrand::u64(..),
+        Err(_) => 1,
     };
     let report = Report { seed, steps: Arc::default() };
     timeout(DURATION_MAX, churn_with(state, report.clone())).await.expect("the run timed out");

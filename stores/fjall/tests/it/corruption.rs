@@ -31,11 +31,11 @@ fn largest_table(dir: &Path) -> PathBuf {
 fn corrupt_each_file(flips: usize) {
     let (dir, expected) = written(100);
     let intact = files(dir.path()).unwrap();
-    let mut detected = 0;
+    let (mut detected, mut random) = (0, fastrand::Rng::with_seed(seed()));
     for (path, bytes) in intact.iter().filter(|(_, bytes)| !bytes.is_empty()) {
         let flipped = (0..flips).map(|_| {
-            let (mut bytes, at) = (bytes.clone(), fastrand::usize(..bytes.len()));
-            bytes[at] ^= 1 << fastrand::u8(..8);
+            let (mut bytes, at) = (bytes.clone(), random.usize(..bytes.len()));
+            bytes[at] ^= 1 << random.u8(..8);
             (format!("byte {at} is {}", bytes[at]), Some(bytes))
         });
         for (how, corrupt) in flipped

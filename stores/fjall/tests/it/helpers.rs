@@ -195,3 +195,10 @@ pub(crate) fn flip(path: &Path, at: impl FnOnce(usize) -> usize) {
     bytes[at] ^= 1;
     fs::write(path, bytes).unwrap();
 }
+
+/// The seed of a random test: `FJALL_SEED`, or else 1.
+pub(crate) fn seed() -> u64 {
+    let seed = std::env::var("FJALL_SEED").map_or(1, |seed| seed.parse().expect("FJALL_SEED is a number"));
+    println!("seed {seed}; to reproduce it, set FJALL_SEED={seed}");
+    seed
+}

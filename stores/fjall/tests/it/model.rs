@@ -95,7 +95,6 @@ fn compare_rows<'a>(
 }
 
 fn run(seed: u64, batches: u32) {
-    println!("seed {seed}; to reproduce it, set FJALL_SEED={seed}");
     let (dir, mut random) = (directory(), Rng::with_seed(seed));
     let application = Random(Arc::new(Mutex::new((random.fork(), Model::new()))));
     for _ in 0..4 {
@@ -112,10 +111,6 @@ fn run(seed: u64, batches: u32) {
         }
         old.iter().for_each(|(view, model)| compare(view, model, &mut random));
     }
-}
-
-fn seed() -> u64 {
-    std::env::var("FJALL_SEED").map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap())
 }
 
 #[test]
