@@ -15,17 +15,8 @@ pub(crate) struct Copy {
 impl Copy {
     /// Updates the copy in `root`. Unchanged files are not rewritten, so that cargo does not rebuild them.
     pub(crate) fn of(workspace: &Path, root: &Path, target: &Path) -> Result<Self, Box<dyn Error>> {
-        let list = Command::new("git")
-            .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-            .current_dir(workspace)
-            .output()?;
-        if !list.status.success() {
-            return Err(
-                format!("git cannot list the files: {}", String::from_utf8_lossy(&list.stderr)).into()
-            );
-        }
+        let list = git(workspace, &["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
         let copy = Self { root: root.to_path_buf(), target: target.to_path_buf() };
-        let list = String::from_utf8(list.stdout)?;
         // A module that has moved would otherwise exist twice in the copy.
         let previous_list = root.join(".copied");
         for file in fs::read_to_string(&previous_list).unwrap_or_default().split_terminator('\0') {
@@ -67,9 +58,20 @@ impl Copy {
                 command.env_remove(name);
             }
         }
-        command.current_dir(&self.root).env("CARGO_TARGET_DIR", &self.target);
+        command.current_dir(&self.root).env("CARGO_TARGET_DIR", &self.target).env("CARGO_INCREMENTAL", "1");
         command
     }
+}
+
+/// Runs git in `workspace`, and returns its standard output.
+pub(crate) fn git(workspace: &Path, args: &[&str]) -> Result<String, Box<dyn Error>> {
+    let output = Command::new("git").args(args).current_dir(workspace).output()?;
+    if !output.status.success() {
+        return Err(
+            format!("git {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()).into()
+        );
+    }
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 #[cfg(test)]
@@ -82,10 +84,7 @@ mod tests {
         let [workspace, root, target] =
             ["workspace", "copy", "target"].map(|name| temporary.path().join(name));
         fs::create_dir_all(workspace.join("log")).unwrap();
-        let git = |args: &[&str]| {
-            let output = Command::new("git").args(args).current_dir(&workspace).output().unwrap();
-            assert!(output.status.success(), "{output:?}");
-        };
+        let git = |args: &[&str]| git(&workspace, args).unwrap();
         git(&["init"]);
         for file in ["log/mod.rs", "untracked.rs", "lib.rs"] {
             fs::write(workspace.join(file), file).unwrap();

@@ -198,7 +198,8 @@ struct Program {
 
 fn build(copy: &Copy, package: &str, target: &str) -> Result<Vec<Program>, Box<dyn Error>> {
     // Use the workspace's unified features where that builds no extra targets, so that dependencies compile only once.
-    let from: &[&str] = if target.starts_with("--test=") { &["--workspace"] } else { &["-p", package] };
+    let is_unique = target.starts_with("--test=") && target != "--test=it";
+    let from: &[&str] = if is_unique { &["--workspace"] } else { &["-p", package] };
     let output = copy
         .cargo()
         .args(["test", "--no-run", "--quiet", "--message-format=json-render-diagnostics", target])

@@ -6,6 +6,7 @@
 mod breaks;
 mod copy;
 mod layers;
+mod selection;
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -18,22 +19,22 @@ use clap::Parser;
 use breaks::Mutant;
 use copy::Copy;
 use layers::{Layer, Verdict};
+use selection::Selection;
 
 /// Applies mutants one at a time to a copy of the workspace, and runs the test layers that must catch them.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Only mutants whose names contain this.
-    #[arg(long, value_name = "TEXT")]
-    only: Option<String>,
-    /// Only every Nth mutant, for a short run.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
-    every: u32,
+    #[command(flatten)]
+    selection: Selection,
     /// Run these layers too, although they need not catch it.
     #[arg(long, value_name = "LAYERS", value_delimiter = ',')]
     also: Vec<Layer>,
     /// List the mutants and exit.
     #[arg(long)]
     list: bool,
+    /// Check only that the mutants compile.
+    #[arg(long)]
+    check: bool,
 }
 
 fn main() -> ExitCode {
@@ -51,12 +52,10 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").canonicalize()?;
     let mutants = breaks::load(&workspace)?;
-    let is_wanted =
-        |mutant: &Mutant| args.only.as_ref().is_none_or(|text| mutant.name.contains(text.as_str()));
-    let chosen: Vec<&Mutant> =
-        mutants.iter().filter(|mutant| is_wanted(mutant)).step_by(args.every as usize).collect();
+    let chosen = args.selection.choose(&workspace, &mutants)?;
     if chosen.is_empty() {
-        return Err("no mutant has such a name; `--list` prints the names".into());
+        println!("the changed files have no mutants");
+        return Ok(true);
     }
     if args.list {
         for mutant in &chosen {
@@ -67,6 +66,10 @@ fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
     // Use a separate target directory, or cargo would treat artifacts built from mutated code as fresh.
     let dir = workspace.join("target/breaks");
     let copy = Copy::of(&workspace, &dir.join("tree"), &dir.join("target"))?;
+    if args.check {
+        check(&copy, chosen)?;
+        return Ok(true);
+    }
     let mut missed = Vec::new();
     for (number, mutant) in chosen.iter().enumerate() {
         let begin = Instant::now();
@@ -95,6 +98,37 @@ fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
         println!("missed: {name}");
     }
     Ok(missed.is_empty())
+}
+
+/// Type-checks the mutants. Each round applies all that still match the mutated source.
+fn check(copy: &Copy, mut mutants: Vec<&Mutant>) -> Result<(), Box<dyn Error>> {
+    while !mutants.is_empty() {
+        let mut originals = Vec::new();
+        for mutant in std::mem::take(&mut mutants) {
+            let before = copy.read(&mutant.file)?;
+            match mutant.apply(&before) {
+                Ok(after) => {
+                    copy.write(&mutant.file, &after)?;
+                    originals.push((mutant, before));
+                }
+                Err(_) => mutants.push(mutant),
+            }
+        }
+        let output = copy
+            .cargo()
+            .args(["check", "--quiet", "--workspace", "--lib", "--keep-going", "--message-format=short"])
+            .output()?;
+        if !output.status.success() {
+            let errors = String::from_utf8_lossy(&output.stderr);
+            return Err(format!(
+                "a mutant does not compile; target/breaks/tree has the mutated files:\n{errors}"
+            )
+            .into());
+        }
+        println!("{} mutants compile", originals.len());
+        originals.iter().rev().try_for_each(|(mutant, text)| copy.write(&mutant.file, text))?;
+    }
+    Ok(())
 }
 
 /// Applies a mutant and runs the layers. Restores the file even if the build or the run fails.
