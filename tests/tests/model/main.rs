@@ -14,7 +14,7 @@
 //! MODEL_BOUND=large MODEL_SECONDS=600 cargo test --release -p openconsensus-tests --test model snapshots -- --include-ignored --nocapture
 //! ```
 //!
-//! The small bound is explored completely in a release build, or with an explicit `MODEL_BOUND=small`, as in `.ci/run`.
+//! The small bound is explored completely in a release build, or with an explicit `MODEL_BOUND=small`, as in `.ci/run model`.
 //! Otherwise the exploration stops after a fixed number of steps, which limits its time and memory. The search is
 //! breadth-first, so a truncated one is complete for all depths below the one that it prints.
 //!

@@ -1,0 +1,109 @@
+# The gates of the default tier, besides `test`. Their seeds are fixed.
+#
+# Cargo recompiles a dependency for each set of features. These gates select the whole workspace and a test or example target,
+# which always resolves to the same set.
+
+readonly TEST_GATES=(test opt_in conformance alerts python compat samples nemesis)
+# These run beside the others, at a low priority, and so use the time in which tests wait.
+readonly LINT_GATES=(lock fmt no_tokio clippy api doc)
+
+# Targets that a plain `cargo test` skips, because they are slow to compile.
+readonly OPT_IN=(--test examples --test counters --test http --test smol)
+# Those that only `--full` runs. `--lib` adds the unit tests of kv, the service and the harness.
+readonly FULL_OPT_IN=(--lib --test nodes --test mixed_builds --test power_loss)
+
+gate_lock() { # The lock file is up to date.
+  cargo tree --workspace --locked >/dev/null
+}
+
+gate_fmt() { # Rust code is formatted.
+  cargo fmt --all --check
+}
+
+gate_no_tokio() { # The core depends on tokio only through its feature; the snapshot store and the smol example not at all.
+  local tree
+  tree=$(cargo tree -p openconsensus -p openconsensus-snapshot-store -p smol-cluster -e normal --no-default-features)
+  if grep -qw tokio <<<"$tree"; then
+    printf 'tokio is a dependency without its feature:\n%s\n' "$tree"
+    return 1
+  fi
+}
+
+gate_clippy() { # Every target passes clippy.
+  use_lint_target
+  cargo clippy --workspace --all-targets -- -D warnings
+  cargo clippy --workspace "${OPT_IN[@]}" "${FULL_OPT_IN[@]}" -- -D warnings
+}
+
+gate_api() { # Programs written for earlier releases still compile. Clippy, to reuse the artifacts of its gate.
+  use_lint_target
+  cargo clippy --workspace --test api --test programs -- -D warnings
+}
+
+gate_doc() { # Every public item is documented and every link resolves.
+  use_lint_target
+  RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
+}
+
+gate_tidy() { # Architecture rules, size limits and links. Part of `test`; listed so that it can run alone.
+  cargo test --workspace --test tidy
+}
+
+gate_opt_in() { # The small examples, with their golden data and conformance tests, and the listings of the guide.
+  cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored
+  cargo test --workspace --doc
+}
+
+gate_conformance() { # The runs of the conformance suites that `test` ignores.
+  cargo test --workspace --no-fail-fast --test conformance -- --ignored
+  cargo test --workspace --no-fail-fast --test it -- --ignored conform
+}
+
+gate_alerts() { # The alert rules are valid, and fire at their thresholds. `ignored` runs them on real clusters.
+  need_promtool
+  promtool check rules examples/*/alerts.yml
+  promtool test rules examples/*/alerts.test.yml
+}
+
+gate_python() { # All Python passes ruff and mypy, and the example clients work with stubs generated from the schemas.
+  local directory stubs=$TOOLS/stubs
+  need_python_packages
+  rm -rf "$stubs" && mkdir "$stubs"
+  export PYTHONPATH=$stubs MYPYPATH=$stubs PYTHONPYCACHEPREFIX=$TOOLS/pycache
+  for directory in service/python examples/{kv,shards}/python; do
+    directory=${directory%/python}/proto
+    python -m grpc_tools.protoc -I "$directory" --{python,grpc_python,mypy,mypy_grpc}_out="$stubs" "$directory"/*.proto
+  done
+  ruff check --no-cache --config .ci/ruff.toml
+  git ls-files -z '*.py' | xargs -0 ruff format --no-cache --config .ci/ruff.toml --diff
+  for directory in $(git ls-files '*.py' | xargs dirname | sort -u); do
+    mypy --strict --follow-imports silent --cache-dir "$TOOLS/mypy" "$directory"/*.py
+  done
+  need_programs
+  for directory in service/python examples/*/python; do
+    python -m unittest discover -s "$directory"
+  done
+}
+
+gate_compat() { # The programs open the data of each release, and keep its flags, JSON keys and metrics.
+  need_programs
+  # One at a time, because the data names its ports.
+  cargo test --workspace --test programs -- --test-threads 1 --skip rolling::
+}
+
+gate_samples() { # A few seeds of the engine and driver simulators, beyond those in `test`.
+  build_binaries simulate simulate_driver
+  target/debug/simulate --from 100 --seeds 40
+  target/debug/simulate --from $((PRIORITY_SEEDS_FROM + 100)) --seeds 6
+  target/debug/simulate --from $((LASTING_FAULT_SEEDS_FROM + 100)) --seeds 6
+  target/debug/simulate_driver --seeds 10
+  SEED=1 cargo test --workspace --test driver history_with_ -- --include-ignored
+}
+
+gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program.
+  local program
+  build_binaries openconsensus-nemesis
+  for program in kv kv-witness lease shards; do
+    target/debug/openconsensus-nemesis --against "$program" --seconds 6 --seed 1
+  done
+}

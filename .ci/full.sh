@@ -1,0 +1,218 @@
+# The gates that `.ci/run --full` adds.
+
+readonly FULL_GATES=(ignored slow_targets upgrade clusters processes benchmarks core grpc service single_threaded cross nightly unlocked
+  package model simulation fresh demo breaks)
+
+# The size of each randomized run; docs/testing.md describes longer ones. A failure prints the command that reproduces it.
+readonly ENGINE_SEEDS=5000 PRIORITY_SEEDS=200 LASTING_FAULT_SEEDS=300
+readonly DRIVER_SEEDS=500 DIFFERENTIAL_SEEDS=60 SICK_SEEDS=9 PLACEMENT_SEEDS=20 CLUSTER_SEEDS=(1 2 3)
+readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
+# Every nth mutant of tests/tools/mutation/breaks is applied.
+readonly EVERY_BREAK=24
+# The release from which a rolling upgrade must work. For an older one: PREVIOUS_RELEASE=ab677ea .ci/run upgrade
+readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-df0c0f0}
+readonly RELEASE_WITHOUT_ZONES=6790a9c
+# The gates that need speed share one optimized build.
+readonly OPTIMIZED=(--release -p openconsensus-tests -p kv -p shards --test model)
+
+# Tests that need the CPU to themselves, because a starved leader would step down.
+readonly ALONE=(
+  crowds::stalled_client_blocks_no_writes_and_is_disconnected
+)
+
+gate_ignored() { # The tests that run long, mount a disk or need promtool.
+  need_promtool
+  cargo test --workspace --no-fail-fast -- --ignored "${ALONE[@]/#/--skip=}"
+  cargo test --workspace --test it -- --ignored --test-threads 1 --exact "${ALONE[@]}"
+  FUZZ_SCALE=10 cargo test --workspace --test replay
+}
+
+gate_slow_targets() { # The unit tests of kv and the service, mixed builds, power loss, and nodes on the snapshot store.
+  cargo test --workspace --no-fail-fast "${FULL_OPT_IN[@]}" -- --include-ignored
+}
+
+# Builds the kv of release $1, and runs the tests that match $2 with it.
+upgrade_from() {
+  local tree=$PWD/target/released/$1
+  if ! git cat-file -e "$1^{commit}" 2>/dev/null; then
+    printf 'commit %s is not in the git history; in a shallow clone, run: git fetch --unshallow\n' "$1" >&2
+    return 1
+  fi
+  mkdir -p "$tree"
+  git archive "$1" | tar -x -C "$tree"
+  seed_target "$tree/target"
+  (cd "$tree" && cargo build --locked -p kv --target-dir target)
+  RELEASED_KV=$tree/target/debug/kv cargo test --workspace --test programs "$2" -- --test-threads 1 --nocapture
+}
+
+gate_upgrade() { # Rolling upgrades and rollbacks under load.
+  need_programs
+  upgrade_from "$PREVIOUS_RELEASE" rolling::a_rolling_upgrade
+  upgrade_from "$RELEASE_WITHOUT_ZONES" rolling::
+}
+
+gate_clusters() { # Random faults on clusters under load.
+  local seed
+  for seed in "${CLUSTER_SEEDS[@]}"; do
+    SEED=$seed cargo test --workspace --test cluster churn -- --include-ignored
+  done
+}
+
+# Runs the nemesis on each program with the seed $1.
+run_nemesis() {
+  build_binaries openconsensus-nemesis
+  target/debug/openconsensus-nemesis --seconds "$KV_SECONDS" --seed "$1"
+  target/debug/openconsensus-nemesis --against kv-witness --seconds "$WITNESS_SECONDS" --seed "$1"
+  target/debug/openconsensus-nemesis --against shards --seconds "$SHARDS_SECONDS" --seed "$1"
+  target/debug/openconsensus-nemesis --against lease --seconds "$LEASE_SECONDS" --seed "$1"
+}
+
+gate_processes() { # Five processes each of kv, shards and lease stay linearizable under kills, pauses and partitions.
+  run_nemesis 1
+}
+
+gate_benchmarks() { # Every benchmark builds and runs, including the comparisons. The figures are not checked.
+  (
+    # A separate workspace that shares the target directory.
+    cd tests/bench/versus
+    export CARGO_TARGET_DIR=../../../target
+    cargo tree --locked >/dev/null
+    cargo fmt --all --check
+    cargo clippy --workspace --all-targets -- -D warnings
+    # The targets that have tests. The smoke run builds the others.
+    cargo test --workspace --lib --bin log_stores --bin openconsensus-schemas
+  )
+  tests/bench/run --smoke
+}
+
+gate_core() { # The core builds without features, and with each feature alone.
+  use_lint_target
+  local feature
+  cargo check -p openconsensus --no-default-features
+  for feature in serde postcard msgpack tokio smol metrics; do
+    cargo check -p openconsensus --features "$feature"
+  done
+  # Its links must also resolve without features, and in single-threaded mode.
+  RUSTDOCFLAGS="-D warnings" cargo doc -p openconsensus --no-deps
+  RUSTDOCFLAGS="-D warnings" cargo doc -p openconsensus --no-deps --features single-threaded,smol,tokio
+}
+
+gate_grpc() { # The gRPC network builds without TLS. In workspace builds, kv enables it.
+  use_lint_target
+  cargo clippy -p openconsensus-network-grpc --all-targets -- -D warnings
+  RUSTDOCFLAGS="-D warnings" cargo doc -p openconsensus-network-grpc --no-deps
+}
+
+gate_service() { # The service crate builds without its features, and with the command line but no TLS.
+  use_lint_target
+  cargo clippy -p openconsensus-service --no-default-features -- -D warnings
+  cargo clippy -p openconsensus-service --no-default-features --features cli -- -D warnings
+}
+
+gate_single_threaded() { # A node runs on one thread with stores that are neither Send nor Sync.
+  cargo test -p openconsensus --features single-threaded,smol,tokio
+  cargo check -p openconsensus-memstore --features single-threaded
+  cargo run -p openconsensus-tests --features single-threaded --bin check_runtimes
+  # With gRPC, the build fails with one error, which names the feature.
+  local errors
+  errors=$(cargo check -p openconsensus-network-grpc --features openconsensus/single-threaded 2>&1) && return 1
+  grep 'does not support the feature' <<<"$errors"
+  grep 'due to 1 previous error' <<<"$errors"
+}
+
+gate_cross() { # The libraries and programs compile for macOS and Windows.
+  .ci/cross
+}
+
+gate_nightly() { # The workspace and the fuzz targets compile on nightly Rust, which docs.rs and cargo-fuzz use.
+  RUSTUP_AUTO_INSTALL=0 rustc +nightly --version || skip "nightly Rust is not installed"
+  export CARGO_TARGET_DIR=$PWD/target/nightly
+  # Alone, because another crate could enable a feature that the core lacks.
+  cargo +nightly doc --locked -p openconsensus --no-deps
+  cargo +nightly check --locked --workspace
+  cargo +nightly check --locked --manifest-path tests/tools/fuzzing/fuzz/Cargo.toml
+}
+
+gate_unlocked() { # The workspace builds without Cargo.lock, with the newest dependencies that an application would get.
+  local tree=target/unlocked/tree
+  rm -rf "$tree" && mkdir -p "$tree"
+  git ls-files -z --cached --others --exclude-standard ':!Cargo.lock' | tar -c --null --ignore-failed-read -T - | tar -x -C "$tree"
+  seed_target target/unlocked
+  cd "$tree"
+  cargo build --workspace --lib --examples --target-dir ..
+}
+
+gate_package() { # Each library builds from its package, which includes the README and licences. Nothing is published.
+  local crates=(openconsensus openconsensus-{memstore,store-common,store-state,fjall,redb,snapshot-store,wal,migrate,network-grpc,service,tests})
+  local crate target=$PWD/target/packages
+  # Cargo assumes that a package is unchanged if its version is.
+  rm -rf "$target" "${CARGO_HOME:-$HOME/.cargo}"/registry/src/-*/openconsensus*
+  seed_target "$target"
+  CARGO_TARGET_DIR=$target CARGO_PROFILE_DEV_DEBUG=0 cargo package --allow-dirty "${crates[@]/#/--package=}"
+  for crate in "$target"/package/*.crate; do
+    if [ "$(tar -tzf "$crate" | grep -cE '/(README.md|LICENSE-MIT|LICENSE-APACHE)$')" != 3 ]; then
+      printf '%s lacks its README or a licence\n' "$crate"
+      return 1
+    fi
+  done
+  rm -rf "$target"
+}
+
+gate_model() { # Model checking within the small bounds.
+  MODEL_BOUND=small cargo test "${OPTIMIZED[@]}" -- --include-ignored
+}
+
+# Runs the simulators of engines and whole nodes, with $1 added to each seed.
+simulate() {
+  # This also builds the simulators.
+  cargo build "${OPTIMIZED[@]}"
+  target/release/simulate --from "$1" --seeds "$ENGINE_SEEDS"
+  target/release/simulate --from $((PRIORITY_SEEDS_FROM + $1)) --seeds "$PRIORITY_SEEDS"
+  target/release/simulate --from $((LASTING_FAULT_SEEDS_FROM + $1)) --seeds "$LASTING_FAULT_SEEDS"
+  target/release/simulate_driver --from $((1 + $1)) --seeds "$DRIVER_SEEDS"
+  local -x SEEDS_AFTER=$1
+  SEEDS=$DIFFERENTIAL_SEEDS cargo test --workspace --test driver differential
+  SEEDS=$PLACEMENT_SEEDS cargo test --workspace --test driver history_with_ -- --include-ignored
+  SEEDS=$SICK_SEEDS cargo test --workspace --test driver beside_sick_nodes
+  # With more than one seed, the scenarios of shards also check that a seed reproduces its run.
+  SEEDS=2 cargo test --workspace --test sim
+}
+
+gate_simulation() { # Thousands of fixed seeds of the simulators.
+  simulate 0
+}
+
+gate_fresh() { # The simulators, the other random tests and the nemesis, with seeds from CI_SEED.
+  SEED=$CI_SEED cargo test --workspace --test cluster churn -- --include-ignored
+  FUZZ_SEED=$CI_SEED FUZZ_SCALE=10 cargo test --workspace --test replay
+  POWER_LOSS_SEED=$CI_SEED cargo test --workspace --test power_loss
+  SEED=$CI_SEED CONFORMANCE_SEED=$CI_SEED FJALL_SEED=$CI_SEED WAL_SEEDS=$CI_SEED cargo test --workspace --test it -- \
+    --include-ignored autopilot::simulation:: conformance:: corruption:: model::transactions crash::
+  simulate "$CI_SEED"
+  run_nemesis "$CI_SEED"
+}
+
+gate_demo() { # The README's demos lose no write; that of kv runs on a smaller input.
+  cargo build "${OPTIMIZED[@]}" --bin kv --bin shards
+  target/release/kv demo --lines 5000
+  target/release/shards demo
+  # The README builds each alone, with fewer features.
+  use_lint_target
+  cargo check -p kv
+  cargo check -p shards
+}
+
+breaks() {
+  seed_target target/breaks/target
+  # Through Cargo, which pins the toolchain: otherwise rustup obeys the toolchain file of a dependency.
+  cargo run -p openconsensus-mutation --bin breaks -- "$@"
+}
+
+gate_breaks() { # All mutants compile, and the tests catch the sample of them that CI_SEED selects.
+  breaks --check
+  breaks --every "$EVERY_BREAK" --sample "$CI_SEED"
+}
+
+gate_changed() { # The tests catch the mutants of each file changed since BASE, by default origin/main. In neither tier.
+  breaks --changed "${BASE:-origin/main}"
+}

@@ -1,0 +1,60 @@
+# Tools and builds that several gates share.
+
+readonly TOOLS=$PWD/target/tools
+# The first seeds of the engine simulator with election priorities, and with faults that never heal.
+readonly PRIORITY_SEEDS_FROM=1000000000 LASTING_FAULT_SEEDS_FROM=2000000000
+
+# Unpacks promtool from Debian's package, unless it is in PATH. Needs no root, and starts no server.
+need_promtool() {
+  export PATH=$PATH:$TOOLS/usr/bin
+  if command -v promtool >/dev/null; then return; fi
+  local apt=(apt-get -qq -o "Dir::State::Lists=$TOOLS/apt" -o "Dir::Cache=$TOOLS/apt")
+  mkdir -p "$TOOLS/apt/partial"
+  "${apt[@]}" update
+  # Newer releases of Debian package it separately.
+  (cd "$TOOLS/apt" && { "${apt[@]}" download promtool 2>/dev/null || "${apt[@]}" download prometheus; })
+  dpkg-deb --fsys-tarfile "$TOOLS"/apt/prom*.deb | tar -x -C "$TOOLS" ./usr/bin/promtool
+  rm -r "$TOOLS/apt"
+}
+
+need_python_packages() {
+  [ -x "$TOOLS/venv/bin/pip" ] || python3 -m venv "$TOOLS/venv"
+  export PATH=$TOOLS/venv/bin:$PATH
+  pip install --quiet --disable-pip-version-check -r .ci/requirements.txt
+}
+
+# With an example, Cargo resolves the same features as for the tests, and reuses their build.
+build_binaries() {
+  cargo build --workspace --examples "${@/#/--bin=}"
+}
+
+need_programs() {
+  build_binaries kv lease shards
+  export KV=$PWD/target/debug/kv LEASE=$PWD/target/debug/lease SHARDS=$PWD/target/debug/shards
+}
+
+# Linters have a target directory of their own, so that they do not wait for the lock of a build.
+use_lint_target() {
+  export CARGO_TARGET_DIR=$PWD/target/lint
+}
+
+# Creates the target directory $1 for another source tree, with the third-party crates that are already compiled.
+seed_target() {
+  local from=target/debug to=$1/debug
+  if [ -d "$to" ] || [ ! -d "$from" ]; then return; fi
+  mkdir -p "$to/deps"
+  (
+    # Cargo's own lock, because another gate may be building.
+    flock 9
+    cp -a "$from/.fingerprint" "$from/build" "$to"
+    cp -a "$from"/deps/lib* "$to/deps"
+  ) 9>>"$from/.cargo-lock"
+  # Cargo identifies workspace crates by relative path, so it could mistake ours for those of the other tree.
+  rm -rf "$to"/.fingerprint/{openconsensus,cli-common,kv,lease,shards}-*
+}
+
+# Ends the gate without a result, and says why.
+skip() {
+  printf 'skipped: %s\n' "$1"
+  exit "$SKIPPED"
+}
