@@ -8,6 +8,7 @@ mod encode_depth;
 mod equivalence;
 #[cfg(feature = "msgpack")]
 mod fields;
+pub(crate) mod form;
 mod guard;
 #[cfg(feature = "msgpack")]
 mod msgpack;
@@ -29,10 +30,12 @@ use crate::types::{CodecError, Membership, TypeConfig};
 use bytes::Bytes;
 
 use crate::runtime::{MaybeSend, MaybeSync};
+use form::{Field, Kind};
 
 #[cfg(feature = "postcard")]
 pub use self::postcard::PostcardCodec;
 pub use guard::CommandGuard;
+pub(crate) use guard::MembershipGuard;
 #[cfg(feature = "msgpack")]
 pub use msgpack::MessagePackCodec;
 #[cfg(feature = "msgpack")]
@@ -44,6 +47,9 @@ pub use removed::RemovedField;
 ///
 /// Each `encode_*` method appends to `out`, and each `decode_*` method consumes all of `bytes`. Decoders see untrusted input: they
 /// return an error for invalid bytes, never panic, and allocate little more than the input's size.
+///
+/// Implement the methods for commands, responses, node ids and nodes. The library encodes its own types around them: see
+/// [`ByteForm`](crate::ByteForm) and [the guide](crate::guide::serialization#a-codec-without-serde).
 pub trait EntryCodec<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// The name and version of the encoding. Codecs with the same name must be interchangeable: bytes that one has encoded are reused
     /// for the other.
@@ -62,11 +68,17 @@ pub trait EntryCodec<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         Self::decode_command(bytes)
     }
 
-    /// Encodes a membership.
-    fn encode_membership(membership: &Membership<C>, out: &mut Vec<u8>) -> Result<(), CodecError>;
+    /// Encodes a membership. The default writes its [`ByteForm`](crate::ByteForm), and needs [`encode_node`](Self::encode_node).
+    /// Override both membership methods or neither. An override must keep every field, which only the membership's serde form can.
+    fn encode_membership(membership: &Membership<C>, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        out.extend(Kind::Membership.encode(|out| Field::<C, Self>::put(membership, out))?);
+        Ok(())
+    }
 
-    /// Decodes a membership.
-    fn decode_membership(bytes: Bytes) -> Result<Membership<C>, CodecError>;
+    /// Decodes a membership. The default reads its [`ByteForm`](crate::ByteForm).
+    fn decode_membership(bytes: Bytes) -> Result<Membership<C>, CodecError> {
+        Kind::Membership.decode(bytes, Field::<C, Self>::take).map_err(CodecError::new)
+    }
 
     /// Encodes a response, which [sessions](crate::Sessions) store. The default fails, so a retry after a restart gets
     /// [`SessionOver`](crate::WriteError::SessionOver) instead of the first response.
@@ -93,4 +105,17 @@ pub trait EntryCodec<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 
     /// Decodes a node id.
     fn decode_node_id(bytes: Bytes) -> Result<C::NodeId, CodecError>;
+
+    /// Encodes a node, for [`ByteForm`](crate::ByteForm) and the default [`encode_membership`](Self::encode_membership). The default
+    /// fails.
+    fn encode_node(node: &C::Node, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        let _ = (node, out);
+        Err(CodecError(format!("codec {} does not implement encode_node", Self::NAME)))
+    }
+
+    /// Decodes a node. The default fails.
+    fn decode_node(bytes: Bytes) -> Result<C::Node, CodecError> {
+        let _ = bytes;
+        Err(CodecError(format!("codec {} does not implement decode_node", Self::NAME)))
+    }
 }

@@ -71,6 +71,7 @@ use log::writes::{HeldReply, Writes};
 use membership::Removal;
 use membership::change::PendingChange;
 use membership::join::Joining;
+use membership::lossy::CodecGate;
 use quiesce::Activity;
 use read::PendingRead;
 use read::lease::Promise;
@@ -120,6 +121,7 @@ pub struct Engine<C: TypeConfig> {
     /// The identity handshake with prospective members, if one is in progress.
     joining: Option<Box<Joining<C>>>,
     schemas: SchemaGate<C>,
+    codecs: CodecGate<C>,
     /// The latest sender whose message was rejected as misaddressed or invalid, and when.
     rejected_sender: Option<Box<(Stranger<C>, Instant)>>,
     /// The latest such sender that was logged, and when.
@@ -157,10 +159,10 @@ fingerprint! { Engine<C> {
     part: role, log, writes, snapshots, timers, activity, apply_delay;
     parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies, slow_leadership;
     // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators, and the wall
-    // clock only to state machines. Ids count up from `process`. Only the driver enforces schemas and defers applies. Any
+    // clock only to state machines. Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies. Any
     // health report may be lost, so it does not matter when the next one is due. Late responders only lengthen an election timeout.
     nothing: config, commit_delay, clock, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, sent_report, late_responders, defers_applies
+        schemas, codecs, sent_report, late_responders, defers_applies
 } }
 
 /// Why the driver should queue writes for now.
@@ -242,6 +244,7 @@ impl<C: TypeConfig> Engine<C> {
             removal: Removal::default(),
             joining: None,
             schemas: SchemaGate::default(),
+            codecs: CodecGate::default(),
             rejected_sender: None,
             logged_rejected_sender: None,
             held_replies: Vec::new(),

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::prefetch::{Depth, prefetch, prefetch_shared};
-use crate::types::{Commands, Entry, Index, LogId, LogTime, Payload, TypeConfig};
+use crate::types::{CodecError, Commands, Entry, Index, LogId, LogTime, Payload, TypeConfig};
 
 mod batch;
 mod encoded;
@@ -98,6 +98,25 @@ impl<C: TypeConfig> Entries<C> {
     /// An empty view.
     pub const fn empty() -> Self {
         Self { repr: Repr::Empty }
+    }
+
+    /// Takes ownership of entries that come from a disk or a peer. Unlike `From`, it never panics.
+    ///
+    /// # Errors
+    ///
+    /// The indexes are not consecutive, a term decreases, or an index is 0 or `u64::MAX`.
+    #[doc(alias = "try_from")]
+    pub fn try_new(entries: Vec<Entry<C>>) -> Result<Self, CodecError> {
+        entries.iter().try_for_each(|entry| check_index(entry.log_id.index))?;
+        for pair in entries.windows(2) {
+            let (previous, next) = (pair[0].log_id, pair[1].log_id);
+            if next.index != previous.index + 1 || next.term < previous.term {
+                return Err(CodecError(format!(
+                    "entry {next} cannot follow entry {previous}: entries must have consecutive indexes and terms that do not decrease"
+                )));
+            }
+        }
+        Ok(entries.into())
     }
 
     /// Joins adjacent views without copying entries.
@@ -287,6 +306,15 @@ impl<C: TypeConfig> Entries<C> {
     }
 }
 
+/// Fails for 0, which precedes the log, and for the index that no range can include.
+#[inline]
+fn check_index(index: Index) -> Result<(), CodecError> {
+    if index == 0 || index == Index::MAX {
+        return Err(CodecError(format!("an entry cannot have index {index}")));
+    }
+    Ok(())
+}
+
 /// Panics unless `next` may follow `previous` in a log.
 pub(crate) fn check_order(previous: LogId, next: LogId) {
     assert!(
@@ -304,7 +332,7 @@ impl<C: TypeConfig> From<Vec<Entry<C>>> for Entries<C> {
     ///
     /// # Panics
     ///
-    /// If the indexes are not consecutive or a term decreases.
+    /// If the indexes are not consecutive or a term decreases. So does `try_from`; a decoder uses [`Entries::try_new`].
     fn from(entries: Vec<Entry<C>>) -> Self {
         if entries.is_empty() {
             return Self::empty();
@@ -388,20 +416,7 @@ mod with_serde {
         Entry<C>: Deserialize<'de>,
     {
         fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-            let entries = Vec::<Entry<C>>::deserialize(deserializer)?;
-            // Malformed input must not panic, so check here what `From` asserts.
-            let ordered = entries.windows(2).all(|pair| {
-                let (a, b) = (pair[0].log_id, pair[1].log_id);
-                a.index.checked_add(1) == Some(b.index) && a.term <= b.term
-            });
-            let bounded =
-                entries.iter().all(|entry| 0 < entry.log_id.index && entry.log_id.index < Index::MAX);
-            if !ordered || !bounded {
-                return Err(D::Error::custom(
-                    "entries must have consecutive indexes from 1 and terms that do not decrease",
-                ));
-            }
-            Ok(Self::from(entries))
+            Self::try_new(Vec::deserialize(deserializer)?).map_err(D::Error::custom)
         }
     }
 }
@@ -462,6 +477,23 @@ mod tests {
                     assert!(fits && is_longest, "{start}..{end} in {bytes_max} bytes");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn try_new_rejects_what_no_log_can_hold() {
+        let try_new = |ids: &[(u64, Index)]| {
+            let blank = |&(term, index)| Entry::new(LogId::new(term, index), Payload::Blank);
+            Entries::<U64>::try_new(ids.iter().map(blank).collect()).map(|entries| entries.range())
+        };
+        assert_eq!(try_new(&[]), Ok(0..0));
+        assert_eq!(try_new(&[(0, 1), (0, 2), (5, 3)]), Ok(1..4));
+        assert_eq!(try_new(&[(1, Index::MAX - 1)]), Ok(Index::MAX - 1..Index::MAX));
+        for next in [(2, 7), (2, 5), (2, 4), (1, 6)] {
+            assert!(try_new(&[(2, 5), next]).unwrap_err().0.contains("cannot follow entry 5(t2)"));
+        }
+        for ids in [&[(1, 0)][..], &[(1, Index::MAX)], &[(1, Index::MAX), (1, 0)]] {
+            assert!(try_new(ids).unwrap_err().0.contains("cannot have index"));
         }
     }
 

@@ -83,6 +83,7 @@ pub enum StartError {
     #[doc(alias = "Corrupt")]
     Damaged(String),
     /// The stores are intact, but a newer or different program wrote them. Keep them, and run that program.
+    /// Or a codec drops fields of the membership. Keep the stores, and correct the codec.
     #[error("this program cannot read the stored state: {0}")]
     Incompatible(String),
     /// The stores or the network belong to another node or host. The data is intact: correct the id or the data directory.

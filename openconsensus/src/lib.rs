@@ -24,6 +24,7 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod byte_form;
 mod clock;
 mod codec;
 mod compare;
@@ -60,6 +61,7 @@ mod types;
 mod witness;
 
 pub use anyerror::AnyError;
+pub use byte_form::ByteForm;
 #[cfg(feature = "postcard")]
 pub use codec::PostcardCodec;
 pub use codec::{CommandGuard, EntryCodec};
@@ -106,6 +108,8 @@ pub use split::begin_split_off;
 pub use storage::{
     AppliedState, ApplyBatch, FreeSpace, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot,
 };
+#[doc(hidden)]
+pub use types::MembershipFields;
 pub use types::{
     ClusterId, CodecError, Commands, Condition, DeploymentId, Entry, GroupId, HardState, HostIdentity, Index,
     Introduction, LogId, LogTime, Membership, MembershipAt, MembershipChange, Payload, Recipient, Schema,

@@ -14,6 +14,9 @@ use crate::types::{Schema, TypeConfig};
 /// Messages may be lost, duplicated or reordered without affecting safety. For performance, preserve their order per
 /// peer and let small ones overtake bulk data ([`Message::is_bulk`]).
 ///
+/// A message that arrives must be unchanged in every field, as must a snapshot's header and response. Send them in their
+/// [`ByteForm`](crate::ByteForm), or with serde.
+///
 /// The receiver checks the sender's cluster and the target node, then calls [`Raft::receive`](crate::Raft::receive) or
 /// [`Raft::receive_snapshot`](crate::Raft::receive_snapshot). Report unreachable peers with
 /// [`Raft::report_unreachable`](crate::Raft::report_unreachable).
@@ -24,7 +27,8 @@ pub trait RaftNetwork<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     ///
     /// `node` is the peer's address in the effective membership. It is `None` if that is unknown or may be stale: when
     /// a new node responds to its first leader, or for copies sent to an unreachable peer that may have moved. Send
-    /// such messages back along the peer's inbound route, or drop them. They must not change the member's normal route,
+    /// such messages back by the peer's inbound route: its connection, or a return address that it sent. Drop them only if there is
+    /// none. A network that always drops them cannot form a cluster or add a node. They must not change the member's normal route,
     /// because a node of another cluster may have the same id.
     fn send(&self, peer: C::NodeId, node: Option<&C::Node>, messages: Vec<Message<C>>);
 

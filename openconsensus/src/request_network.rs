@@ -28,9 +28,8 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// Each peer has at most three calls in flight: for small messages, bulk data, and responses without an address.
     /// The future is dropped on timeout. Failed calls are not retried, because Raft retransmits.
     ///
-    /// With the feature `serde`, messages are serializable, but that encodes entries once per peer. To encode them once
-    /// for the disk and all peers, send [`Entries::encoded`](crate::Entries::encoded) and rebuild them with
-    /// [`Entries::decode`](crate::Entries::decode).
+    /// Send `messages` in their [`ByteForm`](crate::ByteForm), which encodes entries once for all peers, along with this node's id and
+    /// address. The receiver passes those to [`RequestNetwork::remember`], without which a joining node cannot respond.
     fn deliver(
         &self,
         peer: C::NodeId,

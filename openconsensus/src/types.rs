@@ -30,7 +30,9 @@ pub(crate) use identity::mixed;
 pub use identity::{ClusterId, DeploymentId, HostIdentity, Introduction, Recipient, StoreId};
 pub use ids::{GroupId, Index, LogId, Term};
 pub use log_time::{LogTime, Stamp};
-pub use membership::{Membership, MembershipAt, MembershipChange, ZoneLoss, check_zone_name};
+pub use membership::{
+    Membership, MembershipAt, MembershipChange, MembershipFields, ZoneLoss, check_zone_name,
+};
 pub use schema::{Schema, SchemaMismatch};
 pub use session::{SessionCommand, SessionId, SessionWrite};
 pub use type_config::TypeConfig;

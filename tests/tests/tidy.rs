@@ -30,8 +30,17 @@ const RECOVER: &str = "openconsensus/src/driver/recovery/recover.rs";
 const REPAIR: &str = "openconsensus/src/driver/recovery/repair.rs";
 
 /// The only dependencies of the core that may be mandatory.
-const CORE_REQUIRED: &[&str] =
-    &["anyerror", "branches", "bytes", "futures", "siphasher", "smallvec", "thiserror", "tracing"];
+const CORE_REQUIRED: &[&str] = &[
+    "anyerror",
+    "branches",
+    "bytes",
+    "crc32fast",
+    "futures",
+    "siphasher",
+    "smallvec",
+    "thiserror",
+    "tracing",
+];
 /// Dependencies that a feature may add.
 const CORE_OPTIONAL: &[&str] = &["metrics-facade", "postcard", "rmp-serde", "serde", "smol", "tokio"];
 
@@ -106,6 +115,7 @@ fn layers_import_only_from_lower_layers() {
         "metrics",
         "owner",
         "storage",
+        "byte_form",
         "witness",
         "network",
         "schema_rules",

@@ -1,11 +1,13 @@
 //! `CommandGuard`: round-trips a command through an encoding before it is appended.
 
-use std::collections::BTreeMap;
+mod membership;
 
 use bytes::Bytes;
 
 use super::EntryCodec;
-use crate::types::{CodecError, Membership, TypeConfig};
+use crate::types::{CodecError, TypeConfig};
+
+pub(crate) use membership::MembershipGuard;
 
 /// Space for variant and field names, so that the encoding buffer rarely grows.
 const SLACK_BYTES: u64 = 64;
@@ -25,22 +27,22 @@ pub struct CommandGuard<C: TypeConfig> {
     encode: Encode<C::Command>,
     decode: Decode<C::Command>,
     read_back: ReadBack<C::Command>,
-    check_membership: fn(&Membership<C>) -> Result<(), CodecError>,
+    membership: membership::RoundTrip<C>,
 }
 
 impl<C: TypeConfig> CommandGuard<C> {
-    /// The guard for the codec `K`.
+    /// The guard for the codec `K`. It also rejects a membership of which `K` would lose a field.
     pub fn of<K: EntryCodec<C>>() -> Self {
         Self {
             name: K::NAME,
             encode: K::encode_command,
             decode: K::decode_command,
             read_back: |original, bytes, _| K::read_back_command(original, bytes),
-            check_membership: check_membership::<C, K>,
+            membership: membership::round_trip::<C, K>,
         }
     }
 
-    /// The guard for a store or network that uses a serde format directly, without an [`EntryCodec`].
+    /// The guard for a store or network that uses a serde format directly, without an [`EntryCodec`]. It checks only commands.
     #[cfg(feature = "serde")]
     pub fn of_serde_format(name: &'static str, encode: Encode<C::Command>, decode: Decode<C::Command>) -> Self
     where
@@ -50,7 +52,7 @@ impl<C: TypeConfig> CommandGuard<C> {
             let decoded = decode(bytes)?;
             super::equivalence::check(original, &decoded).map(|()| decoded)
         };
-        Self { name, encode, decode, read_back, check_membership: |_| Ok(()) }
+        Self { name, encode, decode, read_back, membership: |original| Ok((Vec::new(), original.clone())) }
     }
 
     pub(crate) fn name(&self) -> &'static str {
@@ -69,18 +71,6 @@ impl<C: TypeConfig> CommandGuard<C> {
 
     /// Fails if a membership that lists this node could not be read back.
     pub(crate) fn check_node(&self, id: C::NodeId, node: &C::Node) -> Result<(), CodecError> {
-        (self.check_membership)(&Membership::of_voters(BTreeMap::from([(id, node.clone())])))
+        membership::read_back_node(self.membership, id, node).map(drop)
     }
-}
-
-fn check_membership<C: TypeConfig, K: EntryCodec<C>>(original: &Membership<C>) -> Result<(), CodecError> {
-    let (mut first, mut second) = (Vec::new(), Vec::new());
-    K::encode_membership(original, &mut first)?;
-    let decoded = K::decode_membership(first.clone().into())?;
-    K::encode_membership(&decoded, &mut second)?;
-    // A hash map changes the bytes but not the value; a skipped field changes the value but not the bytes.
-    if decoded == *original || first == second {
-        return Ok(());
-    }
-    Err(CodecError(format!("`{:?}` is read back as `{:?}`", original.nodes(), decoded.nodes())))
 }

@@ -46,6 +46,10 @@ impl MessagePackCodec {
 const STRICT: MessagePackOptions =
     MessagePackOptions { levels_max: depth::LEVELS_MAX, unknown_fields: UnknownFields::Reject };
 
+/// A new build writes the new fields of `Node`, still unset, into every membership of a rolling upgrade.
+const NODES: MessagePackOptions =
+    MessagePackOptions { unknown_fields: UnknownFields::RejectUnlessEmpty, ..STRICT };
+
 fn take_version(bytes: &mut &[u8]) -> Result<u32, CodecError> {
     rmp_serde::from_read(bytes).map_err(CodecError::new)
 }
@@ -85,8 +89,7 @@ where
     }
 
     fn decode_membership(bytes: Bytes) -> Result<Membership<C>, CodecError> {
-        // A new build writes the new fields of `Node`, still unset, into every membership of a rolling upgrade.
-        MessagePackOptions { unknown_fields: UnknownFields::RejectUnlessEmpty, ..STRICT }.decode(&bytes)
+        NODES.decode(&bytes)
     }
 
     fn encode_response(response: &C::Response, out: &mut Vec<u8>) -> Result<(), CodecError> {
@@ -107,5 +110,13 @@ where
 
     fn decode_node_id(bytes: Bytes) -> Result<C::NodeId, CodecError> {
         STRICT.decode(&bytes)
+    }
+
+    fn encode_node(node: &C::Node, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        Self::encode(node, out)
+    }
+
+    fn decode_node(bytes: Bytes) -> Result<C::Node, CodecError> {
+        NODES.decode(&bytes)
     }
 }

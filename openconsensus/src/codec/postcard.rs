@@ -128,6 +128,14 @@ where
     fn decode_node_id(bytes: Bytes) -> Result<C::NodeId, CodecError> {
         Self::decode(&bytes)
     }
+
+    fn encode_node(node: &C::Node, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        Self::encode(node, out)
+    }
+
+    fn decode_node(bytes: Bytes) -> Result<C::Node, CodecError> {
+        Self::decode(&bytes)
+    }
 }
 
 /// Appends to a vector. A command is often one long byte string, which this copies in a single call.

@@ -13,6 +13,7 @@ use futures::channel::oneshot;
 use futures::future::poll_fn;
 use futures::{FutureExt, StreamExt};
 
+use crate::codec::CommandGuard;
 use crate::config::Config;
 use crate::driver::state::shared::{Resources, Shared};
 use crate::entries::Entries;
@@ -240,6 +241,7 @@ pub(crate) struct FakeLogState {
     pub(crate) hole: Option<Index>,
     /// Reads that include this index fail with this error.
     pub(crate) unreadable: Option<(Index, io::ErrorKind)>,
+    pub(crate) guard: Option<CommandGuard<U64>>,
     /// The number of reads so far.
     pub(crate) reads: usize,
     /// The result of `RaftLogReader::memberships`.
@@ -298,6 +300,10 @@ impl FakeLog {
 
 impl RaftLogStorage<U64> for FakeLog {
     type Reader = Self;
+
+    fn command_guard(&self) -> Option<CommandGuard<U64>> {
+        self.with(|state| state.guard)
+    }
 
     fn reader(&self) -> Self {
         self.clone()

@@ -17,8 +17,8 @@ use crate::storage::{RaftLogStorage, RaftStateMachine};
 use crate::types::{GroupId, TypeConfig};
 
 use super::hosting::host_context::HostContext;
-use super::recovery::log_sizes;
 use super::recovery::recover::{corruption, load, recover, state_machine_error};
+use super::recovery::{log_sizes, lost_ids};
 use super::replica::Replica;
 use super::state::log_hold::LogHold;
 use super::state::shared::{Budgets, Shared};
@@ -134,6 +134,7 @@ async fn start<C: TypeConfig>(
     let membership = &recovered.memberships.last().unwrap_or(&recovered.applied.membership).membership;
     owner::check_store(id, recovered.hard_state.store, membership)?;
     owner::check_network(id, network.owner().as_ref(), membership)?;
+    lost_ids::check(&recovered)?;
     // A host warns once for all its nodes.
     if context.is_none() {
         let parts =
@@ -159,6 +160,7 @@ async fn start<C: TypeConfig>(
     engine.step(now, Input::TimeOfDay { time: runtime.wall_clock().into() });
 
     let admission = Admission::new(&log, network);
+    engine.guard_memberships(admission.membership_guard());
     admission.applied(sessions.as_ref().map_or(1, Sessions::schema_version));
     let (shared, _guard) =
         Shared::new(id, &worker.resources, sessions.is_some(), admission, config, engine.metrics(now));

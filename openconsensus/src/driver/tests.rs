@@ -622,6 +622,7 @@ mod disk;
 mod failures;
 mod known_bugs;
 mod latency;
+mod lossy_codecs;
 mod queue;
 mod sessions;
 mod transfers;

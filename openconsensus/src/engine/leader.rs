@@ -20,6 +20,7 @@ use crate::engine::health::overload::Succession;
 use crate::engine::log::Log;
 use crate::engine::log::clock::LogClock;
 use crate::engine::membership::change::DeferredChange;
+use crate::engine::membership::lossy::CodecGate;
 use crate::engine::progress::peers::Peers;
 use crate::engine::progress::{Progress, ProgressState};
 use crate::engine::quiesce::Checkpoint;
@@ -119,6 +120,7 @@ pub(super) struct Context<'a, C: TypeConfig> {
     pub(super) snapshots: &'a Snapshots<C>,
     pub(super) counters: &'a mut Counters,
     pub(super) effects: &'a mut Outbox<C>,
+    pub(super) codecs: &'a mut CodecGate<C>,
     last_id: &'a mut u64,
 }
 
@@ -226,6 +228,7 @@ impl<C: TypeConfig> Engine<C> {
             snapshots: &self.snapshots,
             counters: &mut self.counters,
             effects: &mut self.effects,
+            codecs: &mut self.codecs,
             last_id: &mut self.last_id,
         };
         Some((leader, context))

@@ -6,6 +6,7 @@
 pub(super) mod change;
 pub(super) mod identity;
 pub(super) mod join;
+pub(super) mod lossy;
 mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,6 +59,7 @@ impl<C: TypeConfig> Leader<C> {
         self.may_change(cx, expected)?;
         let membership = self.plan(cx, now, change)?.with_stores(stores);
         self.check_placement(cx, now, &membership)
+            .and_then(|()| cx.codecs.check_change(&membership))
             .map_err(|reason| ChangeMembershipError::Placement { reason })?;
         Ok(cx.append_one(Payload::Membership(membership)))
     }
@@ -322,16 +324,14 @@ impl<C: TypeConfig> Leader<C> {
         }
         if at.membership.is_joint() {
             let left = at.membership.left();
-            cx.append_one(Payload::Membership(left));
+            cx.continue_change(left);
         } else if !at.membership.goal().is_empty() && self.transfer.is_none() {
             let (goal, membership) = (at.membership.goal(), &at.membership);
             // A voter may have failed while the learners caught up.
             if self.have_caught_up(cx, now, goal) && self.check_quorum_responsive(cx, now, goal).is_ok() {
-                let mut nodes = membership.nodes().clone();
-                nodes.retain(|id, _| !membership.retiring().contains(id));
-                let next = membership.toward(goal.clone(), nodes);
+                let next = toward_goal(membership);
                 if self.check_placement(cx, now, &next).is_ok() {
-                    cx.append_one(Payload::Membership(next));
+                    cx.continue_change(next);
                 }
             }
         }
@@ -365,6 +365,13 @@ impl<C: TypeConfig> Leader<C> {
             cx.send(predecessor, Body::Heartbeat { round, commit, matched: LogId::ZERO });
         }
     }
+}
+
+/// The membership that promotes the voters of the goal.
+fn toward_goal<C: TypeConfig>(membership: &Membership<C>) -> Membership<C> {
+    let mut nodes = membership.nodes().clone();
+    nodes.retain(|id, _| !membership.retiring().contains(id));
+    membership.toward(membership.goal().clone(), nodes)
 }
 
 /// Checks the membership `next`, which differs from `current` at most in its zones.

@@ -61,6 +61,12 @@ impl<C: TypeConfig> Engine<C> {
             }
             self.become_follower(now, message.term);
         }
+        if let Body::Append { entries, .. } = &message.body
+            && entries.has_memberships()
+            && self.rejects_entries(now, from, message.recipient, message.term, entries)
+        {
+            return;
+        }
         self.on_current_message(now, from, message.body);
     }
 

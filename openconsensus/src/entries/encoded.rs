@@ -4,8 +4,9 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 
-use super::{Chunk, Entries, NewEntries};
+use super::{Chunk, Entries, NewEntries, check_index};
 use crate::codec::EntryCodec;
+use crate::codec::form::{Field, put_bytes, put_varint, take_bytes};
 use crate::types::{
     CodecError, Entry, Index, LogId, LogTime, Payload, SessionCommand, SessionWrite, TypeConfig,
 };
@@ -107,6 +108,38 @@ impl<C: TypeConfig> Entries<C> {
     }
 }
 
+/// The first index, or 0 if there is none, and the records as one byte string.
+impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for Entries<C> {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        self.first().into_iter().chain(self.last()).try_for_each(|id| check_index(id.index))?;
+        put_varint(self.range().start.into(), out);
+        put_bytes(self.encoded::<K>()?.parts(), out);
+        Ok(())
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        Self::decode::<K>(Field::<C, K>::take(bytes)?, take_bytes(bytes)?)
+    }
+}
+
+/// The index and the record.
+impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for Entry<C> {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        check_index(self.log_id.index)?;
+        put_varint(self.log_id.index.into(), out);
+        out.extend_from_slice(&encode::<C, K>(std::slice::from_ref(self))?);
+        Ok(())
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        let at = LogId::new(0, Field::<C, K>::take(bytes)?);
+        let mut rest = &bytes[..];
+        let entry = decode_record::<C, K>(at, bytes, &mut rest)?;
+        *bytes = bytes.slice_ref(rest);
+        Ok(entry)
+    }
+}
+
 impl<C: TypeConfig> Chunk<C> {
     fn encoded<K: EntryCodec<C>>(&self) -> Result<Bytes, CodecError> {
         let entries = &self.batch.entries;
@@ -180,9 +213,7 @@ fn decode_record<C: TypeConfig, K: EntryCodec<C>>(
     rest: &mut &[u8],
 ) -> Result<Entry<C>, CodecError> {
     let LogId { term: term_min, index } = at;
-    if index == 0 || index == Index::MAX {
-        return Err(CodecError(format!("an entry cannot have index {index}")));
-    }
+    check_index(index)?;
     let length = read_length(rest).filter(|length| *length <= rest.len() - LENGTH_BYTES);
     let Some(length) = length else {
         return Err(CodecError(format!("the record of entry {index} is truncated")));

@@ -155,6 +155,7 @@ pub enum ChangeMembershipError<C: TypeConfig> {
     #[error(transparent)]
     Fatal(#[from] Fatal),
     /// Rejected: the change breaks a rule for [witnesses or zones](crate::guide::zones), or a member is not known to support them.
+    /// Or a [codec](crate::CommandGuard::of) of the leader would lose a field of the new membership.
     #[error("{reason}")]
     Placement {
         /// The rule, and the remedy.

@@ -1,5 +1,6 @@
 //! Voters, learners, joint configurations, and the one quorum function.
 
+mod fields;
 #[cfg(feature = "serde")]
 mod stored;
 mod zones;
@@ -13,6 +14,7 @@ use super::ids::LogId;
 use super::type_config::TypeConfig;
 use crate::prefetch::{Depth, prefetch};
 
+pub use fields::MembershipFields;
 use zones::Zones;
 pub use zones::{ZoneLoss, check_zone_name};
 
@@ -20,6 +22,9 @@ pub use zones::{ZoneLoss, check_zone_name};
 ///
 /// During joint consensus it has incoming and outgoing voters, and every decision needs a majority of each (Raft paper,
 /// section 6; thesis 4.3).
+///
+/// It also holds the cluster id, store ids and zones, which no constructor takes. Store and send it whole, in its
+/// [`ByteForm`](crate::ByteForm) or with serde.
 ///
 /// Pointer-sized and cheap to clone.
 pub struct Membership<C: TypeConfig> {
@@ -107,6 +112,9 @@ impl<C: TypeConfig> Membership<C> {
     }
 
     /// A membership with the given voters; the other `nodes` are learners. Returns `None` if a voter is not in `nodes`.
+    ///
+    /// Do not decode a stored membership with it. The result has no cluster id or store ids, so its nodes elect no leader. Use
+    /// [`ByteForm`](crate::ByteForm).
     pub fn new(voters: BTreeSet<C::NodeId>, nodes: BTreeMap<C::NodeId, C::Node>) -> Option<Self> {
         voters
             .iter()

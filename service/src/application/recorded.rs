@@ -139,6 +139,7 @@ pub struct RecordedMachine<C: TypeConfig, M> {
     history: Arc<History<AppliedBatch<C>>>,
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<C: StoredConfig, M: RaftStateMachine<C>> RaftStateMachine<C> for RecordedMachine<C, M> {
     async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
         let applied = self.machine.applied_state().await?;

@@ -127,6 +127,7 @@ impl<C: TypeConfig, D: RaftLogReader<C>> CachingReader<C, D> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<C: TypeConfig, D: RaftLogReader<C>> RaftLogReader<C> for CachingReader<C, D> {
     async fn read(&mut self, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<C>> {
         if self.is_cached(&range) {
@@ -373,13 +374,13 @@ where
     let start = range.start;
     let entries: Entries<C> =
         crate::driver::stores::catch_up::read(reader, range, bytes_max).await.map_err(|error| {
-            // The data is corrupt, or the reader returned the wrong entries.
-            if error.kind() == io::ErrorKind::InvalidData {
-                corruption(error.to_string())
-            } else {
-                incompatible("the log", &error)
-                    .unwrap_or_else(|| StartError::LogStorage(AnyError::new(&error)))
-            }
+            incompatible("the log", &error).unwrap_or_else(|| match error.kind() {
+                // The data is corrupt, or the reader returned the wrong entries. A store without checksums also says so of a decoder's bug.
+                io::ErrorKind::InvalidData => corruption(format!(
+                    "{error}. If other nodes fail at the same entry, keep all data and correct the codec. Otherwise the fault is local"
+                )),
+                _ => StartError::LogStorage(AnyError::new(&error)),
+            })
         })?;
     if entries.is_empty() { Err(missing(start)) } else { Ok(entries) }
 }
@@ -400,6 +401,12 @@ pub(crate) fn corruption(what: String) -> StartError {
 /// Returns `Incompatible` if the error says that a newer or different program wrote the data. An operating system error
 /// of the same kind does not count: it means that the file system lacks a call.
 fn incompatible(what: &str, error: &io::Error) -> Option<StartError> {
+    // Only a membership that had zones when it was encoded fails like this. Stores wrap serde's error in any kind and type.
+    if error.to_string().contains("missing field `zones`") {
+        return Some(StartError::Incompatible(format!(
+            "{what}: {error}. The disk is not at fault: the codec drops that field. Keep the data, and correct the codec"
+        )));
+    }
     let is_about_data = error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none();
     is_about_data.then(|| StartError::Incompatible(format!("{what}: {error}")))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::clock::Clock;
+use crate::codec::MembershipGuard;
 use crate::error::{RepairError, StartError};
 use crate::first_term::{RepairOptions, first_term, term_min};
 use crate::runtime::AsyncRuntime;
@@ -96,6 +97,7 @@ where
     let term_min = term_min(&options, runtime.wall_clock())?;
     let mut state = load(&mut log).await?;
     check_full(&state, &state_machine)?;
+    check_codec(id, &node, &log)?;
     if state.last == LogId::ZERO {
         let (applied, snapshot) =
             recover_state_machine(&mut state_machine, &mut log.reader(), &state).await?;
@@ -165,6 +167,7 @@ where
     let term_min = term_min(&options, runtime.wall_clock())?;
     let mut state = load(&mut log).await?;
     check_full(&state, &state_machine)?;
+    check_codec(id, &node, &log)?;
     let applied = state_machine.applied_state().await.map_err(state_machine_error("reading the state"))?;
     let last = state.last.max(applied.last_applied);
     if last != LogId::ZERO {
@@ -185,6 +188,17 @@ fn check_full<C: TypeConfig>(
         ));
     }
     Ok(())
+}
+
+/// Fails if the log could not read the new membership back. It runs before any write, with ids that have all bits set.
+fn check_codec<C: TypeConfig>(
+    id: C::NodeId,
+    node: &C::Node,
+    log: &impl RaftLogStorage<C>,
+) -> Result<(), StartError> {
+    let (nodes, stores) = ([(id, node.clone())], [(id, StoreId::new(u128::MAX))]);
+    let membership = Membership::founded(ClusterId::new(u128::MAX), id, nodes.into(), stores.into());
+    MembershipGuard::new(&log.command_guard()).check(&membership).map_err(StartError::Incompatible)
 }
 
 /// Saves the term of the restored state in an empty log. Recovery would otherwise see a state from a term that the log

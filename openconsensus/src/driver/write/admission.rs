@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::codec::CommandGuard;
+use crate::codec::{CommandGuard, MembershipGuard};
 use crate::error::{JoinError, WriteError};
 use crate::network::RaftNetwork;
 use crate::storage::RaftLogStorage;
@@ -63,6 +63,11 @@ impl<C: TypeConfig> Admission<C> {
             }
         }
         Ok(())
+    }
+
+    /// The check of whole memberships, which only the engine can make.
+    pub(crate) fn membership_guard(&self) -> MembershipGuard<C> {
+        MembershipGuard::new(&self.guards)
     }
 
     /// Records that a command of this version has been applied.

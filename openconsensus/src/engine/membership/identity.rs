@@ -100,7 +100,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Counts a dropped message, and returns whether to log it. It does so only if the previous event is old enough,
     /// and differs in more than the sender's id. All nodes of a cluster may share one wrong address, and a sender can
     /// claim any number of ids.
-    fn record_rejected_sender(&mut self, now: Instant, sender: Stranger<C>) -> bool {
+    pub(super) fn record_rejected_sender(&mut self, now: Instant, sender: Stranger<C>) -> bool {
         self.counters.messages_refused += 1;
         self.rejected_sender = Some(Box::new((sender, now)));
         let is_due = self.logged_rejected_sender.as_deref().is_none_or(|&(named, at)| {

@@ -309,7 +309,8 @@ impl<C: TypeConfig> Engine<C> {
             Purpose::Bootstrap { request, cluster, nodes } => {
                 stores.insert(self.id, self.store);
                 let membership = Membership::founded(cluster, self.id, nodes, stores);
-                match support.and_then(|()| membership.check_placement()) {
+                let placement = support.and_then(|()| membership.check_placement());
+                match placement.and_then(|()| self.codecs.check_change(&membership)) {
                     Ok(()) => self.bootstrap(now, request, membership),
                     Err(reason) => {
                         let error = InitializeError::Join(JoinError::Refused { id: self.id, reason });

@@ -61,6 +61,11 @@ impl<C: TypeConfig> Engine<C> {
             // This continues or probes a transfer that this node no longer knows.
             return self.reply(request, self.install_rejection());
         }
+        let (membership, is_current) = (&snapshot.meta.membership.membership, last.term == snapshot.term);
+        if self.rejects_membership(now, snapshot.leader, snapshot.recipient, membership, is_current) {
+            self.counters.snapshots_refused += 1;
+            return self.reply(request, self.install_rejection());
+        }
         if let Some(installing) = &self.snapshots.installing {
             // The sender has abandoned the previous snapshot. If that is being installed, cancel it and reject this
             // one: the leader will retry.

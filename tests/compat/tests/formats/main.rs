@@ -1,6 +1,7 @@
 //! Bytes that a release wrote still decode to the same values, and those values still encode to the same bytes.
 
 mod bank;
+mod byte_form;
 mod compare;
 mod messages;
 mod msgpack;

@@ -5,6 +5,7 @@
 //!
 //! - [`engine`] reads the bytes as events for a cluster, or as arbitrary messages for one engine.
 //! - [`grpc_decode`] reads them as wire messages.
+//! - [`byte_form()`] reads them as the library's types in their byte form.
 //! - [`open_store`] reads them as the corruption of a stored file.
 //!
 //! To fuzz, use nightly Rust and cargo-fuzz:
@@ -24,6 +25,7 @@
 
 #![forbid(unsafe_code)]
 
+mod byte_form;
 mod bytes_in;
 mod cluster;
 mod engine;
@@ -31,6 +33,7 @@ mod grpc;
 mod lone;
 mod store;
 
+pub use byte_form::byte_form;
 pub use engine::engine;
 pub use grpc::grpc_decode;
 pub use store::open_store;

@@ -64,3 +64,41 @@ fn grpc_decode_round_trips_or_rejects() {
 fn open_store_detects_corruption() {
     replay("open_store", openconsensus_fuzzing::open_store, 20);
 }
+
+#[test]
+fn byte_form_round_trips_or_rejects() {
+    replay("byte_form", openconsensus_fuzzing::byte_form, 2000);
+}
+
+/// The golden data has every type and variant, so each field, variant number and length gets these values in turn.
+#[test]
+fn byte_form_survives_extreme_numbers_at_every_position() {
+    // The varint that has `bits` bits set. An allocation for a length of 50 bits would abort the test.
+    let ones = |bits: usize| [vec![0xff; bits / 7], vec![(1 << (bits % 7)) - 1]].concat();
+    let numbers = [0, 1, 2, 6, 32, 50, 64, 128, 140].map(ones);
+    let files = [
+        ("byte-form-1/values.hex", 4),
+        ("byte-form-1/messages.hex", 4),
+        ("ab677ea/serde-messages-postcard.hex", 0),
+        ("wire-8/serde-messages-postcard.hex", 0),
+        ("membership-2/postcard.hex", 0),
+    ];
+    for (file, checksum_bytes) in files {
+        let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../compat/golden").join(file);
+        let mut previous = Vec::new();
+        for (line, hex) in (1..).zip(fs::read_to_string(path).unwrap().lines()) {
+            let byte = |at| u8::from_str_radix(&hex[2 * at..][..2], 16).unwrap();
+            let record: Vec<u8> = (checksum_bytes..hex.len() / 2).map(byte).collect();
+            // Most messages start alike.
+            let shared = record.iter().zip(&previous).take_while(|(a, b)| a == b).count();
+            for at in shared..record.len() {
+                for number in &numbers {
+                    let data = [&record[..at], number, &record[at + 1..]].concat();
+                    let result = catch_unwind(|| openconsensus_fuzzing::byte_form(&data));
+                    assert!(result.is_ok(), "{file}:{line}, with {number:x?} at byte {at}");
+                }
+            }
+            previous = record;
+        }
+    }
+}

@@ -1,0 +1,403 @@
+//! The encoding behind [`ByteForm`](crate::ByteForm): its header, its primitives, and memberships.
+//!
+//! A value is the CRC-32 of the rest (4 bytes, little-endian), the version (1 byte), a [`Kind`] (1 byte), and its fields. The fields
+//! follow [postcard's wire format](https://postcard.jamesmunns.com/wire-format). A node id or node is a byte string that holds the
+//! codec's output. The postcard crate cannot do this, because it needs serde for the application's types.
+//!
+//! Decoding allocates only for what it has read, never for an announced length. No type is recursive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use bytes::{Buf, Bytes};
+
+use super::EntryCodec;
+use crate::types::{ClusterId, CodecError, Membership, MembershipFields, StoreId, TypeConfig};
+
+const VERSION: u8 = 1;
+const CHECKSUM_BYTES: usize = 4;
+const HEADER_BYTES: usize = CHECKSUM_BYTES + 2;
+
+/// The type of a value, so that bytes of one type never decode as another.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Kind {
+    LogId = 1,
+    HardState = 2,
+    LogState = 3,
+    Entry = 4,
+    Entries = 5,
+    Membership = 6,
+    MembershipAt = 7,
+    AppliedState = 8,
+    SnapshotMeta = 9,
+    Message = 10,
+    Messages = 11,
+    InstallSnapshot = 12,
+    InstallSnapshotResponse = 13,
+}
+
+impl Kind {
+    /// The header, and the fields that `put` appends.
+    pub(crate) fn encode(
+        self,
+        put: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
+    ) -> Result<Vec<u8>, CodecError> {
+        let mut out = vec![0, 0, 0, 0, VERSION, self as u8];
+        put(&mut out)?;
+        let (checksum, rest) = out.split_at_mut(CHECKSUM_BYTES);
+        checksum.copy_from_slice(&crc32fast::hash(rest).to_le_bytes());
+        Ok(out)
+    }
+
+    /// Checks the header, and decodes all remaining bytes with `take`.
+    pub(crate) fn decode<T>(
+        self,
+        mut bytes: Bytes,
+        take: fn(&mut Bytes) -> Result<T, CodecError>,
+    ) -> Result<T, Undecodable> {
+        self.take_header(&mut bytes)?;
+        let value = take(&mut bytes).map_err(|error| Undecodable::Unsupported(self, error.0))?;
+        match bytes.len() {
+            0 => Ok(value),
+            rest => Err(Undecodable::Unsupported(self, format!("{rest} bytes are left over"))),
+        }
+    }
+
+    fn take_header(self, bytes: &mut Bytes) -> Result<(), Undecodable> {
+        if bytes.len() < HEADER_BYTES || bytes.get_u32_le() != crc32fast::hash(bytes) {
+            return Err(Undecodable::Corrupt(self));
+        }
+        let reason = match (bytes.get_u8(), bytes.get_u8()) {
+            (VERSION, kind) if kind == self as u8 => return Ok(()),
+            (VERSION, kind) => format!("the bytes hold another type (tag {kind}, not {})", self as u8),
+            (version, _) => format!("the byte form has version {version}, and this program reads {VERSION}"),
+        };
+        Err(Undecodable::Unsupported(self, reason))
+    }
+}
+
+/// Why bytes do not decode.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Undecodable {
+    #[error(
+        "cannot decode {0:?}: checksum mismatch; the bytes are corrupt, truncated, or not in the byte form"
+    )]
+    Corrupt(Kind),
+    #[error("cannot decode {0:?}: {1}")]
+    Unsupported(Kind, String),
+}
+
+impl From<Undecodable> for io::Error {
+    fn from(error: Undecodable) -> Self {
+        match error {
+            Undecodable::Corrupt(_) => Self::new(io::ErrorKind::InvalidData, error),
+            Undecodable::Unsupported(..) => CodecError::new(error).into_unsupported(),
+        }
+    }
+}
+
+/// A part of a value, under the codec `K`. Its encoding has at least one byte, so the input's size bounds the length of every collection.
+///
+/// `M` only keeps the impls apart, since `C::NodeId` and `C::Node` may be any type. The compiler infers it. A container's `M` is a tuple
+/// of those of its elements.
+pub(crate) trait Field<C, K: ?Sized, M = ()>: Sized {
+    /// Appends the encoding to `out`.
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError>;
+
+    /// Consumes an encoding from the front of `bytes`.
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError>;
+}
+
+/// Implements [`Field`] for structs. The order of the fields is the format, and a missing field does not compile.
+macro_rules! structs {
+    ($($type:ty { $($field:ident),+ } $(where K: ?$sized:ident)?)*) => {$(
+        impl<C: TypeConfig, K: EntryCodec<C> $(+ ?$sized)?> Field<C, K> for $type {
+            fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+                $(Field::<C, K, _>::put(&self.$field, out)?;)+
+                Ok(())
+            }
+
+            fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+                Ok(Self { $($field: Field::<C, K, _>::take(bytes)?),+ })
+            }
+        }
+    )*};
+}
+
+/// Implements [`Field`] for types that are encoded as another type, given the conversions to it and back.
+macro_rules! converted {
+    ($($type:ty as $as:ty: $to:expr, $back:expr;)*) => {$(
+        impl<C: TypeConfig, K: EntryCodec<C> + ?Sized> Field<C, K> for $type {
+            fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+                let to: fn(&Self) -> $as = $to;
+                Field::<C, K, _>::put(&to(self), out)
+            }
+
+            fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+                <$as as Field<C, K, _>>::take(bytes).map($back)
+            }
+        }
+    )*};
+}
+
+pub(crate) use {converted, structs};
+
+structs! {
+    // The default methods of `EntryCodec` pass `Self`, which may be unsized.
+    MembershipFields<C> { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones } where K: ?Sized
+}
+
+converted! {
+    Membership<C> as MembershipFields<C>: |membership| membership.into(), Self::from;
+    ClusterId as u128: |id| id.bits(), Self::new;
+    StoreId as u128: |id| id.bits(), Self::new;
+}
+
+macro_rules! application_types {
+    ($($marker:ident: $type:ty, $encode:ident, $decode:ident;)*) => {$(
+        pub(crate) enum $marker {}
+
+        impl<C: TypeConfig, K: EntryCodec<C> + ?Sized> Field<C, K, $marker> for $type {
+            fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+                let mut encoded = Vec::new();
+                K::$encode(self, &mut encoded)?;
+                put_bytes(&[encoded], out);
+                Ok(())
+            }
+
+            fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+                K::$decode(take_bytes(bytes)?)
+            }
+        }
+    )*};
+}
+
+application_types! {
+    AsNodeId: C::NodeId, encode_node_id, decode_node_id;
+    AsNode: C::Node, encode_node, decode_node;
+}
+
+macro_rules! integers {
+    ($($type:ty),*) => {$(
+        impl<C: TypeConfig, K: EntryCodec<C> + ?Sized> Field<C, K> for $type {
+            fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+                put_varint((*self).into(), out);
+                Ok(())
+            }
+
+            fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+                take_varint(bytes)?.try_into().map_err(CodecError::new)
+            }
+        }
+    )*};
+}
+
+integers!(u32, u64, u128);
+
+impl<C, K: ?Sized> Field<C, K> for bool {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        out.push((*self).into());
+        Ok(())
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        take_flag(bytes)
+    }
+}
+
+impl<C, K: ?Sized> Field<C, K> for String {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        put_bytes(&[self], out);
+        Ok(())
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        Self::from_utf8(take_bytes(bytes)?.to_vec()).map_err(CodecError::new)
+    }
+}
+
+impl<C, K: ?Sized, M, T: Field<C, K, M>> Field<C, K, (M,)> for Box<T> {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        T::put(self, out)
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        T::take(bytes).map(Self::new)
+    }
+}
+
+impl<C, K: ?Sized, M, T: Field<C, K, M>> Field<C, K, (M,)> for Option<T> {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        out.push(self.is_some().into());
+        self.as_ref().map_or(Ok(()), |value| value.put(out))
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        Ok(if take_flag(bytes)? { Some(T::take(bytes)?) } else { None })
+    }
+}
+
+impl<C, K: ?Sized, M, N, T: Field<C, K, M>, E: Field<C, K, N>> Field<C, K, (M, N)> for Result<T, E> {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        out.push(self.is_err().into());
+        match self {
+            Ok(value) => value.put(out),
+            Err(error) => error.put(out),
+        }
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        if take_flag(bytes)? { E::take(bytes).map(Err) } else { T::take(bytes).map(Ok) }
+    }
+}
+
+impl<C, K: ?Sized, M, N, A: Field<C, K, M>, B: Field<C, K, N>> Field<C, K, (M, N)> for (A, B) {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        self.0.put(out)?;
+        self.1.put(out)
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        Ok((A::take(bytes)?, B::take(bytes)?))
+    }
+}
+
+impl<C, K: ?Sized, M, T: Field<C, K, M>> Field<C, K, (M,)> for Vec<T> {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        put_varint(self.len() as u128, out);
+        self.iter().try_for_each(|item| item.put(out))
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        let mut items = Self::new();
+        for _ in 0..take_length(bytes)? {
+            items.push(T::take(bytes)?);
+        }
+        Ok(items)
+    }
+}
+
+impl<C: TypeConfig, K: EntryCodec<C> + ?Sized> Field<C, K> for BTreeSet<C::NodeId> {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        put_varint(self.len() as u128, out);
+        self.iter().try_for_each(|id| Field::<C, K, AsNodeId>::put(id, out))
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        let mut ids = Self::new();
+        for _ in 0..take_length(bytes)? {
+            let id = Field::<C, K, AsNodeId>::take(bytes)?;
+            if !ids.insert(id) {
+                return Err(repeated::<C, K>(id));
+            }
+        }
+        Ok(ids)
+    }
+}
+
+impl<C: TypeConfig, K: EntryCodec<C> + ?Sized, M, T: Field<C, K, M>> Field<C, K, (M,)>
+    for BTreeMap<C::NodeId, T>
+{
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        put_varint(self.len() as u128, out);
+        for (id, value) in self {
+            Field::<C, K, AsNodeId>::put(id, out)?;
+            value.put(out)?;
+        }
+        Ok(())
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        let mut values = Self::new();
+        for _ in 0..take_length(bytes)? {
+            let id = Field::<C, K, AsNodeId>::take(bytes)?;
+            if values.insert(id, T::take(bytes)?).is_some() {
+                return Err(repeated::<C, K>(id));
+            }
+        }
+        Ok(values)
+    }
+}
+
+/// Merging the two ids would shrink the quorum.
+fn repeated<C: TypeConfig, K: EntryCodec<C> + ?Sized>(id: C::NodeId) -> CodecError {
+    CodecError(format!("codec {} decodes two node ids as {id}", K::NAME))
+}
+
+/// Appends `parts` as one byte string.
+pub(crate) fn put_bytes(parts: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
+    let length: usize = parts.iter().map(|part| part.as_ref().len()).sum();
+    put_varint(length as u128, out);
+    out.reserve(length);
+    parts.iter().for_each(|part| out.extend_from_slice(part.as_ref()));
+}
+
+pub(crate) fn take_bytes(bytes: &mut Bytes) -> Result<Bytes, CodecError> {
+    take_length(bytes).map(|length| bytes.split_to(length))
+}
+
+fn take_length(bytes: &mut Bytes) -> Result<usize, CodecError> {
+    match take_varint(bytes)? {
+        length if length <= bytes.len() as u128 => Ok(length as usize),
+        length => {
+            Err(CodecError(format!("a length of {length} exceeds the remaining {} bytes", bytes.len())))
+        }
+    }
+}
+
+fn take_flag(bytes: &mut Bytes) -> Result<bool, CodecError> {
+    match take_varint(bytes)? {
+        0 => Ok(false),
+        1 => Ok(true),
+        other => Err(CodecError(format!("a flag is {other}, not 0 or 1"))),
+    }
+}
+
+pub(crate) fn put_varint(mut number: u128, out: &mut Vec<u8>) {
+    while 0x80 <= number {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+pub(crate) fn take_varint(bytes: &mut Bytes) -> Result<u128, CodecError> {
+    let mut number = 0;
+    for shift in (0..u128::BITS).step_by(7) {
+        let byte = bytes.try_get_u8().map_err(|_| CodecError::new("a field is missing"))?;
+        let bits = u128::from(byte & 0x7f);
+        if bits.leading_zeros() < shift {
+            break;
+        }
+        number |= bits << shift;
+        if byte < 0x80 {
+            return Ok(number);
+        }
+    }
+    Err(CodecError::new("a number has more than 128 bits"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Plain, U64};
+
+    fn take<T: Field<U64, Plain>>(bytes: &[u8]) -> Option<T> {
+        T::take(&mut Bytes::copy_from_slice(bytes)).ok()
+    }
+
+    #[test]
+    fn a_number_decodes_only_as_a_type_that_holds_it() {
+        for number in (0..128).flat_map(|shift| [1 << shift, u128::MAX >> shift]).chain([0]) {
+            let mut bytes = Vec::new();
+            put_varint(number, &mut bytes);
+            #[cfg(feature = "postcard")]
+            assert_eq!(bytes, postcard::to_stdvec(&number).unwrap());
+            assert_eq!(take(&bytes), Some(number));
+            assert_eq!(take(&bytes), u64::try_from(number).ok());
+            assert_eq!(take(&bytes), u32::try_from(number).ok());
+            assert_eq!(take(&bytes), (number <= 1).then_some(number == 1));
+        }
+        assert_eq!(take::<u128>(&[&[0x80; 18][..], &[4]].concat()), None);
+    }
+}
