@@ -14,15 +14,22 @@ use super::digest::{StateDigest, write_field};
 /// How many values are hashed between two checks for cancellation.
 const VALUES_PER_CHECK: u64 = 4096;
 
+/// The modules of types that serialize as their first parameter does.
+const WRAPPERS: [&str; 4] = ["alloc::boxed::", "alloc::rc::", "alloc::sync::", "core::iter::adapters::"];
+
 impl StateDigest {
     /// The digest of what `state` serializes. It allocates nothing.
     ///
     /// The order within a map is ignored, as is that within a set or heap. Serde presents those two as sequences, so they are
-    /// recognised by their type's name: it contains `Hash` or ends in `Set` or `Heap`. Any other sequence keeps its order.
+    /// recognised by the name of a generic type: it contains `Hash` or ends in `Set` or `Heap`. Any other sequence keeps its order.
+    ///
+    /// A hash map that is first copied into a `Vec`, as with `serde(into)`, looks like any `Vec`. Sort it, or equal states get
+    /// different digests.
     ///
     /// # Errors
     ///
-    /// Serialization fails.
+    /// Serialization fails. Or a type without parameters is named like a set or heap, and serializes several elements one by one, so
+    /// that it is unknown whether their order counts. Let it pass its collection to `collect_seq`.
     pub fn of<T: Serialize + ?Sized>(state: &T) -> io::Result<Self> {
         Self::of_while(state, &|| true)
     }
@@ -43,7 +50,6 @@ impl StateDigest {
 
 /// Whether the type named `name`, or the collection that it points to or iterates, has no meaningful order.
 fn is_unordered(name: &str) -> bool {
-    const WRAPPERS: [&str; 4] = ["alloc::boxed::", "alloc::rc::", "alloc::sync::", "core::iter::adapters::"];
     let (outer, parameters) = name.split_once('<').unwrap_or((name, ""));
     let outer = outer.trim_start_matches('&');
     if WRAPPERS.iter().any(|wrapper| outer.starts_with(wrapper)) {
@@ -55,6 +61,16 @@ fn is_unordered(name: &str) -> bool {
     !outer.starts_with('[')
         && !parameters.is_empty()
         && (is_collection || outer.contains("::collections::hash::"))
+}
+
+/// Whether the type named `name` may be a set that [`is_unordered`] misses. To ignore its order would change the digests of sorted sets,
+/// which nodes of different releases compare.
+fn may_be_unordered(name: &str) -> bool {
+    let name = name.trim_end_matches('>');
+    let is_set = name.ends_with("Set") || name.ends_with("Heap");
+    let is_wrapper =
+        |outer: &str| WRAPPERS.iter().any(|wrapper| outer.trim_start_matches('&').starts_with(wrapper));
+    is_set && name.rsplit('<').skip(1).all(is_wrapper)
 }
 
 /// A serializer that hashes every call unambiguously: a tag, then the arguments.
@@ -203,7 +219,13 @@ impl<'a, 'b> Serializer for &'a mut Digester<'b> {
         self.value(value)
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Compound<'a, 'b>, CodecError> {
+    fn serialize_seq(self, len: Option<usize>) -> Result<Compound<'a, 'b>, CodecError> {
+        if len.is_none_or(|len| 1 < len) && may_be_unordered(self.type_name) {
+            return Err(CodecError(format!(
+                "cannot tell whether the order of `{}` counts; serialize it with `collect_seq`",
+                self.type_name
+            )));
+        }
         self.open(b'[', "", is_unordered(self.type_name))
     }
 

@@ -5,9 +5,9 @@
 
 use std::ops::{Deref, DerefMut};
 use std::panic::resume_unwind;
-use std::{io, mem, thread};
+use std::{mem, thread};
 
-use openconsensus::{MessagePackOptions, StateDigest};
+use openconsensus::MessagePackOptions;
 use openconsensus_store_state::catch_panic;
 
 use crate::state::State;
@@ -59,18 +59,6 @@ impl<S: State> Deep<S> {
                 options.encoded_bytes(state).map_err(|error| format!("it cannot be encoded: {error}"))?;
             }
             Ok(Self::new(state.clone()))
-        })
-    }
-
-    /// Consumes a clone. Fails if it is too deep, or soon after `is_wanted` returns false.
-    pub(crate) fn digest(self, is_wanted: &(dyn Fn() -> bool + Sync)) -> io::Result<StateDigest> {
-        on_large_stack(|options| {
-            let digest = catch_panic(|| {
-                options.encoded_bytes(&self.state).map_err(io::Error::other)?;
-                StateDigest::of_while(&self.state, is_wanted)
-            });
-            self.drop_here();
-            digest.map_err(io::Error::other)?
         })
     }
 

@@ -8,6 +8,7 @@ use openconsensus_store_state::{catch_panic, misuse, unsupported};
 
 use crate::deep::{Deep, on_large_stack};
 use crate::difference::{differing_field, print_alike};
+use crate::digest::check_comparable;
 use crate::state::{State, Types};
 
 /// The first value of an encoded state.
@@ -18,7 +19,7 @@ const SUPPLEMENTED_VERSION: u8 = 2;
 const PLAIN_LEVELS_MAX: u32 = 128;
 
 /// Checks that `state` encodes to plain MessagePack that decodes to an equal state. Call it in your tests, on states with every field in
-/// use. The store runs this check on the initial state when it opens.
+/// use. It also checks that replicas with this state can be compared. The store runs the first check on the initial state when it opens.
 ///
 /// The store also verifies every snapshot before it counts. A snapshot that fails is discarded and the log is not purged, so nothing is
 /// lost, but the log grows until a corrected program runs. Clients can put values into a state that its tests never had, so a snapshot
@@ -30,12 +31,18 @@ const PLAIN_LEVELS_MAX: u32 = 128;
 /// | `untagged` variants that decode as each other | fails | Tag the enum |
 /// | a NaN, which is not equal to itself | is verified with `Serialize` and `Debug`, so `Debug` must omit a skipped cache too | Compare the floats with `total_cmp` in `PartialEq` |
 /// | `Some(None)`, `Some(())` or `Some(Value::Null)` | gets a supplement, and takes longer to load | Use an enum |
+/// | a hash map or set that serializes as a list, as with `serde(into)` | works, but the node reports no digest | Sort the list |
 /// | more than 128 levels of nesting | works up to 16,384 levels | Flatten it |
 ///
 /// # Errors
 ///
 /// [`InvalidInput`](io::ErrorKind::InvalidInput), with the field that differs or the error of serde.
 pub fn check_round_trip<S: State>(state: &S) -> io::Result<()> {
+    check_plain(state).and_then(|()| check_comparable(state))
+}
+
+/// Checks that `state` survives plain MessagePack.
+pub(crate) fn check_plain<S: State>(state: &S) -> io::Result<()> {
     let mut options = MessagePackOptions::default();
     options.levels_max = PLAIN_LEVELS_MAX;
     let checked = catch_panic(|| {

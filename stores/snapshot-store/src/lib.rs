@@ -6,6 +6,7 @@
 mod contents;
 mod deep;
 mod difference;
+mod digest;
 mod encoding;
 mod format_file;
 mod machine;

@@ -11,6 +11,7 @@ use openconsensus::{
 use openconsensus_store_state::SendConfig;
 use openconsensus_store_state::thread::{StateThread, ThreadBackend};
 
+use crate::digest::Digests;
 use crate::reader::StateReader;
 use crate::state::{State, Types};
 use crate::store::Store;
@@ -22,6 +23,7 @@ use crate::store::Store;
 pub struct SnapshotStateMachine<S, C: SendConfig = Types<S>> {
     thread: StateThread<Store<S, C>>,
     reader: StateReader<S>,
+    digests: Arc<Digests>,
 }
 
 impl<S: State, C: SendConfig> SnapshotStateMachine<S, C> {
@@ -32,7 +34,11 @@ impl<S: State, C: SendConfig> SnapshotStateMachine<S, C> {
 
     pub(crate) fn start(dir: &Path, store: Store<S, C>) -> io::Result<Self> {
         let reader = store.reader.clone();
-        Ok(Self { thread: StateThread::spawn("memory", &dir.display().to_string(), store)?, reader })
+        Ok(Self {
+            thread: StateThread::spawn("memory", &dir.display().to_string(), store)?,
+            reader,
+            digests: Arc::default(),
+        })
     }
 }
 
@@ -72,10 +78,10 @@ where
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
         // The job's own cancellation check cannot be sent to the thread with the large stack.
         let interest = Arc::new(());
-        let wanted = Arc::downgrade(&interest);
+        let (wanted, digests) = (Arc::downgrade(&interest), self.digests.clone());
         let digest = self.thread.run_job("digest", move |store| {
             let state = store.clone_state()?;
-            Ok(move |_: &dyn Fn() -> bool| state.digest(&|| 0 < wanted.strong_count()))
+            Ok(move |_: &dyn Fn() -> bool| digests.of(state, &|| 0 < wanted.strong_count()))
         });
         Box::pin(async move {
             let _interest = interest;

@@ -12,7 +12,7 @@ use openconsensus_store_state::{Codec, SendConfig, StoreKind, misuse};
 use openconsensus_wal::{WalLog, inspect};
 
 use crate::contents::Contents;
-use crate::encoding::check_round_trip;
+use crate::encoding::check_plain;
 use crate::format_file::FormatFile;
 use crate::machine::SnapshotStateMachine;
 use crate::options::Options;
@@ -36,7 +36,7 @@ pub type Stores<S, C = Types<S>, K = MessagePackCodec> = (WalLog<C, K>, Snapshot
 /// * The log is missing or corrupt.
 /// * The snapshot is missing or corrupt, and the log has been purged.
 /// * `S` cannot decode the snapshot, or would drop a field of it.
-/// * `S::default()` fails [`check_round_trip`](crate::check_round_trip), or differs between calls.
+/// * `S::default()` does not survive a [round trip](crate::check_round_trip), or differs between calls.
 pub fn open<S: State>(dir: impl AsRef<Path>, identity: &Identity) -> Result<Stores<S>, OpenError> {
     open_with(dir, identity, MessagePackCodec, &Options::default())
 }
@@ -100,7 +100,7 @@ fn check_types<S: State, C: SendConfig>() -> io::Result<()> {
         return Err(misuse(format!("`FIELDS_REMOVED_IN` is above the versions of the schema {}", C::SCHEMA)));
     }
     let initial = S::default();
-    check_round_trip(&initial)?;
+    check_plain(&initial)?;
     if initial != S::default() {
         return Err(misuse("`Default` returns different states, but all nodes must start from the same one"));
     }

@@ -86,3 +86,20 @@ fn an_unwanted_digest_ends_early() {
     assert!(StateDigest::of_while(&vec![0; 100_000], &is_wanted).is_err());
     assert_eq!(checks.get(), 3);
 }
+
+#[test]
+fn set_of_unknown_order_has_no_digest() {
+    struct TagSet(SharedHashSet<u32>);
+
+    impl Serialize for TagSet {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            self.0.serialize(serializer)
+        }
+    }
+
+    let tags = || TagSet(SharedHashSet([1, 2].into()));
+    for result in [StateDigest::of(&tags()), StateDigest::of(&vec![Box::new(tags())])] {
+        assert!(result.unwrap_err().to_string().contains("TagSet"));
+    }
+    assert!(!may_be_unordered("smallvec::SmallVec<app::TagSet>"));
+}

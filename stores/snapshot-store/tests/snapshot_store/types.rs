@@ -295,3 +295,35 @@ async fn metrics_and_errors_survive_json() {
     assert_survives(node.raft.read().await.unwrap_err());
     assert_survives(node.raft.add_learner(2, String::new(), None).await.unwrap_err());
 }
+
+/// Serializes as a list, in the order of its hash set.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(into = "Vec<u32>", from = "Vec<u32>")]
+struct Listed(HashSet<u32>);
+
+impl Default for Listed {
+    fn default() -> Self {
+        vec![1, 2].into()
+    }
+}
+
+impl From<Vec<u32>> for Listed {
+    fn from(list: Vec<u32>) -> Self {
+        Self(list.into_iter().collect())
+    }
+}
+
+impl From<Listed> for Vec<u32> {
+    fn from(listed: Listed) -> Self {
+        listed.0.into_iter().collect()
+    }
+}
+
+#[test]
+fn state_that_serializes_in_hash_order_works_but_has_no_digest() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_log, mut state) = open::<Holder<Listed>>(dir.path(), 1).unwrap();
+    assert_mentions(block_on(state.state_digest()).unwrap_err(), "Listed>` cannot be compared");
+    assert_mentions(check(Listed::default()).unwrap_err(), "cannot be compared");
+    block_on(state.build_snapshot()).unwrap();
+}
