@@ -110,6 +110,7 @@ macro_rules! either {
     };
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<C: TypeConfig, S: RaftStateMachine<C>> RaftStateMachine<C> for OrWitness<C, S> {
     async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
         either!(self, machine => machine.applied_state().await)

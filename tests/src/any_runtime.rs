@@ -31,6 +31,7 @@ trait Erased: MaybeSend + MaybeSync {
     fn wall_clock(&self) -> SystemTime;
     fn sleep_until(&self, deadline: Instant) -> BoxFuture<'static, ()>;
     fn seed(&self) -> u64;
+    fn threads(&self) -> usize;
 }
 
 impl<R: AsyncRuntime> Erased for R {
@@ -52,6 +53,10 @@ impl<R: AsyncRuntime> Erased for R {
 
     fn seed(&self) -> u64 {
         AsyncRuntime::seed(self)
+    }
+
+    fn threads(&self) -> usize {
+        AsyncRuntime::threads(self)
     }
 }
 
@@ -89,6 +94,7 @@ impl AnyRuntime {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl AsyncRuntime for AnyRuntime {
     fn spawn(&self, task: impl Future<Output = ()> + MaybeSend + 'static) {
         self.runtime.spawn(Box::pin(task));
@@ -108,6 +114,10 @@ impl AsyncRuntime for AnyRuntime {
 
     fn seed(&self) -> u64 {
         self.runtime.seed()
+    }
+
+    fn threads(&self) -> usize {
+        self.runtime.threads()
     }
 }
 

@@ -4,8 +4,8 @@ use std::io;
 use std::ops::Range;
 
 use openconsensus::{
-    CommandGuard, Entries, HardState, Index, LogId, LogState, MaybeSync, RaftLogReader, RaftLogStorage,
-    TypeConfig,
+    CommandGuard, Entries, FreeSpace, HardState, Index, LogId, LogState, MaybeSync, MembershipAt, Owner,
+    RaftLogReader, RaftLogStorage, TypeConfig,
 };
 
 use crate::store_faults::StoreFaults;
@@ -25,6 +25,7 @@ impl<L> FaultyLog<L> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for FaultyLog<L> {
     type Reader = FaultyLogReader<L::Reader>;
 
@@ -77,6 +78,14 @@ impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for Faul
         self.inner.purge(upto).await?;
         self.faults.after_write(number, &what).await
     }
+
+    fn owner(&self) -> Option<Owner> {
+        self.inner.owner()
+    }
+
+    fn free_space(&self) -> Option<FreeSpace> {
+        self.inner.free_space()
+    }
 }
 
 /// The reader of a [`FaultyLog`].
@@ -85,8 +94,13 @@ pub struct FaultyLogReader<R> {
     inner: R,
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<C: TypeConfig, R: RaftLogReader<C>> RaftLogReader<C> for FaultyLogReader<R> {
     async fn read(&mut self, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<C>> {
         self.inner.read(range, bytes_max).await
+    }
+
+    async fn memberships(&mut self, range: Range<Index>) -> io::Result<Option<Vec<MembershipAt<C>>>> {
+        self.inner.memberships(range).await
     }
 }

@@ -3,8 +3,8 @@
 use std::io;
 
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, MaybeSync, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
-    StateDigest, TypeConfig,
+    AppliedState, ApplyBatch, BoxFuture, MaybeSync, Owner, RaftStateMachine, Sessions, Snapshot,
+    SnapshotMeta, StateDigest, TypeConfig,
 };
 
 use crate::store_faults::StoreFaults;
@@ -24,6 +24,7 @@ impl<S> FaultyStateMachine<S> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for FaultyStateMachine<S> {
     async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
         self.inner.applied_state().await
@@ -81,5 +82,9 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
         let data = self.faults.delay_install(snapshot.data);
         self.inner.install_snapshot(Snapshot { meta: snapshot.meta, data }).await?;
         self.faults.after_write(number, &what).await
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        self.inner.owner()
     }
 }

@@ -43,6 +43,7 @@ pub struct Via<C: TypeConfig, D> {
     pub detours: D,
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<C, D: Detours> RaftNetwork<C> for Via<C, D>
 where
     C: TypeConfig<NodeId = u64, Node = String>,

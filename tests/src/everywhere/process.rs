@@ -1,7 +1,7 @@
 //! `Process`: wraps any runtime so that its node can be killed.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use futures::StreamExt;
 use futures::channel::mpsc;
@@ -48,6 +48,7 @@ impl<R: AsyncRuntime> Process<R> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<R: AsyncRuntime> AsyncRuntime for Process<R> {
     fn spawn(&self, task: impl Future<Output = ()> + MaybeSend + 'static) {
         let (handle, registration) = AbortHandle::new_pair();
@@ -77,5 +78,13 @@ impl<R: AsyncRuntime> AsyncRuntime for Process<R> {
 
     fn seed(&self) -> u64 {
         self.inner.seed()
+    }
+
+    fn wall_clock(&self) -> SystemTime {
+        self.inner.wall_clock()
+    }
+
+    fn threads(&self) -> usize {
+        self.inner.threads()
     }
 }

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openconsensus::{
-    AsyncRuntime, CommandGuard, Entries, HardState, Index, LogId, LogState, MaybeSend, MaybeSync, Membership,
-    Payload, RaftLogStorage, StoreId, TypeConfig,
+    AsyncRuntime, CommandGuard, Entries, FreeSpace, HardState, Index, LogId, LogState, MaybeSend, MaybeSync,
+    Membership, Owner, Payload, RaftLogStorage, StoreId, TypeConfig,
 };
 
 use super::group::SimGroup;
@@ -187,6 +187,7 @@ impl<C: TypeConfig, L> ObservedLog<C, L> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for ObservedLog<C, L> {
     type Reader = L::Reader;
 
@@ -226,5 +227,13 @@ impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for Obse
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.inner.purge(upto).await
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        self.inner.owner()
+    }
+
+    fn free_space(&self) -> Option<FreeSpace> {
+        self.inner.free_space()
     }
 }

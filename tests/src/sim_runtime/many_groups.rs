@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use openconsensus::{
-    AsyncRuntime, BoxFuture, GroupId, Groups, Host, HostOptions, MaybeSend, MaybeSync, Standing, StartError,
-    TypeConfig,
+    AsyncRuntime, BoxFuture, GroupId, Groups, Host, HostOptions, MaybeSend, MaybeSync, Owner, Standing,
+    StartError, TypeConfig,
 };
 
 use super::group::{RECOVERY_MAX, SimGroup};
@@ -262,6 +262,7 @@ struct ObservedGroups<C: TypeConfig, G> {
     runtime: SimRuntime,
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<C, G> Groups<C> for ObservedGroups<C, G>
 where
     C: TypeConfig<NodeId = u64>,
@@ -306,5 +307,9 @@ where
 
     fn invited(&self, group: GroupId, id: u64) -> bool {
         self.inner.invited(group, id)
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        self.inner.owner()
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, Config, Counters, Fatal, Index, LeadershipEvent, LeadershipWatch,
-    LogId, MaybeSync, Membership, MetricsWatch, Payload, RaftMetrics, RaftStateMachine, RoleName,
+    LogId, MaybeSync, Membership, MetricsWatch, Owner, Payload, RaftMetrics, RaftStateMachine, RoleName,
     SessionWrite, Sessions, Snapshot, SnapshotMeta, Stamp, StateDigest, Term, TypeConfig, WriteError,
 };
 
@@ -325,6 +325,7 @@ impl<S> ObservedStateMachine<S> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for ObservedStateMachine<S> {
     async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
         self.inner.applied_state().await
@@ -389,6 +390,10 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
 
     async fn install_snapshot(&mut self, snapshot: Snapshot<C>) -> io::Result<()> {
         self.inner.install_snapshot(snapshot).await
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        self.inner.owner()
     }
 }
 

@@ -17,6 +17,7 @@ pub enum Log {
     Redb(RedbLog<Kv>),
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl RaftLogStorage<Kv> for Log {
     type Reader = LogReader;
 
@@ -91,6 +92,7 @@ pub enum LogReader {
     Redb(<RedbLog<Kv> as RaftLogStorage<Kv>>::Reader),
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl RaftLogReader<Kv> for LogReader {
     async fn read(&mut self, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<Kv>> {
         match self {

@@ -1,7 +1,7 @@
 //! Whole nodes on a runtime.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::{AbortHandle, Abortable};
 use openconsensus::{AsyncRuntime, Config, Fatal, MaybeSend, Raft, WriteError};
@@ -154,6 +154,7 @@ async fn elect_write_and_stop<R: AsyncRuntime, F: Fn() -> R>(factory: &F) -> Res
 #[derive(Clone)]
 struct EarlyRuntime<R>(R);
 
+#[deny(clippy::missing_trait_methods)]
 impl<R: AsyncRuntime> AsyncRuntime for EarlyRuntime<R> {
     fn spawn(&self, task: impl Future<Output = ()> + MaybeSend + 'static) {
         self.0.spawn(task);
@@ -174,6 +175,14 @@ impl<R: AsyncRuntime> AsyncRuntime for EarlyRuntime<R> {
     fn seed(&self) -> u64 {
         self.0.seed()
     }
+
+    fn wall_clock(&self) -> SystemTime {
+        self.0.wall_clock()
+    }
+
+    fn threads(&self) -> usize {
+        self.0.threads()
+    }
 }
 
 pub(super) async fn nodes_live_with_timers_that_are_early<R, S>(subject: &S) -> Result<(), CheckError>
@@ -193,6 +202,7 @@ struct DroppingRuntime<R> {
     tasks: Arc<Mutex<Vec<AbortHandle>>>,
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<R: AsyncRuntime> AsyncRuntime for DroppingRuntime<R> {
     fn spawn(&self, task: impl Future<Output = ()> + MaybeSend + 'static) {
         let (handle, registration) = AbortHandle::new_pair();
@@ -214,6 +224,14 @@ impl<R: AsyncRuntime> AsyncRuntime for DroppingRuntime<R> {
 
     fn seed(&self) -> u64 {
         self.inner.seed()
+    }
+
+    fn wall_clock(&self) -> SystemTime {
+        self.inner.wall_clock()
+    }
+
+    fn threads(&self) -> usize {
+        self.inner.threads()
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::io;
 
-use openconsensus::{Entries, HardState, Index, LogId, LogState, RaftLogStorage};
+use openconsensus::{
+    CommandGuard, Entries, FreeSpace, HardState, Index, LogId, LogState, Owner, RaftLogStorage,
+};
 use openconsensus_memstore::kv::Kv;
 use tokio::sync::watch;
 
@@ -25,6 +27,7 @@ impl<L> Stalling<L> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<L: RaftLogStorage<Kv> + Sync> RaftLogStorage<Kv> for Stalling<L> {
     type Reader = L::Reader;
 
@@ -54,5 +57,17 @@ impl<L: RaftLogStorage<Kv> + Sync> RaftLogStorage<Kv> for Stalling<L> {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.wait_while_stalled().await;
         self.log.purge(upto).await
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        self.log.owner()
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        self.log.command_guard()
+    }
+
+    fn free_space(&self) -> Option<FreeSpace> {
+        self.log.free_space()
     }
 }

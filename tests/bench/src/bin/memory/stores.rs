@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Entries, Entry, HardState, Index, LogId, LogState, Membership,
-    Payload, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta, TypeConfig,
-    snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, CommandGuard, Entries, Entry, FreeSpace, HardState, Index, LogId,
+    LogState, Membership, Owner, Payload, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot,
+    SnapshotMeta, TypeConfig, snapshot_stream,
 };
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +90,7 @@ pub(crate) struct Paced<L> {
     pub(crate) pace: Pace,
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<L: RaftLogStorage<Load> + Send> RaftLogStorage<Load> for Paced<L> {
     type Reader = L::Reader;
 
@@ -116,6 +117,18 @@ impl<L: RaftLogStorage<Load> + Send> RaftLogStorage<Load> for Paced<L> {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.log.purge(upto).await
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        self.log.owner()
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Load>> {
+        self.log.command_guard()
+    }
+
+    fn free_space(&self) -> Option<FreeSpace> {
+        self.log.free_space()
     }
 }
 

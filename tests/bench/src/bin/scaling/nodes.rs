@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use openconsensus::{
-    CommandGuard, Config, Entries, HardState, Index, LogId, LogState, PostcardCodec, Raft, RaftLogStorage,
-    RoleName, TokioRuntime, Tuning,
+    CommandGuard, Config, Entries, FreeSpace, HardState, Index, LogId, LogState, Owner, PostcardCodec, Raft,
+    RaftLogStorage, RoleName, TokioRuntime, Tuning,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::MemLog;
@@ -80,6 +80,7 @@ pub(crate) struct Paced<L> {
     pause: Duration,
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<L: RaftLogStorage<Blob> + Send> RaftLogStorage<Blob> for Paced<L> {
     type Reader = L::Reader;
 
@@ -112,6 +113,14 @@ impl<L: RaftLogStorage<Blob> + Send> RaftLogStorage<Blob> for Paced<L> {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.inner.purge(upto).await
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        self.inner.owner()
+    }
+
+    fn free_space(&self) -> Option<FreeSpace> {
+        self.inner.free_space()
     }
 }
 
