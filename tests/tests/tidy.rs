@@ -518,6 +518,26 @@ fn functions_fit_a_screen() {
 }
 
 #[test]
+fn generic_wrappers_implement_every_defaulted_method() {
+    const LINT: &str = "#[deny(clippy::missing_trait_methods)]";
+    const TRAITS: &str = "RaftLogStorage RaftLogReader RaftStateMachine RaftNetwork RequestTransport Groups \
+                          EntryCodec AsyncRuntime";
+    fn rule(source: &Source, found: &mut Findings) {
+        for (at, _) in source.code.match_indices("\nimpl<").filter(|_| source.is_rust()) {
+            let (before, item) = source.code.split_at(at);
+            let header = item.split('{').next().unwrap_or_default();
+            let wraps = |name| header.contains(&format!("> {name}")) && header.contains(&format!(": {name}"));
+            let line = source.line_at(at + 1);
+            if TRAITS.split(' ').any(wraps) && !source.is_test(line) && !before.ends_with(LINT) {
+                found.add(source, line, format!("a wrapper needs `{LINT}`"));
+            }
+        }
+    }
+    let (path, wrapper) = ("memstore/src/a.rs", "impl<R: AsyncRuntime> AsyncRuntime for A<R> {}\n");
+    check(rule, &[(path, &format!("//! A.\n{wrapper}"))], &[(path, &format!("//! A.\n{LINT}\n{wrapper}"))]);
+}
+
+#[test]
 fn nothing_is_left_unfinished() {
     const UNFINISHED: &[&str] = &["todo!", "unimplemented!", "dbg!", "#[ignore", "should_panic"];
     fn rule(source: &Source, found: &mut Findings) {
