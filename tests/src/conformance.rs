@@ -5,11 +5,18 @@
 //! | [`RaftLogStorage`](openconsensus::RaftLogStorage) | [`check_log_storage`] | [`LogStorageFactory`] |
 //! | [`RaftStateMachine`](openconsensus::RaftStateMachine) | [`check_state_machine`] | [`StateMachineFactory`] |
 //! | [`RaftNetwork`](openconsensus::RaftNetwork) | [`check_network`] | [`NetworkFactory`] |
+//! | those three together | [`check_cluster`] | the same factories |
+//! | [`Groups`](openconsensus::Groups) | [`check_groups`] | [`GroupsFactory`] |
+//! | [`WitnessStorage`](openconsensus::WitnessStorage) | [`check_witness_storage`] | [`WitnessStorageFactory`] |
+//! | [`EntryCodec`](openconsensus::EntryCodec) | [`check_codec`] | [`Samples`], and some responses |
 //! | [`AsyncRuntime`](openconsensus::AsyncRuntime) | [`check_runtime`] | a function that returns a runtime |
 //!
 //! A suite runs all its checks and returns a [`Report`]. Each failure states the requirement, the observed behaviour
 //! and the expected one. Checks that need a fault the factory cannot inject are reported as skipped. A call that hangs
 //! fails its check.
+//!
+//! The samples set every field and variant that a part must carry. Terms and indexes in stores reach `i64::MAX`, and ids use all their
+//! bits. If a value comes back changed, the failure names the field and what its loss does to a cluster.
 //!
 //! The store suites run on any executor. The network suite runs on its factory's runtime.
 //!
@@ -52,6 +59,10 @@
 //! println!("{report}");
 //! ```
 
+mod cluster;
+mod codec;
+mod fields;
+mod groups;
 mod log_storage;
 mod network;
 mod report;
@@ -59,7 +70,11 @@ mod runtime;
 mod samples;
 mod state_machine;
 mod verdict;
+mod witness;
 
+pub use cluster::check_cluster;
+pub use codec::check_codec;
+pub use groups::{GroupsFactory, check_groups};
 pub use log_storage::{LogStorageFactory, check_log_storage};
 pub use network::{NetworkFactory, NetworkLimits, Started, check_network};
 pub use openconsensus::Receiver;
@@ -67,3 +82,4 @@ pub use report::{Outcome, Report, Verdict};
 pub use runtime::{RuntimeLimits, check_runtime, check_runtime_within};
 pub use samples::{KvSamples, Samples};
 pub use state_machine::{StateMachineFactory, check_state_machine};
+pub use witness::{WitnessStorageFactory, check_witness_storage};

@@ -10,6 +10,7 @@
 //! - [`simulation`] injects seeded faults into engines, and shrinks a violation to the events that cause it.
 //! - [`sim_runtime`] runs whole nodes reproducibly, on one thread in virtual time. It tests the driver, and an
 //!   application's own state machine and store.
+//! - [`conformance`] checks an application's own stores, network, codec and runtime, alone and in a cluster.
 //! - [`everywhere`] is a cluster test that runs on any runtime.
 //! - [`linearizability`] checks client histories against a sequential model.
 //! - [`snapshot_isolation`] checks transaction histories.

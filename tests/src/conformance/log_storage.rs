@@ -3,6 +3,7 @@
 mod basics;
 mod concurrency;
 mod crashing;
+mod fidelity;
 mod model;
 mod random;
 mod reading;
@@ -77,6 +78,12 @@ where
 
 checks! {
     run_checks where [C: TypeConfig<Command: PartialEq>, F: LogStorageFactory<C>];
+    fidelity::every_field_of_the_hard_state_is_stored: [
+        "`load` returns the last saved hard state.",
+    ];
+    fidelity::every_field_of_an_entry_is_stored_at_any_index: [
+        "`read` returns the entries as they were appended. Terms and indexes have up to 63 bits.",
+    ];
     basics::a_new_log_is_empty: [
         "`load` returns the stored state.",
         "A new log has the default hard state.",

@@ -1,5 +1,6 @@
 //! The conformance suite for `RaftNetwork`, and for the receiving side that delivers to the node.
 
+mod fidelity;
 mod member;
 mod messages;
 mod peers;
@@ -159,12 +160,15 @@ where
 
 checks! {
     run_checks where [C: TypeConfig<Command: PartialEq>, F: NetworkFactory<C>];
+    fidelity::every_message_arrives_as_it_was_sent: [
+        "The network delivers every field and variant of a message unchanged.",
+    ];
+    fidelity::every_field_of_a_snapshot_transfer_arrives: [
+        "The network delivers a snapshot's header and its response unchanged.",
+    ];
     messages::messages_to_one_peer_keep_their_order: [
         "`send` queues messages for one peer, in order.",
         "Messages to a peer stay in order, and small ones overtake bulk data.",
-    ];
-    messages::every_message_arrives_as_it_was_sent: [
-        "The network delivers messages and snapshots to peers.",
     ];
     messages::large_messages_arrive: [
         "The network delivers messages and snapshots to peers.",
@@ -191,7 +195,7 @@ checks! {
         "The receiver checks the sender's cluster and the target node before it delivers.",
     ];
     peers::an_answer_to_a_stranger_goes_back_or_is_dropped: [
-        "Messages without an address take the peer's inbound route, or are dropped.",
+        "Messages without an address take the peer's inbound route. They are dropped only if it has none.",
     ];
     peers::an_answer_to_a_stranger_does_not_move_the_member_with_its_id: [
         "They do not change a member's route: a node of another cluster may have the same id.",

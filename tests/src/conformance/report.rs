@@ -116,8 +116,12 @@ impl Report {
         checking: impl Future<Output = Result<(), CheckError>>,
     ) {
         let checking = AssertUnwindSafe(checking).catch_unwind();
-        let (limit, _running) = watchdog(CHECK_LIMIT);
-        pin_mut!(checking);
+        // A check that never waits needs no timer thread.
+        let limit = async {
+            let (fired, _running) = watchdog(CHECK_LIMIT);
+            fired.await
+        };
+        pin_mut!(checking, limit);
         let verdict = match select(checking, limit).await {
             Either::Left((Ok(Ok(())), _)) => Verdict::Passed,
             Either::Left((Ok(Err(CheckError::Skip { why })), _)) => Verdict::Skipped { why },

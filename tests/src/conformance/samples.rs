@@ -1,10 +1,15 @@
 //! `Samples`: values of the application's types, for the suites to use.
 
+mod messages;
+mod values;
+
 use openconsensus::{
-    Entries, Entry, Index, LogId, LogTime, Membership, Payload, SessionCommand, SessionId, SessionWrite,
-    Term, TypeConfig,
+    Entries, Entry, Index, LogId, Membership, Payload, SessionCommand, SessionId, SessionWrite, Term,
+    TypeConfig,
 };
 use openconsensus_memstore::kv::{Command, Kv};
+
+pub(super) use values::{BOUNDARIES, SHAPES, Scale, Values, hard_states, snapshot_metas, time};
 
 /// Generates sample values of an application's types. It must be deterministic.
 pub trait Samples<C: TypeConfig> {
@@ -14,6 +19,9 @@ pub trait Samples<C: TypeConfig> {
     fn command(&self, number: u64, bytes: usize) -> C::Command;
 
     /// The id of node `number`, which is at least 1.
+    ///
+    /// The suites use the numbers 1 to 7, and the largest ones, up to `u64::MAX`, that give distinct ids without a panic. If your ids
+    /// have a smaller range than their type, map `number` into it.
     fn node_id(&self, number: u64) -> C::NodeId;
 
     /// The address of node `number`. The suites never connect to it.
@@ -66,11 +74,6 @@ pub(super) fn commands<C: TypeConfig>(
     commands_of(samples, term, range, 0)
 }
 
-/// The timestamp of the entry at `index`.
-pub(super) fn time(index: Index) -> LogTime {
-    LogTime::from_millis(1_000_000_000_000 + 7 * index)
-}
-
 /// As [`commands`], with commands of about `bytes` bytes.
 pub(super) fn commands_of<C: TypeConfig>(
     samples: &impl Samples<C>,
@@ -107,11 +110,7 @@ pub(super) fn mixed<C: TypeConfig>(
     range.map(entry).collect::<Vec<_>>().into()
 }
 
-/// A membership that varies with `number`: up to five voters, and a learner if `number` is odd.
+/// A membership whose shape varies with `number`. All belong to one cluster.
 pub(super) fn membership<C: TypeConfig>(samples: &impl Samples<C>, number: u64) -> Membership<C> {
-    let voters: Vec<u64> = (1..=1 + number % 5).collect();
-    let learner = (number % 2 == 1).then_some(7);
-    let nodes = voters.iter().copied().chain(learner).map(|id| (samples.node_id(id), samples.node(id)));
-    let voters = voters.iter().map(|id| samples.node_id(*id)).collect();
-    Membership::new(voters, nodes.collect()).expect("every voter has a node")
+    Values::new(samples, Scale::Small).membership(number)
 }

@@ -3,6 +3,7 @@
 mod applying;
 mod crashing;
 mod digests;
+mod fidelity;
 mod image;
 mod installing;
 mod scenario;
@@ -68,6 +69,9 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
 
 /// Checks a state machine against its contract, on any executor. See [`Report::assert_passed`].
 ///
+/// To reach high indexes, one check skips some between two batches, which a node never does. If `apply` rejects that with an error or
+/// a panic, the check uses low indexes instead.
+///
 /// A failed random check prints its seed. Set `CONFORMANCE_SEED` to reproduce it.
 ///
 /// ```
@@ -116,6 +120,9 @@ where
 
 checks! {
     run_checks where [C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>];
+    fidelity::every_field_survives_restarts_and_snapshots: [
+        "The applied state, snapshot metadata and session rows come back unchanged. Terms and indexes have up to 63 bits.",
+    ];
     applying::a_new_state_machine_has_applied_nothing: [
         "`applied_state` returns the last applied entry.",
     ];

@@ -7,6 +7,8 @@ use std::task::{Context, Poll};
 
 use openconsensus::{Entries, TypeConfig};
 
+use super::fields::ensure_same;
+
 /// Why a check did not pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CheckError {
@@ -68,26 +70,16 @@ where
     if observed == expected {
         return Ok(());
     }
-    let differs = observed.iter().zip(expected.iter()).find(|(observed, expected)| observed != expected);
-    let detail = differs.map_or(String::new(), |(observed, expected)| {
-        format!(
-            "; the first that differs is {} with {}, not {} with {}",
-            observed.log_id,
-            abbreviate(observed),
-            expected.log_id,
-            abbreviate(expected)
-        )
-    });
-    fail(format!("{what}: {}{detail}", describe(observed)), describe(expected))
+    if observed.len() == expected.len() {
+        return ensure_same(what, observed, expected);
+    }
+    let harm = "acknowledged entries are lost, or a reader gets entries that it must not see";
+    fail(format!("{what}: {}", describe(observed)), format!("{}; otherwise {harm}", describe(expected)))
 }
 
-fn abbreviate(value: &impl Debug) -> String {
-    let mut text = format!("{value:?}");
-    if let Some((at, _)) = text.char_indices().nth(80) {
-        text.truncate(at);
-        text.push('…');
-    }
-    text
+/// Prints the start of a value, and leaves space for the text after it.
+pub(super) fn abbreviate(value: &dyn Debug) -> String {
+    truncate(format!("{value:?}"), SHOWN_CHARS / 3)
 }
 
 /// Summarises entries as one index range per term.
@@ -108,8 +100,12 @@ pub(super) fn describe<C: TypeConfig>(entries: &Entries<C>) -> String {
     runs.join(", ")
 }
 
-fn shorten(mut text: String) -> String {
-    if let Some((at, _)) = text.char_indices().nth(SHOWN_CHARS) {
+fn shorten(text: String) -> String {
+    truncate(text, SHOWN_CHARS)
+}
+
+fn truncate(mut text: String, chars: usize) -> String {
+    if let Some((at, _)) = text.char_indices().nth(chars) {
         text.truncate(at);
         text.push('…');
     }

@@ -10,9 +10,10 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{MemLog, MemLogReader};
-use openconsensus_tests::conformance::{KvSamples, LogStorageFactory, Samples, check_log_storage};
+use openconsensus_tests::conformance::{KvSamples, LogStorageFactory, Report, Samples, check_log_storage};
 
 use crate::memstore::{copy_of, kv_samples};
+use crate::planted::{self, carry};
 use crate::yield_now;
 
 /// The bug of a log storage.
@@ -21,6 +22,10 @@ enum Fault {
     None,
     /// A vote in an already known term is not stored.
     VoteLost,
+    /// The store id is written only along with a new term or vote.
+    StoreIdSkipped,
+    /// Entries are ordered by their index as text of six digits.
+    TextKeys,
     /// The term and the vote are written separately.
     HardStateInTwoSteps,
     /// The commit hint is one too high.
@@ -93,6 +98,7 @@ impl LogStorageFactory<Kv> for Logs {
     type Log = BrokenLog;
 
     fn disk(&self) -> Disk {
+        planted::new_part();
         Disk::default()
     }
 
@@ -191,11 +197,22 @@ impl RaftLogStorage<Kv> for BrokenLog {
         if self.fault == Fault::PurgedTermLost && state.purged != state.last {
             state.purged.term = 0;
         }
-        Ok(state)
+        let LogState { hard_state, purged, last } = state;
+        Ok(LogState {
+            hard_state: carry("stored_hard_state", hard_state)?,
+            purged: carry("stored_purged", purged)?,
+            last: carry("stored_last", last)?,
+        })
     }
 
     async fn save_hard_state(&mut self, mut state: HardState<Kv>) -> io::Result<()> {
         let before = self.inner.state().hard_state;
+        if self.fault == Fault::StoreIdSkipped
+            && !before.store.is_none()
+            && (state.term, state.voted_for) == (before.term, before.voted_for)
+        {
+            state.store = before.store;
+        }
         if self.fault == Fault::VoteLost && state.term == before.term {
             state.voted_for = before.voted_for;
         }
@@ -316,22 +333,36 @@ impl RaftLogReader<Kv> for BrokenReader {
                 let parts = if is_ordered { parts } else { parts.into_iter().take(1).collect() };
                 Ok(Entries::concat(parts).limit_bytes(bytes_max))
             }
+            Fault::TextKeys if format!("{:06}", range.end) < format!("{:06}", range.start) => {
+                Ok(Entries::empty())
+            }
+            Fault::None if planted::is_measuring() => {
+                let entries = self.inner.read(range, bytes_max).await?;
+                let entries = entries.iter().map(|entry| carry("stored_entry", entry.clone()));
+                Entries::try_new(entries.collect::<io::Result<_>>()?)
+                    .map_err(|_| io::Error::other(planted::INVALID))
+            }
             _ => self.inner.read(range, bytes_max).await,
         }
     }
 
     async fn memberships(&mut self, range: Range<Index>) -> io::Result<Option<Vec<MembershipAt<Kv>>>> {
-        if self.fault != Fault::MembershipUnknown {
-            return self.inner.memberships(range).await;
-        }
-        let range = range.start..range.end.min(self.log.state().last.index);
-        let known = self.log.entries(range);
+        let range = match self.fault {
+            Fault::None => range,
+            Fault::MembershipUnknown => range.start..range.end.min(self.log.state().last.index),
+            _ => return self.inner.memberships(range).await,
+        };
+        let known = self.log.entries(range.start.max(self.log.state().purged.index + 1)..range.end);
         let known = known.iter().filter_map(|entry| {
             let membership = entry.payload.membership()?.clone();
             Some(MembershipAt { log_id: entry.log_id, membership })
         });
-        Ok(Some(known.collect()))
+        known.map(|membership| carry("stored_memberships", membership)).collect::<io::Result<_>>().map(Some)
     }
+}
+
+pub(crate) async fn run_suite() -> Report {
+    check_log_storage(&Logs(Fault::None)).await
 }
 
 /// Asserts that `check` catches `fault`, and that some other check still passes.
@@ -347,12 +378,14 @@ fn assert_caught(fault: Fault, check: &str) {
 
 #[test]
 fn correct_log_passes_every_check() {
-    block_on(check_log_storage(&Logs(Fault::None))).assert_passed_except(&[]);
+    block_on(run_suite()).assert_passed_except(&[]);
 }
 
 #[test]
 fn catches_wrongly_stored_data() {
     assert_caught(Fault::VoteLost, "the_hard_state_is_replaced_as_a_whole");
+    assert_caught(Fault::StoreIdSkipped, "every_field_of_the_hard_state_is_stored");
+    assert_caught(Fault::TextKeys, "every_field_of_an_entry_is_stored_at_any_index");
     assert_caught(Fault::HintAhead, "the_commit_hint_is_kept_or_dropped_and_never_ahead");
     assert_caught(Fault::MembershipLost, "entries_of_every_kind_are_kept");
     assert_caught(Fault::TimeLost, "entries_of_every_kind_are_kept");

@@ -14,15 +14,18 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_tests::conformance::{
-    KvSamples, NetworkFactory, NetworkLimits, Samples, Started, check_network,
+    KvSamples, NetworkFactory, NetworkLimits, Report, Samples, Started, check_network,
 };
 use openconsensus_tests::{MemNetwork, MemNetworkNode};
 
 use crate::memstore::kv_samples;
+use crate::planted::{self, carry};
 
 /// The bug of a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
+    /// Whichever bug is [planted].
+    Planted,
     /// The messages of one `send` arrive in reverse order.
     Reverses,
     /// Every tenth message is lost on a healthy link.
@@ -74,6 +77,7 @@ impl NetworkFactory<Kv> for Nodes {
         _place: Option<&String>,
         receiver: Arc<dyn Receiver<Kv>>,
     ) -> Started<Kv, Sending, u64> {
+        planted::new_part();
         let shared = Arc::new(Shared::default());
         let receiving = Receiving { fault: self.fault, receiver, shared: shared.clone() };
         self.network.connect_receiver(id, Arc::new(receiving));
@@ -94,7 +98,7 @@ impl NetworkFactory<Kv> for Nodes {
         NetworkLimits {
             passes_bulk: false,
             has_addresses: false,
-            patience: Duration::from_millis(1500),
+            patience: Duration::from_millis(if self.fault == Fault::Planted { 20 } else { 1500 }),
             ..NetworkLimits::default()
         }
     }
@@ -118,6 +122,16 @@ struct Sending {
 impl RaftNetwork<Kv> for Sending {
     fn send(&self, peer: u64, node: Option<&String>, mut messages: Vec<Message<Kv>>) {
         match self.fault {
+            Fault::Planted => {
+                let damage = |message: Message<Kv>| {
+                    if planted::may_affect(&message.body) {
+                        carry("message", message).ok()
+                    } else {
+                        Some(message)
+                    }
+                };
+                messages = messages.into_iter().filter_map(damage).collect();
+            }
             Fault::Reverses => messages.reverse(),
             Fault::Loses => messages.retain(|_| self.shared.sent.fetch_add(1, Ordering::Relaxed) % 10 != 9),
             Fault::Repeats => {
@@ -174,7 +188,7 @@ impl RaftNetwork<Kv> for Sending {
                 Err(NetworkError::Unreachable(_)) if fault == Fault::NotUnreachable => {
                     Err(NetworkError::Aborted(AnyError::error("peer is down")))
                 }
-                result => result,
+                result => result.map(|response| carry("snapshot_response", response).unwrap()),
             }
         }
     }
@@ -189,7 +203,7 @@ struct Receiving {
 
 impl Receiver<Kv> for Receiving {
     fn receive(&self, from: u64, messages: Vec<Message<Kv>>) -> BoxFuture<'_, Result<(), Fatal>> {
-        let from = if self.fault == Fault::WrongSender { 1 } else { from };
+        let from = if self.fault == Fault::WrongSender { 1 } else { carry("sender", from).unwrap() };
         self.receiver.receive(from, messages)
     }
 
@@ -202,7 +216,7 @@ impl Receiver<Kv> for Receiving {
             Fault::CleanEnd => snapshot_stream(data.take_while(|chunk| std::future::ready(chunk.is_ok()))),
             _ => data,
         };
-        self.receiver.receive_snapshot(request, data)
+        self.receiver.receive_snapshot(carry("snapshot_request", request).unwrap(), data)
     }
 
     fn report_unreachable(&self, peer: u64) {
@@ -211,6 +225,10 @@ impl Receiver<Kv> for Receiving {
             self.receiver.report_unreachable(peer);
         }
     }
+}
+
+pub(crate) async fn run_suite() -> Report {
+    check_network(&Nodes { fault: Fault::Planted, network: MemNetwork::new(1) }).await
 }
 
 /// Asserts that `check` catches `fault`, and that some other check still passes.

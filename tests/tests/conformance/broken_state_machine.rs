@@ -15,15 +15,27 @@ use openconsensus::{
     Snapshot, SnapshotMeta, StateDigest, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv, KvMap, Response, apply_command};
-use openconsensus_tests::conformance::{KvSamples, Samples, StateMachineFactory, check_state_machine};
+use openconsensus_tests::conformance::{
+    KvSamples, Report, Samples, StateMachineFactory, check_state_machine,
+};
 
-use crate::memstore::kv_samples;
+use crate::planted::{self, carry};
 use crate::yield_now;
 
 /// The bug of a state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     None,
+    /// No bug: `apply` returns an error if a batch does not follow the previous one.
+    RejectsGaps,
+    /// `apply` returns an error for an index beyond 32 bits.
+    RejectsHighIndexes,
+    /// An install keeps the application's keys that the snapshot lacks, and all sample commands write one key.
+    MergedWithOneKey,
+    /// Of two writes to a key in one batch the first wins, and each sample number has a key of its own.
+    FirstWriteWinsWithUniqueKeys,
+    /// The factory's dump of the state is always empty.
+    ContentsEmpty,
     /// The responses to a batch are in reverse order.
     ResponsesReversed,
     /// A batch without a command does not advance the applied state.
@@ -130,13 +142,31 @@ struct Machines {
     instances: AtomicU64,
 }
 
-kv_samples!(Machines);
+impl Samples<Kv> for Machines {
+    fn command(&self, number: u64, bytes: usize) -> Command {
+        let put = |key: u64| Command::Put { key: key.to_string(), value: format!("{number:0bytes$}").into() };
+        match self.fault {
+            Fault::MergedWithOneKey => put(0),
+            Fault::FirstWriteWinsWithUniqueKeys => put(number),
+            _ => KvSamples.command(number, bytes),
+        }
+    }
+
+    fn node_id(&self, number: u64) -> u64 {
+        KvSamples.node_id(number)
+    }
+
+    fn node(&self, number: u64) -> String {
+        KvSamples.node(number)
+    }
+}
 
 impl StateMachineFactory<Kv> for Machines {
     type Disk = Disk;
     type Machine = Broken;
 
     fn disk(&self) -> Disk {
+        planted::new_part();
         Disk::default()
     }
 
@@ -149,6 +179,9 @@ impl StateMachineFactory<Kv> for Machines {
     }
 
     async fn contents(&self, machine: &mut Broken) -> io::Result<Vec<u8>> {
+        if self.fault == Fault::ContentsEmpty {
+            return Ok(Vec::new());
+        }
         Ok(encode(&machine.disk.lock().stored.pairs))
     }
 
@@ -247,8 +280,16 @@ impl Broken {
                 pairs.insert("who".into(), vec![self.instance as u8]);
             }
         }
+        if self.fault == Fault::FirstWriteWinsWithUniqueKeys {
+            for (_, command) in batch.commands().collect::<Vec<_>>().into_iter().rev() {
+                apply_command(&mut Pairs(&mut pairs), command)?;
+            }
+        }
         for SessionRow { key, value } in batch.session_rows::<PostcardCodec>(&responses)? {
-            let key = format!("{SESSION}{}", key.map(|byte| format!("{byte:02x}")).concat());
+            let [after, random, block] = [0, 8, 16].map(|at| (&key[at..]).get_u64());
+            let RowKey { after, random, block } =
+                carry("stored_session_key", RowKey { after, random, block })?;
+            let key = format!("{SESSION}{after:016x}{random:016x}{block:016x}");
             match value {
                 Some(_) if self.fault == Fault::SessionsForgotten => {}
                 Some(value) => drop(pairs.insert(key, value)),
@@ -258,6 +299,14 @@ impl Broken {
         }
         Ok((pairs, responses))
     }
+}
+
+/// The parts of a session row's key.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct RowKey {
+    after: u64,
+    random: u64,
+    block: u64,
 }
 
 /// The key prefix of session rows. The row's key follows in hexadecimal.
@@ -288,14 +337,19 @@ impl RaftStateMachine<Kv> for Broken {
 
     async fn apply(&mut self, batch: ApplyBatch<Kv>) -> io::Result<Vec<Response>> {
         let (pairs, mut responses) = self.effects(&batch)?;
-        let applied = batch.applied_state().clone();
+        let applied = carry("stored_applied_state", batch.applied_state().clone())?;
+        let (first, next) =
+            (batch.entries().range().start, self.disk.lock().stored.applied.last_applied.index + 1);
         match self.fault {
+            Fault::RejectsGaps if first != next => return Err(io::Error::other("a gap")),
+            Fault::RejectsHighIndexes if u32::try_from(first).is_err() => {
+                return Err(io::Error::other("out of range"));
+            }
             Fault::AppliedBeforeEffects => {
                 self.disk.write(|stored| stored.applied = applied)?;
                 self.disk.write(|stored| stored.pairs = pairs)?;
             }
             Fault::HalfABatch => {
-                let first = batch.entries().first().map_or(0, |first| first.index);
                 let half = batch.entries().slice(first..first + 2);
                 let before = self.disk.lock().stored.applied.clone();
                 let (half, _) = self.effects(&ApplyBatch::new(&before, half))?;
@@ -332,6 +386,7 @@ impl RaftStateMachine<Kv> for Broken {
                 _ => {}
             }
             let meta = view.0.clone();
+            view.0 = carry("stored_built_meta", view.0)?;
             disk.write(|stored| {
                 let current = stored.snapshot.as_ref().map_or(0, |(current, _)| current.last.index);
                 let is_same = current == meta.last.index;
@@ -393,14 +448,16 @@ impl RaftStateMachine<Kv> for Broken {
             };
             return Err(io::Error::new(kind, "the checksum of the snapshot is wrong"));
         }
+        let applied = carry("stored_installed_state", meta.applied_state())?;
+        let meta = carry("stored_installed_meta", meta)?;
         self.disk.write(|stored| {
-            if self.fault == Fault::Merged {
+            if [Fault::Merged, Fault::MergedWithOneKey].contains(&self.fault) {
                 let kept = stored.pairs.clone().into_iter().filter(|(key, _)| !pairs.contains_key(key));
-                let kept: Vec<_> = kept.collect();
+                let kept: Vec<_> = kept.filter(|(key, _)| !key.starts_with(SESSION)).collect();
                 pairs.extend(kept);
             }
             stored.pairs = pairs;
-            stored.applied = meta.applied_state();
+            stored.applied = applied;
             if self.fault == Fault::TimeForgotten {
                 stored.applied.time = LogTime::ZERO;
             }
@@ -409,6 +466,10 @@ impl RaftStateMachine<Kv> for Broken {
             }
         })
     }
+}
+
+pub(crate) async fn run_suite() -> Report {
+    check_state_machine(&Machines { fault: Fault::None, instances: AtomicU64::new(0) }).await
 }
 
 /// Asserts that `check` catches `fault`, and that some other check still passes.
@@ -424,13 +485,23 @@ fn assert_caught(fault: Fault, check: &str) {
 
 #[test]
 fn correct_state_machine_passes_every_check() {
-    let machines = Machines { fault: Fault::None, instances: AtomicU64::new(0) };
-    block_on(check_state_machine(&machines)).assert_passed_except(&[]);
+    for fault in [Fault::None, Fault::RejectsGaps] {
+        let machines = Machines { fault, instances: AtomicU64::new(0) };
+        block_on(check_state_machine(&machines)).assert_passed_except(&[]);
+    }
+}
+
+#[test]
+fn catches_bugs_despite_unlucky_samples() {
+    assert_caught(Fault::MergedWithOneKey, "a_snapshot_replaces_everything");
+    assert_caught(Fault::FirstWriteWinsWithUniqueKeys, "every_field_survives_restarts_and_snapshots");
+    assert_caught(Fault::ContentsEmpty, "each_command_has_its_response_in_order");
 }
 
 #[test]
 fn catches_wrong_apply() {
     assert_caught(Fault::ResponsesReversed, "each_command_has_its_response_in_order");
+    assert_caught(Fault::RejectsHighIndexes, "every_field_survives_restarts_and_snapshots");
     assert_caught(Fault::BlanksNotApplied, "entries_without_a_command_are_applied_too");
     assert_caught(Fault::SessionsForgotten, "what_it_stores_of_sessions_is_part_of_its_state");
     assert_caught(Fault::SessionsGrow, "what_it_stores_of_sessions_is_part_of_its_state");

@@ -4,9 +4,15 @@
 mod broken_log;
 mod broken_network;
 mod broken_state_machine;
+mod cluster;
+mod codecs;
+mod groups;
 mod memstore;
 mod networks;
+mod planted;
 mod requests;
+mod witness;
+mod wrappers;
 
 /// Yields once, so that the other futures of this task are polled.
 async fn yield_now() {

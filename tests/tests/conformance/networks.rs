@@ -13,7 +13,7 @@ use openconsensus_tests::{MemNetwork, MemNetworkNode};
 
 use crate::memstore::kv_samples;
 
-struct Grpc;
+pub(crate) struct Grpc;
 
 kv_samples!(Grpc);
 

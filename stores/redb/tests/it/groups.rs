@@ -1,5 +1,6 @@
 //! Tests of `RedbGroups`, and their helpers. `conformance` and `rollback` test it too.
 
+mod conformance;
 mod failures;
 mod full_disk;
 mod hosts;

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use openconsensus::{Entries, HardState, Index, LogId, LogState, TypeConfig};
 
-use crate::conformance::verdict::{CheckError, describe, ensure, ensure_eq};
+use crate::conformance::fields::ensure_same;
+use crate::conformance::verdict::{CheckError, describe};
 
 /// The contents of a correct log storage.
 #[derive(Clone, Debug)]
@@ -99,15 +100,10 @@ impl<C: TypeConfig> Model<C> {
 
     /// Fails unless a store with these contents may return `state` from `load`.
     pub(super) fn check_state(&self, what: &str, state: &LogState<C>) -> Result<(), CheckError> {
-        ensure_eq(format!("{what}, the purged entry"), state.purged, self.purged)?;
-        ensure_eq(format!("{what}, the last entry"), state.last, self.last())?;
-        ensure_eq(format!("{what}, the term"), state.hard_state.term, self.hard_state.term)?;
-        ensure_eq(format!("{what}, the vote"), state.hard_state.voted_for, self.hard_state.voted_for)?;
-        let (least, most) = (self.hard_state.commit, self.hard_state.commit.max(self.hint));
-        ensure(
-            (least..=most).contains(&state.hard_state.commit),
-            format!("{what}, the commit index: {}", state.hard_state.commit),
-            format!("between the saved commit index {least} and the highest hint {most}"),
-        )
+        // Any commit index from the saved one to the highest hint is correct.
+        let saved = self.hard_state;
+        let commit = state.hard_state.commit.clamp(saved.commit, saved.commit.max(self.hint));
+        let hard_state = HardState { commit, ..saved };
+        ensure_same(what, state, &LogState { hard_state, purged: self.purged, last: self.last() })
     }
 }

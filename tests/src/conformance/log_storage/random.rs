@@ -1,7 +1,7 @@
 //! A seeded random workload.
 
 use fastrand::Rng;
-use openconsensus::{HardState, LogId, TypeConfig};
+use openconsensus::{HardState, LogId, StoreId, TypeConfig};
 
 use super::LogStorageFactory;
 use super::model::{Model, Write};
@@ -51,7 +51,8 @@ impl Workload {
                 let vote = random.bool().then(|| samples.node_id(random.u64(1..4)));
                 let voted_for = if term == before.term { before.voted_for.or(vote) } else { vote };
                 let commit = random.u64(before.commit..=before.commit.max(last.index.min(committed + 3)));
-                Write::HardState(HardState { term, voted_for, commit, ..HardState::default() })
+                let store = StoreId::new(u128::MAX / 3 + u128::from(term));
+                Write::HardState(HardState { term, voted_for, commit, store })
             }
         }
     }

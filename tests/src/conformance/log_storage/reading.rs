@@ -1,11 +1,15 @@
 //! Ranges and limits of reads.
 
-use openconsensus::{MembershipAt, RaftLogReader, TypeConfig};
+use std::ops::Range;
+
+use openconsensus::{Index, MembershipAt, RaftLogReader, TypeConfig};
 
 use super::LogStorageFactory;
+use super::model::Model;
 use super::subject::Subject;
+use crate::conformance::fields::ensure_same;
 use crate::conformance::samples::commands_of;
-use crate::conformance::verdict::{CheckError, ensure, ensure_entries_eq, ensure_ok};
+use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_ok};
 
 pub(super) async fn every_range_is_read_exactly<C, F>(factory: &F) -> Result<(), CheckError>
 where
@@ -75,22 +79,16 @@ where
         subject.append_next(term, count).await?;
     }
     subject.truncate(14).await?;
-    subject.append_next(3, 20).await?;
+    // The last entry is a membership.
+    subject.append_next(3, 27).await?;
     subject.purge_to(4).await?;
     for opening in ["before", "after"] {
         let mut reader = subject.reader();
         let end = subject.model.last().index + 3;
         for start in 0..=end {
             for stop in [start, start + 1, start + 7, end, u64::MAX] {
-                let what = format!("the memberships in {start}..{stop}, {opening} reopening");
-                let Some(found) = ensure_ok(&what, reader.memberships(start..stop).await)? else { continue };
-                let stored = subject.model.entries.slice(start..stop.max(start));
-                let expected = stored.iter().filter_map(|entry| {
-                    let membership = entry.payload.membership()?.clone();
-                    Some(MembershipAt { log_id: entry.log_id, membership })
-                });
-                let expected: Vec<_> = expected.collect();
-                ensure(found == expected, format!("{what}: {found:?}"), format!("{expected:?}"))?;
+                check_memberships(&mut reader, &subject.model, start..stop, &format!("{opening} reopening"))
+                    .await?;
             }
         }
         // A reader may hold the store's file lock, so drop it before reopening.
@@ -98,4 +96,22 @@ where
         subject.reopen("memberships").await?;
     }
     Ok(())
+}
+
+/// Fails if the reader lists other memberships in `range` than the model has.
+pub(super) async fn check_memberships<C: TypeConfig>(
+    reader: &mut impl RaftLogReader<C>,
+    model: &Model<C>,
+    range: Range<Index>,
+    when: &str,
+) -> Result<(), CheckError> {
+    let what = format!("{when}, the memberships in {range:?}");
+    let Some(found) = ensure_ok(&what, reader.memberships(range.clone()).await)? else { return Ok(()) };
+    let mut found = found.into_iter();
+    for entry in model.entries.slice(range).iter() {
+        if let Some(membership) = entry.payload.membership().cloned() {
+            ensure_same(&what, &found.next(), &Some(MembershipAt { log_id: entry.log_id, membership }))?;
+        }
+    }
+    ensure_same(format!("{what}, after the last one"), &found.next(), &None)
 }

@@ -25,16 +25,15 @@ pub(super) struct Member<C: TypeConfig, F: NetworkFactory<C>> {
 impl<C: TypeConfig, F: NetworkFactory<C>> Member<C, F> {
     /// Starts node `number`.
     pub(super) async fn start(factory: &F, number: u64) -> Self {
-        Self::start_at(factory, number, None, Recorder::new()).await
+        Self::start_as(factory, factory.node_id(number), None, Recorder::new()).await
     }
 
-    pub(super) async fn start_at(
+    pub(super) async fn start_as(
         factory: &F,
-        number: u64,
+        id: C::NodeId,
         address: Option<&C::Node>,
         recorder: Recorder<C>,
     ) -> Self {
-        let id = factory.node_id(number);
         let started = factory.start(id, address, Arc::new(recorder.clone())).await;
         Self {
             id,

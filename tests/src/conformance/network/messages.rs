@@ -1,16 +1,13 @@
-//! Messages between healthy nodes: order, content, size, and a `send` that never blocks.
+//! Messages between healthy nodes: order, size, and a `send` that never blocks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use openconsensus::{
-    AppendResult, Body, ChangeMembershipError, Condition, Entries, JoinError, LogId, MembershipChange,
-    Message, RaftNetwork, TransferAnswer, TransferRefusal, TypeConfig, VoteKind, WriteAnswer,
-};
+use openconsensus::{Body, LogId, Message, RaftNetwork, TypeConfig};
 
 use super::NetworkFactory;
 use super::member::{Member, append, eventually, heartbeat, spawn};
-use super::recorder::{Received, is_same};
-use crate::conformance::samples::{commands_of, mixed};
+use crate::conformance::fields::ensure_same;
+use crate::conformance::samples::commands_of;
 use crate::conformance::verdict::{CheckError, ensure, ensure_eq, skip};
 
 pub(super) async fn messages_to_one_peer_keep_their_order<C, F>(factory: &F) -> Result<(), CheckError>
@@ -74,118 +71,6 @@ fn first_mismatch(what: &str, seen: &[u64]) -> String {
     }
 }
 
-pub(super) async fn every_message_arrives_as_it_was_sent<C, F>(factory: &F) -> Result<(), CheckError>
-where
-    C: TypeConfig<Command: PartialEq>,
-    F: NetworkFactory<C>,
-{
-    let (a, b) = (Member::start(factory, 1).await, Member::start(factory, 2).await);
-    let (last, most) = (LogId::new(7, 90), LogId::new(u64::MAX, u64::MAX - 1));
-    let mut bodies = Vec::new();
-    for kind in [VoteKind::Pre, VoteKind::Normal, VoteKind::Transfer] {
-        bodies.push(Body::VoteRequest { kind, campaign: 3, last });
-        bodies.push(Body::VoteResponse { kind, campaign: u64::MAX, granted: kind == VoteKind::Pre });
-    }
-    for entries in [Entries::empty(), mixed(factory, 3, 11..40), commands_of(factory, 4, 11..12, 70_000)] {
-        bodies.push(Body::Append { prev: LogId::new(2, 10), entries, commit: 9 });
-    }
-    for result in [
-        AppendResult::Matched { matched: 12 },
-        AppendResult::Conflict { rejected: 12, hint: last },
-        AppendResult::StaleTerm,
-    ] {
-        bodies.push(Body::AppendResponse { result });
-    }
-    for commit in [LogId::ZERO, last, most] {
-        bodies.push(Body::Heartbeat { round: 5, commit, matched: last });
-        bodies.push(Body::Commit { commit });
-    }
-    bodies.push(Body::HeartbeatResponse { round: 8, promise_ms: 150, election_timeout_ms: 300 });
-    bodies.push(Body::ReadRequest { read: 6, by_lease: false });
-    bodies.push(Body::ReadRequest { read: 6, by_lease: true });
-    bodies.push(Body::ReadResponse { read: 6, index: 91 });
-    for condition in [None, Some(Condition::Term(u64::MAX)), Some(Condition::NothingAfter(0))] {
-        let commands = commands_of(factory, 1, 1..4, 100);
-        bodies.push(Body::WriteRequest {
-            process: u64::MAX,
-            number: 6,
-            condition: condition.map(Box::new),
-            commands,
-        });
-    }
-    for answer in [
-        WriteAnswer::Appended { first: last },
-        WriteAnswer::Busy { bytes: u64::MAX, limit: 7 },
-        WriteAnswer::Outdated { term: 7, last: 8 },
-        WriteAnswer::NotLeader,
-    ] {
-        bodies.push(Body::WriteResponse { number: u64::MAX, answer });
-    }
-    bodies.extend(changes([(a.id, a.node.clone()), (b.id, b.node.clone())].into(), last));
-    bodies.extend([Body::TimeoutNow, Body::TimeoutNowDeclined]);
-    for target in [None, Some(a.id)] {
-        bodies.push(Body::TransferRequest { transfer: u64::MAX, target });
-    }
-    bodies.extend(transfer_responses(b.id).map(|answer| Body::TransferResponse { transfer: 4, answer }));
-    bodies.push(Body::Removed { campaign: 7, membership: last });
-    let messages: Vec<Message<C>> = (1..).zip(bodies).map(|(term, body)| Message::new(term, body)).collect();
-    a.send(&b, messages.clone());
-    let has_all = |received: &Received<C>| messages.len() <= received.messages.len();
-    b.until(factory, &a, "one message of each kind", "all arrive", has_all).await?;
-    // Small messages may overtake large ones, so sort by the term, which is unique here.
-    let mut arrived = b.recorder.received().messages.clone();
-    arrived.sort_by_key(|message| message.term);
-    ensure_eq("the messages that arrived", arrived.len(), messages.len())?;
-    for (arrived, sent) in arrived.iter().zip(&messages) {
-        ensure(is_same(arrived, sent), format!("{arrived:?} arrived"), format!("{sent:?}, which was sent"))?;
-    }
-    a.stop(factory).await;
-    b.stop(factory).await;
-    Ok(())
-}
-
-/// Sample membership changes and responses.
-fn changes<C: TypeConfig>(nodes: BTreeMap<C::NodeId, C::Node>, first: LogId) -> Vec<Body<C>> {
-    let ids: BTreeSet<_> = nodes.keys().copied().collect();
-    let changes = [
-        (MembershipChange::AddLearners(nodes.clone()), None),
-        (MembershipChange::Remove(ids.clone()), Some(LogId::ZERO)),
-        (MembershipChange::Set { voters: ids.clone(), nodes }, Some(first)),
-    ];
-    let silent = JoinError::Silent { nodes: ids.clone(), reason: Some("unreachable".into()) };
-    let responses = [
-        Ok(first),
-        Err(ChangeMembershipError::NotLeader { leader: None }),
-        Err(ChangeMembershipError::Mismatch { expected: LogId::ZERO, actual: first }),
-        Err(ChangeMembershipError::QuorumSilent { silent: ids.clone(), voters: ids }),
-        Err(ChangeMembershipError::Join(silent)),
-    ];
-    let requests = changes.into_iter().map(|(change, expected)| Body::ChangeRequest {
-        process: u64::MAX,
-        number: 6,
-        change: Box::new(change),
-        expected,
-    });
-    let responses = responses.into_iter().map(|answer| answer.map_err(Box::new));
-    requests.chain(responses.map(|answer| Body::ChangeResponse { number: 6, answer })).collect()
-}
-
-/// Every possible response to a transfer request.
-fn transfer_responses<C: TypeConfig>(target: C::NodeId) -> impl Iterator<Item = TransferAnswer<C>> {
-    let rejections = [
-        TransferRefusal::InProgress { target },
-        TransferRefusal::NotAVoter { target },
-        TransferRefusal::NoTarget,
-        TransferRefusal::NotActive { target },
-        TransferRefusal::TooFarBehind { target, behind: u64::MAX, limit: 3 },
-        TransferRefusal::TimedOut { target },
-        TransferRefusal::Declined { target },
-    ];
-    [TransferAnswer::Begun { target }, TransferAnswer::Leads { leader: target }]
-        .into_iter()
-        .chain(rejections.into_iter().map(TransferAnswer::Refused))
-}
-
 pub(super) async fn large_messages_arrive<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig<Command: PartialEq>,
@@ -204,9 +89,12 @@ where
     let (seen, expectation) = ("messages of up to `message_bytes`", "all arrive, also the large ones");
     b.until(factory, &a, seen, expectation, |received| messages.len() <= received.messages.len()).await?;
     let arrived = b.recorder.received().messages.clone();
-    let is_intact = arrived.len() == messages.len()
-        && arrived.iter().zip(&messages).all(|(arrived, sent)| is_same(arrived, sent));
-    ensure(is_intact, format!("appends at {:?} arrived", b.appends(&a)), "what was sent, in order")?;
+    ensure_eq("the first indexes of the appends that arrived", b.appends(&a), vec![1, 2, 3, 515])?;
+    ensure_eq("the number of messages that arrived", arrived.len(), messages.len())?;
+    arrived
+        .iter()
+        .zip(&messages)
+        .try_for_each(|(arrived, sent)| ensure_same("a large append", arrived, sent))?;
     a.stop(factory).await;
     b.stop(factory).await;
     Ok(())

@@ -49,7 +49,7 @@ where
         a.recorder.received().unreachable.clear();
         let is_reported = || a.recorder.received().unreachable.contains(&id);
         round = a.heartbeat_until(factory, id, &node, round, "a report of the peer", is_reported).await?;
-        b = Member::start_at(factory, 2, Some(&node), Recorder::new()).await;
+        b = Member::start_as(factory, factory.node_id(2), Some(&node), Recorder::new()).await;
         let expectation = "heartbeats arrive again after the restart";
         let first = round;
         let arrived = || b.heartbeats(&a).iter().filter(|arrived| first <= **arrived).count();
@@ -139,6 +139,7 @@ where
     fresh.network.send(a.id, None, vec![heartbeat(1)]);
     a.send(&fresh, vec![heartbeat(2)]);
     eventually(factory, "a heartbeat to a fresh node", "it arrives", || fresh.heartbeats(&a) == [2]).await?;
+    // Its arrival is not required: the application may supply return routes from its configuration. `check_cluster` needs them.
     fresh.network.send(a.id, None, vec![heartbeat(3)]);
     // Now it learns the sender's address from the membership.
     a.recorder.received().heartbeats.clear();

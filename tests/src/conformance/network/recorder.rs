@@ -32,6 +32,8 @@ pub(super) struct Received<C: TypeConfig> {
     pub(super) messages: Vec<Message<C>>,
     /// The peers that were reported as unreachable.
     pub(super) unreachable: Vec<C::NodeId>,
+    /// The header of the latest snapshot transfer.
+    pub(super) last_request: Option<InstallSnapshot<C>>,
     /// The snapshot bytes read.
     pub(super) snapshot_bytes: u64,
     /// The number of snapshot transfers that have started.
@@ -58,6 +60,7 @@ impl<C: TypeConfig> Recorder<C> {
             appends: BTreeMap::new(),
             messages: Vec::new(),
             unreachable: Vec::new(),
+            last_request: None,
             snapshot_bytes: 0,
             snapshots_begun: 0,
             snapshots: Vec::new(),
@@ -137,6 +140,7 @@ impl<C: TypeConfig> Receiver<C> for Recorder<C> {
         mut data: SnapshotStream,
     ) -> BoxFuture<'_, Result<InstallSnapshotResponse, Fatal>> {
         Box::pin(async move {
+            self.received().last_request = Some(request.clone());
             let snapshot_response = self.received().snapshot_response.clone();
             if let Some(snapshot_response) = snapshot_response {
                 return snapshot_response;
@@ -185,20 +189,5 @@ impl<C: TypeConfig> Drop for TransferGuard<C> {
         if let Some(announced) = self.announced.take() {
             self.recorder.received().snapshots.push((announced, ended));
         }
-    }
-}
-
-/// Whether two messages are equal.
-pub(super) fn is_same<C: TypeConfig<Command: PartialEq>>(one: &Message<C>, other: &Message<C>) -> bool {
-    match (&one.body, &other.body) {
-        (
-            Body::Append { prev, entries, commit },
-            Body::Append { prev: other_prev, entries: other_entries, commit: other_commit },
-        ) => {
-            one.term == other.term && (prev, commit) == (other_prev, other_commit) && entries == other_entries
-        }
-        (Body::Append { .. }, _) | (_, Body::Append { .. }) => false,
-        // The other messages are small. Comparing their `Debug` output also covers kinds that are added later.
-        (_, _) => format!("{one:?}") == format!("{other:?}"),
     }
 }

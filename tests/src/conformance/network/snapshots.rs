@@ -21,7 +21,7 @@ use crate::conformance::verdict::{CheckError, ensure, ensure_eq, fail};
 const MIB: u64 = 1 << 20;
 
 /// Waits for the result of a transfer.
-async fn wait_for_result<C: TypeConfig, F: NetworkFactory<C>>(
+pub(super) async fn wait_for_result<C: TypeConfig, F: NetworkFactory<C>>(
     factory: &F,
     what: &str,
     ended: Ended,
@@ -231,7 +231,8 @@ where
     .await?;
     drop(source);
     // After a restart the peer receives a complete snapshot.
-    let b = Member::start_at(factory, 2, Some(&node), super::recorder::Recorder::new()).await;
+    let b =
+        Member::start_as(factory, factory.node_id(2), Some(&node), super::recorder::Recorder::new()).await;
     send_and_verify(factory, &a, &b, 100_000, 2).await?;
     a.stop(factory).await;
     b.stop(factory).await;
@@ -294,7 +295,8 @@ where
     let result = wait_for_result(factory, what, ended).await?;
     let is_unreachable = matches!(result, Err(NetworkError::Unreachable(_)));
     ensure(is_unreachable, format!("{what}: {result:?}"), "`NetworkError::Unreachable`")?;
-    let b = Member::start_at(factory, 2, Some(&node), super::recorder::Recorder::new()).await;
+    let b =
+        Member::start_as(factory, factory.node_id(2), Some(&node), super::recorder::Recorder::new()).await;
     send_and_verify(factory, &a, &b, 1000, 2).await?;
     a.stop(factory).await;
     b.stop(factory).await;

@@ -33,6 +33,11 @@ where
 {
     // The scenario was recorded one entry at a time. Batching must not change the results.
     let scenario = Scenario::record(factory, 1).await?;
+    ensure(
+        scenario.contents.iter().any(|contents| *contents != scenario.contents[0]),
+        "no sample command changes the factory's `contents`",
+        "contents that reveal the commands; otherwise the suite cannot see a lost write",
+    )?;
     for batch in [1, 2, 7, 30, LENGTH] {
         let mut subject = Subject::new(factory, &scenario).await?;
         while subject.at < LENGTH {

@@ -2,12 +2,14 @@
 
 use std::io;
 
-use openconsensus::{RaftStateMachine, TypeConfig};
+use openconsensus::{Entry, LogId, Payload, RaftStateMachine, TypeConfig};
 
 use super::StateMachineFactory;
 use super::image::Image;
 use super::scenario::{LENGTH, Scenario};
 use super::subject::Subject;
+use crate::conformance::fields::ensure_same;
+use crate::conformance::samples::{membership, time};
 use crate::conformance::verdict::{CheckError, ensure, ensure_eq, fail, skip};
 
 pub(super) async fn a_snapshot_replaces_everything<C, F>(factory: &F) -> Result<(), CheckError>
@@ -30,11 +32,10 @@ where
             let what = format!("{what}, {round}");
             subject.check(&what).await?;
             let current = subject.current(&what).await?;
-            ensure_eq(format!("{what}, the current snapshot"), current.meta.last, image.meta.last)?;
-            ensure_eq(
-                format!("{what}, its membership"),
-                current.meta.membership,
-                image.meta.membership.clone(),
+            ensure_same(
+                format!("{what}, the current snapshot"),
+                &current.meta.applied_state(),
+                &image.meta.applied_state(),
             )?;
             subject.restart(&what).await?;
         }
@@ -43,7 +44,19 @@ where
         subject.check(&format!("{what}, and the entries after it")).await?;
         subject.build().await?;
     }
-    Ok(())
+    // If both scenarios write the same keys, only a snapshot without any shows a remnant.
+    let entry = |index| {
+        let payload = if index == 1 { Payload::Membership(membership(factory, 0)) } else { Payload::Blank };
+        Entry { log_id: LogId::new(1, index), time: time(index), payload }
+    };
+    let empty = Scenario::of(factory, |_| (1..=10).map(entry).collect()).await?;
+    let image = Subject::at(factory, &empty, 10).await?.build().await?;
+    let mut subject = Subject::at(factory, &other, 9).await?;
+    subject.scenario = &empty;
+    subject.install(&image, 4096).await?;
+    let what = "a snapshot without commands over a state with some";
+    subject.check(what).await?;
+    subject.restart(what).await
 }
 
 pub(super) async fn a_snapshot_may_come_in_chunks_of_any_size<C, F>(factory: &F) -> Result<(), CheckError>

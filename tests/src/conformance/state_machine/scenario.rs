@@ -16,14 +16,17 @@ pub(super) const LENGTH: Index = 90;
 const HALF: Index = LENGTH / 2;
 
 /// A log with entries of every kind, and the responses and states of a reference instance that applied them one by one.
+///
+/// Entries are addressed by their position, from 1. That is also their index, unless the log has gaps.
 pub(super) struct Scenario<C: TypeConfig> {
-    pub(super) entries: Entries<C>,
-    /// By index. Element 0 is the state of a new state machine.
+    /// The entries, split at the gaps.
+    runs: Vec<Entries<C>>,
+    /// By position. Element 0 is the state of a new state machine.
     pub(super) applied: Vec<AppliedState<C>>,
-    /// By index. `None` if the state machine stores no sessions.
+    /// By position. `None` if the state machine stores no sessions.
     pub(super) sessions: Vec<Option<Sessions<C>>>,
     pub(super) contents: Vec<Vec<u8>>,
-    /// By index. `None` for an entry without a command.
+    /// By position. `None` for an entry without a command.
     pub(super) responses: Vec<Option<C::Response>>,
 }
 
@@ -33,22 +36,35 @@ impl<C: TypeConfig> Scenario<C> {
         factory: &F,
         number: u64,
     ) -> Result<Self, CheckError> {
+        Self::of(factory, |has_sessions| {
+            (1..=LENGTH).map(|index| entry(factory, number, index, has_sessions)).collect()
+        })
+        .await
+    }
+
+    /// Records the result of `log`, whose argument says whether the state machine stores sessions.
+    pub(super) async fn of<F: StateMachineFactory<C>>(
+        factory: &F,
+        log: impl FnOnce(bool) -> Vec<Entry<C>>,
+    ) -> Result<Self, CheckError> {
         let disk = factory.disk();
         let mut machine = ensure_ok("opening a new state machine", factory.open(&disk).await)?;
         let applied = ensure_ok("the applied state of a new state machine", machine.applied_state().await)?;
         ensure_eq("the applied state of a new state machine", applied, AppliedState::default())?;
         let sessions = ensure_ok("the sessions of a new state machine", machine.sessions().await)?;
-        let entry = |index| entry(factory, number, index, sessions.is_some());
+        let entries = log(sessions.is_some());
+        let length = entries.len() as u64;
         let mut scenario = Self {
-            entries: (1..=LENGTH).map(entry).collect::<Vec<_>>().into(),
+            runs: split_at_gaps(entries),
             applied: vec![AppliedState::default()],
             sessions: vec![sessions],
             contents: Vec::new(),
             responses: vec![None],
         };
         scenario.contents.push(ensure_ok("reading the contents", factory.contents(&mut machine).await)?);
-        for index in 1..=LENGTH {
-            let (batch, mut sessions) = scenario.batch(index - 1, index);
+        for position in 1..=length {
+            let (batch, mut sessions) = scenario.batch(position - 1, position);
+            let index = batch.applied_state().last_applied;
             let mut responses =
                 ensure_ok(format!("applying entry {index}"), machine.apply(batch.clone()).await)?;
             ensure_eq(
@@ -68,9 +84,16 @@ impl<C: TypeConfig> Scenario<C> {
     }
 
     /// The batch of the entries after `before`, up to and including `upto`, and the sessions that will receive their
-    /// responses.
+    /// responses. It must not span a gap.
     pub(super) fn batch(&self, before: Index, upto: Index) -> (ApplyBatch<C>, Option<Sessions<C>>) {
-        let (applied, entries) = (&self.applied[before as usize], self.entries.slice(before + 1..upto + 1));
+        let (mut runs, mut offset) = (&self.runs[..], before);
+        while 1 < runs.len() && runs[0].len() as u64 <= offset {
+            (offset, runs) = (offset - runs[0].len() as u64, &runs[1..]);
+        }
+        let first = runs[0].range().start + offset;
+        let entries = runs[0].slice(first..first + (upto - before));
+        let applied = &mut self.applied[before as usize].clone();
+        applied.last_applied.index = first - 1;
         let mut sessions = self.sessions[before as usize].clone();
         let batch = match &mut sessions {
             Some(sessions) => ApplyBatch::in_sessions(applied, entries, sessions),
@@ -79,10 +102,26 @@ impl<C: TypeConfig> Scenario<C> {
         (batch, sessions)
     }
 
-    /// The log id of the entry at `index`.
-    pub(super) fn log_id(&self, index: Index) -> LogId {
-        self.applied[index as usize].last_applied
+    /// The log id of the entry at `position`.
+    pub(super) fn log_id(&self, position: u64) -> LogId {
+        self.applied[position as usize].last_applied
     }
+
+    /// The position of the entry `id`.
+    pub(super) fn position(&self, id: LogId) -> Option<u64> {
+        self.applied.iter().position(|applied| applied.last_applied == id).map(|position| position as u64)
+    }
+}
+
+fn split_at_gaps<C: TypeConfig>(entries: Vec<Entry<C>>) -> Vec<Entries<C>> {
+    let mut runs: Vec<Vec<Entry<C>>> = Vec::new();
+    for entry in entries {
+        match runs.last_mut() {
+            Some(run) if run[0].log_id.index + run.len() as u64 == entry.log_id.index => run.push(entry),
+            Some(_) | None => runs.push(vec![entry]),
+        }
+    }
+    runs.into_iter().map(Entries::from).collect()
 }
 
 fn entry<C: TypeConfig, F: StateMachineFactory<C>>(

@@ -5,7 +5,8 @@ use openconsensus::{AppliedState, Index, RaftStateMachine, Snapshot, TypeConfig}
 use super::StateMachineFactory;
 use super::image::Image;
 use super::scenario::Scenario;
-use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, fail};
+use crate::conformance::fields::ensure_same;
+use crate::conformance::verdict::{CheckError, abbreviate, ensure_eq, ensure_ok, fail};
 
 /// A state machine on its own disk, which has applied a prefix of a scenario.
 pub(super) struct Subject<'a, C: TypeConfig, F: StateMachineFactory<C>> {
@@ -14,7 +15,7 @@ pub(super) struct Subject<'a, C: TypeConfig, F: StateMachineFactory<C>> {
     /// `None` only during reopening. Declared before `disk`, so that it is dropped first.
     machine: Option<F::Machine>,
     pub(super) disk: F::Disk,
-    /// The index of the last applied entry.
+    /// The position of the last applied entry in the scenario.
     pub(super) at: Index,
 }
 
@@ -53,7 +54,7 @@ where
             return Ok(());
         }
         let (before, scenario) = (self.at, self.scenario);
-        let what = format!("applying entries {} to {upto}", before + 1);
+        let what = format!("applying entries {} to {}", scenario.log_id(before + 1), scenario.log_id(upto));
         let responses = ensure_ok(&what, self.machine().apply(scenario.batch(before, upto).0).await)?;
         let expected = &scenario.responses[before as usize + 1..=upto as usize];
         let expected: Vec<_> = expected.iter().flatten().collect();
@@ -64,33 +65,36 @@ where
 
     /// Fails unless the contents and sessions match the scenario at the last applied entry.
     pub(super) async fn check(&mut self, what: &str) -> Result<(), CheckError> {
+        let sessions = ensure_ok(format!("{what}, reading the sessions"), self.machine().sessions().await)?;
+        let expected = &self.scenario.sessions[self.at as usize];
+        if sessions != *expected {
+            let expected = format!("{}; otherwise a retried write is applied twice", abbreviate(expected));
+            return fail(format!("{what}: `sessions` returns {}", abbreviate(&sessions)), expected);
+        }
         let factory = self.factory;
         let contents =
             ensure_ok(format!("{what}, reading the contents"), factory.contents(self.machine()).await)?;
         if contents != self.scenario.contents[self.at as usize] {
             let other = self.scenario.contents.iter().position(|other| *other == contents);
             let seen = match other {
-                Some(index) => format!("those of entry {index}"),
+                Some(position) => format!("those of entry {}", self.scenario.log_id(position as u64)),
                 None => format!("{} bytes that match no entry", contents.len()),
             };
-            return fail(format!("{what}, the contents: {seen}"), format!("those of entry {}", self.at));
+            return fail(
+                format!("{what}, the contents: {seen}"),
+                format!("those of entry {}; otherwise replicas diverge", self.scenario.log_id(self.at)),
+            );
         }
-        let sessions = ensure_ok(format!("{what}, reading the sessions"), self.machine().sessions().await)?;
-        ensure_eq(format!("{what}, the sessions"), &sessions, &self.scenario.sessions[self.at as usize])
+        Ok(())
     }
 
     /// Builds a snapshot, which must cover exactly the applied entries.
     pub(super) async fn build(&mut self) -> Result<Image<C>, CheckError> {
-        let what = format!("a snapshot that was built at entry {}", self.at);
+        let what = format!("a snapshot that was built at entry {}", self.scenario.log_id(self.at));
         let meta = ensure_ok(&what, self.machine().build_snapshot().await)?;
-        let covered = meta.applied_state();
-        ensure_eq(
-            format!("{what}, its applied state"),
-            covered,
-            self.scenario.applied[self.at as usize].clone(),
-        )?;
+        ensure_same(&what, &meta.applied_state(), &self.scenario.applied[self.at as usize])?;
         let image = self.current(&what).await?;
-        ensure_eq(format!("{what}, the current snapshot"), &image.meta, &meta)?;
+        ensure_same(format!("{what}, the current snapshot"), &image.meta, &meta)?;
         Ok(image)
     }
 
@@ -108,9 +112,19 @@ where
 
     /// Installs a snapshot of this scenario.
     pub(super) async fn install(&mut self, image: &Image<C>, chunk: usize) -> Result<(), CheckError> {
-        let what = format!("installing the snapshot of entry {} over entry {}", image.meta.last, self.at);
+        let what = format!(
+            "installing the snapshot of entry {} over entry {}",
+            image.meta.last,
+            self.scenario.log_id(self.at)
+        );
+        let Some(position) = self.scenario.position(image.meta.last) else {
+            return fail(
+                format!("{what}: its `last.index` or `last.term` was never applied"),
+                "an applied entry; otherwise entries are skipped or applied twice",
+            );
+        };
         ensure_ok(what, self.machine().install_snapshot(image.snapshot(chunk)).await)?;
-        self.at = image.meta.last.index;
+        self.at = position;
         Ok(())
     }
 
@@ -144,14 +158,13 @@ where
         let applied = ensure_ok(format!("{what}, the applied state"), machine.applied_state().await)?;
         self.machine = Some(machine);
         let index = applied.last_applied.index;
-        let seen = format!("{what}: entry {index} applied");
-        ensure(index <= upto, seen, format!("at most entry {upto}, the last one passed to `apply`"))?;
-        ensure_eq(
+        // Any entry up to the last one passed to `apply` is correct. Another is reported as a difference from that one.
+        self.at = self.scenario.position(applied.last_applied).map_or(upto, |position| position.min(upto));
+        ensure_same(
             format!("{what}, the applied state"),
-            applied,
-            self.scenario.applied[index as usize].clone(),
+            &applied,
+            &self.scenario.applied[self.at as usize],
         )?;
-        self.at = index;
         self.check(what).await?;
         if let Some(snapshot) = self.find_current(what).await?
             && index < snapshot.meta.last.index

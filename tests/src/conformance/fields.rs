@@ -1,0 +1,325 @@
+//! Compares the library's values field by field, and says what the loss of a field does to a cluster.
+
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display};
+
+use openconsensus::{
+    AppendResult, AppliedState, Between, Body, ChangeMembershipError, ClusterId, Compare, Entries, Entry,
+    HardState, InstallSnapshot, InstallSnapshotResponse, Introduction, JoinError, LogId, LogState,
+    Membership, MembershipAt, MembershipChange, MembershipFields, Message, Payload, ReceivedSnapshot,
+    Recipient, Rest, SessionCommand, SessionId, SessionWrite, SnapshotMeta, SnapshotPart, StoreId,
+    TransferAnswer, TransferRefusal, TypeConfig, WriteAnswer,
+};
+
+use super::verdict::{CheckError, abbreviate, describe, fail};
+
+/// Fails unless the values are equal. The failure names the first field that differs, and the harm.
+pub(super) fn ensure_same<T: Fields>(
+    what: impl Display,
+    observed: &T,
+    expected: &T,
+) -> Result<(), CheckError> {
+    let Err(Difference { mut path, observed, expected, harm }) = observed.compare(expected) else {
+        return Ok(());
+    };
+    path.reverse();
+    let field = if path.is_empty() { String::new() } else { format!("`{}` is ", path.join(".")) };
+    let harm = harm.map_or(String::new(), |harm| format!("; otherwise {harm}"));
+    fail(format!("{what}: {field}{observed}"), format!("{expected}{harm}"))
+}
+
+/// A value whose parts have names.
+pub(super) trait Fields {
+    fn compare(&self, expected: &Self) -> Result<(), Difference>;
+}
+
+/// The first field in which two values differ.
+pub(super) struct Difference {
+    /// The innermost name comes first.
+    path: Vec<String>,
+    observed: String,
+    expected: String,
+    /// That of the innermost field which states one.
+    harm: Option<&'static str>,
+}
+
+impl Difference {
+    fn of(observed: &dyn Debug, expected: &dyn Debug) -> Self {
+        Self { path: Vec::new(), observed: abbreviate(observed), expected: abbreviate(expected), harm: None }
+    }
+
+    fn within(mut self, name: &str, harm: &[&'static str]) -> Self {
+        // The only field of a tuple variant needs no name.
+        self.path.extend((name != "0").then(|| name.to_owned()));
+        self.harm = self.harm.or(harm.first().copied());
+        self
+    }
+}
+
+/// An observed and an expected value. Method resolution prefers the inherent `check`, so a type with [`Fields`] is compared by them,
+/// and any other, such as the application's, as a [`Whole`].
+struct Pair<'a, T>(&'a T, &'a T);
+
+impl<T: Fields> Pair<'_, T> {
+    fn check(&self) -> Result<(), Difference> {
+        self.0.compare(self.1)
+    }
+}
+
+trait Whole {
+    fn check(&self) -> Result<(), Difference>;
+}
+
+impl<T: PartialEq + Debug> Whole for Pair<'_, T> {
+    fn check(&self) -> Result<(), Difference> {
+        if self.0 == self.1 { Ok(()) } else { Err(Difference::of(self.0, self.1)) }
+    }
+}
+
+/// Implements [`Fields`] from lists of `field` or `field: "harm"`. A list that lacks a field does not compile.
+macro_rules! structs {
+    ($($type:ty $(where C: $bound:path)? { $($field:ident $(: $harm:expr)?),+ $(,)? })+) => {$(
+        impl $(<C: $bound>)? Fields for $type {
+            fn compare(&self, expected: &Self) -> Result<(), Difference> {
+                let Self { $($field),+ } = self;
+                $(if let Err(found) = Pair($field, &expected.$field).check() {
+                    return Err(found.within(stringify!($field), &[$($harm)?]));
+                })+
+                Ok(())
+            }
+        }
+    )+};
+}
+
+/// As `structs!`, with a harm for each variant. For a non-exhaustive enum, `else` gives the comparison of unlisted variants.
+macro_rules! enums {
+    ($($type:ty $(where C: $bound:path)? {
+        $($variant:ident { $($field:tt),* } $(: $harm:expr)?,)+
+    } $(else $is_equal:expr)?;)+) => {$(
+        impl $(<C: $bound>)? Fields for $type {
+            fn compare(&self, expected: &Self) -> Result<(), Difference> {
+                match expected {
+                    $(Self::$variant { $($field: _),* } => {
+                        let within = |found: Difference| found.within(stringify!($variant), &[$($harm)?]);
+                        if !matches!(self, Self::$variant { .. }) {
+                            return Err(within(Difference::of(self, expected)));
+                        }
+                        $(if let (Self::$variant { $field: one, .. }, Self::$variant { $field: other, .. }) = (self, expected)
+                            && let Err(found) = Pair(one, other).check()
+                        {
+                            return Err(within(found.within(stringify!($field), &[])));
+                        })*
+                        Ok(())
+                    })+
+                    $(_ => if $is_equal(self, expected) { Ok(()) } else { Err(Difference::of(self, expected)) },)?
+                }
+            }
+        }
+    )+};
+}
+
+const DIVERGES: &str = "replicas diverge";
+const TIME: &str = "replicas disagree about log time, and expire different sessions";
+const POSITION: &str = "entries are skipped or applied twice";
+const OLD_MEMBERSHIP: &str = "a node misjudges which membership is in effect";
+const ELECTION: &str = "elections fail, or elect a leader that lacks committed entries";
+const STALE_LEADER: &str = "a deposed leader is obeyed, or the current one is ignored";
+const UNCOMMITTED: &str = "a follower applies uncommitted entries, or never applies committed ones";
+const STALE_READ: &str = "reads return stale data, or time out";
+const TRANSFER: &str = "leadership transfers fail, or report the wrong outcome";
+const JOIN: &str = "nodes cannot join, or join under the wrong identity";
+const RESUME: &str = "an interrupted snapshot transfer restarts, or resumes at the wrong byte";
+
+structs! {
+    LogId { index, term }
+    HardState<C> where C: TypeConfig {
+        term: "a restarted node votes twice in a term, and two leaders are elected",
+        voted_for: "a restarted node votes for a second candidate, and two leaders are elected",
+        commit: "a restarted node misjudges which entries are committed",
+        store: "a restarted node is rejected, or votes although it has lost data, and acknowledged writes are lost",
+    }
+    LogState<C> where C: TypeConfig {
+        hard_state,
+        purged: "a restarted node cannot match its log with its snapshot",
+        last: "a restarted node forgets entries that it has acknowledged",
+    }
+    MembershipFields<C> where C: TypeConfig {
+        incoming: "nodes count different quorums, and two leaders acknowledge writes",
+        outgoing: "a joint change ignores the old voters, and two leaders acknowledge writes",
+        retiring: "a change removes the wrong members, or none",
+        goal: "the learners of a bootstrap or replacement never become voters",
+        nodes: "members cannot be reached",
+        cluster: "nodes reject each other, and no leader is elected after a restart",
+        stores: "no leader is elected after a restart, or a wiped node or a witness passes for a full replica",
+        zones: "a write is acknowledged in too few zones, and is lost with them",
+    }
+    MembershipAt<C> where C: TypeConfig { log_id: OLD_MEMBERSHIP, membership }
+    Entry<C> where C: TypeConfig<Command: PartialEq> {
+        log_id: "different logs appear to match, and committed entries are overwritten",
+        time: TIME,
+        payload,
+    }
+    SessionCommand<C> where C: TypeConfig<Command: PartialEq> { write, command: DIVERGES }
+    SessionWrite { session, number, oldest_open }
+    SessionId { after, random }
+    AppliedState<C> where C: TypeConfig { last_applied: POSITION, time: TIME, membership }
+    SnapshotMeta<C> where C: TypeConfig {
+        last: POSITION,
+        time: TIME,
+        membership,
+        size_bytes: "the receiver expects a snapshot of another size",
+    }
+    Message<C> where C: TypeConfig<Command: PartialEq> {
+        body,
+        term: STALE_LEADER,
+        recipient,
+        between: "a host cannot route the message to its node",
+    }
+    Recipient {
+        cluster: "a node rejects its own cluster, or obeys another",
+        store: "a node rejects its messages, or a wiped node passes for the member that it was",
+        group: "a host delivers the message to the wrong group",
+    }
+    Between<C> where C: TypeConfig { from, to }
+    Introduction { store, cluster, is_founding }
+    InstallSnapshot<C> where C: TypeConfig {
+        recipient,
+        term: STALE_LEADER,
+        leader: "the receiver follows the wrong node",
+        meta,
+        part: RESUME,
+    }
+    SnapshotPart { transfer, start, is_question }
+    InstallSnapshotResponse {
+        term: "a deposed leader keeps sending, or the current one steps down",
+        installed: "the leader counts entries that the follower lacks, or sends the snapshot for ever",
+        received: RESUME,
+    }
+    ReceivedSnapshot { bytes, checksum, waits }
+}
+
+enums! {
+    Payload<C> where C: TypeConfig<Command: PartialEq> {
+        Blank {}: DIVERGES,
+        Command { 0 }: DIVERGES,
+        InSession { 0 }: "a retried write is applied twice, or a new one is dropped as a retry",
+        Membership { 0 }: OLD_MEMBERSHIP,
+    };
+    Body<C> where C: TypeConfig<Command: PartialEq> {
+        VoteRequest { kind, campaign, last }: ELECTION,
+        VoteResponse { kind, campaign, granted }: ELECTION,
+        Append { prev, entries, commit }: UNCOMMITTED,
+        AppendResponse { result }: "replication stalls, or the leader commits entries that no quorum has",
+        Heartbeat { round, commit, matched }: "followers miss commits or their own data loss, and reads are not confirmed",
+        HeartbeatResponse { round, promise_ms, election_timeout_ms }: STALE_READ,
+        Commit { commit }: UNCOMMITTED,
+        ReadRequest { read, by_lease }: STALE_READ,
+        ReadResponse { read, index }: STALE_READ,
+        WriteRequest { process, number, condition, commands }: "a forwarded write is lost, applied twice, or applied despite its precondition",
+        WriteResponse { number, answer }: "a forwarded write reports the wrong outcome",
+        ChangeRequest { process, number, change, expected }: "the leader makes another membership change than the requested one, or none",
+        ChangeResponse { number, answer }: "a forwarded membership change reports the wrong outcome",
+        TimeoutNow {}: TRANSFER,
+        TimeoutNowDeclined {}: TRANSFER,
+        TransferRequest { transfer, target }: TRANSFER,
+        TransferResponse { transfer, answer }: TRANSFER,
+        IdentityRequest { question }: JOIN,
+        IdentityResponse { question, who }: JOIN,
+        Removed { campaign, membership }: "a removed node keeps campaigning",
+        Rest { 0 }: "groups do not quiesce, or stay quiesced after their leader has failed",
+        Compare { 0 }: "a replica comparison fails, or reaches the wrong verdict",
+    } else prints_alike;
+    AppendResult { Matched { matched }, Conflict { rejected, hint }, StaleTerm {}, };
+    WriteAnswer { Appended { first }, Busy { bytes, limit }, Outdated { term, last }, NotLeader {}, };
+    TransferAnswer<C> where C: TypeConfig { Begun { target }, Leads { leader }, Refused { 0 }, };
+    TransferRefusal<C> where C: TypeConfig {
+        InProgress { target }, NotAVoter { target }, NoTarget {}, NotActive { target }, TooFarBehind { target, behind, limit },
+        TimedOut { target }, Declined { target },
+    };
+    Rest { Offered { round, last }, Begun { round, last }, Over {}, Beat { process }, };
+    Compare { Request { number, index }, Status { number, schema, status }, Verdict { number, has_diverged }, } else Self::eq;
+    MembershipChange<C> where C: TypeConfig { Set { voters, nodes }, } else Self::eq;
+    Result<LogId, Box<ChangeMembershipError<C>>> where C: TypeConfig { Ok { 0 }, Err { 0 }, };
+    ChangeMembershipError<C> where C: TypeConfig {
+        InProgress { pending }, Mismatch { expected, actual }, UnknownNode { id, members }, AlreadyMember { id },
+        WrongRole { id, is_voter }, NotCaughtUp { id, behind, limit }, NotActive { id }, Join { 0 }, NoNode { id },
+        QuorumSilent { silent, voters }, Placement { reason },
+    } else Self::eq;
+    JoinError<C> where C: TypeConfig {
+        Silent { nodes, reason }, Refused { id, reason }, NotEmpty { id, cluster, ours }, Founding { id }, IdUsed { id },
+    } else Self::eq;
+}
+
+fn prints_alike(one: &dyn Debug, other: &dyn Debug) -> bool {
+    format!("{one:?}") == format!("{other:?}")
+}
+
+impl<C: TypeConfig> Fields for Membership<C> {
+    fn compare(&self, expected: &Self) -> Result<(), Difference> {
+        if self == expected {
+            return Ok(());
+        }
+        MembershipFields::from(self).compare(&expected.into())?;
+        Err(Difference::of(self, expected))
+    }
+}
+
+impl<C: TypeConfig<Command: PartialEq>> Fields for Entries<C> {
+    fn compare(&self, expected: &Self) -> Result<(), Difference> {
+        for (one, other) in self.iter().zip(expected.iter()) {
+            one.compare(other).map_err(|found| found.within(&format!("[{}]", other.log_id.index), &[]))?;
+        }
+        if self.len() == expected.len() {
+            Ok(())
+        } else {
+            Err(Difference::of(&describe(self), &describe(expected)))
+        }
+    }
+}
+
+impl Fields for ClusterId {
+    fn compare(&self, expected: &Self) -> Result<(), Difference> {
+        compare_bits(self.bits(), expected.bits())
+    }
+}
+
+impl Fields for StoreId {
+    fn compare(&self, expected: &Self) -> Result<(), Difference> {
+        compare_bits(self.bits(), expected.bits())
+    }
+}
+
+/// Shows all digits, of which an id's `Debug` prints only the first.
+fn compare_bits(observed: u128, expected: u128) -> Result<(), Difference> {
+    if observed == expected {
+        return Ok(());
+    }
+    Err(Difference::of(&format_args!("{observed:#034x}"), &format_args!("{expected:#034x}")))
+}
+
+impl<K: Ord + Debug> Fields for BTreeMap<K, StoreId> {
+    fn compare(&self, expected: &Self) -> Result<(), Difference> {
+        if !self.keys().eq(expected.keys()) {
+            return Err(Difference::of(self, expected));
+        }
+        self.iter().try_for_each(|(id, store)| {
+            store.compare(&expected[id]).map_err(|found| found.within(&format!("[{id:?}]"), &[]))
+        })
+    }
+}
+
+impl<T: Fields + Debug> Fields for Option<T> {
+    fn compare(&self, expected: &Self) -> Result<(), Difference> {
+        match (self, expected) {
+            (Some(one), Some(other)) => one.compare(other),
+            (None, None) => Ok(()),
+            (Some(_), None) | (None, Some(_)) => Err(Difference::of(self, expected)),
+        }
+    }
+}
+
+impl<T: Fields> Fields for Box<T> {
+    fn compare(&self, expected: &Self) -> Result<(), Difference> {
+        T::compare(self, expected)
+    }
+}

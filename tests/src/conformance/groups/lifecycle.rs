@@ -1,0 +1,129 @@
+//! Checks of opening, listing and removing groups.
+
+use openconsensus::{GroupId, Groups};
+
+use super::GroupsFactory;
+use super::subject::Subject;
+use crate::conformance::cluster::Comparable;
+use crate::conformance::samples::{Scale, Values};
+use crate::conformance::verdict::{CheckError, ensure, skip};
+
+/// The group that the checks remove.
+const REMOVED: GroupId = 1;
+
+/// Ids that collide if they are narrowed, or if a key's prefix is taken for the id.
+const GROUPS: [GroupId; 6] = [REMOVED, 0, 11, (1 << 32) + 1, u64::MAX - 1, u64::MAX];
+
+pub(super) async fn opened_groups_are_listed<C: Comparable>(
+    factory: &impl GroupsFactory<C>,
+) -> Result<(), CheckError> {
+    let mut subject = Subject::new(factory).await?;
+    let ids = Values::new(factory, Scale::Large).ids;
+    for (group, id) in GROUPS.into_iter().zip(ids) {
+        subject.create(group, id).await?;
+    }
+    subject.restart().await.map(drop)
+}
+
+pub(super) async fn groups_keep_their_own_data<C: Comparable>(
+    factory: &impl GroupsFactory<C>,
+) -> Result<(), CheckError> {
+    let mut subject = filled(factory, &GROUPS).await?;
+    for group in GROUPS {
+        subject.open("after writes to other groups", group).await?;
+    }
+    subject.restart().await.map(drop)
+}
+
+pub(super) async fn a_removal_deletes_one_whole_group<C: Comparable>(
+    factory: &impl GroupsFactory<C>,
+) -> Result<(), CheckError> {
+    let mut subject = filled(factory, &GROUPS).await?;
+    for group in [REMOVED, REMOVED, u64::MAX] {
+        subject.remove(group).await?;
+    }
+    subject.fill(u64::MAX, 7).await?;
+    let mut subject = subject.restart().await?;
+    subject.remove(REMOVED).await?;
+    subject.create(REMOVED, factory.node_id(7)).await?;
+    subject.restart().await.map(drop)
+}
+
+pub(super) async fn a_removed_node_is_not_invited_again<C: Comparable>(
+    factory: &impl GroupsFactory<C>,
+) -> Result<(), CheckError> {
+    let mut subject = Subject::new(factory).await?;
+    for number in [1, 2] {
+        subject.fill(REMOVED, number).await?;
+        subject.remove(REMOVED).await?;
+        ensure_rejected("after its removal", &subject.groups, factory.node_id(number))?;
+    }
+    let subject = subject.restart().await?;
+    [1, 2]
+        .into_iter()
+        .try_for_each(|number| ensure_rejected("after a restart", &subject.groups, factory.node_id(number)))
+}
+
+pub(super) async fn a_crash_undoes_no_open_or_removal<C: Comparable>(
+    factory: &impl GroupsFactory<C>,
+) -> Result<(), CheckError> {
+    let mut subject = filled(factory, &[REMOVED]).await?;
+    let _open = subject.create(11, factory.node_id(2)).await?;
+    let Some(disk) = factory.crashed(&subject.disk) else { return skip("crash image") };
+    let (mut crashed, listed) = Subject::recover(factory, disk, subject.expected.clone()).await?;
+    crashed.check_all("after `open` and a crash", listed).await?;
+
+    subject.remove(REMOVED).await?;
+    let Some(disk) = factory.crashed(&subject.disk) else { return skip("crash image") };
+    let (mut crashed, listed) = Subject::recover(factory, disk, subject.expected.clone()).await?;
+    crashed.check_all("after `remove` and a crash", listed).await?;
+    ensure_rejected("after a crash", &crashed.groups, factory.node_id(1))
+}
+
+pub(super) async fn a_crash_leaves_no_group_half_removed<C: Comparable>(
+    factory: &impl GroupsFactory<C>,
+) -> Result<(), CheckError> {
+    let mut subject = filled(factory, &[REMOVED, 11]).await?;
+    let before = subject.expected.clone();
+    factory.crashes(&subject.disk);
+    subject.remove(REMOVED).await?;
+    let disks = factory.crashes(&subject.disk);
+    if disks.is_empty() {
+        return skip("crash images during a call");
+    }
+    let when = "after a crash during `remove`";
+    for disk in disks {
+        let (mut crashed, listed) = Subject::recover(factory, disk, before.clone()).await?;
+        if listed.iter().any(|(group, _)| *group == REMOVED) {
+            crashed.check_all(when, listed).await?;
+            continue;
+        }
+        crashed.expected.nodes.remove(&REMOVED);
+        crashed.check_all(when, listed).await?;
+        ensure_rejected(when, &crashed.groups, factory.node_id(1))?;
+        crashed.create(REMOVED, factory.node_id(7)).await?;
+    }
+    Ok(())
+}
+
+/// A host with data in `groups`, whose nodes are numbered from 1. All were open at once, and are now closed.
+async fn filled<'a, C: Comparable, F: GroupsFactory<C>>(
+    factory: &'a F,
+    groups: &[GroupId],
+) -> Result<Subject<'a, C, F>, CheckError> {
+    let mut subject = Subject::new(factory).await?;
+    let mut open = Vec::new();
+    for (number, group) in (1..).zip(groups) {
+        open.push(subject.fill(*group, number).await?);
+    }
+    Ok(subject)
+}
+
+fn ensure_rejected<C: Comparable>(
+    when: &str,
+    groups: &impl Groups<C>,
+    id: C::NodeId,
+) -> Result<(), CheckError> {
+    let observed = format!("{when}, `invited` accepts the removed node {id}, which would come back empty");
+    ensure(!groups.invited(REMOVED, id), observed, "`false`")
+}
