@@ -48,8 +48,9 @@ impl<'a, R: AsyncRuntime, F: Fn() -> R> Nodes<'a, F> {
         let node = &mut self.nodes[index];
         let machine = MemStateMachine::persistent(&node.disk);
         let (reader, config, network) = (machine.reader(), Config::default(), self.network.node(node.id));
-        let started =
-            Raft::start(node.id, config, (self.factory)(), network, node.log.clone(), machine).await;
+        // Erased, or each runtime and each wrapper of it would compile the driver again.
+        let runtime = AnyRuntime::new((self.factory)());
+        let started = Raft::start(node.id, config, runtime, network, node.log.clone(), machine).await;
         let raft = started.or_else(|error| fail(format!("node {}: {error}", node.id), "it starts"))?;
         self.network.connect(raft.clone());
         node.running = Some((raft.clone(), reader));
