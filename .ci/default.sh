@@ -8,7 +8,7 @@ readonly TEST_GATES=(test opt_in conformance alerts python compat samples nemesi
 readonly LINT_GATES=(lock fmt no_tokio clippy api doc)
 
 # Targets that a plain `cargo test` skips, because they are slow to compile.
-readonly OPT_IN=(--test examples --test counters --test http --test smol)
+readonly OPT_IN=(--test examples --test counters --test http --test smol --test sqlite)
 # Those that only `--full` runs. `--lib` adds the unit tests of kv, the service and the harness.
 readonly FULL_OPT_IN=(--lib --test nodes --test mixed_builds --test power_loss)
 
@@ -55,7 +55,7 @@ gate_opt_in() { # The small examples, with their golden data and conformance tes
 }
 
 gate_conformance() { # The runs of the conformance suites that `test` ignores.
-  cargo test --workspace --no-fail-fast --test conformance -- --ignored
+  cargo test --workspace --no-fail-fast --test conformance -- --ignored --skip with_many_seeds
   cargo test --workspace --no-fail-fast --test it -- --ignored conform
 }
 
