@@ -102,7 +102,7 @@ gate_samples() { # A few seeds of the engine and driver simulators, beyond those
 
 gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program.
   local program
-  build_binaries openconsensus-nemesis
+  build_binaries openconsensus-nemesis lease
   for program in kv kv-witness lease shards; do
     target/debug/openconsensus-nemesis --against "$program" --seconds 6 --seed 1
   done

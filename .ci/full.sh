@@ -60,7 +60,7 @@ gate_clusters() { # Random faults on clusters under load.
 
 # Runs the nemesis on each program with the seed $1.
 run_nemesis() {
-  build_binaries openconsensus-nemesis
+  build_binaries openconsensus-nemesis lease
   target/debug/openconsensus-nemesis --seconds "$KV_SECONDS" --seed "$1"
   target/debug/openconsensus-nemesis --against kv-witness --seconds "$WITNESS_SECONDS" --seed "$1"
   target/debug/openconsensus-nemesis --against shards --seconds "$SHARDS_SECONDS" --seed "$1"

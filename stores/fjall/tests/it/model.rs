@@ -11,7 +11,7 @@ use openconsensus_fjall::{Application, BoxError, KEY_BYTES_MAX, Options, Rows, T
 use openconsensus_memstore::kv::{Kv, Response};
 
 use crate::helpers::{
-    Contents, PAIRS, Pairs, Script, apply, contents, directory, open_as, options, put, wait_for,
+    Contents, PAIRS, Pairs, Script, apply, contents, directory, open_as, options, put, seed, wait_for,
 };
 
 /// One name is a prefix of another.
