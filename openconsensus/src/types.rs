@@ -23,6 +23,7 @@ mod entry;
 mod commands;
 
 pub use codec_error::CodecError;
+pub(crate) use codec_error::LOST_ZONES;
 pub(crate) use commands::IntoIter;
 pub use commands::{Commands, Condition};
 pub use entry::{Entry, HardState, Payload};

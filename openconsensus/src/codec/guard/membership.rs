@@ -62,7 +62,7 @@ fn check<C: TypeConfig>(round_trip: RoundTrip<C>, original: &Membership<C>) -> R
     for ((id, node), read) in nodes.iter().zip(read.nodes.values()) {
         if node != read {
             // A skipped field may get another value at each decoding, so only a node that survives alone shows a loss here.
-            keeps_nodes &= read_back_node(round_trip, *id, node)? != *node;
+            keeps_nodes &= !read_back_node(round_trip, *id, node).is_ok_and(|alone| alone == *node);
         }
     }
     let fields = [

@@ -16,7 +16,7 @@ use crate::entries::Entries;
 use crate::error::StartError;
 use crate::runtime::AsyncRuntime;
 use crate::storage::{AppliedState, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
-use crate::types::{Index, LogId, LogTime, MembershipAt, Payload, StoreId, TypeConfig};
+use crate::types::{Index, LOST_ZONES, LogId, LogTime, MembershipAt, Payload, StoreId, TypeConfig};
 
 /// Loads and validates the log's state. Must be the first call of the log storage.
 pub(crate) async fn load<C: TypeConfig>(log: &mut impl RaftLogStorage<C>) -> Result<LogState<C>, StartError> {
@@ -376,8 +376,9 @@ where
         crate::driver::stores::catch_up::read(reader, range, bytes_max).await.map_err(|error| {
             incompatible("the log", &error).unwrap_or_else(|| match error.kind() {
                 // The data is corrupt, or the reader returned the wrong entries. A store without checksums also says so of a decoder's bug.
-                io::ErrorKind::InvalidData => corruption(format!(
-                    "{error}. If other nodes fail at the same entry, keep all data and correct the codec. Otherwise the fault is local"
+                io::ErrorKind::InvalidData => StartError::Damaged(format!(
+                    "{error}. If other nodes fail at the same entry, keep all data and correct the codec. Otherwise do not start this \
+                     node on these stores again: replace the node, under a new id and with empty stores"
                 )),
                 _ => StartError::LogStorage(AnyError::new(&error)),
             })
@@ -402,7 +403,7 @@ pub(crate) fn corruption(what: String) -> StartError {
 /// of the same kind does not count: it means that the file system lacks a call.
 fn incompatible(what: &str, error: &io::Error) -> Option<StartError> {
     // Only a membership that had zones when it was encoded fails like this. Stores wrap serde's error in any kind and type.
-    if error.to_string().contains("missing field `zones`") {
+    if error.to_string().contains(LOST_ZONES) {
         return Some(StartError::Incompatible(format!(
             "{what}: {error}. The disk is not at fault: the codec drops that field. Keep the data, and correct the codec"
         )));

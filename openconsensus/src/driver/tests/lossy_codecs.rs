@@ -209,8 +209,12 @@ fn start_without_store_ids_blames_the_codec_until_the_cluster_is_recovered() {
 
 #[test]
 fn missing_zones_are_not_reported_as_corruption() {
-    let error =
-        log_error("reading")(io::Error::new(io::ErrorKind::InvalidData, "missing field `zones` at line 1"));
+    let failure = |text| log_error("reading")(io::Error::new(io::ErrorKind::InvalidData, text));
+    assert!(
+        matches!(failure("missing field `zones`"), StartError::LogStorage(_)),
+        "a field of the application"
+    );
+    let error = failure(crate::types::LOST_ZONES);
     assert!(matches!(error, StartError::Incompatible(_)), "{error}");
     assert_blames(error, "zones");
 }
