@@ -17,7 +17,7 @@ use crate::state::State;
 const COPIES_MIN: usize = 3;
 const COPIES_MAX: usize = 32;
 /// How much to decode in all, within those limits.
-const COPIED_BYTES: usize = 2 << 20;
+const COPIED_BYTES: usize = 32 << 20;
 
 /// The digests of one store.
 #[derive(Default)]
