@@ -9,7 +9,7 @@ use openconsensus::{CodecError, EntryCodec, Membership, TypeConfig};
 
 use super::fields::ensure_same;
 use super::report::Report;
-use super::samples::{SHAPES, Samples, Scale, Values};
+use super::samples::{BOUNDARIES, SHAPES, Samples, Scale, Values};
 use super::verdict::{CheckError, abbreviate, fail, skip};
 use crate::panics::catch;
 
@@ -38,7 +38,9 @@ where
     K: EntryCodec<C>,
 {
     let sizes = [0; 64].into_iter().chain([1, 127, 128, 255, 256, 20_000, 70_000]);
-    let commands: Vec<_> = (1..).zip(sizes).map(|(number, bytes)| samples.command(number, bytes)).collect();
+    let mut commands: Vec<_> =
+        (1..).zip(sizes).map(|(number, bytes)| samples.command(number, bytes)).collect();
+    commands.extend(BOUNDARIES.iter().filter_map(|number| catch(|| samples.command(number + 1, 0)).ok()));
     let ids = [Scale::Large, Scale::Small].map(|scale| Values::new(samples, scale).ids).concat();
     let memberships = memberships(samples);
     let mut nodes: Vec<_> = memberships[0].nodes().values().cloned().collect();

@@ -19,13 +19,13 @@ pub(super) fn ensure_same<T: Fields>(
     observed: &T,
     expected: &T,
 ) -> Result<(), CheckError> {
-    let Err(Difference { mut path, observed, expected, harm }) = observed.compare(expected) else {
+    let Err(Difference { mut path, observed, expected, harm, advice }) = observed.compare(expected) else {
         return Ok(());
     };
     path.reverse();
     let field = if path.is_empty() { String::new() } else { format!("`{}` is ", path.join(".")) };
     let harm = harm.map_or(String::new(), |harm| format!("; otherwise {harm}"));
-    fail(format!("{what}: {field}{observed}"), format!("{expected}{harm}"))
+    fail(format!("{what}: {field}{observed}"), format!("{expected}{harm}{advice}"))
 }
 
 /// A value whose parts have names.
@@ -41,11 +41,18 @@ pub(super) struct Difference {
     expected: String,
     /// That of the innermost field which states one.
     harm: Option<&'static str>,
+    advice: &'static str,
 }
 
 impl Difference {
     fn of(observed: &dyn Debug, expected: &dyn Debug) -> Self {
-        Self { path: Vec::new(), observed: abbreviate(observed), expected: abbreviate(expected), harm: None }
+        Self {
+            path: Vec::new(),
+            observed: abbreviate(observed),
+            expected: abbreviate(expected),
+            harm: None,
+            advice: "",
+        }
     }
 
     fn within(mut self, name: &str, harm: &[&'static str]) -> Self {
@@ -141,7 +148,7 @@ structs! {
     LogState<C> where C: TypeConfig {
         hard_state,
         purged: "a restarted node cannot match its log with its snapshot",
-        last: "a restarted node forgets entries that it has acknowledged",
+        last: "a restarted node forgets acknowledged entries, or keeps truncated ones. Index keys must sort as numbers",
     }
     MembershipFields<C> where C: TypeConfig {
         incoming: "nodes count different quorums, and two leaders acknowledge writes",
@@ -259,7 +266,11 @@ impl<C: TypeConfig> Fields for Membership<C> {
         if self == expected {
             return Ok(());
         }
-        MembershipFields::from(self).compare(&expected.into())?;
+        let advice =
+            ". `ByteForm` and serde keep every field of a membership, and `Membership::new` does not";
+        MembershipFields::from(self)
+            .compare(&expected.into())
+            .map_err(|found| Difference { advice, ..found })?;
         Err(Difference::of(self, expected))
     }
 }

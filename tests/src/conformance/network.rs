@@ -53,7 +53,7 @@ pub trait NetworkFactory<C: TypeConfig>: Samples<C> {
         receiver: Arc<dyn Receiver<C>>,
     ) -> impl Future<Output = Started<C, Self::Network, Self::Endpoint>>;
 
-    /// Stops an endpoint as if its process had exited, closing its listener and connections.
+    /// Stops an endpoint as if its process had exited, closing its listener and connections, and aborting the calls in flight to it.
     fn stop(&self, endpoint: Self::Endpoint) -> impl Future<Output = ()>;
 
     /// The network's limits and capabilities.

@@ -44,6 +44,11 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
         true
     }
 
+    /// Whether the suite may skip indexes between batches, to reach high ones. Return `false` if a skipped index takes memory or time.
+    fn may_skip_indexes(&self) -> bool {
+        true
+    }
+
     /// Corrupts the stored snapshot while the state machine is open. The default, `false`, skips these checks.
     #[doc(alias = "corrupt_snapshot")]
     fn damage_snapshot(&self, _disk: &Self::Disk) -> bool {
@@ -69,8 +74,8 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
 
 /// Checks a state machine against its contract, on any executor. See [`Report::assert_passed`].
 ///
-/// To reach high indexes, one check skips some between two batches, which a node never does. If `apply` rejects that with an error or
-/// a panic, the check uses low indexes instead.
+/// To reach high indexes, one check skips some between two batches, which a node never does. If `apply` or a restart rejects that with
+/// an error or a panic, the check uses low indexes instead. See also [`StateMachineFactory::may_skip_indexes`].
 ///
 /// A failed random check prints its seed. Set `CONFORMANCE_SEED` to reproduce it.
 ///

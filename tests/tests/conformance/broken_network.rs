@@ -1,5 +1,6 @@
 //! Networks that each violate one sentence of the contract. The intended check must catch each of them.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +27,8 @@ use crate::planted::{self, carry};
 enum Fault {
     /// Whichever bug is [planted].
     Planted,
+    /// No bug: the receiver reads a snapshot directly from its source.
+    Unbuffered,
     /// The messages of one `send` arrive in reverse order.
     Reverses,
     /// Every tenth message is lost on a healthy link.
@@ -52,6 +55,11 @@ enum Fault {
     ForgesResponse,
     /// A snapshot to a stopped peer fails with `Aborted` instead of `Unreachable`.
     NotUnreachable,
+}
+
+thread_local! {
+    /// The snapshot that [`Fault::Unbuffered`] is sending.
+    static SOURCE: Cell<Option<SnapshotStream>> = const { Cell::new(None) };
 }
 
 /// Creates nodes on one in-memory network, with a fault on the sending or receiving side.
@@ -177,6 +185,10 @@ impl RaftNetwork<Kv> for Sending {
                 };
                 snapshot_stream(stream::once(collected).flatten())
             }
+            Fault::Unbuffered => {
+                SOURCE.set(Some(data));
+                snapshot_stream(stream::empty())
+            }
             _ => data,
         };
         let sending = self.inner.send_snapshot(peer, node, request, data);
@@ -213,6 +225,7 @@ impl Receiver<Kv> for Receiving {
         data: SnapshotStream,
     ) -> BoxFuture<'_, Result<InstallSnapshotResponse, Fatal>> {
         let data = match self.fault {
+            Fault::Unbuffered => SOURCE.take().unwrap_or(data),
             Fault::CleanEnd => snapshot_stream(data.take_while(|chunk| std::future::ready(chunk.is_ok()))),
             _ => data,
         };
@@ -277,4 +290,15 @@ async fn catches_mishandled_snapshots() {
     assert_caught(Fault::Buffers, "a_receiver_that_takes_nothing_holds_the_sender_back").await;
     assert_caught(Fault::ForgesResponse, "a_refusal_arrives").await;
     assert_caught(Fault::NotUnreachable, "a_snapshot_to_a_peer_that_is_down_is_unreachable").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn network_need_not_read_a_snapshot_ahead() {
+    let report = check_network(&Nodes { fault: Fault::Unbuffered, network: MemNetwork::new(1) }).await;
+    for check in [
+        "a_receiver_that_takes_nothing_holds_the_sender_back",
+        "messages_arrive_beside_a_snapshot_that_stalls",
+    ] {
+        assert!(report.passed().contains(&check), "{report}");
+    }
 }

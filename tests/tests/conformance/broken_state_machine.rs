@@ -28,6 +28,8 @@ enum Fault {
     None,
     /// No bug: `apply` returns an error if a batch does not follow the previous one.
     RejectsGaps,
+    /// No bug: it has a slot for each index, and its factory says so.
+    Dense,
     /// `apply` returns an error for an index beyond 32 bits.
     RejectsHighIndexes,
     /// An install keeps the application's keys that the snapshot lacks, and all sample commands write one key.
@@ -86,6 +88,8 @@ enum Fault {
     DigestTakenLate,
     /// A digest omits all pairs.
     DigestOfNothing,
+    /// A digest omits the values.
+    DigestOfKeys,
 }
 
 /// The key-value pairs.
@@ -164,6 +168,10 @@ impl Samples<Kv> for Machines {
 impl StateMachineFactory<Kv> for Machines {
     type Disk = Disk;
     type Machine = Broken;
+
+    fn may_skip_indexes(&self) -> bool {
+        self.fault != Fault::Dense
+    }
 
     fn disk(&self) -> Disk {
         planted::new_part();
@@ -342,7 +350,7 @@ impl RaftStateMachine<Kv> for Broken {
             (batch.entries().range().start, self.disk.lock().stored.applied.last_applied.index + 1);
         match self.fault {
             Fault::RejectsGaps if first != next => return Err(io::Error::other("a gap")),
-            Fault::RejectsHighIndexes if u32::try_from(first).is_err() => {
+            Fault::RejectsHighIndexes | Fault::Dense if u32::try_from(first).is_err() => {
                 return Err(io::Error::other("out of range"));
             }
             Fault::AppliedBeforeEffects => {
@@ -406,6 +414,7 @@ impl RaftStateMachine<Kv> for Broken {
         Box::pin(async move {
             match fault {
                 Fault::DigestTakenLate => StateDigest::of(&disk.lock().stored.pairs),
+                Fault::DigestOfKeys => StateDigest::of(&view.keys().collect::<Vec<_>>()),
                 Fault::DigestOfNothing => Ok(StateDigest::default()),
                 _ => StateDigest::of(&view),
             }
@@ -485,7 +494,7 @@ fn assert_caught(fault: Fault, check: &str) {
 
 #[test]
 fn correct_state_machine_passes_every_check() {
-    for fault in [Fault::None, Fault::RejectsGaps] {
+    for fault in [Fault::None, Fault::RejectsGaps, Fault::Dense] {
         let machines = Machines { fault, instances: AtomicU64::new(0) };
         block_on(check_state_machine(&machines)).assert_passed_except(&[]);
     }
@@ -508,6 +517,7 @@ fn catches_wrong_apply() {
     assert_caught(Fault::InstancesDiffer, "two_instances_do_the_same");
     assert_caught(Fault::DigestTakenLate, "two_instances_do_the_same");
     assert_caught(Fault::DigestOfNothing, "two_instances_do_the_same");
+    assert_caught(Fault::DigestOfKeys, "two_instances_do_the_same");
     assert_caught(Fault::SpuriousFailure, "who_works_does_not_say_that_it_has_failed");
 }
 

@@ -31,7 +31,7 @@ fn log_suite_catches_every_planted_bug() {
 #[test]
 fn state_machine_suite_catches_every_planted_bug() {
     let checks = ["every_field_survives_restarts_and_snapshots"];
-    assert_eq!(measure(&checks, 5, &|| block_on(broken_state_machine::run_suite())), 333);
+    assert_eq!(measure(&checks, 6, &|| block_on(broken_state_machine::run_suite())), 333);
 }
 
 #[test]

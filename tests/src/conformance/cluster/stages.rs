@@ -38,8 +38,7 @@ where
                 Err(InitializeError::Incomplete { .. }) => Ok(()),
                 result => result,
             };
-        let what =
-            "the bootstrap, in which new nodes respond without an address (`node` is `None` in `send`)";
+        let what = "the bootstrap, which needs a lossless codec, and responses without an address (see `RequestNetwork::remember`)";
         self.running.retry(what, initialize).await?;
         self.until_voters([1, 2, 3]).await?;
         self.clients().use_all_nodes().await

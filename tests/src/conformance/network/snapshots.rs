@@ -257,7 +257,7 @@ where
     while quiet < 40 {
         runtime.sleep_until(runtime.now() + Duration::from_millis(5)).await; // paces the polling
         let now = taken.load(Ordering::SeqCst);
-        quiet = if now == before && 0 < now { quiet + 1 } else { 0 };
+        quiet = if now == before && has_begun(now, &b.recorder) { quiet + 1 } else { 0 };
         before = now;
         if limit < now {
             break;
@@ -312,7 +312,8 @@ where
     b.recorder.stall_snapshots();
     let (taken, data) = counted(160, 64 << 10, []);
     let ended = begin(factory, &a, &b, request(factory, &a, 1, None), data);
-    eventually(factory, "a snapshot", "it begins", || 0 < taken.load(Ordering::SeqCst)).await?;
+    eventually(factory, "a snapshot", "it begins", || has_begun(taken.load(Ordering::SeqCst), &b.recorder))
+        .await?;
     for round in 1..=30 {
         a.send(&b, vec![heartbeat(round)]);
         b.send(&a, vec![heartbeat(round)]);
@@ -334,4 +335,9 @@ where
     a.stop(factory).await;
     b.stop(factory).await;
     Ok(())
+}
+
+/// A network that buffers nothing takes no bytes from the source while the receiver is stalled.
+fn has_begun<C: TypeConfig>(taken: u64, receiver: &super::recorder::Recorder<C>) -> bool {
+    0 < taken || 0 < receiver.received().snapshots_begun
 }

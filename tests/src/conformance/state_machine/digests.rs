@@ -33,6 +33,17 @@ where
     let seen = format!("the digest {late} at entries {EARLY} and {LENGTH}");
     ensure(!has_changed || late != early, seen, "different digests for different contents")?;
 
+    // A single command often changes only a value, which the digest must cover too.
+    let (mut stepping, mut previous) = (Subject::at(factory, scenario, EARLY).await?, early);
+    for at in EARLY + 1..=2 * EARLY {
+        stepping.apply_to(at).await?;
+        let digest = ensure_ok("computing a digest", stepping.machine().state_digest().await)?;
+        let has_changed = scenario.contents[at as usize - 1] != scenario.contents[at as usize];
+        let seen = format!("the digest {digest} before and after entry {at}");
+        ensure(!has_changed || digest != previous, seen, "different digests for different contents")?;
+        previous = digest;
+    }
+
     let mut installed = Subject::at(factory, scenario, 5).await?;
     installed.install(&subject.build().await?, 4096).await?;
     subject.restart("a state machine with digests").await?;

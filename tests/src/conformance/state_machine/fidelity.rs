@@ -20,7 +20,7 @@ where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
-    let has_gaps = accepts_gaps(factory).await;
+    let has_gaps = factory.may_skip_indexes() && accepts_gaps(factory).await;
     let scenario = Scenario::of(factory, |has_sessions| entries(factory, has_gaps, has_sessions)).await?;
     let mut leader = Subject::new(factory, &scenario).await?;
     // A restart hides what an install left in memory, and a build what it left on disk. So each has its own follower.
@@ -46,11 +46,15 @@ where
     Ok(())
 }
 
-/// Whether `apply` tolerates skipped indexes, which is the only way to reach a high one: snapshots are opaque. A node never skips any,
+/// Whether it tolerates skipped indexes, which is the only way to reach a high one: snapshots are opaque. A node never skips any,
 /// so a state machine may reject that. The gap here is small, so that a failure on a high index does not pass for such a rejection.
-async fn accepts_gaps<C: TypeConfig, F: StateMachineFactory<C>>(factory: &F) -> bool {
-    let blanks = |_| [5, 9].map(|index| Entry::new(LogId::new(1, index), Payload::Blank)).into();
-    matches!(AssertUnwindSafe(Scenario::of(factory, blanks)).catch_unwind().await, Ok(Ok(_)))
+async fn accepts_gaps<C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>>(factory: &F) -> bool {
+    let probe = async {
+        let blanks = |_| [5, 9].map(|index| Entry::new(LogId::new(1, index), Payload::Blank)).into();
+        let scenario = Scenario::of(factory, blanks).await?;
+        Subject::at(factory, &scenario, 2).await?.restart("after a gap").await
+    };
+    matches!(AssertUnwindSafe(probe).catch_unwind().await, Ok(Ok(())))
 }
 
 fn entries<C: TypeConfig>(samples: &impl Samples<C>, has_gaps: bool, has_sessions: bool) -> Vec<Entry<C>> {

@@ -22,7 +22,11 @@ impl<C: TypeConfig> Image<C> {
         let chunks: Vec<Bytes> = ensure_ok(format!("{what}, reading it"), data.try_collect().await)?;
         let bytes = Bytes::from(chunks.concat());
         if let Some(announced) = meta.size_bytes {
-            ensure_eq(format!("{what}, the bytes of its stream"), bytes.len() as u64, announced)?;
+            ensure_eq(
+                format!("{what}, the length of its stream, which `SnapshotMeta::size_bytes` announces"),
+                bytes.len() as u64,
+                announced,
+            )?;
         }
         Ok(Self { meta, bytes })
     }

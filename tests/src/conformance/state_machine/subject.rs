@@ -68,7 +68,11 @@ where
         let sessions = ensure_ok(format!("{what}, reading the sessions"), self.machine().sessions().await)?;
         let expected = &self.scenario.sessions[self.at as usize];
         if sessions != *expected {
-            let expected = format!("{}; otherwise a retried write is applied twice", abbreviate(expected));
+            let expected = format!(
+                "{}; otherwise a retried write is applied twice. `apply` must write and delete session rows, and an install \
+                 must replace them all",
+                abbreviate(expected)
+            );
             return fail(format!("{what}: `sessions` returns {}", abbreviate(&sessions)), expected);
         }
         let factory = self.factory;
