@@ -213,6 +213,7 @@ gate_breaks() { # All mutants compile, and the tests catch the sample of them th
   breaks --every "$EVERY_BREAK" --sample "$CI_SEED"
 }
 
-gate_changed() { # The tests catch the mutants of each file changed since BASE, by default origin/main. In neither tier.
+# In neither tier, because its result depends on the branch.
+gate_changed() {
   breaks --changed "${BASE:-origin/main}"
 }

@@ -58,4 +58,14 @@ impl EntryCodec<App> for Proto {
     with_prost!(encode_response, decode_response, u64);
     with_prost!(encode_node_id, decode_node_id, u64);
     with_prost!(encode_node, decode_node, String);
+
+    /// Rejects a write that the encoding would alter.
+    fn read_back_command(original: &Put, bytes: Bytes) -> Result<Put, CodecError> {
+        let put = Self::decode_command(bytes)?;
+        if put == *original {
+            Ok(put)
+        } else {
+            Err(CodecError::new("the command changes when it is decoded"))
+        }
+    }
 }
