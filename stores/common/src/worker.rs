@@ -74,9 +74,8 @@ impl<W: Work> Worker<W> {
     pub fn spawn(thread: &str, name: impl Into<Arc<str>>, work: W) -> io::Result<Self> {
         let name = name.into();
         let (sender, receiver) = mpsc::channel();
-        let thread = std::thread::Builder::new()
-            .name(thread.into())
-            .spawn(move || run(Slot { work, failure: None, watchers: Vec::new() }, &receiver))?;
+        let slot = Slot { work, failure: None, watchers: Vec::new() };
+        let thread = spawn_thread(thread, Box::new(move || run(slot, &receiver)))?;
         Ok(Self { handle: Handle { sender, name }, thread: Some(thread) })
     }
 
@@ -277,9 +276,17 @@ where
     let (reply, response) = oneshot::channel();
     let name: Arc<str> = name.into();
     let on_thread = name.clone();
-    std::thread::Builder::new().name(thread.into()).spawn(move || {
-        let result = f(&|| !reply.is_canceled());
-        let _ = reply.send(result.map_err(|error| with_name(&on_thread, &error)));
-    })?;
+    spawn_thread(
+        thread,
+        Box::new(move || {
+            let result = f(&|| !reply.is_canceled());
+            let _ = reply.send(result.map_err(|error| with_name(&on_thread, &error)));
+        }),
+    )?;
     Ok(Call { response, name })
+}
+
+/// Not generic, so that the code of the thread is compiled once.
+fn spawn_thread(name: &str, run: Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>> {
+    std::thread::Builder::new().name(name.into()).spawn(run)
 }

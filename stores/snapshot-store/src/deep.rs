@@ -22,8 +22,13 @@ const UNCHECKED_ENTRIES_MAX: u64 = 1 << 18;
 
 /// Calls `work` with options whose depth limit fits the stack that it runs on.
 pub(crate) fn on_large_stack<T: Send>(work: impl FnOnce(MessagePackOptions) -> T + Send) -> T {
-    let mut work = Some(work);
-    let mut run = |options| work.take().expect("only one thread runs the work")(options);
+    let (mut work, mut result) = (Some(work), None);
+    run_on_large_stack(&mut |options| result = work.take().map(|work| work(options)));
+    result.expect("the work runs once")
+}
+
+/// Not generic, so that the code of the thread is compiled once.
+fn run_on_large_stack(mut run: &mut (dyn FnMut(MessagePackOptions) + Send)) {
     let joined = thread::scope(|scope| {
         let mut options = MessagePackOptions::default();
         options.levels_max = LEVELS_MAX;

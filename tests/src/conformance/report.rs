@@ -1,14 +1,15 @@
 //! The results of a suite.
 
 use std::fmt;
-use std::future::Future;
-use std::panic::AssertUnwindSafe;
+use std::future::{Future, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
 use std::sync::mpsc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::channel::oneshot;
-use futures::future::{Either, select};
-use futures::{FutureExt, pin_mut};
 
 use crate::panics::text_of;
 
@@ -115,30 +116,36 @@ impl Report {
         contract: &'static [&'static str],
         checking: impl Future<Output = Result<(), CheckError>>,
     ) {
-        let checking = AssertUnwindSafe(checking).catch_unwind();
-        // A check that never waits needs no timer thread.
-        let limit = async {
-            let (fired, _running) = watchdog(CHECK_LIMIT);
-            fired.await
-        };
-        pin_mut!(checking, limit);
-        let verdict = match select(checking, limit).await {
-            Either::Left((Ok(Ok(())), _)) => Verdict::Passed,
-            Either::Left((Ok(Err(CheckError::Skip { why })), _)) => Verdict::Skipped { why },
-            Either::Left((Ok(Err(CheckError::Failed { observed, expected })), _)) => {
-                Verdict::Failed { seen: observed, right: expected }
-            }
-            Either::Left((Err(panic), _)) => {
-                let text = text_of(&*panic);
-                Verdict::Failed { seen: format!("a panic: {text}"), right: "no panic".into() }
-            }
-            Either::Right(_) => Verdict::Failed {
-                seen: format!("a call that has not returned within {CHECK_LIMIT:?}"),
-                right: "every call returns".into(),
-            },
-        };
+        let (mut checking, mut timer) = (pin!(checking), None);
+        let verdict = poll_fn(|cx| poll_check(checking.as_mut(), &mut timer, cx)).await;
         self.outcomes.push(Outcome { check, contract, verdict });
     }
+}
+
+/// Not generic, so that it is not compiled again for each check of each factory.
+fn poll_check(
+    checking: Pin<&mut (dyn Future<Output = Result<(), CheckError>> + '_)>,
+    timer: &mut Option<(oneshot::Receiver<()>, mpsc::Sender<()>)>,
+    cx: &mut Context<'_>,
+) -> Poll<Verdict> {
+    Poll::Ready(match catch_unwind(AssertUnwindSafe(|| checking.poll(cx))) {
+        Ok(Poll::Ready(Ok(()))) => Verdict::Passed,
+        Ok(Poll::Ready(Err(CheckError::Skip { why }))) => Verdict::Skipped { why },
+        Ok(Poll::Ready(Err(CheckError::Failed { observed, expected }))) => {
+            Verdict::Failed { seen: observed, right: expected }
+        }
+        Err(panic) => {
+            Verdict::Failed { seen: format!("a panic: {}", text_of(&*panic)), right: "no panic".into() }
+        }
+        Ok(Poll::Pending) => {
+            // A check that never waits needs no timer thread.
+            let _ = ready!(timer.get_or_insert_with(|| watchdog(CHECK_LIMIT)).0.poll_unpin(cx));
+            Verdict::Failed {
+                seen: format!("a call that has not returned within {CHECK_LIMIT:?}"),
+                right: "every call returns".into(),
+            }
+        }
+    })
 }
 
 /// A real-time timer that works on any executor. Dropping the second value cancels it.

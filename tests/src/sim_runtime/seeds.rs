@@ -46,6 +46,13 @@ pub struct SeedFailure {
 /// If a simulation panics, with its seed, the command that reproduces it and the end of its trace. Also if the two runs
 /// of the first seed differ.
 pub fn for_seeds(repeat: &str, seeds: u64, simulation: impl Fn(&Sim)) {
+    run_seeds(repeat, seeds, &simulation);
+}
+
+/// The private functions take this, so that they are not compiled again for each test.
+type Simulation<'a> = &'a dyn Fn(&Sim);
+
+fn run_seeds(repeat: &str, seeds: u64, simulation: Simulation<'_>) {
     let after = number("SEEDS_AFTER").unwrap_or(0);
     let seeds = match number("SEED") {
         Some(seed) => seed..=seed,
@@ -53,8 +60,8 @@ pub fn for_seeds(repeat: &str, seeds: u64, simulation: impl Fn(&Sim)) {
     };
     let first = *seeds.start();
     for seed in seeds {
-        match run_seed(seed, &simulation) {
-            Ok(run) if seed == first => assert_deterministic(run, &simulation),
+        match run_or_trace(seed, simulation) {
+            Ok(run) if seed == first => assert_deterministic(run, simulation),
             Ok(_) => {}
             Err(failure) => panic!("{}", failure.describe(repeat)),
         }
@@ -67,13 +74,17 @@ pub fn for_seeds(repeat: &str, seeds: u64, simulation: impl Fn(&Sim)) {
 ///
 /// The panic message and the trace up to it.
 pub fn run_seed(seed: u64, simulation: impl Fn(&Sim)) -> Result<SeedRun, SeedFailure> {
-    let (run, panic, _) = attempt(seed, TraceText::None, &simulation);
+    run_or_trace(seed, &simulation)
+}
+
+fn run_or_trace(seed: u64, simulation: Simulation<'_>) -> Result<SeedRun, SeedFailure> {
+    let (run, panic, _) = attempt(seed, TraceText::None, simulation);
     let Some(panic) = panic else { return Ok(run) };
     let text = match std::env::var("SIM_TRACE").as_deref() {
         Ok("all") => TraceText::All,
         Ok(_) | Err(_) => TraceText::Events,
     };
-    let (again, _, trace) = attempt(seed, text, &simulation);
+    let (again, _, trace) = attempt(seed, text, simulation);
     let trace = if again == run {
         trace
     } else {
@@ -83,12 +94,12 @@ pub fn run_seed(seed: u64, simulation: impl Fn(&Sim)) -> Result<SeedRun, SeedFai
 }
 
 /// Asserts that a second run of the seed is identical.
-fn assert_deterministic(run: SeedRun, simulation: impl Fn(&Sim)) {
+fn assert_deterministic(run: SeedRun, simulation: Simulation<'_>) {
     let (again, ..) = attempt(run.seed, TraceText::None, simulation);
     assert_eq!(again, run, "two runs of the same seed differ: the simulation is not deterministic");
 }
 
-fn attempt(seed: u64, text: TraceText, simulation: impl Fn(&Sim)) -> (SeedRun, Option<String>, String) {
+fn attempt(seed: u64, text: TraceText, simulation: Simulation<'_>) -> (SeedRun, Option<String>, String) {
     let sim = Sim::with_trace(seed, text);
     let result = catch(|| simulation(&sim));
     let (elapsed, decisions, trace_hash) = (sim.elapsed(), sim.decisions(), sim.trace_hash());
