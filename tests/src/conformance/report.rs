@@ -229,7 +229,7 @@ mod tests {
         {
             assert!(text.contains(part), "{part:?} is missing from {text}");
         }
-        let asserted = std::panic::catch_unwind(|| report.assert_passed());
+        let asserted = catch_unwind(|| report.assert_passed());
         assert!(asserted.is_err());
     }
 

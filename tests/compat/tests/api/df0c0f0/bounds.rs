@@ -1,7 +1,7 @@
 // Lines that the recorder could not complete, with the bounds that they need. Frozen like the generated files.
 const _: () = { fn f<Z: service::Program>(a: Z) -> impl Sized + 'static { a } };
 const _: () = { fn f<Z: service::client::WriteProtocol>(a: Z) -> impl Sized + 'static { a } };
-const _: () = { fn f<A: service::Application>(a: service::CommandOf<A: service::Application>) -> <<A::Store as service::Store>::Types as raft::TypeConfig>::Command { a } };
-const _: () = { fn f<A: service::Application>(a: service::ResponseOf<A: service::Application>) -> <<A::Store as service::Store>::Types as raft::TypeConfig>::Response { a } };
+const _: () = { fn f<A: service::Application>(a: service::CommandOf<A>) -> <<A::Store as service::Store>::Types as raft::TypeConfig>::Command { a } };
+const _: () = { fn f<A: service::Application>(a: service::ResponseOf<A>) -> <<A::Store as service::Store>::Types as raft::TypeConfig>::Response { a } };
 const _: () = { fn f<P: service::Service>(a: service::node::Types<P>) -> <P::Store as service::Store>::Types { a } };
 const _: () = { fn f<S: service::Store>(a: service::store::Opened<S>) -> (S::Log, S::StateMachine, S::Reader) { a } };
