@@ -282,9 +282,9 @@ pub(crate) fn install_snapshot(leader: u64, size_bytes: Option<u64>) -> InstallS
     }
 }
 
-/// A local address with no listener.
+/// A local address with no listener, which no server on port 0 can get.
 pub(crate) fn free_address() -> String {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+    openconsensus_harness::free_addresses(1).unwrap()[0].to_string()
 }
 
 /// A TCP proxy to a node, which can stall its connections silently or break them.
