@@ -90,7 +90,7 @@ where
             Some(StoredZones { cluster, members, commit }) => {
                 (cluster, Some(Box::new(Zones { members, commit })))
             }
-            None if cluster == FORMAT_2 => return Err(Error::custom(crate::types::LOST_ZONES)),
+            None if cluster == FORMAT_2 => return Err(Error::custom(super::super::codec_error::LOST_ZONES)),
             None => (cluster, None),
         };
         Ok(Parts { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones, ..Parts::default() }

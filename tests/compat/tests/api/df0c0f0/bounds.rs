@@ -1,4 +1,4 @@
-// Lines that the recorder could not complete, with the bounds that they need. Frozen like the generated files.
+// This file is @generated from the rustdoc JSON of the release, completed with the bounds that the recorder omits, and frozen.
 const _: () = { fn f<Z: service::Program>(a: Z) -> impl Sized + 'static { a } };
 const _: () = { fn f<Z: service::client::WriteProtocol>(a: Z) -> impl Sized + 'static { a } };
 const _: () = { fn f<A: service::Application>(a: service::CommandOf<A>) -> <<A::Store as service::Store>::Types as raft::TypeConfig>::Command { a } };
