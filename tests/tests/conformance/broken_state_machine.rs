@@ -1,7 +1,6 @@
 //! State machines that each violate one sentence of the contract. The intended check must catch each of them.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hasher};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -231,9 +230,12 @@ fn encode(pairs: &Values) -> Vec<u8> {
 }
 
 fn checksum(bytes: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(bytes);
-    hasher.finish()
+    crc32fast::hash(bytes).into()
+}
+
+/// Hashes checksums, because serde passes a value byte by byte.
+fn digest(pairs: &Values) -> io::Result<StateDigest> {
+    StateDigest::of(&pairs.iter().map(|(key, value)| (key, checksum(value))).collect::<Vec<_>>())
 }
 
 /// Decodes as much as possible of the output of [`encode`]. The second value says whether it was intact.
@@ -413,10 +415,10 @@ impl RaftStateMachine<Kv> for Broken {
         let view = disk.lock().stored.pairs.clone();
         Box::pin(async move {
             match fault {
-                Fault::DigestTakenLate => StateDigest::of(&disk.lock().stored.pairs),
+                Fault::DigestTakenLate => digest(&disk.lock().stored.pairs),
                 Fault::DigestOfKeys => StateDigest::of(&view.keys().collect::<Vec<_>>()),
                 Fault::DigestOfNothing => Ok(StateDigest::default()),
-                _ => StateDigest::of(&view),
+                _ => digest(&view),
             }
         })
     }
