@@ -4,7 +4,7 @@
 # which always resolves to the same set.
 
 readonly TEST_GATES=(test opt_in conformance alerts python compat samples nemesis)
-# These run beside the others, at a low priority, and so use the time in which tests wait.
+# These run beside the others, so they must not build in target/debug.
 readonly LINT_GATES=(lock fmt no_tokio clippy api doc)
 
 # Targets that a plain `cargo test` skips, because they are slow to compile.

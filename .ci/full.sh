@@ -1,7 +1,8 @@
 # The gates that `.ci/run --full` adds.
 
-readonly FULL_GATES=(ignored slow_targets upgrade clusters processes benchmarks core grpc service single_threaded cross nightly unlocked
-  package model simulation fresh demo breaks)
+readonly FULL_TEST_GATES=(ignored slow_targets upgrade clusters processes benchmarks single_threaded model simulation fresh demo breaks)
+# These run beside the others, so they must not build in target/debug.
+readonly FULL_BUILD_GATES=(core grpc service cross nightly unlocked package)
 
 # The size of each randomized run; docs/testing.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000 PRIORITY_SEEDS=200 LASTING_FAULT_SEEDS=300
