@@ -427,6 +427,7 @@ fn log_read_from_earlier_leadership_is_dropped() {
     standalone.messages.clear();
     standalone.step(Input::LogRead { read: read.id, entries: found });
     assert_eq!(standalone.messages.len(), 0, "{:?}", standalone.messages);
+    assert!(standalone.reads.is_empty(), "the stale result has replaced the read in flight");
     standalone.step(Input::LogRead { read: again.id, entries: standalone.disk.read(again.range, u64::MAX) });
     let Some(Body::Append { entries, .. }) = standalone.messages.last().map(|(_, message)| &message.body)
     else {
