@@ -18,6 +18,7 @@ mod proxy;
 mod readiness;
 pub(crate) mod retired;
 mod start;
+mod stores;
 mod usage;
 pub(crate) mod witness;
 mod zone;

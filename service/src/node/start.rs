@@ -1,16 +1,14 @@
 //! Starts a node: checks, ports, stores, Raft, services and background tasks, in that order.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use futures::FutureExt;
 use futures::future::ready;
-use openconsensus::{Raft, StartError, TokioRuntime};
+use openconsensus::StartError;
+use openconsensus_network_grpc::Services;
 use openconsensus_network_grpc::cluster::ClusterGuard;
-use openconsensus_network_grpc::{GrpcNetwork, Services};
-use openconsensus_store_common::files;
 use openconsensus_store_common::reserve::Reserve;
 use tonic::codegen::Service as _;
 
@@ -25,15 +23,14 @@ use super::proxy::Upstream;
 use super::readiness::Health;
 use super::usage::Usage;
 use super::{
-    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, compare, fencing, id_file, initialize,
-    leader, retired, witness, zone,
+    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, compare, fencing, initialize, leader,
+    retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::grpc::raw::RawServer;
 use crate::http::{Port, Telling};
 use crate::process::outcome::{Failure, Result};
 use crate::server::{AdminService, NodeInfo, access};
-use crate::store::{Identity, StoreOptions};
 use crate::{Store, proto};
 
 pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {
@@ -48,7 +45,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let dashboard = Port::bind(plan.dashboard.as_deref(), "the dashboard", plan.insecure).await?;
     let address = advertise.unwrap_or_else(|| ports.address().to_owned());
 
-    let ((stores, reader), reserve, id, is_new) = open(builder.store.clone(), plan).await?;
+    let ((stores, reader), reserve, id, is_new) = stores::open(builder.store.clone(), plan).await?;
     let abandoned = retired::abandoned(&plan.data_dir)?;
     let transport = limits.transport(&plan.cluster);
     let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;
@@ -97,61 +94,6 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
             Err(failure)
         }
     }
-}
-
-enum Stores<S: Store> {
-    Full(S::Log, S::StateMachine),
-    Witness(witness::Stores<S>),
-}
-
-impl<S: Store> Stores<S> {
-    async fn start(
-        self,
-        id: u64,
-        plan: &Plan,
-        network: GrpcNetwork<S::Types, S::Codec>,
-    ) -> Result<Raft<S::Types>, StartError> {
-        let (config, options) = (plan.config.clone(), plan.node_options.clone());
-        match self {
-            Self::Full(log, state) => {
-                Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
-            }
-            Self::Witness((log, state)) => {
-                Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
-            }
-        }
-    }
-}
-
-type Opened<S> = (Stores<S>, <S as Store>::Reader);
-
-/// Opens the stores and the disk reserve. Also returns the node id, and whether the stores are new.
-async fn open<S: Store>(store: Arc<S>, plan: &Plan) -> Result<(Opened<S>, Reserve, u64, bool)> {
-    let (dir, cluster, fixed_id) = (plan.data_dir.clone(), plan.cluster.clone(), plan.id);
-    let (reserve_bytes, segment_bytes) = (plan.disk_reserve_bytes, plan.log_segment_bytes);
-    let is_witness = plan.is_witness;
-    let opened = tokio::task::spawn_blocking(move || {
-        let no_reserve = |error: io::Error| {
-            Failure::refused(format!("cannot reserve disk space in {}: {error}", dir.display()))
-        };
-        files::create_dir(&dir).map_err(Failure::refused)?;
-        // Before the stores: on a full disk, the reserve is the only space that they can get.
-        let reserve = Reserve::open_deferred(&dir, reserve_bytes).map_err(no_reserve)?;
-        let options = StoreOptions { segment_bytes, free_bytes_min: reserve.free_bytes_min() };
-        let claim = id_file::claim(&dir, fixed_id, &|dir| witness::has_stores(&*store, is_witness, dir))?;
-        let identity = Identity::new(cluster, claim.id);
-        let opened = if is_witness {
-            witness::open(&*store, &dir, &identity, &options)
-                .map(|(stores, reader)| (Stores::Witness(stores), reader))?
-        } else {
-            store
-                .open(&dir, &identity, &options)
-                .map(|(log, state, reader)| (Stores::Full(log, state), reader))?
-        };
-        reserve.activate().map_err(no_reserve)?;
-        Ok((opened, reserve, claim.id, claim.is_new))
-    });
-    opened.await.map_err(|error| Failure::fatal(format!("the files could not be opened: {error}")))?
 }
 
 fn node_info(plan: &Plan, address: String, reserve: Reserve) -> NodeInfo {

@@ -1,0 +1,70 @@
+//! Opens the stores in a node's data directory, and starts Raft on them.
+
+use std::io;
+use std::sync::Arc;
+
+use openconsensus::{Raft, StartError, TokioRuntime};
+use openconsensus_network_grpc::GrpcNetwork;
+use openconsensus_store_common::files;
+use openconsensus_store_common::reserve::Reserve;
+
+use super::plan::Plan;
+use super::{id_file, witness};
+use crate::Store;
+use crate::process::outcome::{Failure, Result};
+use crate::store::{Identity, StoreOptions};
+
+pub(super) enum Stores<S: Store> {
+    Full(S::Log, S::StateMachine),
+    Witness(witness::Stores<S>),
+}
+
+impl<S: Store> Stores<S> {
+    pub(super) async fn start(
+        self,
+        id: u64,
+        plan: &Plan,
+        network: GrpcNetwork<S::Types, S::Codec>,
+    ) -> Result<Raft<S::Types>, StartError> {
+        let (config, options) = (plan.config.clone(), plan.node_options.clone());
+        match self {
+            Self::Full(log, state) => {
+                Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
+            }
+            Self::Witness((log, state)) => {
+                Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
+            }
+        }
+    }
+}
+
+type Opened<S> = (Stores<S>, <S as Store>::Reader);
+
+/// Opens the stores and the disk reserve. Also returns the node id, and whether the stores are new.
+pub(super) async fn open<S: Store>(store: Arc<S>, plan: &Plan) -> Result<(Opened<S>, Reserve, u64, bool)> {
+    let (dir, cluster, fixed_id) = (plan.data_dir.clone(), plan.cluster.clone(), plan.id);
+    let (reserve_bytes, segment_bytes) = (plan.disk_reserve_bytes, plan.log_segment_bytes);
+    let is_witness = plan.is_witness;
+    let opened = tokio::task::spawn_blocking(move || {
+        let no_reserve = |error: io::Error| {
+            Failure::refused(format!("cannot reserve disk space in {}: {error}", dir.display()))
+        };
+        files::create_dir(&dir).map_err(Failure::refused)?;
+        // Before the stores: on a full disk, the reserve is the only space that they can get.
+        let reserve = Reserve::open_deferred(&dir, reserve_bytes).map_err(no_reserve)?;
+        let options = StoreOptions { segment_bytes, free_bytes_min: reserve.free_bytes_min() };
+        let claim = id_file::claim(&dir, fixed_id, &|dir| witness::has_stores(&*store, is_witness, dir))?;
+        let identity = Identity::new(cluster, claim.id);
+        let opened = if is_witness {
+            witness::open(&*store, &dir, &identity, &options)
+                .map(|(stores, reader)| (Stores::Witness(stores), reader))?
+        } else {
+            store
+                .open(&dir, &identity, &options)
+                .map(|(log, state, reader)| (Stores::Full(log, state), reader))?
+        };
+        reserve.activate().map_err(no_reserve)?;
+        Ok((opened, reserve, claim.id, claim.is_new))
+    });
+    opened.await.map_err(|error| Failure::fatal(format!("the files could not be opened: {error}")))?
+}
