@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use openconsensus::NodeOptions;
 use tokio::runtime::Runtime;
 
@@ -32,6 +33,9 @@ pub struct ServeArgs<P: Service> {
         conflicts_with_all = ["init", "join"]
     )]
     peers: Vec<String>,
+    /// Never bootstrap a cluster. Set it once the cluster exists, so that nodes whose volumes are missing wait for them
+    #[arg(long, env = env_name::<P>("NO_BOOTSTRAP"), value_parser = BoolishValueParser::new())]
+    no_bootstrap: bool,
     /// The node id: a number that this cluster has never used for another node. Default: that of the data directory, or
     /// a generated one
     #[arg(long)]
@@ -85,7 +89,7 @@ pub struct ServeArgs<P: Service> {
     /// Threads for clients and peers; disk I/O has its own. Default: one per core, but one on two cores
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
-    /// Serve /metrics (Prometheus), /health, /live and /ready without TLS; port 0 picks a free port. A non-loopback
+    /// Serve /metrics (Prometheus), /health, /live and /readyz without TLS; port 0 picks a free port. A non-loopback
     /// address needs `--insecure`
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
     metrics: Option<String>,
@@ -162,6 +166,7 @@ impl<P: Service> ServeArgs<P> {
             builder = builder.wait_to_be_added();
         }
         let plan = &mut builder.plan;
+        plan.forbids_bootstrap = self.no_bootstrap;
         plan.advertise.clone_from(&self.advertise);
         plan.log_segment_bytes = self.log_segment_bytes;
         plan.tls = self.tls.tls(&self.cluster, self.tls_optional)?;

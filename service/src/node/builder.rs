@@ -70,6 +70,13 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
+    /// Keeps the node out of any bootstrap. Set it once the cluster exists: if all volumes are missing, the empty nodes then wait
+    /// instead of forming an empty cluster. An empty node still joins a cluster that has a leader.
+    pub fn no_bootstrap(mut self) -> Self {
+        self.plan.forbids_bootstrap = true;
+        self
+    }
+
     /// Lets an empty node start, and wait until an operator adds it.
     pub fn wait_to_be_added(mut self) -> Self {
         self.plan.origin = Origin::Joins;

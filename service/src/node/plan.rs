@@ -58,6 +58,7 @@ pub(crate) struct Plan {
     pub(crate) log_segment_bytes: Option<u64>,
     pub(super) disk_reserve_bytes: u64,
     pub(super) origin: Origin,
+    pub(crate) forbids_bootstrap: bool,
     /// Whether this node, as leader, makes a voter of a joining node that replaces no member.
     pub(crate) promote_joiners: bool,
     pub(super) peer_via: NodeList,
@@ -90,6 +91,7 @@ impl Plan {
             log_segment_bytes: None,
             disk_reserve_bytes: DISK_RESERVE_BYTES,
             origin: Origin::Restarts,
+            forbids_bootstrap: false,
             promote_joiners: true,
             peer_via: NodeList::default(),
             config: ConfigArgs::default().config(),
