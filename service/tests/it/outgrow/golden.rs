@@ -7,8 +7,8 @@ use std::process::Command;
 use openconsensus_service::outgrow::Outgrown;
 use openconsensus_service::store::Fjall;
 
-use super::{C, FJALL_SUMS, Sites, Stopped, Tables, open, write};
-use crate::common::Counters;
+use super::{C, FJALL_SUMS, Sites, Stopped, Tables, on_leader, open};
+use crate::common::{Counters, add};
 
 type OnFjall = Outgrown<Counters, Fjall<C, Tables>>;
 
@@ -56,7 +56,9 @@ async fn released_directories_open_at_each_stage_of_a_conversion() {
         node.assert_converts();
         let running = node.sites.after(1).start().await.unwrap();
         let rafts = [running.raft().clone()];
-        assert_eq!(write(&rafts, 3, "a", 10).await, 16, "the snapshot has 5, and the log adds 1");
+        // The recorded session has expired by now, and a sole voter applies each accepted write.
+        let sum = on_leader(&rafts, async |raft| raft.write(add("a", 10)).await).await;
+        assert_eq!(sum, 16, "the snapshot has 5, and the log adds 1");
         running.shutdown().await;
         drop(rafts);
         fs::remove_dir_all(&node.dir).unwrap();
