@@ -4,7 +4,7 @@ kind: ConfigMap
 metadata:
   name: lease
 data:
-  # Outside the pod template, so that a new list starts no rolling update while the cluster is scaled.
+  # A container reads these at each start. Add LEASE_NO_BOOTSTRAP once the cluster exists.
   LEASE_PEERS: lease-0.lease:7000,lease-1.lease:7000,lease-2.lease:7000
 ---
 apiVersion: v1
@@ -35,6 +35,10 @@ metadata:
 spec:
   serviceName: lease
   replicas: 3
+  # No pod is ready without a leader, so none can wait for its predecessor.
+  podManagementPolicy: Parallel
+  # With Parallel, RollingUpdate deletes a pod even while another is not ready. Run restart-pods.sh instead.
+  updateStrategy: { type: OnDelete }
   selector:
     matchLabels: { app: lease }
   template:
@@ -76,7 +80,8 @@ spec:
           # Allows 10 minutes to load the state.
           startupProbe: { httpGet: { path: /live, port: metrics }, periodSeconds: 2, failureThreshold: 300 }
           livenessProbe: { httpGet: { path: /live, port: metrics }, timeoutSeconds: 5 }
-          readinessProbe: { httpGet: { path: /ready, port: metrics }, periodSeconds: 5, timeoutSeconds: 5 }
+          # The first failure counts: while a pod is reported as ready, another may be evicted.
+          readinessProbe: { httpGet: { path: /readyz, port: metrics }, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 1 }
           volumeMounts:
             - { name: data, mountPath: /var/lib/lease }
             - { name: tls, mountPath: /etc/lease, readOnly: true }
