@@ -5,10 +5,13 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use crate::runtime::{AsyncRuntime, BoxTimer, MaybeSend, MaybeSync};
+use crate::types::LogTime;
 
 /// A runtime's clock, timer and randomness as a trait object.
 pub(crate) trait Clock: MaybeSend + MaybeSync {
     fn now(&self) -> Instant;
+    /// The wall clock.
+    fn time_of_day(&self) -> LogTime;
     fn sleep_until(&self, deadline: Instant) -> BoxTimer;
     /// Random bits for a unique id.
     fn random_bits(&self) -> u128;
@@ -17,6 +20,10 @@ pub(crate) trait Clock: MaybeSend + MaybeSync {
 impl<R: AsyncRuntime> Clock for R {
     fn now(&self) -> Instant {
         AsyncRuntime::now(self)
+    }
+
+    fn time_of_day(&self) -> LogTime {
+        self.wall_clock().into()
     }
 
     fn sleep_until(&self, deadline: Instant) -> BoxTimer {
@@ -68,6 +75,9 @@ mod tests {
         impl Clock for EarlyClock {
             fn now(&self) -> Instant {
                 self.0
+            }
+            fn time_of_day(&self) -> LogTime {
+                LogTime::ZERO
             }
             fn sleep_until(&self, _deadline: Instant) -> BoxTimer {
                 Box::pin(std::future::ready(()))

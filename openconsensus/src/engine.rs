@@ -156,19 +156,19 @@ pub struct Engine<C: TypeConfig> {
 fingerprint! { Engine<C> {
     value: store, term, last_id, stall_backoff, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
-    part: role, log, writes, snapshots, timers, activity, apply_delay;
+    part: role, log, clock, writes, snapshots, timers, activity, apply_delay;
     parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies, slow_leadership;
-    // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators, and the wall
-    // clock only to state machines. Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies. Any
+    // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators.
+    // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies. Any
     // health report may be lost, so it does not matter when the next one is due. Late responders only lengthen an election timeout.
-    nothing: config, commit_delay, clock, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
+    nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
         schemas, codecs, sent_report, late_responders, defers_applies
 } }
 
 /// Why the driver should queue writes for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteHold {
-    /// A leadership transfer is in progress, a witness leads, or this node has woken from quiescence and awaits its leader.
+    /// A leadership transfer is due or in progress, a witness leads, or this node has woken from quiescence and awaits its leader.
     Transfer,
     /// The cluster is bootstrapping and its future voters are catching up, so a write would have fewer replicas than configured.
     /// The leader still accepts local writes, and rejects forwarded ones.

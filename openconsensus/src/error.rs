@@ -78,7 +78,8 @@ pub enum StartError {
     /// The state machine could not be read.
     #[error("state machine failed: {0}")]
     StateMachine(AnyError),
-    /// The stores are corrupt: entries or state are missing or inconsistent. Replace the node under a new id.
+    /// The stores are corrupt: entries or state are missing or inconsistent. Keep them, and replace the node under a new id while the
+    /// other nodes have a quorum.
     #[error("the stored state is corrupt: {0}")]
     #[doc(alias = "Corrupt")]
     Damaged(String),

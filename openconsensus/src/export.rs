@@ -58,6 +58,7 @@ pub struct MetricsExporter {
     peers: BTreeSet<String>,
     leaders: BTreeSet<String>,
     has_diverged: Option<bool>,
+    clock_skew_ms: Option<i64>,
 }
 
 impl Default for MetricsExporter {
@@ -71,19 +72,20 @@ impl MetricsExporter {
     /// Creates an exporter, and describes all series to the installed recorder.
     pub fn new() -> Self {
         with_recorder(|recorder| SERIES.iter().for_each(|series| series.describe(recorder)));
-        Self { peers: BTreeSet::new(), leaders: BTreeSet::new(), has_diverged: None }
+        Self { peers: BTreeSet::new(), leaders: BTreeSet::new(), has_diverged: None, clock_skew_ms: None }
     }
 
     /// Records the latest metrics of a node, and returns them.
     pub fn record_latest<C: TypeConfig>(&mut self, watch: &MetricsWatch<C>) -> Arc<RaftMetrics<C>> {
         let metrics = watch.latest();
         self.has_diverged = watch.has_diverged();
+        self.clock_skew_ms = watch.clock_skew_ms();
         self.record_with(&metrics, Some(&watch.health()));
         metrics
     }
 
-    /// Records `metrics`. They lack [`health`](MetricsWatch::health) and [`has_diverged`](MetricsWatch::has_diverged), so prefer
-    /// [`record_latest`](Self::record_latest).
+    /// Records `metrics`. They lack [`health`](MetricsWatch::health), [`has_diverged`](MetricsWatch::has_diverged) and
+    /// [`clock_skew_ms`](MetricsWatch::clock_skew_ms), so prefer [`record_latest`](Self::record_latest).
     pub fn record<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>) {
         self.record_with(metrics, None);
     }
@@ -91,6 +93,7 @@ impl MetricsExporter {
     fn record_with<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>, health: Option<&Health<C>>) {
         let out = Out { source: ("node", &metrics.id.to_string()) };
         out.divergence(self.has_diverged);
+        out.clock_skew(self.clock_skew_ms);
         out.own_health(health.map(Health::own));
         self.peers(&out, metrics, health);
         self.node(&out, metrics);

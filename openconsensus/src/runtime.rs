@@ -93,9 +93,9 @@ pub trait AsyncRuntime: Clone + MaybeSend + MaybeSync + 'static {
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + MaybeSend + 'static;
 
     /// The wall clock, which must advance while the machine is suspended. It may be wrong or jump without affecting
-    /// replication.
+    /// safety. A runtime that simulates [`now`](Self::now) should simulate this too.
     ///
-    /// A new leader starts [log time](crate::guide::time) from it. With
+    /// A new leader starts [log time](crate::guide::time) from it, and transfers leadership if it gets ahead of that. With
     /// [leases](crate::Config::lease_clock_drift_ppm_max), a leader also drops its lease when this clock and
     /// [`now`](Self::now) disagree on the elapsed time.
     fn wall_clock(&self) -> SystemTime {
@@ -142,6 +142,12 @@ impl AsyncRuntime for TokioRuntime {
 
     fn now(&self) -> Instant {
         tokio::time::Instant::now().into_std()
+    }
+
+    /// The system's clock. If a test pauses or advances tokio's time, this follows.
+    fn wall_clock(&self) -> SystemTime {
+        let (wall, real, now) = (SystemTime::now(), Instant::now(), self.now());
+        wall + now.saturating_duration_since(real) - real.saturating_duration_since(now)
     }
 
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + MaybeSend + 'static {

@@ -149,6 +149,12 @@ impl AsyncRuntime for FakeRuntime {
         lock(&self.state).now
     }
 
+    fn wall_clock(&self) -> std::time::SystemTime {
+        let (real, now) = (Instant::now(), lock(&self.state).now);
+        std::time::SystemTime::now() + now.saturating_duration_since(real)
+            - real.saturating_duration_since(now)
+    }
+
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + MaybeSend + 'static {
         let is_early = {
             let mut state = lock(&self.state);

@@ -15,7 +15,7 @@ use crate::engine::Effects;
 use crate::metrics::{Histograms, Recorder};
 use crate::prefetch::Gradual;
 use crate::sync::Latest;
-use crate::types::TypeConfig;
+use crate::types::{LogTime, TypeConfig};
 
 use clock_watch::ClockWatch;
 use environment::Environment;
@@ -43,6 +43,8 @@ pub(crate) struct Round<C: TypeConfig> {
     /// Reset at each poll of the worker.
     pub(crate) yields: Yields,
     histograms_due: Instant,
+    /// The wall-clock time at `now`, once a replica has asked for it.
+    time_of_day: Option<LogTime>,
     /// Present if leases are on.
     clock_watch: Option<ClockWatch>,
     /// The id of the host or standalone node, for logging.
@@ -65,6 +67,7 @@ impl<C: TypeConfig> Round<C> {
             upcoming: Gradual::default(),
             yields: Yields::default(),
             histograms_due: now,
+            time_of_day: None,
             clock_watch: ClockWatch::of(config),
             id,
         }
@@ -74,12 +77,22 @@ impl<C: TypeConfig> Round<C> {
     /// engine.
     pub(crate) fn read_clock(&mut self) {
         self.now = self.environment.now();
+        self.time_of_day = None;
         if let Some(watch) = &mut self.clock_watch
             && watch.has_jumped(self.now, self.environment.wall_clock())
         {
             tracing::warn!(name: "raft.clock_jumped", node = %self.id, "the clock has stopped or jumped: leases are invalidated");
             self.clock_jumps += 1;
         }
+    }
+
+    /// The wall-clock time at `now`. A pause between the readings makes it too early, and never too late.
+    pub(crate) fn time_of_day(&mut self) -> LogTime {
+        *self.time_of_day.get_or_insert_with(|| {
+            let wall = self.environment.wall_clock();
+            let since_now = self.environment.now().saturating_duration_since(self.now);
+            wall.checked_sub(since_now).unwrap_or(wall).into()
+        })
     }
 
     /// Sends the collected messages. A host survives a panic of its network, which one group's message may have caused.

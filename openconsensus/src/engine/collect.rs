@@ -184,7 +184,6 @@ impl<C: TypeConfig> Engine<C> {
             effects.write = self.writes.take(now, self.hard_state(), &mut self.log);
         }
         self.trim_log();
-        self.clock.observe(self.log.time());
         self.schedule_duties(now);
     }
 }

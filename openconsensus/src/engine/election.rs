@@ -148,7 +148,9 @@ impl<C: TypeConfig> Engine<C> {
         if !is_from_leader {
             return;
         }
-        if self.is_electable(now) {
+        // As the leader, this node would move log time to its clock. But a witness may have no other successor, and serves no client.
+        let avoids_leadership = self.clock.is_ahead() && !self.log.membership().is_witness(from);
+        if self.is_electable(now) && !avoids_leadership {
             self.campaign_for_votes(now, VoteKind::Transfer);
             if let Role::Candidate(campaign) = &mut self.role {
                 campaign.predecessor = Some(from);

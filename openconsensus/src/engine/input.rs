@@ -22,9 +22,12 @@ pub enum Input<C: TypeConfig> {
     /// Fire the timers that are due. An early timeout is harmless.
     #[doc(alias = "tick")]
     Timeout,
-    /// The wall-clock time, used only for the timestamps of entries. Step with it at start-up, before `Initialize`, and when a
-    /// [`LogWrite`](super::LogWrite) has a hard state, which precedes every election. A leader ignores it, and advances the last value
-    /// by the monotonic clock. Without this input, timestamps continue from the last entry of the log.
+    /// The wall-clock time, from which a new leader starts [log time](crate::guide::time). Step with it at start-up, before `Initialize`,
+    /// when a [`LogWrite`](super::LogWrite) has a hard state, which precedes every election, and whenever the clock may have been set. On
+    /// a leader, do so before each `Write` and each received [`WriteRequest`](crate::Body::WriteRequest).
+    ///
+    /// It never changes a leader's log time. A leader transfers leadership if it is over half a second ahead of that, and declines
+    /// transfers while it remains so. Without this input, timestamps continue from the last entry of the log.
     TimeOfDay {
         /// The time.
         time: LogTime,

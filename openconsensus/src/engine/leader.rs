@@ -248,7 +248,7 @@ impl<C: TypeConfig> Engine<C> {
             (campaign.started_at, campaign.granted.clone(), campaign.predecessor);
         self.counters.elections_won += 1;
         let term_start = self.log.last().index + 1;
-        self.clock.catch_up(self.log.time());
+        self.clock.lead(self.term);
         self.role = Role::Leader(Box::new(Leader::new(term_start, now, predecessor)));
         self.effects.leadership.push(LeadershipEvent::Started { term: self.term, ready_at: term_start });
         self.timers.stop(Timer::Election);
@@ -297,6 +297,7 @@ impl<C: TypeConfig> Engine<C> {
     /// it. Periodic work is in [`tick`](Self::tick).
     pub(super) fn lead(&mut self, now: Instant) {
         self.resume_changes(now);
+        self.hand_over_if_clock_ahead(now);
         let is_quiesced = self.is_resting();
         let Some((leader, mut cx)) = self.leading() else { return };
         let cx = &mut cx;

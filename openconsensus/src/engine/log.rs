@@ -11,9 +11,7 @@ use std::ops::Range;
 use crate::entries::{Entries, check_order};
 use crate::prefetch::{Depth, prefetch};
 use crate::storage::AppliedState;
-use crate::types::{
-    Entry, Index, LogId, LogTime, Membership, MembershipAt, Payload, StoreId, Term, TypeConfig,
-};
+use crate::types::{Entry, Index, LogId, Membership, MembershipAt, Payload, StoreId, Term, TypeConfig};
 
 use super::fingerprint;
 use tail::{Sizes, Tail};
@@ -38,8 +36,6 @@ pub(super) struct Log<C: TypeConfig> {
     /// The last index submitted to the state machine.
     dispatched: Index,
     applied: LogId,
-    /// The latest timestamp of any entry that has been in the log.
-    time: LogTime,
     /// The purged entry, then the first entry of each later term, in order. Never empty.
     terms: Vec<LogId>,
     tail: Tail<C>,
@@ -52,8 +48,8 @@ fingerprint! { Log<C> {
     value: last, written, stable, committed, dispatched, applied, terms;
     part: tail;
     parts: memberships;
-    // `Fingerprint::engine` hashes the part of `sizes` that matters. Timestamps affect no decision.
-    nothing: sizes, time
+    // `Fingerprint::engine` hashes the part of `sizes` that matters.
+    nothing: sizes
 } }
 
 impl<C: TypeConfig> Log<C> {
@@ -69,11 +65,6 @@ impl<C: TypeConfig> Log<C> {
 
     pub(super) fn last(&self) -> LogId {
         self.last
-    }
-
-    /// The latest timestamp in the log. Later entries never get an earlier one.
-    pub(super) fn time(&self) -> LogTime {
-        self.time
     }
 
     pub(super) fn written(&self) -> Index {
@@ -216,7 +207,6 @@ impl<C: TypeConfig> Log<C> {
             self.note_entry(entry);
         }
         self.last = last;
-        self.time = self.time.max(entries.time());
         let bytes = entries.size_bytes();
         self.tail.push(entries, bytes);
         self.sizes.append(last.index, bytes);
@@ -279,9 +269,8 @@ impl<C: TypeConfig> Log<C> {
 
     /// Updates the cursors after the state machine has installed a snapshot.
     pub(super) fn install(&mut self, state: AppliedState<C>) {
-        let AppliedState { last_applied: last, time, membership } = state;
+        let AppliedState { last_applied: last, time: _, membership } = state;
         self.purge(last);
-        self.time = self.time.max(time);
         self.committed = self.committed.max(last.index);
         self.dispatched = last.index;
         self.applied = last;

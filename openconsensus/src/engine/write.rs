@@ -16,6 +16,7 @@ impl<C: TypeConfig> Engine<C> {
             || self.awaits_next_leader()
             || self.is_waking()
             || self.awaits_full_leader()
+            || self.must_yield_for_clock()
         {
             return Some(WriteHold::Transfer);
         }
@@ -50,7 +51,8 @@ impl<C: TypeConfig> Engine<C> {
     #[inline]
     pub(super) fn append_write(&mut self, requester: Requester<C>, commands: Commands<C>) {
         let is_forwarded = matches!(requester, Requester::Peer { .. });
-        let hold = if is_forwarded && self.is_draining() && !self.is_witness() {
+        let hold = if is_forwarded && self.is_draining() && !self.is_witness() && !self.must_yield_for_clock()
+        {
             self.log_hold()
         } else {
             self.write_hold()

@@ -243,10 +243,10 @@ pub enum TransferError<C: TypeConfig> {
         /// The target.
         target: C::NodeId,
     },
-    /// The target's disk is stalled, or it is installing a snapshot. The leader is unchanged.
+    /// The target's disk is stalled, it is installing a snapshot, or its clock is ahead of log time. The leader is unchanged.
     #[error(
-        "node {target} cannot campaign now, because its disk is stalled or it is installing a snapshot, so the leader \
-         is unchanged; name another voter"
+        "node {target} cannot campaign now, because its disk is stalled, it is installing a snapshot or its clock is ahead of \
+         log time, so the leader is unchanged; name another voter"
     )]
     Declined {
         /// The target.
@@ -361,7 +361,7 @@ mod tests {
     fn join_phrases(error: &JoinError<U64>) -> (&'static str, &'static str) {
         match error {
             JoinError::Silent { .. } => {
-                ("must run before it can become a member", "start it with empty stores")
+                ("must run before it can become a member", "start it, check its address")
             }
             JoinError::Refused { .. } => ("cannot become a member before", "its address is wrong"),
             JoinError::NotEmpty { ours, .. } if ours.is_none() => {

@@ -18,7 +18,7 @@ use crate::types::{ClusterId, TypeConfig};
 pub enum JoinError<C: TypeConfig> {
     /// Some nodes did not respond within twice the maximum election timeout.
     #[error(
-        "nodes {nodes:?} are unreachable; a node must run before it can become a member: start it with empty stores, \
+        "nodes {nodes:?} are unreachable; a node must run before it can become a member: start it, \
          check its address, and retry{}",
         because(reason.as_deref())
     )]
@@ -77,11 +77,12 @@ fn advice(cluster: ClusterId, ours: ClusterId) -> String {
     }
     if cluster == ours {
         return " (this cluster) and cannot join: it has the data of a current or former member, or it runs version 0.1.2 or earlier \
-                and its addition was interrupted. If its address is right, start it with empty stores, under an id that was never used"
+                and its addition was interrupted. If its address is right and the other nodes have a quorum without it, move its stores \
+                aside and start it under an id that was never used"
             .to_owned();
     }
     format!(
-        ", and this is cluster {ours}: check its address. A node that joins must be empty: only if its data is of no use, start \
-         it with empty stores, under an id that was never used"
+        ", and this is cluster {ours}: check its address. A node that joins must be empty: only if cluster {cluster} has a quorum \
+         without it or is retired, move its stores aside and start it under an id that was never used"
     )
 }

@@ -94,6 +94,10 @@ impl Out<'_> {
         self.gauge("openconsensus_replica_diverged", &[], has_diverged.map_or(f64::NAN, flag));
     }
 
+    pub(super) fn clock_skew(&self, ms: Option<i64>) {
+        self.gauge("openconsensus_clock_skew_seconds", &[], ms.map_or(f64::NAN, |ms| ms as f64 / 1000.0));
+    }
+
     /// Records one gauge per fault.
     pub(super) fn faults(
         &self,

@@ -107,6 +107,11 @@ pub const SERIES: &[Series] = &[
     gauge("openconsensus_quorum_contact_seconds", &[], "Time since this leader heard from a quorum"),
     gauge("openconsensus_leader_contact_seconds", &[], "Time since this follower heard from its leader"),
     gauge("openconsensus_lease_seconds", &[], "Remaining leader lease"),
+    gauge(
+        "openconsensus_clock_skew_seconds",
+        &[],
+        "The wall clock minus log time; NaN until the node leads or receives a new entry",
+    ),
     gauge("openconsensus_peer_active", &["peer"], "1 while a peer responds to this leader, else 0"),
     gauge("openconsensus_peer_backoff_seconds", &["peer"], "Deprecated: always 0"),
     gauge(

@@ -378,13 +378,17 @@ where
                 // The data is corrupt, or the reader returned the wrong entries. A store without checksums also says so of a decoder's bug.
                 io::ErrorKind::InvalidData => StartError::Damaged(format!(
                     "{error}. If other nodes fail at the same entry, keep all data and correct the codec. Otherwise do not start this \
-                     node on these stores again: replace the node, under a new id and with empty stores"
+                     node on these stores again. {REPLACE}"
                 )),
                 _ => StartError::LogStorage(AnyError::new(&error)),
             })
         })?;
     if entries.is_empty() { Err(missing(start)) } else { Ok(entries) }
 }
+
+/// The remedy for corrupt stores, which may still hold the only copy of some entries.
+const REPLACE: &str = "Keep them. Only while the other nodes have a quorum, move them aside and replace the node, under a new id and \
+                       with empty stores";
 
 fn missing(index: Index) -> StartError {
     corruption(format!(
@@ -394,9 +398,7 @@ fn missing(index: Index) -> StartError {
 
 /// [`StartError::Damaged`], with the remedy appended.
 pub(crate) fn corruption(what: String) -> StartError {
-    StartError::Damaged(format!(
-        "{what}. Do not start this node on these stores again: replace the node, under a new id and with empty stores"
-    ))
+    StartError::Damaged(format!("{what}. Do not start this node on these stores again. {REPLACE}"))
 }
 
 /// Returns `Incompatible` if the error says that a newer or different program wrote the data. An operating system error

@@ -9,7 +9,7 @@ use crate::driver::stores::machine::Applied;
 use crate::driver::write::queue::Taken;
 use crate::engine::{Input, WriteHold, WriteId};
 use crate::error::{Fatal, WriteError};
-use crate::message::Message;
+use crate::message::{Body, Message};
 use crate::metrics::record;
 use crate::sync::Reasons;
 use crate::types::TypeConfig;
@@ -55,14 +55,16 @@ impl<C: TypeConfig> Replica<C> {
         round.upcoming.step();
         let reads = (!round.events.is_empty()).then(|| self.accept_events(round));
         for (from, message) in messages {
-            self.receive(now, from, message);
+            self.receive(round, from, message);
         }
         // Fire timers after the messages, one of which may be the leader's heartbeat.
         if is_due {
+            // An idle leader, too, notices that its clock was set.
+            self.read_wall_clock(round);
             self.engine.step(now, Input::Timeout);
         }
         if self.has_writes || reasons.contains(Reasons::WRITES) {
-            self.submit_writes(now);
+            self.submit_writes(round);
         }
         if let Some(reads) = reads {
             self.submit_reads(now, reads);
@@ -71,7 +73,11 @@ impl<C: TypeConfig> Replica<C> {
     }
 
     #[inline]
-    fn receive(&mut self, now: Instant, from: C::NodeId, message: Message<C>) {
+    fn receive(&mut self, round: &mut Round<C>, from: C::NodeId, message: Message<C>) {
+        let now = round.now;
+        if matches!(message.body, Body::WriteRequest { .. }) || self.engine.is_clock_ahead() {
+            self.read_wall_clock(round);
+        }
         if message.body.is_comparison() {
             self.on_compare_message(now, from, message);
         } else {
@@ -146,7 +152,7 @@ impl<C: TypeConfig> Replica<C> {
                 }
                 Event::Receive { from, messages, counted } => {
                     for message in messages {
-                        self.receive(now, from, message);
+                        self.receive(round, from, message);
                     }
                     drop(counted);
                 }
@@ -170,11 +176,9 @@ impl<C: TypeConfig> Replica<C> {
         reads
     }
 
-    /// Gives the engine the wall-clock time, which it needs before it can become leader.
-    pub(super) fn read_wall_clock(&mut self, round: &Round<C>) {
-        let wall = round.environment.wall_clock();
-        let at_now = wall.checked_sub(round.environment.now().saturating_duration_since(round.now));
-        self.engine.step(round.now, Input::TimeOfDay { time: at_now.unwrap_or(wall).into() });
+    /// Gives the engine the wall-clock time, which it needs before it becomes leader, and before it appends a command.
+    pub(super) fn read_wall_clock(&mut self, round: &mut Round<C>) {
+        self.engine.step(round.now, Input::TimeOfDay { time: round.time_of_day() });
     }
 
     fn accept_input(&mut self, round: &mut Round<C>, input: Input<C>) {
@@ -205,8 +209,11 @@ impl<C: TypeConfig> Replica<C> {
     }
 
     /// Submits one batch from the write queue, and rejects the `try_write`s that would have to wait.
-    fn submit_writes(&mut self, now: Instant) {
-        let leads = self.engine.leading_term().is_some();
+    fn submit_writes(&mut self, round: &mut Round<C>) {
+        let (now, leads) = (round.now, self.engine.leading_term().is_some());
+        if leads {
+            self.read_wall_clock(round);
+        }
         if !leads && self.engine.is_resting() && self.shared.writes.has_work(|| false) {
             // A quiesced follower must wake to learn whether it has a leader to forward to.
             self.engine.step(now, Input::Wake);

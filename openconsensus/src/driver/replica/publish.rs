@@ -6,7 +6,7 @@ use tracing::Span;
 use tracing::field::Empty;
 
 use crate::driver::round::Round;
-use crate::driver::state::published::Published;
+use crate::driver::state::published::{Clocks, Published};
 use crate::engine::Engine;
 use crate::metrics::{RaftMetrics, RoleName, Standing};
 use crate::types::{LogId, Term, TypeConfig};
@@ -76,7 +76,9 @@ impl<C: TypeConfig> Replica<C> {
         trace_changes(&before, &publisher.summary, &metrics);
         let health = engine.health(round.now);
         publisher.faults.log_changes(round.now, &health, &metrics, shared.is_hosted());
-        shared.watch.publish(Published::new(metrics, health, shared.is_hosted()));
+        let clocks =
+            engine.log_time(round.now).map(|log| Clocks { at: round.now, log, wall: round.time_of_day() });
+        shared.watch.publish(Published::new(metrics, health, clocks, shared.is_hosted()));
         if before != publisher.summary
             && let Some((context, _)) = &self.hosted
         {

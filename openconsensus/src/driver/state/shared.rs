@@ -101,7 +101,7 @@ impl<C: TypeConfig> Shared<C> {
         let (tasks, guard) = Tasks::new();
         let (budgets, host_histograms) = resources.host.clone().unzip();
         let is_witness = metrics.store.is_witness();
-        let published = Published::new(metrics, Health::default(), budgets.is_some());
+        let published = Published::new(metrics, Health::default(), None, budgets.is_some());
         let watch = Latest::on_demand(published, budgets.is_some().then(|| signal.clone()));
         let host_in_flight = budgets.as_ref().map(|budgets| budgets.in_flight.clone());
         let Budgets { throttle, received, .. } = budgets.unwrap_or_else(|| Budgets::new(&config));
@@ -199,7 +199,7 @@ impl<C: TypeConfig> Shared<C> {
             ..RaftMetrics::clone(&last.metrics)
         };
         let health = Health { own: last.health.own, peers: Vec::new() };
-        self.watch.publish(Published::new(metrics, health, self.is_hosted()));
+        self.watch.publish(Published::new(metrics, health, None, self.is_hosted()));
     }
 
     /// Why the node has stopped, if it has.

@@ -39,7 +39,7 @@ pub(in crate::engine) enum Origin<C: TypeConfig> {
     Request(Requester<C>),
     /// The committed membership no longer has it as a voter. It steps down even if the transfer fails.
     Removal,
-    /// It cannot apply committed entries, in time or as a witness, and another voter can.
+    /// It cannot apply committed entries, in time or as a witness, and another voter can. Or its wall clock is ahead of log time.
     Health,
 }
 
@@ -345,7 +345,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Moves on to the next candidate. Without one it aborts the transfer and resumes normal operation. A leader that is no longer a
-    /// voter steps down instead, and leaves the others to hold an election.
+    /// voter, or whose wall clock is ahead, steps down instead, and leaves the others to hold an election.
     pub(in crate::engine) fn fail_transfer(&mut self, now: Instant, rejection: TransferRefusal<C>) {
         let Some((leader, mut cx)) = self.leading() else { return };
         if leader.try_fallback(&mut cx, now) {
@@ -355,6 +355,9 @@ impl<C: TypeConfig> Engine<C> {
         leader.hand_over_not_before = Some(now + millis(cx.config.election_timeout_ms_max()));
         if leader.end_transfer(&mut cx, rejection) {
             self.step_down(now);
+        } else if self.must_yield_for_clock() {
+            self.step_down(now);
+            self.defer_campaign(now);
         }
     }
 

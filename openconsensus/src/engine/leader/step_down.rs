@@ -97,7 +97,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Leaves the other voters time for a first election timeout, and for one split vote.
-    fn defer_campaign(&mut self, now: Instant) {
+    pub(in crate::engine) fn defer_campaign(&mut self, now: Instant) {
         self.restart_election_timer(now + 2 * millis(self.config.election_timeout_ms_max()));
     }
 

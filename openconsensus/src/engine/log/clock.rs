@@ -1,24 +1,58 @@
-//! The clock with which a leader timestamps its entries.
+//! The clock with which a leader timestamps its entries, and what a leader does when its wall clock leaves that behind.
+//!
+//! A new leader starts from its wall clock, or log time would not count downtime. It would thereby shorten every lease that was granted
+//! while log time lagged the wall clocks. So a leader whose wall clock is ahead of log time appends no command. It cannot tell whether its
+//! clock was corrected or has gone wrong, and leaves that to a successor: log time jumps only if that node's clock is ahead too.
 
-use std::time::Instant;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
-use crate::engine::Engine;
-use crate::types::{LogTime, TypeConfig};
+use crate::engine::election::transfer::Origin;
+use crate::engine::leader::Leader;
+use crate::engine::{Dirty, Engine, fingerprint};
+use crate::types::{LogTime, Term, TypeConfig};
 
-/// A wall-clock time that advances with the monotonic clock from its last setting.
+/// How far a leader's wall clock may be ahead of log time. It covers the drift of hours, and the steps of routine synchronization.
+const AHEAD_MAX: Duration = Duration::from_millis(500);
+
+/// The monotonic clocks of two nodes are assumed to drift apart by at most one part in this many.
+const DRIFT_PARTS: u32 = 1000;
+
+/// A time that advances with the monotonic clock.
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    time: LogTime,
+    at: Instant,
+}
+
+impl Reading {
+    fn time_at(self, now: Instant) -> LogTime {
+        self.time + now.saturating_duration_since(self.at)
+    }
+}
+
+/// A node's wall clock, and what it knows of log time.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) struct LogClock {
-    set_at: Instant,
-    time: LogTime,
     /// When the engine was last called.
     now: Instant,
-    /// The latest timestamp in the log, and when it arrived.
-    observed: (LogTime, Instant),
+    wall: Reading,
+    /// The log time of this node's latest leadership or, if that is more recent, the timestamp of the last entry and when it arrived. It
+    /// never overtakes the clock of the leader that appended the last entry.
+    log: Reading,
+    /// The best known reading of the log time of a term's leader. Unlike `log`, it ignores entries that were old on arrival.
+    sample: Option<(Term, Reading)>,
+    /// The wall clock got ahead of log time while this node led, and still is.
+    is_ahead: bool,
 }
+
+// Timestamps affect no other decision.
+fingerprint!(LogClock { value: is_ahead; nothing: now, wall, log, sample });
 
 impl LogClock {
     pub(in crate::engine) fn new(now: Instant, log_time: LogTime) -> Self {
-        Self { set_at: now, time: LogTime::ZERO, now, observed: (log_time, now) }
+        let reading = |time| Reading { time, at: now };
+        Self { now, wall: reading(LogTime::ZERO), log: reading(log_time), sample: None, is_ahead: false }
     }
 
     /// Records the time of the current call to the engine.
@@ -26,41 +60,114 @@ impl LogClock {
         self.now = now;
     }
 
+    /// The timestamp for a new entry.
     pub(in crate::engine) fn time(&self) -> LogTime {
-        self.time + self.now.saturating_duration_since(self.set_at)
+        self.log.time_at(self.now)
     }
 
-    fn set(&mut self, time: LogTime) {
-        (self.set_at, self.time) = (self.now, time);
+    #[inline]
+    pub(in crate::engine) fn is_ahead(&self) -> bool {
+        self.is_ahead
     }
 
-    /// Records the latest timestamp in the log.
-    pub(in crate::engine) fn observe(&mut self, time: LogTime) {
-        if self.observed.0 < time {
-            self.observed = (time, self.now);
-        }
-    }
-
-    /// Advances the clock to at least the log's latest timestamp `time`, plus the time since that entry arrived. A new
-    /// leader's clock may lag its predecessor's.
+    /// Starts the log time of `term`: at the wall clock, or at the last entry's timestamp plus the time since it arrived.
     ///
-    /// For example, the last entry is stamped 12:00:05 and this clock reads 12:00:00. The next entry gets 12:00:05, and
+    /// For example, the last entry is stamped 12:00:05 and the wall clock reads 12:00:00. The next entry gets 12:00:05, and
     /// one a minute later 12:01:05. Waiting for the clock to catch up would instead freeze log time for 5 seconds.
     /// After a predecessor whose clock was a year ahead, nothing in the state machine would expire for a year.
-    pub(in crate::engine) fn catch_up(&mut self, time: LogTime) {
-        self.observe(time);
-        let time = time + self.now.saturating_duration_since(self.observed.1);
-        if self.time() < time {
-            self.set(time);
+    pub(in crate::engine) fn lead(&mut self, term: Term) {
+        if self.time() < self.wall.time_at(self.now) {
+            self.log = self.wall;
         }
+        (self.sample, self.is_ahead) = (Some((term, self.log)), false);
+    }
+
+    /// Records that the log now ends with another leader's entry of this time. That may be earlier than the entries it has replaced.
+    #[inline]
+    pub(in crate::engine) fn follow(&mut self, time: LogTime) {
+        self.log = Reading { time, at: self.now };
+        self.is_ahead = self.is_ahead && self.exceeds_log_time();
+    }
+
+    /// Records that the entry which has just arrived was still uncommitted when its own leader sent it, and so is probably new.
+    #[inline]
+    pub(in crate::engine) fn sample(&mut self, term: Term) {
+        let is_delayed = self.sample.is_some_and(|(sampled, best)| {
+            let elapsed = self.now.saturating_duration_since(best.at);
+            sampled == term && self.log.time < best.time + elapsed.saturating_sub(elapsed / DRIFT_PARTS)
+        });
+        if !is_delayed {
+            self.sample = Some((term, self.log));
+        }
+    }
+
+    fn exceeds_log_time(&self) -> bool {
+        self.time() + AHEAD_MAX < self.wall.time_at(self.now)
     }
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// A leader ignores the input, so that log time advances steadily even if the system clock is set.
+    /// The current log time, if this node has led in the term of its last entry, or has received an entry of that term while it was new.
+    pub(crate) fn log_time(&self, now: Instant) -> Option<LogTime> {
+        let (term, reading) = self.clock.sample?;
+        (term == self.log.last().term).then(|| reading.time_at(now))
+    }
+
+    /// Whether the wall clock got ahead of log time while this node led, and still is. The node then avoids leadership.
+    #[inline]
+    pub(crate) fn is_clock_ahead(&self) -> bool {
+        self.clock.is_ahead
+    }
+
     pub(in crate::engine) fn on_time_of_day(&mut self, time: LogTime) {
-        if self.leading_term().is_none() {
-            self.clock.set(time);
+        // A witness appends no command.
+        let timestamps_commands = self.as_leader().is_some() && !self.is_witness();
+        let clock = &mut self.clock;
+        let was_ahead = clock.is_ahead;
+        clock.wall = Reading { time, at: clock.now };
+        clock.is_ahead = (timestamps_commands || was_ahead) && clock.exceeds_log_time();
+        if clock.is_ahead && !was_ahead {
+            tracing::warn!(
+                name: "raft.clock_ahead", node = %self.id, term = self.term,
+                ahead_ms = time.as_millis() - clock.time().as_millis(),
+                "the wall clock is ahead of log time; transferring leadership if another voter can take it"
+            );
         }
+        if self.must_yield_for_clock() {
+            self.dirty = Dirty::All;
+        }
+    }
+
+    /// Whether this leader must append no command and give up leadership, because its wall clock is ahead of log time.
+    #[inline]
+    pub(in crate::engine) fn must_yield_for_clock(&self) -> bool {
+        self.clock.is_ahead && self.as_leader().is_some_and(|leader| self.is_replaceable(leader))
+    }
+
+    /// Whether another full voter could lead. A leader that commits alone or with witnesses might only be elected again, and then adopt a
+    /// clock that no other node has confirmed.
+    #[cold]
+    fn is_replaceable(&self, leader: &Leader<C>) -> bool {
+        let (config, membership) = (&self.config, self.log.membership());
+        let needs_full_voter = !membership.is_quorum(|id| id == self.id || membership.is_witness(id));
+        let is_ready = |id| {
+            leader.peers.get(&id).is_some_and(|peer| {
+                leader.is_active(config, self.clock.now, peer)
+                    && Leader::excess_lag(config, &self.log, peer).is_none()
+            })
+        };
+        membership.full_voters().any(|id| id != self.id && (needs_full_voter || is_ready(id)))
+    }
+
+    /// Starts the transfer of a leader that [must yield](Self::must_yield_for_clock). It steps down if no voter takes over.
+    pub(in crate::engine) fn hand_over_if_clock_ahead(&mut self, now: Instant) {
+        if !self.must_yield_for_clock() || self.transfer_target().is_some() {
+            return;
+        }
+        self.wake(now, true);
+        let Some((leader, mut cx)) = self.leading() else { return };
+        let Some(target) = leader.best_target(&cx, now) else { return };
+        let fallbacks = BTreeSet::from_iter(leader.ranked_voters(&cx, now));
+        leader.begin_transfer(&mut cx, now, Origin::Health, target, fallbacks);
     }
 }

@@ -128,7 +128,6 @@ impl<C: TypeConfig> Log<C> {
             committed: hard_state.commit.min(last.index).max(applied_at.index),
             dispatched: applied_at.index,
             applied: applied_at,
-            time: recovered.time,
             terms: vec![*purged],
             tail: Tail::new(last.index + 1),
             sizes: Sizes::new(last.index),

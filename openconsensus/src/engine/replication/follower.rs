@@ -64,7 +64,11 @@ impl<C: TypeConfig> Engine<C> {
         if !entries.is_empty() && self.pauses_appends(now) {
             return;
         }
+        let last = self.log.last();
         self.append_from_leader(entries.starting_at(committed + 1));
+        if last != self.log.last() && commit < last_sent && self.log.last().term == self.term {
+            self.clock.sample(self.term);
+        }
         self.acknowledge(from, last_sent, commit);
     }
 
@@ -91,6 +95,7 @@ impl<C: TypeConfig> Engine<C> {
         if first_new <= self.log.last().index {
             self.truncate(first_new);
         }
+        self.clock.follow(entries.time());
         self.log.append(entries.starting_at(first_new));
     }
 

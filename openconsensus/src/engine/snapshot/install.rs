@@ -120,6 +120,9 @@ impl<C: TypeConfig> Engine<C> {
         if installed {
             self.counters.snapshots_installed += 1;
             self.log.install(meta.applied_state());
+            if self.log.last() == last {
+                self.clock.follow(meta.time);
+            }
             self.snapshots.replace(meta, now);
             self.writes.stage_purge(last);
         } else {

@@ -127,6 +127,9 @@ impl<C: TypeConfig> Engine<C> {
         if self.elections_paused || !self.is_electable(now) {
             return None;
         }
+        if self.clock.is_ahead() {
+            return None;
+        }
         if self.log.applied().index < probation.commit {
             return (now < probation.apply_by).then_some(probation);
         }
