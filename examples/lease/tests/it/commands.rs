@@ -6,20 +6,20 @@ use std::process::{Command, Stdio};
 use openconsensus_harness::{Child, eventually_blocking};
 use serde_json::json;
 
-use crate::pods::Pods;
+use crate::nodes::Nodes;
 use crate::{LEASE, TIMEOUT, acquire, output, parse, token};
 
-fn one_node() -> Pods {
-    let mut pods = Pods::new(1);
-    pods.scale_up(1);
-    pods
+fn one_node() -> Nodes {
+    let mut nodes = Nodes::new(1);
+    nodes.scale_up(1);
+    nodes
 }
 
 #[test]
 fn only_the_holder_renews_or_releases_and_the_leader_expires() {
-    let pods = one_node();
+    let nodes = one_node();
     let (cli, release) =
-        (&pods.cli, |holder| json!({ "Release": { "name": "n", "holder": holder } }).to_string());
+        (&nodes.cli, |holder| json!({ "Release": { "name": "n", "holder": holder } }).to_string());
     let (first, kept) = (cli.write(&acquire("n", "a", u64::MAX)), cli.grant("kept"));
     assert_eq!(first["expires_ms"], u64::MAX);
     assert_eq!(cli.write(&acquire("n", "b", 1)), first);
@@ -35,24 +35,24 @@ fn only_the_holder_renews_or_releases_and_the_leader_expires() {
 #[test]
 #[ignore = "needs a long run"]
 fn write_reads_standard_input_and_subscribe_ends_at_a_closed_pipe() {
-    let pods = one_node();
+    let nodes = one_node();
     let write = |input: &str| {
-        let mut command = pods.cli.command("client", &["write", "-", "--position"]);
+        let mut command = nodes.cli.command("client", &["write", "-", "--position"]);
         let mut child = Child::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).unwrap();
         child.write_line(input).unwrap();
         child.output(TIMEOUT).unwrap()
     };
     assert_eq!(write("{").status.code(), Some(2));
     let written = parse(str::from_utf8(&write(&acquire("n", "a", 3600)).stdout).unwrap());
-    assert_eq!(written["response"], pods.cli.query("n"));
+    assert_eq!(written["response"], nodes.cli.query("n"));
 
     let ((reader, writer), before) = (io::pipe().unwrap(), (token(&written["response"]).1 - 1).to_string());
-    let mut subscribe = pods.cli.command("client", &["subscribe", "--after", &before]);
+    let mut subscribe = nodes.cli.command("client", &["subscribe", "--after", &before]);
     let subscriber = Child::spawn(subscribe.stdout(writer).stderr(Stdio::piped())).unwrap();
     drop(subscribe);
     let line = BufReader::new(reader).lines().next().unwrap().unwrap();
     assert_eq!(parse(&line)["response"], written["response"]);
-    pods.cli.grant("next");
+    nodes.cli.grant("next");
     let ended = subscriber.output(TIMEOUT).unwrap();
     assert!(ended.status.success() && ended.stderr.is_empty(), "{ended:?}");
 }
@@ -60,36 +60,36 @@ fn write_reads_standard_input_and_subscribe_ends_at_a_closed_pipe() {
 #[test]
 #[ignore = "needs a long run"]
 fn with_tls_a_new_id_joins_and_only_admins_administer() {
-    let mut pods = Pods::new(3).with_tls();
-    pods.scale_up(3);
-    let (lease, backup) = (pods.cli.grant("n"), pods.path("backup"));
-    let before = pods.wait_voters(0..3);
-    pods.kill(0);
-    pods.wipe(0);
-    pods.scale_up(3);
-    assert_ne!(pods.wait_voters(0..3)[0], before[0]);
-    let code = |certificate, args| output(&mut pods.cli.command(certificate, args)).status.code();
+    let mut nodes = Nodes::new(3).with_tls();
+    nodes.scale_up(3);
+    let (lease, backup) = (nodes.cli.grant("n"), nodes.path("backup"));
+    let before = nodes.wait_voters(0..3);
+    nodes.kill(0);
+    nodes.wipe(0);
+    nodes.scale_up(3);
+    assert_ne!(nodes.wait_voters(0..3)[0], before[0]);
+    let code = |certificate, args| output(&mut nodes.cli.command(certificate, args)).status.code();
     assert_eq!(code("client", &["status"]), Some(0));
     assert_eq!(code("node", &["snapshot"]), Some(0));
     let calls: [&[&str]; 3] = [&["snapshot"], &["compare"], &["backup", &backup]];
     for args in calls {
         assert_eq!((code("client", args), code("admin", args)), (Some(5), Some(0)), "{args:?}");
     }
-    let renew = ["write", &acquire("n", "holder", 0), "--timeout=1", "--endpoints", &pods.address(0)];
+    let renew = ["write", &acquire("n", "holder", 0), "--timeout=1", "--endpoints", &nodes.address(0)];
     assert!(!output(Command::new(LEASE).args(renew)).status.success());
-    assert_eq!(pods.cli.query("n"), lease);
+    assert_eq!(nodes.cli.query("n"), lease);
 }
 
 /// The systemd unit restarts after neither code.
 #[test]
 #[ignore = "needs a long run"]
 fn serve_exits_with_2_for_a_wrong_flag_and_5_for_a_rejected_directory() {
-    let pods = one_node();
+    let nodes = one_node();
     let serve = |dir: &str, flag| {
         let args = ["serve", "--listen=127.0.0.1:0", "--data-dir", dir, flag];
-        output(&mut pods.cli.command("node", &args)).status.code()
+        output(&mut nodes.cli.command("node", &args)).status.code()
     };
-    assert_eq!(serve(&pods.path("new"), "--cluster="), Some(2));
-    assert_eq!(serve(&pods.path(""), "--join"), Some(5));
-    assert_eq!(serve(&pods.data_dir(0), "--join"), Some(5));
+    assert_eq!(serve(&nodes.path("new"), "--cluster="), Some(2));
+    assert_eq!(serve(&nodes.path(""), "--join"), Some(5));
+    assert_eq!(serve(&nodes.data_dir(0), "--join"), Some(5));
 }

@@ -1,10 +1,10 @@
 //! Runs `lease` as real processes, through its command line and HTTP only.
 
+mod autopilot;
 mod commands;
-mod pods;
+mod nodes;
 mod readme;
 mod repair;
-mod stateful_set;
 
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
