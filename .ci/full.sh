@@ -1,6 +1,6 @@
 # The gates that `.ci/run --full` adds.
 
-readonly FULL_TEST_GATES=(ignored slow_targets upgrade clusters processes benchmarks single_threaded model simulation fresh demo breaks)
+readonly FULL_TEST_GATES=(ignored slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
 # These run beside the others, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(core grpc service cross nightly unlocked package)
 
@@ -12,7 +12,7 @@ readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 readonly EVERY_BREAK=24
 # The release from which a rolling upgrade must work. For an older one: PREVIOUS_RELEASE=ab677ea .ci/run upgrade
 readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-df0c0f0}
-readonly RELEASE_WITHOUT_ZONES=6790a9c
+readonly RELEASE_WITHOUT_ZONES=6790a9c RELEASE_WITHOUT_READYZ=df0c0f0
 # The gates that need speed share one optimized build.
 readonly OPTIMIZED=(--release -p openconsensus-tests -p kv -p shards --test model)
 
@@ -32,8 +32,8 @@ gate_slow_targets() { # The unit tests of kv and the service, mixed builds, powe
   cargo test --workspace --no-fail-fast "${FULL_OPT_IN[@]}" -- --include-ignored
 }
 
-# Builds the kv of release $1, and runs the tests that match $2 with it.
-upgrade_from() {
+# Builds the program $2 of release $1, in target/released/$1.
+build_release() {
   local tree=$PWD/target/released/$1
   if ! git cat-file -e "$1^{commit}" 2>/dev/null; then
     printf 'commit %s is not in the git history; in a shallow clone, run: git fetch --unshallow\n' "$1" >&2
@@ -42,14 +42,26 @@ upgrade_from() {
   mkdir -p "$tree"
   git archive "$1" | tar -x -C "$tree"
   seed_target "$tree/target"
-  (cd "$tree" && cargo build --locked -p kv --target-dir target)
-  RELEASED_KV=$tree/target/debug/kv cargo test --workspace --test programs "$2" -- --test-threads 1 --nocapture
+  (cd "$tree" && cargo build --locked -p "$2" --target-dir target)
+}
+
+# Runs the tests that match $2 with the kv of release $1.
+upgrade_from() {
+  build_release "$1" kv
+  RELEASED_KV=$PWD/target/released/$1/target/debug/kv cargo test --workspace --test programs "$2" -- --test-threads 1 --nocapture
 }
 
 gate_upgrade() { # Rolling upgrades and rollbacks under load.
   need_programs
   upgrade_from "$PREVIOUS_RELEASE" rolling::a_rolling_upgrade
   upgrade_from "$RELEASE_WITHOUT_ZONES" rolling::
+}
+
+gate_kubernetes() { # The manual's procedures lose no write under the real controllers of Kubernetes, with a stand-in for the kubelet.
+  need_kubernetes
+  need_programs
+  build_release "$RELEASE_WITHOUT_READYZ" lease
+  RELEASED_LEASE=$PWD/target/released/$RELEASE_WITHOUT_READYZ/target/debug/lease tests/tools/kubernetes/run
 }
 
 gate_clusters() { # Random faults on clusters under load.

@@ -17,6 +17,15 @@ need_promtool() {
   rm -r "$TOOLS/apt"
 }
 
+# Installs etcd, the Kubernetes control plane and kubectl from conda-forge. Starts no server.
+need_kubernetes() {
+  local version=1.34
+  local prefix=$TOOLS/kubernetes-$version
+  export PATH=$prefix/bin:$PATH
+  if [ -x "$prefix/bin/kube-apiserver" ]; then return; fi
+  micromamba create -qy -p "$prefix" -c conda-forge etcd kubernetes-{server,client}="$version"
+}
+
 need_python_packages() {
   [ -x "$TOOLS/venv/bin/pip" ] || python3 -m venv "$TOOLS/venv"
   export PATH=$TOOLS/venv/bin:$PATH

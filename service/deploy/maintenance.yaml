@@ -1,0 +1,13 @@
+# A patch for the StatefulSet: its pods mount their volumes, but run no node. See ../docs/deploying.md.
+spec:
+  template:
+    spec:
+      # As a container's first process, sleep ignores SIGTERM.
+      terminationGracePeriodSeconds: 1
+      containers:
+        - name: lease
+          command: [sleep, infinity]
+          args: null
+          startupProbe: null
+          livenessProbe: null
+          readinessProbe: null
