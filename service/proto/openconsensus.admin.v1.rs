@@ -176,9 +176,10 @@ pub struct NodeStatus {
     /// Bytes of entries kept in memory.
     #[prost(uint64, tag = "19")]
     pub tail_bytes: u64,
-    /// Bytes on disk.
+    /// Bytes on disk. All three are 0 if the node could not measure them.
     #[prost(uint64, tag = "20")]
     pub log_bytes: u64,
+    /// For a state in memory, the size of its latest snapshot. 0 if there is none, and for a witness or a custom store.
     #[prost(uint64, tag = "21")]
     pub state_bytes: u64,
     #[prost(uint64, tag = "22")]
@@ -220,6 +221,93 @@ pub struct NodeStatus {
     /// Unset on nodes of release 0.1.2 and earlier.
     #[prost(message, optional, tag = "49")]
     pub health: ::core::option::Option<NodeHealth>,
+}
+/// Extends StatusResponse.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Diagnosis {
+    #[prost(message, optional, tag = "1")]
+    pub status: ::core::option::Option<NodeStatus>,
+    /// The node's own faults, most serious first.
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<Fault>,
+    /// The conditions of `status`.
+    #[prost(message, repeated, tag = "3")]
+    pub conditions: ::prost::alloc::vec::Vec<Condition>,
+    /// Whether its state differed from that of other replicas when it was last compared. Unset if no comparison has shown that
+    /// either way since the node started.
+    #[prost(bool, optional, tag = "4")]
+    pub has_diverged: ::core::option::Option<bool>,
+    /// How far its wall clock is ahead of the log time; negative if it is earlier. Unset if unknown.
+    #[prost(sint64, optional, tag = "5")]
+    pub clock_skew_ms: ::core::option::Option<i64>,
+    /// The size of its log, state and snapshots. Unset if it could not measure them.
+    #[prost(uint64, optional, tag = "6")]
+    pub disk_bytes: ::core::option::Option<u64>,
+    /// Its wall clock, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "7")]
+    pub clock_ms: u64,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Condition {
+    #[prost(enumeration = "condition::Kind", tag = "1")]
+    pub kind: i32,
+    /// Human-readable; do not parse it.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `Condition`.
+pub mod condition {
+    #[non_exhaustive]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        /// Treat an unrecognised kind as OTHER.
+        Other = 0,
+        /// An operation that ends by itself, such as a snapshot build.
+        InProgress = 1,
+        /// A peer of this leader has lost data.
+        DataLost = 2,
+        DiskFull = 3,
+        ElectionsPaused = 4,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Other => "OTHER",
+                Self::InProgress => "IN_PROGRESS",
+                Self::DataLost => "DATA_LOST",
+                Self::DiskFull => "DISK_FULL",
+                Self::ElectionsPaused => "ELECTIONS_PAUSED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "OTHER" => Some(Self::Other),
+                "IN_PROGRESS" => Some(Self::InProgress),
+                "DATA_LOST" => Some(Self::DataLost),
+                "DISK_FULL" => Some(Self::DiskFull),
+                "ELECTIONS_PAUSED" => Some(Self::ElectionsPaused),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -12,7 +12,7 @@ use hyper::StatusCode;
 use serde::Serialize;
 
 use crate::Profile;
-use crate::client::status::{ClusterStatus, MemberFault, cluster_status};
+use crate::client::status::{Report, cluster_status};
 use crate::client::{Admin, ClientError, ClientOptions, Connection};
 use crate::http::{Latest, Pages, Reply, reply, text};
 use attention::{Warning, warnings};
@@ -44,8 +44,7 @@ struct View<'a> {
     /// The process that serves the page and queries the nodes.
     host: &'a str,
     #[serde(flatten)]
-    cluster: &'a ClusterStatus,
-    faults: Vec<MemberFault<'a>>,
+    cluster: serde_json::Value,
     attention: Vec<Warning<'a>>,
     /// Newest first.
     events: Vec<Event>,
@@ -93,11 +92,10 @@ impl Dashboard {
     }
 
     async fn data(&self) -> Result<String, ClientError> {
-        let cluster = cluster_status(&self.client, STATUS_TIMEOUT).await?;
+        let cluster = Report::collect(&self.client, STATUS_TIMEOUT).await?;
         let view = View {
             host: &self.host,
-            cluster: &cluster,
-            faults: cluster.faults(),
+            cluster: cluster.to_json(),
             attention: warnings(&cluster, &self.alerts),
             events: self.timeline.events(),
         };

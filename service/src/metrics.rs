@@ -1,5 +1,6 @@
 //! Collects the samples of one scrape, and encodes them in Prometheus's text format.
 
+pub(crate) mod clock;
 mod recording;
 
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -71,7 +71,12 @@ macro_rules! infallible {
     };
 }
 
-infallible!(Session, StatusResponse, ZonesResponse);
+infallible!(Diagnosis, Session, StatusResponse, ZonesResponse);
+
+impl Fault {
+    /// The name of the fault of a node that serves no clients because it sees another cluster.
+    pub(crate) const OTHER_CLUSTER: &str = "other_cluster";
+}
 
 impl From<SessionId> for Session {
     fn from(SessionId { after, random }: SessionId) -> Self {

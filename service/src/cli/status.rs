@@ -8,7 +8,7 @@ use openconsensus_network_grpc::cluster::format_id;
 
 use super::ClientArgs;
 use crate::Program;
-use crate::client::status::{ClusterStatus, MemberStatus, cluster_status};
+use crate::client::status::{ClusterStatus, MemberReport, Report};
 use crate::process::outcome::{Exit, Result, say};
 use crate::proto::NodeStatus;
 
@@ -22,28 +22,27 @@ pub struct StatusArgs<P: Program> {
     json: bool,
 }
 
-/// Prints the status of every member. The result is negative if no leader responds.
+/// Prints the status of every member. The result is negative if no leader responds, or another cluster keeps a member from serving.
 ///
 /// # Errors
 ///
-/// No endpoint responds.
+/// No endpoint responds, or the endpoints belong to different clusters.
 pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
     let client = args.client.admin()?;
     let timeout = client.timeout().min(Duration::from_secs(2));
-    let cluster = cluster_status(&client, timeout).await?;
+    let cluster = Report::collect(&client, timeout).await?;
     let cluster_id = client.cluster_id().map(format_id);
     // An earlier release does not know the call.
     let zones = client.with_timeout(timeout).try_zones().await.filter(|zones| !zones.zones.is_empty());
     if args.json {
-        let mut json = P::amend_status(serde_json::json!(cluster));
+        let mut json = P::amend_status(cluster.to_json());
         json["cluster_id"] = cluster_id.into();
-        json["faults"] = serde_json::json!(cluster.faults());
         if let Some(zones) = zones {
             json["zones"] = serde_json::json!(zones);
         }
         say!("{json}")?;
     } else {
-        say!("{}", table(&cluster).trim_fmt())?;
+        say!("{}", member_table(&cluster).trim_fmt())?;
         if let Some(id) = cluster_id {
             say!("\ncluster id: {id}")?;
         }
@@ -56,12 +55,11 @@ pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
             }
             say!("{}", queue_line(status))?;
         }
-        for line in cluster.remarks() {
-            say!("{line}")?;
+        for remark in cluster.remarks() {
+            say!("{}", remark.text)?;
         }
     }
-    // A cluster without a leader accepts no writes, so scripts get a distinct exit code.
-    Ok(if cluster.leader.is_some() { Exit::Done } else { Exit::Negative })
+    Ok(if cluster.is_serving() { Exit::Done } else { Exit::Negative })
 }
 
 /// A table style whose only rule is under the header.
@@ -70,6 +68,10 @@ pub(super) const UNDER_HEADER: TableStyle =
 
 /// The status table, with one row per member.
 pub fn table(cluster: &ClusterStatus) -> Table {
+    member_table(&cluster.clone().into())
+}
+
+fn member_table(cluster: &Report) -> Table {
     let mut table = Table::new();
     table.load_style(UNDER_HEADER);
     table.set_header([
@@ -85,11 +87,18 @@ pub fn table(cluster: &ClusterStatus) -> Table {
         "snapshot",
         "log",
         "state",
+        "version",
         "health",
     ]);
     let last = cluster.leader_status().map(|status| status.last_index);
     let lag = |applied| last.map_or("?".into(), |last| last.saturating_sub(applied).to_string());
-    for one @ MemberStatus { member, status, error: _ } in &cluster.members {
+    for one @ MemberReport { member, status, .. } in &cluster.members {
+        let size = |bytes| match bytes {
+            _ if one.is_unmeasured() => "?".into(),
+            // There is no such file, or a node of an earlier release could not measure it.
+            0 => "-".into(),
+            _ => format_bytes(bytes),
+        };
         let start = [member.id.to_string(), member.address.clone(), member.kind.clone()];
         let rest = match status {
             None => {
@@ -97,7 +106,7 @@ pub fn table(cluster: &ClusterStatus) -> Table {
                 let reported = peer.and_then(|peer| peer.health.as_ref()?.applied_index);
                 let [applied, lag] =
                     reported.map_or(["-".into(), "-".into()], |applied| [applied.to_string(), lag(applied)]);
-                ["unreachable", "-", "-", "-", &applied, &lag, "-", "-", "-"].map(str::to_owned)
+                ["unreachable", "-", "-", "-", &applied, &lag, "-", "-", "-", "-"].map(str::to_owned)
             }
             Some(s) => [
                 s.role.clone(),
@@ -107,13 +116,12 @@ pub fn table(cluster: &ClusterStatus) -> Table {
                 s.applied_index.to_string(),
                 lag(s.applied_index),
                 s.snapshot_index.to_string(),
-                format_bytes(s.log_bytes),
-                format_bytes(s.state_bytes),
+                size(s.log_bytes),
+                size(s.state_bytes),
+                s.version.clone(),
             ],
         };
-        let is_known = status.as_ref().is_some_and(|status| status.health.is_some());
-        let health =
-            cluster.faults_of(one).next().map_or(if is_known { "ok" } else { "-" }, |fault| &fault.name);
+        let health = cluster.health(one).unwrap_or("-");
         table.add_row(start.into_iter().chain(rest).chain([health.to_owned()]));
     }
     table
@@ -171,7 +179,8 @@ fn format_bytes(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::{Member, PeerStatus};
+    use crate::client::status::MemberStatus;
+    use crate::proto::{Diagnosis, Fault, Member, NodeHealth, PeerStatus};
 
     fn member(id: u64, role: &str, term: u64, last: u64, applied: u64) -> MemberStatus {
         let status = NodeStatus {
@@ -214,6 +223,34 @@ mod tests {
                 "node 3 does not respond to the leader: unreachable: connection refused",
             ]
         );
+    }
+
+    #[test]
+    fn unknown_size_is_not_zero_and_stopped_node_is_not_ok() {
+        let members = vec![member(1, "leader", 2, 10, 10)];
+        let mut report = Report::from(ClusterStatus { leader: Some(1), members });
+        let status = report.members[0].status.as_mut().unwrap();
+        (status.version, status.health) = ("1.2.3".into(), Some(NodeHealth::default()));
+        let cells = |report: &Report| -> Vec<String> {
+            member_table(report).row(0).unwrap().cell_iter().skip(10).map(|cell| cell.content()).collect()
+        };
+        assert_eq!(cells(&report), ["-", "-", "1.2.3", "ok"]);
+
+        report.members[0].diagnosis = Some(Diagnosis::default());
+        report.members[0].status.as_mut().unwrap().fatal = Some("its disk has failed".into());
+        assert_eq!(cells(&report), ["?", "?", "1.2.3", "stopped"]);
+        assert!(report.to_json()["members"][0]["status"]["log_bytes"].is_null());
+    }
+
+    #[test]
+    fn leader_that_yields_to_another_cluster_is_not_serving() {
+        let mut leader = member(1, "leader", 2, 10, 10);
+        let report =
+            |one: &MemberStatus| Report::from(ClusterStatus { leader: Some(1), members: vec![one.clone()] });
+        assert!(report(&leader).is_serving());
+        let fault = Some(Fault { name: "other_cluster".into(), ..Fault::default() });
+        leader.status.as_mut().unwrap().health = Some(NodeHealth { fault, ..NodeHealth::default() });
+        assert!(!report(&leader).is_serving());
     }
 
     #[test]

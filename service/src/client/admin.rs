@@ -13,7 +13,7 @@ use super::call::{Plan, Safety, Target};
 use super::{ClientError, ClientOptions, Connection, MemberChange, SnapshotTaken, millis};
 use crate::Profile;
 use crate::address::for_clients;
-use crate::proto::{self, Fallible, Member, Membership, NodeStatus};
+use crate::proto::{self, Diagnosis, Fallible, Member, Membership, NodeStatus};
 
 /// How long a member may take to send its status before the client also asks through an endpoint.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
@@ -165,26 +165,43 @@ impl Admin {
 
     /// The status of `member`, directly or proxied by an endpoint. If neither reaches it, the result of the direct call.
     pub(crate) async fn member_status(&self, member: &Member) -> Result<NodeStatus, ClientError> {
-        let direct = self.status(&member.address).boxed().shared();
+        // A `StatusResponse` decodes as a `Diagnosis` that has only a status.
+        let status = self.ask_member(member, &self.admin_path("Status")).await?.status;
+        status.ok_or_else(|| ClientError::Failed(format!("{} responded without a status", member.address)))
+    }
+
+    /// `None` if `member` does not respond, or runs release 0.1.3 or earlier.
+    #[cfg(any(feature = "cli", feature = "dashboard"))]
+    pub(super) async fn member_diagnosis(&self, member: &Member) -> Option<Diagnosis> {
+        let diagnosis = self.ask_member(member, &format!("/{}/Diagnose", proto::ADMIN_SERVICE)).await.ok();
+        diagnosis.filter(|diagnosis| self.describes(diagnosis, member))
+    }
+
+    async fn ask_member(&self, member: &Member, path: &str) -> Result<Diagnosis, ClientError> {
+        let plan = self.plan(Target::Once(&member.address), Safety::Read);
+        let direct = self.unary(plan, path, Request::new(proto::StatusRequest {})).boxed().shared();
         let proxied = async {
             let _ = tokio::time::timeout(HEDGE_DELAY, direct.clone()).await;
-            self.proxied_status(member).await
+            self.ask_through_endpoint(member, path).await
         };
-        let verified = |status: Option<NodeStatus>| status.filter(|status| self.is_member(status, member));
+        let verified = |found: Option<Diagnosis>| found.filter(|found| self.describes(found, member));
         tokio::select! {
             biased;
-            Some(status) = direct.clone().map(Result::ok).map(verified) => Ok(status),
-            Some(status) = proxied.map(verified) => Ok(status),
+            Some(found) = direct.clone().map(Result::ok).map(verified) => Ok(found),
+            Some(found) = proxied.map(verified) => Ok(found),
             else => direct.clone().await,
         }
     }
 
-    async fn proxied_status(&self, member: &Member) -> Option<NodeStatus> {
+    async fn ask_through_endpoint(&self, member: &Member, path: &str) -> Option<Diagnosis> {
         let endpoint = self.address_for(Target::Any).filter(|endpoint| *endpoint != member.address)?;
         let mut request = Request::new(proto::StatusRequest {});
         request.metadata_mut().insert(self.profile.forward_key, for_clients(&member.address).parse().ok()?);
-        let (plan, path) = (self.plan(Target::Once(&endpoint), Safety::Read), self.admin_path("Status"));
-        self.unary::<proto::StatusResponse>(plan, &path, request).await.ok()?.status
+        self.unary(self.plan(Target::Once(&endpoint), Safety::Read), path, request).await.ok()
+    }
+
+    fn describes(&self, diagnosis: &Diagnosis, member: &Member) -> bool {
+        diagnosis.status.as_ref().is_some_and(|status| self.is_member(status, member))
     }
 
     pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {

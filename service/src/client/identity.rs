@@ -79,15 +79,7 @@ impl Connection {
             deadline = deadline.min(Instant::now() + started.elapsed() + GRACE);
             members.extend(id.map(|id| (address, id)));
         }
-        if members.windows(2).any(|pair| pair[0].1 != pair[1].1) {
-            members.sort();
-            let list: Vec<_> =
-                members.iter().map(|(address, id)| format!("{address} is in {}", format_id(*id))).collect();
-            return Err(ClientError::Refused(format!(
-                "the endpoints belong to different clusters: {}; correct --endpoints, or choose one with --cluster-id",
-                list.join(", ")
-            )));
-        }
+        ensure_one_cluster(&mut members)?;
         if let Some((address, id)) = members.first() {
             self.identity
                 .pin
@@ -99,9 +91,37 @@ impl Connection {
         Ok(())
     }
 
+    /// Checks that the endpoints belong to one cluster, including those that take the whole timeout to respond.
+    #[cfg(any(feature = "cli", feature = "dashboard"))]
+    pub(super) async fn check_slow_endpoints(&self) -> Result<(), ClientError> {
+        if self.identity.is_explicit || self.endpoints().len() < 2 {
+            return Ok(());
+        }
+        let probes =
+            self.endpoints().iter().map(|address| tokio::time::timeout(self.timeout(), self.probe(address)));
+        let responses = futures::future::join_all(probes).await.into_iter().flatten().flatten();
+        let mut members: Vec<_> = responses.filter_map(|(address, id)| Some((address, id?))).collect();
+        ensure_one_cluster(&mut members)
+    }
+
     pub(super) async fn probe<'a>(&self, address: &'a str) -> Option<(&'a str, Option<ClusterId>)> {
         let node = self.connections.node(address, ClusterPin::default(), Target::Any).await.ok()?;
         let response = self.ping(node).await.ok()?;
         Some((address, id_in(response.metadata())))
     }
+}
+
+/// The ids do not show which of two clusters has the current data, so the error favours neither.
+fn ensure_one_cluster(members: &mut [(&str, ClusterId)]) -> Result<(), ClientError> {
+    if members.windows(2).all(|pair| pair[0].1 == pair[1].1) {
+        return Ok(());
+    }
+    members.sort();
+    let list: Vec<_> =
+        members.iter().map(|(address, id)| format!("{address} is in {}", format_id(*id))).collect();
+    Err(ClientError::Refused(format!(
+        "the endpoints belong to different clusters: {}; correct --endpoints, or choose one with --cluster-id. Each may have \
+         writes that the other lacks, so keep the data of all",
+        list.join(", ")
+    )))
 }

@@ -2,23 +2,15 @@
 
 use serde::Serialize;
 
-use crate::client::status::ClusterStatus;
+use crate::client::status::{Report, Topic};
 
-/// A fragment of a remark, and the name of the matching alert rule. Most urgent first.
-const RULES: [(&str, &str); 5] = [
-    ("no leader has responded", "NoLeader"),
-    ("does not respond to the leader", "MemberSilent"),
-    ("has lost its data, or some of it", "MemberReplaced"),
-    ("is nearly full", "DiskReserveInUse"),
-    ("its elections are paused", "ElectionsPaused"),
-];
-
-/// Fragments of the remarks about transient conditions, which need no attention.
-const TRANSIENT: [&str; 4] = [
-    "it is building a snapshot",
-    "it is installing a snapshot",
-    "it is transferring leadership to node",
-    "a membership change is in progress",
+/// The topics that have an alert rule, with its name. Most urgent first.
+const RULES: [(Topic, &str); 5] = [
+    (Topic::NoLeader, "NoLeader"),
+    (Topic::Unreachable, "MemberSilent"),
+    (Topic::DataLost, "MemberReplaced"),
+    (Topic::DiskFull, "DiskReserveInUse"),
+    (Topic::ElectionsPaused, "ElectionsPaused"),
 ];
 
 /// A remark that needs an operator's attention.
@@ -30,13 +22,13 @@ pub(super) struct Warning<'a> {
 }
 
 /// The warnings about `cluster`, most urgent first.
-pub(super) fn warnings<'a>(cluster: &ClusterStatus, alerts: &'a str) -> Vec<Warning<'a>> {
-    let rule = |remark: &str| RULES.iter().position(|(fragment, _)| remark.contains(fragment));
+pub(super) fn warnings<'a>(cluster: &Report, alerts: &'a str) -> Vec<Warning<'a>> {
+    let rule = |topic| RULES.iter().position(|(known, _)| *known == topic);
     let mut remarks = cluster.remarks();
-    remarks.retain(|remark| !TRANSIENT.iter().any(|fragment| remark.contains(fragment)));
-    remarks.sort_by_key(|remark| rule(remark).unwrap_or(RULES.len()));
-    let advice = |remark: &str| advice(alerts, RULES[rule(remark)?].1);
-    remarks.into_iter().map(|what| Warning { advice: advice(&what), what }).collect()
+    remarks.retain(|remark| remark.topic != Topic::Harmless);
+    remarks.sort_by_key(|remark| rule(remark.topic).unwrap_or(RULES.len()));
+    let advice = |topic| advice(alerts, RULES[rule(topic)?].1);
+    remarks.into_iter().map(|remark| Warning { advice: advice(remark.topic), what: remark.text }).collect()
 }
 
 /// The description of `rule` in the rule file `alerts`. It must fit on one line.
@@ -50,20 +42,9 @@ fn advice<'a>(alerts: &'a str, rule: &str) -> Option<&'a str> {
 mod tests {
     use super::*;
 
-    /// Rewording a remark or renaming a rule would otherwise silently break the match.
+    /// Renaming a rule would otherwise silently drop its advice.
     #[test]
-    fn all_remarks_and_rules_exist() {
-        let sources = [
-            include_str!("../client/status.rs"),
-            include_str!("../server/status.rs"),
-            include_str!("../../../stores/common/src/reserve.rs"),
-        ];
-        for fragment in RULES.iter().map(|(fragment, _)| fragment).chain(&TRANSIENT) {
-            assert!(
-                sources.iter().any(|source| source.contains(fragment)),
-                "no remark contains {fragment:?}"
-            );
-        }
+    fn all_rules_exist() {
         let alerts = crate::alerts::rules(&crate::Profile::default());
         for (_, rule) in RULES {
             let advice = advice(&alerts, rule).unwrap_or_else(|| panic!("no rule {rule}"));

@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::Profile;
-use crate::metrics::Scrape;
+use crate::metrics::{Scrape, clock};
 use crate::tls::TlsStatus;
 
 use openconsensus_store_common::reserve::Room;
@@ -38,8 +38,12 @@ impl Usage {
         let label = ("node", id.as_str());
         let version = [label, ("version", self.profile.version)];
         scrape.gauge(&self.name("build_info"), "1, with the version of the program", &version, 1.0);
+        let seconds = clock::now_ms() as f64 / 1e3;
+        scrape.gauge(&self.name("clock_timestamp_seconds"), "The node's wall clock", &[label], seconds);
         let DiskBytes { log, state, snapshots, free } = disk;
-        for (part, bytes) in [("log", log), ("state", state), ("snapshots", snapshots)] {
+        let parts = [("log", log), ("state", state), ("snapshots", snapshots)];
+        // A failed measurement has no samples.
+        for (part, bytes) in parts.into_iter().filter(|_| 0 < disk.total()) {
             scrape.gauge(
                 &self.name("disk_bytes"),
                 "Size of the node's files",
@@ -140,6 +144,7 @@ mod tests {
                 line.unwrap_or_else(|| panic!("{name} is not in {text}")).parse::<u64>().unwrap()
             };
             assert!(0 < value("test_disk_free_bytes"));
+            assert!(!text.contains("test_disk_bytes"), "no file was measured: {text}");
             value("test_disk_reserve_in_use")
         };
         assert_eq!(in_use(), 0);

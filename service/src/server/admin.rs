@@ -12,7 +12,8 @@ use tonic::Status;
 use super::failures::{IntoFailure, refused};
 use super::health::HealthTracker;
 use super::outgoing::{ResponseStream, only};
-use super::{ConcurrencyLimit, DiskBytes, NodeInfo, Outcomes, backup, control, status};
+use super::status::{Layout, Sources};
+use super::{ConcurrencyLimit, NodeInfo, Outcomes, backup, control, status};
 use crate::address::parse_reachable;
 use crate::grpc::raw::{Methods, Responses, decode, streaming, unary, unknown_method};
 use crate::proto::{self, Failure, Fallible};
@@ -33,7 +34,7 @@ pub(crate) const LEADER_ONLY: &[&str] = &[
     "SetCommitZones",
 ];
 
-/// The methods that may need an admin certificate: all but `BeginSession`, `Status` and `Zones`.
+/// The methods that may need an admin certificate: all but `BeginSession`, `Status`, `Diagnose` and `Zones`.
 pub(super) const RESTRICTED: &[&str] = &[
     "Backup",
     "Compare",
@@ -78,11 +79,13 @@ pub struct AdminService<C: NodeTypes> {
     raft: Raft<C>,
     network: Box<dyn NetworkStatus>,
     info: NodeInfo,
+    layout: Layout,
     settings: Settings,
     outcomes: Outcomes,
     scan_limit: ConcurrencyLimit,
     health: Arc<HealthTracker<C>>,
     tls: Option<Tls>,
+    other_cluster: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
 impl<C: NodeTypes> AdminService<C> {
@@ -103,17 +106,27 @@ impl<C: NodeTypes> AdminService<C> {
             profile,
             raft,
             network: Box::new(network),
+            layout: Layout::of(&info),
             info,
             settings,
             outcomes: Outcomes::new(profile),
             scan_limit: ConcurrencyLimit::default(),
             tls: None,
+            other_cluster: Box::new(|| None),
         }
     }
 
     /// Reports the faults of `tls` in the node's status.
     pub(crate) fn with_tls(self, tls: Option<Tls>) -> Self {
         Self { tls, ..self }
+    }
+
+    /// Reports a fault in the node's status while `reason` says why another cluster keeps it from serving clients.
+    pub(crate) fn with_other_cluster(
+        self,
+        reason: impl Fn() -> Option<String> + Send + Sync + 'static,
+    ) -> Self {
+        Self { other_cluster: Box::new(reason), ..self }
     }
 
     /// The node.
@@ -178,12 +191,21 @@ impl<C: NodeTypes> AdminService<C> {
 
     /// Serves `Status`.
     pub async fn status(&self) -> proto::StatusResponse {
-        let (disk, faults) = tokio::join!(DiskBytes::of(&self.info), status::tls_faults(self.tls.as_ref()));
-        let metrics = self.raft.metrics().latest();
-        let mut status = status::node_status(&metrics, &self.info, &self.profile, &*self.network, disk);
-        status.conditions.extend(faults);
-        self.health.add_to(&mut status);
-        proto::StatusResponse { status: Some(status) }
+        proto::StatusResponse { status: self.diagnose().await.status }
+    }
+
+    async fn diagnose(&self) -> proto::Diagnosis {
+        status::diagnose(Sources {
+            watch: self.raft.metrics(),
+            health: &self.health,
+            info: &self.info,
+            layout: self.layout,
+            profile: &self.profile,
+            network: &*self.network,
+            tls: self.tls.as_ref(),
+            other_cluster: (self.other_cluster)(),
+        })
+        .await
     }
 
     /// Serves `AddMember`.
@@ -328,6 +350,7 @@ impl<C: NodeTypes> Methods for AdminService<C> {
             "Backup" => streaming(self.backup(decode(request)?).await),
             "Compare" => unary(&self.compare(decode(request)?).await),
             "Status" => unary(&self.status().await),
+            "Diagnose" => unary(&self.diagnose().await),
             "AddMember" => unary(&self.add_member(decode(request)?).await),
             "PromoteMembers" => unary(&self.promote_members(decode(request)?).await),
             "RemoveMembers" => unary(&self.remove_members(decode(request)?).await),
@@ -380,7 +403,7 @@ mod tests {
         let lines = include_str!("../../proto/admin.proto").lines();
         let methods = lines.filter_map(|line| line.strip_prefix("  rpc ")?.split('(').next());
         let public: Vec<_> = methods.filter(|method| !RESTRICTED.contains(method)).collect();
-        assert_eq!(public, ["BeginSession", "Status", "Zones"]);
+        assert_eq!(public, ["BeginSession", "Status", "Diagnose", "Zones"]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod merging;
 mod payloads;
+mod status;
 mod subscriptions;
 
 use std::collections::BTreeMap;

@@ -1,10 +1,11 @@
-//! The Prometheus metrics and health endpoint of real nodes, and the latencies and queues in `kv status`.
+//! The Prometheus metrics and health endpoint of real nodes, and what `kv status` reports.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
+use std::time::Duration;
 
 use crate::nodes::scrape::{Scrape, http_request, lint, metrics_address};
-use crate::nodes::{Cluster, Node, TIMEOUT, free_address, kv_with_input, until};
+use crate::nodes::{Cluster, Node, TIMEOUT, free_address, kv, kv_with_input, until};
 
 fn put_many(cluster: &Cluster, prefix: &str, count: usize) {
     let lines: String = (0..count).map(|n| format!("{prefix}{n}\t{n}\n")).collect();
@@ -161,7 +162,10 @@ fn member_with_lost_data_appears_in_status_and_metrics() {
     std::fs::remove_dir_all(&cluster.nodes[lost].dir).unwrap();
     cluster.nodes[lost].start(&["--join", "--metrics", "127.0.0.1:0"]);
     let (id, lost_id) = (cluster.nodes[leader].id, cluster.nodes[lost].id);
-    let replaced = format!("node {lost_id} has lost its data, or some of it: replace it, under a new id");
+    let replaced = format!(
+        "node {lost_id} has lost its data, or some of it: restart it on the right volume if that still exists; otherwise \
+         replace it, under a new id"
+    );
     let status = until("the leader to notice", || {
         let status = cluster.status_of(id)["status"].clone();
         let conditions = status["conditions"].as_array().unwrap();
@@ -177,6 +181,7 @@ fn member_with_lost_data_appears_in_status_and_metrics() {
     let table = cluster.kv(&["status"]).ok();
     assert!(table.contains(&format!("node {id}: {replaced}")), "{table}");
     assert!(table.contains(&format!("node {lost_id}: it has rejected")), "{table}");
+    assert_eq!(table.matches("replace it").count(), 1, "only the leader knows that it is safe: {table}");
     let scrape = Scrape::of(&metrics_address(&cluster.nodes[leader]));
     let series = format!("openconsensus_peer_replaced{{node=\"{id}\",peer=\"{lost_id}\"}}");
     assert_eq!(scrape.value(&series), 1.0);
@@ -227,4 +232,72 @@ fn status_reports_stage_latencies_lag_and_queues() {
     for word in ["p50", "p99", "write.committed", "disk.append", "waiting on node"] {
         assert!(table.contains(word), "{word} is not in\n{table}");
     }
+}
+
+#[test]
+fn status_names_the_diverged_replica_and_each_version() {
+    let mut cluster = Cluster::start(3, &[]);
+    let index = (cluster.leader() + 1) % 3;
+    let node = &mut cluster.nodes[index];
+    node.terminate();
+    node.alter_state();
+    node.start(&[]);
+    let id = node.id;
+    let status = until("the verdicts", || {
+        cluster.kv(&["compare"]);
+        let out = cluster.kv(&["status", "--json"]).out;
+        let status: serde_json::Value = serde_json::from_str(&out).unwrap_or_default();
+        let has_verdicts = (0..3).all(|other| status["members"][other]["has_diverged"] == (other == index));
+        if has_verdicts { Ok(status) } else { Err(out) }
+    });
+    let fault = status["faults"].as_array().unwrap().iter().find(|fault| fault["name"] == "diverged");
+    assert_eq!(fault.unwrap()["node"], id, "{status}");
+    // Earlier clients read only this.
+    assert_eq!(status["members"][index]["status"]["health"]["fault"]["name"], "diverged");
+    until("the table", || {
+        let out = cluster.kv(&["status"]).out;
+        let rows =
+            out.lines().filter(|line| line.contains(env!("CARGO_PKG_VERSION")) && line.contains("voter"));
+        let health: Vec<_> = rows.filter_map(|row| row.split_whitespace().last()).collect();
+        let expected = [0, 1, 2].map(|other| if other == index { "diverged" } else { "ok" });
+        let has_remark = out.contains(&format!("node {id} is unhealthy: its state differed"));
+        if health == expected && has_remark { Ok(()) } else { Err(out) }
+    });
+}
+
+/// Other commands skip an endpoint that responds much later than the first.
+#[test]
+fn status_reports_a_second_cluster_that_responds_late() {
+    let (one, other) = (Cluster::start(1, &[]), Cluster::start(1, &[]));
+    let both = format!("{},{}", one.endpoints(), other.endpoints());
+    let result = until("the second endpoint to respond within the timeout", || {
+        other.nodes[0].pause();
+        let result = std::thread::scope(|scope| {
+            let status = scope.spawn(|| kv(&["status", "--endpoints", &both]));
+            std::thread::sleep(Duration::from_secs(1)); // paces the second endpoint
+            other.nodes[0].resume();
+            status.join().unwrap()
+        });
+        if result.code == Some(0) { Err(result.out) } else { Ok(result) }
+    });
+    assert!(result.err.contains("keep the data of all"), "{result:?}");
+    result.fails(5, "the endpoints belong to different clusters");
+}
+
+/// As with a port-forward, the client cannot connect to the advertised addresses.
+#[test]
+fn diagnosis_of_a_member_is_proxied() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster =
+        Cluster { nodes: (1..=2).map(|id| Node::new(directory.path(), id)).collect(), folder: directory };
+    let (real, advertised) = (cluster.list(), [(); 2].map(|()| free_address()));
+    let init = format!("--init=1={},2={}", advertised[0], advertised[1]);
+    for (node, address) in cluster.nodes.iter_mut().zip(&advertised) {
+        node.start(&["--advertise", address, "--peer-via", &real, &init]);
+    }
+    until("the clocks of both members", || {
+        let out = cluster.nodes[0].kv(&["status", "--json"]).out;
+        let status: serde_json::Value = serde_json::from_str(&out).unwrap_or_default();
+        if (0..2).all(|index| status["members"][index]["clock_offset_ms"] == 0) { Ok(()) } else { Err(out) }
+    });
 }

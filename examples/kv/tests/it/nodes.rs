@@ -273,6 +273,15 @@ impl Node {
         self.process.take_child().unwrap().wait(TIMEOUT).unwrap()
     }
 
+    /// Adds a key to the state of the stopped node, bypassing the log.
+    pub(crate) fn alter_state(&self) {
+        let database = redb::Database::open(self.dir.join("state.redb")).unwrap();
+        let transaction = database.begin_write().unwrap();
+        let pairs = redb::TableDefinition::<&str, &[u8]>::new("kv");
+        transaction.open_table(pairs).unwrap().insert("never written", &[1][..]).unwrap();
+        transaction.commit().unwrap();
+    }
+
     /// Returns the peak resident memory of the process.
     pub(crate) fn peak_bytes(&self) -> usize {
         let pid = self.process.id().expect("the node runs");

@@ -1,0 +1,166 @@
+//! The warnings and remedies that `status` prints below its table, and that the dashboard shows.
+
+use openconsensus::HealthFault;
+
+use super::report::{Cause, MemberReport, Report};
+use crate::proto::Fault;
+use crate::proto::condition::Kind;
+
+const MAJORITY_LOST: &str = "a majority of the voters is replaced by empty nodes: bring their data back, or run `recover` on a node \
+                             that has data";
+
+#[derive(Debug)]
+pub(crate) struct Remark {
+    pub(crate) topic: Topic,
+    pub(crate) text: String,
+}
+
+/// What a remark is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Topic {
+    NoLeader,
+    /// A member does not respond to the leader.
+    Unreachable,
+    DataLost,
+    DiskFull,
+    ElectionsPaused,
+    /// It needs no action, like an operation that ends by itself.
+    Harmless,
+    Other,
+}
+
+impl From<Kind> for Topic {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            Kind::Other => Self::Other,
+            Kind::InProgress => Self::Harmless,
+            Kind::DataLost => Self::DataLost,
+            Kind::DiskFull => Self::DiskFull,
+            Kind::ElectionsPaused => Self::ElectionsPaused,
+        }
+    }
+}
+
+impl Report {
+    pub(crate) fn remarks(&self) -> Vec<Remark> {
+        let health =
+            self.members.iter().flat_map(|one| self.contact(one).into_iter().chain(self.faults(one)));
+        health
+            .chain(self.members.iter().flat_map(conditions))
+            .chain(self.client_clock().map(|text| Remark { topic: Topic::Other, text }))
+            .chain(self.log_time().map(|text| Remark { topic: Topic::Harmless, text }))
+            .chain(self.leadership())
+            .collect()
+    }
+
+    /// The remedy for a member that does not respond at its address, unless the text of its problem has one.
+    pub(super) fn remedy(&self, one: &MemberReport) -> Option<&'static str> {
+        match one.cause() {
+            None | Some(Cause::Unreachable) => {
+                self.is_cut_off(one).then_some(HealthFault::Unreachable.remedy())
+            }
+            Some(Cause::EmptyNode) => self.has_lost_majority().then_some(MAJORITY_LOST),
+            Some(Cause::OtherMember | Cause::OtherCluster | Cause::Moved | Cause::Other) => None,
+        }
+    }
+
+    /// Whether the leader and this client reach a member.
+    fn contact(&self, one: &MemberReport) -> Option<Remark> {
+        let (id, is_active) = (one.member.id, self.peer(one.member.id).map(|peer| peer.active));
+        let problem = one.problem.as_ref();
+        if is_active == Some(false) {
+            let problem = problem.map(|problem| format!(": {}", problem.text)).unwrap_or_default();
+            let remedy = self.remedy(one).map(|remedy| format!("; {remedy}")).unwrap_or_default();
+            let text = format!("node {id} does not respond to the leader{problem}{remedy}");
+            return Some(Remark { topic: Topic::Unreachable, text });
+        }
+        let text = if is_active == Some(true) && problem?.cause == Cause::Unreachable {
+            format!("node {id} responds to the leader, but not to this client: {}", problem?.text)
+        } else {
+            format!("node {id}: {}", problem?.text)
+        };
+        Some(Remark { topic: Topic::Other, text })
+    }
+
+    /// The faults of a member that no other remark covers.
+    fn faults<'a>(&'a self, one: &'a MemberReport) -> impl Iterator<Item = Remark> + 'a {
+        // The leader's conditions explain the first two in more detail.
+        let cut_off = self.is_cut_off(one).then_some(HealthFault::Unreachable);
+        let covered = [Some(HealthFault::DataLost), Some(HealthFault::WrongAddress), cut_off];
+        let is_new = move |fault: &&Fault| covered.iter().flatten().all(|known| known.name() != fault.name);
+        self.faults_of(one).into_iter().filter(is_new).map(|Fault { cause, remedy, .. }| Remark {
+            topic: Topic::Other,
+            text: format!("node {} is unhealthy: {cause}; {remedy}", one.member.id),
+        })
+    }
+
+    /// Whether the leader has no contact with a member, and knows no other cause, such as a stalled disk.
+    fn is_cut_off(&self, one: &MemberReport) -> bool {
+        let peer = self.peer(one.member.id).filter(|peer| !peer.active);
+        let fault = peer.and_then(|peer| peer.health.as_ref()?.fault.as_ref());
+        fault.is_some_and(|fault| fault.name == HealthFault::Unreachable.name())
+    }
+
+    fn leadership(&self) -> Option<Remark> {
+        let (topic, text) = match self.leader_status() {
+            None if self.has_lost_majority() => {
+                (Topic::NoLeader, format!("no leader has responded, and {MAJORITY_LOST}"))
+            }
+            None => (Topic::NoLeader, "no leader has responded".into()),
+            Some(leader) if leader.membership.as_ref()?.joint => {
+                (Topic::Harmless, "a membership change is in progress".into())
+            }
+            Some(_) => return None,
+        };
+        Some(Remark { topic, text })
+    }
+
+    fn has_lost_majority(&self) -> bool {
+        let voters = || self.members.iter().filter(|one| matches!(&*one.member.kind, "voter" | "witness"));
+        let lost = voters().filter(|one| one.cause() == Some(Cause::EmptyNode)).count();
+        self.leader.is_none() && 0 < lost && voters().count() <= 2 * lost
+    }
+}
+
+/// What a member says about itself.
+fn conditions(one: &MemberReport) -> Vec<Remark> {
+    let (id, Some(status)) = (one.member.id, &one.status) else { return Vec::new() };
+    let remark = |topic, text: &str| Remark { topic, text: format!("node {id}: {text}") };
+    let fatal = status.fatal.iter().map(|fatal| format!("node {id} has stopped: {fatal}"));
+    let mut remarks: Vec<_> = fatal.map(|text| Remark { topic: Topic::Other, text }).collect();
+    match &one.diagnosis {
+        Some(diagnosis) => remarks.extend(
+            diagnosis.conditions.iter().map(|condition| remark(condition.kind().into(), &condition.text)),
+        ),
+        None => remarks.extend(status.conditions.iter().map(|text| remark(Topic::Other, text))),
+    }
+    remarks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::report::Problem;
+    use super::*;
+    use crate::proto::{Member, NodeStatus};
+
+    /// Node 1 is a follower. Nodes 2 and 3 have a problem with this cause and text.
+    fn last_remark(cause: Cause, text: &str) -> String {
+        let members = (1..=3).map(|id| MemberReport {
+            member: Member { id, address: format!("h:{id}"), kind: "voter".into() },
+            status: (id == 1).then(NodeStatus::default),
+            diagnosis: None,
+            clock_offset_ms: None,
+            problem: (id != 1).then(|| Problem { cause, text: text.into() }),
+        });
+        Report::new(members.collect()).remarks().pop().unwrap().text
+    }
+
+    /// A text includes what a remote node has sent.
+    #[test]
+    fn recovery_is_advised_by_cause_and_not_by_text() {
+        assert!(last_remark(Cause::EmptyNode, "").contains("`recover`"));
+        for cause in [Cause::Unreachable, Cause::OtherMember, Cause::OtherCluster, Cause::Other] {
+            assert_eq!(last_remark(cause, "an empty node has taken its place"), "no leader has responded");
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! The warnings in a node's status.
+
+use openconsensus::{ClusterId, RaftMetrics, RoleName, Standing, StoreId, Stranger};
+use openconsensus_network_grpc::RefusedCalls;
+use openconsensus_store_common::reserve::{Reserve, Room};
+
+use super::disk::DISK_TIMEOUT;
+use super::members;
+use crate::NodeTypes;
+use crate::proto::Condition;
+use crate::proto::condition::Kind;
+use crate::server::NetworkStatus;
+use crate::tls::Tls;
+
+/// All but those of [`tls_conditions`].
+pub(super) fn conditions<C: NodeTypes>(
+    metrics: &RaftMetrics<C>,
+    reserve: &Reserve,
+    network: &dyn NetworkStatus,
+) -> Vec<Condition> {
+    let flags = [
+        (metrics.elections_paused, Kind::ElectionsPaused, "its elections are paused"),
+        (metrics.heartbeats_paused, Kind::Other, "its heartbeats are paused"),
+        (metrics.disk_stalled, Kind::Other, "its disk is stalled"),
+        (metrics.is_building_snapshot, Kind::InProgress, "it is building a snapshot"),
+        (metrics.is_installing_snapshot, Kind::InProgress, "it is installing a snapshot"),
+        (metrics.standing == Standing::Removed, Kind::Other, "it was removed from the cluster"),
+    ];
+    let holds = flags.into_iter().filter(|(holds, ..)| *holds).map(|(_, kind, text)| condition(kind, text));
+    let transfer = metrics.transfer_to.map(|to| format!("it is transferring leadership to node {to}"));
+    let low_space = (reserve.room() != Room::Enough).then(|| reserve.to_string());
+    // Only the leader can reject client writes.
+    let leads = metrics.role == RoleName::Leader;
+    let low_space = low_space.map(|text| match leads {
+        true => text,
+        false => format!(
+            "{text}; the leader may have more room and keep accepting writes, until this node has none left and stops"
+        ),
+    });
+    holds
+        .chain(transfer.map(|text| condition(Kind::InProgress, text)))
+        .chain(low_space.map(|text| condition(Kind::DiskFull, text)))
+        .chain(unreachable_zones(metrics).filter(|_| leads).map(other))
+        .chain(wrong_peers(metrics))
+        .chain(rejected_messages(metrics).map(other))
+        .chain(refused_calls(network).map(other))
+        .collect()
+}
+
+/// What is wrong with the node's own certificate, key or CA file.
+pub(in crate::server) async fn tls_conditions(tls: Option<&Tls>) -> Vec<Condition> {
+    let Some(tls) = tls else { return Vec::new() };
+    let Ok(status) = tokio::time::timeout(DISK_TIMEOUT, tls.status()).await else { return Vec::new() };
+    let invalid = status.error.map(|error| format!("its TLS files are invalid: {error}"));
+    let stale =
+        status.reload_error.map(|error| format!("TLS reload failed, so it uses the previous files: {error}"));
+    invalid.into_iter().chain(stale).map(other).collect()
+}
+
+fn condition(kind: Kind, text: impl Into<String>) -> Condition {
+    Condition { kind: kind.into(), text: text.into() }
+}
+
+fn other(text: String) -> Condition {
+    condition(Kind::Other, text)
+}
+
+/// The zones in which no member responds to this leader, if writes need several.
+fn unreachable_zones<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Option<String> {
+    let membership = &metrics.membership.membership;
+    let responsive = members(metrics).filter(|(_, peer)| peer.active).map(|(id, _)| *id).chain([metrics.id]);
+    let down = &membership.zones() - &responsive.filter_map(|id| membership.zone(id)).collect();
+    let (required, down) = (membership.commit_zones(), Vec::from_iter(down).join(", "));
+    (1 < required && !down.is_empty()).then(|| format!("no member responds in zone {down}, and a write needs {required} zones: if writes fail, lower that with `zones require`"))
+}
+
+/// The last call that the transport has rejected, and the count of such calls.
+fn refused_calls(network: &dyn NetworkStatus) -> Option<String> {
+    let RefusedCalls { count, last, .. } = network.refused_calls();
+    Some(format!("{} ({count} such calls since its start)", last?))
+}
+
+/// The peers of this leader that belong to another cluster or have lost data.
+///
+/// Only this advises replacing a node, because a leader has every committed write.
+fn wrong_peers<C: NodeTypes>(metrics: &RaftMetrics<C>) -> impl Iterator<Item = Condition> {
+    members(metrics).filter_map(|(id, peer)| match peer.other_cluster {
+        Some(cluster) => Some(other(format!(
+            "a node of cluster {cluster} responds at the address of node {id}: correct the address{}",
+            id_mismatch(cluster, metrics.membership.membership.cluster())
+        ))),
+        None => peer.replaced.then(|| {
+            let text = format!(
+                "node {id} has lost its data, or some of it: restart it on the right volume if that still exists; \
+                 otherwise replace it, under a new id"
+            );
+            condition(Kind::DataLost, text)
+        }),
+    })
+}
+
+fn rejected_messages<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Option<String> {
+    let ours = metrics.membership.membership.cluster();
+    let why = describe_rejection(metrics.stranger.as_ref()?, ours, metrics.store, metrics.standing)?;
+    Some(format!("it has rejected {} messages, the last one from {why}", metrics.counters.messages_refused))
+}
+
+/// Why a node of cluster `ours` rejects the messages of `sender`, and the remedy. `None` if nothing is wrong.
+///
+/// A rejected message does not show which side is wrong, so no remedy discards data.
+fn describe_rejection<C: NodeTypes>(
+    sender: &Stranger<C>,
+    ours: ClusterId,
+    store: StoreId,
+    standing: Standing,
+) -> Option<String> {
+    let Stranger { id, recipient, is_impossible } = sender;
+    let theirs = recipient.cluster;
+    let is_our_store = recipient.store == store || recipient.store.is_none();
+    let is_other_cluster = !ours.is_none() && !theirs.is_none() && theirs != ours;
+    if *is_impossible {
+        Some(format!("node {id}, with values that no cluster can reach: stop that node"))
+    } else if is_our_store && (!is_other_cluster || standing == Standing::Outsider) {
+        // A joining node rejects responses while it replays the log of a cluster from before a recovery.
+        None
+    } else if is_other_cluster {
+        Some(format!(
+            "node {id} of cluster {theirs}, which takes this node for one of its own: correct the address there, or stop \
+             that cluster if this one has taken its place{}",
+            id_mismatch(theirs, ours)
+        ))
+    } else {
+        Some(format!(
+            "node {id}, addressed to data that this node does not have: check this node's data directory, and its address \
+             in the sender's membership"
+        ))
+    }
+}
+
+/// Both ids in full: a mistyped one may differ only in its last digits.
+fn id_mismatch(theirs: ClusterId, ours: ClusterId) -> String {
+    format!(
+        " (cluster id {:032x} is not {:032x}; after a migration, check --cluster-id)",
+        theirs.bits(),
+        ours.bits()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use openconsensus::Recipient;
+    use openconsensus_memstore::kv::Kv;
+
+    use super::*;
+
+    const OURS: ClusterId = ClusterId::new(7 << 96);
+    const THEIRS: ClusterId = ClusterId::new(8 << 96);
+
+    /// What store 1 says about a message to `store` of `cluster`.
+    fn describe(cluster: ClusterId, store: u128, ours: ClusterId, standing: Standing) -> Option<String> {
+        let recipient = Recipient { cluster, store: StoreId::new(store), group: 0 };
+        let sender = Stranger::<Kv> { id: 3, recipient, is_impossible: false };
+        describe_rejection(&sender, ours, StoreId::new(1), standing)
+    }
+
+    #[test]
+    fn each_rejection_has_its_own_remedy_and_none_discards_data() {
+        let impossible = Stranger::<Kv> { id: 3, recipient: Recipient::default(), is_impossible: true };
+        let foreign = "node 3 of cluster 00000008, which takes this node for one of its own";
+        for (text, expected) in [
+            (describe_rejection(&impossible, OURS, StoreId::new(1), Standing::Voter), "stop that node"),
+            (describe(OURS, 2, OURS, Standing::Voter), "check this node's data directory"),
+            (describe(THEIRS, 2, ClusterId::NONE, Standing::Outsider), "check this node's data directory"),
+            (describe(THEIRS, 2, OURS, Standing::Voter), foreign),
+            // A recovered node keeps its store.
+            (describe(THEIRS, 1, OURS, Standing::Voter), foreign),
+        ] {
+            let text = text.unwrap();
+            assert!(text.contains(expected) && !text.contains("replace"), "{text}");
+        }
+    }
+
+    #[test]
+    fn rejections_while_joining_a_recovered_cluster_are_no_warning() {
+        assert_eq!(describe(OURS, 1, THEIRS, Standing::Outsider), None, "while it replays the old log");
+        assert_eq!(describe(OURS, 1, OURS, Standing::Voter), None, "once it has joined");
+    }
+}
