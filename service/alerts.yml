@@ -1,4 +1,5 @@
-# Prometheus alert rules for %name%. They assume that Prometheus scrapes every node (`%name% serve --metrics`).
+# Prometheus alert rules for %name%. They assume that Prometheus scrapes every node (`%name% serve --metrics`), with one job per cluster.
+# All programs export the `openconsensus_` series, so the rules use only those of nodes that also export `%prefix%_build_info`.
 #
 # List this file under `rule_files` in prometheus.yml, and adjust the thresholds that have a comment.
 groups:
@@ -9,13 +10,22 @@ groups:
         expr: |
           max without (instance, peer) (
             label_replace(
-              (openconsensus_fault == 1 or openconsensus_peer_fault == 1)
+              ((openconsensus_fault == 1 or openconsensus_peer_fault == 1) and on (job, instance, node) %prefix%_build_info)
                 * ignoring (peer, cause, remedy) group_left (cause, remedy) openconsensus_fault_info,
               "node", "$1", "peer", "(.+)"
             )
           )
+      - alert: %Name%AllNodesDown
+        # Fires for a job that had nodes in the last day, and otherwise if no job has any.
+        expr: group by (job) (present_over_time(%prefix%_build_info[1d])) unless on (job) %prefix%_build_info or on () absent(%prefix%_build_info)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No node of %name% can be scraped
+          description: All nodes are down, or Prometheus cannot reach their metrics ports. Start them on their data directories, and check `%name% status`.
       - alert: %Name%NoLeader
-        expr: openconsensus_condition{condition="leaderless"} == 1
+        expr: openconsensus_condition{condition="leaderless"} == 1 and on (job, instance, node) %prefix%_build_info
         for: 30s
         labels:
           severity: critical
@@ -23,7 +33,7 @@ groups:
           summary: Node {{ $labels.node }} has no leader
           description: If this fires on all nodes, the cluster accepts no writes. Start the nodes that are down. If all are running, check the links between them.
       - alert: %Name%MemberSilent
-        expr: openconsensus_peer_active == 0
+        expr: openconsensus_peer_active == 0 and on (job, instance, node) %prefix%_build_info
         for: 1m
         labels:
           severity: warning
@@ -31,29 +41,29 @@ groups:
           summary: Node {{ $labels.peer }} does not respond to its leader
           description: The cluster continues without it, but may not survive the loss of another node. Start it, or check the link to it.
       - alert: %Name%MemberReplaced
-        expr: openconsensus_peer_replaced == 1
+        expr: openconsensus_peer_replaced == 1 and on (job, instance, node) %prefix%_build_info
         for: 0s
         labels:
           severity: critical
         annotations:
           summary: Node {{ $labels.peer }} has lost some or all of its data
-          description: It was started with an empty directory, or from an old copy of it. It counts toward no quorum, and it does not recover by itself. Replace it under a new id with `%name% member replace`.
+          description: It was started with an empty directory, or from an old copy of it. It counts toward no quorum. Restart it on the right volume if that still exists. Otherwise replace it under a new id with `%name% member replace`.
       - alert: %Name%ReplicaDiverged
-        expr: openconsensus_replica_diverged == 1
+        expr: openconsensus_replica_diverged == 1 and on (job, instance, node) %prefix%_build_info
         for: 0s
         labels:
           severity: critical
         annotations:
           summary: The data of node {{ $labels.node }} differs from that of other nodes
-          description: It may serve wrong values, and would copy them to new nodes as the leader. Stop it, keep its directory, and run `%name% member replace`. If this fires on a majority of the nodes, no replica is known to be correct, so back up each node first.
+          description: It may serve wrong values, and would copy them to new nodes as the leader. Keep its directory, and run `%name% compare`. If a majority agrees, stop the nodes that differ and run `%name% member replace`. Otherwise no replica is known to be correct, so back up each node.
       - alert: %Name%StrangerSpeaks
-        expr: increase(openconsensus_messages_refused_total[5m]) > 0 or increase(%prefix%_calls_refused_total[5m]) > 0
+        expr: increase(openconsensus_messages_refused_total[5m]) > 0 and on (job, instance, node) %prefix%_build_info or increase(%prefix%_calls_refused_total[5m]) > 0
         for: 0s
         labels:
           severity: warning
         annotations:
           summary: Node {{ $labels.node }} receives messages addressed to another node
-          description: It has lost its data, or the sender has a wrong address, cluster name or certificate. `%name% status` names the sender.
+          description: It runs on the wrong data directory, or the sender has a wrong address, cluster name or certificate. `%name% status` names the sender. A node that joins a restored or recovered cluster causes this briefly, which needs no action.
       - alert: %Name%DiskNearlyFull
         # In bytes. Set it above the amount that is written before an operator can respond.
         expr: %prefix%_disk_free_bytes < 2e9
@@ -100,7 +110,7 @@ groups:
           description: '`%name% status` and its log have the details. Remedy: {{ $labels.remedy }}.'
       - alert: %Name%WritesSlow
         # In seconds. Set it to the latency that your clients tolerate.
-        expr: rate(openconsensus_write_seconds_sum{stage="whole"}[5m]) / rate(openconsensus_write_seconds_count{stage="whole"}[5m]) > 0.5
+        expr: rate(openconsensus_write_seconds_sum{stage="whole"}[5m]) / rate(openconsensus_write_seconds_count{stage="whole"}[5m]) > 0.5 and on (job, instance, node) %prefix%_build_info
         for: 5m
         labels:
           severity: warning
@@ -116,15 +126,33 @@ groups:
           summary: Writes on node {{ $labels.node }} end with an unknown outcome
           description: A leader lost leadership with writes in flight. Check for crashed nodes, failed links and stalled disks.
       - alert: %Name%ClockLeaps
-        expr: increase(openconsensus_clock_jumps_total[10m]) > 0
+        expr: increase(openconsensus_clock_jumps_total[10m]) > 0 and on (job, instance, node) %prefix%_build_info
         for: 0s
         labels:
           severity: warning
         annotations:
           summary: The clock of node {{ $labels.node }} has stopped or jumped
           description: Lease reads depend on clocks. A detected jump ends the lease, and an undetected one can cause a stale read. Check the clock source and time synchronization of the machine.
+      - alert: %Name%ClockSkewed
+        # In seconds. Set it far below the shortest lease.
+        expr: abs(%prefix%_clock_timestamp_seconds - timestamp(%prefix%_clock_timestamp_seconds)) > 3
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The clock of node {{ $labels.node }} differs from that of Prometheus by {{ $value | humanizeDuration }}
+          description: A change of leader may end leases early. Check the time synchronization of the node, or of Prometheus if this fires on all nodes.
+      - alert: %Name%ClockAhead
+        # In seconds. A negative skew may last for ever, and needs no action.
+        expr: openconsensus_clock_skew_seconds > 3 and on (job, instance, node) %prefix%_build_info
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The clock of node {{ $labels.node }} is {{ $value | humanizeDuration }} ahead of log time
+          description: If it is elected, log time jumps by that much, and leases end early. Correct its clock, or if that is right, the leader's. Restart a single node with a right clock when no lease matters.
       - alert: %Name%ElectionsPaused
-        expr: openconsensus_condition{condition="elections_paused"} == 1
+        expr: openconsensus_condition{condition="elections_paused"} == 1 and on (job, instance, node) %prefix%_build_info
         for: 15m
         labels:
           severity: warning

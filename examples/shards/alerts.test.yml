@@ -26,3 +26,16 @@ tests:
       - { series: 'shards_directory_degraded{host="1"}', values: 1x15 0x6 }
     promql_expr_test:
       - { expr: 'count_over_time(ALERTS{alertstate="firing"}[11m])', eval_time: 11m, exp_samples: [] }
+  - name: the loss of all hosts fires for their deployment, and the loss of one host does not
+    interval: 30s
+    input_series:
+      - { series: 'shards_healthy{job="a", host="1"}', values: 1 stale }
+      - { series: 'shards_healthy{job="b", host="1"}', values: 1 stale }
+      - { series: 'shards_healthy{job="b", host="2"}', values: 1x3 }
+    promql_expr_test:
+      - { expr: &firing 'count by (alertname, job) (ALERTS{alertstate="firing"})', eval_time: 1m, exp_samples: [] }
+      - { expr: *firing, eval_time: 90s, exp_samples: [{ labels: '{alertname="ShardsAllHostsDown", job="a"}', value: 1 }] }
+  - name: hosts that were never scraped fire too
+    interval: 30s
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m, exp_samples: [{ labels: '{alertname="ShardsAllHostsDown"}', value: 1 }] }

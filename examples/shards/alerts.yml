@@ -4,6 +4,15 @@
 groups:
   - name: shards
     rules:
+      - alert: ShardsAllHostsDown
+        # Fires for a job that had hosts in the last day, and otherwise if no job has any.
+        expr: group by (job) (present_over_time(shards_healthy[1d])) unless on (job) shards_healthy or on () absent(shards_healthy)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No host of shards can be scraped
+          description: All hosts are down, or Prometheus cannot reach their metrics ports. Start them on their data directories, and check `shards status`.
       - alert: ShardsHostUnhealthy
         # The window bridges a change of the directory's leader, and a fault that comes and goes.
         expr: max by (job, peer, problem, cause, remedy) (max_over_time(shards_host_problem[1m]))

@@ -73,7 +73,7 @@ impl Watch {
             };
             Scrape::of(address).values.into_iter().map(labelled)
         });
-        let recorded = "openconsensus_fault openconsensus_peer_fault openconsensus_fault_info";
+        let recorded = "openconsensus_fault openconsensus_peer_fault openconsensus_fault_info kv_build_info";
         let inputs = self.rule.expr.replace("kv:node_fault", recorded);
         let used = all.filter(|(series, _)| inputs.contains(series.split('{').next().unwrap()));
         // The clock of promtool starts at 0.
@@ -97,8 +97,13 @@ impl Watch {
     fn evaluate(&self, state: u8) -> Result<(), String> {
         let names: BTreeSet<_> = self.samples.iter().flat_map(BTreeMap::keys).collect();
         let series = names.into_iter().map(|name| {
-            let values =
-                self.samples.iter().map(|sample| sample.get(name).map_or("stale".into(), f64::to_string));
+            // The samples are a second apart for promtool, so a node's clock must advance by that much.
+            let step = if name.starts_with("kv_clock_timestamp") { 1.0 } else { 0.0 };
+            let values = (0..).zip(&self.samples).map(|(second, sample)| {
+                sample
+                    .get(name)
+                    .map_or("stale".into(), |value| (value + step * f64::from(second)).to_string())
+            });
             json!({ "series": name, "values": values.collect::<Vec<_>>().join(" ") })
         });
         let (by, labels) = self.names.map_or_else(Default::default, |(node, fault)| {
@@ -160,6 +165,15 @@ macro_rules! rules_fire {
 }
 
 rules_fire! {
+    fires_when_no_node_is_left: "KvAllNodesDown" => |rule| {
+        let cluster = cluster(&[]);
+        let mut watch = Watch::new(rule, &cluster.nodes.iter().collect::<Vec<_>>());
+        // The series of a node that cannot be scraped become stale.
+        watch.nodes.truncate(1);
+        watch.expect(INACTIVE).unwrap();
+        watch.nodes.clear();
+        watch.expect(FIRING).unwrap();
+    };
     fires_on_quorum_loss: "KvNoLeader" => |rule| {
         let mut cluster = cluster(&["--election-timeout-ms", "500"]);
         let (_, [one, other]) = cluster.roles();
@@ -209,12 +223,7 @@ rules_fire! {
         let mut cluster = cluster(&["--compare-interval-seconds", "1"]);
         let (leader, [one, other]) = cluster.roles();
         cluster.nodes[one].terminate();
-        let database = redb::Database::open(cluster.nodes[one].dir.join("state.redb")).unwrap();
-        let transaction = database.begin_write().unwrap();
-        let pairs = redb::TableDefinition::<&str, &[u8]>::new("kv");
-        transaction.open_table(pairs).unwrap().insert("never written", &[1][..]).unwrap();
-        transaction.commit().unwrap();
-        drop(database);
+        cluster.nodes[one].alter_state();
         cluster.nodes[one].start(&METRICS);
         let mut watch = Watch::new(rule, &[&cluster.nodes[leader], &cluster.nodes[other]]);
         let healthy = std::mem::replace(&mut watch.nodes, vec![metrics_address(&cluster.nodes[one])]);
@@ -284,16 +293,10 @@ rules_fire! {
         }
         watch.until_it_fires();
     };
-    fires_on_clock_jump: "KvClockLeaps" => |rule| {
-        let directory = tempfile::tempdir().unwrap();
-        let leap = directory.path().join("leap");
-        let cluster = single(
-            Some(&format!("export {}; exec \"$0\" \"$@\"", clock_jump_env(directory.path(), &leap))),
-            &["--lease-drift-ppm", "1000"],
-        );
-        let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
-        std::fs::write(&leap, "").unwrap();
-        watch.until_it_fires();
+    fires_on_clock_jump: "KvClockLeaps" => |rule| drop(fires_after_clock_jump(rule));
+    fires_on_skewed_clock: "KvClockSkewed" => |rule| status_names(&fires_after_clock_jump(rule), "clock_skewed");
+    fires_on_clock_ahead_of_log_time: "KvClockAhead" => |rule| {
+        status_names(&fires_after_clock_jump(rule), "clock_ahead");
     };
     fires_on_paused_elections: "KvElectionsPaused" => |rule| {
         let cluster = single(None, &[]);
@@ -318,6 +321,28 @@ rules_fire! {
         std::fs::write(cluster.folder.path().join("ca.pem"), "-----BEGIN X509 CRL-----").unwrap();
         until_health("503", "tls_error");
     };
+}
+
+/// Returns a single-node cluster whose clock has jumped by an hour.
+fn fires_after_clock_jump(rule: &str) -> Cluster {
+    let cluster = unstarted();
+    let leap = cluster.folder.path().join("leap");
+    let script = format!("export {}; exec \"$0\" \"$@\"", clock_jump_env(cluster.folder.path(), &leap));
+    let cluster = start_single(cluster, Some(&script), &["--lease-drift-ppm", "1000"]);
+    let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
+    std::fs::write(&leap, "").unwrap();
+    watch.until_it_fires();
+    cluster
+}
+
+/// Waits until `kv status` reports a fault of the clock of node 1, as JSON and as text.
+fn status_names(cluster: &Cluster, name: &str) {
+    until(name, || {
+        let (json, text) = (cluster.kv(&["status", "--json"]).json(), cluster.kv(&["status"]).ok());
+        let fault = json["faults"].as_array().unwrap().iter().find(|fault| fault["name"] == name);
+        let is_named = fault.is_some() && text.contains("node 1 is unhealthy: its clock is");
+        if is_named { Ok(()) } else { Err(format!("{json}\n{text}")) }
+    });
 }
 
 fn fires_before_expiry(rule: &str, valid_days: u64) {
@@ -351,6 +376,15 @@ fn every_rule_has_a_test() {
             include_str!("../../alerts.test.yml").contains(&name),
             "{name} needs a test in alerts.test.yml"
         );
+    }
+}
+
+#[test]
+fn every_rule_is_limited_to_its_own_program() {
+    for Rule { name, expr } in rules() {
+        for alternative in expr.split(" or ") {
+            assert!(alternative.contains("kv_") || alternative.contains("kv:"), "{name}: {alternative}");
+        }
     }
 }
 

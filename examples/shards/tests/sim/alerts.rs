@@ -128,6 +128,9 @@ async fn sick_hosts(sim: &Sim, cases: &RefCell<Cases>) {
     world.hosts.kill(1);
     pass(&world, 6000).await;
     add(&scrape(&world).await, "", &["ShardsHealthCheckFailing", "ShardsReplicasLeaderless"]);
+
+    world.hosts.kill(3);
+    add(&scrape(&world).await, "", &["ShardsAllHostsDown"]);
 }
 
 fn bad_certificates(cases: &mut Cases) {
