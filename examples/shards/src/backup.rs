@@ -1,16 +1,17 @@
 //! `shards backup`, `verify-backup` and `restore`. A backup holds the pairs of one snapshot, and nothing about regions or hosts.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use cli_common::atomic_file::AtomicFile;
-use cli_common::outcome::{Failure, Result, write_line};
+use cli_common::outcome::{Failure, Result, warn, write_line};
 use cli_common::progress::Progress;
 use futures::{TryStreamExt, stream};
 
 use crate::cli::StoreArgs;
+use crate::control::DeploymentId;
 use crate::limits::check_pair;
 use crate::region::Key;
 use crate::versions::Value;
@@ -24,7 +25,7 @@ const PAGES_IN_FLIGHT: usize = 4;
 pub(crate) struct BackupArgs {
     #[command(flatten)]
     store: StoreArgs,
-    /// The file to write. An existing one is replaced only by a complete backup
+    /// The file to write. Once complete and verified, it replaces an earlier backup of the same deployment, but no other file
     file: PathBuf,
 }
 
@@ -71,8 +72,11 @@ pub(crate) async fn backup(BackupArgs { store, file }: BackupArgs) -> Result<()>
             "a backup is verified on disk, so it cannot go to standard output: name a file",
         ));
     }
-    let mut writer = AtomicFile::create(&file).and_then(file::Writer::new).map_err(in_file(&file))?;
-    let snapshot = store.bulk_client()?.await?.begin().await?;
+    let output = AtomicFile::create(&file).map_err(in_file(&file))?;
+    let client = store.bulk_client()?.await?;
+    let deployment = client.overview().await?.deployment;
+    let mut writer = file::Writer::new(output, deployment).map_err(in_file(&file))?;
+    let snapshot = client.begin().await?;
     let (mut cursor, progress) = (snapshot.cursor(b"", b"", usize::MAX), Progress::new("pairs", None));
     while let Some(page) = cursor.next_page().await? {
         progress.advance(page.len() as u64);
@@ -81,8 +85,42 @@ pub(crate) async fn backup(BackupArgs { store, file }: BackupArgs) -> Result<()>
     drop((cursor, progress));
     let output = writer.finish(snapshot.start()).map_err(in_file(&file))?;
     let count = check(output.path())?;
+    protect_existing(&file, deployment)?;
     output.commit().map_err(in_file(&file))?;
     write_line(format_args!("backed up {count} pairs to {}", file.display()))
+}
+
+/// Fails unless `path` is missing, empty, or may be a backup of the deployment `own`.
+fn protect_existing(path: &Path, own: Option<DeploymentId>) -> Result<()> {
+    let refused = |what: String| {
+        Failure::refused(format!(
+            "{} {what}. It stays unchanged: name another file, or move this one",
+            path.display()
+        ))
+    };
+    let reader = match fs::metadata(path) {
+        Ok(found) if found.len() == 0 => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        _ => File::open(path).and_then(file::Reader::new),
+    };
+    match reader
+        .map_err(|error| refused(format!("exists, and cannot be read as a backup ({error})")))?
+        .deployment
+    {
+        found if found == own => Ok(()),
+        Some(found) => {
+            Err(refused(format!("is a backup of deployment {found}, and these hosts belong to another")))
+        }
+        None => {
+            let (what, mut kept) = ("does not record its deployment", path.to_owned());
+            kept.as_mut_os_string().push(".format-1");
+            fs::hard_link(path, &kept).map_err(|error| {
+                refused(format!("{what}, and cannot be kept as {} ({error})", kept.display()))
+            })?;
+            warn(format_args!("the earlier {} {what}, so it is kept as {}", path.display(), kept.display()));
+            Ok(())
+        }
+    }
 }
 
 pub(crate) fn verify(file: &Path) -> Result<()> {
@@ -91,7 +129,7 @@ pub(crate) fn verify(file: &Path) -> Result<()> {
 }
 
 pub(crate) async fn restore(RestoreArgs { store, file, overwrite }: RestoreArgs) -> Result<()> {
-    if !std::fs::metadata(&file).map_err(in_file(&file))?.is_file() {
+    if !fs::metadata(&file).map_err(in_file(&file))?.is_file() {
         return Err(Failure::usage(format!(
             "{} is not a regular file; a restore reads it twice",
             file.display()

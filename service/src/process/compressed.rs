@@ -1,7 +1,7 @@
 //! Files that are compressed with zstd.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 use std::path::Path;
 
 use openconsensus_store_common::room::free_bytes;
@@ -9,7 +9,14 @@ use openconsensus_store_common::room::free_bytes;
 use super::atomic_file::AtomicFile;
 use super::outcome::{Failure, Result};
 
-const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+/// The magic numbers of other compressors and archivers.
+const OTHER_FORMATS: [(&[u8], &str); 5] = [
+    (b"\x1f\x8b", "gzip"),
+    (b"BZh", "bzip2"),
+    (b"\xfd7zX", "xz"),
+    (b"\x04\x22\x4d\x18", "lz4"),
+    (b"PK\x03\x04", "zip"),
+];
 const UNAVAILABLE: &str = "compression needs a program that was built with the feature `zstd`";
 
 pub(crate) fn check_available() -> Result<()> {
@@ -24,13 +31,19 @@ pub(crate) fn compress(from: &Path, to: &mut AtomicFile) -> io::Result<()> {
 /// If `path` is compressed, expands it into a temporary file, which may take nine tenths of the free space.
 /// The outer error is a fault of this machine, and the inner one of the file.
 pub(crate) fn expand(path: &Path) -> Result<io::Result<Option<AtomicFile>>> {
-    let mut start = Vec::new();
-    let opened = File::open(path)
-        .and_then(|file| (&file).take(MAGIC.len() as u64).read_to_end(&mut start).map(|_| file));
-    let file = match opened {
-        Ok(file) if start == MAGIC => MAGIC.chain(file),
-        other => return Ok(other.map(|_| None)),
+    let (start, file) = match open(path) {
+        Ok(opened) => opened,
+        Err(error) => return Ok(Err(error)),
     };
+    if let Some((_, tool)) = OTHER_FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) {
+        return Err(Failure::refused(format!(
+            "{} is compressed with {tool}: decompress it first",
+            path.display()
+        )));
+    }
+    if !is_zstd(&start) {
+        return Ok(Ok(None));
+    }
     check_available()?;
     let dir = std::env::temp_dir();
     let local = |error: io::Error| {
@@ -48,7 +61,25 @@ pub(crate) fn expand(path: &Path) -> Result<io::Result<Option<AtomicFile>>> {
     }
 }
 
-fn expand_within(from: impl io::Read, bytes_max: u64, to: &mut impl io::Write) -> io::Result<()> {
+/// The content of `path`, expanded while it is read if it is compressed.
+pub(crate) fn read(path: &Path) -> io::Result<Box<dyn Read>> {
+    let (start, file) = open(path)?;
+    Ok(if is_zstd(&start) { Box::new(codec::decoder(file)?) } else { Box::new(file) })
+}
+
+/// The first four bytes of a file, and all of it.
+fn open(path: &Path) -> io::Result<(Vec<u8>, impl Read + use<>)> {
+    let (file, mut start) = (File::open(path)?, Vec::new());
+    (&file).take(4).read_to_end(&mut start)?;
+    Ok((start.clone(), io::Cursor::new(start).chain(file)))
+}
+
+/// Whether this is the magic number of a frame, or of a skippable frame, with which `pzstd` begins (RFC 8878, section 3.1).
+fn is_zstd(start: &[u8]) -> bool {
+    matches!(start, [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18])
+}
+
+fn expand_within(from: impl Read, bytes_max: u64, to: &mut impl io::Write) -> io::Result<()> {
     if bytes_max < io::copy(&mut codec::decoder(from)?.take(bytes_max + 1), to)? {
         return Err(io::Error::new(
             io::ErrorKind::StorageFull,
@@ -70,7 +101,10 @@ mod codec {
     }
 
     pub(super) fn decoder(from: impl Read) -> Result<impl Read> {
-        zstd::Decoder::new(from)
+        let mut decoder = zstd::Decoder::new(from)?;
+        // The largest window of `zstd --long`. Only as much of it as the content fills takes memory.
+        decoder.window_log_max(if cfg!(target_pointer_width = "64") { 31 } else { 30 })?;
+        Ok(decoder)
     }
 }
 

@@ -5,10 +5,11 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use futures::TryStreamExt as _;
-use openconsensus::{LogId, Snapshot, SnapshotMeta, snapshot_stream};
+use openconsensus::{ClusterId, LogId, Snapshot, SnapshotMeta, snapshot_stream};
+use openconsensus_network_grpc::cluster::format_id;
 use openconsensus_store_state::Backup;
 
-use super::envelope::Envelope;
+use super::envelope::{Envelope, read_header};
 use crate::client::BackupParts;
 use crate::process::atomic_file::AtomicFile;
 use crate::process::compressed;
@@ -29,6 +30,13 @@ pub struct BackupFile<S: Store> {
 enum Content<C: NodeTypes> {
     Supplied(Backup<C>),
     Custom(Envelope<C>),
+}
+
+/// The cluster that a backup was taken from.
+#[derive(PartialEq, Eq)]
+struct Owner {
+    name: String,
+    id: ClusterId,
 }
 
 /// What a backup contains.
@@ -71,12 +79,12 @@ impl<S: Store> BackupFile<S> {
         Ok(Self { info, content, expanded })
     }
 
-    /// Saves the result of [`Admin::backup`](crate::Admin::backup) as `path`. It replaces an existing file only once it is complete,
-    /// verified and durable.
+    /// Saves the result of [`Admin::backup`](crate::Admin::backup) as `path`. It replaces only an empty file or a backup of
+    /// the same cluster, and only once it is complete, verified and durable.
     ///
     /// # Errors
     ///
-    /// The transfer breaks, the backup is not one of `program`, or the file cannot be written.
+    /// The transfer breaks, the backup is not one of `program`, or the file cannot be written or must not be replaced.
     pub async fn download(
         parts: BackupParts,
         path: &Path,
@@ -110,6 +118,8 @@ impl<S: Store> BackupFile<S> {
     ) -> Result<BackupInfo> {
         let unwritable = |error| Failure::negative(format!("cannot write {}: {error}", path.display()));
         let (mut output, mut bytes) = (AtomicFile::create(path).map_err(unwritable)?, 0);
+        // Fails before a long download.
+        Self::owner(path)?;
         while let Some(part) = parts.next().await? {
             output.write_all(&part).map_err(unwritable)?;
             bytes += part.len() as u64;
@@ -117,14 +127,38 @@ impl<S: Store> BackupFile<S> {
         }
         progress.describe(format_args!("verifying {} MiB", bytes >> 20));
         let mut info = Self::open(output.path(), program)?.info;
+        let owner = Self::owner(output.path())?;
         if compresses {
             progress.describe(format_args!("compressing {} MiB", bytes >> 20));
             let plain = std::mem::replace(&mut output, AtomicFile::create(path).map_err(unwritable)?);
             compressed::compress(plain.path(), &mut output).map_err(unwritable)?;
             info.size_bytes = output.path().metadata().map_err(unwritable)?.len();
         }
+        if let Some((found, own)) = Self::owner(path)?.zip(owner).filter(|(found, own)| found != own) {
+            return Err(Failure::refused(format!(
+                "{} is a backup of {found}, but the endpoints belong to {own}. It stays unchanged: check the endpoints, then \
+                 name another file or move this one",
+                path.display()
+            )));
+        }
         output.commit().map_err(unwritable)?;
         Ok(info)
+    }
+
+    /// The cluster of the backup at `path`, or `None` if the file is missing or empty.
+    fn owner(path: &Path) -> Result<Option<Owner>> {
+        let header = match path.metadata() {
+            Ok(found) if found.len() == 0 => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            _ => compressed::read(path).and_then(|input| read_header::<S>(io::BufReader::new(input))),
+        };
+        let (name, meta) = header.map_err(|error| {
+            Failure::refused(format!(
+                "{} exists, and cannot be read as a backup ({error}). It stays unchanged: name another file, or move this one",
+                path.display()
+            ))
+        })?;
+        Ok(Some(Owner { name, id: meta.membership.membership.cluster() }))
     }
 
     /// What it contains.
@@ -145,6 +179,12 @@ impl<S: Store> BackupFile<S> {
             progress.describe(format_args!("restored {} of {} MiB", bytes >> 20, total >> 20));
         });
         Ok(Snapshot { meta, data: snapshot_stream(data) })
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cluster {:?} with the id {}", self.name, format_id(self.id))
     }
 }
 

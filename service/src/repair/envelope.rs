@@ -22,10 +22,10 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use openconsensus::{Snapshot, SnapshotMeta, SnapshotStream, snapshot_stream};
 use openconsensus_store_common::invalid_data;
-use openconsensus_store_state::{snapshot, unsupported};
+use openconsensus_store_state::{Codec, snapshot, unsupported};
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeTypes, Profile};
+use crate::{NodeTypes, Profile, Store};
 
 const MAGIC: &[u8; 8] = b"OCBACKUP";
 const VERSION: u32 = 1;
@@ -119,18 +119,35 @@ impl<C: NodeTypes> Envelope<C> {
     }
 }
 
+/// The cluster name and the metadata at the start of a backup in either format. The rest is not verified.
+pub(super) fn read_header<S: Store>(mut input: impl Read) -> io::Result<(String, SnapshotMeta<S::Types>)> {
+    let magic = read_array::<8>(&mut input)?;
+    if magic != *MAGIC {
+        let (header, ..) = snapshot::FrameReader::begin(magic.chain(input), Codec::of::<S::Codec>())?;
+        return Ok((header.cluster, SnapshotMeta::of(&header.applied, None)));
+    }
+    read_version(&mut input)?;
+    let header_bytes = u32::from_le_bytes(read_array(&mut input)?);
+    let header: Header<S::Types> = serde_json::from_reader(input.take(header_bytes.into()))?;
+    Ok((header.cluster, header.meta))
+}
+
+fn read_version(input: &mut impl Read) -> io::Result<()> {
+    match u32::from_le_bytes(read_array(input)?) {
+        VERSION => Ok(()),
+        version => {
+            Err(unsupported(format!("it has format version {version}, but this program knows {VERSION}")))
+        }
+    }
+}
+
 /// Returns the header and the position of the snapshot.
 fn verify(file: &mut File) -> io::Result<Option<(Vec<u8>, Range<u64>)>> {
     let size = file.metadata()?.len();
     if size < PREFIX_BYTES + CHECKSUM_BYTES || read_array::<8>(file)? != *MAGIC {
         return Ok(None);
     }
-    let version = u32::from_le_bytes(read_array(file)?);
-    if version != VERSION {
-        return Err(unsupported(format!(
-            "it has format version {version}, but this program knows {VERSION}"
-        )));
-    }
+    read_version(file)?;
     let header_bytes = u32::from_le_bytes(read_array(file)?);
     let data = PREFIX_BYTES + u64::from(header_bytes)..size - CHECKSUM_BYTES;
     file.rewind()?;
@@ -155,7 +172,7 @@ fn parts(mut file: impl Read, bytes: u64) -> impl Iterator<Item = io::Result<Byt
     })
 }
 
-fn read_array<const N: usize>(file: &mut File) -> io::Result<[u8; N]> {
+fn read_array<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     file.read_exact(&mut bytes).map(|()| bytes)
 }

@@ -1,7 +1,8 @@
 //! The format of a backup: a magic string, then frames.
 //!
 //! A frame is its length, a postcard value, and the CRC-32 of all values so far, which also detects missing and reordered frames. Both numbers
-//! are 32-bit little-endian. The first value is the format version; the others are [`Frame`]s.
+//! are 32-bit little-endian. The first value is the format version. In version 2 the second is the deployment id. The others
+//! are [`Frame`]s.
 
 use std::io::{self, ErrorKind, Read, Write};
 
@@ -10,11 +11,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use crate::control::DeploymentId;
 use crate::region::Key;
 use crate::versions::{Timestamp, Value, decode, encode};
 
 const MAGIC: [u8; 8] = *b"SHARDSBK";
-const VERSION: u32 = 1;
+/// For hosts that report no deployment id.
+const VERSION_WITHOUT_ID: u32 = 1;
+const VERSION: u32 = 2;
 
 /// No scan response is larger.
 const FRAME_BYTES_MAX: u32 = 64 << 20;
@@ -32,10 +36,14 @@ pub(super) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    pub(super) fn new(mut output: W) -> io::Result<Self> {
+    pub(super) fn new(mut output: W, deployment: Option<DeploymentId>) -> io::Result<Self> {
         output.write_all(&MAGIC)?;
         let mut writer = Self { output, checksum: Hasher::new() };
-        writer.frame(&VERSION).map(|()| writer)
+        match deployment {
+            Some(id) => writer.frame(&VERSION).and_then(|()| writer.frame(&id.bits()))?,
+            None => writer.frame(&VERSION_WITHOUT_ID)?,
+        }
+        Ok(writer)
     }
 
     pub(super) fn page(&mut self, pairs: Vec<(Key, Value)>) -> io::Result<()> {
@@ -58,6 +66,8 @@ impl<W: Write> Writer<W> {
 pub(super) struct Reader<R> {
     input: R,
     checksum: Hasher,
+    /// The deployment that the backup was taken from, if the file records it.
+    pub(super) deployment: Option<DeploymentId>,
 }
 
 fn corrupt(cause: &str) -> io::Error {
@@ -71,12 +81,13 @@ impl<R: Read> Reader<R> {
         if magic != MAGIC {
             return Err(io::Error::new(
                 ErrorKind::InvalidData,
-                "not a backup of shards; for an export, use `shards import`",
+                "not a backup of shards; decompress a compressed one first, and for an export, use `shards import`",
             ));
         }
-        let mut reader = Self { input, checksum: Hasher::new() };
+        let mut reader = Self { input, checksum: Hasher::new(), deployment: None };
         match reader.frame()? {
-            VERSION => Ok(reader),
+            VERSION_WITHOUT_ID => Ok(reader),
+            VERSION => Ok(Self { deployment: Some(DeploymentId::new(reader.frame()?)), ..reader }),
             found => {
                 let message =
                     format!("the backup has format {found}: run the version of shards that wrote it");
@@ -121,7 +132,8 @@ impl<R: Read> Reader<R> {
 mod tests {
     use super::*;
 
-    const GOLDEN: &[u8] = include_bytes!("../../tests/golden/backup-1.bin");
+    const FORMAT_1: &[u8] = include_bytes!("../../tests/golden/backup-1.bin");
+    const GOLDEN: &[u8] = include_bytes!("../../tests/golden/backup-2.bin");
 
     fn read(bytes: &[u8]) -> Result<Vec<Vec<(Key, Value)>>, ErrorKind> {
         let pages = Reader::new(bytes)
@@ -130,12 +142,15 @@ mod tests {
     }
 
     #[test]
-    fn format_1_is_stable() {
+    fn both_formats_are_stable() {
         let pages = vec![vec![(vec![], vec![255])], vec![(vec![7], vec![])]];
-        let mut writer = Writer::new(Vec::new()).unwrap();
-        pages.iter().for_each(|page| writer.page(page.clone()).unwrap());
-        assert_eq!(writer.finish(6).unwrap(), GOLDEN);
-        assert_eq!(read(GOLDEN), Ok(pages));
+        for (golden, deployment) in [(FORMAT_1, None), (GOLDEN, Some(DeploymentId::new(9)))] {
+            let mut writer = Writer::new(Vec::new(), deployment).unwrap();
+            pages.iter().for_each(|page| writer.page(page.clone()).unwrap());
+            assert_eq!(writer.finish(6).unwrap(), golden);
+            assert_eq!(read(golden).as_ref(), Ok(&pages));
+            assert_eq!(Reader::new(golden).unwrap().deployment, deployment);
+        }
     }
 
     #[test]

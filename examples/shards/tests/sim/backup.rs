@@ -49,4 +49,17 @@ async fn a_backup_restores_every_pair_and_a_bad_restore_writes_nothing() {
     assert_eq!(target.get(&[0, 1]).await, Ok(None));
     run(&new, "restore whole --overwrite").unwrap();
     assert_eq!(target.get(&[0, 1]).await, Ok(Some(vec![1])));
+
+    // A backup replaces only one of the same deployment.
+    let read = |name: &str| fs::read(dir.path().join(name)).unwrap();
+    assert!(run(&new, "backup whole").unwrap_err().contains("belong to another"));
+    assert_eq!(read("whole"), bytes);
+    run(&old, "backup whole").unwrap();
+    fs::write(dir.path().join("notes"), "text").unwrap();
+    assert!(run(&old, "backup notes").unwrap_err().contains("cannot be read as a backup"));
+    assert_eq!(read("notes"), b"text");
+    let without_id = include_bytes!("../golden/backup-1.bin");
+    fs::write(dir.path().join("earlier"), without_id).unwrap();
+    run(&old, "backup earlier").unwrap();
+    assert_eq!(read("earlier.format-1"), without_id);
 }
