@@ -40,6 +40,20 @@ pub fn parse_port(text: &str) -> Result<String, String> {
     if text.contains("://") {
         return Err(invalid("it is a URL"));
     }
+    if text.trim() != text {
+        return Err(invalid("it begins or ends with white space, such as the CR of a Windows line ending"));
+    }
+    if text.contains(|c: char| c.is_whitespace() || ",;".contains(c)) {
+        return Err(invalid(
+            "it has a space, comma or semicolon; a flag that takes several addresses needs commas between them",
+        ));
+    }
+    if text.contains(['"', '\'']) {
+        return Err(invalid("it has quotes, which the shell or the environment file did not remove"));
+    }
+    if text.contains(|c: char| !c.is_ascii_graphic()) {
+        return Err(invalid("it has a control character, or one that is not ASCII"));
+    }
     let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid("it has no port"))?;
     if host.is_empty() {
         return Err(invalid("it has no host"));
@@ -47,7 +61,7 @@ pub fn parse_port(text: &str) -> Result<String, String> {
     if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
         return Err(invalid("an IPv6 host must be in brackets"));
     }
-    if host.contains(|c: char| c.is_whitespace() || "/=,@#?".contains(c)) {
+    if host.contains(|c: char| r"/=@#?$<>{}\".contains(c)) {
         return Err(invalid("the host contains invalid characters"));
     }
     port.parse::<u16>().map_err(|_| invalid("the port is not a number from 0 to 65535"))?;
@@ -77,6 +91,22 @@ pub fn parse_detour(text: &str) -> Result<(String, String), String> {
     let invalid = || format!("{text:?} is not host:port=host:port, as in 10.0.0.2:7001=127.0.0.1:9002");
     let (from, to) = text.split_once('=').ok_or_else(invalid)?;
     Ok((parse_port(from)?, parse_port(to)?))
+}
+
+/// Parses a list whose items are separated by commas or white space.
+///
+/// # Errors
+///
+/// That of `parse`, or an item is empty. An unset variable leaves such a gap, and a shorter list may describe another cluster.
+pub fn parse_list<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+    if text.trim().is_empty() {
+        return Err("the list is empty".into());
+    }
+    if text.split(',').any(|item| item.trim().is_empty()) {
+        return Err(format!("{text:?} has an empty item: add the missing one, or remove its comma"));
+    }
+    let text = text.split('=').map(str::trim).collect::<Vec<_>>().join("=");
+    text.split(',').flat_map(str::split_whitespace).map(parse).collect()
 }
 
 /// Whether other nodes can connect to `address`: it has neither port 0 nor a wildcard host.
@@ -133,8 +163,7 @@ impl FromStr for NodeList {
             return Err("the list is empty: name every node, as in 1=127.0.0.1:7001,2=127.0.0.1:7002".into());
         }
         let mut nodes = BTreeMap::new();
-        for item in text.split(',') {
-            let NodeAddress { id, address } = item.parse()?;
+        for NodeAddress { id, address } in parse_list(text, str::parse)? {
             if let Some((other, _)) = nodes.iter().find(|(_, known)| **known == address) {
                 return Err(format!(
                     "nodes {other} and {id} have the same address {address}: each needs its own"
@@ -177,6 +206,34 @@ mod tests {
     }
 
     #[test]
+    fn an_invalid_address_is_blamed_on_its_real_fault() {
+        for (invalid, expected) in [
+            ("a:1 b:2", "commas between them"),
+            ("a:1;b:2", "commas between them"),
+            ("a:1,b:2", "commas between them"),
+            ("a:1\r", "line ending"),
+            ("\"a:1\"", "quotes"),
+            ("\x1bca:1", "control character"),
+            ("\u{feff}a:1", "not ASCII"),
+            ("${HOST}:1", "invalid characters"),
+        ] {
+            let error = parse_address(invalid).unwrap_err();
+            assert!(error.contains(expected) && !error.contains(char::is_control), "{invalid:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn lists_are_separated_by_commas_or_white_space_and_have_no_gaps() {
+        for list in ["a:1,b:2", "a:1 b:2", " a:1 ,\tb:2\r", "a:1\r\nb:2\r\n"] {
+            assert_eq!(parse_list(list, parse_address).unwrap(), ["a:1", "b:2"], "{list:?}");
+        }
+        for list in ["", "\r", "a:1,", ",a:1", "a:1, ,b:2"] {
+            assert!(parse_list(list, parse_address).unwrap_err().contains("empty"), "{list:?}");
+        }
+        assert_eq!("1 = a:1 2=b:2\r".parse::<NodeList>(), "1=a:1,2=b:2".parse());
+    }
+
+    #[test]
     fn peers_and_clients_may_have_separate_ports() {
         assert_eq!((split("a:1"), for_clients("a:1")), (("a:1", None), "a:1"));
         assert_eq!((split("a:1/b:2"), for_clients("a:1/b:2")), (("a:1", Some("b:2")), "b:2"));
@@ -193,7 +250,7 @@ mod tests {
         for (invalid, expected) in [
             ("", "empty"),
             (" ", "empty"),
-            ("1=a:1,", "id=host:port"),
+            ("1=a:1,", "an empty item"),
             ("1=a:1,1=b:2", "node 1 is named twice"),
             ("1=a:1,2=a:1", "nodes 1 and 2 have the same address a:1"),
             ("x=a:1", "not the id of a node"),

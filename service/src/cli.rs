@@ -20,6 +20,7 @@ mod recover;
 mod serve;
 mod status;
 mod tls;
+mod values;
 mod zones;
 
 use std::time::Duration;
@@ -45,6 +46,7 @@ pub use recover::{RecoverArgs, recover};
 pub use serve::ServeArgs;
 pub use status::{StatusArgs, status, table};
 pub use tls::TlsArgs;
+pub use values::parse;
 pub use zones::{ZonesArgs, zones};
 
 /// The meaning of each exit code, for the end of a help text.
@@ -53,7 +55,7 @@ Exit codes:
   0  success
   1  a negative result, such as a missing key or a failed comparison, or a local error
   2  invalid command line
-  3  no node could serve the request in time; it had no effect
+  3  no node could serve the request in time, or the listen address is not available yet; it had no effect
   4  outcome unknown: the request may have taken effect, or may still
   5  refused: the request had no effect, and a retry is rejected too
   6  the node has stopped because its disk, its state machine or one of its loops failed";
@@ -64,6 +66,7 @@ Exit codes:
 ///
 /// `text` is not a number from 0.001 to 86400.
 pub fn parse_seconds(text: &str) -> Result<Duration, String> {
+    let text = text.trim();
     let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is not a number of seconds"))?;
     if !(0.001..=86_400.0).contains(&seconds) {
         return Err(format!("{text} s is out of range: from 0.001 to 86400"));

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
 
-use crate::process::outcome::{Failure, Result};
+use crate::process::outcome::{Exit, Failure, Result};
 
 /// The time limit of a connection, which serves one request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,9 +60,10 @@ impl Port {
     /// Binding fails, or the address is not loopback.
     pub async fn bind(address: Option<&str>, what: &str, insecure: bool) -> Result<Option<Self>> {
         let Some(address) = address else { return Ok(None) };
-        let listener = TcpListener::bind(address)
-            .await
-            .map_err(|error| Failure::refused(format!("cannot listen on {address} for {what}: {error}")))?;
+        let listener = TcpListener::bind(address).await.map_err(|error| Failure {
+            exit: Exit::of_listening(&error),
+            text: format!("cannot listen on {address} for {what}: {error}"),
+        })?;
         if insecure || listener.local_addr()?.ip().is_loopback() {
             return Ok(Some(Self { listener }));
         }

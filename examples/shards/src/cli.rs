@@ -11,7 +11,7 @@ use cli_common::compact::{self, CompactArgs};
 use cli_common::format::escape;
 use cli_common::outcome::{Exit, Failure, Result, write_line};
 use openconsensus::{GroupId, TokioRuntime};
-use openconsensus_service::address::parse_port;
+use openconsensus_service::address::{parse_list, parse_port};
 use openconsensus_service::cli::parse_seconds;
 use openconsensus_service::process::program;
 use openconsensus_service::{Admin, Profile, Program};
@@ -167,11 +167,10 @@ pub struct StoreArgs {
         long,
         env = "SHARDS_HOSTS",
         value_name = "HOST:PORT,...",
-        value_delimiter = ',',
         required = true,
-        value_parser = parse_port
+        value_parser = |list: &str| parse_list(list, parse_port)
     )]
-    hosts: Vec<String>,
+    hosts: Vec<Vec<String>>,
     /// Start no retry of a request after this many seconds, from 0.001 to 86400. A write that got no response is resent
     /// for at most 50 s. Default: 10, and 60 for import, export, backup and restore once the store has responded
     #[arg(long, env = "SHARDS_TIMEOUT", value_name = "SECONDS", value_parser = parse_seconds)]
@@ -196,7 +195,7 @@ impl StoreArgs {
     ///
     /// The certificates cannot be used.
     pub(crate) fn client(&self) -> Result<Client<TokioRuntime, Grpc>> {
-        let client = Grpc::new(self.tls.tls("shards", false)?).client(self.hosts.clone());
+        let client = Grpc::new(self.tls.tls("shards", false)?).client(self.hosts.concat());
         Ok(self.timeout.into_iter().fold(client, Client::with_timeout))
     }
 

@@ -2,13 +2,11 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 /// Many threads fill the database's page cache. glibc keeps the evicted pages in an arena for each thread, which adds up to several caches.
 #[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    shards::cli::main(shards::cli::Cli::parse())
+    shards::cli::main(openconsensus_service::cli::parse())
 }

@@ -11,7 +11,7 @@ use cli_common::signals::Signals;
 use openconsensus::{AsyncRuntime, Config, Host, HostOptions, NodeOptions, TokioRuntime, Tuning};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Subject, Tls};
 use openconsensus_service::address::parse_detour;
-use openconsensus_service::address::{has_any_port, parse_port, parse_reachable};
+use openconsensus_service::address::{has_any_port, parse_list, parse_port, parse_reachable};
 use openconsensus_service::cli::parse_seconds;
 use openconsensus_service::http::Port;
 use openconsensus_service::process::open_files;
@@ -43,20 +43,20 @@ pub struct ServeArgs {
     #[arg(value_parser = clap::value_parser!(u64).range(1..HOSTS_MAX))]
     id: u64,
     /// Address to listen on, for clients and peers
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| parse_port(text.trim()))]
     listen: String,
     /// Address at which clients and peers reach this host. Defaults to the listen address
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_reachable)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| parse_reachable(text.trim()))]
     advertise: Option<String>,
     /// Data directory; created if missing
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Hosts of the cluster to join. Without this flag, an empty host bootstraps a new cluster
-    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = parse_port)]
-    join: Vec<String>,
+    #[arg(long, value_name = "HOST:PORT,...", value_parser = |list: &str| parse_list(list, parse_port))]
+    join: Vec<Vec<String>>,
     /// Reach peers through other addresses, such as tunnels or proxies
-    #[arg(long, value_name = "HOST:PORT=HOST:PORT,...", value_delimiter = ',', value_parser = parse_detour)]
-    peer_via: Vec<(String, String)>,
+    #[arg(long, value_name = "HOST:PORT=HOST:PORT,...", value_parser = |list: &str| parse_list(list, parse_detour))]
+    peer_via: Vec<Vec<(String, String)>>,
     /// Failure zone. The replicas of a region are placed in different zones where possible
     #[arg(long, default_value = "")]
     zone: String,
@@ -89,10 +89,10 @@ pub struct ServeArgs {
     #[arg(long, value_name = "BYTES")]
     log_hold_bytes: Option<u64>,
     /// Address of the web dashboard
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| parse_port(text.trim()))]
     dashboard: Option<String>,
     /// Address for /metrics (Prometheus) and /health
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| parse_port(text.trim()))]
     metrics: Option<String>,
     /// With less free disk space, the host gets no new replicas, and its replicas move to other hosts
     #[arg(long, default_value_t = 128, value_name = "MIB")]
@@ -114,7 +114,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     tls.iter().try_for_each(|tls| tls.check_own(Subject::AnyNode)).map_err(Failure::usage)?;
     let dashboard = Port::bind(args.dashboard.as_deref(), "the dashboard", args.insecure).await?;
     let monitor = Port::bind(args.metrics.as_deref(), "the metrics", args.insecure).await?;
-    let port = GrpcServer::bind(&args.listen).await.map_err(Failure::refused)?;
+    let port = GrpcServer::bind(&args.listen).await?;
     if tls.is_none() && !args.insecure && !port.local_addr().ip().is_loopback() {
         let what = format!("{} is not a loopback address: configure TLS or pass --insecure", args.listen);
         return Err(Failure::usage(what));
@@ -130,15 +130,15 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     let store = replicas.store().clone();
     let (host, network) = start_host(&args, tls.clone(), &replicas).await?;
 
-    let info = HostInfo { address: address.clone(), zone: args.zone.clone(), leaves: false };
+    let info = HostInfo { address: address.clone(), zone: args.zone.trim().to_owned(), leaves: false };
     let goals = Goals {
         region_bytes_max: args.region_mib << 20,
         gone_after: args.gone_after,
         kept_for: Duration::from_secs(args.retention),
         ..Goals::default()
     };
-    let directory = if args.join.is_empty() { vec![address.clone()] } else { args.join.clone() };
-    let grpc = Grpc::new(tls.clone()).via(args.peer_via.iter().cloned().collect());
+    let directory = if args.join.is_empty() { vec![address.clone()] } else { args.join.concat() };
+    let grpc = Grpc::new(tls.clone()).via(args.peer_via.iter().flatten().cloned().collect());
     let transport = (TokioRuntime, grpc);
     let server = Server::start(host.clone(), info, replicas, transport, directory, goals);
     let serving = port.serve(
@@ -186,7 +186,7 @@ async fn start_host<L: Logs>(
         None => GrpcNetwork::new(config, args.id),
     };
     let network = network.map_err(Failure::refused)?;
-    let overrides: BTreeMap<String, String> = args.peer_via.iter().cloned().collect();
+    let overrides: BTreeMap<String, String> = args.peer_via.iter().flatten().cloned().collect();
     let addresses = replicas.addresses().clone();
     let network = network.with_resolver(move |host, listed: &str| {
         let current = addresses.get(host);

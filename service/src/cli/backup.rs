@@ -7,10 +7,11 @@ use serde_json::{Value, json};
 
 use super::ClientArgs;
 use super::new_cluster::{TermArgs, print_next_steps, to_json, with_progress};
+use super::values::trimmed;
 use crate::address::{parse_address, parse_reachable};
 use crate::process::outcome::{Exit, Failure, Result, say};
 use crate::process::progress::Progress;
-use crate::repair::{self, BackupFile, BackupInfo};
+use crate::repair::{self, BackupFile, BackupInfo, OldNodes};
 use crate::{Profile, Program, Store};
 
 /// `backup`.
@@ -19,7 +20,7 @@ pub struct BackupArgs<P: Program> {
     #[command(flatten)]
     client: ClientArgs<P>,
     /// The node to back up; default: the first available endpoint, or with --local the first endpoint
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_address))]
     node: Option<String>,
     /// Back up the node's local state, which may lack acknowledged writes. Works without a quorum
     #[arg(long)]
@@ -30,7 +31,7 @@ pub struct BackupArgs<P: Program> {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// The output file; once complete and verified, it replaces any existing file
+    /// The output file; once complete and verified, it replaces an earlier backup of the same cluster, but no other file
     file: PathBuf,
 }
 
@@ -46,11 +47,14 @@ pub struct RestoreArgs {
     #[arg(long)]
     id: Option<u64>,
     /// Where other nodes will reach it
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_reachable, required_unless_present = "check")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_reachable), required_unless_present = "check")]
     address: Option<String>,
     /// Its new data directory
     #[arg(long, value_name = "DIR", required_unless_present = "check")]
     data_dir: Option<PathBuf>,
+    /// Do not stop the nodes of the backup's cluster that the new cluster finds at the addresses of its --peers
+    #[arg(long, conflicts_with = "check")]
+    no_fence: bool,
     #[command(flatten)]
     term: TermArgs,
     /// Print JSON
@@ -62,7 +66,7 @@ pub struct RestoreArgs {
 ///
 /// # Errors
 ///
-/// No node can serve it, or the file cannot be written. An existing file then stays unchanged.
+/// No node can serve it, the file cannot be written, or it exists and is not a backup of this cluster. An existing file then stays unchanged.
 pub async fn backup<P: Program, S: Store>(args: BackupArgs<P>) -> Result<Exit> {
     if args.file.as_os_str() == "-" {
         return Err(Failure::usage(
@@ -96,7 +100,7 @@ pub async fn backup<P: Program, S: Store>(args: BackupArgs<P>) -> Result<Exit> {
 ///
 /// The backup is invalid, or the data directory is not empty. Nothing is created.
 pub async fn restore<S: Store>(args: RestoreArgs, program: &Profile, store: &S) -> Result<Exit> {
-    let RestoreArgs { file, id, address, data_dir, term, json, .. } = args;
+    let RestoreArgs { file, id, address, data_dir, no_fence, term, json, .. } = args;
     let backup =
         Progress::during("verifying the backup", async |_| BackupFile::<S>::open(&file, program)).await?;
     let (Some(address), Some(data_dir)) = (address, data_dir) else {
@@ -108,13 +112,15 @@ pub async fn restore<S: Store>(args: RestoreArgs, program: &Profile, store: &S) 
         return Ok(Exit::Done);
     };
     let target = term.target(data_dir, address);
+    let old_nodes = if no_fence { OldNodes::Ignore } else { OldNodes::Fence };
     let restored = Progress::during("creating the store", async |progress| {
-        repair::restore(store, &backup, id, &with_progress(&target, progress)).await
+        repair::restore_with(store, &backup, id, old_nodes, &with_progress(&target, progress)).await
     });
     let new = restored.await?;
     if json {
         let mut output = to_json(&new, &target);
         output["backup"] = info_json(&file, backup.info());
+        output["fencing"] = (!no_fence).into();
         say!("{output}")?;
     } else {
         print_next_steps(program, &new, &target)?;

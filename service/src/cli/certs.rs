@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
+use clap::builder::StringValueParser;
 use openconsensus_network_grpc::{Subject, admin_dns_name};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -16,6 +17,7 @@ use rcgen::{
 };
 
 use super::env_name;
+use super::values::Variable;
 use crate::Program;
 use crate::process::outcome::{Exit, Failure, Result, say};
 
@@ -30,10 +32,10 @@ pub struct CertsArgs<P: Program> {
     #[arg(value_name = "DIR")]
     dir: PathBuf,
     /// The nodes that get a certificate. Without ids, all nodes share node.pem. There are always client.pem and admin.pem
-    #[arg(value_name = "ID")]
+    #[arg(value_name = "ID", value_delimiter = ',')]
     nodes: Vec<u64>,
     /// The name of the cluster, which all certificates have
-    #[arg(long, env = env_name::<P>("CLUSTER"), default_value = P::PROFILE.name())]
+    #[arg(long, env = env_name::<P>("CLUSTER"), default_value = P::PROFILE.name(), value_parser = Variable(StringValueParser::new()))]
     cluster: String,
     /// Validity in days
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(..=3650))]
@@ -50,11 +52,11 @@ struct Request<'a> {
     days: u32,
 }
 
-/// Writes the certificates and keys.
+/// Writes the certificates and keys. Keeps those that exist.
 ///
 /// # Errors
 ///
-/// A file cannot be written, a node id has a certificate already, or the cluster name is invalid in a certificate.
+/// A file cannot be written, a key lacks its certificate, or the cluster name is invalid in a certificate.
 pub fn certs<P: Program>(args: &CertsArgs<P>) -> Result<Exit> {
     let CertsArgs { dir, nodes, cluster, days, .. } = args;
     run(&Request { program: P::PROFILE.name(), dir, cluster, days: *days }, nodes)
@@ -64,23 +66,32 @@ fn run(args: &Request<'_>, nodes: &[u64]) -> Result<Exit> {
     let dns_name = |subject: Subject<'_>| subject.dns_name(args.cluster).map_err(Failure::usage);
     let (any_node, client) = (dns_name(Subject::AnyNode)?, dns_name(Subject::Client)?);
     let admin = admin_dns_name(args.cluster).map_err(Failure::usage)?;
-    fs::create_dir_all(args.dir)?;
+    fs::create_dir_all(args.dir)
+        .map_err(|error| Failure::negative(format!("cannot create {}: {error}", args.dir.display())))?;
     let ca = Ca::open(args)?;
-    let mut written = vec!["ca".to_owned()];
+    let mut wanted = Vec::new();
     // Nodes call each other as clients too.
     for id in nodes.iter().map(u64::to_string) {
         let names = vec![dns_name(Subject::Node(&id))?, any_node.clone(), client.clone()];
-        written.push(ca.issue(args, &format!("node-{id}"), names)?);
+        wanted.push((format!("node-{id}"), names));
     }
     let shared = nodes.is_empty().then(|| ("node", vec![any_node, client.clone()]));
     let others = [("client", vec![client.clone()]), ("admin", vec![admin, client])];
-    for (name, names) in shared.into_iter().chain(others) {
+    wanted.extend(shared.into_iter().chain(others).map(|(name, names)| (name.to_owned(), names)));
+    let (mut written, mut kept) = (vec!["ca".to_owned()], Vec::new());
+    for (name, names) in wanted {
         // A later run adds a node, or replaces a certificate that was deleted.
-        if !args.dir.join(format!("{name}.pem")).exists() {
-            written.push(ca.issue(args, name, names)?);
+        if args.dir.join(format!("{name}.pem")).exists() {
+            kept.push(name);
+        } else {
+            ca.issue(args, &name, names)?;
+            written.push(name);
         }
     }
     say!("{}: {}", args.dir.display(), written.join(", "))?;
+    if !kept.is_empty() {
+        say!("kept as they are: {}; to replace a certificate, delete it and its key", kept.join(", "))?;
+    }
     Ok(Exit::Done)
 }
 
@@ -108,11 +119,13 @@ impl Ca {
             let key = KeyPair::generate().map_err(Failure::negative)?;
             format!("{SUBJECT}openconsensus CA {:016x}\n{}", fastrand::u64(..), key.serialize_pem())
         } else {
-            fs::read_to_string(&key_file)?
+            let text = fs::read_to_string(&key_file)
+                .map_err(|error| Failure::negative(format!("cannot read {}: {error}", key_file.display())))?;
+            text.trim_start_matches('\u{feff}').to_owned()
         };
         let key = KeyPair::from_pem(&text)
             .map_err(|error| Failure::negative(format!("{}: {error}", key_file.display())))?;
-        let name = text.lines().find_map(|line| line.strip_prefix(SUBJECT)).unwrap_or(FORMER_CA_NAME);
+        let name = text.lines().find_map(|line| line.trim().strip_prefix(SUBJECT)).unwrap_or(FORMER_CA_NAME);
         let mut params = params(args, name, Vec::new())?;
         let needed_until = params.not_after.unix_timestamp();
         params.not_after += DAY * CA_MARGIN_DAYS;
@@ -131,8 +144,15 @@ impl Ca {
         Ok(Self(Issuer::new(params, key)))
     }
 
-    /// Writes a certificate and its key, and returns their name.
-    fn issue(&self, args: &Request<'_>, name: &str, names: Vec<String>) -> Result<String> {
+    /// Writes a certificate and its key.
+    fn issue(&self, args: &Request<'_>, name: &str, names: Vec<String>) -> Result<()> {
+        let key_file = args.dir.join(format!("{name}-key.pem"));
+        if key_file.exists() {
+            return Err(Failure::negative(format!(
+                "{} exists without {name}.pem: delete it to get a new pair, or put its certificate back",
+                key_file.display()
+            )));
+        }
         let is_server = names.contains(&Subject::AnyNode.dns_name(args.cluster).map_err(Failure::usage)?);
         let mut params = params(args, &format!("{name} of {}", args.cluster), names)?;
         params.use_authority_key_identifier_extension = true;
@@ -143,9 +163,8 @@ impl Ca {
         }
         let key = KeyPair::generate().map_err(Failure::negative)?;
         let certificate = params.signed_by(&key, &self.0).map_err(Failure::negative)?;
-        write_new(&args.dir.join(format!("{name}-key.pem")), &key.serialize_pem())?;
-        write_new(&args.dir.join(format!("{name}.pem")), &certificate.pem())?;
-        Ok(name.to_owned())
+        write_new(&key_file, &key.serialize_pem())?;
+        write_new(&args.dir.join(format!("{name}.pem")), &certificate.pem())
     }
 }
 

@@ -29,7 +29,7 @@ pub fn main_with_store<A: Application>(
     store: <A as Application>::Store,
     configure: impl FnOnce(NodeBuilder<A>) -> NodeBuilder<A>,
 ) -> ExitCode {
-    let Cli { global, command } = Cli::<A>::parse();
+    let Cli { global, command } = super::parse::<Cli<A>>();
     global.run(command.node_runtime(), command.run::<Cli<A>>(store, configure))
 }
 

@@ -1,19 +1,20 @@
 //! `serve`: runs a node until a signal stops it.
 
 use std::io;
-
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
-use clap::builder::BoolishValueParser;
+use clap::builder::{BoolishValueParser, StringValueParser};
 use openconsensus::NodeOptions;
 use tokio::runtime::Runtime;
 
+use super::values::{Variable, trimmed};
 use super::{TlsArgs, env_name};
-use crate::address::{NodeList, parse_address, parse_port, parse_reachable};
+use crate::address::{NodeList, parse_address, parse_list, parse_port, parse_reachable};
 use crate::node::plan;
-use crate::process::outcome::{self, Exit, Result};
+use crate::process::outcome::{self, Exit, Failure, Result};
 use crate::process::program;
 use crate::process::signals::Signals;
 use crate::settings::ConfigArgs;
@@ -28,13 +29,12 @@ pub struct ServeArgs<P: Service> {
         long,
         env = env_name::<P>("PEERS"),
         value_name = "HOST:PORT,...",
-        value_delimiter = ',',
-        value_parser = |address: &str| parse_reachable(address.trim()),
+        value_parser = |list: &str| parse_list(list, parse_reachable),
         conflicts_with_all = ["init", "join"]
     )]
-    peers: Vec<String>,
+    peers: Vec<Vec<String>>,
     /// Never bootstrap a cluster. Set it once the cluster exists, so that nodes whose volumes are missing wait for them
-    #[arg(long, env = env_name::<P>("NO_BOOTSTRAP"), value_parser = BoolishValueParser::new())]
+    #[arg(long, env = env_name::<P>("NO_BOOTSTRAP"), value_parser = Variable(BoolishValueParser::new()))]
     no_bootstrap: bool,
     /// The node id: a number that this cluster has never used for another node. Default: that of the data directory, or
     /// a generated one
@@ -42,7 +42,7 @@ pub struct ServeArgs<P: Service> {
     id: Option<u64>,
     /// Listen address; port 0 picks a free port. HOST:PORT/HOST:PORT separates peers from clients: use that form
     /// wherever this node's address is given
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_address))]
     listen: String,
     /// Allow non-loopback addresses without TLS. Any client that reaches the port controls the cluster. If TLS is
     /// required, this affects only the read-only ports of `--metrics` and `--dashboard`
@@ -63,10 +63,10 @@ pub struct ServeArgs<P: Service> {
     #[arg(long, default_value_t = plan::DISK_RESERVE_BYTES, value_name = "BYTES")]
     disk_reserve_bytes: u64,
     /// The cluster name. Peers with another name are rejected
-    #[arg(long, default_value = P::PROFILE.name())]
+    #[arg(long, env = env_name::<P>("CLUSTER"), default_value = P::PROFILE.name(), value_parser = Variable(StringValueParser::new()))]
     cluster: String,
     /// The address that peers and clients use, if it differs from --listen
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_address))]
     advertise: Option<String>,
     /// Bootstrap a cluster with these members. Pass the same list to all of them. Ignored if the directory has data
     #[arg(long, value_name = "1=HOST:PORT,...", conflicts_with = "join")]
@@ -91,10 +91,10 @@ pub struct ServeArgs<P: Service> {
     threads: Option<u16>,
     /// Serve /metrics (Prometheus), /health, /live and /readyz without TLS; port 0 picks a free port. A non-loopback
     /// address needs `--insecure`
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_port))]
     metrics: Option<String>,
     /// Serve the cluster dashboard without TLS; port 0 picks a free port. A non-loopback address needs `--insecure`
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_port)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_port))]
     dashboard: Option<String>,
     /// How often the leader checks that all nodes have the same data; 0 disables it. Each check scans every node's state
     #[arg(long, default_value_t = plan::COMPARE_INTERVAL.as_secs(), value_name = "SECONDS")]
@@ -159,7 +159,7 @@ impl<P: Service> ServeArgs<P> {
             builder = builder.id(id);
         }
         if !self.peers.is_empty() {
-            builder = builder.peers(&self.peers);
+            builder = builder.peers(self.peers.concat());
         } else if let Some(members) = &self.init {
             builder = builder.initial_members(members.0.clone());
         } else if self.join {
@@ -193,7 +193,31 @@ impl<P: Service> ServeArgs<P> {
             let signal = signals.next().await;
             tracing::info!("{signal}: stopping");
         };
-        builder.run(shutdown, |node| self.announce(node), limit_shutdown).await.map(|()| Exit::Done)
+        let has_started = AtomicBool::new(false);
+        let announce = |node: &Node<P>| {
+            has_started.store(true, Ordering::Relaxed);
+            self.announce(node);
+        };
+        match builder.run(shutdown, announce, limit_shutdown).await {
+            Ok(()) => Ok(Exit::Done),
+            Err(failure) if has_started.load(Ordering::Relaxed) => Err(failure),
+            Err(failure) => Err(self.with_origin_of_name(failure)),
+        }
+    }
+
+    /// Names the variable that set the cluster name, if a failure to start quotes that name. The operator may have set it for
+    /// clients only, and must not conclude that the data directory is another node's.
+    fn with_origin_of_name(&self, Failure { exit, mut text }: Failure) -> Failure {
+        let (variable, name, default) = (env_name::<P>("CLUSTER"), &self.cluster, P::PROFILE.name());
+        let is_origin = name != default && std::env::var(variable).is_ok_and(|value| value.trim() == name);
+        let quotes = [format!("{name:?}"), format!(".{name}.openconsensus"), "--cluster".into()];
+        if is_origin && quotes.iter().any(|quote| text.contains(quote)) {
+            text = format!(
+                "{variable} sets the cluster name {name:?}. If this node has run under another name, such as the default \
+                 {default:?}, keep its data directory, and pass that name with --cluster.\n{text}"
+            );
+        }
+        Failure { exit, text }
     }
 
     /// Prints the one line on standard output, for which scripts wait.

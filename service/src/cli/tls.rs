@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::PathBufValueParser;
 
+use super::values::Variable;
 use super::{env_name, parse_seconds};
 use crate::Program;
 use crate::process::outcome::{Failure, Result};
@@ -15,13 +17,34 @@ use crate::tls::Tls;
 #[derive(Clone, Debug, Args)]
 pub struct TlsArgs<P: Program> {
     /// Enable TLS with this certificate
-    #[arg(long, help_heading = "TLS", env = env_name::<P>("TLS_CERT"), value_name = "FILE", requires_all = ["tls_key", "tls_ca"])]
+    #[arg(
+        long,
+        help_heading = "TLS",
+        env = env_name::<P>("TLS_CERT"),
+        value_name = "FILE",
+        value_parser = Variable(PathBufValueParser::new()),
+        requires_all = ["tls_key", "tls_ca"]
+    )]
     tls_cert: Option<PathBuf>,
     /// The key of that certificate
-    #[arg(long, help_heading = "TLS", env = env_name::<P>("TLS_KEY"), value_name = "FILE", requires = "tls_cert")]
+    #[arg(
+        long,
+        help_heading = "TLS",
+        env = env_name::<P>("TLS_KEY"),
+        value_name = "FILE",
+        value_parser = Variable(PathBufValueParser::new()),
+        requires = "tls_cert"
+    )]
     tls_key: Option<PathBuf>,
     /// Trusted CA certificates and their CRLs
-    #[arg(long, help_heading = "TLS", env = env_name::<P>("TLS_CA"), value_name = "FILE", requires = "tls_cert")]
+    #[arg(
+        long,
+        help_heading = "TLS",
+        env = env_name::<P>("TLS_CA"),
+        value_name = "FILE",
+        value_parser = Variable(PathBufValueParser::new()),
+        requires = "tls_cert"
+    )]
     tls_ca: Option<PathBuf>,
     /// Maximum connection age in seconds, and so the delay of a revocation. Use the same value on nodes and clients
     #[arg(

@@ -56,6 +56,7 @@ enum ZonesCommand<P: Program> {
 }
 
 pub(super) fn parse_zone(name: &str) -> Result<String, String> {
+    let name = name.trim();
     check_zone_name(name).map(|()| name.to_owned())
 }
 

@@ -82,7 +82,7 @@ impl Serving {
 
 /// Binds one port. If TLS is not required, the address must be loopback unless the plan is `insecure`.
 async fn bind(address: &str, plan: &Plan) -> Result<GrpcServer> {
-    let server = GrpcServer::bind(address).await.map_err(Failure::refused)?;
+    let server = GrpcServer::bind(address).await?;
     let allows_plaintext = plan.tls.as_ref().is_none_or(tls::is_optional);
     if allows_plaintext && !plan.insecure && !server.local_addr().ip().is_loopback() {
         return Err(Failure::usage(format!(

@@ -12,6 +12,7 @@ use tracing_subscriber::reload::{self, Handle};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt};
 
+use super::outcome::printable;
 use super::stderr::LogWriter;
 
 /// The filter of this process.
@@ -31,6 +32,7 @@ pub fn start(filter: Targets) {
 }
 
 /// Appends `event=NAME` to the line of a named event, so that operators can search for the names in the documentation.
+/// Escapes control characters, so that a peer's text can neither steer a terminal nor forge a line.
 struct WithName(Format);
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N>
@@ -42,14 +44,11 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> std::fmt::Result {
-        let name = event.metadata().name();
-        // `tracing` names all other events `event FILE:LINE`.
-        if name.contains(' ') {
-            return self.0.format_event(context, writer, event);
-        }
         let mut line = String::new();
         self.0.format_event(context, Writer::new(&mut line), event)?;
-        writeln!(writer, "{} event={name}", line.trim_end_matches('\n'))
+        let (line, name) = (printable(line.trim_end_matches('\n')), event.metadata().name());
+        // `tracing` names all other events `event FILE:LINE`.
+        if name.contains(' ') { writeln!(writer, "{line}") } else { writeln!(writer, "{line} event={name}") }
     }
 }
 
@@ -60,6 +59,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
 /// The filter is invalid.
 pub fn parse(filter: &str) -> Result<Targets, String> {
     let invalid = |reason: String| format!("log is {filter:?}, which is no filter: {reason}");
+    let filter = filter.split(',').map(str::trim).collect::<Vec<_>>().join(",");
     // A mistyped level would parse as a target, and silence all other output.
     let is_level = |part: &str| !part.is_empty() && part.parse::<LevelFilter>().is_ok();
     if let Some(part) = filter.split(',').find(|part| !part.contains('=') && !is_level(part)) {

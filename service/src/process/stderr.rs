@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::outcome::inert;
+
 /// Once this much is queued, further log lines are dropped and counted.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 /// How long a server waits for the reader of its log.
@@ -22,9 +24,9 @@ struct Queue {
 }
 
 /// Queues a message, even if the queue is full. [`program::run`](super::program::run) flushes it before the process
-/// exits.
+/// exits. Control characters other than tabs and newlines are escaped.
 pub fn line(text: impl Display) {
-    push(format!("{text}\n").as_bytes(), usize::MAX);
+    push(format!("{}\n", inert(text)).as_bytes(), usize::MAX);
 }
 
 /// Queues each write as one log line.

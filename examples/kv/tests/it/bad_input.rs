@@ -1,9 +1,12 @@
 //! Bad input and misconfiguration are rejected with an actionable error, and no data is lost.
 
 use std::fs;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::nodes::{Cluster, Node, free_address, kv, until};
+use openconsensus_harness::Child;
+
+use crate::nodes::{Cluster, CommandResult, KV, Node, TIMEOUT, free_address, kv, until};
 
 #[test]
 fn empty_data_dir_requires_init_or_join() {
@@ -339,4 +342,115 @@ fn command_above_default_message_size_replicates_with_raised_limit() {
     let cluster = Cluster::start(2, &["--command-bytes", "33554432", "--election-timeout-ms", "10000"]);
     cluster.kv_with_input(&["put", "large", "-"], &vec![b'x'; 17 << 20]).ok();
     assert_eq!(cluster.kv(&["delete", "large", "--json"]).json()["previous"]["value_bytes"], 17 << 20);
+}
+
+/// Runs `kv` with these environment variables.
+fn kv_in(variables: &[(&str, &str)], args: &[&str]) -> CommandResult {
+    let mut command = Command::new(KV);
+    command.envs(variables.iter().copied()).args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let output = Child::spawn(&mut command).unwrap().output(TIMEOUT).expect("the command exits");
+    let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    CommandResult { code: output.status.code(), out, err }
+}
+
+#[test]
+fn node_and_client_share_an_environment_file_with_windows_line_endings() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), 1);
+    let certs = directory.path().join("certs").display().to_string();
+    let file = format!(
+        "KV_CLUSTER=prod\r\nKV_PEERS={0}\r\nKV_ENDPOINTS={0}\r\nKV_ZONE=a\r\nKV_LOG=info\r\nKV_TIMEOUT=60\r\nKV_NO_BOOTSTRAP=false\r\n\
+         KV_TLS_CERT={certs}/node.pem\r\nKV_TLS_KEY={certs}/node-key.pem\r\nKV_TLS_CA={certs}/ca.pem\r\nKV_TLS_CONNECTION_SECONDS=600\r\n",
+        node.address
+    );
+    let variables: Vec<_> = file.split('\n').filter_map(|line| line.split_once('=')).collect();
+    kv_in(&variables, &["certs", &certs]).ok();
+    node.start_in_shell(&format!("set -a\n{file}exec \"$0\" \"$@\""), &["--election-timeout-ms", "300"]);
+    assert!(node.ready.contains("of cluster prod at"), "{}", node.ready);
+    kv_in(&variables, &["put", "k", "v"]).ok();
+}
+
+#[test]
+fn variable_that_renames_an_existing_cluster_is_named_in_the_error() {
+    let mut cluster = Cluster::start(1, &[]);
+    let node = &mut cluster.nodes[0];
+    node.terminate();
+    let serve = ["serve", "--id", "1", "--listen", &node.address, "--data-dir", node.dir.to_str().unwrap()];
+    let rejected = kv_in(&[("KV_CLUSTER", "prod")], &serve);
+    assert!(rejected.err.contains("keep its data directory"), "{rejected:?}");
+    rejected.fails(5, "KV_CLUSTER sets the cluster name \"prod\"");
+    node.start_in_shell("KV_CLUSTER=prod exec \"$0\" \"$@\"", &["--cluster", "kv"]);
+    assert_eq!(cluster.kv(&["get", "started"]).ok(), "yes\n");
+}
+
+#[test]
+fn lists_may_be_separated_by_spaces_but_have_no_gaps() {
+    let cluster = Cluster::start(1, &[]);
+    let list = format!("{} {}", free_address(), cluster.endpoints());
+    assert_eq!(cluster.kv(&["get", "started", "--endpoints", &list]).ok(), "yes\n");
+    let mut node = Node::new(cluster.folder.path(), 2);
+    node.start_fails(&["--peers", &format!("{},,", node.address)]).fails(2, "an empty item");
+    node.start(&["--peers", &format!("{} {}", node.address, free_address())]);
+}
+
+#[test]
+fn control_characters_in_names_and_addresses_are_not_printed() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), 1);
+    let list = format!("1={}", node.address);
+    node.start(&["--init", &list, "--cluster", "a\x1bcb"]);
+    node.kv(&["member", "add", "2=\x1bclocalhost:1"]).fails(2, "control character");
+    let backup = directory.path().join("\x1bc").display().to_string();
+    for printed in
+        [node.kv(&["backup", &backup]).ok(), node.kv(&["status"]).ok(), node.ready.clone(), node.log()]
+    {
+        assert!(!printed.contains('\x1b'), "{printed:?}");
+    }
+    assert!(node.kv(&["status", "--json"]).json().to_string().contains("a\\u001bcb"));
+}
+
+/// The systemd unit restarts a node after exit code 3, but not after 5.
+#[test]
+fn listen_address_that_is_not_assigned_yet_is_worth_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), 1);
+    // RFC 5737 reserves it for documentation, so no machine has it.
+    let unassigned = "192.0.2.1:7001";
+    node.start_fails(&["--join", "--metrics", unassigned]).fails(3, "cannot listen");
+    node.address = unassigned.into();
+    node.start_fails(&["--join"]).fails(3, "cannot listen");
+}
+
+#[test]
+fn backup_replaces_only_a_backup_of_the_same_cluster() {
+    let (ours, other) = (Cluster::start(1, &[]), Cluster::start(1, &[]));
+    let path = ours.folder.path().join("backup").display().to_string();
+    fs::write(&path, "").unwrap();
+    for flags in [&[][..], &["--compress"], &[]] {
+        ours.kv(&[&["backup", &path], flags].concat()).ok();
+        let saved = fs::read(&path).unwrap();
+        other.kv(&["backup", &path]).fails(5, "is a backup of cluster \"kv\" with the id");
+        assert_eq!(fs::read(&path).unwrap(), saved);
+    }
+    fs::write(&path, "the operator's notes").unwrap();
+    ours.kv(&["backup", &path]).fails(5, "cannot be read as a backup");
+    assert_eq!(fs::read_to_string(&path).unwrap(), "the operator's notes");
+}
+
+#[test]
+fn backup_from_another_compressor_is_read_or_named() {
+    let cluster = Cluster::start(1, &[]);
+    let path = cluster.folder.path().join("backup").display().to_string();
+    cluster.kv(&["backup", &path, "--compress"]).ok();
+    let frame = fs::read(&path).unwrap();
+    // `pzstd` begins with a skippable frame.
+    let parallel = [&b"\x50\x2a\x4d\x18\x04\0\0\0size"[..], &frame].concat();
+    // The window descriptor of `zstd --long=28`.
+    let long = [&frame[..5], &[(28 - 10) << 3], &frame[6..]].concat();
+    for bytes in [parallel, long] {
+        fs::write(&path, bytes).unwrap();
+        kv(&["restore", &path, "--check"]).ok();
+    }
+    fs::write(&path, b"\x1f\x8b\x08\0").unwrap();
+    kv(&["restore", &path, "--check"]).fails(5, "compressed with gzip");
 }

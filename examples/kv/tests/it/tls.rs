@@ -369,6 +369,18 @@ fn readme_tls_commands_work() {
 }
 
 #[test]
+fn naming_one_more_node_keeps_the_existing_certificates() {
+    let directory = tempfile::tempdir().unwrap();
+    let certs = Certs::new(directory.path(), &["1"]);
+    let read = || ["node-1.pem", "node-1-key.pem"].map(|name| fs::read(certs.path(name)).unwrap());
+    let before = read();
+    assert!(kv(&["certs", &certs.path(""), "1,2"]).ok().contains("node-2\nkept as they are: node-1"));
+    assert_eq!(read(), before);
+    fs::remove_file(certs.path("node-2.pem")).unwrap();
+    kv(&["certs", &certs.path(""), "2"]).fails(1, "exists without node-2.pem");
+}
+
+#[test]
 fn the_key_of_another_ca_issues_no_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let [certs, other] = ["certs", "other"].map(|name| Certs::new(&directory.path().join(name), &[]));
