@@ -21,7 +21,11 @@ namespace=$(kubectl get pdb $name -o 'jsonpath={.metadata.namespace}')
 pods=$(kubectl get pods -l app=$name --sort-by '.status.conditions[?(@.type=="Ready")].status' -o 'jsonpath={.items[*].metadata.name}')
 for pod in $pods; do
     echo "evicting $pod"
-    # An election can make a pod unready for a moment.
-    evict "$pod" || { wait_until_all_are_ready && evict "$pod"; } || exit
+    # An election can make a pod unready for a moment, so the budget may reject the eviction.
+    until error=$(evict "$pod" 2>&1); do
+        echo "$error" >&2
+        case $error in *TooManyRequests*) sleep 1 ;; *) exit 1 ;; esac
+        wait_until_all_are_ready
+    done
     wait_until_all_are_ready
 done

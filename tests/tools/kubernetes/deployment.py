@@ -20,8 +20,14 @@ HERE = Path(__file__).resolve().parent
 SERVICE = HERE.parents[2] / "service"
 # The image in the manifest, another with the same program, and one with the program of an earlier release.
 IMAGE, NEXT_IMAGE, RELEASED_IMAGE = "registry.example.com/lease:1", "lease:next", "lease:released"
-# Frequent snapshots make a new node catch up from one.
-FLAGS = ["--disk-reserve-bytes=0", "--log-segment-bytes=65536", "--snapshot-after=10", "--log-keep-entries=2"]
+# The nodes share one busy machine. Frequent snapshots make a new node catch up from one.
+FLAGS = [
+    "--election-timeout-ms=1000",
+    "--disk-reserve-bytes=0",
+    "--log-segment-bytes=65536",
+    "--snapshot-after=10",
+    "--log-keep-entries=2",
+]
 WRITE_INTERVAL_SECONDS = 0.5
 # Several periods of the readiness probe.
 OBSERVE_SECONDS = 8
