@@ -6,7 +6,7 @@ mod copies;
 pub(crate) mod discovery;
 mod exposition;
 pub mod fencing;
-
+mod gate;
 mod handle;
 pub(crate) mod id_file;
 mod initialize;

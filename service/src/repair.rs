@@ -63,7 +63,7 @@ impl Target {
     }
 }
 
-/// What a recovered node does about the nodes of the old cluster.
+/// What a restored or recovered cluster does about the nodes of the old cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OldNodes {
@@ -85,15 +85,33 @@ pub struct NewCluster {
     pub id: u64,
 }
 
-/// Creates a cluster from a backup. Its node gets `id`, or a random one. The original cluster is unaffected.
+/// As [`restore_with`] and [`OldNodes::Fence`].
 ///
 /// # Errors
 ///
-/// The store cannot install the backup, or the target is not empty. Nothing is left in the target.
+/// As for `restore_with`.
 pub async fn restore<S: Store>(
     store: &S,
     backup: &BackupFile<S>,
     id: Option<u64>,
+    target: &Target,
+) -> Result<NewCluster> {
+    restore_with(store, backup, id, OldNodes::Fence, target).await
+}
+
+/// Creates a cluster from a backup. Its node gets `id`, or a random one.
+///
+/// It fences the backup's cluster only at its own [expected addresses](crate::NodeBuilder::peers), so a restore at other addresses
+/// leaves that cluster running.
+///
+/// # Errors
+///
+/// The store cannot install the backup, or the target is not empty. Nothing is left in the target.
+pub async fn restore_with<S: Store>(
+    store: &S,
+    backup: &BackupFile<S>,
+    id: Option<u64>,
+    old_nodes: OldNodes,
     target: &Target,
 ) -> Result<NewCluster> {
     let (cluster, id) = (backup.info().cluster.clone(), id.unwrap_or_else(id_file::generate));
@@ -101,8 +119,15 @@ pub async fn restore<S: Store>(
     let (log, state, _) = store.open(new.path(), &Identity::new(&cluster, id), &target.store_options)?;
     let (address, options) = (target.address.clone(), target.options.clone());
     let snapshot = backup.snapshot(target.progress.clone())?;
+    let ancestor = snapshot.meta.membership.membership.cluster();
     let restored = restore_cluster_with(id, address, TokioRuntime, log, state, snapshot, options).await;
     let cluster_id = restored.map_err(Failure::refused)?;
+    if old_nodes == OldNodes::Fence && !ancestor.is_none() {
+        // The node's own address names the ancestor, and no further target.
+        let mut targets = Targets::load(new.path())?;
+        targets.nodes.insert((ancestor, target.address.clone()));
+        targets.save_in(new.path())?;
+    }
     id_file::write(new.path(), id)?;
     new.finish()?;
     Ok(NewCluster { cluster, cluster_id, id })

@@ -42,7 +42,9 @@ pub(super) fn to_json(new: &NewCluster, target: &Target) -> Value {
 pub(super) fn print_next_steps(program: &Profile, new: &NewCluster, target: &Target) -> Result<()> {
     let (name, id, address, dir) = (program.name(), new.id, &target.address, target.data_dir.display());
     let flags = format!("--cluster {} --listen {address} --data-dir {dir}", new.cluster);
-    say!("a new cluster is in {dir}. Start it, then add nodes with empty directories:")?;
+    say!(
+        "a new cluster is in {dir}. Run this command on no other node. Start this one, then add nodes with empty directories:"
+    )?;
     say!("  {name} serve {flags} --peers {address},HOST:PORT,...")?;
     say!("Empty nodes with the same --peers join by themselves. Or, if you assign the ids:")?;
     say!("  {name} serve --id {id} {flags}")?;

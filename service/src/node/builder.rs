@@ -26,6 +26,8 @@ pub struct NodeBuilder<P: Service> {
     pub(super) services: Vec<MakeServices<P>>,
     pub(super) descriptors: Vec<&'static [u8]>,
     pub(super) leader_tasks: Vec<LeaderTask<P>>,
+    /// That of the autopilot, or 0.
+    pub(crate) voters_target: u64,
 }
 
 impl<P: Service> NodeBuilder<P> {
@@ -44,6 +46,7 @@ impl<P: Service> NodeBuilder<P> {
             services: Vec::new(),
             descriptors: Vec::new(),
             leader_tasks: Vec::new(),
+            voters_target: 0,
         }
     }
 

@@ -1,21 +1,32 @@
 //! Bootstraps or joins a cluster, given only the expected addresses of its nodes.
 
 mod calls;
+mod facts;
+mod ready;
+mod rivals;
 mod rules;
 mod server;
 mod task;
+mod watch;
 
 #[allow(dead_code, missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
 mod proto {
     include!("../../proto/openconsensus.discovery.v1.rs");
 }
 
-use openconsensus::{Raft, RaftMetrics, RoleName, Standing, StoreId};
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use openconsensus::{Raft, RaftMetrics, RaftNetwork, RoleName, Standing, StoreId};
 use openconsensus_network_grpc::cluster::format_id;
 
 use self::calls::Caller;
-use self::proto::Report;
-use self::rules::{Bootstrap, Probe};
+use self::proto::{Ancestor, Report};
+use self::rules::{Bootstrap, Members};
+use super::fencing::Targets;
+use super::gate::Gate;
 use super::plan::{Origin, Plan};
 use crate::NodeTypes;
 
@@ -36,20 +47,59 @@ pub(super) struct Discovery<C: NodeTypes> {
     constant: Report,
     /// Only forked, so that a settled node keeps no connections.
     caller: Caller,
+    connect: Connect,
+    gate: Gate,
+    data_dir: PathBuf,
     promote_joiners: bool,
+    awaits_zone: AtomicBool,
+    has_seen_leader: AtomicBool,
 }
 
+/// Resolves to whether the node has a peer connection to the member with an id and an address.
+type Connect = Box<dyn Fn(u64, &String) -> BoxFuture<'static, bool> + Send + Sync>;
+
 impl<C: NodeTypes> Discovery<C> {
-    pub(super) fn new(raft: Raft<C>, plan: &Plan, address: String, abandoned: Vec<String>) -> Self {
+    /// `voters_target` is that of the node's autopilot, or 0.
+    pub(super) fn new(
+        raft: Raft<C>,
+        network: impl RaftNetwork<C>,
+        plan: &Plan,
+        address: String,
+        abandoned: Vec<String>,
+        voters_target: u64,
+    ) -> Self {
         let mut peers = match &plan.origin {
             Origin::Peers(peers) => peers.clone(),
             Origin::First(_) | Origin::Joins | Origin::Restarts => Vec::new(),
         };
         peers.sort();
-
-        let (id, cluster_name) = (raft.id(), plan.cluster.clone());
-        let constant = Report { cluster_name, id, address, peers, abandoned, ..Report::default() };
-        Self { raft, constant, caller: Caller::new(plan), promote_joiners: plan.promote_joiners }
+        let gate = Gate::undecided();
+        if peers.is_empty() {
+            gate.set(None);
+        }
+        let constant = Report {
+            cluster_name: plan.cluster.clone(),
+            id: raft.id(),
+            address,
+            peers,
+            abandoned,
+            forbids_bootstrap: plan.forbids_bootstrap,
+            voters_target,
+            ..Report::default()
+        };
+        Self {
+            raft,
+            constant,
+            caller: Caller::new(plan),
+            connect: Box::new(move |id, address| {
+                network.peer_schema(id, address).map(|schema| schema.is_ok()).boxed()
+            }),
+            gate,
+            data_dir: plan.data_dir.clone(),
+            promote_joiners: plan.promote_joiners,
+            awaits_zone: plan.zone.is_some().into(),
+            has_seen_leader: false.into(),
+        }
     }
 
     /// Whether the node has expected addresses.
@@ -57,38 +107,23 @@ impl<C: NodeTypes> Discovery<C> {
         !self.constant.peers.is_empty()
     }
 
-    /// Whether this node, which serves no reads, can only wait until further nodes have started.
-    pub(super) async fn awaits_quorum(&self) -> bool {
-        if !self.is_enabled() {
-            return false;
-        }
-        let probes = self.caller.fork().probe_all(&self.constant.peers).await;
-        rules::awaits_other_nodes(&self.report(&self.raft.metrics().latest()), &probes)
+    pub(super) fn gate(&self) -> &Gate {
+        &self.gate
     }
 
-    /// Whether the promotion of this node waits for that of another, which has not started.
-    pub(super) async fn awaits_learner(&self) -> bool {
-        let membership = self.raft.metrics().latest().membership.membership.clone();
-        let learners = membership.goal().difference(membership.voters());
-        let addresses = learners.filter_map(|id| membership.node(*id));
-        let is_expected =
-            |address: &&String| **address != self.constant.address && self.constant.peers.contains(address);
-        let addresses: Vec<String> = addresses.filter(is_expected).cloned().collect();
-        self.caller.fork().probe_all(&addresses).await.values().any(|probe| matches!(probe, Probe::Down(_)))
+    /// The expected addresses, other than the node's own.
+    fn others(&self) -> Vec<String> {
+        self.constant.peers.iter().filter(|address| **address != self.constant.address).cloned().collect()
     }
 
-    /// Fails if most of the expected addresses belong to another cluster. It probes only those that are no members.
-    pub(super) async fn check_cluster(&self) -> Result<(), String> {
-        let metrics = self.raft.metrics().latest();
-        let members = metrics.membership.membership.nodes();
-        let is_member = |address: &&String| members.values().any(|member| member == *address);
-        let others: Vec<String> =
-            self.constant.peers.iter().filter(|address| !is_member(address)).cloned().collect();
-        if others.len() <= members.len() {
-            return Ok(());
-        }
-        let probes = self.caller.fork().probe_all(&others).await;
-        rules::find_larger_cluster(&self.report(&metrics), members.len(), &probes).map_or(Ok(()), Err)
+    /// Reads the ancestors anew, because an operator ends fencing by deleting their file.
+    async fn report_with_ancestors(&self) -> Report {
+        let dir = self.data_dir.clone();
+        let targets = tokio::task::spawn_blocking(move || Targets::load(&dir)).await;
+        let targets = targets.ok().and_then(Result::ok).into_iter().flat_map(|targets| targets.nodes);
+        let ancestors =
+            targets.map(|(id, address)| Ancestor { cluster_id: format_id(id), address }).collect();
+        Report { ancestors, ..self.report(&self.raft.metrics().latest()) }
     }
 
     fn report(&self, metrics: &RaftMetrics<C>) -> Report {
@@ -107,12 +142,44 @@ impl<C: NodeTypes> Discovery<C> {
 }
 
 /// Whether this node is a member that has its final role, and has replaced any earlier member at its address.
-pub(super) fn has_joined<C: NodeTypes>(metrics: &RaftMetrics<C>) -> bool {
+fn has_joined<C: NodeTypes>(metrics: &RaftMetrics<C>) -> bool {
     let (id, membership) = (metrics.id, &metrics.membership.membership);
     let is_alone = |address: &String| rules::others_at(membership.nodes(), id, address).next().is_none();
     matches!(metrics.standing, Standing::Voter | Standing::Learner)
         && membership.node(id).is_some_and(is_alone)
         && (membership.is_voter(id) || !membership.goal().contains(&id))
+}
+
+/// Whether the membership is committed, and neither joint nor that of a bootstrap.
+fn is_settled<C: NodeTypes>(metrics: &RaftMetrics<C>) -> bool {
+    let at = &metrics.membership;
+    at.log_id.index <= metrics.committed && !at.membership.is_joint() && bootstrap(metrics).is_none()
+}
+
+fn members<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Members {
+    let membership = &metrics.membership.membership;
+    let ids = || membership.nodes().keys().copied();
+    let active = metrics.peers.iter().filter(|(_, peer)| peer.active).map(|(id, _)| *id);
+    Members {
+        nodes: membership.nodes().clone(),
+        voters: membership.voters().clone(),
+        goal: membership.goal().clone(),
+        retiring: membership.retiring().clone(),
+        active: active.chain([metrics.id]).collect(),
+        witnesses: ids().filter(|id| membership.is_witness(*id)).collect(),
+        zones: ids().filter_map(|id| Some((id, membership.zone(id)?.to_owned()))).collect(),
+        commit_zones: membership.commit_zones() as usize,
+    }
+}
+
+/// Fails if the cluster would no longer tolerate a failure after this node has moved to `zone`.
+pub(super) fn check_zone<C: NodeTypes>(metrics: &RaftMetrics<C>, zone: &str) -> Result<(), String> {
+    rules::check_zone(
+        &members(metrics),
+        metrics.id,
+        zone,
+        metrics.membership.membership.is_witness(metrics.id),
+    )
 }
 
 /// The bootstrap in progress, if this node's log has nothing else.

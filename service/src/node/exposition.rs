@@ -11,12 +11,12 @@ use openconsensus::export::MetricsExporter;
 use serde_json::json;
 
 use super::discovery::Discovery;
-use super::readiness::{Health, check_ready};
+use super::readiness::{Health, Route, check_ready};
 use super::usage::Usage;
 use crate::http::{Pages, Reply, reply, text};
 use crate::server::DiskBytes;
 
-const INDEX: &str = "the metrics are at /metrics, and the checks at /health, /live and /ready\n";
+const INDEX: &str = "the metrics are at /metrics, and the checks at /health, /live and /readyz\n";
 
 /// Serves the metrics port of one node.
 pub(super) struct Exposition<C: NodeTypes> {
@@ -44,10 +44,8 @@ impl<C: NodeTypes> Pages for Exposition<C> {
                     text(StatusCode::SERVICE_UNAVAILABLE, format!("the node has stopped: {fatal}\n"))
                 }
             },
-            "/ready" => match check_ready(&self.raft, &self.discovery, self.tls.as_ref()).await {
-                Ok(reason) => text(StatusCode::OK, format!("{reason}\n")),
-                Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
-            },
+            "/readyz" => self.readiness(Route::Readyz).await,
+            "/ready" => self.readiness(Route::Ready).await,
             "/" => text(StatusCode::OK, INDEX),
             _ => text(StatusCode::NOT_FOUND, INDEX),
         }
@@ -68,8 +66,15 @@ impl<C: NodeTypes> Exposition<C> {
         scrape
     }
 
+    async fn readiness(&self, route: Route) -> Reply {
+        match check_ready(route, &self.raft, &self.discovery, self.tls.as_ref()).await {
+            Ok(reason) => text(StatusCode::OK, format!("{reason}\n")),
+            Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+        }
+    }
+
     async fn health(&self) -> Reply {
-        let health = Health::check(self.raft.clone(), self.tls.clone()).await;
+        let health = Health::check(self.raft.clone(), self.discovery.gate().clone(), self.tls.clone()).await;
         let status = if health.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         reply(status, "application/json", format!("{}\n", json!(health)))
     }

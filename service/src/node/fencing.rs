@@ -1,23 +1,27 @@
-//! Fencing after a recovery: the recovered node stops the old cluster's nodes, and they do not restart.
+//! Fencing after a restore or recovery: the new cluster stops the nodes of its ancestors, and they do not restart.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::process::atomic_file::AtomicFile;
-use crate::tls::Tls;
 use futures::future::join_all;
-use openconsensus::ClusterId;
-use openconsensus_network_grpc::cluster::{self, ClusterGuard, format_id, id_in, parse_id};
+use openconsensus::{ClusterId, Raft};
+use openconsensus_network_grpc::cluster::{self, ClusterGuard, format_id, parse_id};
 use tokio::net::TcpStream;
+use tonic::Code;
 
+use super::discovery::Discovery;
+use super::plan::{Origin, Plan};
+use crate::NodeTypes;
 use crate::address::{for_clients, parse_reachable};
 use crate::client::{Connections, describe};
+use crate::process::atomic_file::AtomicFile;
 use crate::process::outcome::{Failure, Result};
 
-/// In a recovered node's data directory: a line `CLUSTER_ID ADDRESS` for each old member.
+/// In the data directories of a restored or recovered cluster: lines `CLUSTER_ID ADDRESS`, at least one for each ancestor.
 pub(crate) const TARGETS: &str = "fence-targets";
 /// In a fenced node's data directory: the successor's cluster id.
 pub(crate) const MARKER: &str = "fenced";
@@ -25,7 +29,7 @@ pub(crate) const MARKER: &str = "fenced";
 const INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The nodes that a recovered node fences.
+/// The nodes that a restored or recovered cluster fences.
 #[derive(Debug)]
 pub struct Targets {
     path: PathBuf,
@@ -38,14 +42,15 @@ impl Targets {
     pub fn load(data_dir: &Path) -> Result<Self> {
         let path = data_dir.join(TARGETS);
         let parse = |line: &str| {
-            let (id, address) = line.split_once(' ')?;
+            let (id, address) = line.split_once(char::is_whitespace)?;
             Some((parse_id(id).ok()?, parse_reachable(address.trim()).ok()?))
         };
         let malformed = |line| {
             Failure::refused(format!("{}: expected CLUSTER_ID HOST:PORT, found {line:?}", path.display()))
         };
         let text = read(&path)?.unwrap_or_default();
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        let lines =
+            text.trim_start_matches('\u{feff}').lines().map(str::trim).filter(|line| !line.is_empty());
         let nodes = lines.map(|line| parse(line).ok_or_else(|| malformed(line))).collect::<Result<_>>()?;
         Ok(Self { path, nodes })
     }
@@ -55,47 +60,92 @@ impl Targets {
         let lines = self.nodes.iter().map(|(id, address)| format!("{} {address}\n", format_id(*id)));
         write(&data_dir.join(TARGETS), &lines.collect::<String>())
     }
+}
 
-    /// Fences the nodes until the operator deletes the file. Never resolves.
-    pub(super) async fn fence(self, guard: ClusterGuard, tls: Option<Tls>) -> Infallible {
-        let connections = Connections::between_nodes(tls);
-        if !self.nodes.is_empty() {
-            tracing::info!(
-                "fencing the nodes in {}; delete it once they are decommissioned",
-                self.path.display()
-            );
+/// Fences `targets`, and those of the other members, until the operator deletes the file. Never resolves.
+///
+/// An ancestor's node may also return at an expected address. A node that is not in its own list fences none of those: it may be a
+/// rehearsal that has picked up the list of the live cluster from the environment.
+pub(super) fn run<C: NodeTypes>(
+    targets: Targets,
+    raft: Raft<C>,
+    discovery: Arc<Discovery<C>>,
+    address: &str,
+    plan: &Plan,
+) -> impl Future<Output = Infallible> + use<C> {
+    let expected = match &plan.origin {
+        Origin::Peers(peers) if peers.iter().any(|peer| peer == address) => peers.clone(),
+        Origin::Peers(_) | Origin::First(_) | Origin::Joins | Origin::Restarts => Vec::new(),
+    };
+    let known = raft.metrics().latest().membership.membership.node(raft.id()).cloned();
+    let fencer = Fencer {
+        expected,
+        own: known.into_iter().chain([address.to_owned()]).collect(),
+        guard: ClusterGuard::for_node(&raft),
+        connections: Connections::between_nodes(plan.tls.clone()),
+    };
+    let (dir, inherits) = (plan.data_dir.clone(), matches!(plan.origin, Origin::Peers(_) | Origin::Joins));
+    async move {
+        let mut all = Targets { path: targets.path.clone(), nodes: targets.nodes.clone() };
+        let inherit = async {
+            if !inherits || !discovery.inherit(&mut all).await {
+                return std::future::pending().await;
+            }
+        };
+        tokio::select! {
+            never = fencer.fence(&targets) => match never {},
+            () = inherit => {}
         }
-        join_all(self.nodes.iter().map(|(old, address)| self.fence_one(*old, address, &guard, &connections)))
-            .await;
+        if let Err(error) = all.save_in(&dir) {
+            tracing::error!("cannot write {}, so this node fences nothing new: {error}", all.path.display());
+        }
+        fencer.fence(&all).await
+    }
+}
+
+struct Fencer {
+    expected: Vec<String>,
+    /// The addresses of this node.
+    own: Vec<String>,
+    guard: ClusterGuard,
+    connections: Connections,
+}
+
+impl Fencer {
+    async fn fence(&self, Targets { path, nodes }: &Targets) -> Infallible {
+        if !nodes.is_empty() {
+            tracing::info!("fencing the clusters in {}, in case their nodes return", path.display());
+        }
+        let expected =
+            nodes.iter().flat_map(|(old, _)| self.expected.iter().map(move |address| (*old, address)));
+        let mut all: BTreeSet<_> =
+            nodes.iter().map(|(old, address)| (*old, address)).chain(expected).collect();
+        all.retain(|(_, address)| !self.own.contains(address));
+        join_all(all.into_iter().map(|(old, address)| self.fence_one(old, address, path))).await;
         std::future::pending().await
     }
 
-    /// Continues after a success, because the node may crash before its marker is durable.
-    async fn fence_one(
-        &self,
-        old: ClusterId,
-        address: &str,
-        guard: &ClusterGuard,
-        connections: &Connections,
-    ) {
+    /// Continues after a success, because the node may crash before its marker is durable. Also continues while a member of the new
+    /// cluster has the address, because the old volume may be mounted there again.
+    async fn fence_one(&self, old: ClusterId, address: &str, path: &Path) {
         let mut reported = None;
-        while tokio::fs::try_exists(&self.path).await.unwrap_or(true) {
-            if let Some(own) = guard.id() {
-                let call = async { cluster::fence(connections.channel(address).await?, old, own).await };
+        while tokio::fs::try_exists(path).await.unwrap_or(true) {
+            if let Some(own) = self.guard.id().filter(|own| *own != old) {
+                let call = async { cluster::fence(self.connections.channel(address).await?, old, own).await };
                 match tokio::time::timeout(ATTEMPT_TIMEOUT, call).await {
                     Ok(Ok(())) => tracing::warn!("fenced the node at {address}, of the old cluster {old}"),
-                    // A member of the new cluster has taken over the address.
-                    Ok(Err(status)) if id_in(status.metadata()) == Some(own) => break,
+                    // The node is empty, or in another cluster.
+                    Ok(Err(status)) if status.code() == Code::FailedPrecondition => {}
                     Ok(Err(status)) => report(address, &describe(&status), &mut reported).await,
                     Err(_) => {
-                        connections.disconnect(address);
+                        self.connections.disconnect(address);
                         report(address, "no response in time", &mut reported).await;
                     }
                 }
             }
             tokio::time::sleep(INTERVAL).await;
         }
-        connections.disconnect(address);
+        self.connections.disconnect(address);
     }
 }
 
@@ -120,17 +170,17 @@ pub(super) fn check_not_fenced(data_dir: &Path) -> Result<()> {
 }
 
 /// Records that the node is fenced, and returns the error to exit with.
-pub(super) fn mark_fenced(data_dir: &Path, successor: ClusterId) -> Failure {
-    let (path, successor) = (data_dir.join(MARKER), format_id(successor));
+pub(super) fn mark_fenced(data_dir: &Path, successor: &str) -> Failure {
+    let path = data_dir.join(MARKER);
     if let Err(error) = write(&path, &format!("{successor}\n")) {
         tracing::error!("cannot write {}, so nothing prevents a restart: {error}", path.display());
     }
-    fenced(&path, &successor)
+    fenced(&path, successor)
 }
 
 fn fenced(marker: &Path, successor: &str) -> Failure {
     Failure::refused(format!(
-        "this node is fenced: its cluster was recovered as cluster {successor}. Join that one with an empty directory. \
+        "this node is fenced: its cluster was restored or recovered as cluster {successor}. Join that one with a new, empty directory. \
          The data is intact: to return to the old cluster, stop the new one and delete {}",
         marker.display()
     ))

@@ -25,6 +25,9 @@ pub(super) fn members_to_bootstrap<C: NodeTypes>(
         return Ok(None);
     }
     match &plan.origin {
+        Origin::First(_) if plan.forbids_bootstrap => {
+            tracing::warn!("the log is empty, and --no-bootstrap overrides --init: check the volume")
+        }
         Origin::First(list) => return check_own_entry(id, Some(address), list).map(|()| Some(list.clone())),
         Origin::Peers(_) => {}
         Origin::Joins => {

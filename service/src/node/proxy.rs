@@ -108,8 +108,8 @@ impl<C: NodeTypes> Upstream<C> {
         let (service, method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
         let is_admin_service = [ADMIN_SERVICE, self.profile.admin_service].contains(&service);
         let needs_leader = leader_only.contains(&method) || is_admin_service && LEADER_ONLY.contains(&method);
-        let is_eligible =
-            is_admin_service && method == "Status" || needs_leader && metrics.leader == Some(*id);
+        let is_eligible = is_admin_service && matches!(method, "Status" | "Diagnose")
+            || needs_leader && metrics.leader == Some(*id);
         if *id == metrics.id || !is_eligible {
             return None;
         }

@@ -1,11 +1,12 @@
-//! Health and readiness, for `/health`, `/ready` and the gRPC health service.
+//! Health and readiness, for `/health`, `/readyz`, `/ready` and the gRPC health service.
 
 use std::time::Duration;
 
 use openconsensus::Raft;
 use serde::Serialize;
 
-use super::discovery::{Discovery, has_joined};
+use super::discovery::Discovery;
+use super::gate::Gate;
 use crate::NodeTypes;
 use crate::tls::Tls;
 
@@ -21,19 +22,20 @@ pub(super) struct Health {
     /// Why new connections fail, although open ones may still serve reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     tls_error: Option<String>,
+    /// Why the node rejects clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    suspended: Option<String>,
 }
 
 impl Health {
     /// Performs a linearizable read, because a partitioned node can still know a leader.
-    pub(super) async fn check<C: NodeTypes>(raft: Raft<C>, tls: Option<Tls>) -> Self {
-        let tls_error = match tls {
-            Some(tls) => tls.status().await.error,
-            None => None,
-        };
-        let serves_reads = confirms_read(&raft).await;
+    pub(super) async fn check<C: NodeTypes>(raft: Raft<C>, gate: Gate, tls: Option<Tls>) -> Self {
+        let tls_error = tls_error(tls.as_ref()).await;
+        let suspended = gate.check().err();
+        let serves_reads = suspended.is_none() && !raft.is_witness() && catches_up(&raft).await;
         let metrics = raft.metrics().latest();
         let lives = metrics.fatal.is_none();
-        Self { has_leader: lives && metrics.leader.is_some(), lives, serves_reads, tls_error }
+        Self { has_leader: lives && metrics.leader.is_some(), lives, serves_reads, tls_error, suspended }
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -41,8 +43,17 @@ impl Health {
     }
 }
 
-/// Whether an orchestrator may go on to start or restart the next node. An error says why not.
+/// The routes that report readiness.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Route {
+    Readyz,
+    /// The deprecated `/ready`, which also lets an ordered start go on.
+    Ready,
+}
+
+/// Whether an orchestrator may stop another node. An error says why not.
 pub(super) async fn check_ready<C: NodeTypes>(
+    route: Route,
     raft: &Raft<C>,
     discovery: &Discovery<C>,
     tls: Option<&Tls>,
@@ -50,34 +61,33 @@ pub(super) async fn check_ready<C: NodeTypes>(
     if let Some(fatal) = &raft.metrics().latest().fatal {
         return Err(format!("the node has stopped: {fatal}"));
     }
-    if let Some(tls) = tls
-        && let Some(error) = tls.status().await.error
-    {
+    if let Some(error) = tls_error(tls).await {
         return Err(error);
     }
-    if !serves_reads(raft).await {
-        let awaits_quorum = discovery.awaits_quorum().await;
-        return if awaits_quorum {
-            Ok("waiting for other nodes to start")
-        } else {
-            Err("the node serves no reads".into())
-        };
-    }
-    discovery.check_cluster().await?;
-    if has_joined(&raft.metrics().latest()) {
-        Ok("the node is a member and serves reads")
-    } else if discovery.awaits_learner().await {
-        Ok("waiting for other nodes to start")
+    discovery.gate().check()?;
+    let ready = if is_current(raft).await {
+        discovery.check_ready(route).await
     } else {
-        Err("the node has not finished joining".into())
+        Err("no leader confirms that the node has caught up".into())
+    };
+    match ready {
+        Ok(()) => Ok("the node is a member, and has caught up"),
+        Err(_) if route == Route::Ready && discovery.awaits_other_nodes().await => {
+            Ok("waiting for other nodes to start")
+        }
+        Err(reason) => Err(reason),
     }
 }
 
 /// Whether the node has a leader, and has applied all that was committed before this call.
-pub(super) async fn serves_reads<C: NodeTypes>(raft: &Raft<C>) -> bool {
-    raft.metrics().latest().leader.is_some() && confirms_read(raft).await
+pub(super) async fn is_current<C: NodeTypes>(raft: &Raft<C>) -> bool {
+    raft.metrics().latest().leader.is_some() && catches_up(raft).await
 }
 
-async fn confirms_read<C: NodeTypes>(raft: &Raft<C>) -> bool {
+async fn catches_up<C: NodeTypes>(raft: &Raft<C>) -> bool {
     matches!(tokio::time::timeout(READ_TIMEOUT, raft.catch_up()).await, Ok(Ok(_)))
+}
+
+async fn tls_error(tls: Option<&Tls>) -> Option<String> {
+    tls?.status().await.error
 }

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::ready;
 use openconsensus::StartError;
 use openconsensus_network_grpc::Services;
-use openconsensus_network_grpc::cluster::ClusterGuard;
+use openconsensus_network_grpc::cluster::{ClusterGuard, format_id};
 use openconsensus_store_common::reserve::Reserve;
 use tonic::codegen::Service as _;
 
@@ -49,32 +49,39 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let abandoned = retired::abandoned(&plan.data_dir)?;
     let transport = limits.transport(&plan.cluster);
     let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;
+    let lost_files = stores.watch();
     let raft = stores.start(id, plan, network.clone()).await.map_err(start_failure)?;
 
     let network = ports::skip_replaced_peers(network, plan, raft.metrics());
-    let discovery = Arc::new(Discovery::new(raft.clone(), plan, address.clone(), abandoned));
+    let target = builder.voters_target;
+    let discovery =
+        Arc::new(Discovery::new(raft.clone(), network.clone(), plan, address.clone(), abandoned, target));
 
     let info = node_info(plan, address, reserve);
     let admin =
         AdminService::new(P::PROFILE, raft.clone(), network.clone(), info.clone(), builder.settings());
     let usage = Usage::new(P::PROFILE, info, Box::new(network.clone()), admin.outcomes().clone());
+    let gate = discovery.gate().clone();
     let handle = NodeHandle::<P>(Arc::new(Parts {
         store: builder.store.clone(),
         reader,
-        admin: Arc::new(admin.with_tls(plan.tls.clone())),
+        admin: Arc::new(admin.with_tls(plan.tls.clone()).with_other_cluster(move || gate.reason())),
         upstream: Upstream::new(raft.clone(), plan),
         intake: limits.intake(),
         request_bytes_max: limits.request_bytes_max,
     }));
     let mut tasks = Tasks::default();
+    tasks.spawn_boxed(lost_files);
     let services = client_services(builder, &handle, discovery.clone(), &mut tasks);
     let serving = ports.serve(&transport, network.service(raft.clone()), services);
     let must_restart = Arc::<AtomicBool>::default();
     if discovery.is_enabled() {
         tasks.spawn(discovery::Task::new(discovery.clone(), plan, is_new, must_restart.clone()).run());
+        tasks.spawn(discovery.clone().watch_rivals());
+        tasks.spawn(discovery.clone().await_leader().map(Ok));
     }
     let pages = (|| {
-        spawn_tasks(builder, &handle, targets, &mut tasks)?;
+        spawn_tasks(builder, &handle, &discovery, targets, &mut tasks)?;
         let metrics =
             metrics.map(|port| port.serve(Exposition::new(raft.clone(), discovery, usage, plan.tls.clone())));
         let dashboard = dashboard.map(|port| serve_dashboard(port, plan, &handle, &mut tasks));
@@ -125,14 +132,21 @@ fn client_services<P: Service>(
     let plan = &builder.plan;
     let admin = node.manage(RawServer::new(node.admin().clone(), node.request_bytes_max()), &[]);
     let own = builder.services.iter().map(|services| services(node));
-    let services = own.fold(P::services(node).merge(admin), Services::merge);
-    let names = services.names().collect();
+    let mut services = own.fold(P::services(node).merge(admin), Services::merge);
+    let (names, gate) = (services.names().collect(), discovery.gate().clone());
+    if discovery.is_enabled() {
+        let gate = gate.clone();
+        services = services.intercept(move |request, next| {
+            let is_exempt = access::is_for_operators(&P::PROFILE, request.uri().path());
+            if is_exempt { next.call(request) } else { gate.pass(request, next) }
+        });
+    }
     let services = services.with(RawServer::new(discovery, discovery::REQUEST_BYTES_MAX));
 
     let guard = ClusterGuard::for_node(node.raft());
     let (fence_service, fenced) = guard.fence_service();
     let data_dir = plan.data_dir.clone();
-    tasks.spawn(fenced.map(move |successor| Err(fencing::mark_fenced(&data_dir, successor))));
+    tasks.spawn(fenced.map(move |successor| Err(fencing::mark_fenced(&data_dir, &format_id(successor)))));
     let mut services =
         services.intercept(move |request, next| guard.protect(next).call(request)).with(fence_service);
     if plan.require_admin {
@@ -143,7 +157,9 @@ fn client_services<P: Service>(
     }
 
     let (raft, tls) = (node.raft().clone(), plan.tls.clone());
-    let is_ready = move || Health::check(raft.clone(), tls.clone()).map(|health| health.is_ready()).boxed();
+    let is_ready = move || {
+        Health::check(raft.clone(), gate.clone(), tls.clone()).map(|health| health.is_ready()).boxed()
+    };
     let descriptors =
         [P::DESCRIPTORS, &[proto::DESCRIPTORS, discovery::DESCRIPTORS], &builder.descriptors].concat();
     add_standard_services(services, names, &descriptors, Arc::new(is_ready))
@@ -152,6 +168,7 @@ fn client_services<P: Service>(
 fn spawn_tasks<P: Service>(
     builder: &NodeBuilder<P>,
     node: &NodeHandle<P>,
+    discovery: &Arc<Discovery<Types<P>>>,
     targets: fencing::Targets,
     tasks: &mut Tasks,
 ) -> Result<()> {
@@ -160,10 +177,14 @@ fn spawn_tasks<P: Service>(
         let raft = raft.clone();
         tasks.spawn(async move { initialize::initialize(&raft, &members).await });
     }
-    tasks.spawn(targets.fence(ClusterGuard::for_node(&raft), plan.tls.clone()).map(|never| match never {}));
+    tasks.spawn(
+        fencing::run(targets, raft.clone(), discovery.clone(), node.address(), plan)
+            .map(|never| match never {}),
+    );
     tasks.spawn(copies::check(raft.clone(), node.address().to_owned(), plan));
     if let Some(name) = &plan.zone {
-        tasks.spawn(zone::record(raft.clone(), name.clone(), plan).map(Ok));
+        let (recorded, discovery) = (zone::record(raft.clone(), name.clone(), plan), discovery.clone());
+        tasks.spawn(recorded.map(move |()| discovery.on_zone_recorded()).map(Ok));
     }
     tasks.spawn(compare::every(plan.compare_interval, raft).map(|never| match never {}));
     for task in &builder.leader_tasks {

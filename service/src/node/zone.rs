@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use openconsensus::Raft;
 
+use super::discovery::check_zone;
 use super::plan::Plan;
 use crate::NodeTypes;
 use crate::client::{Admin, ClientOptions, Connection};
@@ -35,9 +36,12 @@ pub(super) fn record<C: NodeTypes>(
             if let Some(leader) = metrics.leader.filter(|_| is_due).and_then(|leader| membership.node(leader))
             {
                 let admin = Admin::from(Connection::new(profile, vec![leader.clone()], options.clone()));
-                let recorded =
-                    admin.with_cluster_id(membership.cluster()).set_zones([(id, zone.clone())].into()).await;
-                if let Err(error) = recorded.map_err(|error| error.to_string())
+                let admin = admin.with_cluster_id(membership.cluster());
+                let record = async {
+                    check_zone(&metrics, &zone)?;
+                    admin.set_zones([(id, zone.clone())].into()).await.map_err(|error| error.to_string())
+                };
+                if let Err(error) = record.await
                     && error != logged
                 {
                     tracing::warn!("the zone {zone} of node {id} is not recorded yet: {error}");

@@ -19,10 +19,21 @@ pub(crate) fn check<B>(profile: &Profile, request: &Request<B>) -> Result<(), St
     Ok(())
 }
 
+/// Whether `path` is that of a call with which an operator inspects or repairs the cluster.
+pub(crate) fn is_for_operators(profile: &Profile, path: &str) -> bool {
+    let (service, method) = split(path);
+    service == ADMIN_SERVICE
+        || service == profile.admin_service && matches!(method, "Status" | "BeginSession")
+        || is_restricted(profile, path)
+}
+
 /// Routers take the service from the first segment of the path, and the method from the last.
+fn split(path: &str) -> (&str, &str) {
+    (path.split('/').nth(1).unwrap_or_default(), path.rsplit('/').next().unwrap_or_default())
+}
+
 fn is_restricted(profile: &Profile, path: &str) -> bool {
-    let service = path.split('/').nth(1).unwrap_or_default();
-    let method = path.rsplit('/').next().unwrap_or_default();
+    let (service, method) = split(path);
     let is_admin_service = [ADMIN_SERVICE, profile.admin_service].contains(&service);
     service == FenceService::NAME
         || service == discovery::SERVICE && method != "Probe"

@@ -1,9 +1,11 @@
 //! Nodes that know only the expected addresses: bootstrap, join, rejoin and readiness.
 
+mod clusters;
 mod ids;
 mod mistakes;
 mod model;
 mod pods;
+mod readiness;
 
 use std::fs;
 use std::path::Path;
@@ -25,16 +27,32 @@ async fn ordered_start_works_from_nothing_and_from_all_down() {
             pods.await_status(pod, "/ready", 200).await;
             assert_eq!(pods.get(pod, "/live").await, 200);
             if pod == order[0] {
-                assert_eq!(pods.get(pod, "/health").await, 503);
+                assert_eq!([pods.get(pod, "/health").await, pods.get(pod, "/readyz").await], [503, 503]);
             }
         }
         pods.await_voters().await;
         assert!((round as i64) < pods.add("rounds", 1).await);
-        // An orchestrator recreates the others only while the remaining node is ready.
+        // A node that has seen a leader cannot tell a partition from this.
         pods.stop([1, 2]).await;
-        pods.await_status(0, "/ready", 200).await;
+        pods.await_text(0, "/ready", "no leader").await;
         pods.stop([0]).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn ordered_restart_of_four_nodes_reaches_the_last() {
+    let mut pods = Pods::new(4);
+    pods.expected = 4;
+    pods.start(0..4).await;
+    pods.await_voters().await;
+    pods.stop(0..4).await;
+    pods.start(0..3).await;
+    for pod in 0..3 {
+        pods.await_text(pod, "/readyz", "tolerates no failure").await;
+        pods.await_status(pod, "/ready", 200).await;
+    }
+    pods.stop(0..3).await;
 }
 
 #[tokio::test]
@@ -48,7 +66,7 @@ async fn each_lost_volume_is_replaced_before_its_node_is_ready() {
         let old = pods.node(pod).id();
         pods.wipe(pod).await;
         pods.start([pod]).await;
-        pods.await_status(pod, "/ready", 200).await;
+        pods.await_status(pod, "/readyz", 200).await;
         let members = pods.membership(pod);
         assert!(members.is_voter(pods.node(pod).id()) && !members.is_member(old), "{members}");
         pods.await_voters().await;
@@ -97,7 +115,7 @@ async fn scales_from_three_to_five_to_three_to_five() {
     pods.stop([4]).await;
     pods.change(Remove(old.into()), |members| members.nodes().len() == 3).await;
     pods.node(3).raft().wait(TIMEOUT).removed(old[0]).await.unwrap();
-    pods.await_status(3, "/ready", 503).await;
+    pods.await_status(3, "/readyz", 503).await;
     assert_eq!(pods.add("sum", 0).await, sum);
     assert_eq!((pods.node(3).id(), pods.get(3, "/live").await), (old[0], 200));
 
@@ -128,7 +146,7 @@ async fn demoted_node_stays_a_learner_also_after_a_lost_volume() {
     pods.change(Demote([id].into()), |members| !members.is_voter(id)).await;
     for keeps_id in [true, false] {
         pods.start([3]).await;
-        pods.await_status(3, "/ready", 200).await;
+        pods.await_status(3, "/readyz", 200).await;
         let members = pods.membership(3);
         assert_eq!(pods.node(3).id() == id, keeps_id);
         assert!(members.learners().eq([pods.node(3).id()]) && members.goal().is_empty(), "{members}");
@@ -169,12 +187,12 @@ async fn old_copy_of_a_volume_rejoins_under_a_new_id() {
         copy_directory(&pods.dir(pod), &copy);
         pods.start([pod]).await;
         pods.add("sum", 1).await;
-        pods.await_status(pod, "/ready", 200).await;
+        pods.await_status(pod, "/readyz", 200).await;
         pods.add("sum", 1).await;
         pods.wipe(pod).await;
         fs::rename(copy, pods.dir(pod)).unwrap();
         pods.start([pod]).await;
-        pods.await_status(pod, "/ready", 200).await;
+        pods.await_status(pod, "/readyz", 200).await;
         pods.await_voters().await;
         if pods.node(pod).id() != id {
             break;

@@ -7,17 +7,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message;
+use tokio::net::TcpStream;
 use tonic::{Code, Request, Status};
 
 use super::SERVICE;
-use super::proto::{JoinRequest, JoinResponse, Outcome, Report};
+use super::proto::{JoinRequest, JoinResponse, Outcome, ProbeRequest, Report};
 use super::rules::{Probe, Probes};
+use crate::address::for_clients;
 use crate::client::{Connection, Target, describe, is_untrusted, send_unary};
 use crate::grpc::raw::decode;
 use crate::node::plan::Plan;
 use crate::{ClientOptions, Profile};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The leader confirms a read, contacts the caller and commits an entry.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -56,7 +59,7 @@ impl Caller {
     }
 
     async fn probe(&self, address: &str) -> Probe {
-        match self.call(address, "Probe", Bytes::new(), PROBE_TIMEOUT).await.and_then(decode::<Report>) {
+        match self.report(address, ProbeRequest::default()).await {
             Ok(report) if report.cluster_name == self.cluster_name => Probe::Up(report),
             Ok(Report { cluster_name, .. }) => {
                 Probe::Rejected(format!("its --cluster is {cluster_name:?}, not {:?}", self.cluster_name))
@@ -65,14 +68,22 @@ impl Caller {
                 Probe::Rejected("it is an earlier release, another program, or a port for peers only".into())
             }
             Err(status) if is_rejection(&status) => Probe::Rejected(describe(&status)),
+            Err(status) if accepts_connections(address).await => Probe::Silent(describe(&status)),
             Err(status) => Probe::Down(describe(&status)),
         }
     }
 
-    pub(super) async fn join(&self, leader: &str, own: Report) -> Result<Outcome, Status> {
-        let Report { id, address, store_id, cluster_id, .. } = own;
-        let request = JoinRequest { id, address, store_id, cluster_id }.encode_to_vec();
-        let response = self.call(leader, "Join", request.into(), JOIN_TIMEOUT).await?;
+    /// The report of whichever node responds at `address`, with its links.
+    pub(super) async fn probe_links(&self, address: &str) -> Result<Report, Status> {
+        self.report(address, ProbeRequest { links: true }).await
+    }
+
+    async fn report(&self, address: &str, request: ProbeRequest) -> Result<Report, Status> {
+        decode(self.call(address, "Probe", request.encode_to_vec().into(), PROBE_TIMEOUT).await?)
+    }
+
+    pub(super) async fn join(&self, leader: &str, request: JoinRequest) -> Result<Outcome, Status> {
+        let response = self.call(leader, "Join", request.encode_to_vec().into(), JOIN_TIMEOUT).await?;
         Ok(decode::<JoinResponse>(response)?.outcome())
     }
 
@@ -102,6 +113,10 @@ impl Caller {
     fn connections(&self) -> MutexGuard<'_, BTreeMap<String, Connection>> {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+async fn accepts_connections(address: &str) -> bool {
+    matches!(tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(for_clients(address))).await, Ok(Ok(_)))
 }
 
 /// Whether one side has rejected the other's certificate, or its lack of one.

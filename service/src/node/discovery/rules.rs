@@ -1,10 +1,10 @@
 //! The decisions of discovery, as pure functions. `docs/design/service.md` gives the reasons.
 //!
-//! The model in `tests/it/discovery/model.rs` compiles this file too, so it imports nothing else of the crate.
+//! The models in `tests/it/discovery` compile this file too, so it imports only its siblings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::proto::Report;
+use super::proto::{JoinRequest, Report};
 
 /// The result of probing each expected address.
 pub(super) type Probes = BTreeMap<String, Probe>;
@@ -12,8 +12,10 @@ pub(super) type Probes = BTreeMap<String, Probe>;
 #[derive(Clone, Debug)]
 pub(super) enum Probe {
     Up(Report),
-    /// Nothing responds, for this reason.
+    /// Nothing accepts connections, for this reason.
     Down(String),
+    /// Something accepts connections, but the call fails.
+    Silent(String),
     /// A node responds, but has another cluster name, protocol or certificate.
     Rejected(String),
 }
@@ -68,7 +70,7 @@ pub(super) fn decide(own: &Report, bootstrap: Option<&Bootstrap>, probes: &Probe
 fn responses(probes: &Probes) -> impl Iterator<Item = (&str, &Report)> {
     probes.iter().filter_map(|(address, probe)| match probe {
         Probe::Up(report) => Some((address.as_str(), report)),
-        Probe::Down(_) | Probe::Rejected(_) => None,
+        Probe::Down(_) | Probe::Silent(_) | Probe::Rejected(_) => None,
     })
 }
 
@@ -77,13 +79,21 @@ fn missing(own: &Report, probes: &Probes) -> Vec<String> {
     let others = probes.iter().filter(|(address, _)| **address != own.address);
     let describe = |(address, probe): (&String, &Probe)| match probe {
         Probe::Up(_) => None,
-        Probe::Down(reason) | Probe::Rejected(reason) => Some(format!("{address} ({reason})")),
+        Probe::Down(reason) | Probe::Silent(reason) | Probe::Rejected(reason) => {
+            Some(format!("{address} ({reason})"))
+        }
     };
     others.filter_map(describe).collect()
 }
 
 /// The step of a node that has found only empty nodes.
 fn bootstrap_step(own: &Report, reports: &BTreeMap<&str, &Report>, probes: &Probes) -> Step {
+    if let Some((address, _)) = reports.iter().find(|(_, report)| report.forbids_bootstrap) {
+        return Step::Blocked(format!(
+            "no expected address that responds has data, and {address} runs with --no-bootstrap: check the volumes and --peers. \
+             For a new cluster, omit that flag"
+        ));
+    }
     if let Some(problem) = find_misconfiguration(own, reports) {
         return Step::Blocked(format!("cannot bootstrap: {problem}"));
     }
@@ -135,7 +145,7 @@ fn find_misconfiguration(own: &Report, reports: &BTreeMap<&str, &Report>) -> Opt
 }
 
 /// Whether `report` comes from a member that knows its leader.
-fn has_leader(report: &Report) -> bool {
+pub(super) fn has_leader(report: &Report) -> bool {
     report.leader.is_some() && !report.is_outsider
 }
 
@@ -158,8 +168,8 @@ fn join_step(own: &Report, reports: &BTreeMap<&str, &Report>) -> Option<Step> {
 fn await_leader(own: &Report, reports: &BTreeMap<&str, &Report>, probes: &Probes) -> Step {
     if let Some((address, other)) = reports.iter().find(|(_, report)| has_leader(report)) {
         return Step::Blocked(format!(
-            "this node has data of cluster {}, but {address} is in cluster {}: if that one was restored or recovered, \
-             restart this node with an empty directory",
+            "this node has data of cluster {}, but {address} is in cluster {}. Keep this node's directory: it may have writes \
+             that the other cluster lacks, for example if that one bootstrapped while volumes were missing",
             own.cluster_id, other.cluster_id
         ));
     }
@@ -212,45 +222,19 @@ fn must_abandon(own: &Report, bootstrap: &Bootstrap, reports: &BTreeMap<&str, &R
     has_lost_quorum && has_witnesses && intact.iter().all(|report| report.is_empty || report.is_bootstrapping)
 }
 
-/// Whether the node `own`, which serves no reads, must count as ready so that an orchestrator starts the other nodes.
-///
-/// A running node without a leader is not enough: an election in the middle of a rolling update would let the update go on.
-pub(super) fn awaits_other_nodes(own: &Report, probes: &Probes) -> bool {
-    let reports = || responses(probes).map(|(_, report)| report).chain([own]);
-    let is_rejected = probes.values().any(|probe| matches!(probe, Probe::Rejected(_)));
-    let is_starting = || {
-        let by_address = responses(probes).chain([(own.address.as_str(), own)]).collect();
-        reports().all(|report| report.is_empty) && find_misconfiguration(own, &by_address).is_none()
-    };
-    let is_incomplete = !missing(own, probes).is_empty() || is_starting();
-    is_incomplete && !is_rejected && reports().all(|report| report.leader.is_none())
-}
-
-/// Why the node `own`, whose cluster has `members` nodes, is not ready: more of its expected addresses follow the
-/// leader of another. That happens after an empty node has started with a list of only itself, or beside the old nodes
-/// of a restored cluster.
-pub(super) fn find_larger_cluster(own: &Report, members: usize, probes: &Probes) -> Option<String> {
-    let others =
-        || responses(probes).filter(|(_, report)| has_leader(report) && report.cluster_id != own.cluster_id);
-    let size = |cluster: &str| others().filter(|(_, report)| report.cluster_id == cluster).count();
-    let (address, other) = others().find(|(_, report)| members < size(&report.cluster_id))?;
-    Some(format!(
-        "this node is in cluster {}, but {address} is in cluster {}, which has more of the expected addresses. If this node was \
-         restored or recovered, restart the others with empty directories. If it has bootstrapped by mistake, back it up, and \
-         restart it with an empty directory",
-        own.cluster_id, other.cluster_id
-    ))
-}
-
-/// A membership that is not joint, as its leader sees it.
-#[derive(Clone, Debug)]
+/// A membership that is not joint, as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Members {
     pub(super) nodes: BTreeMap<u64, String>,
     pub(super) voters: BTreeSet<u64>,
     pub(super) goal: BTreeSet<u64>,
     pub(super) retiring: BTreeSet<u64>,
-    /// The leader, and the members that respond to it.
+    /// The node, and the members that respond to it.
     pub(super) active: BTreeSet<u64>,
+    pub(super) witnesses: BTreeSet<u64>,
+    pub(super) zones: BTreeMap<u64, String>,
+    /// In how many zones an entry must be durable to commit.
+    pub(super) commit_zones: usize,
 }
 
 /// The leader's reaction to a request to join.
@@ -265,13 +249,16 @@ pub(super) enum Admission {
         nodes: BTreeMap<u64, String>,
     },
     Retry(String),
+    /// Only an operator can change the outcome.
+    Reject(String),
 }
 
-/// Admits node `id`, which is a member or has never been one. With `promote`, a node that replaces no member becomes a voter.
-pub(super) fn admit(members: &Members, id: u64, address: &str, promote: bool) -> Admission {
-    let Members { nodes, voters, goal, retiring, active } = members;
+/// Admits `joiner`, which is a member or has never been one. With `promote`, a node that replaces no member becomes a voter.
+pub(super) fn admit(members: &Members, joiner: &JoinRequest, promote: bool) -> Admission {
+    let id = joiner.id;
+    let Members { nodes, voters, goal, retiring, active, .. } = members;
     let is_member = nodes.contains_key(&id);
-    let address = nodes.get(&id).map_or(address, String::as_str);
+    let address = nodes.get(&id).unwrap_or(&joiner.address);
     let replaced: Vec<u64> = others_at(nodes, id, address).collect();
     let is_replacing = !retiring.contains(&id) && replaced.iter().all(|old| retiring.contains(old));
     if is_member && (replaced.is_empty() || is_replacing) {
@@ -285,6 +272,10 @@ pub(super) fn admit(members: &Members, id: u64, address: &str, promote: bool) ->
     // The request may be a late one, of a node that has lost its data since. The leader's handshake checks only new members.
     if is_member && !active.contains(&id) {
         return Admission::Retry(format!("the leader cannot reach node {id} at {address}"));
+    }
+    let check = |old: &u64| check_zone(members, *old, &joiner.zone, joiner.is_witness).err();
+    if let Some(problem) = replaced.iter().find_map(check) {
+        return Admission::Reject(problem);
     }
     if replaced.is_empty() && !promote {
         return Admission::AddLearner;
@@ -304,6 +295,32 @@ pub(super) fn admit(members: &Members, id: u64, address: &str, promote: bool) ->
     nodes.retain(|member, _| !retiring.contains(member) && !replaced.contains(member));
     nodes.insert(id, address.to_owned());
     Admission::Set { voters, nodes }
+}
+
+/// Fails if commits could survive the loss of any one member, but no longer once member `id`, or its replacement, is in `zone` or
+/// `is_witness`. A full replica with an empty `zone` passes: it is not ready until an operator has assigned one.
+pub(super) fn check_zone(members: &Members, id: u64, zone: &str, is_witness: bool) -> Result<(), String> {
+    let required = members.commit_zones;
+    let is_tolerant = |zones: &BTreeMap<u64, &str>| {
+        let without =
+            |lost| zones.iter().filter(|(member, _)| *member != lost).map(|(_, zone)| zone).collect();
+        zones.keys().all(|lost| required <= BTreeSet::len(&without(lost)))
+    };
+    let counted = members.zones.iter().filter(|(member, _)| !members.witnesses.contains(member));
+    let before: BTreeMap<u64, &str> = counted.map(|(member, zone)| (*member, zone.as_str())).collect();
+    let mut after = before.clone();
+    let Some(old) = (if is_witness { after.remove(&id) } else { after.insert(id, zone) }) else {
+        return Ok(());
+    };
+    if required <= 1 || !is_tolerant(&before) || is_tolerant(&after) {
+        return Ok(());
+    }
+    let (change, flag) =
+        if is_witness { ("As a witness".into(), "--witness") } else { (format!("In zone {zone}"), "--zone") };
+    Err(format!(
+        "node {id} is in zone {old}. {change}, the loss of one node would leave fewer than the {required} zones that a commit \
+         requires: correct {flag}, or confirm the change with `zones unset {id}`"
+    ))
 }
 
 /// The members other than `id` that have the peer port of `address`.

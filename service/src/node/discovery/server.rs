@@ -5,9 +5,9 @@ use openconsensus::{ChangeMembershipError, JoinError, MembershipChange, RaftMetr
 use openconsensus_network_grpc::cluster::format_id;
 use tonic::Status;
 
-use super::proto::{JoinRequest, JoinResponse, Outcome};
-use super::rules::{self, Admission, Members};
-use super::{Discovery, SERVICE, bootstrap, format_store};
+use super::proto::{JoinRequest, JoinResponse, Outcome, ProbeRequest, Report};
+use super::rules::{self, Admission};
+use super::{Discovery, SERVICE, bootstrap, format_store, members};
 use crate::NodeTypes;
 use crate::address::parse_reachable;
 use crate::grpc::raw::{Methods, Responses, decode, unary, unknown_method};
@@ -17,7 +17,7 @@ impl<C: NodeTypes> Methods for Discovery<C> {
 
     async fn call(&self, method: &str, request: Bytes) -> Result<Responses, Status> {
         Ok(match method {
-            "Probe" => unary(&self.report(&self.raft.metrics().latest())),
+            "Probe" => unary(&self.probe(decode(request)?).await),
             "Join" => unary(&JoinResponse { outcome: self.join(decode(request)?).await?.into() }),
             _ => return Err(unknown_method(method)),
         })
@@ -25,6 +25,11 @@ impl<C: NodeTypes> Methods for Discovery<C> {
 }
 
 impl<C: NodeTypes> Discovery<C> {
+    async fn probe(&self, request: ProbeRequest) -> Report {
+        let links = if request.links { Some(self.links().await) } else { None };
+        Report { links, ..self.report_with_ancestors().await }
+    }
+
     async fn join(&self, request: JoinRequest) -> Result<Outcome, Status> {
         parse_reachable(&request.address).map_err(Status::invalid_argument)?;
         // A deposed leader would report a removed node as a member.
@@ -36,13 +41,15 @@ impl<C: NodeTypes> Discovery<C> {
         if let Some(outcome) = former_member(&metrics, &request)? {
             return Ok(outcome);
         }
+        let admission = rules::admit(&members(&metrics), &request, self.promote_joiners);
         let JoinRequest { id, address, .. } = request;
-        let change = match rules::admit(&members(&metrics), id, &address, self.promote_joiners) {
+        let change = match admission {
             Admission::Member => return Ok(Outcome::Member),
             _ if bootstrap(&metrics).is_some() => {
                 return Err(Status::unavailable("the bootstrap is in progress"));
             }
             Admission::Retry(reason) => return Err(Status::unavailable(reason)),
+            Admission::Reject(reason) => return Err(Status::failed_precondition(reason)),
             Admission::AddLearner => MembershipChange::AddLearners([(id, address.clone())].into()),
             Admission::Set { voters, nodes } => MembershipChange::Set { voters, nodes },
         };
@@ -78,17 +85,5 @@ fn former_member<C: NodeTypes>(
         Ok(Some(Outcome::Removed))
     } else {
         Err(Status::unavailable(format!("the removal of node {id} is in progress")))
-    }
-}
-
-fn members<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Members {
-    let membership = &metrics.membership.membership;
-    let active = metrics.peers.iter().filter(|(_, peer)| peer.active).map(|(id, _)| *id);
-    Members {
-        nodes: membership.nodes().clone(),
-        voters: membership.voters().clone(),
-        goal: membership.goal().clone(),
-        retiring: membership.retiring().clone(),
-        active: active.chain([metrics.id]).collect(),
     }
 }

@@ -1,7 +1,6 @@
 //! The loop that makes a node a member. It ends once the node is one.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,12 +10,12 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::calls::Caller;
-use super::proto::{Outcome, Report};
+use super::proto::{JoinRequest, Outcome, Report};
 use super::rules::{self, Probes, Step};
-use super::{Discovery, bootstrap, has_joined};
+use super::{Discovery, bootstrap, has_joined, is_settled};
 use crate::client::describe;
 use crate::node::plan::Plan;
-use crate::node::readiness::serves_reads;
+use crate::node::readiness::is_current;
 use crate::node::retired::{self, Reason};
 use crate::process::outcome::{Failure, Result};
 use crate::{Exit, NodeTypes};
@@ -30,7 +29,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(in crate::node) struct Task<C: NodeTypes> {
     node: Arc<Discovery<C>>,
     caller: Caller,
-    data_dir: PathBuf,
+    /// Empty for none.
+    zone: String,
     has_fixed_id: bool,
     /// Whether a removal would have happened during this run. The operator then wants the node gone.
     stays_removed: bool,
@@ -46,12 +46,11 @@ impl<C: NodeTypes> Task<C> {
         is_new: bool,
         must_restart: Arc<AtomicBool>,
     ) -> Self {
-        let (data_dir, has_fixed_id) = (plan.data_dir.clone(), plan.id.is_some());
         Self {
             caller: node.caller.fork(),
             node,
-            data_dir,
-            has_fixed_id,
+            zone: plan.zone.clone().unwrap_or_default(),
+            has_fixed_id: plan.id.is_some(),
             stays_removed: is_new,
             must_restart,
             pace: Pace::new(),
@@ -85,9 +84,6 @@ impl<C: NodeTypes> Task<C> {
             self.pace.wait().await;
         }
         tracing::info!("node {} is a member, and has caught up", self.node.raft.id());
-        if let Err(problem) = self.node.check_cluster().await {
-            tracing::warn!("{problem}");
-        }
         Ok(())
     }
 
@@ -102,14 +98,12 @@ impl<C: NodeTypes> Task<C> {
     }
 
     async fn is_settled(&mut self) -> bool {
-        if !serves_reads(&self.node.raft).await {
+        if !is_current(&self.node.raft).await {
             return false;
         }
         let metrics = self.node.raft.metrics().latest();
-        let at = &metrics.membership;
         self.stays_removed |= matches!(metrics.standing, Standing::Voter | Standing::Learner);
-        let is_final = at.log_id.index <= metrics.committed && !at.membership.is_joint();
-        is_final && has_joined(&metrics) && bootstrap(&metrics).is_none()
+        is_settled(&metrics) && has_joined(&metrics)
     }
 
     async fn initialize(&mut self, members: BTreeMap<u64, String>) {
@@ -130,7 +124,13 @@ impl<C: NodeTypes> Task<C> {
 
     /// Returns why this node's stores can never take part again, if they cannot.
     async fn join(&mut self, leader: &str, own: Report) -> Option<Reason> {
-        match self.caller.join(leader, own).await {
+        let Report { id, address, store_id, cluster_id, .. } = own;
+        let (zone, is_witness) = (self.zone.clone(), self.node.raft.is_witness());
+        match self
+            .caller
+            .join(leader, JoinRequest { id, address, store_id, cluster_id, zone, is_witness })
+            .await
+        {
             Ok(Outcome::Member) => {
                 self.stays_removed = true;
                 self.pace.info(&format!("joined through the leader at {leader}; catching up"));
@@ -169,7 +169,7 @@ impl<C: NodeTypes> Task<C> {
             // The log of a joining node may begin in an earlier cluster, whose retired copy it must not replace.
             let is_joining = reason == Reason::Removed && metrics.standing == Standing::Outsider;
             let cluster = if is_joining { ClusterId::NONE } else { metrics.membership.membership.cluster() };
-            let dir = self.data_dir.clone();
+            let dir = self.node.data_dir.clone();
             let begun = tokio::task::spawn_blocking(move || retired::begin(&dir, cluster, reason)).await;
             if let Err(failure) = begun.unwrap_or_else(|error| Err(Failure::fatal(error))) {
                 self.must_restart.store(false, Ordering::SeqCst);

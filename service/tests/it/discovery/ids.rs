@@ -78,13 +78,13 @@ async fn interrupted_retirement_is_finished_and_spares_other_clusters() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, retired) = (dir.path(), dir.path().join("retired"));
     let id = start(dir, None).await.unwrap();
-    for name in ["same.incomplete", "same/earlier", "other/log"] {
+    for name in ["same.incomplete", "same/state.fjall", "other/log"] {
         fs::create_dir_all(retired.join(name)).unwrap();
     }
     fs::rename(dir.join("log"), retired.join("same.incomplete/log")).unwrap();
 
     assert_ne!(start(dir, None).await.unwrap(), id);
-    assert!(!retired.join("same/earlier").exists() && retired.join("other/log").exists());
+    assert!(!retired.join("same/state.fjall").exists() && retired.join("other/log").exists());
     assert_eq!(start(&retired.join("same"), None).await, Ok(id));
 }
 

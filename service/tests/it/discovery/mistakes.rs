@@ -70,7 +70,7 @@ async fn node_on_a_copy_of_a_running_member_stops() {
 
 #[tokio::test]
 #[ignore = "needs some seconds"]
-async fn node_that_has_bootstrapped_alone_is_not_ready_with_the_full_list() {
+async fn node_that_has_bootstrapped_alone_stops_a_rollout_and_serves_nothing_with_the_full_list() {
     let mut pods = Pods::new(3);
     pods.start(0..3).await;
     pods.await_voters().await;
@@ -78,14 +78,14 @@ async fn node_that_has_bootstrapped_alone_is_not_ready_with_the_full_list() {
     pods.expected = 1;
     pods.start([0]).await;
     pods.await_status(0, "/health", 200).await;
+    pods.await_text(1, "/readyz", "has bootstrapped another cluster").await;
     pods.stop([0]).await;
 
     pods.expected = 3;
     pods.start([0]).await;
-    pods.await_status(0, "/health", 200).await;
-    pods.await_status(0, "/ready", 503).await;
-    await_warning(&format!("but {} is in cluster", pods.addresses[1])).await;
-    pods.await_status(1, "/ready", 200).await;
+    await_warning(&format!("and {} is in cluster", pods.addresses[1])).await;
+    assert_eq!([pods.get(0, "/health").await, pods.get(0, "/ready").await], [503, 503]);
+    pods.await_status(1, "/readyz", 200).await;
 
     pods.wipe(0).await;
     pods.start([0]).await;

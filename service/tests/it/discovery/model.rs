@@ -7,14 +7,21 @@
 mod proto {
     include!("../../../proto/openconsensus.discovery.v1.rs");
 }
+#[path = "../../../src/node/discovery/ready.rs"]
+mod ready;
+#[path = "../../../src/node/discovery/rivals.rs"]
+mod rivals;
 #[allow(dead_code)]
 #[path = "../../../src/node/discovery/rules.rs"]
 mod rules;
 
+mod clusters;
+mod rollout;
+
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 
-use proto::Report;
+use proto::{JoinRequest, Report};
 use rules::{Admission, Bootstrap, Members, Probe, Probes, Step};
 
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];
@@ -58,15 +65,19 @@ fn new_voters_join_one_at_a_time_and_replace_no_running_member() {
         goal: ids(0),
         retiring: ids(0),
         active: ids(0b111),
+        ..Members::default()
     };
-    assert!(matches!(rules::admit(&members, 3, "c/clients", true), Admission::Retry(_)));
-    assert_eq!(rules::admit(&members, 3, "d", false), Admission::AddLearner);
+    assert!(matches!(rules::admit(&members, &joiner(3, "c/clients"), true), Admission::Retry(_)));
+    assert_eq!(rules::admit(&members, &joiner(3, "d"), false), Admission::AddLearner);
     let grown = nodes(&["a", "b", "c", "d"]);
-    assert_eq!(rules::admit(&members, 3, "d", true), Admission::Set { voters: ids(0b1111), nodes: grown });
+    assert_eq!(
+        rules::admit(&members, &joiner(3, "d"), true),
+        Admission::Set { voters: ids(0b1111), nodes: grown }
+    );
 
     (members.nodes, members.goal) = (nodes(&["a", "b", "c", "d"]), ids(0b1111));
-    assert_eq!(rules::admit(&members, 3, "d", true), Admission::Member);
-    assert!(matches!(rules::admit(&members, 4, "e", true), Admission::Retry(_)));
+    assert_eq!(rules::admit(&members, &joiner(3, "d"), true), Admission::Member);
+    assert!(matches!(rules::admit(&members, &joiner(4, "e"), true), Admission::Retry(_)));
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -128,6 +139,10 @@ struct State {
     wipes: u8,
     /// An action in flight, and the id of its node.
     pending: Option<(u8, Action)>,
+}
+
+fn joiner(id: u64, address: &str) -> JoinRequest {
+    JoinRequest { id, address: address.into(), ..JoinRequest::default() }
 }
 
 fn at(id: u8) -> usize {
@@ -282,8 +297,9 @@ impl State {
             ids(cluster.nodes).into_iter().map(|id| (id, ADDRESSES[at(id as u8)].to_owned())).collect();
         let [voters, goal, retiring, active] =
             [cluster.voters, cluster.goal, cluster.retiring, live].map(ids);
-        let members = Members { nodes, voters, goal, retiring, active };
-        let Admission::Set { voters, nodes } = rules::admit(&members, id.into(), ADDRESSES[at(id)], true)
+        let members = Members { nodes, voters, goal, retiring, active, ..Members::default() };
+        let Admission::Set { voters, nodes } =
+            rules::admit(&members, &joiner(id.into(), ADDRESSES[at(id)]), true)
         else {
             return Ok(self);
         };

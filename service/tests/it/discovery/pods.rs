@@ -105,21 +105,38 @@ impl Pods {
         self.node(pod).raft().metrics().latest().membership.membership.clone()
     }
 
-    /// The HTTP status of `path`, or 0 during a restart.
-    pub(super) async fn get(&self, pod: usize, path: &'static str) -> u16 {
-        let address = self.running[pod].as_ref().unwrap().started.borrow().as_ref().unwrap().1;
-        let get = move || {
-            let (mut stream, mut response) = (TcpStream::connect(address).ok()?, String::new());
+    /// The HTTP response for `path`, or an empty text while the node starts.
+    async fn fetch(&self, pod: usize, path: &'static str) -> String {
+        let address = self.running[pod].as_ref().unwrap().started.borrow().as_ref().map(|started| started.1);
+        let fetch = move || {
+            let (mut stream, mut response) = (TcpStream::connect(address?).ok()?, String::new());
             write!(stream, "GET {path} HTTP/1.1\r\nHost: test\r\n\r\n").ok()?;
-            stream.read_to_string(&mut response).ok()?;
-            response.split(' ').nth(1)?.parse().ok()
+            stream.read_to_string(&mut response).ok().map(|_| response)
         };
-        tokio::task::spawn_blocking(get).await.unwrap().unwrap_or(0)
+        tokio::task::spawn_blocking(fetch).await.unwrap().unwrap_or_default()
+    }
+
+    /// The HTTP status of `path`, or 0 while the node starts.
+    pub(super) async fn get(&self, pod: usize, path: &'static str) -> u16 {
+        self.fetch(pod, path).await.split(' ').nth(1).map_or(0, |status| status.parse().unwrap())
+    }
+
+    pub(super) async fn await_text(&self, pod: usize, path: &'static str, text: &str) {
+        let check = async || {
+            let response = self.fetch(pod, path).await;
+            if response.contains(text) { Ok(()) } else { Err(response) }
+        };
+        poll(TIMEOUT, INTERVAL, check).await.expect(text);
+    }
+
+    /// Waits until the node stops by itself.
+    pub(super) async fn await_failure(&mut self, pod: usize) -> Error {
+        let Pod { stop: _running, task, .. } = self.running[pod].take().unwrap();
+        tokio::time::timeout(TIMEOUT, task).await.unwrap().unwrap().unwrap_err()
     }
 
     pub(super) async fn await_status(&self, pod: usize, path: &'static str, status: u16) {
-        let check = async || Some(self.get(pod, path).await).filter(|found| *found == status).ok_or(pod);
-        poll(TIMEOUT, INTERVAL, check).await.expect(path);
+        self.await_text(pod, path, &format!("HTTP/1.1 {status} ")).await;
     }
 
     /// What `status` prints below its table.

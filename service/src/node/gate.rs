@@ -1,0 +1,106 @@
+//! Rejects the calls of clients while another cluster may be serving them at the node's expected addresses.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use hyper::body::{Body as HttpBody, Frame};
+use openconsensus_network_grpc::Next;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, http};
+
+/// Whether the node serves clients. Clones share the state.
+#[derive(Clone)]
+pub(super) struct Gate(Arc<watch::Sender<State>>);
+
+#[derive(Clone, PartialEq)]
+enum State {
+    /// The first round of probes is in flight. Calls wait for it.
+    Undecided,
+    Open,
+    Closed(String),
+}
+
+impl State {
+    fn reason(&self) -> Option<String> {
+        match self {
+            Self::Closed(reason) => Some(reason.clone()),
+            Self::Undecided | Self::Open => None,
+        }
+    }
+}
+
+impl Gate {
+    pub(super) fn undecided() -> Self {
+        Self(Arc::new(watch::Sender::new(State::Undecided)))
+    }
+
+    /// Opens the gate, or closes it for a `reason`. Returns the reason for which it was closed before.
+    pub(super) fn set(&self, reason: Option<String>) -> Option<String> {
+        self.0.send_replace(reason.map_or(State::Open, State::Closed)).reason()
+    }
+
+    /// Why the node serves no clients now.
+    pub(super) fn check(&self) -> Result<(), String> {
+        match &*self.0.borrow() {
+            State::Undecided => Err("the node is probing its expected addresses".into()),
+            State::Open => Ok(()),
+            State::Closed(reason) => Err(reason.clone()),
+        }
+    }
+
+    /// Why the gate is closed, once that is decided.
+    pub(super) fn reason(&self) -> Option<String> {
+        self.0.borrow().reason()
+    }
+
+    /// Passes `request` on while the gate is open. Clients know that a call had no effect if it fails with `FAILED_PRECONDITION`.
+    pub(super) fn pass(
+        &self,
+        request: http::Request<Body>,
+        next: Next,
+    ) -> BoxFuture<http::Response<Body>, Infallible> {
+        let request = request.map(|body| Body::new(GatedBody { body, gate: self.clone() }));
+        if self.check().is_ok() {
+            return next.call(request);
+        }
+        let gate = self.clone();
+        async move {
+            // The gate owns the sender, so the wait cannot fail.
+            let _ = gate.0.subscribe().wait_for(|state| *state != State::Undecided).await;
+            match gate.check() {
+                Ok(()) => next.call(request).await,
+                Err(reason) => Ok(Status::failed_precondition(reason).into_http()),
+            }
+        }
+        .boxed()
+    }
+}
+
+/// Ends a stream of writes that was opened before the gate closed. Its earlier writes may have been applied.
+struct GatedBody {
+    body: Body,
+    gate: Gate,
+}
+
+impl HttpBody for GatedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        Poll::Ready(frame.map(|frame| self.gate.check().map_err(Status::unavailable).and(frame)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}

@@ -1,0 +1,184 @@
+//! Several clusters at one list of addresses: after restores, recoveries, and volumes that mount late or return.
+
+use std::fs;
+use std::time::Duration;
+
+use openconsensus_harness::poll;
+use openconsensus_service::client::status::cluster_status;
+use openconsensus_service::{Admin, Client, ClientOptions, Exit};
+
+use super::pods::{Pods, await_warning};
+use crate::common::{Counters, INTERVAL, TIMEOUT, add, options};
+use crate::repair::{run, text};
+
+/// Directories that no node uses.
+const BACKUP: usize = 10;
+const ASIDE: usize = 20;
+
+/// Three voters, whose counter `n` is 7 in the backup.
+async fn backed_up(count: usize) -> Pods {
+    let mut pods = Pods::new(count);
+    pods.start(0..3).await;
+    pods.await_voters().await;
+    assert_eq!(pods.add("n", 7).await, 7);
+    let endpoints = pods.addresses[..3].join(",");
+    run(&["backup", text(&pods.dir(BACKUP)), "--endpoints", &endpoints, "--timeout", "60"]).await.unwrap();
+    pods
+}
+
+async fn restore(pods: &Pods, pod: usize) {
+    let (backup, dir) = (pods.dir(BACKUP), pods.dir(pod));
+    run(&["restore", text(&backup), "--address", &pods.addresses[pod], "--data-dir", text(&dir)])
+        .await
+        .unwrap();
+}
+
+/// Stops the nodes, and exchanges their directories with those that are set aside.
+async fn swap_volumes(pods: &mut Pods, which: impl IntoIterator<Item = usize>) {
+    for pod in which {
+        pods.stop([pod]).await;
+        let [own, aside, spare] = [pod, ASIDE + pod, 2 * ASIDE].map(|number| pods.dir(number));
+        fs::create_dir_all(&aside).unwrap();
+        for (from, to) in [(&own, &spare), (&aside, &own), (&spare, &aside)] {
+            fs::rename(from, to).unwrap();
+        }
+    }
+}
+
+fn client(pods: &Pods, pod: usize) -> Client<Counters> {
+    Client::with_options([&pods.addresses[pod]], options())
+}
+
+async fn assert_rejects_clients(pods: &Pods, pod: usize) {
+    pods.await_text(pod, "/readyz", "serves no clients").await;
+    assert_eq!(pods.get(pod, "/health").await, 503);
+    let options = ClientOptions { timeout: Duration::from_millis(200), ..options() };
+    let client = Client::<Counters>::with_options([&pods.addresses[pod]], options);
+    let rejected = async || match client.write(&add("n", 100)).await {
+        Ok(sum) => panic!("node {pod} has acknowledged a write: {sum}"),
+        Err(error) if error.to_string().contains("serves no clients") => Ok(()),
+        Err(error) => Err(error),
+    };
+    poll(TIMEOUT, INTERVAL, rejected).await.unwrap();
+}
+
+#[tokio::test]
+async fn restore_on_every_node_serves_nothing_until_one_cluster_is_left() {
+    let mut pods = backed_up(3).await;
+    swap_volumes(&mut pods, 0..3).await;
+    for pod in 0..3 {
+        restore(&pods, pod).await;
+    }
+    pods.start([0]).await;
+    // Concurrent writes open a stream, which outlives the decision.
+    let (early, zero) = (client(&pods, 0), add("n", 0));
+    futures::future::try_join_all((0..8).map(|_| early.write(&zero))).await.unwrap();
+
+    pods.start(1..3).await;
+    for pod in [1, 2, 0] {
+        assert_rejects_clients(&pods, pod).await;
+    }
+    let late = (0..8).map(|_| tokio::time::timeout(INTERVAL * 4, early.write(&zero)));
+    assert!(futures::future::join_all(late).await.iter().all(|write| !matches!(write, Ok(Ok(_)))));
+    let status = cluster_status(&Admin::new(pods.addresses[..1].to_vec(), options()), TIMEOUT).await.unwrap();
+    assert!(status.remarks().join("\n").contains("serves no clients"), "{:?}", status.remarks());
+
+    for pod in 1..3 {
+        pods.wipe(pod).await;
+    }
+    pods.start(1..3).await;
+    pods.await_voters().await;
+    pods.await_status(0, "/readyz", 200).await;
+    assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 8);
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn old_volumes_are_fenced_after_every_node_of_the_new_cluster_was_replaced() {
+    for is_recovered in [false, true] {
+        let mut pods = backed_up(3).await;
+        pods.await_status(0, "/readyz", 200).await;
+        swap_volumes(&mut pods, 0..3).await;
+        if is_recovered {
+            let (survivor, dir, address) = (pods.dir(ASIDE), pods.dir(0), &pods.addresses[0]);
+            run(&["recover", text(&survivor), "--data-dir", text(&dir), "--address", address, "--yes"])
+                .await
+                .unwrap();
+        } else {
+            restore(&pods, 0).await;
+        }
+        pods.start(0..3).await;
+        pods.await_voters().await;
+        for pod in [1, 2, 0] {
+            let inherited = async || fs::metadata(pods.dir(pod).join("fence-targets"));
+            poll(TIMEOUT, INTERVAL, inherited).await.unwrap();
+        }
+        pods.wipe(0).await;
+        pods.start([0]).await;
+        pods.await_voters().await;
+        poll(TIMEOUT, INTERVAL, async || fs::metadata(pods.dir(0).join("fence-targets"))).await.unwrap();
+
+        // Node 1 finds its successor, and the successor finds node 2, which has no list.
+        swap_volumes(&mut pods, 1..3).await;
+        pods.spawn(1, pods.builder(1));
+        pods.spawn(2, pods.builder(2).wait_to_be_added());
+        for pod in 1..3 {
+            let error = pods.await_failure(pod).await;
+            assert!(error.exit == Exit::Refused && error.text.contains("is fenced"), "{error}");
+        }
+        swap_volumes(&mut pods, 1..3).await;
+        pods.start(1..3).await;
+        assert_eq!(pods.add("n", 1).await, 8);
+        pods.stop(0..3).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn rehearsal_with_the_list_of_the_live_cluster_fences_nothing() {
+    let mut pods = backed_up(4).await;
+    restore(&pods, 3).await;
+    pods.start([3]).await;
+    assert_rejects_clients(&pods, 3).await;
+    // Fencing makes an attempt each second.
+    tokio::time::sleep(Duration::from_millis(2500)).await; // paces
+    pods.stop([3]).await;
+    assert_eq!(pods.add("n", 1).await, 8);
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+async fn nodes_that_must_not_bootstrap_wait_for_their_volumes_and_still_join() {
+    let mut pods = backed_up(3).await;
+    swap_volumes(&mut pods, 0..3).await;
+    // The founder itself lacks the flag.
+    pods.start(0..2).await;
+    pods.spawn(2, pods.builder(2).no_bootstrap());
+    await_warning(&format!("{} runs with --no-bootstrap", pods.addresses[2])).await;
+    pods.await_text(0, "/readyz", "no leader").await;
+    assert!(pods.membership(0).is_empty());
+
+    swap_volumes(&mut pods, 0..2).await;
+    pods.start(0..2).await;
+    pods.await_voters().await;
+    assert_eq!(pods.add("n", 1).await, 8);
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn volume_that_returns_to_an_empty_cluster_is_kept() {
+    let mut pods = backed_up(3).await;
+    swap_volumes(&mut pods, 0..3).await;
+    pods.start(0..3).await;
+    pods.await_voters().await;
+    swap_volumes(&mut pods, [2]).await;
+    pods.start([2]).await;
+    let (cluster, other) = (pods.membership(0).cluster().bits(), pods.addresses[0].clone());
+    await_warning(&format!("{other} is in cluster {cluster:032x}. Keep this node's directory")).await;
+    swap_volumes(&mut pods, 0..2).await;
+    pods.start(0..2).await;
+    assert_eq!(pods.add("n", 1).await, 8);
+    pods.stop(0..3).await;
+}

@@ -1,0 +1,105 @@
+//! Checks that at most one cluster serves, for every placement of restored, recovered and unrelated clusters on one list.
+
+use std::collections::BTreeSet;
+
+use super::proto::{Ancestor, Report};
+use super::rivals::{Rivals, Verdict, quorums_are_majorities};
+use super::rules::{Members, Probe, Probes};
+
+/// Each cluster, and the one that it fences. `a` and `b` were restored from `old`, and `c` from `a`.
+const CLUSTERS: [(&str, &str); 4] = [("old", ""), ("a", "old"), ("b", "old"), ("c", "a")];
+
+#[test]
+fn at_most_one_cluster_serves_on_three_addresses() {
+    check(3);
+}
+
+#[test]
+#[ignore = "needs some seconds"]
+fn at_most_one_cluster_serves_on_four_or_five_addresses() {
+    check(4);
+    check(5);
+}
+
+#[test]
+fn rival_that_stops_responding_counts_until_its_address_is_empty() {
+    let world = |clusters: [_; 3]| World { clusters: clusters.into(), absent_voters: 0 };
+    let (own, mut rivals) = (world([Some(1), None, None]).report(0), Rivals::default());
+    let mut serves = |probes: Probes| rivals.judge(&own, false, &probes) == Verdict::Serve;
+    assert!(serves(world([Some(1), None, None]).probes()));
+    assert!(!serves(world([Some(1), Some(2), None]).probes()));
+    assert!(!serves(world([Some(1), None, None]).probes()));
+    assert!(serves([("1".into(), Probe::Up(Report { is_empty: true, ..Report::default() }))].into()));
+}
+
+struct World {
+    /// The cluster of the node at each address, if one runs.
+    clusters: Vec<Option<usize>>,
+    /// Each cluster has up to this many further voters, whose addresses it has lost.
+    absent_voters: usize,
+}
+
+impl World {
+    fn addresses(&self) -> impl Iterator<Item = usize> + Clone {
+        0..self.clusters.len()
+    }
+
+    fn members(&self, cluster: usize) -> Members {
+        let (present, absent): (Vec<_>, Vec<_>) =
+            self.addresses().partition(|at| self.clusters[*at] == Some(cluster));
+        let voters: BTreeSet<u64> =
+            present.iter().chain(absent.iter().take(self.absent_voters)).map(|at| *at as u64).collect();
+        let (nodes, active) =
+            (voters.iter().map(|id| (*id, id.to_string())), present.iter().map(|at| *at as u64));
+        Members { nodes: nodes.collect(), voters, active: active.collect(), ..Members::default() }
+    }
+
+    fn has_quorum(&self, cluster: usize) -> bool {
+        let members = self.members(cluster);
+        members.voters.len() < 2 * members.active.len()
+    }
+
+    fn report(&self, at: usize) -> Report {
+        let cluster = self.clusters[at].unwrap();
+        let (own, ancestor) = CLUSTERS[cluster];
+        Report {
+            address: at.to_string(),
+            peers: self.addresses().map(|at| at.to_string()).collect(),
+            cluster_id: own.into(),
+            leader: self.has_quorum(cluster).then(String::new),
+            ancestors: vec![Ancestor { cluster_id: ancestor.into(), address: String::new() }],
+            ..Report::default()
+        }
+    }
+
+    fn probes(&self) -> Probes {
+        let probe =
+            |at: usize| self.clusters[at].map_or(Probe::Down(String::new()), |_| Probe::Up(self.report(at)));
+        self.addresses().map(|at| (at.to_string(), probe(at))).collect()
+    }
+}
+
+fn check(addresses: u32) {
+    let choices = CLUSTERS.len() + 1;
+    for (number, absent_voters) in
+        (0..choices.pow(addresses)).flat_map(|number| [0, 1, 2].map(|absent| (number, absent)))
+    {
+        let clusters = (0..addresses).map(|at| (number / choices.pow(at) % choices).checked_sub(1)).collect();
+        let world = World { clusters, absent_voters };
+        let (probes, present) =
+            (world.probes(), BTreeSet::from_iter(world.clusters.iter().flatten().copied()));
+        let mut serving = BTreeSet::new();
+        for (at, cluster) in world.addresses().filter_map(|at| Some((at, world.clusters[at]?))) {
+            let own = world.report(at);
+            let is_majority = quorums_are_majorities(&world.members(cluster), &own.peers);
+            let verdict = Rivals::default().judge(&own, is_majority, &probes);
+            let has_descendant = present.iter().any(|other| CLUSTERS[*other].1 == own.cluster_id);
+            assert_eq!(matches!(verdict, Verdict::Superseded(_)), has_descendant, "{:?}", world.clusters);
+            assert!(verdict == Verdict::Serve || 1 < present.len(), "{:?}", world.clusters);
+            if verdict == Verdict::Serve && world.has_quorum(cluster) {
+                serving.insert(cluster);
+            }
+        }
+        assert!(serving.len() <= 1, "{serving:?} serve in {:?}, with {absent_voters} absent", world.clusters);
+    }
+}
