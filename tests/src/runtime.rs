@@ -64,6 +64,10 @@ impl AsyncRuntime for CrashRuntime {
         tasks.running.push(tokio::task::spawn_local(task));
     }
 
+    fn wall_clock(&self) -> std::time::SystemTime {
+        TokioRuntime.wall_clock()
+    }
+
     fn now(&self) -> Instant {
         TokioRuntime.now()
     }

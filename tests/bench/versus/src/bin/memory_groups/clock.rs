@@ -61,6 +61,11 @@ impl AsyncRuntime for Clock {
         tokio::spawn(task);
     }
 
+    /// A real clock would run ahead of the simulated one, and leaders would hand over.
+    fn wall_clock(&self) -> std::time::SystemTime {
+        std::time::UNIX_EPOCH
+    }
+
     fn now(&self) -> Instant {
         self.state().now
     }
