@@ -10,6 +10,7 @@ pub mod files;
 mod identity;
 pub mod reserve;
 pub mod room;
+pub mod watch;
 pub mod worker;
 
 pub use error::{About, OpenError, invalid_data};

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::task::{Context, Poll, ready};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
+
+use crate::watch::Watcher;
 
 /// The value that a [`Worker`] owns, and its background work.
 pub trait Work: Send + 'static {
@@ -48,6 +50,8 @@ type Job<W> = Box<dyn FnOnce(&mut Slot<W>) + Send>;
 
 enum Message<W> {
     Call(Job<W>),
+    /// Unlike a call, it does not postpone [`Work::idle`].
+    Check(fn(&mut W) -> io::Result<()>),
     Stop,
 }
 
@@ -150,6 +154,24 @@ impl<W: Work> Handle<W> {
         drop(self.call(move |_| Err::<(), _>(error)));
     }
 
+    /// As [`fail`](Self::fail), for an error that leaves the value intact: [`Work::stop`] runs first.
+    pub fn stop_and_fail(&self, error: io::Error) {
+        drop(self.call(move |work| {
+            work.stop();
+            Err::<(), _>(error)
+        }));
+    }
+
+    /// Queues `check` every [`CHECK_INTERVAL`](crate::watch::CHECK_INTERVAL), until the result is dropped. An error fails the worker.
+    ///
+    /// # Errors
+    ///
+    /// The thread cannot be spawned.
+    pub fn watch(&self, check: fn(&mut W) -> io::Result<()>) -> io::Result<Watcher> {
+        let sender = self.sender.clone();
+        Watcher::spawn(Box::new(move || drop(sender.send(Message::Check(check)))))
+    }
+
     /// Resolves when the worker fails, panics or stops.
     pub fn failed(&self) -> impl Future<Output = io::Error> + Send + 'static {
         let (watcher, error) = oneshot::channel();
@@ -219,17 +241,26 @@ fn closed(name: &str) -> io::Error {
 }
 
 fn run<W: Work>(mut slot: Slot<W>, receiver: &mpsc::Receiver<Message<W>>) {
+    let mut idle_since = None;
     loop {
         let idle_after = slot.failure.is_none().then(|| slot.work.idle_after()).flatten();
         let received = match idle_after {
-            Some(time) => receiver.recv_timeout(time),
+            Some(time) => {
+                let now = Instant::now();
+                receiver.recv_timeout(time.saturating_sub(now - *idle_since.get_or_insert(now)))
+            }
             None => receiver.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
+        if !matches!(received, Ok(Message::Check(_))) {
+            idle_since = None;
+        }
         let result = match received {
             Ok(Message::Call(call)) => {
                 call(&mut slot);
                 if slot.failure.is_none() { slot.work.after_call() } else { Ok(()) }
             }
+            Ok(Message::Check(check)) if slot.failure.is_none() => check(&mut slot.work),
+            Ok(Message::Check(_)) => Ok(()),
             Err(RecvTimeoutError::Timeout) => slot.work.idle(),
             Ok(Message::Stop) | Err(RecvTimeoutError::Disconnected) => break,
         };

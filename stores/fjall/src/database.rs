@@ -21,7 +21,7 @@ use fjall::{KeyspaceCreateOptions, Slice};
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::{CompressionPolicy, PartitioningPolicy, PinningPolicy};
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, SeqNo, SequenceNumberCounter};
-use openconsensus_store_common::invalid_data;
+use openconsensus_store_common::{invalid_data, watch};
 
 use crate::buffer::Change;
 use crate::directory::{Directory, sync_directory};
@@ -47,6 +47,8 @@ pub(crate) struct Database {
     /// Locked while an ingestion finishes, so that no content gets a version with later rows.
     latest: Mutex<Content>,
     tree: AnyTree,
+    /// The files of fjall's list of keyspaces, which never changes.
+    list_files: Vec<PathBuf>,
     /// Dropped last, when the tree has closed its files.
     files: Files,
 }
@@ -108,7 +110,22 @@ impl Database {
         let tree = guarded(|| config.open())?;
         next.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
         let latest = Mutex::new(Arc::new(RwLock::new(Version::of(&tree))));
-        Ok(Arc::new(Self { latest, tree, files }))
+        let list_files = verify::required_files(&files.path.join("keyspaces").join(TREES[0]))?;
+        Ok(Arc::new(Self { latest, tree, list_files, files }))
+    }
+
+    /// Fails unless the files that [`open`](Self::open) needs exist.
+    pub(crate) fn check_files(&self) -> io::Result<()> {
+        let state = self.files.path.join("keyspaces").join(TREES[1]);
+        // No compaction deletes the tables of a version that is held.
+        let version = self.tree.current_version();
+        let tables = version.iter_tables().map(|table| state.join("tables").join(table.id().to_string()));
+        let fixed = [self.files.path.join("version"), state.join("current")];
+        self.list_files.iter().try_for_each(|path| watch::check_exists(path))?;
+        fixed.into_iter().chain(tables).try_for_each(|path| watch::check_exists(&path))?;
+        // A compaction may replace the manifest meanwhile.
+        let manifest = watch::check_exists(&state.join(format!("v{}", version.id())));
+        if self.tree.current_version().id() == version.id() { manifest } else { Ok(()) }
     }
 
     /// Sets whether the files outlive this value.

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 pub(crate) use openconsensus_store_common::files::sync_dir as sync_directory;
+use openconsensus_store_common::watch::{self, Anchor};
 use openconsensus_store_common::{About, Identity, OpenError, files};
 use openconsensus_store_state::record::{encode, seal, take, unseal};
 use openconsensus_store_state::snapshot::Current;
@@ -27,6 +28,7 @@ pub(crate) struct Header<C: SendConfig> {
 pub(crate) struct Directory {
     path: PathBuf,
     lock: File,
+    lock_anchor: Anchor,
 }
 
 impl Directory {
@@ -58,9 +60,19 @@ impl Directory {
             Err(TryLockError::WouldBlock) => return Err(OpenError::Locked { file: path.into() }),
             Err(TryLockError::Error(error)) => return Err(About(&file).io(error)),
         }
-        let directory = Self { path: path.into(), lock };
+        let lock_anchor = Anchor::new(&file).map_err(|error| About(&file).io(error))?;
+        let directory = Self { path: path.into(), lock, lock_anchor };
         files::sync_tree(path).map_err(|error| About(path).io(error))?;
         Ok(directory)
+    }
+
+    /// Fails if the lock file, or the whole directory, was deleted, moved or replaced.
+    pub(crate) fn check_lock(&self) -> io::Result<()> {
+        self.lock_anchor.check()
+    }
+
+    pub(crate) fn check_header(&self) -> io::Result<()> {
+        watch::check_exists(&self.path.join(HEADER))
     }
 
     pub(crate) fn path(&self) -> &Path {

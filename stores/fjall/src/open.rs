@@ -62,5 +62,7 @@ pub fn open_with<C: SendConfig, A: Application<C>, K: EntryCodec<C>>(
     let log = WalLog::open_checked(&wal, identity, &options.wal, |found| {
         opened.check_log(&state, &wal, Some(found))
     })?;
-    Ok((log, FjallStateMachine::start(checked, application)?))
+    let state = FjallStateMachine::start(checked, application)?;
+    log.on_lost_files(state.stopper());
+    Ok((log, state))
 }

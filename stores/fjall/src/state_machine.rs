@@ -14,6 +14,7 @@ use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, EntryCodec, LogState, MaybeSend, RaftStateMachine, Sessions,
     Snapshot, SnapshotMeta, StateDigest,
 };
+use openconsensus_store_common::watch::Watcher;
 use openconsensus_store_common::{About, Identity, OpenError};
 use openconsensus_store_state::thread::{StateThread, ThreadBackend};
 use openconsensus_store_state::{BoxError, Codec, Opened, SendConfig};
@@ -35,6 +36,7 @@ pub struct FjallStateMachine<C: SendConfig, A: Application<C>> {
     opened: Opened<C>,
     path: PathBuf,
     identity: Identity,
+    _watcher: Watcher,
 }
 
 impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
@@ -72,7 +74,14 @@ impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
         let thread = StateThread::spawn("fjall", &name, state).map_err(io)?;
         let handle = thread.handle().clone();
         health.on_failure(move |error| handle.fail(error));
-        Ok(Self { thread, reader, opened, path, identity })
+        let watcher = thread.handle().watch(|state| state.check_files()).map_err(io)?;
+        Ok(Self { thread, reader, opened, path, identity, _watcher: watcher })
+    }
+
+    /// A callback that flushes the state and then fails it. A log has no other way to stop an idle node.
+    pub(crate) fn stopper(&self) -> impl FnOnce(io::Error) + Send + use<C, A> {
+        let handle = self.thread.handle().clone();
+        move |error| handle.stop_and_fail(error)
     }
 
     /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).

@@ -19,6 +19,7 @@ use redb::StorageBackend;
 use crate::database::Location;
 use crate::error::{About, OpenError};
 use crate::options::Options;
+use crate::verified::Integrity;
 
 pub use reader::RedbLogReader;
 
@@ -37,6 +38,7 @@ pub struct RedbLog<C: SendConfig> {
     state: LogState<C>,
     codec: &'static Codec<C>,
     identity: Identity,
+    integrity: Integrity,
 }
 
 impl<C: StoredConfig> RedbLog<C> {
@@ -107,7 +109,19 @@ impl<C: SendConfig> RedbLog<C> {
         let writer = Worker::spawn("redb log", name.as_str(), file).map_err(|error| about.io(error))?;
         let handle = writer.handle().clone();
         integrity.on_corruption(move |error| handle.fail(error));
-        Ok(Self { writer, read_worker, state, codec, identity })
+        Ok(Self { writer, read_worker, state, codec, identity, integrity })
+    }
+
+    /// Calls `callback` once the log notices that its file was deleted, moved or replaced: before it completes another write, or within
+    /// about a second if it is idle. All later writes fail in any case; the callback lets an idle node stop too.
+    ///
+    /// It must neither block nor own the log.
+    pub fn on_lost_files(&self, callback: impl FnOnce(io::Error) + Send + 'static) {
+        self.integrity.on_corruption(|error| {
+            if error.kind() == io::ErrorKind::NotFound {
+                callback(error);
+            }
+        });
     }
 
     /// The state of the log when it was opened.

@@ -78,9 +78,12 @@ impl<K> StoresBuilder<K> {
         K: EntryCodec<C>,
     {
         let Self { dir, identity, wal, options, .. } = self;
-        open_both(dir, LogKind::Wal, identity, application, Codec::of::<K>(), options, |path, check| {
-            WalLog::open_checked(path, identity, wal, check)
-        })
+        let (log, state) =
+            open_both(dir, LogKind::Wal, identity, application, Codec::of::<K>(), options, |path, check| {
+                WalLog::open_checked(path, identity, wal, check)
+            })?;
+        log.on_lost_files(state.stopper());
+        Ok((log, state))
     }
 
     /// As [`open`](Self::open), with the log in the redb database `log.redb`. That is a single file, but slower.
@@ -96,12 +99,15 @@ impl<K> StoresBuilder<K> {
         K: EntryCodec<C>,
     {
         let (Self { dir, identity, options, .. }, codec) = (self, Codec::of::<K>());
-        open_both(dir, LogKind::Redb, identity, application, codec, options, |path, check| {
-            let log =
-                CheckedLog::open(Location::File(path.into()), identity, codec, options.log_cache_bytes)?;
-            check(&log.state())?;
-            RedbLog::start(log)
-        })
+        let (log, state) =
+            open_both(dir, LogKind::Redb, identity, application, codec, options, |path, check| {
+                let log =
+                    CheckedLog::open(Location::File(path.into()), identity, codec, options.log_cache_bytes)?;
+                check(&log.state())?;
+                RedbLog::start(log)
+            })?;
+        log.on_lost_files(state.stopper());
+        Ok((log, state))
     }
 }
 

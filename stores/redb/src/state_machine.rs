@@ -144,6 +144,12 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         Ok(Self { thread, reader, opened, integrity, identity })
     }
 
+    /// A callback that fsyncs the state and then fails it. A log has no other way to stop an idle node.
+    pub(crate) fn stopper(&self) -> impl FnOnce(io::Error) + Send + use<C, A> {
+        let handle = self.thread.handle().clone();
+        move |error| handle.stop_and_fail(error)
+    }
+
     /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).
     pub fn reader(&self) -> StateReader<C> {
         self.reader.clone()

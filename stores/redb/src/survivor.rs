@@ -37,6 +37,7 @@ pub struct Survivor<C: SendConfig> {
     /// Why the log is lost, if it is. The state is intact, but lacks the entries that only the log had. To recover a
     /// cluster from it, open a copy of `state.redb` and `snapshots/` with
     /// [`RedbStateMachine`](crate::RedbStateMachine), and an empty log with [`WalLog`](openconsensus_wal::WalLog).
+    /// If only its newest segments are lost, [`accept_lost_segments`](openconsensus_wal::accept_lost_segments) makes the rest of a copy usable.
     pub log_lost: Option<OpenError>,
 }
 

@@ -39,6 +39,8 @@ pub struct VerifiedDatabase {
     path: PathBuf,
     /// Whether `path` is a file that another process may have named without an fsync.
     is_inherited: bool,
+    /// Whether `path` is a file, and not the name of a custom backend.
+    is_file: bool,
 }
 
 impl VerifiedDatabase {
@@ -88,6 +90,9 @@ impl VerifiedDatabase {
     pub fn accept(self) -> Result<Database, OpenError> {
         let named = if self.is_inherited { files::sync_path(&self.path) } else { Ok(()) };
         named.and_then(|()| self.storage.release()).map_err(|error| About(&self.path).io(error))?;
+        if self.is_file {
+            self.integrity.watch().map_err(|error| About(&self.path).io(error))?;
+        }
         Ok(self.database)
     }
 
@@ -107,7 +112,7 @@ impl VerifiedDatabase {
         let file = FileBackend::new(file.map_err(|error| about.io(error))?);
         let mut storage = Deferred::new(Box::new(file.map_err(|error| about.redb(error))?));
         storage.is_read_only = is_read_only;
-        Ok(Self { is_inherited: true, ..Self::open_deferred(path, storage, cache_bytes)? })
+        Ok(Self { is_inherited: true, is_file: true, ..Self::open_deferred(path, storage, cache_bytes)? })
     }
 
     /// Opens a backend without the integrity check. redb initialises an empty one.
@@ -127,7 +132,7 @@ impl VerifiedDatabase {
             .set_repair_callback(move |session| report_rollback(session, &name))
             .create_with_backend(Backend::new(storage.clone(), integrity.clone()))
             .map_err(|error| About(path).redb(error))?;
-        Ok(Self { database, storage, integrity, path: path.into(), is_inherited: false })
+        Ok(Self { database, storage, integrity, path: path.into(), is_inherited: false, is_file: false })
     }
 
     /// Verifies every page in use against redb's checksums. The backend records its own checksums from the same reads.
@@ -166,7 +171,7 @@ impl VerifiedDatabase {
             return Err(OpenError::Locked { file: path.into() });
         }
         files::rename(&temporary, path).map_err(|error| About(path).io(error))?;
-        Ok(created)
+        Ok(Self { is_file: true, ..created })
     }
 
     /// Durably commits the first transaction of a new database.

@@ -4,13 +4,17 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use openconsensus_store_common::watch::Anchor;
 use openconsensus_store_common::{About, OpenError, files};
 
 const MAGIC: &[u8] = b"openconsensus snapshot store";
 const VERSION: u32 = 1;
 
 /// The open and locked file.
-pub(crate) struct FormatFile(File);
+pub(crate) struct FormatFile {
+    file: File,
+    anchor: Anchor,
+}
 
 impl FormatFile {
     /// Creates the file atomically and durably.
@@ -27,6 +31,11 @@ impl FormatFile {
         Self::open(path)
     }
 
+    /// Fails if the file, or the whole directory, was deleted, moved or replaced.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        self.anchor.check()
+    }
+
     pub(crate) fn open(path: &Path) -> Result<Self, OpenError> {
         let about = About(path);
         let file = files::private().open(path).map_err(|error| about.io(error))?;
@@ -34,8 +43,9 @@ impl FormatFile {
             TryLockError::WouldBlock => OpenError::Locked { file: path.into() },
             TryLockError::Error(error) => about.io(error),
         })?;
-        let (mut locked, mut bytes) = (Self(file), Vec::new());
-        locked.0.read_to_end(&mut bytes).map_err(|error| about.io(error))?;
+        let anchor = Anchor::new(path).map_err(|error| about.io(error))?;
+        let (mut locked, mut bytes) = (Self { file, anchor }, Vec::new());
+        locked.file.read_to_end(&mut bytes).map_err(|error| about.io(error))?;
         let body = match bytes.split_last_chunk() {
             Some((body, sum)) if crc32fast::hash(body) == u32::from_le_bytes(*sum) => body,
             Some(_) | None => return Err(about.damaged("its checksum is wrong")),
@@ -55,6 +65,6 @@ impl FormatFile {
 impl Drop for FormatFile {
     fn drop(&mut self) {
         // Closing is not enough while a child process that is being spawned shares the descriptor.
-        let _ = self.0.unlock();
+        let _ = self.file.unlock();
     }
 }

@@ -8,6 +8,7 @@ use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, MaybeSend, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
     StateDigest,
 };
+use openconsensus_store_common::watch::Watcher;
 use openconsensus_store_state::SendConfig;
 use openconsensus_store_state::thread::{StateThread, ThreadBackend};
 
@@ -24,6 +25,7 @@ pub struct SnapshotStateMachine<S, C: SendConfig = Types<S>> {
     thread: StateThread<Store<S, C>>,
     reader: StateReader<S>,
     digests: Arc<Digests>,
+    _watcher: Watcher,
 }
 
 impl<S: State, C: SendConfig> SnapshotStateMachine<S, C> {
@@ -31,14 +33,20 @@ impl<S: State, C: SendConfig> SnapshotStateMachine<S, C> {
     pub fn reader(&self) -> StateReader<S> {
         self.reader.clone()
     }
+}
 
+impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> SnapshotStateMachine<S, C> {
     pub(crate) fn start(dir: &Path, store: Store<S, C>) -> io::Result<Self> {
         let reader = store.reader.clone();
-        Ok(Self {
-            thread: StateThread::spawn("memory", &dir.display().to_string(), store)?,
-            reader,
-            digests: Arc::default(),
-        })
+        let thread = StateThread::spawn("memory", &dir.display().to_string(), store)?;
+        let watcher = thread.handle().watch(Store::check_files)?;
+        Ok(Self { thread, reader, digests: Arc::default(), _watcher: watcher })
+    }
+
+    /// A callback that saves the state and then fails it. A log has no other way to stop an idle node.
+    pub(crate) fn stopper(&self) -> impl FnOnce(io::Error) + Send + use<S, C> {
+        let handle = self.thread.handle().clone();
+        move |lost| drop(handle.call(move |store| Err::<(), _>(store.save_after(&lost))))
     }
 }
 

@@ -85,7 +85,9 @@ where
     folder.prepare(Some(recovered.number), 1)?;
     let store =
         Store::new(recovered, SnapshotDir::new(folder, identity.cluster.clone(), codec, 1), codec, format);
-    Ok((log, SnapshotStateMachine::start(dir, store).map_err(|error| About(dir).io(error))?))
+    let state = SnapshotStateMachine::start(dir, store).map_err(|error| About(dir).io(error))?;
+    log.on_lost_files(state.stopper());
+    Ok((log, state))
 }
 
 fn check_types<S: State, C: SendConfig>() -> io::Result<()> {

@@ -4,7 +4,8 @@ use std::io::{self, Read};
 
 use openconsensus::{AppliedState, ApplyBatch, Index, SessionRow, Sessions};
 use openconsensus_store_common::worker::Work;
-use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
+use openconsensus_store_common::{files, watch};
+use openconsensus_store_state::protocol::{self, Backend, Failure, SnapshotDir};
 use openconsensus_store_state::snapshot::Current;
 use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
 use openconsensus_store_state::{Codec, SendConfig, catch_panic, misuse};
@@ -36,7 +37,7 @@ pub(crate) struct Store<S, C: SendConfig> {
     covered: Index,
     snapshots: SnapshotDir<C>,
     codec: &'static Codec<C>,
-    _lock: FormatFile,
+    format: FormatFile,
 }
 
 impl<S: State, C: SendConfig> Work for Store<S, C> {}
@@ -46,18 +47,46 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Stor
         recovered: Recovered<S, C>,
         snapshots: SnapshotDir<C>,
         codec: &'static Codec<C>,
-        lock: FormatFile,
+        format: FormatFile,
     ) -> Self {
         let Recovered { contents: Contents { state, sessions }, applied, number, current } = recovered;
         let (reader, covered) = (StateReader::new(state, applied.last_applied), applied.last_applied.index);
-        Self { reader, applied, sessions, number, current, covered, snapshots, codec, _lock: lock }
+        Self { reader, applied, sessions, number, current, covered, snapshots, codec, format }
     }
 
     pub(crate) fn sessions(&self) -> io::Result<Sessions<C>> {
         load_sessions(&self.sessions, self.codec)
     }
 
+    /// Fails unless a restart would find the format file and the latest snapshot.
+    pub(crate) fn check_files(&mut self) -> io::Result<()> {
+        self.format.check()?;
+        let Some(current) = self.current.as_ref().filter(|_| 0 < self.covered) else { return Ok(()) };
+        watch::check_exists(&self.snapshots.folder().path(&current.name))
+            .map_err(|lost| self.save_after(&lost))
+    }
+
+    /// Writes a snapshot before the node stops on a `lost` file, because the state in memory may be the last copy. Returns the error to
+    /// stop with.
+    pub(crate) fn save_after(&mut self, lost: &io::Error) -> io::Error {
+        let mut save = || -> io::Result<()> {
+            self.format.check()?;
+            files::create_dir(&self.snapshots.folder().path(""))?;
+            let (file, content) = (self.create_file()?, self.capture()?);
+            let built =
+                self.snapshots.write(file, self.applied.clone(), |output| content(output, &|| true))?;
+            protocol::publish(self, built, None)?;
+            Ok(())
+        };
+        let outcome = match save() {
+            Ok(()) => "The state is saved in a new snapshot".into(),
+            Err(error) => format!("The state could not be saved in a new snapshot ({})", error.kind()),
+        };
+        io::Error::new(lost.kind(), format!("{lost}. {outcome}"))
+    }
+
     pub(crate) fn apply(&mut self, batch: &ApplyBatch<C>) -> io::Result<Vec<S::Response>> {
+        self.check_files()?;
         let mut entry = self.applied.last_applied;
         if let Some(first) = batch.entries().first().filter(|first| first.index != entry.index + 1) {
             return Err(misuse(format!("entry {first} cannot be applied after entry {entry}")));

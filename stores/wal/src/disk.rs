@@ -12,6 +12,7 @@ use std::io;
 use std::io::IoSlice;
 use std::path::PathBuf;
 
+pub(crate) use directory::LOCK;
 pub use directory::{Folder, FolderFile};
 pub use read_only::{ReadFile, ReadOnly};
 
@@ -66,6 +67,20 @@ pub trait Disk: Debug + Send + Sync + 'static {
         None
     }
 
+    /// Whether a file may have been removed, renamed or replaced since the last call. If so, the log looks up the
+    /// [id](Self::file_id) of each segment. Called after each write, and every second while the log is idle.
+    ///
+    /// With the default, `false`, the log does not notice lost files. A wrapper must forward this method and both `file_id`s.
+    fn may_have_changed(&self) -> bool {
+        false
+    }
+
+    /// The [id](DiskFile::file_id) of the file that has this name now. Fails with [`NotFound`](io::ErrorKind::NotFound) if there
+    /// is none.
+    fn file_id(&self, name: &str) -> io::Result<u128> {
+        self.open(name)?.file_id()
+    }
+
     /// A unique id for a new log. Tests may return a constant.
     fn unique_number(&self) -> u64 {
         // `RandomState` is seeded by the operating system.
@@ -81,6 +96,11 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Reads at `offset` into `buffer`. As with [`Read::read`](io::Read::read), the read may be short, and 0 means end
     /// of file.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
+
+    /// Tells this file from all others that exist or are open. The default, 0, does not.
+    fn file_id(&self) -> io::Result<u128> {
+        Ok(0)
+    }
 
     /// A read-ahead hint for the whole file.
     fn will_read(&self) {}

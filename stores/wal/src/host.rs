@@ -122,6 +122,14 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
         &self.open_log.report
     }
 
+    /// Calls `callback` once the log notices that a segment file was deleted, moved or replaced: before it completes another write, or
+    /// within about a second if it is idle. All later writes fail in any case; the callback lets an idle node stop too.
+    ///
+    /// It runs on the writer's thread, so it must neither block nor own the log.
+    pub fn on_lost_files(&self, callback: impl FnOnce(io::Error) + Send + 'static) {
+        self.open_log.shared.on_loss(Box::new(callback));
+    }
+
     /// The groups that have stored data, in ascending order.
     pub fn groups(&self) -> Vec<u64> {
         let groups = lock(&self.open_log.shared.groups);
@@ -263,6 +271,10 @@ impl GroupHandle {
 
     pub(crate) fn report(&self) -> &OpenReport {
         &self.open_log.report
+    }
+
+    pub(crate) fn shared(&self) -> &Shared {
+        &self.open_log.shared
     }
 
     pub(crate) fn owner(&self) -> openconsensus::Owner {

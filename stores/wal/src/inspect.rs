@@ -11,8 +11,8 @@ use openconsensus::{EntryCodec, Index, LogId, StoreId, Term, TypeConfig};
 use openconsensus_store_common::{About, Identity, OpenError};
 
 use crate::decodable;
-use crate::disk::Disk;
-use crate::format::{SEGMENT_HEADER_BYTES, SegmentHeader, segment_name, segment_number};
+use crate::disk::{Disk, LOCK};
+use crate::format::{SEGMENT_HEADER_BYTES, SegmentHeader, is_temporary, segment_name, segment_number};
 use crate::frame::{ALIGN, FrameBody, FrameHeader, GroupMeta, PAGE_BYTES, RawHardState, SegmentId};
 use crate::records::summarize;
 use crate::scan::{Owner, Scan, check_codec, read_header, scan};
@@ -93,6 +93,11 @@ pub fn exists(dir: &Path) -> io::Result<bool> {
         }
     }
     Ok(false)
+}
+
+/// Whether a log gives this name to a file in its directory.
+pub fn is_log_file(name: &str) -> bool {
+    name == LOCK || segment_number(name).is_some() || is_temporary(name)
 }
 
 /// Runs the checks of recovery without changing any file. Returns `None` if there is no log. The log must not be open.
@@ -181,7 +186,7 @@ pub enum Item<'a> {
     },
     /// A frame with valid checksums.
     Frame(Frame<'a>),
-    /// Bytes without a frame: unused space, stale content of a recycled segment, or corruption.
+    /// Bytes without a frame: unused space, a seal, stale content of a recycled segment, or corruption.
     Gap {
         /// The start offset.
         offset: u64,

@@ -103,6 +103,14 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
     pub fn report(&self) -> &OpenReport {
         self.handle.report()
     }
+
+    /// Calls `callback` once the log notices that a segment file was deleted, moved or replaced: before it completes another write, or
+    /// within about a second if it is idle. All later writes fail in any case; the callback lets an idle node stop too.
+    ///
+    /// It runs on the writer's thread, so it must neither block nor own the log.
+    pub fn on_lost_files(&self, callback: impl FnOnce(io::Error) + Send + 'static) {
+        self.handle.shared().on_loss(Box::new(callback));
+    }
 }
 
 /// The current durable state of a group.

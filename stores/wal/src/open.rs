@@ -14,6 +14,7 @@ use crate::format::{NAMES_BYTES_MAX, SegmentHeader, is_temporary, segment_name};
 use crate::frame::{FrameHeader, Kind, begin_body, frame};
 use crate::options::WalOptions;
 use crate::scan::{End, Owner, Scan, open_file, scan};
+use crate::seal;
 use crate::segment::{BlockReader, OpenSegment, Segment};
 use crate::segment_pool::{SegmentAllocator, SegmentPool, write_zeros};
 use crate::shared::{Group, Shared};
@@ -70,6 +71,7 @@ pub(crate) struct Opened {
 /// 2. Fsync the older segments, the spares and the directory, before any file is removed.
 /// 3. Rewrite and fsync the last write, so that all that the scan found is durable before it is reported.
 /// 4. Zero and fsync the remains of a torn write in zero-filled segments, which the next torn-tail check relies on.
+/// 5. Seal the older segments, now that the first frame of the last one is durable.
 pub(crate) fn open<D: Disk>(
     disk: Arc<D>,
     owner: &Owner<'_>,
@@ -97,6 +99,7 @@ pub(crate) fn open<D: Disk>(
         let erased = write_zeros(&file, remains.start, remains.end, &|| true);
         erased.and_then(|()| file.sync_data()).map_err(|error| About(&path).io(error))?;
     }
+    seal_older(&*disk, &scan)?;
     let report = OpenReport {
         is_new,
         was_closed: scan.end.is_closed(),
@@ -155,6 +158,23 @@ fn sync_existing<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
     Disk::sync_folder(disk).map_err(|error| About(&disk.path("")).io(error))
 }
 
+/// Writes the seals that a crash or an earlier release has left out. Also rewrites the latest, whose fsync may have failed.
+fn seal_older<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
+    let older = scan.segments.iter().zip(&scan.segment_ends).rev().skip(1);
+    for (age, (segment, end)) in older.enumerate() {
+        if age == 0 || !end.is_sealed {
+            match seal::write(&open_file(disk, segment)?, segment.id, end.offset) {
+                // Marks have used up the end of the file. The log must open on a full disk, and the next start tries again.
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                    tracing::warn!(segment = segment.id.number, %error, "cannot seal a segment");
+                }
+                sealed => sealed.map_err(|error| About(&disk.path(&segment.name())).io(error))?,
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Removes the temporary files of interrupted segment allocations.
 fn remove_leftovers<D: Disk>(disk: &D) -> Result<(), OpenError> {
     let dir = disk.path("");
@@ -207,7 +227,8 @@ fn resume<D: Disk>(
     let group = |(id, state)| (id, Arc::new(Group { id, state: Mutex::new(state), ..Group::default() }));
     let groups = Mutex::new(groups.into_iter().map(group).collect());
     let (name, segments) = (disk.path("").display().to_string(), Mutex::new(segments.into()));
-    let shared = Arc::new(Shared { name, segments, files, groups, failure: OnceLock::new() });
+    let shared =
+        Arc::new(Shared { name, segments, files, groups, failure: OnceLock::new(), loss: Mutex::default() });
     let writer = Writer::new(shared.clone(), pool.clone(), active, live_bytes, &end, options);
     Ok(Opened { writer, pool, shared, report })
 }

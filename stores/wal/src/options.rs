@@ -23,7 +23,7 @@ pub struct WalOptions {
     /// spinning when that does not pay. 0 (never) to 1,000; default 50.
     pub spin_us_max: u64,
     /// Whether a background thread allocates and removes segments. If false, the writer does so between writes and
-    /// writes no idle marks, which makes tests deterministic. Default true.
+    /// does nothing while idle, which makes tests deterministic. Default true.
     pub housekeeping_aside: bool,
 }
 

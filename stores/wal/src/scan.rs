@@ -18,6 +18,7 @@ use crate::format::{
 use crate::frame::{FrameBody, FrameHeader, GroupMeta, Kind};
 use crate::index::{GroupState, LiveBytes, Location};
 use crate::replay::replay;
+use crate::seal::{self, SegmentEnd};
 use crate::segment::{BlockReader, Segment};
 use crate::torn_tail::check_tail;
 
@@ -31,6 +32,8 @@ pub(crate) struct Scan {
     pub(crate) header: SegmentHeader,
     /// The segments in use, oldest first. The last one receives new writes.
     pub(crate) segments: Vec<Arc<Segment>>,
+    /// The end of each of them.
+    pub(crate) segment_ends: Vec<SegmentEnd>,
     /// The preallocated segments after those. They hold no valid data.
     pub(crate) spares: Vec<Arc<Segment>>,
     pub(crate) groups: BTreeMap<u64, GroupState>,
@@ -39,6 +42,13 @@ pub(crate) struct Scan {
     /// The ranges that a torn write left nonzero in zero-filled segments.
     pub(crate) remains: Vec<(Arc<Segment>, Range<u64>)>,
     pub(crate) stats: ScanStats,
+}
+
+impl Scan {
+    /// Whether the log had another segment after the last one in use.
+    pub(crate) fn is_last_sealed(&self) -> bool {
+        self.segment_ends.last().is_some_and(|end| end.is_sealed)
+    }
 }
 
 /// The end of a log.
@@ -87,6 +97,19 @@ pub(crate) struct Owner<'a> {
 
 /// Scans the log on `disk`. Returns `None` if there is no segment.
 pub(crate) fn scan<D: Disk>(disk: &D, owner: Option<&Owner<'_>>) -> Result<Option<Scan>, OpenError> {
+    let Some(scan) = scan_remaining(disk, owner)? else { return Ok(None) };
+    if scan.is_last_sealed() {
+        return Err(seal::lost_successor(disk, scan.header.id(), !scan.spares.is_empty()));
+    }
+    check_groups(disk, &scan)?;
+    Ok(Some(scan))
+}
+
+/// As [`scan`], without the checks for lost segments before and after those that remain.
+pub(crate) fn scan_remaining<D: Disk>(
+    disk: &D,
+    owner: Option<&Owner<'_>>,
+) -> Result<Option<Scan>, OpenError> {
     let dir = disk.path("");
     let names = disk.list().map_err(|error| About(&dir).io(error))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment_number(name)).collect();
@@ -120,10 +143,9 @@ pub(crate) fn scan<D: Disk>(disk: &D, owner: Option<&Owner<'_>>) -> Result<Optio
         is_torn: replayer.last < tail.max_sequence || !tail.remains.is_empty(),
     };
     let header = headers.swap_remove(used - 1);
-    let Replayer { groups, live_bytes, stats, .. } = replayer;
-    let scan = Scan { header, segments, spares, groups, live_bytes, end, remains: tail.remains, stats };
-    check_groups(disk, &scan)?;
-    Ok(Some(scan))
+    let Replayer { groups, live_bytes, stats, segment_ends, .. } = replayer;
+    let remains = tail.remains;
+    Ok(Some(Scan { header, segments, segment_ends, spares, groups, live_bytes, end, remains, stats }))
 }
 
 /// Opens the file of `segment`.
@@ -206,6 +228,7 @@ struct Replayer {
     synced: u64,
     /// The offset of the first frame after `synced` in that segment.
     unsynced_from: u64,
+    segment_ends: Vec<SegmentEnd>,
     stats: ScanStats,
 }
 
@@ -289,8 +312,13 @@ impl Replayer {
             self.advance(&header, offset);
             offset = self.end;
         }
+        let is_used = offset != SEGMENT_HEADER_BYTES as u64;
+        if is_used {
+            let end = SegmentEnd::read(&mut reader, segment.id, offset);
+            self.segment_ends.push(end.map_err(|error| about.io(error))?);
+        }
         self.stats.add(reader.read_bytes, reader.summed_bytes);
-        Ok(offset != SEGMENT_HEADER_BYTES as u64)
+        Ok(is_used)
     }
 
     /// Checks that the previous segment was replayed to its end. The `Begin` frame at `path` records that end: its
@@ -351,7 +379,7 @@ impl Replayer {
 }
 
 /// Checks that every live entry was found. Otherwise a segment before the oldest one has been lost.
-fn check_groups<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
+pub(crate) fn check_groups<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
     let first = scan.segments.first().expect("a log has a segment").id.number;
     if let Some(missing) = scan.groups.values().find_map(GroupState::missing) {
         let path = disk.path(&segment_name(first.saturating_sub(1)));

@@ -1,9 +1,10 @@
 //! A segment, and a buffered reader for its frames.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
-use openconsensus_store_common::invalid_data;
+use openconsensus_store_common::{invalid_data, watch};
 
 use crate::disk::{Disk, DiskFile};
 use crate::format::segment_name;
@@ -17,6 +18,9 @@ pub(crate) trait AnyDisk: Send + Sync {
     fn remove(&self, name: &str) -> io::Result<()>;
     fn sync_folder(&self) -> io::Result<()>;
     fn free_bytes(&self) -> Option<u64>;
+    fn may_have_changed(&self) -> bool;
+    /// Fails if `segment` has no file, or another one than `open`.
+    fn check_segment(&self, segment: &Segment, open: Option<&dyn DiskFile>) -> io::Result<()>;
 }
 
 impl<D: Disk> AnyDisk for D {
@@ -43,6 +47,15 @@ impl<D: Disk> AnyDisk for D {
     fn free_bytes(&self) -> Option<u64> {
         Disk::free_bytes(self)
     }
+
+    fn may_have_changed(&self) -> bool {
+        Disk::may_have_changed(self)
+    }
+
+    fn check_segment(&self, segment: &Segment, open: Option<&dyn DiskFile>) -> io::Result<()> {
+        let name = segment.name();
+        watch::check_id(Path::new(&name), self.file_id(&name), open.and_then(|file| file.file_id().ok()))
+    }
 }
 
 /// A segment whose header is known to be valid.
@@ -62,6 +75,7 @@ impl Segment {
 }
 
 /// A segment that is or will be written, with its file.
+#[derive(Clone)]
 pub(crate) struct OpenSegment {
     pub(crate) segment: Arc<Segment>,
     pub(crate) file: Arc<dyn DiskFile>,

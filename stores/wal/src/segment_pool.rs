@@ -316,6 +316,10 @@ impl SegmentPool {
         !lock(&self.state).spares.is_empty()
     }
 
+    pub(crate) fn spares(&self) -> Vec<OpenSegment> {
+        lock(&self.state).spares.iter().cloned().collect()
+    }
+
     fn take_spare(&self) -> Option<OpenSegment> {
         let mut state = lock(&self.state);
         let segment = state.spares.pop_front()?;

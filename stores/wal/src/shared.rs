@@ -1,6 +1,7 @@
 //! The state and requests that the writer thread shares with the read thread and with callers.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use openconsensus::{EncodedEntries, Index, LogId};
@@ -32,9 +33,36 @@ pub(crate) struct Shared {
     pub(crate) groups: Mutex<BTreeMap<u64, Arc<Group>>>,
     /// Why the writer stopped.
     pub(crate) failure: OnceLock<Failure>,
+    pub(crate) loss: Mutex<Loss>,
+}
+
+/// The loss of a segment file, and the callbacks that wait for it.
+#[derive(Default)]
+pub(crate) struct Loss {
+    found: Option<Failure>,
+    callbacks: Vec<Box<dyn FnOnce(io::Error) + Send>>,
 }
 
 impl Shared {
+    /// Calls `callback` when a segment file is lost, or at once if one is.
+    pub(crate) fn on_loss(&self, callback: Box<dyn FnOnce(io::Error) + Send>) {
+        let mut loss = lock(&self.loss);
+        let Some(found) = loss.found.clone() else { return loss.callbacks.push(callback) };
+        drop(loss);
+        callback(found.error());
+    }
+
+    pub(crate) fn report_loss(&self, error: &io::Error) {
+        let found = Failure::new(error.kind(), error.to_string());
+        let before = std::mem::replace(
+            &mut *lock(&self.loss),
+            Loss { found: Some(found.clone()), callbacks: Vec::new() },
+        );
+        for callback in before.callbacks {
+            callback(found.error());
+        }
+    }
+
     /// The segment with this number, unless it has been released.
     pub(crate) fn segment(&self, number: u64) -> Option<Arc<Segment>> {
         let segments = lock(&self.segments);

@@ -12,7 +12,7 @@ use crate::segment_pool::SegmentPool;
 use crate::shared::{Request, Shared};
 use crate::writer::Writer;
 
-/// After this long without a write, the writer appends a mark to prove that the last write was fsynced.
+/// After this long without a write, the writer appends a mark to prove that the last write was fsynced, and checks its files.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Starts both threads. The writer thread releases `disk_lock` only after the housekeeping thread has exited.
@@ -62,13 +62,15 @@ impl WriterThread {
     fn write(&mut self) -> io::Result<()> {
         let mut requests = Vec::new();
         loop {
-            // One mark per idle period. Inline housekeeping must be deterministic, so it uses no timer.
-            let wants_mark = self.housekeeping.is_background() && !self.writer.is_marked();
-            match self.queue.take(&mut requests, &mut self.spinner, wants_mark.then_some(IDLE_TIMEOUT)) {
+            // Inline housekeeping must be deterministic, so it uses no timer.
+            let idle_after = self.housekeeping.is_background().then_some(IDLE_TIMEOUT);
+            match self.queue.take(&mut requests, &mut self.spinner, idle_after) {
                 Taken::Requests => {
                     self.writer.execute(&mut requests)?;
                     self.reclaim_space()?;
                 }
+                // One mark per idle period.
+                Taken::Idle if self.writer.is_marked() => self.writer.check_files()?,
                 Taken::Idle => self.writer.mark(Kind::Idle)?,
                 Taken::End => return Ok(()),
             }

@@ -1,5 +1,6 @@
 //! `WitnessFiles`: the records of witnesses, one small file for each group.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use openconsensus::{
     BoxFuture, EntryCodec, GroupId, LogId, LogTime, MembershipAt, SnapshotMeta, TypeConfig, Witness,
     WitnessStorage,
 };
+use openconsensus_store_common::watch::{self, Watcher};
 use openconsensus_store_common::worker::{Work, Worker};
 use openconsensus_store_common::{About, OpenError, files, invalid_data};
 
@@ -24,7 +26,10 @@ const HEADER_BYTES: usize = 8 + 4 + 5 * 8;
 ///
 /// Keep the directory with the log of the same node or host, which checks the owner and holds the lock.
 #[derive(Clone)]
-pub struct WitnessFiles(Arc<Worker<Directory>>);
+pub struct WitnessFiles {
+    worker: Arc<Worker<Directory>>,
+    _watcher: Arc<Watcher>,
+}
 
 impl WitnessFiles {
     /// Opens `dir`, or creates it. This blocks.
@@ -36,9 +41,18 @@ impl WitnessFiles {
         let dir = dir.as_ref();
         files::create_dir(dir)?;
         // A killed process may have renamed a record without making that durable.
-        let worker = files::sync_dir(dir)
-            .and_then(|()| Worker::spawn("witness", dir.display().to_string(), Directory(dir.into())));
-        Ok(Self(Arc::new(worker.map_err(|error| About(dir).io(error))?)))
+        let io = |error| About(dir).io(error);
+        files::sync_dir(dir).map_err(io)?;
+        let directory = Directory { path: dir.into(), groups: BTreeSet::new() };
+        let worker = Worker::spawn("witness", dir.display().to_string(), directory).map_err(io)?;
+        let watcher = worker.handle().watch(|directory| directory.check()).map_err(io)?;
+        Ok(Self { worker: Arc::new(worker), _watcher: Arc::new(watcher) })
+    }
+
+    /// Resolves within about a second of the loss of a record that was loaded or saved, or when all clones and witnesses are dropped.
+    /// A witness cannot restart without its record, so stop its node then. All later calls fail.
+    pub fn failed(&self) -> BoxFuture<'static, io::Error> {
+        Box::pin(self.worker.handle().failed())
     }
 
     /// The witness of `group`, which is 0 for a standalone node. `K` encodes its membership.
@@ -52,9 +66,10 @@ impl WitnessFiles {
     ///
     /// Those of the file system.
     pub fn remove(&self, group: GroupId) -> impl Future<Output = io::Result<()>> + Send + use<> {
-        self.0.handle().read(move |dir| {
+        self.worker.handle().read(move |dir| {
+            dir.groups.remove(&group);
             unless_missing(fs::remove_file(dir.path(group)))?;
-            files::sync_dir(&dir.0)
+            files::sync_dir(&dir.path)
         })
     }
 }
@@ -65,22 +80,41 @@ impl fmt::Debug for WitnessFiles {
     }
 }
 
-struct Directory(PathBuf);
+struct Directory {
+    path: PathBuf,
+    /// The groups that are known to have a record.
+    groups: BTreeSet<GroupId>,
+}
 
 impl Work for Directory {}
 
 impl Directory {
     fn path(&self, group: GroupId) -> PathBuf {
-        self.0.join(file_name(group))
+        self.path.join(file_name(group))
+    }
+
+    fn check(&self) -> io::Result<()> {
+        self.groups.iter().try_for_each(|group| watch::check_exists(&self.path(*group)))
+    }
+
+    fn load(&mut self, group: GroupId) -> io::Result<Option<Vec<u8>>> {
+        if self.groups.contains(&group) {
+            watch::check_exists(&self.path(group))?;
+        }
+        let bytes = unless_missing(fs::read(self.path(group)))?;
+        self.groups.extend(bytes.is_some().then_some(group));
+        Ok(bytes)
     }
 
     /// A failure leaves the old record or the new one, so it need not fail later calls.
-    fn replace(&self, group: GroupId, bytes: &[u8]) -> io::Result<()> {
-        let temporary = self.0.join("witness.new");
+    fn replace(&mut self, group: GroupId, bytes: &[u8]) -> io::Result<()> {
+        let temporary = self.path.join("witness.new");
         let mut file = files::private().create(true).truncate(true).open(&temporary)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        files::rename(&temporary, &self.path(group))
+        files::rename(&temporary, &self.path(group))?;
+        self.groups.insert(group);
+        Ok(())
     }
 }
 
@@ -104,7 +138,7 @@ struct Record<K> {
 impl<C: TypeConfig, K: EntryCodec<C>> WitnessStorage<C> for Record<K> {
     fn load(&self) -> BoxFuture<'static, io::Result<Option<SnapshotMeta<C>>>> {
         let group = self.group;
-        let reading = self.files.0.handle().read(move |dir| unless_missing(fs::read(dir.path(group))));
+        let reading = self.files.worker.handle().read(move |dir| dir.load(group));
         Box::pin(async move {
             let meta = reading.await?.map(|bytes| decode::<C, K>(bytes.into())).transpose();
             meta.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file_name(group))))
@@ -113,7 +147,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> WitnessStorage<C> for Record<K> {
 
     fn save(&self, meta: &SnapshotMeta<C>) -> BoxFuture<'static, io::Result<()>> {
         let (group, bytes) = (self.group, encode::<C, K>(meta));
-        Box::pin(self.files.0.handle().read(move |dir| dir.replace(group, &bytes?)))
+        Box::pin(self.files.worker.handle().read(move |dir| dir.replace(group, &bytes?)))
     }
 }
 

@@ -22,6 +22,7 @@ use crate::queue::{Failure, Progress, lock};
 use crate::records::{RecordSplitter, Span, Summary};
 use crate::replay::{check_purge, check_truncate};
 use crate::scan::End;
+use crate::seal;
 use crate::segment::{OpenSegment, Segment};
 use crate::segment_pool::SegmentPool;
 use crate::shared::{Call, Group, Request, Shared};
@@ -59,6 +60,8 @@ pub(crate) struct Writer {
     /// The file of `active`.
     file: Arc<dyn DiskFile>,
     end: u64,
+    /// The previous segment and the end of its frames, until the first write to `active` is durable.
+    unsealed: Option<(OpenSegment, u64)>,
     next_sequence: u64,
     synced: u64,
     /// The kind of the last staged or written frame.
@@ -119,6 +122,7 @@ impl Writer {
             active,
             file,
             end: end.offset,
+            unsealed: None,
             // Leftover frames of torn writes have lower sequence numbers, so replay never accepts one after a new
             // frame.
             next_sequence: end.next,
@@ -398,6 +402,8 @@ impl Writer {
         let body = begin_body(self.end, &self.meta());
         self.shared.files.insert(&segment, file.clone());
         lock(&self.shared.segments).push_back(segment.clone());
+        let previous = OpenSegment { segment: self.active.clone(), file: self.file.clone() };
+        self.unsealed = Some((previous, self.end));
         (self.active, self.file) = (segment, file);
         self.end = SEGMENT_HEADER_BYTES as u64;
         self.push_frame(
@@ -405,6 +411,37 @@ impl Writer {
             body.len() as u64,
         );
         Ok(())
+    }
+
+    fn seal_previous(&mut self) -> io::Result<()> {
+        let Some((OpenSegment { segment, file }, end)) = self.unsealed.take() else { return Ok(()) };
+        seal::write(&*file, segment.id, end).map_err(|error| {
+            io::Error::new(error.kind(), format!("{}, at offset {end}: {error}", segment.name()))
+        })?;
+        // Unconditional: a spare can be lost before the pool has it, and so before any check covers it.
+        self.check_segments(Some(&*file))
+    }
+
+    /// Fails unless a restart would find every segment. A write to a deleted file succeeds, and so does its fsync.
+    pub(crate) fn check_files(&self) -> io::Result<()> {
+        if self.shared.files.disk().may_have_changed() { self.check_segments(None) } else { Ok(()) }
+    }
+
+    /// A copy may take the place of an older segment, unless it is that of `sealed`, which has just been written to.
+    fn check_segments(&self, mut sealed: Option<&dyn DiskFile>) -> io::Result<()> {
+        let disk = self.shared.files.disk();
+        let segments = lock(&self.shared.segments).clone();
+        let mut check = || {
+            disk.check_segment(&self.active, Some(&*self.file))?;
+            segments.iter().rev().skip(1).try_for_each(|older| disk.check_segment(older, sealed.take()))?;
+            self.pool
+                .spares()
+                .iter()
+                .try_for_each(|spare| disk.check_segment(&spare.segment, Some(&*spare.file)))
+        };
+        check().inspect_err(|error| {
+            self.shared.report_loss(&io::Error::new(error.kind(), format!("{}: {error}", self.shared.name)));
+        })
     }
 
     /// The metadata of every group that has stored data.
@@ -428,6 +465,8 @@ impl Writer {
             self.is_in_doubt = true;
             self.file.write_at(self.end, &slices).map_err(with_context)?;
             self.file.sync_data().map_err(with_context)?;
+            self.seal_previous()?;
+            self.check_files()?;
             self.is_in_doubt = false;
             self.end += self.staged.buffer.bytes();
             self.bytes_since_relocation += self.staged.buffer.bytes();

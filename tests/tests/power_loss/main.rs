@@ -12,6 +12,7 @@
 mod content;
 mod directories;
 mod disk;
+mod lost_files;
 mod node;
 mod process;
 mod self_test;

@@ -35,8 +35,8 @@ pub(super) trait Store {
 }
 
 pub(super) struct Node<S: Store> {
-    log: S::Log,
-    machine: S::Machine,
+    pub(super) log: S::Log,
+    pub(super) machine: S::Machine,
 }
 
 impl<S: Store> Scenario for Node<S> {
@@ -50,7 +50,7 @@ impl<S: Store> Scenario for Node<S> {
 }
 
 impl<S: Store> Node<S> {
-    fn open(root: &Path) -> io::Result<Self> {
+    pub(super) fn open(root: &Path) -> io::Result<Self> {
         S::open(&root.join("cluster/node")).map(|(log, machine)| Self { log, machine })
     }
 
@@ -78,13 +78,13 @@ impl<S: Store> Node<S> {
         self.append_and_apply().await.map(drop)
     }
 
-    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+    pub(super) async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.log.purge(upto).await?;
         acknowledge("entry", upto.index);
         Ok(())
     }
 
-    async fn append_and_apply(&mut self) -> io::Result<Index> {
+    pub(super) async fn append_and_apply(&mut self) -> io::Result<Index> {
         let found = self.log.load().await?.last.index;
         let last = found + APPEND_ENTRIES;
         self.log.append(entries(found + 1..last + 1), 0).await?;

@@ -13,7 +13,9 @@ use openconsensus_snapshot_store::{SnapshotStateMachine, State};
 use openconsensus_wal::{WalLog, WalOptions};
 use serde::{Deserialize, Serialize};
 
+use super::lost_files::{HAS_TIMERS, assert_foreign_files_stay, assert_losses_are_noticed};
 use super::node::{Node, Pairs, Store};
+use super::process::without_spawning;
 use super::{Acknowledged, Scenario, acknowledge, ensure, scenario_tests};
 
 scenario_tests!(redb_with_the_wal, Node<RedbWithWal>);
@@ -23,6 +25,33 @@ scenario_tests!(creating_and_removing_groups, Registry);
 scenario_tests!(fjall, Node<Fjall>);
 scenario_tests!(snapshot_store, Node<Map>);
 
+#[test]
+fn every_store_notices_the_loss_of_a_file_that_it_needs() {
+    let checks = [
+        assert_losses_are_noticed::<RedbWithWal>,
+        assert_losses_are_noticed::<RedbWithOwnLog>,
+        assert_losses_are_noticed::<Group>,
+        assert_losses_are_noticed::<Fjall>,
+        assert_losses_are_noticed::<Map>,
+    ];
+    without_spawning(|| std::thread::scope(|scope| drop(checks.map(|check| scope.spawn(check)))));
+}
+
+#[test]
+fn no_store_deletes_or_reads_foreign_files() {
+    without_spawning(|| {
+        assert_foreign_files_stay::<RedbWithWal>();
+        assert_foreign_files_stay::<Group>();
+        assert_foreign_files_stay::<Fjall>();
+        assert_foreign_files_stay::<Map>();
+    });
+}
+
+#[test]
+fn state_in_memory_is_saved_when_its_snapshot_is_lost() {
+    without_spawning(super::lost_files::assert_restart_after_lost_snapshots::<Map>);
+}
+
 type Wal = WalLog<Kv, PostcardCodec>;
 
 fn identity() -> Identity {
@@ -31,7 +60,12 @@ fn identity() -> Identity {
 
 /// One thread makes all changes, so that a seed finds the same crash points again.
 fn wal() -> WalOptions {
-    WalOptions { segment_bytes: 64 << 10, housekeeping_aside: false, spin_us_max: 0, ..WalOptions::default() }
+    WalOptions {
+        segment_bytes: 64 << 10,
+        housekeeping_aside: HAS_TIMERS.get(),
+        spin_us_max: 0,
+        ..WalOptions::default()
+    }
 }
 
 fn redb() -> openconsensus_redb::Options {
@@ -90,7 +124,8 @@ impl Store for Group {
 
     fn open(dir: &Path) -> io::Result<(Wal, Self::Machine)> {
         // Executors do not nest, and the scenario opens the leader's store inside one.
-        std::thread::scope(|scope| scope.spawn(|| block_on(groups(dir)?.open(7, 1))).join().unwrap())
+        let groups = groups(dir)?;
+        std::thread::scope(|scope| scope.spawn(|| block_on(groups.open(7, 1))).join().unwrap())
     }
 
     fn pairs(machine: &Self::Machine) -> io::Result<Pairs> {

@@ -18,6 +18,13 @@ pub(super) fn keyspace(path: &Path) -> io::Result<()> {
     ids.iter().try_for_each(|id| table(&path.join("tables").join(id.to_string())))
 }
 
+/// The files that [`keyspace`] needs.
+pub(super) fn required_files(keyspace: &Path) -> io::Result<Vec<PathBuf>> {
+    let manifest = manifest(keyspace)?;
+    let tables = table_ids(&manifest)?.into_iter().map(|id| keyspace.join("tables").join(id.to_string()));
+    Ok([keyspace.join("current"), manifest].into_iter().chain(tables).collect())
+}
+
 pub(super) fn read_required(path: &Path) -> io::Result<Vec<u8>> {
     required(path, fs::read(path))
 }

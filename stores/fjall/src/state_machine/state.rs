@@ -73,6 +73,13 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         load_sessions(&self.tables(), self.codec)
     }
 
+    /// Fails unless a restart would find the files of the state.
+    pub(super) fn check_files(&self) -> io::Result<()> {
+        self.directory.check_header()?;
+        self.directory.check_lock()?;
+        self.tree.layers().stored.database.check_files()
+    }
+
     /// After an error, the buffer has part of the batch. No view includes that version, and a failed worker never flushes.
     pub(super) fn apply(&mut self, batch: &ApplyBatch<C>) -> io::Result<Vec<C::Response>> {
         let Some(first) = batch.entries().first() else { return Ok(Vec::new()) };
@@ -80,6 +87,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         if first.index != before.index + 1 {
             return Err(misuse(format!("entry {first} cannot be applied after entry {before}")));
         }
+        self.directory.check_lock()?;
         let tables =
             Tables { is_applying: true, ..self.tree.layers().at(batch.applied_state().last_applied.index) };
         let mut transaction = Transaction::new(&tables);

@@ -60,6 +60,8 @@ pub(super) fn open<C: SendConfig, K: EntryCodec<C>>(
         HostLog::open_checked(&log_dir, identity, &options.wal, |logs| checked.check_logs(&log_dir, logs))?;
     let store =
         catch_corruption(&path, || checked.accept(Box::new(application), &identity.cluster, options))?;
+    let fault = store.states.fault.clone();
+    log.on_lost_files(move |error| fault.set(&error));
     Ok(RedbGroups { store: Arc::new(store), log, owner: Owner::new(&identity.cluster, &identity.node) })
 }
 
@@ -189,7 +191,7 @@ fn clean_snapshots<C: SendConfig>(
         match groups.get(&group).and_then(|opened| opened.current.as_ref()) {
             // A record is committed only after its file is durable, so no group costs an fsync.
             Some(current) => Folder::new(&dir, 0).clean(Some(current.number), kept),
-            None => fs::remove_dir_all(&dir),
+            None => Folder::new(&dir, 0).remove(),
         }
         .map_err(|error| About(&dir).io(error))?;
     }

@@ -1,9 +1,9 @@
 //! `States`: the database and the snapshot directory that hold the states of all groups.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::{fs, io};
 
 use futures::channel::oneshot;
 use futures::{FutureExt, TryFutureExt};
@@ -124,9 +124,6 @@ impl<C: SendConfig> States<C> {
 
     /// Needs no fsync: opening removes the snapshots that no record names.
     pub(super) fn remove_snapshots(&self, group: GroupId) -> io::Result<()> {
-        match fs::remove_dir_all(self.snapshot_dir(group)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        self.folder(group).remove()
     }
 }

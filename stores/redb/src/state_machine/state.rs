@@ -99,6 +99,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         if first.index != before.index + 1 {
             return Err(misuse(format!("entry {first} cannot be applied after entry {before}")));
         }
+        self.integrity.check_file()?;
         // An error below rolls back all uncommitted batches. The node applies them again from the log after a restart.
         let transaction = match self.pending.take() {
             Some(transaction) => transaction,

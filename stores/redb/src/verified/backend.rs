@@ -48,7 +48,8 @@ impl StorageBackend for Backend {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.storage.sync_data()
+        self.storage.sync_data()?;
+        self.integrity.check_file()
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -58,6 +59,7 @@ impl StorageBackend for Backend {
     }
 
     fn close(&self) -> io::Result<()> {
+        self.integrity.stop_watching();
         self.storage.file.close()
     }
 

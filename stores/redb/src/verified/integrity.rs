@@ -1,8 +1,10 @@
-//! `Integrity`: reports that a read found a corrupt page.
+//! `Integrity`: reports that a read found a corrupt page, or that the file is lost.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::{fmt, io};
+
+use openconsensus_store_common::watch::{Anchor, Watcher};
 
 use crate::error::invalid_data;
 
@@ -12,32 +14,46 @@ type Callback = Box<dyn FnOnce(io::Error) + Send>;
 ///
 /// That read fails with [`InvalidData`](io::ErrorKind::InvalidData). redb then fails all further disk access with `PreviousIo`; this
 /// handle keeps the cause.
+///
+/// It also reports, as [`NotFound`](io::ErrorKind::NotFound), that the file of an accepted database was deleted, moved or replaced. That
+/// is checked every second and after each fsync, which then fails.
 #[derive(Clone)]
 pub struct Integrity(Arc<Shared>);
 
 struct Shared {
     path: PathBuf,
-    /// The offset of the first corrupt page.
-    corrupt_at: OnceLock<u64>,
+    /// The first fault.
+    fault: OnceLock<io::Error>,
+    /// Set once a database that has a file is accepted.
+    anchor: OnceLock<Anchor>,
+    /// Runs until the database is closed.
+    watcher: Mutex<Option<Watcher>>,
     callbacks: Mutex<Vec<Callback>>,
 }
 
 impl Integrity {
     pub(super) fn new(path: &Path) -> Self {
-        Self(Arc::new(Shared { path: path.into(), corrupt_at: OnceLock::new(), callbacks: Mutex::default() }))
+        Self(Arc::new(Shared {
+            path: path.into(),
+            fault: OnceLock::new(),
+            anchor: OnceLock::new(),
+            watcher: Mutex::default(),
+            callbacks: Mutex::default(),
+        }))
     }
 
     /// Checks the outcome of all reads so far. Does no I/O.
     ///
     /// # Errors
     ///
-    /// [`InvalidData`](io::ErrorKind::InvalidData) once a read has found a corrupt page.
+    /// [`InvalidData`](io::ErrorKind::InvalidData) once a read has found a corrupt page, or
+    /// [`NotFound`](io::ErrorKind::NotFound) once the file is known to be lost.
     pub fn check(&self) -> io::Result<()> {
-        self.0.corrupt_at.get().map_or(Ok(()), |offset| Err(corrupt(*offset)))
+        self.0.fault.get().map_or(Ok(()), |fault| Err(copy(fault)))
     }
 
-    /// Calls `callback` when a read finds a corrupt page, or immediately if one already has. The callback runs inside that read, so it
-    /// must neither block nor use the database.
+    /// Calls `callback` as soon as [`check`](Self::check) would fail. The callback may run inside a read or an fsync, so it must neither
+    /// block nor use the database.
     pub fn on_corruption(&self, callback: impl FnOnce(io::Error) + Send + 'static) {
         self.0.callbacks.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(callback));
         self.notify();
@@ -46,31 +62,58 @@ impl Integrity {
     /// Records a corrupt page, and returns the error for the read.
     pub(super) fn report(&self, offset: u64) -> io::Error {
         let error = corrupt(offset);
-        if self.0.corrupt_at.set(offset).is_ok() {
+        if self.0.fault.set(copy(&error)).is_ok() {
             tracing::error!(file = %self.0.path.display(), %error, "a page failed verification");
             self.notify();
         }
         error
     }
 
+    /// Starts to check that the path keeps naming the file that it names now.
+    pub(super) fn watch(&self) -> io::Result<()> {
+        let _ = self.0.anchor.set(Anchor::new(&self.0.path)?);
+        let shared = Arc::downgrade(&self.0);
+        let watcher =
+            Watcher::spawn(Box::new(move || drop(shared.upgrade().map(|shared| Self(shared).check_file()))))?;
+        *self.0.watcher.lock().unwrap_or_else(PoisonError::into_inner) = Some(watcher);
+        Ok(())
+    }
+
+    pub(super) fn stop_watching(&self) {
+        self.0.watcher.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+
+    /// Fails, and records the fault, if the file is lost.
+    pub(crate) fn check_file(&self) -> io::Result<()> {
+        self.0.anchor.get().map_or(Ok(()), Anchor::check).inspect_err(|error| {
+            if self.0.fault.set(copy(error)).is_ok() {
+                self.notify();
+            }
+        })
+    }
+
     fn notify(&self) {
-        let Some(offset) = self.0.corrupt_at.get() else { return };
+        let Some(fault) = self.0.fault.get() else { return };
         let callbacks = std::mem::take(&mut *self.0.callbacks.lock().unwrap_or_else(PoisonError::into_inner));
         for callback in callbacks {
-            callback(corrupt(*offset));
+            callback(copy(fault));
         }
     }
 }
 
 impl fmt::Debug for Integrity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Integrity").field("corrupt_at", &self.0.corrupt_at.get()).finish_non_exhaustive()
+        f.debug_struct("Integrity").field("fault", &self.0.fault.get()).finish_non_exhaustive()
     }
+}
+
+fn copy(error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), error.to_string())
 }
 
 fn corrupt(offset: u64) -> io::Error {
     invalid_data(format!(
-        "the database page at byte {offset} is corrupt; check the disk and replace the node, under a new id and \
-         with an empty data directory, or restore a backup if there is no other replica"
+        "the database page at byte {offset} is corrupt; check the disk; if the other nodes have a quorum, move the data \
+         directory aside and replace the node, under a new id; restore a backup if there is no other replica"
     ))
 }

@@ -143,7 +143,7 @@ fn corrupt_store_is_not_reported_as_corrupt_snapshot() {
 #[test]
 fn stray_file_that_cannot_be_removed_blocks_no_snapshot() {
     let mut fake = Fake::new();
-    fs::create_dir(fake.temp.path().join("00000099-stray.snapshot")).unwrap();
+    fs::create_dir(fake.temp.path().join("00000099-at-1.snapshot")).unwrap();
     fake.build(6).unwrap();
     fake.install(7).unwrap();
     assert_eq!(open_current(&mut fake).unwrap().unwrap().0.last.index, 7);

@@ -70,6 +70,11 @@ impl Folder {
         format!("{number:08}-at-{index}.{FINISHED}")
     }
 
+    /// Whether a store gives this name to a snapshot or to a temporary file. It neither reads nor removes other files.
+    pub fn is_own_file(name: &str) -> bool {
+        snapshot_number(name).is_some() || is_unfinished(name)
+    }
+
     /// Creates a temporary file with a unique name.
     pub fn unfinished(&self) -> io::Result<Unfinished> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -102,30 +107,30 @@ impl Folder {
         if !self.dir.try_exists()? {
             return Ok(None);
         }
-        Ok(self.finished()?.pop().and_then(|(number, path)| Some((number?, path))))
+        Ok(self.finished()?.pop())
     }
 
     /// The finished snapshots in the order of their numbers.
-    fn finished(&self) -> io::Result<Vec<(Option<u64>, PathBuf)>> {
+    fn finished(&self) -> io::Result<Vec<(u64, PathBuf)>> {
         let mut finished = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|kind| kind == FINISHED) {
-                finished.push((number_of(&path), path));
-            }
+            let entry = entry?;
+            finished.extend(
+                entry.file_name().to_str().and_then(snapshot_number).map(|number| (number, entry.path())),
+            );
         }
         finished.sort();
         Ok(finished)
     }
 
-    /// Removes temporary files, and then [old snapshots](Self::remove_old). Files with other extensions stay. Call it
+    /// Removes temporary files, and then [old snapshots](Self::remove_old). [Other files](Self::is_own_file) stay. Call it
     /// only while no snapshot is being built or received, and the current one is durable.
     pub fn clean(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|kind| kind == UNFINISHED) {
+            let entry = entry?;
+            if entry.file_name().to_str().is_some_and(is_unfinished) {
                 // A cancelled build of an earlier instance in this process may remove its file at the same time.
-                match fs::remove_file(path) {
+                match fs::remove_file(entry.path()) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     removed => removed?,
                 }
@@ -134,17 +139,26 @@ impl Folder {
         self.remove_old(current, kept)
     }
 
+    /// Removes all snapshots and temporary files, and then the directory unless it has other files. Fsyncs nothing.
+    pub fn remove(&self) -> io::Result<()> {
+        use io::ErrorKind::{DirectoryNotEmpty, NotFound};
+        match self.clean(None, 0).and_then(|()| fs::remove_dir(&self.dir)) {
+            Err(error) if matches!(error.kind(), NotFound | DirectoryNotEmpty) => Ok(()),
+            removed => removed,
+        }
+    }
+
     /// Removes the snapshots that have this number.
     pub(crate) fn remove_numbered(&self, number: u64) -> io::Result<()> {
         let finished = self.finished().map_err(|error| self.failed("look for", error))?;
-        let mut numbered = finished.into_iter().filter(|(own, _)| *own == Some(number));
+        let mut numbered = finished.into_iter().filter(|(own, _)| *own == number);
         numbered.try_for_each(|(_, path)| fs::remove_file(path)).map_err(|error| self.failed("remove", error))
     }
 
     /// Removes all snapshots but the `kept` latest up to the number `current`. Open files stay readable.
     pub fn remove_old(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
         // A snapshot with a higher number was renamed but never committed.
-        let is_older = |number: Option<u64>| number.is_some_and(|number| Some(number) <= current);
+        let is_older = |number: u64| Some(number) <= current;
         let mut left = kept.max(1);
         for (number, path) in self.finished()?.into_iter().rev() {
             if is_older(number) && 0 < left {
@@ -158,8 +172,19 @@ impl Folder {
 }
 
 /// The number in the name of a finished snapshot.
-fn number_of(path: &Path) -> Option<u64> {
-    path.file_name()?.to_str()?.split_once('-')?.0.parse().ok()
+fn snapshot_number(name: &str) -> Option<u64> {
+    let (number, index) = numbers(name, "-at-")?;
+    (name == Folder::name(number, index)).then_some(number)
+}
+
+fn is_unfinished(name: &str) -> bool {
+    numbers(name, "-").is_some_and(|(process, number)| name == format!("{process}-{number}.{UNFINISHED}"))
+}
+
+/// The two numbers before the extension.
+fn numbers(name: &str, separator: &str) -> Option<(u64, u64)> {
+    let (first, second) = name.split_once('.')?.0.split_once(separator)?;
+    Some((first.parse().ok()?, second.parse().ok()?))
 }
 
 /// A snapshot file that is being written. Removed when dropped.

@@ -4,14 +4,19 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant, SystemTime};
 
-use openconsensus_store_common::{files, room};
+use openconsensus_store_common::{files, room, watch};
 
 use super::{Disk, DiskFile};
+use crate::queue::lock;
 
 /// The name of the lock file.
-const LOCK: &str = "lock";
+pub(crate) const LOCK: &str = "lock";
+
+/// Two changes within a tick of the kernel's clock may leave the same modification time. This exceeds the tick.
+const TIMESTAMP_TICK: Duration = Duration::from_millis(20);
 
 /// A directory of the file system. Only their owner can read the files that it creates.
 #[derive(Clone, Debug)]
@@ -21,12 +26,24 @@ pub struct Folder {
     /// The directory, opened when it is locked, so that a later fsync works even if the process has run out of file
     /// descriptors.
     handle: Arc<OnceLock<File>>,
+    seen: Arc<Mutex<Option<Seen>>>,
+}
+
+/// The state of the directory at the last call of [`Disk::may_have_changed`].
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    /// Its id and modification time.
+    stamp: (u128, SystemTime),
+    /// When it was first seen with this stamp.
+    since: Instant,
+    /// When the call last returned `true`.
+    reported: Instant,
 }
 
 impl Folder {
     /// Uses the directory at `path`, which must exist.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), handle: Arc::default() }
+        Self { path: path.into(), handle: Arc::default(), seen: Arc::default() }
     }
 
     /// The path of the directory.
@@ -100,6 +117,26 @@ impl Disk for Folder {
         self.path.join(name)
     }
 
+    /// One `stat` of the directory. Some file systems keep whole seconds or no time at all, so it also says yes periodically.
+    fn may_have_changed(&self) -> bool {
+        let now = Instant::now();
+        let stamp = self.path.metadata().and_then(|found| Ok((watch::file_id(&found), found.modified()?)));
+        let Ok(stamp) = stamp else { return true };
+        let mut seen = lock(&self.seen);
+        let same = seen.filter(|seen| seen.stamp == stamp);
+        if same.is_some_and(|same| {
+            same.since + TIMESTAMP_TICK <= same.reported && now < same.reported + watch::CHECK_INTERVAL
+        }) {
+            return false;
+        }
+        *seen = Some(Seen { stamp, since: same.map_or(now, |same| same.since), reported: now });
+        true
+    }
+
+    fn file_id(&self, name: &str) -> io::Result<u128> {
+        Ok(watch::file_id(&self.path(name).metadata()?))
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         // Some network file systems report a size of 0, and other platforms than Unix report `u64::MAX`.
         let is_known = room::disk_bytes(&self.path).is_ok_and(|bytes| 0 < bytes && bytes < u64::MAX);
@@ -116,6 +153,10 @@ pub struct FolderFile {
 impl DiskFile for FolderFile {
     fn len_bytes(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn file_id(&self) -> io::Result<u128> {
+        Ok(watch::file_id(&self.file.metadata()?))
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {

@@ -363,9 +363,9 @@ fn detects_missing_truncated_or_replaced_segments() {
                 let about = |error: String| format!("{name} is {what}:\n{error}");
                 if let Ok(opened) = open(&SimDisk::with(files), SEGMENT_BYTES) {
                     let found = &opened.found;
-                    // Losing a segment without live entries is harmless. Losing the last segment is undetectable,
-                    // because the log looks as if that segment was never started.
-                    let is_last = used.last() == Some(name);
+                    // Losing a segment without live entries is harmless. An earlier copy of the last segment is undetectable,
+                    // because the log then is what it was at that time. So is the loss of the only file.
+                    let is_last = used.last() == Some(name) && (what == "earlier" || stored.files.len() == 1);
                     match stored.history.last().differs(found) {
                         None => {}
                         Some(lost) if !is_last => return Err(about(format!("it opened: {found} ({lost})"))),

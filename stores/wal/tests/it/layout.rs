@@ -231,7 +231,7 @@ fn rejects_missing_truncated_or_foreign_segments() {
     drop(log);
     let verified = inspect::verify(&Folder::new(dir.path())).unwrap().unwrap();
     assert!(verified.is_closed && verified.segments > 4, "{verified:?}");
-    for number in 1..verified.segments {
+    for number in 1..=verified.segments {
         let gone = killed(dir.path());
         fs::remove_file(segment(gone.path(), number)).unwrap();
         let text = corruption_error(gone.path());

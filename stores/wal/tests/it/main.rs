@@ -10,6 +10,7 @@ mod groups;
 mod helpers;
 mod housekeeping;
 mod layout;
+mod lost_files;
 mod model;
 mod opening;
 mod process;

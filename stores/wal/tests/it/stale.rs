@@ -114,10 +114,13 @@ fn stale_frame_in_a_spare_is_never_replayed() {
         block_on(log.append(entries(last..last + 1, 0), 0)).unwrap();
     }
     // One write of four frames: the `Begin` frame and three entries.
-    let before = frames(&disk).len();
+    let (before, first) = (frames(&disk).len(), "00000000000000000001.segment");
+    let unsealed = disk.bytes(first);
     block_on(log.append(entries(last + 1..last + 4, 0), 0)).unwrap();
     let files: Vec<_> = frames(&disk).split_off(before).into_iter().map(|(file, _)| file).collect();
     assert_eq!(files, ["00000000000000000002.segment"; 4]);
-    // Only the last frame survives.
-    check(disk.all_bytes(), 3, last);
+    // Only the last frame survives. The crash comes before the fsync, and so before the seal.
+    let mut files = disk.all_bytes();
+    files.insert(first.into(), unsealed);
+    check(files, 3, last);
 }

@@ -286,6 +286,21 @@ impl SimDisk {
         0 < inner.held_syncs
     }
 
+    /// Deletes a file behind the log's back.
+    pub(crate) fn lose(&self, name: &str) {
+        let state = &mut self.lock_state().state;
+        state.names.remove(name).expect("the file exists");
+        state.durable_names.remove(name);
+    }
+
+    /// Replaces a file with a copy of it behind the log's back.
+    pub(crate) fn replace_with_copy(&self, name: &str) {
+        let state = &mut self.lock_state().state;
+        state.files.insert(state.next_file, state.files[&state.names[name]].clone());
+        state.names.insert(name.into(), state.next_file);
+        state.next_file += 1;
+    }
+
     /// The names of all files.
     pub(crate) fn names(&self) -> Vec<String> {
         self.lock_state().state.names.keys().cloned().collect()
@@ -346,6 +361,10 @@ impl Disk for SimDisk {
     fn free_bytes(&self) -> Option<u64> {
         let inner = self.lock_state();
         inner.faults.space.map(|space| space.saturating_sub(inner.state.used_bytes()))
+    }
+
+    fn may_have_changed(&self) -> bool {
+        true
     }
 
     fn unique_number(&self) -> u64 {
@@ -439,6 +458,10 @@ impl SimFile {
 impl DiskFile for SimFile {
     fn len_bytes(&self) -> io::Result<u64> {
         Ok(self.lock_state().state.files[&self.file].bytes().len() as u64)
+    }
+
+    fn file_id(&self) -> io::Result<u128> {
+        Ok(self.file.into())
     }
 
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<usize> {
