@@ -149,11 +149,7 @@ impl Campaign {
         let result = self.inject_faults(target, &mut load, &mut timeline, progress).await;
         // Save the history even if the run failed.
         let history = load.history();
-        let path = self.folder.join(HISTORY);
-        let stored = File::create(&path).and_then(|file| history.write(BufWriter::new(file)));
-        if let Err(error) = stored {
-            return Err(setup_failure(format!("{}: {error}", path.display())));
-        }
+        let path = save_history::<T::Workload>(&self.folder, &history).map_err(setup_failure)?;
         progress("checking the history");
         let report = check(&T::Workload::default(), &history, &Limits::default());
         let failed = |error| Failed { error, history: Some(path.clone()), report: Some(report.clone()) };
@@ -253,6 +249,14 @@ impl Campaign {
         load.read_all(target.final_readers(RECOVERY_TIMEOUT)).await?;
         Ok(keys)
     }
+}
+
+/// Writes the history into a run's directory, and returns its path.
+pub(crate) fn save_history<W: Workload>(dir: &Path, history: &HistoryOf<W>) -> Result<PathBuf, Error> {
+    let path = dir.join(HISTORY);
+    let stored = File::create(&path).and_then(|file| history.write(BufWriter::new(file)));
+    stored.map_err(|error| format!("{}: {error}", path.display()))?;
+    Ok(path)
 }
 
 /// The faults of a run, and their timing.

@@ -9,6 +9,7 @@
 //! Clients of `lease` acquire, release and read leases: each has one holder at a time, and its fencing tokens grow.
 //!
 //! - [`Campaign`] holds the settings of a run, and [`Campaign::run`] returns a [`Summary`].
+//! - [`Rollout`] replaces the faults with an orchestrator that obeys the readiness route, and starts nodes with mistakes.
 //! - [`Fault`] lists the faults that apply to all programs.
 //! - [`Link`] is the proxy that carries the messages from one node to another.
 //!
@@ -22,6 +23,7 @@ mod fault;
 mod link;
 mod load;
 mod processes;
+mod rollout;
 mod seen;
 mod sharded;
 mod summary;
@@ -31,6 +33,7 @@ pub use campaign::{Against, Campaign, Failed, recheck};
 pub use fault::Fault;
 pub use link::{Link, LinkState};
 pub use load::{KvHistory, Reads};
+pub use rollout::Rollout;
 pub use seen::Seen;
 pub use summary::Summary;
 

@@ -4,12 +4,15 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Parser, ValueEnum};
-use openconsensus_nemesis::{Against, Campaign, Failed, Reads};
+use clap::{Parser, Subcommand, ValueEnum};
+use openconsensus_nemesis::{Against, Campaign, Failed, Reads, Rollout};
 
 /// Inject faults into five processes under load, and check that the client history is linearizable
 #[derive(Debug, Parser)]
+#[command(args_conflicts_with_subcommands = true)]
 struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// The program to test
     #[arg(long, value_enum, default_value = "kv")]
     against: Against,
@@ -36,6 +39,30 @@ struct Args {
     stale_reads: bool,
 }
 
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Let an orchestrator that obeys the readiness route replace the nodes of lease, with mistakes in their flags or network
+    Rollouts(RolloutArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct RolloutArgs {
+    /// The seeds: each is one rollout on a new cluster. By default a random one
+    seeds: Vec<u64>,
+    /// How many consecutive seeds to run from each of those; 102 pair every move with every mistake
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    count: u64,
+    /// The executable of lease; by default the one beside the nemesis
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// The readiness route
+    #[arg(long, default_value = "/readyz", value_name = "PATH")]
+    route: String,
+    /// How long to wait for readiness before the mistake is corrected
+    #[arg(long, default_value_t = 5, value_name = "SECONDS")]
+    stall_seconds: u64,
+}
+
 fn main() -> ExitCode {
     let mut args: Vec<_> = std::env::args_os().collect();
     if args.get(1).is_some_and(|first| first == "kv") {
@@ -47,12 +74,13 @@ fn main() -> ExitCode {
         return shards::cli::main(shards::cli::Cli::parse_from(args));
     }
     let args = Args::parse();
-    let result = match &args.check {
-        Some(path) => args.against.recheck(path).and_then(|report| match report.is_linearizable() {
+    let result = match (&args.command, &args.check) {
+        (Some(Command::Rollouts(args)), _) => rollouts(args),
+        (None, Some(path)) => args.against.recheck(path).and_then(|report| match report.is_linearizable() {
             true => Ok(report.to_string()),
             false => Err(report.to_string()),
         }),
-        None => campaign(&args),
+        (None, None) => campaign(&args),
     };
     match result {
         Ok(text) => {
@@ -79,6 +107,49 @@ fn node_program(against: Against, nemesis: &Path) -> Result<PathBuf, String> {
         ));
     }
     Ok(lease)
+}
+
+/// Runs all seeds, even after a failure.
+fn rollouts(args: &RolloutArgs) -> Result<String, String> {
+    let nemesis =
+        std::env::current_exe().map_err(|error| format!("cannot find the current executable: {error}"))?;
+    let program = args.program.clone().map_or_else(|| node_program(Against::Lease, &nemesis), Ok)?;
+    let runtime =
+        tokio::runtime::Runtime::new().map_err(|error| format!("cannot start the runtime: {error}"))?;
+    let firsts = if args.seeds.is_empty() { vec![fastrand::u64(..)] } else { args.seeds.clone() };
+    let seeds = firsts.iter().flat_map(|first| (0..args.count).map(|offset| first.wrapping_add(offset)));
+    let mut failed = Vec::new();
+    for seed in seeds {
+        let dir = tempfile::Builder::new().prefix("rollout-").tempdir().map_err(|error| error.to_string())?;
+        let rollout = Rollout {
+            program: program.clone(),
+            route: args.route.clone(),
+            seed,
+            stall_time: Duration::from_secs(args.stall_seconds),
+            folder: dir.path().to_owned(),
+        };
+        match runtime.block_on(rollout.run(|what| eprintln!("{what}"))) {
+            Ok(summary) => println!("{summary}"),
+            Err(error) => {
+                eprintln!(
+                    "seed {seed} failed: {error}\n\ndata, logs and history are kept in {}",
+                    dir.keep().display()
+                );
+                failed.push(seed.to_string());
+            }
+        }
+    }
+    if failed.is_empty() {
+        return Ok("all rollouts kept the quorum and every acknowledged write".into());
+    }
+    Err(format!(
+        "to try again: {} rollouts --program {} --route {} --stall-seconds {} {}",
+        nemesis.display(),
+        program.display(),
+        args.route,
+        args.stall_seconds,
+        failed.join(" ")
+    ))
 }
 
 fn campaign(args: &Args) -> Result<String, String> {

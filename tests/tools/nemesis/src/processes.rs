@@ -15,7 +15,7 @@ use crate::Error;
 use crate::link::{Link, LinkState};
 
 /// How long a node may take to stop after SIGTERM.
-const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The size of the small disk. Far more than a node needs, so that only the filler can fill it.
 const DISK_MIB: u32 = 512;

@@ -1,0 +1,106 @@
+//! A rollout under load: an orchestrator that obeys the readiness route must lose neither a write nor the quorum, whatever is wrong
+//! with the nodes that it starts.
+
+mod clients;
+mod fleet;
+mod network;
+mod orchestrator;
+mod scenario;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use openconsensus_tests::linearizability::{Limits, check};
+use tokio::sync::watch;
+
+use crate::Error;
+use crate::campaign::save_history;
+use crate::cluster::LeaseModel;
+use crate::load::Load;
+use clients::Balanced;
+use fleet::Fleet;
+use orchestrator::Orchestrator;
+use scenario::Scenario;
+
+const CLIENTS: usize = 3;
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The settings of one rollout on a new cluster of three `lease` processes. It needs Linux.
+#[derive(Clone, Debug)]
+pub struct Rollout {
+    /// The executable of `lease`.
+    pub program: PathBuf,
+    /// The path that the orchestrator probes.
+    pub route: String,
+    /// Chooses the cluster, the move and the mistake. Any 102 consecutive seeds pair each move with each mistake.
+    pub seed: u64,
+    /// How long the orchestrator waits for readiness before the operator steps in.
+    pub stall_time: Duration,
+    /// An empty directory for data, logs and the history.
+    pub folder: PathBuf,
+}
+
+impl Rollout {
+    /// Runs the rollout, checks the client history, and returns a summary. `progress` receives a line for each step.
+    ///
+    /// # Errors
+    ///
+    /// The cluster violates a guarantee, or the run cannot be completed.
+    pub async fn run(&self, mut progress: impl FnMut(&str)) -> Result<String, Error> {
+        if !cfg!(target_os = "linux") {
+            return Err("rollouts need the loopback addresses and the /proc of Linux".into());
+        }
+        let mut rng = fastrand::Rng::with_seed(self.seed);
+        let scenario = Scenario::draw(self.seed, &mut rng);
+        progress(&format!("seed {}: {scenario:?}", self.seed));
+        let fleet = Fleet::new(self, scenario)?;
+        let mut orchestrator = Orchestrator {
+            options: fleet.client_options()?,
+            fleet,
+            scenario,
+            rng,
+            stall_time: self.stall_time,
+            endpoints: watch::Sender::default(),
+            progress: &mut progress,
+            stalls: 0,
+        };
+        let result = self.run_with(&mut orchestrator).await;
+        result.map_err(|error| format!("{error}\n{}", orchestrator.fleet.log_tails()))
+    }
+
+    async fn run_with(&self, orchestrator: &mut Orchestrator<'_>) -> Result<String, Error> {
+        orchestrator.bootstrap().await?;
+        let (endpoints, options) = (orchestrator.endpoints.clone(), orchestrator.options.clone());
+        let writers = (0..CLIENTS).map(|_| Balanced::new(&endpoints, &options, options.timeout)).collect();
+        let mut load = Load::<LeaseModel>::start(writers, Vec::new(), self.seed);
+        let mut result = orchestrator.roll_out(&load).await;
+        if result.is_ok() {
+            load.stop().await;
+            let reader =
+                |address| Balanced::new(&watch::Sender::new(vec![address]), &options, FINAL_READ_TIMEOUT);
+            result = load.read_all(orchestrator.fleet.endpoints().into_iter().map(reader).collect()).await;
+        }
+        let history = load.history();
+        save_history::<LeaseModel>(&self.folder, &history)?;
+        let (report, counts) = (check(&LeaseModel, &history, &Limits::default()), history.counts());
+        if !report.is_linearizable() {
+            return Err(format!(
+                "{report}{}",
+                result.err().map(|also| format!("\n\nand: {also}")).unwrap_or_default()
+            ));
+        }
+        result?;
+        // The model accepts any response after an unknown outcome.
+        if 0 < counts.unknown {
+            return Err(format!("{} writes have an unknown outcome", counts.unknown));
+        }
+        if orchestrator.fleet.has_panicked() {
+            return Err("a node has panicked".into());
+        }
+        let ending = if orchestrator.stalls == 0 { "completed" } else { "stalled and was corrected" };
+        Ok(format!(
+            "seed {}: the rollout {ending}; {} operations are linearizable",
+            self.seed, counts.returned
+        ))
+    }
+}
