@@ -2,13 +2,11 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 /// Requests are allocated on one thread and freed on another, which is slow with the allocator of glibc.
 #[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    kv::cli::main(kv::cli::Cli::parse())
+    kv::cli::main(openconsensus_service::cli::parse())
 }

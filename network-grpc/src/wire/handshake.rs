@@ -128,8 +128,7 @@ impl<C: TypeConfig> LocalNode<C> {
         let me = self.id.to_string();
         if hello.recipient_id != me {
             return Err(format!(
-                "it wants to reach node {0}, this is node {me}; correct the address of node {0}, or its data directory; replace it \
-                 if it has lost its data",
+                "it wants to reach node {0}, this is node {me}; correct the address of node {0}, or its data directory",
                 hello.recipient_id
             ));
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::values::trimmed;
 use crate::Program;
 use crate::address::parse_address;
 use crate::cli::ClientArgs;
@@ -18,7 +19,7 @@ pub struct NodeArgs<P: Program> {
     #[command(flatten)]
     client: ClientArgs<P>,
     /// The target node; by default the first endpoint
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_address))]
     node: Option<String>,
     /// Print JSON
     #[arg(long)]

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::{ClientArgs, parse_seconds};
 use crate::client::{Connection, EncodedSubscription, Target};
-use crate::process::outcome::{Exit, Failure, Result, say, unless_closed};
+use crate::process::outcome::{Exit, Failure, Result, inert, say, unless_closed};
 use crate::proto::data::{Applied, Encoding, Payload};
 use crate::{Application, ClientError, CommandOf, Program};
 
@@ -201,7 +201,7 @@ async fn print_commands(client: &Connection, after: Option<Index>) -> Result<Exi
     loop {
         let line = subscription.next(format).await?;
         let mut out = io::stdout().lock();
-        if !unless_closed(writeln!(out, "{line}").and_then(|()| out.flush()))? {
+        if !unless_closed(writeln!(out, "{}", inert(line)).and_then(|()| out.flush()))? {
             return Ok(Exit::Done);
         }
     }

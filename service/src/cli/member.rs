@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::values::trimmed;
 use crate::Program;
 use crate::address::{NodeAddress, parse_address, split};
 use crate::cli::{ClientArgs, parse_seconds};
@@ -127,7 +128,7 @@ pub struct TransferArgs<P: Program> {
     /// The id or address of the new leader; by default the leader chooses
     target: Option<MemberRef>,
     /// Send the request only to this node, which need not be the leader
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_address))]
     node: Option<String>,
     /// Print the new leader as JSON
     #[arg(long)]

@@ -7,6 +7,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::new_cluster::{TermArgs, print_next_steps, to_json, with_progress};
+use super::values::trimmed;
 use crate::address::parse_reachable;
 use crate::process::outcome::{Exit, Failure, Result, say};
 use crate::process::progress::Progress;
@@ -23,7 +24,7 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Where other nodes will reach its first node
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_reachable)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_reachable))]
     address: String,
     /// Do not ask for confirmation
     #[arg(long)]

@@ -4,6 +4,8 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::outcome::inert;
+
 /// The minimum interval between redraws.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 /// Returns the cursor to the start of the line, and clears it.
@@ -54,7 +56,7 @@ impl Progress {
 
     /// Shows `activity` and the elapsed time in place of a count.
     pub fn describe(&self, activity: impl std::fmt::Display) {
-        self.with(|line| line.activity = Some(activity.to_string()));
+        self.with(|line| line.activity = Some(inert(activity)));
     }
 
     /// Whether anything is drawn.
@@ -85,6 +87,7 @@ impl Progress {
 
     /// Prints a permanent line above the progress line, even if that is hidden.
     pub fn say(&self, text: &str) {
+        let text = inert(text);
         if self.with(|_| write(format_args!("{CLEAR}{text}\n"))).is_none() {
             write(format_args!("{text}\n"));
         }
