@@ -12,6 +12,7 @@
 //! | --- | --- | --- |
 //! | [`Oracle`](crate::engines::Oracle) | Raft's safety properties; durability before a promise | every step |
 //! | `clients.rs` | each response is true and comes once; no read is stale | every response |
+//! | `log_time.rs` | no change of leader shortens a lease while the wall clocks are right; a leader's step expires nothing | every commit; calm phase |
 //! | `run.rs` | liveness: one leader, equal logs, no pending request | calm phase |
 //! | `quiescence.rs` | an idle group quiesces, and still fails over | calm phase |
 //! | `priority.rs` | leadership settles on the preferred voter, and avoids a faulty one | calm phase |
@@ -31,6 +32,7 @@ mod faults;
 mod hidden_election;
 mod lasting;
 mod limits;
+mod log_time;
 mod messages;
 mod minimise;
 mod monitor;
@@ -53,6 +55,7 @@ pub use coverage::{Count, Coverage};
 pub use event::Event;
 pub use failure_report::{Story, command};
 pub use lasting::LASTING_FAULT_SEEDS;
+pub use log_time::WALL_CLOCK_SEEDS;
 pub use minimise::{Effort, Minimised, minimise};
 pub use priority::{PRIORITY_SEEDS, failover_times};
 pub use run::{Run, Violation, replay, run};

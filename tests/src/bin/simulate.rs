@@ -20,7 +20,8 @@ usage: simulate [--seeds N] [--from SEED] [--threads N] [--sabotage NAME] [--out
 
   --seeds N             number of seeds (default 200)
   --from SEED           first seed (default 0); seeds from 1000000000 on have election priorities,
-                        and those from 2000000000 on have faults that never heal
+                        those from 2000000000 on have faults that never heal,
+                        and those from 3000000000 on set the wall clocks
   --threads N           number of threads (default: one per core)
   --seed SEED           run one seed and print its coverage and hash
   --trace               print every event and message of that seed

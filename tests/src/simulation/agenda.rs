@@ -35,6 +35,8 @@ pub(super) enum Due {
     StoreLoss,
     /// Removes the members that have lost their stores.
     Replacement,
+    /// Sets one wall clock, or all.
+    WallClocks,
     Client,
     Admin,
     Fault,
@@ -131,6 +133,7 @@ impl Due {
             | Self::HiddenElection
             | Self::StoreLoss
             | Self::Replacement
+            | Self::WallClocks
             | Self::Client
             | Self::Admin
             | Self::Fault

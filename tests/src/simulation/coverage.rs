@@ -150,6 +150,8 @@ pub struct Coverage {
     pub promises_checked: u64,
     /// Those of them in which a leader that was sick or cut off was replaced.
     pub sick_leaders_replaced: u64,
+    /// Entries whose timestamps were checked against a lease from an earlier term.
+    pub leases_checked: u64,
 }
 
 impl Default for Coverage {
@@ -159,6 +161,7 @@ impl Default for Coverage {
             priority_transfers: 0,
             promises_checked: 0,
             sick_leaders_replaced: 0,
+            leases_checked: 0,
         }
     }
 }
@@ -187,6 +190,7 @@ impl Coverage {
         self.priority_transfers += other.priority_transfers;
         self.promises_checked += other.promises_checked;
         self.sick_leaders_replaced += other.sick_leaders_replaced;
+        self.leases_checked += other.leases_checked;
     }
 
     /// The labels of the counts that are zero.
@@ -202,6 +206,7 @@ impl fmt::Display for Coverage {
         }
         writeln!(f, "{:>14}  transfers by election priority", self.priority_transfers)?;
         writeln!(f, "{:>14}  healthy quorums checked under lasting faults", self.promises_checked)?;
+        writeln!(f, "{:>14}  timestamps checked against a lease of an earlier term", self.leases_checked)?;
         writeln!(f, "{:>14}  sick leaders replaced", self.sick_leaders_replaced)
     }
 }

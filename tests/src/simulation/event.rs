@@ -66,6 +66,8 @@ pub(super) enum EventKind {
     HealAll,
     /// The node's clock changes its rate (1,000,000 is exact) and jumps forward.
     SetClock { node: u64, rate_ppm: u64, jump_us: u64 },
+    /// The node's wall clock is set to the simulated time plus an offset.
+    SetWallClock { node: u64, offset_ms: i64 },
     /// The node's machine is suspended, including its clock.
     Suspend { node: u64, for_us: u64 },
     /// An operator bootstraps the cluster on this node.
@@ -178,6 +180,7 @@ impl EventKind {
             | Self::Wipe { node }
             | Self::CopyStore { node, .. }
             | Self::SetClock { node, .. }
+            | Self::SetWallClock { node, .. }
             | Self::Suspend { node, .. }
             | Self::Initialize { node, .. }
             | Self::Write { node, .. }
@@ -259,6 +262,9 @@ impl fmt::Display for EventKind {
             Self::HealAll => f.write_str("mend all links"),
             Self::SetClock { node, rate_ppm, jump_us } => {
                 write!(f, "n{node}: the clock goes at {rate_ppm} ppm and jumps by {jump_us} us")
+            }
+            Self::SetWallClock { node, offset_ms } => {
+                write!(f, "n{node}: the wall clock is set to {offset_ms:+} ms")
             }
             Self::Suspend { node, for_us } => write!(f, "n{node}: the machine is suspended for {for_us} us"),
             Self::Initialize { node, voters } => write!(f, "n{node}: initialize with {voters}"),

@@ -17,7 +17,7 @@ use super::planner::Planner;
 use super::world::World;
 use crate::engines::{Priorities, Test, is_advisory};
 
-/// Seeds from this one on have faults that never heal.
+/// Seeds from this one up to [`WALL_CLOCK_SEEDS`](super::WALL_CLOCK_SEEDS) have faults that never heal.
 pub const LASTING_FAULT_SEEDS: u64 = 2_000_000_000;
 
 /// A delay that outlasts every run.

@@ -46,6 +46,7 @@ impl World {
                 self.seen_membership = membership.clone();
             }
         }
+        self.check_timestamp(id);
         self.mix(id.term << 32 | id.index);
     }
 

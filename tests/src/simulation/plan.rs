@@ -5,6 +5,7 @@ use openconsensus::{Config, Tuning};
 
 use super::event::Ids;
 use super::lasting::LASTING_FAULT_SEEDS;
+use super::log_time::WALL_CLOCK_SEEDS;
 use super::priority::{Defect, PRIORITY_SEEDS};
 
 /// How the cluster is created.
@@ -77,6 +78,8 @@ pub(super) struct Plan {
     pub(super) defect: Option<Defect>,
     /// Whether faults that never heal begin in the calm phase.
     pub(super) has_lasting_faults: bool,
+    /// Whether engines are given wall clocks, and those are set.
+    pub(super) has_wall_clocks: bool,
     /// The limit of the held log, if it is not the default.
     pub(super) log_hold_bytes_max: Option<u64>,
     /// The nodes that behave like release 0.1.2, as far as messages show it.
@@ -127,7 +130,8 @@ impl Plan {
         match seed {
             ..PRIORITY_SEEDS => plan,
             PRIORITY_SEEDS..LASTING_FAULT_SEEDS => plan.with_priorities(),
-            LASTING_FAULT_SEEDS.. => plan.with_lasting_faults(),
+            LASTING_FAULT_SEEDS..WALL_CLOCK_SEEDS => plan.with_lasting_faults(),
+            WALL_CLOCK_SEEDS.. => plan.with_wall_clocks(),
         }
     }
 
@@ -188,6 +192,7 @@ impl Plan {
             priorities: Vec::new(),
             defect: None,
             has_lasting_faults: false,
+            has_wall_clocks: false,
             log_hold_bytes_max: None,
             old_nodes: Ids::default(),
             config,

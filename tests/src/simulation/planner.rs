@@ -74,6 +74,9 @@ impl Planner {
         if plan.has_leases() {
             planner.push(2 * plan.election_us, Due::HiddenElection);
         }
+        if plan.has_wall_clocks {
+            planner.push(2 * plan.election_us, Due::WallClocks);
+        }
         if plan.loses_stores {
             planner.push(2 * plan.election_us, Due::StoreLoss);
             planner.push(3 * plan.election_us, Due::Replacement);
@@ -99,6 +102,9 @@ impl Planner {
                 rate_ppm: super::clock::EXACT_PPM,
                 jump_us: 0,
             });
+            if plan.has_wall_clocks {
+                planner.immediate.push_back(EventKind::SetWallClock { node: id, offset_ms: 0 });
+            }
             planner.immediate.push_back(EventKind::CorruptSnapshot { node: id, is_corrupt: false });
             planner.immediate.push_back(EventKind::Restart { node: id });
             // After repeated failures, the backoff of automatic snapshots could outlast the calm phase.
@@ -193,6 +199,7 @@ impl Planner {
             | EventKind::Heal { .. }
             | EventKind::HealAll
             | EventKind::SetClock { .. }
+            | EventKind::SetWallClock { .. }
             | EventKind::Suspend { .. }
             | EventKind::Initialize { .. } => false,
         };
@@ -254,6 +261,7 @@ impl Planner {
                 self.push(2 * self.plan.election_us, Due::Bootstrap);
                 EventKind::Initialize { node: 1, voters: (1..=self.plan.voters).collect() }
             }),
+            Due::WallClocks => self.set_wall_clocks(world),
             Due::Client => self.client(world),
             Due::Admin => self.admin(world),
             Due::Fault => self.fault(world),

@@ -8,6 +8,7 @@ use crate::panics::{Caught, catch};
 
 use super::coverage::Coverage;
 use super::event::{Event, EventKind};
+use super::log_time;
 use super::observe::NodeStatus;
 use super::plan::Plan;
 use super::planner::Planner;
@@ -156,6 +157,7 @@ fn run_calm_phase(plan: &Plan, world: &mut World) {
     // With unbounded clock drift, a leader may be deposed at any time.
     if world.sabotage != Some(Sabotage::SkewClocks) {
         check_recovery(plan, &mut planner, world);
+        log_time::check_steps(plan, &mut planner, world);
         quiescence::check_quiescence(plan, &mut planner, world);
     }
 }

@@ -28,6 +28,7 @@ impl World {
             EventKind::Crash { .. }
                 | EventKind::Restart { .. }
                 | EventKind::SetClock { .. }
+                | EventKind::SetWallClock { .. }
                 | EventKind::Suspend { .. }
         );
         !is_of_machine && event.kind.node().is_some_and(|node| self.now_us < self.suspended_until(node))

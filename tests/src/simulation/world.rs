@@ -15,6 +15,7 @@ use super::clients::Clients;
 use super::clock::{Clock, EXACT_PPM};
 use super::coverage::{Count, Coverage};
 use super::event::{Event, EventKind, Ids};
+use super::log_time::WallClocks;
 use super::messages::{Envelope, Links, MessageKind, MessageRef, Messages};
 use super::monitor::MonitoredHost;
 use super::plan::Plan;
@@ -63,6 +64,7 @@ pub(super) struct World {
     pub(super) priority_transfers: Vec<PriorityTransfer>,
     /// The nodes that behave like release 0.1.2, as far as messages show it.
     pub(super) old_nodes: Ids,
+    pub(super) wall_clocks: Option<WallClocks>,
 }
 
 /// The simulated environment of a node: its clock, pending I/O and sabotaged disk state.
@@ -143,6 +145,7 @@ impl World {
             has_monitors: plan.has_monitors,
             priority_transfers: Vec::new(),
             old_nodes: plan.old_nodes,
+            wall_clocks: plan.has_wall_clocks.then(|| WallClocks::new(plan.nodes)),
         };
         world.create_nodes(plan);
         for id in 1..=plan.nodes {
@@ -192,6 +195,7 @@ impl World {
             EventKind::HealAll => self.links.heal_all(self.sabotage == Some(Sabotage::StayCut)),
             EventKind::Suspend { node, for_us } => self.suspend(node, for_us),
             EventKind::SetClock { node, rate_ppm, jump_us } => self.set_clock(node, rate_ppm, jump_us),
+            EventKind::SetWallClock { node, offset_ms } => self.set_wall_clock(node, offset_ms),
             EventKind::Initialize { .. }
             | EventKind::Write { .. }
             | EventKind::Read { .. }
@@ -269,6 +273,7 @@ impl World {
     pub(super) fn step(&mut self, id: u64, input: Input<Test>, defers_effects: bool) {
         let now = self.clock_of(id);
         self.check_clock(id);
+        self.read_wall_clock(id);
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_alive()) else { return };
         let begun = is_priority_request(&input).then(|| node.engine().counters().transfers_begun);
         if let (Some(host), Some(engine)) = (&mut self.envs[id as usize].monitor, &mut node.engine) {
@@ -278,6 +283,7 @@ impl World {
         if begun.is_some_and(|begun| begun < node.engine().counters().transfers_begun) {
             self.on_priority_transfer(id);
         }
+        self.note_appends(id);
         self.steps += 1;
         self.touched |= 1 << id;
         if defers_effects {
@@ -322,6 +328,7 @@ impl World {
             self.take_snapshot_effect(id, snapshot);
         }
         self.update_host(id);
+        self.note_appends(id);
         self.oracle.check_node(id, &self.nodes);
         self.observe(id);
         for (request, reply) in replies {

@@ -9,7 +9,7 @@ mod real_time;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use openconsensus::{SmolRuntime, TokioRuntime};
+use openconsensus::{AsyncRuntime, SmolRuntime, TokioRuntime};
 use openconsensus_tests::CrashRuntime;
 use openconsensus_tests::conformance::{RuntimeLimits, check_runtime, check_runtime_within};
 use openconsensus_tests::sim_runtime::{NodeClock, Sim};
@@ -57,4 +57,13 @@ fn simulator_conforms_with_exact_and_skewed_clocks() {
             .assert_passed_except(&[]);
         sim.run(check_runtime(|| world.process("node", skewed()))).assert_passed_except(&[]);
     }
+}
+
+/// If it followed real time instead, a slow test would look like a clock that is set forward, and its leader would step down.
+#[tokio::test(start_paused = true)]
+async fn wall_clock_follows_paused_tokio_time() {
+    let before = TokioRuntime.wall_clock();
+    tokio::time::advance(Duration::from_secs(3_600)).await;
+    let minutes = TokioRuntime.wall_clock().duration_since(before).unwrap().as_secs_f64() / 60.0;
+    assert!((minutes - 60.0).abs() < 1.0, "{minutes}");
 }

@@ -9,6 +9,7 @@ mod identity;
 mod isolation;
 mod lasting;
 mod lifecycle;
+mod log_time;
 mod network;
 mod priority;
 mod quiescence;

@@ -289,3 +289,57 @@ fn quiesced_groups_with_witnesses_survive_the_loss_of_a_host() {
         });
     });
 }
+
+/// Node 3 is the witness. Returns the leader and the other full voter too.
+async fn with_exact_clocks(sim: &Sim) -> (SimCluster<App>, u64, u64) {
+    let cluster = start(sim, 3, &[3], SimOptions { has_skewed_clocks: false, ..SimOptions::default() }).await;
+    let leader = cluster.leader().await;
+    (cluster, leader, 3 - leader)
+}
+
+/// The clock skew of a node in whole seconds, after a write.
+async fn skew_after_write(cluster: &SimCluster<App>, id: u64) -> Option<i64> {
+    write(cluster, 1..2).await;
+    cluster.world().let_pass(Duration::from_secs(1)).await;
+    cluster.raft(id).metrics().clock_skew_ms().map(|ms| (ms + 500).div_euclid(1000))
+}
+
+/// If it stepped down, it would be elected again and move log time to its clock.
+#[test]
+fn leader_whose_clock_steps_keeps_leading_while_only_the_witness_responds() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (cluster, leader, other) = with_exact_clocks(&sim).await;
+        let term = cluster.metrics(leader).term;
+        cluster.kill(other);
+        cluster.world().let_pass(Duration::from_secs(1)).await;
+        cluster.runtime(leader).set_wall_clock(600_000);
+        assert_eq!(skew_after_write(&cluster, 3).await, Some(0));
+        assert_eq!(skew_after_write(&cluster, leader).await, Some(600));
+        assert_eq!(cluster.metrics(leader).term, term);
+
+        cluster.start(other).await;
+        cluster
+            .until(TIMEOUT, "the other voter to lead", || {
+                (cluster.metrics(3).leader == Some(other)).then_some(())
+            })
+            .await;
+        assert_eq!(skew_after_write(&cluster, 3).await, Some(0));
+    });
+}
+
+#[test]
+fn voter_whose_clock_is_ahead_takes_over_from_a_witness() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (cluster, leader, other) = with_exact_clocks(&sim).await;
+        cluster.runtime(leader).set_wall_clock(600_000);
+        assert_eq!(skew_after_write(&cluster, 3).await, Some(0));
+        // Only the witness can win the next election.
+        cluster.network().isolate(leader);
+        write(&cluster, 2..3).await;
+        cluster.kill(other);
+        cluster.network().heal();
+        assert_eq!(skew_after_write(&cluster, leader).await, Some(0));
+    });
+}

@@ -1,7 +1,7 @@
 //! Log time: the timestamps that leaders put on entries when clocks differ, jump or stop.
 
-use openconsensus::engine::Input;
-use openconsensus::{Config, LogTime, Tuning};
+use openconsensus::engine::{Input, Reply};
+use openconsensus::{Config, LogTime, TransferError, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS};
 
 const NOON: LogTime = LogTime::from_millis(43_200_000);
@@ -65,8 +65,10 @@ fn leader_with_lagging_clock_continues_from_last_entry() {
 }
 
 #[test]
-fn leader_ignores_clock_steps() {
-    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
+fn sole_voter_ignores_clock_steps() {
+    let mut cluster = Cluster::of(1);
+    set_clock(&mut cluster, 1, NOON);
+    cluster.elect(1);
     let before = write(&mut cluster, 1);
     for time in [LogTime::ZERO, LogTime::from_millis(u64::MAX)] {
         set_clock(&mut cluster, 1, time);
@@ -120,4 +122,125 @@ fn idle_time_counts_across_leader_change_while_log_is_ahead_of_clocks() {
     cluster.transfer(1, Some(2));
     cluster.settle();
     assert_eq!(write(&mut cluster, 2), before + 10_000);
+}
+
+const HOUR_MS: i64 = 3_600_000;
+
+/// Sets clocks to `ms` after the log time of a command that `leader` writes first. Returns that time.
+fn step_clocks(cluster: &mut Cluster, leader: u64, ids: &[u64], ms: i64) -> i64 {
+    let before = write(cluster, leader);
+    let time = LogTime::from_millis(NOON.as_millis().saturating_add_signed(before + ms));
+    ids.iter().for_each(|id| set_clock(cluster, *id, time));
+    before
+}
+
+#[test]
+fn leader_keeps_leading_if_its_clock_is_set_back_or_slightly_forward() {
+    for ms in [-HOUR_MS, 500] {
+        let mut cluster = with_clock_lag(Config::default(), [0; 3]);
+        let before = step_clocks(&mut cluster, 1, &[1, 2, 3], ms);
+        assert_eq!(write(&mut cluster, 1), before);
+        assert!(cluster.is_leader(1));
+    }
+}
+
+#[test]
+fn correction_of_slow_clocks_reaches_log_time_before_the_next_command() {
+    for ms in [501, 600_000, 50 * 365 * 24 * HOUR_MS] {
+        let mut cluster = with_clock_lag(Config::default(), [0; 3]);
+        // The leader then waits for forwarded writes, which it appends in any other transfer.
+        cluster.sends_advisories = true;
+        cluster.write(3, 1);
+        cluster.settle();
+        let before = step_clocks(&mut cluster, 1, &[1, 2, 3], ms);
+        let requests = [cluster.write(1, 2), cluster.write(3, 3)];
+        cluster.settle();
+        for request in requests {
+            assert!(
+                matches!(cluster.reply(request), Some(Reply::NotLeader { .. })),
+                "{:?}",
+                cluster.reply(request)
+            );
+        }
+        let leader = cluster.leader().unwrap();
+        assert_eq!(write(&mut cluster, leader), before + ms);
+    }
+}
+
+#[test]
+fn step_of_the_leaders_clock_alone_expires_nothing() {
+    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
+    let before = step_clocks(&mut cluster, 1, &[1], 8 * HOUR_MS);
+    cluster.settle();
+    let leader = cluster.leader().unwrap();
+    assert_eq!(write(&mut cluster, leader), before);
+
+    let back = cluster.transfer(leader, Some(1));
+    cluster.settle();
+    let reply = cluster.reply(back);
+    assert!(matches!(reply, Some(Reply::TransferFailed(TransferError::Declined { target: 1 }))), "{reply:?}");
+
+    // Nor does it win the elections that follow.
+    for _ in 0..10 {
+        let leader = cluster.leader().unwrap();
+        cluster.crash(leader);
+        let next = cluster.elect_any();
+        assert_ne!(next, 1);
+        cluster.restart(leader);
+        cluster.run(ELECTION_TIMEOUT_MS);
+    }
+}
+
+#[test]
+fn leader_whose_clock_is_ahead_steps_down_if_no_voter_takes_over() {
+    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
+    let before = step_clocks(&mut cluster, 1, &[1], 8 * HOUR_MS);
+    let is_timeout_now = |body: Option<&_>| matches!(body, Some(openconsensus::Body::TimeoutNow));
+    cluster.run_but(20 * ELECTION_TIMEOUT_MS, |message| is_timeout_now(message.body()));
+    let leader = cluster.leader().unwrap();
+    assert_ne!(leader, 1);
+    assert_eq!(write(&mut cluster, leader), before + 2 * ELECTION_MS);
+}
+
+/// Node 1 appends entries with a wrong time that no other node receives. Its clock is corrected long before it leads again.
+#[test]
+fn overwritten_entries_do_not_move_log_time() {
+    for by_snapshot in [false, true] {
+        let mut cluster = with_clock_lag(purging(), [0; 3]);
+        cluster.elect_until(2);
+        step_clocks(&mut cluster, 2, &[1], 8 * HOUR_MS);
+        cluster.skip(ELECTION_TIMEOUT_MS);
+        cluster.step(1, Input::ForceCampaign);
+        cluster.settle_but(|message| message.is_append());
+        assert!(cluster.is_leader(1));
+        cluster.isolate(&[1]);
+        set_clock(&mut cluster, 1, NOON);
+        cluster.elect_until(2);
+        let granted = write(&mut cluster, 2);
+        if by_snapshot {
+            cluster.build_snapshot(2);
+        }
+        cluster.heal();
+        cluster.run(10 * ELECTION_TIMEOUT_MS);
+        assert_eq!(cluster.node(1).disk.entries().is_empty(), by_snapshot);
+        cluster.transfer(2, Some(1));
+        cluster.settle();
+        let time = write(&mut cluster, 1);
+        assert!((granted..=granted + ELECTION_MS).contains(&time), "{granted}, {time}");
+    }
+}
+
+#[test]
+fn downtime_counts_after_a_full_restart() {
+    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
+    let before = write(&mut cluster, 1);
+    (1..=3).for_each(|id| cluster.crash(id));
+    (1..=3).for_each(|id| cluster.restart(id));
+    set_clock(
+        &mut cluster,
+        2,
+        LogTime::from_millis(NOON.as_millis().saturating_add_signed(before + HOUR_MS)),
+    );
+    cluster.elect(2);
+    assert_eq!(write(&mut cluster, 2), before + HOUR_MS + ELECTION_TIMEOUT_MS.cast_signed());
 }

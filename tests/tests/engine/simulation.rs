@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openconsensus_tests::simulation::{
     CAMPAIGN_SEEDS_MIN, Count, Effort, LASTING_FAULT_SEEDS, PRIORITY_SEEDS, Report, Run, Sabotage, Story,
-    campaign, command, failover_times, replay, run,
+    WALL_CLOCK_SEEDS, campaign, command, failover_times, replay, run,
 };
 
 /// The budget for minimising a failing run.
@@ -106,6 +106,17 @@ fn healthy_quorum_keeps_writing_under_lasting_faults() {
     }
     assert!(report.runs / 2 <= report.coverage.promises_checked, "{}", report.coverage);
     assert!(0 < report.coverage.sick_leaders_replaced, "{}", report.coverage);
+}
+
+/// Wall clocks are set, alone or together, among the other faults.
+#[test]
+fn leases_outlast_leader_changes_while_clocks_are_right() {
+    let threads = std::thread::available_parallelism().map_or(1, |threads| threads.get());
+    let report = campaign(WALL_CLOCK_SEEDS..WALL_CLOCK_SEEDS + 8, threads, None, &|_| {});
+    if let Some(run) = report.violations.first() {
+        fail(run);
+    }
+    assert!(0 < report.coverage.leases_checked, "{}", report.coverage);
 }
 
 #[test]

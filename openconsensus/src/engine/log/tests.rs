@@ -3,6 +3,7 @@
 use super::*;
 use crate::engine::Recovered;
 use crate::testing::U64;
+use crate::types::LogTime;
 
 fn recovered() -> Recovered<U64> {
     Recovered::empty(1, 1)

@@ -1,0 +1,167 @@
+//! Log time on complete nodes, standalone and on hosts: the driver must read the wall clock before any command is appended.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use openconsensus::{AsyncRuntime, Body, LogTime, Payload};
+
+use super::fleet::{Fleet, Mode, TIMEOUT, delay, in_both_modes, ms};
+
+const SLOW_MS: i64 = -600_000;
+const HOURS_MS: i64 = 8 * 3_600_000;
+/// Covers the delays of messages.
+const ERROR_MAX_MS: i64 = 100;
+
+/// The voters 1 to 3 of group 1.
+struct Group<'a> {
+    fleet: &'a Fleet,
+    /// The timestamp of the latest replicated command, minus the true time.
+    offset_ms: Arc<AtomicI64>,
+}
+
+impl<'a> Group<'a> {
+    /// Starts with all clocks off by `offset_ms`. Node 1 leads, and is idle or quiesced.
+    async fn boot(fleet: &'a Fleet, priorities: [u32; 3], offset_ms: i64) -> Self {
+        let group = Self { fleet, offset_ms: Arc::default() };
+        let (world, seen, mut latest) = (fleet.world.clone(), group.offset_ms.clone(), 0);
+        fleet.set_filter(move |_, _, message| {
+            let Body::Append { entries, .. } = &message.body else { return true };
+            for entry in entries.iter().filter(|entry| matches!(entry.payload, Payload::Command(_))) {
+                if latest < entry.log_id.index {
+                    latest = entry.log_id.index;
+                    let now = LogTime::from(world.wall_clock()).as_millis().cast_signed();
+                    seen.store(entry.time.as_millis().cast_signed() - now, Ordering::Relaxed);
+                }
+            }
+            true
+        });
+        group.set_clocks(&[1, 2, 3], offset_ms);
+        fleet.bootstrap_with_priorities(1, &(1..).zip(priorities).collect::<Vec<_>>()).await;
+        group.assert_writes_at(1, offset_ms).await;
+        group.idle().await;
+        group
+    }
+
+    fn set_clocks(&self, machines: &[u64], offset_ms: i64) {
+        machines.iter().for_each(|machine| self.fleet.runtime(*machine).unwrap().set_wall_clock(offset_ms));
+    }
+
+    async fn idle(&self) {
+        match self.fleet.mode {
+            Mode::Hosted => self.fleet.quiesced(1).await,
+            Mode::Standalone => self.fleet.world.let_pass(TIMEOUT * 3).await,
+        }
+    }
+
+    fn leader(&self) -> u64 {
+        self.fleet.leader(1).unwrap().id
+    }
+
+    /// Writes through `machine` until that succeeds, and checks by how much the command's timestamp differs from the true time.
+    async fn assert_writes_at(&self, machine: u64, expected_ms: i64) {
+        let write = async {
+            while self.fleet.live(1, machine).unwrap().write(1).await.is_err() {
+                self.fleet.world.let_pass(ms(20)).await;
+            }
+        };
+        self.fleet.within(TIMEOUT * 20, "a write", write).await;
+        let (offset_ms, mode) = (self.offset_ms.load(Ordering::Relaxed), self.fleet.mode);
+        assert!((offset_ms - expected_ms).abs() < ERROR_MAX_MS, "{mode:?}: {offset_ms}, not {expected_ms}");
+    }
+}
+
+#[test]
+fn write_at_the_instant_of_a_correction_has_the_right_time() {
+    for machine in [1, 3] {
+        in_both_modes(async |fleet| {
+            let group = Group::boot(fleet, [0; 3], SLOW_MS).await;
+            group.set_clocks(&[1, 2, 3], 0);
+            group.assert_writes_at(machine, 0).await;
+            for machine in 1..=3 {
+                fleet.restart(machine).await;
+            }
+            group.assert_writes_at(machine, 0).await;
+        });
+    }
+}
+
+#[test]
+fn clocks_that_are_corrected_one_by_one_move_log_time_once() {
+    in_both_modes(async |fleet| {
+        let group = Group::boot(fleet, [0; 3], SLOW_MS).await;
+        for expected_ms in [SLOW_MS, SLOW_MS, 0] {
+            let leader = group.leader();
+            group.set_clocks(&[leader], 0);
+            group.assert_writes_at(leader, expected_ms).await;
+        }
+    });
+}
+
+#[test]
+fn leader_whose_clock_steps_does_not_return_before_it_is_corrected() {
+    in_both_modes(async |fleet| {
+        let group = Group::boot(fleet, [1, 0, 0], 0).await;
+        group.set_clocks(&[1], HOURS_MS);
+        group.assert_writes_at(1, 0).await;
+        let leadership = fleet.leadership(1);
+        // Outlasts the back-off of its priority.
+        fleet.world.let_pass(ms(150_000)).await;
+        assert_eq!(fleet.leader(1).unwrap().counters.transfers_begun, 0);
+        fleet.leading(1).unwrap().transfer_leadership(Some(1)).await.unwrap_err();
+        assert_eq!(fleet.leadership(1), leadership);
+        group.assert_writes_at(1, 0).await;
+        assert_ne!(group.leader(), 1);
+
+        group.idle().await;
+        group.set_clocks(&[1], 0);
+        fleet.leading(1).unwrap().transfer_leadership(Some(1)).await.unwrap();
+        group.assert_writes_at(1, 0).await;
+    });
+}
+
+/// The clock skew of each voter, in whole seconds.
+fn skews(fleet: &Fleet) -> [Option<i64>; 3] {
+    let skew_ms = |machine| fleet.live(1, machine).unwrap().metrics().clock_skew_ms();
+    [1, 2, 3].map(|machine| skew_ms(machine).map(|ms| (ms + 500).div_euclid(1000)))
+}
+
+#[test]
+fn skew_reveals_one_wrong_clock_in_an_idle_group() {
+    const HOURS: i64 = HOURS_MS / 1000;
+    in_both_modes(async |fleet| {
+        let group = Group::boot(fleet, [0; 3], 0).await;
+        fleet.world.let_pass(ms(10_000)).await;
+        assert_eq!(skews(fleet), [Some(0); 3]);
+        group.set_clocks(&[3], HOURS_MS);
+        assert_eq!(skews(fleet), [Some(0), Some(0), Some(HOURS)]);
+        fleet.leading(1).unwrap().transfer_leadership(Some(3)).await.unwrap();
+        group.idle().await;
+        fleet.world.let_pass(ms(10_000)).await;
+        assert_eq!(skews(fleet), [Some(-HOURS), Some(-HOURS), Some(0)]);
+    });
+}
+
+#[test]
+fn old_entries_are_not_mistaken_for_skew() {
+    in_both_modes(async |fleet| {
+        let group = Group::boot(fleet, [0; 3], 0).await;
+        fleet.kill(3);
+        group.assert_writes_at(1, 0).await;
+        fleet.world.let_pass(ms(10_000)).await;
+        fleet.restart(3).await;
+        fleet.soon("node 3 to catch up", || fleet.replica(1, 3).unwrap().count.get() == 2).await;
+        group.idle().await;
+        assert_eq!(skews(fleet), [Some(0), Some(0), None]);
+
+        group.assert_writes_at(1, 0).await;
+        fleet.soon("node 3 to know log time", || skews(fleet) == [Some(0); 3]).await;
+
+        // This entry is new when it is sent, and old when it arrives.
+        fleet.network.set_link_faults(1, 3, delay(3_000));
+        group.assert_writes_at(1, 0).await;
+        fleet.soon("node 3 to catch up", || fleet.replica(1, 3).unwrap().count.get() == 4).await;
+        fleet.network.set_link_faults(1, 3, delay(1));
+        fleet.world.let_pass(ms(10_000)).await;
+        assert_eq!(skews(fleet), [Some(0); 3]);
+    });
+}
