@@ -493,6 +493,21 @@ fn empty_node_reports_only_messages_for_another_store() {
     }
 }
 
+/// A node that joins a recovered cluster replays the memberships of the old one.
+#[test]
+fn node_that_its_log_does_not_name_reports_only_messages_for_another_store() {
+    let mut cluster = bootstrapped();
+    let mut disk = cluster.node(3).disk.clone();
+    disk.hard_state.store = StoreId::new(4);
+    cluster.place(4, disk);
+    cluster.restart(4);
+    for (store, refused) in [(4, 0), (9, 1)] {
+        let recipient = Recipient { cluster: ClusterId::new(80), store: StoreId::new(store), group: 0 };
+        cluster.receive(4, 1, Message { recipient, ..Message::new(5, Body::TimeoutNowDeclined) });
+        assert_eq!(cluster.metrics(4).counters.messages_refused, refused);
+    }
+}
+
 /// Records the names of this thread's tracing events.
 #[derive(Clone, Default)]
 struct Events(Arc<Mutex<Vec<&'static str>>>);

@@ -61,9 +61,9 @@ impl<C: TypeConfig> Engine<C> {
         from: C::NodeId,
         message: &Message<C>,
     ) {
-        // A new member can get a message before the entry that names its cluster. Nothing is misaddressed then.
+        // A new member can get a message before the entry that names it, while its log has no cluster or that of an ancestor.
         if message.recipient.store == self.store
-            && self.log.membership().cluster().is_none()
+            && self.log.membership().store(self.id) != Some(self.store)
             && !self.store.is_none()
         {
             return;

@@ -125,6 +125,7 @@ impl Layer {
                 (TESTS, "--test=engine", "quiescence::"),
                 (TESTS, "--test=engine", "health::"),
                 (TESTS, "--test=engine", "transfer_control::"),
+                (TESTS, "--test=engine", "log_time::"),
             ],
             Self::KnownBugs => &[
                 (TESTS, "--test=engine", "known_bugs::"),
