@@ -39,6 +39,17 @@ use target::{Import, Target};
 /// The new store is built with a log of its own, which is discarded.
 const STAGING_SEGMENT_BYTES: u64 = 64 << 10;
 
+/// Those of the supplied stores, and of a conversion that has not finished.
+const FILES: &[&str] = &[
+    "log",
+    "log.redb",
+    "snapshots",
+    StoreKind::Fjall.marker(),
+    StoreKind::Redb.marker(),
+    StoreKind::Snapshot.marker(),
+    "store-conversion",
+];
+
 /// The store `T`, which also opens a data directory of `InMemory<S>` by converting it in place.
 ///
 /// `T` is `Redb` or `Fjall`, with the commands and responses of `S`. The conversion rewrites the latest snapshot, with its applied
@@ -66,6 +77,8 @@ impl<S: State, T: Target<S>> Store for Outgrown<S, T> {
     type Log = T::Log;
     type StateMachine = T::StateMachine;
     type Reader = T::Reader;
+
+    const FILES: Option<&'static [&'static str]> = Some(FILES);
 
     fn exists(&self, dir: &Path) -> Result<bool, Error> {
         self.store.exists(dir)

@@ -65,7 +65,8 @@ pub trait Store: Send + Sync + 'static {
     /// Reads the state while the node applies commands.
     type Reader: Clone + Send + Sync + 'static;
 
-    /// The files and subdirectories that recovery copies. `None` for all but those of the node itself, such as the disk reserve.
+    /// The files and subdirectories that recovery copies, and that a rejoin retires. `None` for all but those of the node itself, such
+    /// as the disk reserve: a rejoin then also moves an operator's files, and deletes no earlier copy.
     const FILES: Option<&'static [&'static str]> = None;
 
     /// Whether `dir` holds a store. If not, the node accepts only a directory without foreign files.

@@ -41,11 +41,12 @@ enum Content {
 pub(super) fn claim(
     dir: &Path,
     fixed: Option<u64>,
+    store_files: Option<&'static [&'static str]>,
     has_store: &dyn Fn(&Path) -> Result<bool>,
 ) -> Result<Claim> {
     let lock = if fixed.is_none() || retired::is_pending(dir)? { Some(lock(dir)?) } else { None };
     if lock.is_some() {
-        retired::finish(dir)?;
+        retired::finish(dir, store_files)?;
     }
     let is_new = !has_store(dir)?;
     let path = dir.join(FILE);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use openconsensus::{Config, NodeOptions, check_zone_name};
 use openconsensus_wal::WalOptions;
 
-use super::{id_file, retired, witness};
+use super::{fencing, id_file, retired, witness};
 use crate::Profile;
 use crate::address::{
     NodeList, has_any_port, is_any_host, is_reachable, parse_address, parse_reachable, split,
@@ -21,8 +21,13 @@ pub(crate) const CLIENT_CONNECTIONS: u64 = 1000;
 pub(crate) const REQUEST_BYTES: u64 = 256 << 20;
 pub(crate) const COMPARE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// What an interrupted first start can leave in a directory that has no store yet.
+/// An empty file that exists while a node creates its stores. It shows that the directory was accepted, whatever else is in it.
+pub(crate) const FIRST_START: &str = "first-start";
+
+/// What a directory without a store may have: the node's own files, and what a first start leaves that does not write [`FIRST_START`].
 const FIRST_FILES: &[&str] = &[
+    "state.redb.new",
+    fencing::TARGETS,
     "reserve",
     "snapshots",
     "log",
@@ -152,7 +157,9 @@ impl Plan {
         if retired::is_pending(&self.data_dir)? {
             self.check_first_start(advertise.as_deref())?;
         } else if !has_store(&self.data_dir)? {
-            data_dir::check_unused(&self.data_dir, FIRST_FILES)?;
+            if !self.data_dir.join(FIRST_START).exists() {
+                data_dir::check_unused(&self.data_dir, FIRST_FILES)?;
+            }
             self.check_first_start(advertise.as_deref())?;
         }
         Ok(advertise)

@@ -2,7 +2,9 @@
 //!
 //! Creating `retired/CLUSTER_ID.incomplete` commits the decision. The next start moves the data there, also after a crash, and renames
 //! it to `retired/CLUSTER_ID`. That replaces an earlier copy of the same cluster, whose leader has just responded. The copy of
-//! another cluster may be its last, and stays.
+//! another cluster may be its last, and stays. So do the operator's files.
+
+mod own_files;
 
 use std::path::Path;
 use std::{fmt, fs, io};
@@ -11,15 +13,12 @@ use openconsensus::ClusterId;
 use openconsensus_network_grpc::cluster::format_id;
 use openconsensus_store_common::files;
 
-use super::id_file;
-use crate::process::new_directory::LOST_AND_FOUND;
 use crate::process::outcome::{Failure, Result};
+use own_files::{Layout, OwnFiles};
 
 pub(crate) const DIRECTORY: &str = "retired";
 const INCOMPLETE: &str = ".incomplete";
 const ABANDONED: &str = "-abandoned";
-/// What belongs to the directory rather than to the member.
-const KEPT: &[&str] = &[DIRECTORY, id_file::LOCK, "reserve", LOST_AND_FOUND];
 
 /// Why a node's stores can never take part again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,12 +56,12 @@ pub(super) fn abandoned(data_dir: &Path) -> Result<Vec<String>> {
     names(data_dir, ABANDONED)
 }
 
-/// Moves the data, if that is pending. The caller holds the directory's lock.
-pub(super) fn finish(data_dir: &Path) -> Result<()> {
+/// Moves the data, if that is pending. The caller holds the directory's lock. `store_files` is [`Store::FILES`](crate::Store::FILES).
+pub(super) fn finish(data_dir: &Path, store_files: Option<&'static [&'static str]>) -> Result<()> {
     for name in names(data_dir, INCOMPLETE)? {
         let retired = data_dir.join(DIRECTORY);
         let (incomplete, complete) = (retired.join(format!("{name}{INCOMPLETE}")), retired.join(name));
-        move_data(data_dir, &incomplete, &complete).map_err(|error| {
+        retire(data_dir, &incomplete, &complete, Layout::of(store_files)).map_err(|error| {
             Failure::refused(format!(
                 "cannot move the data of a former member to {}: {error}",
                 incomplete.display()
@@ -76,28 +75,67 @@ pub(super) fn finish(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn move_data(data_dir: &Path, incomplete: &Path, complete: &Path) -> io::Result<()> {
+fn retire(data_dir: &Path, incomplete: &Path, complete: &Path, layout: Layout) -> io::Result<()> {
     // A killed process may have left the decision unsynced.
     files::sync_path(incomplete)?;
-    for entry in fs::read_dir(data_dir)?.collect::<io::Result<Vec<_>>>()? {
-        let name = entry.file_name();
-        if KEPT.iter().any(|kept| name == *kept) {
-            continue;
-        }
-        let to = incomplete.join(&name);
-        let moved = if to.try_exists()? {
-            Err(io::ErrorKind::AlreadyExists.into())
-        } else {
-            fs::rename(entry.path(), to)
-        };
-        moved.map_err(|error| io::Error::other(format!("{}: {error}", name.display())))?;
-    }
-    files::sync_dir(incomplete)?;
-    files::sync_dir(data_dir)?;
+    move_data(data_dir, incomplete, layout)?;
     if complete.try_exists()? {
-        fs::remove_dir_all(complete)?;
+        remove_copy(complete, layout.certain())?;
     }
     files::rename(incomplete, complete)
+}
+
+fn move_data(from: &Path, to: &Path, layout: Layout) -> io::Result<()> {
+    let OwnFiles { entries, directories } = OwnFiles::find(from, layout)?;
+    for dir in &directories {
+        files::create_subdir(&to.join(dir))?;
+    }
+    for entry in &entries {
+        let moved = if to.join(entry).try_exists()? {
+            Err(io::ErrorKind::AlreadyExists.into())
+        } else {
+            fs::rename(from.join(entry), to.join(entry))
+        };
+        moved.map_err(|error| io::Error::other(format!("{}: {error}", entry.display())))?;
+    }
+    for dir in directories.iter().rev() {
+        files::sync_dir(&to.join(dir))?;
+        files::sync_dir(&from.join(dir))?;
+        remove_if_empty(&from.join(dir))?;
+    }
+    files::sync_dir(to)?;
+    files::sync_dir(from)
+}
+
+/// Deletes the member's files in an earlier copy. If others remain, the copy is renamed to `NAME.kept-N`.
+fn remove_copy(copy: &Path, layout: Layout) -> io::Result<()> {
+    let OwnFiles { entries, directories } = OwnFiles::find(copy, layout)?;
+    for path in entries.iter().map(|entry| copy.join(entry)) {
+        if path.symlink_metadata()?.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
+    }
+    for dir in directories.iter().rev() {
+        remove_if_empty(&copy.join(dir))?;
+    }
+    if remove_if_empty(copy)? {
+        return Ok(());
+    }
+    let mut names = (1..=u32::MAX).map(|number| copy.with_added_extension(format!("kept-{number}")));
+    let kept = names.find(|name| name.symlink_metadata().is_err()).ok_or(io::ErrorKind::AlreadyExists)?;
+    tracing::warn!(
+        "{} has files that the node does not know; they are now in {}",
+        copy.display(),
+        kept.display()
+    );
+    files::rename(copy, &kept)
+}
+
+/// Returns whether it was.
+fn remove_if_empty(dir: &Path) -> io::Result<bool> {
+    let is_empty = fs::read_dir(dir)?.next().is_none();
+    if is_empty {
+        fs::remove_dir(dir)?;
+    }
+    Ok(is_empty)
 }
 
 /// The entries of the directory that end in `suffix`, without it.

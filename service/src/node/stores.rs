@@ -1,15 +1,18 @@
 //! Opens the stores in a node's data directory, and starts Raft on them.
 
-use std::io;
+use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
+use futures::FutureExt;
+use futures::future::{BoxFuture, pending};
 use openconsensus::{Raft, StartError, TokioRuntime};
 use openconsensus_network_grpc::GrpcNetwork;
 use openconsensus_store_common::files;
 use openconsensus_store_common::reserve::Reserve;
 
-use super::plan::Plan;
-use super::{id_file, witness};
+use super::plan::{FIRST_START, Plan};
+use super::{id_file, retired, witness};
 use crate::Store;
 use crate::process::outcome::{Failure, Result};
 use crate::store::{Identity, StoreOptions};
@@ -20,6 +23,14 @@ pub(super) enum Stores<S: Store> {
 }
 
 impl<S: Store> Stores<S> {
+    /// A task that fails when files are lost that Raft would not miss while the node is idle. Other stores stop Raft themselves.
+    pub(super) fn watch(&self) -> BoxFuture<'static, Result<()>> {
+        match self {
+            Self::Full(..) => pending().boxed(),
+            Self::Witness(stores) => stores.watch(),
+        }
+    }
+
     pub(super) async fn start(
         self,
         id: u64,
@@ -31,7 +42,7 @@ impl<S: Store> Stores<S> {
             Self::Full(log, state) => {
                 Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
             }
-            Self::Witness((log, state)) => {
+            Self::Witness(witness::Stores { log, state, .. }) => {
                 Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
             }
         }
@@ -53,7 +64,11 @@ pub(super) async fn open<S: Store>(store: Arc<S>, plan: &Plan) -> Result<(Opened
         // Before the stores: on a full disk, the reserve is the only space that they can get.
         let reserve = Reserve::open_deferred(&dir, reserve_bytes).map_err(no_reserve)?;
         let options = StoreOptions { segment_bytes, free_bytes_min: reserve.free_bytes_min() };
-        let claim = id_file::claim(&dir, fixed_id, &|dir| witness::has_stores(&*store, is_witness, dir))?;
+        let has_stores = |dir: &Path| witness::has_stores(&*store, is_witness, dir);
+        if retired::is_pending(&dir)? || !has_stores(&dir)? {
+            begin_first_start(&dir)?;
+        }
+        let claim = id_file::claim(&dir, fixed_id, S::FILES, &has_stores)?;
         let identity = Identity::new(cluster, claim.id);
         let opened = if is_witness {
             witness::open(&*store, &dir, &identity, &options)
@@ -63,8 +78,27 @@ pub(super) async fn open<S: Store>(store: Arc<S>, plan: &Plan) -> Result<(Opened
                 .open(&dir, &identity, &options)
                 .map(|(log, state, reader)| (Stores::Full(log, state), reader))?
         };
+        end_first_start(&dir)?;
         reserve.activate().map_err(no_reserve)?;
         Ok((opened, reserve, claim.id, claim.is_new))
     });
     opened.await.map_err(|error| Failure::fatal(format!("the files could not be opened: {error}")))?
+}
+
+fn begin_first_start(dir: &Path) -> Result<()> {
+    let path = dir.join(FIRST_START);
+    let created =
+        files::private().create(true).truncate(false).open(&path).and_then(|_| files::sync_dir(dir));
+    created.map_err(|error| Failure::refused(format!("cannot create {}: {error}", path.display())))
+}
+
+/// Needs no fsync: the next start removes the file again.
+fn end_first_start(dir: &Path) -> Result<()> {
+    let path = dir.join(FIRST_START);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Failure::refused(format!("cannot remove {}: {error}", path.display())))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
 }

@@ -1,9 +1,12 @@
 //! The stores of a witness. They are in a subdirectory, where no full replica and no recovery can mistake them for its own.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use futures::channel::oneshot;
+use futures::future::{BoxFuture, pending};
 use openconsensus::Witness;
+use openconsensus_store_common::About;
 use openconsensus_wal::{WalLog, WalOptions, WitnessFiles, inspect};
 
 use crate::Store;
@@ -11,12 +14,40 @@ use crate::process::outcome::{Failure, Result};
 use crate::store::{Identity, StoreOptions};
 
 pub(super) const DIRECTORY: &str = "witness";
+/// What the directory has besides the log.
+pub(super) const FILES: &[&str] = &[RECORD, "witness.new", EMPTY_STORE];
+const RECORD: &str = "0.witness";
+const EMPTY_STORE: &str = "empty";
 
 /// Smaller than the default, because a witness should need little disk.
 const SEGMENT_BYTES: u64 = 4 << 20;
 
 /// The log and the state machine of a witness.
-pub(super) type Stores<S> = (WalLog<<S as Store>::Types, <S as Store>::Codec>, Witness<<S as Store>::Types>);
+pub(super) struct Stores<S: Store> {
+    pub(super) log: WalLog<S::Types, S::Codec>,
+    pub(super) state: Witness<S::Types>,
+    files: WitnessFiles,
+}
+
+impl<S: Store> Stores<S> {
+    /// Fails when a segment or the record is lost.
+    pub(super) fn watch(&self) -> BoxFuture<'static, Result<()>> {
+        let (report, of_log) = oneshot::channel();
+        self.log.on_lost_files(|error| drop(report.send(error)));
+        let of_record = self.files.failed();
+        Box::pin(async move {
+            let error = tokio::select! {
+                Ok(error) = of_log => error,
+                error = of_record => error,
+            };
+            // Any other error says that the stores are closed, and Raft reports why.
+            if error.kind() != io::ErrorKind::NotFound {
+                return pending().await;
+            }
+            Err(Failure::fatal(format!("the node has stopped: {error}")))
+        })
+    }
+}
 
 /// The directory of the write-ahead log in `dir`, for either kind of node.
 pub(crate) fn wal_dir(dir: &Path) -> PathBuf {
@@ -38,6 +69,9 @@ pub(super) fn has_stores(store: &impl Store, is_witness: bool, dir: &Path) -> Re
     let (kind, remedy) = match (is_witness, store.exists(dir)?, exists(dir)?) {
         (true, true, _) => ("a full replica", "without"),
         (false, _, true) => ("a witness", "with"),
+        (_, false, false) if dir.join(DIRECTORY).join(RECORD).exists() => {
+            return Err(Failure::refused(About(&log(dir)).damaged("the log is missing")));
+        }
         (_, has_full, has_witness) => return Ok(has_full || has_witness),
     };
     Err(Failure::refused(format!(
@@ -59,12 +93,12 @@ pub(super) fn open<S: Store>(
         WalLog::open(log(dir), identity, &options.wal(WalOptions::default())).map_err(Failure::refused)?;
     let files = WitnessFiles::open(dir.join(DIRECTORY)).map_err(Failure::refused)?;
 
-    let empty = dir.join(DIRECTORY).join("empty");
+    let empty = dir.join(DIRECTORY).join(EMPTY_STORE);
     // A failure leaves only an empty store, which the next start removes or opens.
     let _ = fs::remove_dir_all(&empty);
     fs::create_dir_all(&empty)?;
     let (unused_log, unused_state, reader) = store.open(&empty, identity, &options)?;
     drop((unused_log, unused_state));
     let _ = fs::remove_dir_all(&empty);
-    Ok(((log, files.witness::<_, S::Codec>(0)), reader))
+    Ok((Stores { log, state: files.witness::<_, S::Codec>(0), files }, reader))
 }

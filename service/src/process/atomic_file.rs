@@ -33,9 +33,9 @@ impl AtomicFile {
         let (Some(directory), Some(name), false) = (target.parent(), target.file_name(), is_other) else {
             return Err(io::Error::other("not a regular file: name a new one, or one that may be replaced"));
         };
-        // Shortened to stay within the 255 bytes of a file name.
-        let prefix = format!(".{:.60}.", name.to_string_lossy());
-        remove_abandoned(directory, &prefix);
+        let name = name.to_string_lossy();
+        let prefix = prefix(&name);
+        remove_abandoned(directory, &name);
         let mut registered = temporary_files();
         let temporary = tempfile::Builder::new()
             .prefix(&prefix)
@@ -108,13 +108,22 @@ pub fn is_descriptor(path: &Path) -> bool {
     is_named(path) || fs::read_link(path).is_ok_and(|link| is_named(&link))
 }
 
+/// Whether `name` is that of a temporary file for a target named `target`.
+pub(crate) fn is_temporary(name: &str, target: &str) -> bool {
+    let random = name.strip_prefix(&prefix(target)).and_then(|rest| rest.strip_suffix(SUFFIX));
+    random.is_some_and(|random| random.len() == RANDOM_CHARS)
+}
+
+/// Shortened to stay within the 255 bytes of a file name.
+fn prefix(target: &str) -> String {
+    format!(".{target:.60}.")
+}
+
 /// Removes temporary files whose writer has died, and so released its lock. Best effort.
-fn remove_abandoned(directory: &Path, prefix: &str) {
+fn remove_abandoned(directory: &Path, target: &str) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let name = entry.file_name();
-        let random = name.to_str().and_then(|name| name.strip_prefix(prefix)?.strip_suffix(SUFFIX));
         if cfg!(unix)
-            && random.is_some_and(|random| random.len() == RANDOM_CHARS)
+            && entry.file_name().to_str().is_some_and(|name| is_temporary(name, target))
             && entry.file_type().is_ok_and(|kind| kind.is_file())
             && files::private().open(entry.path()).is_ok_and(|file| file.try_lock().is_ok())
         {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use super::atomic_file::is_temporary;
 use super::new_directory::LOST_AND_FOUND;
 use super::outcome::{Failure, Result};
 
@@ -19,7 +20,8 @@ pub fn check_unused(dir: &Path, own: &[&str]) -> Result<()> {
     };
     for entry in entries {
         let name = entry.map_err(unreadable)?.file_name();
-        if name != LOST_AND_FOUND && own.iter().all(|own| name != *own) {
+        let is_own = |own: &&str| name == *own || is_temporary(&name.to_string_lossy(), own);
+        if name != LOST_AND_FOUND && !own.iter().any(is_own) {
             return Err(Failure::refused(format!(
                 "{} is not empty and is not a data directory: it has {}; name one that is empty or does not exist yet",
                 dir.display(),

@@ -2,9 +2,10 @@
 //!
 //! The directory may be a mount point, which cannot be renamed and whose parent may be read-only. So its content is built in a
 //! subdirectory. Renaming that subdirectory commits; its entries are then moved up, which [`check_complete`] resumes after a crash.
+//! A repeated attempt moves them back instead, and starts over.
 
 use std::fs::{self, File, TryLockError};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use openconsensus_store_common::files;
@@ -13,6 +14,8 @@ use super::outcome::{Failure, Result};
 
 const INCOMPLETE: &str = "restore.incomplete";
 const COMPLETE: &str = "restore.complete";
+/// In the subdirectory: the names of its other entries, one on each line. It is removed once all of them have moved up.
+const NAMES: &str = "restore.names";
 /// What a new ext4 volume contains.
 pub const LOST_AND_FOUND: &str = "lost+found";
 
@@ -22,6 +25,8 @@ pub struct NewDirectory {
     target: PathBuf,
     staging: PathBuf,
     has_created_target: bool,
+    /// If not, it is that of an interrupted attempt. It then stays, so that no node takes the directory for a new one.
+    has_created_staging: bool,
     _lock: Option<File>,
 }
 
@@ -40,18 +45,30 @@ impl NewDirectory {
         let has_created_target = !target.try_exists()?;
         files::create_dir(target).map_err(io::Error::other)?;
         let lock = lock(target)?;
+        let (staging, complete) = (target.join(INCOMPLETE), target.join(COMPLETE));
+        let committed = match fs::read_to_string(complete.join(NAMES)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            names => names?,
+        };
+        // An entry that the subdirectory still has did not come from there.
+        let moved: Vec<&str> = committed.lines().filter(|name| !complete.join(name).exists()).collect();
+        let own = if committed.is_empty() { INCOMPLETE } else { COMPLETE };
         for entry in fs::read_dir(target)? {
             let name = entry?.file_name();
-            if name != LOST_AND_FOUND && name != INCOMPLETE {
+            if name != LOST_AND_FOUND && name != own && moved.iter().all(|moved| name != *moved) {
                 return Err(io::Error::other("it exists and is not empty; name a new directory"));
             }
         }
-        let staging = target.join(INCOMPLETE);
-        if staging.try_exists()? {
-            fs::remove_dir_all(&staging)?;
+        if !committed.is_empty() {
+            // No node has started on them: it would have finished the move.
+            moved.iter().try_for_each(|name| files::rename(&target.join(name), &complete.join(name)))?;
+            files::sync_dir(target)?;
+            files::rename(&complete, &staging)?;
         }
+        let has_created_staging = !staging.try_exists()?;
         files::create_dir(&staging).map_err(io::Error::other)?;
-        Ok(Self { target: target.into(), staging, has_created_target, _lock: lock })
+        clear(&staging)?;
+        Ok(Self { target: target.into(), staging, has_created_target, has_created_staging, _lock: lock })
     }
 
     /// Where to build the content.
@@ -79,6 +96,14 @@ impl NewDirectory {
     ///
     /// Those of the file system.
     pub fn finish(mut self) -> Result<()> {
+        let mut names = String::new();
+        for entry in fs::read_dir(&self.staging)? {
+            names.extend([&*entry?.file_name().to_string_lossy(), "\n"]);
+        }
+        let mut file = files::private().create_new(true).open(self.staging.join(NAMES))?;
+        file.write_all(names.as_bytes())?;
+        file.sync_all()?;
+        drop(file);
         files::sync_dir(&self.staging)?;
         files::rename(&self.staging, &self.target.join(COMPLETE))?;
         self.has_created_target = false;
@@ -89,7 +114,10 @@ impl NewDirectory {
 impl Drop for NewDirectory {
     fn drop(&mut self) {
         // The next attempt removes what is left.
-        let _ = fs::remove_dir_all(&self.staging);
+        let _ = clear(&self.staging);
+        if self.has_created_staging {
+            let _ = fs::remove_dir(&self.staging);
+        }
         if self.has_created_target {
             let _ = fs::remove_dir(&self.target);
         }
@@ -126,14 +154,31 @@ fn move_up(target: &Path) -> io::Result<()> {
     files::sync_dir(target)?;
     let complete = target.join(COMPLETE);
     for entry in fs::read_dir(&complete)?.collect::<io::Result<Vec<_>>>()? {
+        if entry.file_name() == NAMES {
+            continue;
+        }
         let to = target.join(entry.file_name());
         if to.try_exists()? {
             return Err(io::Error::other(format!("{} exists already", to.display())));
         }
         files::rename(&entry.path(), &to)?;
     }
+    if complete.join(NAMES).try_exists()? {
+        fs::remove_file(complete.join(NAMES))?;
+    }
     fs::remove_dir(complete)?;
     files::sync_dir(target)
+}
+
+fn clear(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()? {
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())
+        } else {
+            fs::remove_file(entry.path())
+        }?;
+    }
+    Ok(())
 }
 
 /// `None` where directories cannot be locked.

@@ -6,7 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::node::{fencing, id_file, retired};
+use openconsensus_wal::{accept_lost_segments, inspect};
+
+use crate::node::{fencing, id_file, plan, retired};
 use crate::process::new_directory::{LOST_AND_FOUND, NewDirectory};
 use crate::process::outcome::{Failure, Result};
 use crate::process::progress::Progress;
@@ -21,6 +23,7 @@ const NODE_FILES: &[&str] = &[
     id_file::FILE,
     id_file::LOCK,
     id_file::TEMPORARY,
+    plan::FIRST_START,
     retired::DIRECTORY,
 ];
 const LOG_FILES: &[&str] = &["log", "log.redb"];
@@ -60,7 +63,9 @@ impl<'a> Source<'a> {
     }
 
     /// Fails if a file has changed since [`open`](Self::open): the copy could then be inconsistent.
-    pub(super) fn copy_to(&self, new: &NewDirectory, progress: &Progress) -> Result<()> {
+    ///
+    /// Returns whether the log has lost its newest segments and is otherwise intact. Its copy then opens, like that of a lagging node.
+    pub(super) fn copy_to(&self, new: &NewDirectory, progress: &Progress) -> Result<bool> {
         let bytes: u64 = self.listing.values().map(|(bytes, _)| bytes).sum();
         progress.describe(format_args!("copying {} MiB from {}", bytes >> 20, self.dir.display()));
         new.copy(self.dir, &self.names.iter().map(String::as_str).collect::<Vec<_>>())?;
@@ -70,7 +75,9 @@ impl<'a> Source<'a> {
                 self.dir.display()
             )));
         }
-        Ok(())
+        // Opening the copy reports any other fault.
+        let log = new.path().join("log");
+        Ok(inspect::exists(&log)? && accept_lost_segments(&log).unwrap_or(false))
     }
 }
 
@@ -84,7 +91,10 @@ fn list(dir: &Path, names: &[String]) -> Result<Listing> {
             check_unlocked(&path)?;
             listing.insert(path, (found.len(), found.modified().ok()));
         } else if !found.is_dir() {
-            return Err(Failure::refused(format!("{} is not a regular file: remove it", path.display())));
+            return Err(Failure::refused(format!(
+                "{} is not a regular file: move it elsewhere",
+                path.display()
+            )));
         } else if !path.ends_with(LOST_AND_FOUND) {
             for entry in fs::read_dir(&path).map_err(unreadable(&path))? {
                 pending.push(entry.map_err(unreadable(&path))?.path());

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use openconsensus::{
-    ClusterId, Index, LogState, Membership, RaftLogReader, RaftLogStorage, RaftStateMachine,
+    ClusterId, Index, LogId, LogState, Membership, RaftLogReader, RaftLogStorage, RaftStateMachine,
 };
 use openconsensus_store_common::About;
 use openconsensus_store_state::survivors::{self, Candidate};
+use openconsensus_wal::inspect;
 
 use super::Target;
 use super::copy::Source;
@@ -53,7 +54,7 @@ pub struct Survivor<C: NodeTypes> {
     pub id: u64,
     /// Its log. If that is lost or ends before the state: an empty log, purged up to the state's last entry.
     pub log: LogState<C>,
-    /// Why its log is lost, if it is.
+    /// Why its log is lost, if it is. A log that has only lost its newest segments is used as far as it goes, if that is beyond the state.
     pub log_lost: Option<String>,
 }
 
@@ -93,10 +94,11 @@ impl<C: NodeTypes> Survey<C> {
                 continue;
             }
             let in_place = store.inspect(dir)?;
-            inspections.push(match in_place {
-                Some(inspection) => inspection,
-                None => inspect_copy(store, dir, target).await?,
-            });
+            let inspection = match in_place {
+                Some(inspection) => Ok(inspection),
+                None => inspect_copy(store, dir, target).await,
+            };
+            inspections.push(with_remaining_log(store, dir, target, inspection).await?);
         }
         Ok(Self { inspections })
     }
@@ -146,6 +148,42 @@ impl<C: NodeTypes> Survivor<C> {
     fn candidate(&self) -> Candidate<'_, C> {
         Candidate::new(&self.dir, (&self.cluster, self.cluster_id), &self.log, self.log_lost.is_some())
     }
+}
+
+/// If the log in `dir` has only lost its newest segments, prefers the rest of it to the state alone, provided that it reaches further.
+async fn with_remaining_log<S: Store>(
+    store: &S,
+    dir: &Path,
+    target: &Target,
+    found: Result<Inspection<S::Types>>,
+) -> Result<Inspection<S::Types>> {
+    let state = match &found {
+        Ok(Inspection::Usable(Survivor { log_lost: None, .. })) => return found,
+        Ok(Inspection::Usable(survivor)) => survivor.log.last,
+        Ok(Inspection::Unusable { .. }) | Err(_) => LogId::ZERO,
+    };
+    let has_log = inspect::exists(&dir.join("log")).unwrap_or(false);
+    if !has_log || !matches!(store.verify_log(dir), Err(OpenError::Damaged { .. })) {
+        return found;
+    }
+    let scratch = target.claim()?;
+    if !Source::open(dir, S::FILES)?.copy_to(&scratch, &target.progress)? {
+        return found;
+    }
+    let identity = store.verify_log(scratch.path()).map_err(Failure::refused)?;
+    // The store rejects a log that ends before its state.
+    let Ok(opened) = store.open(scratch.path(), &identity, &target.store_options) else { return found };
+    let (log, memberships) = read::<S>(opened).await?;
+    if log.last <= state || log.last.index <= state.index {
+        return found;
+    }
+    target.progress.say(&format!(
+        "{} has lost the newest segments of its log, with any writes after entry {}, acknowledged or not",
+        dir.display(),
+        log.last
+    ));
+    let cluster_id = memberships.last().map_or(ClusterId::NONE, Membership::cluster);
+    Survivor::new(dir, identity, cluster_id, log, None).map(Inspection::Usable).map_err(Failure::refused)
 }
 
 /// Opens a copy of `dir`, because opening a store may write to it.

@@ -1,5 +1,9 @@
 //! The builder: leader tasks, failures and restarts.
 
+mod files;
+#[cfg(target_os = "linux")]
+mod kills;
+
 use futures::StreamExt;
 use futures::channel::mpsc;
 use openconsensus_harness::poll;

@@ -1,6 +1,8 @@
 //! A node's Raft log on disk: the choice of store, `kv log`, and the handling of corruption, missing files and a full
 //! disk.
 
+mod kills;
+
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
