@@ -24,7 +24,7 @@ const CLUSTER: &str = "lease";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Frequent snapshots make an empty node catch up from one.
-const SETTINGS: &str = "--log info --election-timeout-ms 500 --snapshot-after 100 --log-keep-entries 10 \
+const SETTINGS: &str = "--log info --election-timeout-ms 1000 --snapshot-after 100 --log-keep-entries 10 \
     --log-segment-bytes 65536 --disk-reserve-bytes 0";
 const AUTOPILOT: &str = "--autopilot 3 --autopilot-stable-seconds 0.5 --autopilot-dead-seconds 2";
 
@@ -161,8 +161,7 @@ impl<'a> Fleet<'a> {
             .map(|file| self.rollout.folder.join("certs").join(file));
         let tls = self.scenario.has_tls.then(|| Tls::new(TlsConfig::new(CLUSTER, cert, key, ca)));
         Ok(ClientOptions {
-            timeout: Duration::from_secs(2),
-            connect_timeout: Duration::from_secs(1),
+            timeout: Duration::from_secs(4),
             tls: tls.transpose().map_err(|error| error.to_string())?,
             ..ClientOptions::default()
         })

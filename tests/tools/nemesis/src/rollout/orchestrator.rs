@@ -14,12 +14,13 @@ use super::scenario::{Mistake, Move, Scenario};
 use crate::Error;
 use crate::cluster::LeaseModel;
 use crate::load::Load;
-use crate::target::POLL_INTERVAL;
 
 /// How long a write may take to commit. Shorter than a client's timeout, so that the history has no unknown outcome yet.
 const WRITE_DEADLINE: Duration = Duration::from_secs(20);
 /// How long the nodes may take to become ready if nothing is wrong.
 const READY_DEADLINE: Duration = Duration::from_secs(45);
+/// Each probe makes the node call the others, so faster ones would overload a small machine.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 pub(super) struct Orchestrator<'a> {
     pub(super) fleet: Fleet<'a>,
@@ -182,9 +183,10 @@ impl Orchestrator<'_> {
 
     /// Ends early if a node has exited.
     async fn await_ready(&mut self, timeout: Duration, updates_members: bool) -> Result<(), Error> {
-        let started = Instant::now();
+        let (started, admin) = (Instant::now(), self.admin());
+        let updates_members = updates_members && matches!(self.scenario.step, Move::Relocate | Move::Surge);
         loop {
-            let updated = if updates_members { self.update_members().await } else { Ok(()) };
+            let updated = if updates_members { self.update_members(&admin).await } else { Ok(()) };
             let ready = self.fleet.probe().await;
             self.publish_endpoints();
             let result = updated.and(ready);
@@ -199,8 +201,8 @@ impl Orchestrator<'_> {
     }
 
     /// Runs `member address` for a node that has moved, and `member remove` for a member at an address that has no node.
-    async fn update_members(&self) -> Result<(), Error> {
-        let (admin, nodes) = (self.admin(), &self.fleet.nodes);
+    async fn update_members(&self, admin: &Admin) -> Result<(), Error> {
+        let nodes = &self.fleet.nodes;
         let update = async {
             let members = admin.member_list().await?.members;
             for member in &members {
