@@ -125,7 +125,10 @@ impl Ca {
         };
         let key = KeyPair::from_pem(&text)
             .map_err(|error| Failure::negative(format!("{}: {error}", key_file.display())))?;
-        let name = text.lines().find_map(|line| line.trim().strip_prefix(SUBJECT)).unwrap_or(FORMER_CA_NAME);
+        let name = text
+            .split(['\r', '\n'])
+            .find_map(|line| line.trim().strip_prefix(SUBJECT))
+            .unwrap_or(FORMER_CA_NAME);
         let mut params = params(args, name, Vec::new())?;
         let needed_until = params.not_after.unix_timestamp();
         params.not_after += DAY * CA_MARGIN_DAYS;

@@ -65,6 +65,9 @@ impl<S: Store> BackupFile<S> {
             path.metadata().map_err(|error| Failure::refused(format!("cannot read {name}: {error}")))?;
         let invalid = |error| Failure::refused(format!("{name} is not a valid backup: {error}"));
         let expanded = compressed::expand(path)?.map_err(invalid)?;
+        if expanded.is_none() && !found.is_file() {
+            return Err(Failure::refused(format!("{name} is not a regular file: save the backup as one")));
+        }
         let path = expanded.as_ref().map_or(path, AtomicFile::path);
         let content = match Envelope::open(path, program).map_err(invalid)? {
             Some(envelope) => Content::Custom(envelope),

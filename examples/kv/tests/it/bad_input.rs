@@ -453,4 +453,7 @@ fn backup_from_another_compressor_is_read_or_named() {
     }
     fs::write(&path, b"\x1f\x8b\x08\0").unwrap();
     kv(&["restore", &path, "--check"]).fails(5, "compressed with gzip");
+    cluster.kv(&["backup", &format!("{path}.plain")]).ok();
+    let plain = fs::read(format!("{path}.plain")).unwrap();
+    cluster.kv_with_input(&["restore", "/dev/stdin", "--check"], &plain).fails(5, "not a regular file");
 }
