@@ -10,14 +10,14 @@ mod scenario;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use openconsensus_service::ClientOptions;
 use openconsensus_tests::linearizability::{Limits, check};
-use tokio::sync::watch;
 
 use crate::Error;
 use crate::campaign::save_history;
-use crate::cluster::LeaseModel;
-use crate::load::Load;
-use clients::Balanced;
+use crate::cluster::{LeaseModel, Leases, Program};
+use crate::load::{Load, Reads};
+use clients::Endpoints;
 use fleet::Fleet;
 use orchestrator::Orchestrator;
 use scenario::Scenario;
@@ -60,7 +60,7 @@ impl Rollout {
             scenario,
             rng,
             stall_time: self.stall_time,
-            endpoints: watch::Sender::default(),
+            endpoints: Endpoints::default(),
             progress: &mut progress,
             stalls: 0,
         };
@@ -70,14 +70,15 @@ impl Rollout {
 
     async fn run_with(&self, orchestrator: &mut Orchestrator<'_>) -> Result<String, Error> {
         orchestrator.bootstrap().await?;
-        let (endpoints, options) = (orchestrator.endpoints.clone(), orchestrator.options.clone());
-        let writers = (0..CLIENTS).map(|_| Balanced::new(&endpoints, &options, options.timeout)).collect();
+        let options = orchestrator.options.clone();
+        let writers =
+            (0..CLIENTS).map(|_| orchestrator.endpoints.client(&options, options.timeout)).collect();
         let mut load = Load::<LeaseModel>::start(writers, Vec::new(), self.seed);
         let mut result = orchestrator.roll_out(&load).await;
         if result.is_ok() {
             load.stop().await;
-            let reader =
-                |address| Balanced::new(&watch::Sender::new(vec![address]), &options, FINAL_READ_TIMEOUT);
+            let options = ClientOptions { timeout: FINAL_READ_TIMEOUT, ..options };
+            let reader = |address| Leases::client(vec![address], options.clone(), Reads::Linearizable);
             result = load.read_all(orchestrator.fleet.endpoints().into_iter().map(reader).collect()).await;
         }
         let history = load.history();

@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 
 use openconsensus_harness::poll;
 use openconsensus_service::{Admin, ClientOptions};
-use tokio::sync::watch;
 
-use super::clients::Balanced;
+use super::clients::Endpoints;
 use super::fleet::{Fleet, Node, address};
 use super::network::Rule;
 use super::scenario::{Mistake, Move, Scenario};
@@ -28,7 +27,7 @@ pub(super) struct Orchestrator<'a> {
     pub(super) rng: fastrand::Rng,
     pub(super) stall_time: Duration,
     pub(super) options: ClientOptions,
-    pub(super) endpoints: watch::Sender<Vec<String>>,
+    pub(super) endpoints: Endpoints,
     pub(super) progress: &'a mut dyn FnMut(&str),
     pub(super) stalls: u32,
 }
@@ -125,7 +124,7 @@ impl Orchestrator<'_> {
         self.stalls += 1;
         self.say(load, &format!("stalled: {reason}"));
         self.require_write(load, "while the rollout is stalled").await?;
-        load.read_all(vec![Balanced::new(&self.endpoints, &self.options, WRITE_DEADLINE)]).await?;
+        load.read_all(vec![self.endpoints.client(&self.options, WRITE_DEADLINE)]).await?;
         self.fleet.network.heal();
         // Autopilot may have removed a node that was cut off, and such a node needs a restart.
         if mistake.is_some_and(|mistake| has_autopilot || !matches!(mistake, Mistake::Network(_))) {
@@ -137,10 +136,15 @@ impl Orchestrator<'_> {
 
     /// Stops a node while all are ready, so the others must keep serving.
     async fn stop(&mut self, index: usize, load: &Load<LeaseModel>) -> Result<(), Error> {
+        // A write in flight could otherwise lose the only node that it knows, and its outcome.
+        let is_adopted = async || {
+            self.endpoints.is_adopted().then_some(()).ok_or("a client hangs while all nodes are ready")
+        };
+        poll(WRITE_DEADLINE, POLL_INTERVAL, is_adopted).await?;
         let (machine, is_graceful) = (self.fleet.nodes[index].machine, self.rng.bool());
         self.say(load, &format!("all are ready: {} {machine}", if is_graceful { "stop" } else { "kill" }));
         self.fleet.nodes[index].stop(is_graceful).await?;
-        self.publish_endpoints();
+        self.endpoints.publish(self.fleet.endpoints());
         // Sometimes the next start overtakes the election.
         if self.rng.u8(0..4) == 0 {
             return Ok(());
@@ -188,7 +192,7 @@ impl Orchestrator<'_> {
         loop {
             let updated = if updates_members { self.update_members(&admin).await } else { Ok(()) };
             let ready = self.fleet.probe().await;
-            self.publish_endpoints();
+            self.endpoints.publish(self.fleet.endpoints());
             let result = updated.and(ready);
             if result.is_ok()
                 || timeout <= started.elapsed()
@@ -227,14 +231,7 @@ impl Orchestrator<'_> {
     }
 
     fn admin(&self) -> Admin {
-        Admin::new(self.endpoints.borrow().clone(), self.options.clone())
-    }
-
-    fn publish_endpoints(&self) {
-        let current = self.fleet.endpoints();
-        if !current.is_empty() && current != *self.endpoints.borrow() {
-            self.endpoints.send_replace(current);
-        }
+        Admin::new(self.endpoints.list(), self.options.clone())
     }
 
     fn say(&mut self, load: &Load<LeaseModel>, what: &str) {
