@@ -81,8 +81,7 @@ impl Autopilot {
 impl<P: Service> NodeBuilder<P> {
     /// Runs `autopilot` whenever this node leads. A joining node that replaces no member then starts as a learner.
     pub fn autopilot(mut self, autopilot: Autopilot) -> Self {
-        self.plan.promote_joiners = false;
-        self.voters_target = autopilot.voters as u64;
+        self.plan.voters_target = autopilot.voters as u64;
         self.leader_task(move |leader| {
             let raft = leader.raft().clone();
             async move { autopilot.run(&raft).await }

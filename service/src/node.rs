@@ -2,7 +2,6 @@
 
 mod builder;
 mod compare;
-mod copies;
 pub(crate) mod discovery;
 mod exposition;
 pub mod fencing;
@@ -12,6 +11,7 @@ pub(crate) mod id_file;
 mod initialize;
 mod leader;
 mod limits;
+mod moved;
 pub(crate) mod plan;
 mod ports;
 mod proxy;

@@ -164,7 +164,7 @@ impl<C: TypeConfig> Inner<C> {
 
     /// Records a rejection for the operator, and returns `status`.
     fn reject(&self, connection: &Extensions, status: Status) -> Status {
-        self.shared.rejections.add(Caller::address(connection), status.message());
+        self.shared.rejections.add_peer(Caller::address(connection), status.message());
         status
     }
 

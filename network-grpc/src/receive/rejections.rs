@@ -17,6 +17,8 @@ pub struct RefusedCalls {
     pub count: u64,
     /// The latest rejection, with the caller's address and the reason. `None` if it is more than a minute old.
     pub last: Option<PeerError>,
+    /// As `last`, among the calls of nodes that took this one for their peer. Clients never cause it.
+    pub last_of_peer: Option<PeerError>,
 }
 
 /// How long the latest rejection is reported.
@@ -27,26 +29,46 @@ const REASON_CHARS_MAX: usize = 1000;
 
 /// The source of [`RefusedCalls`].
 #[derive(Debug, Default)]
-pub(crate) struct Rejections(Mutex<(u64, ErrorLog)>);
+pub(crate) struct Rejections(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    count: u64,
+    error_log: ErrorLog,
+    last_of_peer: Option<PeerError>,
+}
 
 impl Rejections {
     /// Records a rejection, and logs it subject to the rate limit.
     pub(crate) fn add(&self, caller: Option<SocketAddr>, reason: &str) {
+        drop(self.record(caller, reason));
+    }
+
+    /// As [`add`](Self::add), for a call of the peer protocol.
+    pub(crate) fn add_peer(&self, caller: Option<SocketAddr>, reason: &str) {
+        let mut state = self.record(caller, reason);
+        state.last_of_peer = state.error_log.error.clone();
+    }
+
+    fn record(&self, caller: Option<SocketAddr>, reason: &str) -> MutexGuard<'_, State> {
         let reason: String = reason.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
         let caller = caller.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string());
-        let (count, error_log) = &mut *self.lock();
-        *count += 1;
-        error_log.add(PeerErrorKind::Refused, format!("a call from {caller} is rejected: {reason}"));
+        let mut state = self.lock();
+        state.count += 1;
+        state.error_log.add(PeerErrorKind::Refused, format!("a call from {caller} is rejected: {reason}"));
+        state
     }
 
     pub(crate) fn calls(&self) -> RefusedCalls {
-        let (count, error_log) = &*self.lock();
+        let State { count, error_log, last_of_peer } = &*self.lock();
         // If the clock was set back, the rejection counts as recent.
-        let is_old = |error: &&PeerError| error.at.elapsed().is_ok_and(|age| REPORTED_FOR < age);
-        RefusedCalls { count: *count, last: error_log.error.as_ref().filter(|error| !is_old(error)).cloned() }
+        let recent = |error: &Option<PeerError>| {
+            error.clone().filter(|error| !error.at.elapsed().is_ok_and(|age| REPORTED_FOR < age))
+        };
+        RefusedCalls { count: *count, last: recent(&error_log.error), last_of_peer: recent(last_of_peer) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, (u64, ErrorLog)> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -87,9 +109,9 @@ mod tests {
             (0..100).for_each(|n| rejections.add(None, &format!("caller {n}\n{}", "x".repeat(1 << 20))));
         });
         assert_eq!(warnings.load(Ordering::Relaxed), 1);
-        let RefusedCalls { count, last } = rejections.calls();
+        let RefusedCalls { count, last, last_of_peer } = rejections.calls();
         let text = last.expect("a recent rejection").text;
-        assert_eq!(count, 100);
+        assert_eq!((count, last_of_peer), (100, None));
         assert!(text.contains("caller 99x") && text.len() < 2 * REASON_CHARS_MAX, "{text}");
     }
 }

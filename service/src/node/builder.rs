@@ -26,8 +26,6 @@ pub struct NodeBuilder<P: Service> {
     pub(super) services: Vec<MakeServices<P>>,
     pub(super) descriptors: Vec<&'static [u8]>,
     pub(super) leader_tasks: Vec<LeaderTask<P>>,
-    /// That of the autopilot, or 0.
-    pub(crate) voters_target: u64,
 }
 
 impl<P: Service> NodeBuilder<P> {
@@ -46,7 +44,6 @@ impl<P: Service> NodeBuilder<P> {
             services: Vec::new(),
             descriptors: Vec::new(),
             leader_tasks: Vec::new(),
-            voters_target: 0,
         }
     }
 

@@ -14,12 +14,15 @@ mod proto {
     include!("../../proto/openconsensus.discovery.v1.rs");
 }
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openconsensus::{Raft, RaftMetrics, RaftNetwork, RoleName, Standing, StoreId};
+use openconsensus::{EntryCodec, Raft, RaftMetrics, RaftNetwork, RoleName, Standing, StoreId};
+use openconsensus_network_grpc::GrpcNetwork;
 use openconsensus_network_grpc::cluster::format_id;
 
 use self::calls::Caller;
@@ -47,26 +50,44 @@ pub(super) struct Discovery<C: NodeTypes> {
     constant: Report,
     /// Only forked, so that a settled node keeps no connections.
     caller: Caller,
-    connect: Connect,
+    transport: Box<dyn Transport>,
     gate: Gate,
     data_dir: PathBuf,
-    promote_joiners: bool,
+    /// Whether the node has created its stores in this run.
+    is_new: bool,
+    /// The zones that count towards a commit, as they were when a new node was first ready.
+    first_zones: OnceLock<BTreeMap<u64, String>>,
     awaits_zone: AtomicBool,
     has_seen_leader: AtomicBool,
 }
 
-/// Resolves to whether the node has a peer connection to the member with an id and an address.
-type Connect = Box<dyn Fn(u64, &String) -> BoxFuture<'static, bool> + Send + Sync>;
+/// What discovery asks the transport to the peers.
+pub(super) trait Transport: Send + Sync + 'static {
+    /// Resolves to whether the node has a connection to member `id`.
+    fn connects(&self, id: u64, address: String) -> BoxFuture<'static, bool>;
+
+    /// Why it has recently rejected a node that took it for a peer, if it has.
+    fn rejected_peer(&self) -> Option<String>;
+}
+
+impl<C: NodeTypes, K: EntryCodec<C>> Transport for GrpcNetwork<C, K> {
+    fn connects(&self, id: u64, address: String) -> BoxFuture<'static, bool> {
+        self.peer_schema(id, &address).map(|schema| schema.is_ok()).boxed()
+    }
+
+    fn rejected_peer(&self) -> Option<String> {
+        self.refused_calls().last_of_peer.map(|error| error.text)
+    }
+}
 
 impl<C: NodeTypes> Discovery<C> {
-    /// `voters_target` is that of the node's autopilot, or 0.
     pub(super) fn new(
         raft: Raft<C>,
-        network: impl RaftNetwork<C>,
+        transport: impl Transport,
         plan: &Plan,
         address: String,
         abandoned: Vec<String>,
-        voters_target: u64,
+        is_new: bool,
     ) -> Self {
         let mut peers = match &plan.origin {
             Origin::Peers(peers) => peers.clone(),
@@ -84,19 +105,18 @@ impl<C: NodeTypes> Discovery<C> {
             peers,
             abandoned,
             forbids_bootstrap: plan.forbids_bootstrap,
-            voters_target,
+            voters_target: plan.voters_target,
             ..Report::default()
         };
         Self {
             raft,
             constant,
             caller: Caller::new(plan),
-            connect: Box::new(move |id, address| {
-                network.peer_schema(id, address).map(|schema| schema.is_ok()).boxed()
-            }),
+            transport: Box::new(transport),
             gate,
             data_dir: plan.data_dir.clone(),
-            promote_joiners: plan.promote_joiners,
+            is_new,
+            first_zones: OnceLock::new(),
             awaits_zone: plan.zone.is_some().into(),
             has_seen_leader: false.into(),
         }

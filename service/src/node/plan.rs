@@ -64,8 +64,8 @@ pub(crate) struct Plan {
     pub(super) disk_reserve_bytes: u64,
     pub(super) origin: Origin,
     pub(crate) forbids_bootstrap: bool,
-    /// Whether this node, as leader, makes a voter of a joining node that replaces no member.
-    pub(crate) promote_joiners: bool,
+    /// That of its autopilot, or 0. Without autopilot, a leader makes a voter of each joining node that replaces no member.
+    pub(crate) voters_target: u64,
     pub(super) peer_via: NodeList,
     pub(super) config: Config,
     /// The flags from which `config` was derived, if any.
@@ -97,7 +97,7 @@ impl Plan {
             disk_reserve_bytes: DISK_RESERVE_BYTES,
             origin: Origin::Restarts,
             forbids_bootstrap: false,
-            promote_joiners: true,
+            voters_target: 0,
             peer_via: NodeList::default(),
             config: ConfigArgs::default().config(),
             args: Some(ConfigArgs::default()),

@@ -12,7 +12,6 @@ use openconsensus_network_grpc::cluster::{ClusterGuard, format_id};
 use openconsensus_store_common::reserve::Reserve;
 use tonic::codegen::Service as _;
 
-use super::copies;
 use super::discovery::{self, Discovery};
 use super::exposition::Exposition;
 use super::handle::Parts;
@@ -24,7 +23,7 @@ use super::readiness::Health;
 use super::usage::Usage;
 use super::{
     Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, compare, fencing, initialize, leader,
-    retired, stores, witness, zone,
+    moved, retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::grpc::raw::RawServer;
@@ -53,9 +52,8 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let raft = stores.start(id, plan, network.clone()).await.map_err(start_failure)?;
 
     let network = ports::skip_replaced_peers(network, plan, raft.metrics());
-    let target = builder.voters_target;
-    let discovery =
-        Arc::new(Discovery::new(raft.clone(), network.clone(), plan, address.clone(), abandoned, target));
+    let discovery = Discovery::new(raft.clone(), network.clone(), plan, address.clone(), abandoned, is_new);
+    let discovery = Arc::new(discovery);
 
     let info = node_info(plan, address, reserve);
     let admin =
@@ -76,7 +74,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let serving = ports.serve(&transport, network.service(raft.clone()), services);
     let must_restart = Arc::<AtomicBool>::default();
     if discovery.is_enabled() {
-        tasks.spawn(discovery::Task::new(discovery.clone(), plan, is_new, must_restart.clone()).run());
+        tasks.spawn(discovery::Task::new(discovery.clone(), plan, must_restart.clone()).run());
         tasks.spawn(discovery.clone().watch_rivals());
         tasks.spawn(discovery.clone().await_leader().map(Ok));
     }
@@ -181,7 +179,7 @@ fn spawn_tasks<P: Service>(
         fencing::run(targets, raft.clone(), discovery.clone(), node.address(), plan)
             .map(|never| match never {}),
     );
-    tasks.spawn(copies::check(raft.clone(), node.address().to_owned(), plan));
+    tasks.spawn(moved::watch(raft.clone(), node.address().to_owned(), plan));
     if let Some(name) = &plan.zone {
         let (recorded, discovery) = (zone::record(raft.clone(), name.clone(), plan), discovery.clone());
         tasks.spawn(recorded.map(move |()| discovery.on_zone_recorded()).map(Ok));

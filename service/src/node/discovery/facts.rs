@@ -34,10 +34,17 @@ impl<C: NodeTypes> Discovery<C> {
             members,
             is_settled: is_settled(&metrics),
             awaits_zone: self.awaits_zone.load(Ordering::Relaxed),
+            first_zones: self.first_zones.get().cloned().unwrap_or_default(),
             reports: reports.into_iter().flatten().collect(),
         };
         let counts = |objection: &Unready| route == Route::Readyz || !facts.awaits_last_node(objection);
-        facts.objections().into_iter().find(counts).map_or(Ok(()), |objection| Err(objection.to_string()))
+        if let Some(objection) = facts.objections().into_iter().find(counts) {
+            return Err(objection.to_string());
+        }
+        if self.is_new {
+            self.first_zones.get_or_init(|| facts.members.counted_zones());
+        }
+        Ok(())
     }
 
     /// Asks the transport, because followers exchange no messages, and would find a broken link only in an election.
@@ -45,7 +52,8 @@ impl<C: NodeTypes> Discovery<C> {
         let metrics = self.raft.metrics().latest();
         let links = metrics.membership.membership.nodes().iter().map(async |(id, address)| {
             let is_reached = *id == metrics.id
-                || tokio::time::timeout(LINK_TIMEOUT, (self.connect)(*id, address)).await == Ok(true);
+                || tokio::time::timeout(LINK_TIMEOUT, self.transport.connects(*id, address.clone())).await
+                    == Ok(true);
             is_reached.then_some(*id)
         });
         Links { reached: join_all(links).await.into_iter().flatten().collect() }

@@ -22,6 +22,8 @@ pub(super) struct Facts {
     pub(super) is_settled: bool,
     /// Whether the node was given a zone that the leader has not recorded yet.
     pub(super) awaits_zone: bool,
+    /// The counted zones when the node was first ready, if it has joined since its start.
+    pub(super) first_zones: BTreeMap<u64, String>,
     /// The response at the address of each other voter, which may come from any node.
     pub(super) reports: BTreeMap<u64, Report>,
 }
@@ -34,6 +36,7 @@ pub(super) enum Unready {
     Moved { known: String },
     AwaitsZone,
     HasNoZone,
+    AddsNoZone,
     Learner,
     Witness,
     Unlinked { voter: u64 },
@@ -53,6 +56,10 @@ impl fmt::Display for Unready {
             Self::AwaitsZone => f.write_str("the leader has not recorded the node's zone; its log says why"),
             Self::HasNoZone => f.write_str(
                 "commits require several zones, and this node is in none: give it --zone, or run `zones set`",
+            ),
+            Self::AddsNoZone => f.write_str(
+                "this node has joined as a witness or in the zone of another member, and a zone has left since, so one failure would stop writes: \
+                 add a full replica in another zone, or restart this node to accept that",
             ),
             Self::Learner => f.write_str(
                 "the node is a learner, and the cluster needs more voters: wait for autopilot, or run `member promote`",
@@ -101,6 +108,7 @@ impl Facts {
             self.awaits_zone.then_some(Unready::AwaitsZone),
             (1 < members.commit_zones && is_voter && !is_witness && !members.zones.contains_key(&id))
                 .then_some(Unready::HasNoZone),
+            self.has_replaced_another_zone(&live).then_some(Unready::AddsNoZone),
             (!is_voter && could_be_tolerant && (!is_tolerant || self.autopilot_would_promote()))
                 .then_some(Unready::Learner),
             (is_witness && could_be_tolerant && members.voters.difference(&members.witnesses).count() < 2)
@@ -149,6 +157,16 @@ impl Facts {
                 && self.members.nodes.get(&voter) == Some(&other.address)
                 && !other.peers.contains(&self.own.address)
         })
+    }
+
+    /// Whether this node adds no zone, and members have left or stopped without which the zone rule tolerates no failure. With fewer
+    /// than three left, the orchestrator sees a node that is not ready anyway.
+    fn has_replaced_another_zone(&self, live_voters: &BTreeSet<u64>) -> bool {
+        let (live, mut now) = (live_voters | &self.members.active, self.members.counted_zones());
+        now.retain(|id, _| live.contains(id));
+        let before = self.first_zones.clone().into_iter().chain(now.clone()).collect();
+        let adds_zone = now.values().filter(|zone| now.get(&self.own.id) == Some(zone)).count() == 1;
+        !adds_zone && TOLERANT_VOTERS_MIN <= live.len() && self.members.loses_zone_tolerance(&before, &now)
     }
 
     /// Autopilot promotes learners up to its target, and only to an odd number of voters.

@@ -237,6 +237,26 @@ pub(super) struct Members {
     pub(super) commit_zones: usize,
 }
 
+impl Members {
+    /// The zones of the members that count towards a commit.
+    pub(super) fn counted_zones(&self) -> BTreeMap<u64, String> {
+        self.zones.clone().into_iter().filter(|(id, _)| !self.witnesses.contains(id)).collect()
+    }
+
+    /// Whether commits survive the loss of any one member with the zones `before`, but not with those `after`.
+    pub(super) fn loses_zone_tolerance(
+        &self,
+        before: &BTreeMap<u64, String>,
+        after: &BTreeMap<u64, String>,
+    ) -> bool {
+        let is_tolerant = |zones: &BTreeMap<u64, String>| {
+            let without = |lost| zones.iter().filter(|(id, _)| *id != lost).map(|(_, zone)| zone).collect();
+            zones.keys().all(|lost| self.commit_zones <= BTreeSet::len(&without(lost)))
+        };
+        1 < self.commit_zones && is_tolerant(before) && !is_tolerant(after)
+    }
+}
+
 /// The leader's reaction to a request to join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
@@ -301,18 +321,12 @@ pub(super) fn admit(members: &Members, joiner: &JoinRequest, promote: bool) -> A
 /// `is_witness`. A full replica with an empty `zone` passes: it is not ready until an operator has assigned one.
 pub(super) fn check_zone(members: &Members, id: u64, zone: &str, is_witness: bool) -> Result<(), String> {
     let required = members.commit_zones;
-    let is_tolerant = |zones: &BTreeMap<u64, &str>| {
-        let without =
-            |lost| zones.iter().filter(|(member, _)| *member != lost).map(|(_, zone)| zone).collect();
-        zones.keys().all(|lost| required <= BTreeSet::len(&without(lost)))
-    };
-    let counted = members.zones.iter().filter(|(member, _)| !members.witnesses.contains(member));
-    let before: BTreeMap<u64, &str> = counted.map(|(member, zone)| (*member, zone.as_str())).collect();
+    let before = members.counted_zones();
     let mut after = before.clone();
-    let Some(old) = (if is_witness { after.remove(&id) } else { after.insert(id, zone) }) else {
+    let Some(old) = (if is_witness { after.remove(&id) } else { after.insert(id, zone.to_owned()) }) else {
         return Ok(());
     };
-    if required <= 1 || !is_tolerant(&before) || is_tolerant(&after) {
+    if !members.loses_zone_tolerance(&before, &after) {
         return Ok(());
     }
     let (change, flag) =

@@ -41,7 +41,7 @@ impl<C: NodeTypes> Discovery<C> {
         if let Some(outcome) = former_member(&metrics, &request)? {
             return Ok(outcome);
         }
-        let admission = rules::admit(&members(&metrics), &request, self.promote_joiners);
+        let admission = rules::admit(&members(&metrics), &request, self.constant.voters_target == 0);
         let JoinRequest { id, address, .. } = request;
         let change = match admission {
             Admission::Member => return Ok(Outcome::Member),

@@ -22,6 +22,8 @@ use crate::{Exit, NodeTypes};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// A leader calls an unreachable member at least once a second.
+const SOLE_FOUNDER_DELAY: Duration = Duration::from_millis(1250);
 /// How often an unchanged reason to wait is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -40,18 +42,13 @@ pub(in crate::node) struct Task<C: NodeTypes> {
 
 impl<C: NodeTypes> Task<C> {
     /// The task sets `must_restart` before it stops the node for a restart with empty stores.
-    pub(in crate::node) fn new(
-        node: Arc<Discovery<C>>,
-        plan: &Plan,
-        is_new: bool,
-        must_restart: Arc<AtomicBool>,
-    ) -> Self {
+    pub(in crate::node) fn new(node: Arc<Discovery<C>>, plan: &Plan, must_restart: Arc<AtomicBool>) -> Self {
         Self {
             caller: node.caller.fork(),
+            stays_removed: node.is_new,
             node,
             zone: plan.zone.clone().unwrap_or_default(),
             has_fixed_id: plan.id.is_some(),
-            stays_removed: is_new,
             must_restart,
             pace: Pace::new(),
         }
@@ -107,6 +104,16 @@ impl<C: NodeTypes> Task<C> {
     }
 
     async fn initialize(&mut self, members: BTreeMap<u64, String>) {
+        // A node that lists only itself has no peer to ask whether it has lost the volume of a member.
+        if members.len() == 1 {
+            tokio::time::sleep(SOLE_FOUNDER_DELAY).await;
+            if let Some(call) = self.node.transport.rejected_peer() {
+                return self.pace.warn(&format!(
+                    "cannot bootstrap: a cluster has a member at this address ({call}). To replace that member, list all nodes in \
+                     --peers. For a separate cluster, use --id and --init"
+                ));
+            }
+        }
         self.pace.info(&format!("all expected nodes are empty: bootstrapping a cluster of {members:?}"));
         let raft = self.node.raft.clone();
         // `initialize` also waits for the promotions. If a member is lost meanwhile, this loop must notice.

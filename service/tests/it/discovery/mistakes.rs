@@ -77,7 +77,14 @@ async fn node_that_has_bootstrapped_alone_stops_a_rollout_and_serves_nothing_wit
     pods.wipe(0).await;
     pods.expected = 1;
     pods.start([0]).await;
+    await_warning("a cluster has a member at this address").await;
+    assert!(pods.membership(0).is_empty());
+
+    pods.stop(0..3).await;
+    pods.start([0]).await;
     pods.await_status(0, "/health", 200).await;
+    pods.expected = 3;
+    pods.start(1..3).await;
     pods.await_text(1, "/readyz", "has bootstrapped another cluster").await;
     pods.stop([0]).await;
 

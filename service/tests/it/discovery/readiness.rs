@@ -1,12 +1,13 @@
 //! Real nodes that must not count as ready. `model/rollout.rs` checks that the rule suffices.
 
 use openconsensus::MembershipChange::{Remove, SetCommitZones};
+use openconsensus_harness::poll;
 use openconsensus_service::autopilot::Autopilot;
 use openconsensus_service::{Admin, NodeBuilder};
 use tokio::net::TcpListener;
 
 use super::pods::{Pods, await_warning};
-use crate::common::{Counters, addresses, options};
+use crate::common::{Counters, INTERVAL, TIMEOUT, addresses, options};
 
 /// Three ready voters.
 async fn cluster(
@@ -73,6 +74,14 @@ async fn moved_voter_is_ready_once_the_members_know_its_address() {
     pods.start([3]).await;
     pods.await_text(3, "/readyz", "the members know this node at").await;
     assert_eq!(pods.get(3, "/ready").await, 503);
+
+    // As the leader, it would be out of reach of clients that ask the others.
+    let moved = pods.node(3).raft().clone();
+    let elect = async || {
+        moved.force_campaign().unwrap();
+        moved.wait(INTERVAL * 10).leader_is(id).await
+    };
+    poll(TIMEOUT, INTERVAL, elect).await.unwrap();
     Admin::new(pods.addresses[..2].to_vec(), options()).member_move(id, &pods.addresses[3]).await.unwrap();
     pods.await_status(3, "/readyz", 200).await;
     pods.stop(0..4).await;
@@ -120,4 +129,21 @@ async fn wrong_zone_is_not_recorded_if_one_failure_would_then_stop_writes() {
     pods.spawn(2, pods.builder(2).zone("c"));
     pods.await_status(2, "/readyz", 200).await;
     pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn replacement_in_the_zone_of_another_member_is_not_ready_once_its_predecessor_has_left() {
+    let mut pods = cluster(4, |pod, builder| builder.zone(["a", "b", "c"][pod])).await;
+    pods.change(SetCommitZones(2), |members| members.commit_zones() == 2).await;
+    pods.spawn(3, pods.builder(3).zone("a"));
+    pods.await_status(3, "/readyz", 200).await;
+    let old = pods.node(2).id();
+    pods.stop([2]).await;
+    pods.change(Remove([old].into()), |members| !members.is_member(old)).await;
+    pods.await_text(3, "/readyz", "in the zone of another member").await;
+    pods.stop([3]).await;
+    pods.start([3]).await;
+    pods.await_status(3, "/readyz", 200).await;
+    pods.stop(0..4).await;
 }

@@ -32,8 +32,9 @@ fn exception_for_ordered_starts_would_break_the_promise() {
 /// The others overlap with these. They name the cause, and hold beside nodes of releases that report no links.
 #[test]
 #[ignore = "needs some seconds"]
-fn six_objections_are_each_needed() {
-    let objections: [fn(&Unready) -> bool; 6] = [
+fn seven_objections_are_each_needed() {
+    let objections: [fn(&Unready) -> bool; 7] = [
+        |found| matches!(found, Unready::AddsNoZone),
         |found| matches!(found, Unready::HasNoZone),
         |found| matches!(found, Unready::Learner),
         |found| matches!(found, Unready::Witness),
@@ -118,6 +119,8 @@ struct Machine {
     zone: String,
     awaits_zone: bool,
     forbids_bootstrap: bool,
+    /// Empty until a new node is ready. `None` for a node that has started with data.
+    first_zones: Option<BTreeMap<u64, String>>,
 }
 
 impl Machine {
@@ -141,8 +144,6 @@ struct State {
     members: Members,
     has_autopilot: bool,
     steps: u8,
-    /// Whether a machine was replaced at a new address. Nothing then ties the new zone to the old one.
-    has_surged: bool,
 }
 
 impl State {
@@ -159,6 +160,7 @@ impl State {
             zone: if commit_zones == 1 { String::new() } else { address.clone() },
             awaits_zone: false,
             forbids_bootstrap: false,
+            first_zones: None,
         };
         let machines: Vec<Machine> = (0..).zip(&peers).map(machine).collect();
         let zoned = machines.iter().filter(|machine| !machine.zone.is_empty());
@@ -170,7 +172,7 @@ impl State {
             commit_zones,
             ..Members::default()
         };
-        Self { machines, members, has_autopilot, steps: 0, has_surged: false }
+        Self { machines, members, has_autopilot, steps: 0 }
     }
 
     /// The machine that responds to a call from `from` to `address`.
@@ -209,9 +211,9 @@ impl State {
         self.members.commit_zones == 1 || self.members.commit_zones <= zones.len()
     }
 
-    /// The oracle. A rollout in place must also keep the zones that a commit requires.
+    /// The oracle: a full voter with the log can be elected, and can commit.
     fn check(&self) -> Result<(), String> {
-        let is_available = self.leaders().any(|leader| self.has_surged || self.has_zones(leader));
+        let is_available = self.leaders().any(|leader| self.has_zones(leader));
         if is_available { Ok(()) } else { Err(format!("the quorum or the data is lost: {self:?}")) }
     }
 
@@ -269,6 +271,7 @@ impl State {
             members: Members { active: self.reached(machine), ..self.members.clone() },
             is_settled: true,
             awaits_zone: machine.awaits_zone,
+            first_zones: machine.first_zones.clone().unwrap_or_default(),
             reports: self.members.voters.iter().filter_map(report).collect(),
         };
         let is_waived = |objection| {
@@ -385,7 +388,6 @@ impl State {
     fn replaced(&self, kind: Move, mistake: Mistake) -> Self {
         self.with(|next| {
             next.steps += 1;
-            next.has_surged |= kind == Move::Surge;
             let mut new =
                 if kind == Move::Surge { next.machines[0].clone() } else { next.machines.remove(0) };
             if matches!(kind, Move::Relocate | Move::Surge) {
@@ -393,6 +395,7 @@ impl State {
             }
             if matches!(kind, Move::Wipe | Move::Surge) {
                 (new.id, new.data) = (2 + u64::from(next.steps), Data::Empty);
+                new.first_zones = Some(BTreeMap::new());
                 new.is_witness |= mistake == Mistake::Witness;
             }
             let last = next.machines.last().unwrap();
@@ -451,6 +454,14 @@ fn explore(start: &State, choices: &[(Move, Mistake)], bounds: Bounds) -> Result
         }
         if leaders().any(|leader| state.machines.iter().rev().all(|own| state.is_ready(own, leader, bounds)))
         {
+            let state = state.with(|next| {
+                let unset = next
+                    .machines
+                    .iter_mut()
+                    .flat_map(|own| &mut own.first_zones)
+                    .filter(|zones| zones.is_empty());
+                unset.for_each(|zones| *zones = state.members.counted_zones());
+            });
             let stopped = |index| state.with(|next| drop(next.machines.remove(index)));
             (0..state.machines.len()).try_for_each(|index| stopped(index).check())?;
             match (state.machines.len(), state.steps) {
