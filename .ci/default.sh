@@ -96,14 +96,17 @@ gate_samples() { # A few seeds of the engine and driver simulators, beyond those
   target/debug/simulate --from 100 --seeds 40
   target/debug/simulate --from $((PRIORITY_SEEDS_FROM + 100)) --seeds 6
   target/debug/simulate --from $((LASTING_FAULT_SEEDS_FROM + 100)) --seeds 6
+  target/debug/simulate --from $((WALL_CLOCK_SEEDS_FROM + 100)) --seeds 20
   target/debug/simulate_driver --seeds 10
   SEED=1 cargo test --workspace --test driver history_with_ -- --include-ignored
 }
 
-gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program.
+gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program, and two wrong rollouts.
   local program
   build_binaries openconsensus-nemesis lease
   for program in kv kv-witness lease shards; do
     target/debug/openconsensus-nemesis --against "$program" --seconds 6 --seed 1
   done
+  # One wipes the nodes and turns TLS on, and one restarts them in a cut network.
+  target/debug/openconsensus-nemesis rollouts 1 6 --stall-seconds 4
 }

@@ -5,9 +5,11 @@ readonly FULL_TEST_GATES=(ignored slow_targets upgrade kubernetes clusters proce
 readonly FULL_BUILD_GATES=(core grpc service cross nightly unlocked package)
 
 # The size of each randomized run; docs/testing.md describes longer ones. A failure prints the command that reproduces it.
-readonly ENGINE_SEEDS=5000 PRIORITY_SEEDS=200 LASTING_FAULT_SEEDS=300
+readonly ENGINE_SEEDS=5000 PRIORITY_SEEDS=200 LASTING_FAULT_SEEDS=300 WALL_CLOCK_SEEDS=2000
 readonly DRIVER_SEEDS=500 DIFFERENTIAL_SEEDS=60 SICK_SEEDS=9 PLACEMENT_SEEDS=20 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
+# That many consecutive seeds have each mistake once. The listed seeds have found bugs.
+readonly ROLLOUTS=17 ROLLOUT_SEEDS=(41 56 175 279)
 # Every nth mutant of tests/tools/mutation/breaks is applied.
 readonly EVERY_BREAK=24
 # The release from which a rolling upgrade must work. For an older one: PREVIOUS_RELEASE=ab677ea .ci/run upgrade
@@ -78,10 +80,12 @@ run_nemesis() {
   target/debug/openconsensus-nemesis --against kv-witness --seconds "$WITNESS_SECONDS" --seed "$1"
   target/debug/openconsensus-nemesis --against shards --seconds "$SHARDS_SECONDS" --seed "$1"
   target/debug/openconsensus-nemesis --against lease --seconds "$LEASE_SECONDS" --seed "$1"
+  target/debug/openconsensus-nemesis rollouts "$1" --count "$ROLLOUTS"
 }
 
-gate_processes() { # Five processes each of kv, shards and lease stay linearizable under kills, pauses and partitions.
+gate_processes() { # Five processes each of kv, shards and lease stay linearizable under kills, pauses and partitions. Rollouts keep the quorum.
   run_nemesis 1
+  target/debug/openconsensus-nemesis rollouts "${ROLLOUT_SEEDS[@]}"
 }
 
 gate_benchmarks() { # Every benchmark builds and runs, including the comparisons. The figures are not checked.
@@ -182,6 +186,7 @@ simulate() {
   target/release/simulate --from "$1" --seeds "$ENGINE_SEEDS"
   target/release/simulate --from $((PRIORITY_SEEDS_FROM + $1)) --seeds "$PRIORITY_SEEDS"
   target/release/simulate --from $((LASTING_FAULT_SEEDS_FROM + $1)) --seeds "$LASTING_FAULT_SEEDS"
+  target/release/simulate --from $((WALL_CLOCK_SEEDS_FROM + $1)) --seeds "$WALL_CLOCK_SEEDS"
   target/release/simulate_driver --from $((1 + $1)) --seeds "$DRIVER_SEEDS"
   local -x SEEDS_AFTER=$1
   SEEDS=$DIFFERENTIAL_SEEDS cargo test --workspace --test driver differential

@@ -51,6 +51,8 @@ pub(crate) enum Layer {
     Wal,
     /// The gRPC network.
     Grpc,
+    /// The models and nodes of the service's discovery.
+    Discovery,
 }
 
 /// The result of running a layer on a mutant.
@@ -102,6 +104,7 @@ impl fmt::Display for Layer {
             Self::Redb => "redb",
             Self::Wal => "wal",
             Self::Grpc => "grpc",
+            Self::Discovery => "discovery",
         })
     }
 }
@@ -145,6 +148,12 @@ impl Layer {
             Self::Redb => &[("openconsensus-redb", "--tests", "")],
             Self::Wal => &[("openconsensus-wal", "--test=it", ""), ("openconsensus-wal", "--lib", "")],
             Self::Grpc => &[("openconsensus-network-grpc", "--tests", "")],
+            Self::Discovery => &[
+                ("openconsensus-service", "--test=it", "discovery::readiness::"),
+                ("openconsensus-service", "--test=it", "discovery::clusters::"),
+                ("openconsensus-service", "--test=it", "discovery::mistakes::"),
+                ("openconsensus-service", "--test=it", "discovery::model::"),
+            ],
         }
     }
 }
