@@ -31,6 +31,12 @@ pub(crate) async fn convert_old_layout(dir: &Path, host: u64) -> anyhow::Result<
         // Its lock keeps out a running host, and a second conversion.
         let log = HostLog::open(dir.join("log"), &Identity::new("counters", host), &WalOptions::default())?;
         if new.try_exists()? {
+            // Only an interrupted conversion leaves nothing but these.
+            for entry in fs::read_dir(&new)? {
+                let name = entry?.file_name().to_string_lossy().into_owned();
+                let is_own = name == "log" || name == "snapshots" || name.starts_with("groups.redb");
+                ensure!(is_own, "{} is in the way", new.display());
+            }
             fs::remove_dir_all(&new)?;
         }
         copy(&log, dir, &new, host).await?;
