@@ -145,8 +145,8 @@ impl Orchestrator<'_> {
         self.say(load, &format!("all are ready: {} {machine}", if is_graceful { "stop" } else { "kill" }));
         self.fleet.nodes[index].stop(is_graceful).await?;
         self.endpoints.publish(self.fleet.endpoints());
-        // Sometimes the next start overtakes the election.
-        if self.rng.u8(0..4) == 0 {
+        // Sometimes the next start overtakes the election. A moved node can then win it at an address that no member knows.
+        if self.rng.u8(0..4) < if self.scenario.step == Move::Relocate { 3 } else { 1 } {
             return Ok(());
         }
         self.require_write(load, &format!("after {machine} was stopped while all nodes were ready")).await
