@@ -17,7 +17,7 @@ use openconsensus::{ClusterId, RepairOptions, TokioRuntime, recover_cluster_with
 
 use crate::Store;
 use crate::address::parse_reachable;
-use crate::node::fencing::Targets;
+use crate::node::fencing::{NO_ADDRESS, Targets};
 use crate::node::id_file;
 use crate::process::data_dir::check_outside;
 use crate::process::new_directory::NewDirectory;
@@ -123,9 +123,8 @@ pub async fn restore_with<S: Store>(
     let restored = restore_cluster_with(id, address, TokioRuntime, log, state, snapshot, options).await;
     let cluster_id = restored.map_err(Failure::refused)?;
     if old_nodes == OldNodes::Fence && !ancestor.is_none() {
-        // The node's own address names the ancestor, and no further target.
         let mut targets = Targets::load(new.path())?;
-        targets.nodes.insert((ancestor, target.address.clone()));
+        targets.nodes.insert((ancestor, NO_ADDRESS.into()));
         targets.save_in(new.path())?;
     }
     id_file::write(new.path(), id)?;

@@ -23,6 +23,8 @@ use crate::process::outcome::{Failure, Result};
 
 /// In the data directories of a restored or recovered cluster: lines `CLUSTER_ID ADDRESS`, at least one for each ancestor.
 pub(crate) const TARGETS: &str = "fence-targets";
+/// The address in a line that only names an ancestor. It never resolves (RFC 2606), so 0.1.3 reads the line and fences nothing.
+pub(crate) const NO_ADDRESS: &str = "restored.invalid:1";
 /// In a fenced node's data directory: the successor's cluster id.
 pub(crate) const MARKER: &str = "fenced";
 
@@ -77,10 +79,9 @@ pub(super) fn run<C: NodeTypes>(
         Origin::Peers(peers) if peers.iter().any(|peer| peer == address) => peers.clone(),
         Origin::Peers(_) | Origin::First(_) | Origin::Joins | Origin::Restarts => Vec::new(),
     };
-    let known = raft.metrics().latest().membership.membership.node(raft.id()).cloned();
     let fencer = Fencer {
         expected,
-        own: known.into_iter().chain([address.to_owned()]).collect(),
+        own: address.to_owned(),
         guard: ClusterGuard::for_node(&raft),
         connections: Connections::between_nodes(plan.tls.clone()),
     };
@@ -89,7 +90,7 @@ pub(super) fn run<C: NodeTypes>(
         let mut all = Targets { path: targets.path.clone(), nodes: targets.nodes.clone() };
         let inherit = async {
             if !inherits || !discovery.inherit(&mut all).await {
-                return std::future::pending().await;
+                std::future::pending().await
             }
         };
         tokio::select! {
@@ -105,8 +106,8 @@ pub(super) fn run<C: NodeTypes>(
 
 struct Fencer {
     expected: Vec<String>,
-    /// The addresses of this node.
-    own: Vec<String>,
+    /// The address of this node.
+    own: String,
     guard: ClusterGuard,
     connections: Connections,
 }
@@ -120,7 +121,7 @@ impl Fencer {
             nodes.iter().flat_map(|(old, _)| self.expected.iter().map(move |address| (*old, address)));
         let mut all: BTreeSet<_> =
             nodes.iter().map(|(old, address)| (*old, address)).chain(expected).collect();
-        all.retain(|(_, address)| !self.own.contains(address));
+        all.retain(|(_, address)| **address != self.own && *address != NO_ADDRESS);
         join_all(all.into_iter().map(|(old, address)| self.fence_one(old, address, path))).await;
         std::future::pending().await
     }

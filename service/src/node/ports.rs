@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use openconsensus::{EntryCodec, MetricsWatch};
+use openconsensus::{EntryCodec, MetricsWatch, Standing};
 use openconsensus_network_grpc::{self as grpc, GrpcConfig, GrpcNetwork, GrpcServer, GrpcService, Services};
 
 use super::plan::Plan;
@@ -116,6 +116,8 @@ pub(super) fn network<C: NodeTypes, K: EntryCodec<C>>(
 
 /// Stops dialling a removed peer once another member has its address. The transport retries a failed peer indefinitely, and that
 /// member would log and count each call as rejected.
+///
+/// For the same reason, a joining node dials only its leader: it may be replaying the memberships of a cluster from before a recovery.
 pub(super) fn skip_replaced_peers<C: NodeTypes, K: EntryCodec<C>>(
     network: GrpcNetwork<C, K>,
     plan: &Plan,
@@ -125,7 +127,11 @@ pub(super) fn skip_replaced_peers<C: NodeTypes, K: EntryCodec<C>>(
     network.with_resolver(move |peer, port| {
         let metrics = metrics.latest();
         let mut addresses = metrics.membership.membership.nodes().values();
-        if metrics.is_removed(peer) && addresses.any(|address| address::split(address).0 == port) {
+        let is_replaced =
+            metrics.is_removed(peer) && addresses.any(|address| address::split(address).0 == port);
+        let is_joining =
+            metrics.standing == Standing::Outsider && metrics.leader.is_some_and(|leader| leader != peer);
+        if is_replaced || is_joining {
             // An invalid address fails without a connection.
             return Some(String::new());
         }

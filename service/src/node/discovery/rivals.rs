@@ -38,9 +38,9 @@ impl Rivals {
             }
             if other.cluster_id == own.cluster_id {
                 occupied += 1;
-            } else if descends(other, own) {
+            } else if supersedes(other, own) {
                 return Verdict::Superseded(other.cluster_id.clone());
-            } else if !descends(own, other) {
+            } else if !supersedes(own, other) {
                 self.0.insert(address.clone(), other.cluster_id.clone());
             } else if rules::has_leader(other) {
                 ancestor = Some((address, &other.cluster_id));
@@ -52,16 +52,19 @@ impl Rivals {
                  fails, stop that node"
             ));
         }
-        match self.0.first_key_value() {
-            Some((address, cluster)) if !is_majority && 2 * occupied <= own.peers.len() => {
-                Verdict::Suspend(format!(
-                    "this node serves no clients: its cluster {} lacks a majority of the addresses in --peers, and {address} is \
+        let is_minority = !is_majority && 2 * occupied <= own.peers.len();
+        match self.0.first_key_value().filter(|_| is_minority) {
+            Some((address, cluster)) if !own.peers.contains(&own.address) => Verdict::Suspend(format!(
+                "this node serves no clients: its --peers lacks its own address, and has {address}, which is in another \
+                     cluster, {cluster}. Correct --peers"
+            )),
+            Some((address, cluster)) => Verdict::Suspend(format!(
+                "this node serves no clients: its cluster {} lacks a majority of the addresses in --peers, and {address} is \
                      in cluster {cluster}. Either may have writes that the other lacks, so back up both. Then choose one, and restart \
                      the nodes of the other with new, empty directories",
-                    own.cluster_id
-                ))
-            }
-            Some(_) | None => Verdict::Serve,
+                own.cluster_id
+            )),
+            None => Verdict::Serve,
         }
     }
 }
@@ -78,6 +81,9 @@ fn is_member(report: &Report) -> bool {
     !report.is_empty && !report.is_outsider
 }
 
-fn descends(report: &Report, from: &Report) -> bool {
-    report.ancestors.iter().any(|ancestor| ancestor.cluster_id == from.cluster_id)
+/// Whether the node `new` descends from the cluster of `old`, and was started to take its place: on a list that has them both.
+/// Otherwise it may be a clone or a rehearsal.
+fn supersedes(new: &Report, old: &Report) -> bool {
+    new.ancestors.iter().any(|ancestor| ancestor.cluster_id == old.cluster_id)
+        && [new, old].iter().all(|node| new.peers.contains(&node.address))
 }

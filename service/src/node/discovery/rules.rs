@@ -10,6 +10,7 @@ use super::proto::{JoinRequest, Report};
 pub(super) type Probes = BTreeMap<String, Probe>;
 
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a round has few probes, and most have a report")]
 pub(super) enum Probe {
     Up(Report),
     /// Nothing accepts connections, for this reason.

@@ -68,10 +68,13 @@ impl Layout {
 
     fn entry(self, name: &OsStr) -> Entry {
         let name = &*name.to_string_lossy();
+        // These two stores create their files under a temporary name.
+        let unfinished =
+            name.strip_suffix(".new").filter(|name| name.ends_with(".redb") || *name == "snapshot-store");
         let is_listed = |files: &[&str]| {
             NODE_FILES.contains(&name)
                 || files.contains(&name)
-                || name.strip_suffix(".new").is_some_and(|name| files.contains(&name))
+                || unfinished.is_some_and(|name| files.contains(&name))
         };
         let is_own = match (self, name) {
             (Self::Supplied(_) | Self::Listed(_) | Self::Unlisted, witness::DIRECTORY) => {

@@ -26,9 +26,9 @@ async fn backed_up(count: usize) -> Pods {
     pods
 }
 
-async fn restore(pods: &Pods, pod: usize) {
+async fn restore(pods: &Pods, pod: usize, address: usize) {
     let (backup, dir) = (pods.dir(BACKUP), pods.dir(pod));
-    run(&["restore", text(&backup), "--address", &pods.addresses[pod], "--data-dir", text(&dir)])
+    run(&["restore", text(&backup), "--address", &pods.addresses[address], "--data-dir", text(&dir)])
         .await
         .unwrap();
 }
@@ -67,7 +67,7 @@ async fn restore_on_every_node_serves_nothing_until_one_cluster_is_left() {
     let mut pods = backed_up(3).await;
     swap_volumes(&mut pods, 0..3).await;
     for pod in 0..3 {
-        restore(&pods, pod).await;
+        restore(&pods, pod, pod).await;
     }
     pods.start([0]).await;
     // Concurrent writes open a stream, which outlives the decision.
@@ -106,10 +106,12 @@ async fn old_volumes_are_fenced_after_every_node_of_the_new_cluster_was_replaced
                 .await
                 .unwrap();
         } else {
-            restore(&pods, 0).await;
+            restore(&pods, 0, 0).await;
         }
         pods.start(0..3).await;
         pods.await_voters().await;
+        let remarks = pods.remarks().await;
+        assert!(!remarks.contains("correct the address"), "{remarks}");
         for pod in [1, 2, 0] {
             let inherited = async || fs::metadata(pods.dir(pod).join("fence-targets"));
             poll(TIMEOUT, INTERVAL, inherited).await.unwrap();
@@ -138,13 +140,29 @@ async fn old_volumes_are_fenced_after_every_node_of_the_new_cluster_was_replaced
 #[ignore = "needs some seconds"]
 async fn rehearsal_with_the_list_of_the_live_cluster_fences_nothing() {
     let mut pods = backed_up(4).await;
-    restore(&pods, 3).await;
+    // Even its --address is that of a live node.
+    restore(&pods, 3, 0).await;
     pods.start([3]).await;
     assert_rejects_clients(&pods, 3).await;
+    pods.await_text(3, "/readyz", "Correct --peers").await;
     // Fencing makes an attempt each second.
     tokio::time::sleep(Duration::from_millis(2500)).await; // paces
     pods.stop([3]).await;
     assert_eq!(pods.add("n", 1).await, 8);
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn node_that_restarts_beside_a_clone_without_a_list_is_not_fenced() {
+    let mut pods = backed_up(3).await;
+    swap_volumes(&mut pods, [0]).await;
+    restore(&pods, 0, 0).await;
+    pods.spawn(0, pods.builder(0).wait_to_be_added());
+    pods.await_status(0, "/health", 200).await;
+    pods.stop([1]).await;
+    pods.start([1]).await;
+    pods.await_status(1, "/health", 200).await;
     pods.stop(0..3).await;
 }
 

@@ -82,6 +82,7 @@ async fn rejoins_neither_move_nor_delete_an_operators_files() {
             "log/node.log",
             "snapshots/a.snapshot",
             "witness/log/notes",
+            "log.new/notes",
         ];
         for name in foreign {
             write(&dir.join(name));

@@ -9,6 +9,7 @@ use openconsensus_store_common::watch::{Anchor, Watcher};
 use crate::error::invalid_data;
 
 type Callback = Box<dyn FnOnce(io::Error) + Send>;
+type Fault = (io::ErrorKind, String);
 
 /// Reports whether a read of a [`VerifiedDatabase`](crate::VerifiedDatabase) has found a corrupt page. Cheap to clone.
 ///
@@ -22,8 +23,8 @@ pub struct Integrity(Arc<Shared>);
 
 struct Shared {
     path: PathBuf,
-    /// The first fault.
-    fault: OnceLock<io::Error>,
+    /// The first fault. An `io::Error` would not be unwind-safe.
+    fault: OnceLock<Fault>,
     /// Set once a database that has a file is accepted.
     anchor: OnceLock<Anchor>,
     /// Runs until the database is closed.
@@ -49,7 +50,7 @@ impl Integrity {
     /// [`InvalidData`](io::ErrorKind::InvalidData) once a read has found a corrupt page, or
     /// [`NotFound`](io::ErrorKind::NotFound) once the file is known to be lost.
     pub fn check(&self) -> io::Result<()> {
-        self.0.fault.get().map_or(Ok(()), |fault| Err(copy(fault)))
+        self.0.fault.get().map_or(Ok(()), |fault| Err(to_error(fault)))
     }
 
     /// Calls `callback` as soon as [`check`](Self::check) would fail. The callback may run inside a read or an fsync, so it must neither
@@ -62,7 +63,7 @@ impl Integrity {
     /// Records a corrupt page, and returns the error for the read.
     pub(super) fn report(&self, offset: u64) -> io::Error {
         let error = corrupt(offset);
-        if self.0.fault.set(copy(&error)).is_ok() {
+        if self.0.fault.set((error.kind(), error.to_string())).is_ok() {
             tracing::error!(file = %self.0.path.display(), %error, "a page failed verification");
             self.notify();
         }
@@ -86,7 +87,7 @@ impl Integrity {
     /// Fails, and records the fault, if the file is lost.
     pub(crate) fn check_file(&self) -> io::Result<()> {
         self.0.anchor.get().map_or(Ok(()), Anchor::check).inspect_err(|error| {
-            if self.0.fault.set(copy(error)).is_ok() {
+            if self.0.fault.set((error.kind(), error.to_string())).is_ok() {
                 self.notify();
             }
         })
@@ -96,7 +97,7 @@ impl Integrity {
         let Some(fault) = self.0.fault.get() else { return };
         let callbacks = std::mem::take(&mut *self.0.callbacks.lock().unwrap_or_else(PoisonError::into_inner));
         for callback in callbacks {
-            callback(copy(fault));
+            callback(to_error(fault));
         }
     }
 }
@@ -107,8 +108,8 @@ impl fmt::Debug for Integrity {
     }
 }
 
-fn copy(error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), error.to_string())
+fn to_error((kind, text): &Fault) -> io::Error {
+    io::Error::new(*kind, text.clone())
 }
 
 fn corrupt(offset: u64) -> io::Error {
