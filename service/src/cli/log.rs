@@ -18,7 +18,7 @@ use serde_json::Value;
 use crate::Store;
 use crate::node::witness;
 use crate::process::new_directory;
-use crate::process::outcome::{Exit, Failure, Result, unless_closed};
+use crate::process::outcome::{Exit, Failure, Result, inert, unless_closed};
 
 /// `log`.
 #[derive(Clone, Debug, Args)]
@@ -192,7 +192,7 @@ fn print_contents(log: &Log, is_json: bool, frames: bool) -> Result<()> {
                     let file = segment.file.file_name().unwrap_or_default().to_string_lossy();
                     written = match is_json {
                         true => writeln!(out, "{}", json::frame(log, &file, &frame)),
-                        false => writeln!(out, "{}", text::frame(log, &file, &frame)),
+                        false => writeln!(out, "{}", inert(text::frame(log, &file, &frame))),
                     };
                 }
                 segment.record(&frame);
@@ -205,13 +205,16 @@ fn print_contents(log: &Log, is_json: bool, frames: bool) -> Result<()> {
         return Ok(());
     }
     walked.map_err(|error| Failure::negative(format!("cannot read {}: {error}", log.dir.display())))?;
-    let text =
-        if is_json { format!("{}\n", json::summary(log, &segments)) } else { text::summary(log, &segments) };
+    let text = if is_json {
+        format!("{}\n", json::summary(log, &segments))
+    } else {
+        inert(text::summary(log, &segments))
+    };
     unless_closed(out.write_all(text.as_bytes()).and_then(|()| out.flush())).map(drop)
 }
 
 fn print_verdict(log: &Log, is_json: bool) -> Result<()> {
-    let text = if is_json { json::verdict(log).to_string() } else { text::verdict(log) };
+    let text = if is_json { json::verdict(log).to_string() } else { inert(text::verdict(log)) };
     let mut out = io::stdout().lock();
     unless_closed(writeln!(out, "{text}").and_then(|()| out.flush())).map(drop)
 }
