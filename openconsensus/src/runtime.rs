@@ -13,6 +13,9 @@ use futures::Stream;
 
 #[cfg(not(feature = "single-threaded"))]
 mod mode {
+    use std::panic::AssertUnwindSafe;
+    use std::sync::Arc;
+
     /// Expands to the given items, or to one error with the feature `single-threaded`.
     #[doc(hidden)]
     #[macro_export]
@@ -33,10 +36,32 @@ mod mode {
 
     /// A boxed stream that is `Send` unless the feature `single-threaded` is on.
     pub type BoxStream<'a, T> = futures::stream::BoxStream<'a, T>;
+
+    /// A shared value in a type that must be `Send` in both modes. With the feature `single-threaded`, it holds nothing.
+    pub(crate) struct IfThreadSafe<T: ?Sized>(AssertUnwindSafe<Arc<T>>);
+
+    impl<T: ?Sized> IfThreadSafe<T> {
+        pub(crate) fn new(value: &Arc<T>) -> Self {
+            Self(AssertUnwindSafe(value.clone()))
+        }
+
+        pub(crate) fn get(&self) -> Option<&T> {
+            Some(&**self.0)
+        }
+    }
+
+    impl<T: ?Sized> Clone for IfThreadSafe<T> {
+        fn clone(&self) -> Self {
+            Self::new(&self.0)
+        }
+    }
 }
 
 #[cfg(feature = "single-threaded")]
 mod mode {
+    use std::marker::PhantomData;
+    use std::sync::Arc;
+
     /// Expands to the given items, or to one error with the feature `single-threaded`.
     #[doc(hidden)]
     #[macro_export]
@@ -63,8 +88,28 @@ mod mode {
 
     /// A boxed stream that is `Send` unless the feature `single-threaded` is on.
     pub type BoxStream<'a, T> = futures::stream::LocalBoxStream<'a, T>;
+
+    /// A shared value in a type that must be `Send` in both modes. With the feature `single-threaded`, it holds nothing.
+    pub(crate) struct IfThreadSafe<T: ?Sized>(PhantomData<fn(&T)>);
+
+    impl<T: ?Sized> IfThreadSafe<T> {
+        pub(crate) fn new(_: &Arc<T>) -> Self {
+            Self(PhantomData)
+        }
+
+        pub(crate) fn get(&self) -> Option<&T> {
+            None
+        }
+    }
+
+    impl<T: ?Sized> Clone for IfThreadSafe<T> {
+        fn clone(&self) -> Self {
+            Self(PhantomData)
+        }
+    }
 }
 
+pub(crate) use mode::IfThreadSafe;
 pub use mode::{BoxFuture, BoxStream, MaybeSend, MaybeSync};
 
 /// The bytes of a snapshot, in order, in chunks of any size. An error ends it.

@@ -2,13 +2,13 @@
 
 use std::fmt;
 use std::future::poll_fn;
-use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 
 use crate::clock::Clock;
 use crate::driver::{Published, Shared};
 use crate::health::Health;
 use crate::metrics::{Histograms, RaftMetrics};
+use crate::runtime::IfThreadSafe;
 use crate::sync::{Latest, Watch, lock};
 use crate::types::TypeConfig;
 
@@ -17,8 +17,8 @@ pub struct MetricsWatch<C: TypeConfig> {
     watch: Watch<Published<C>>,
     host_histograms: Option<Arc<Latest<Histograms>>>,
     has_diverged: Arc<Mutex<Option<bool>>>,
-    /// `None` with the feature `single-threaded`, where a watch may move to another thread and the runtime may not.
-    clock: AssertUnwindSafe<Option<Arc<dyn Clock + Send + Sync>>>,
+    /// A watch may move to another thread even if the runtime may not.
+    clock: IfThreadSafe<dyn Clock>,
 }
 
 impl<C: TypeConfig> MetricsWatch<C> {
@@ -28,10 +28,7 @@ impl<C: TypeConfig> MetricsWatch<C> {
             watch: Watch::new(shared.watch.clone()),
             host_histograms: shared.host_histograms.clone(),
             has_diverged: shared.has_diverged.clone(),
-            #[cfg(not(feature = "single-threaded"))]
-            clock: AssertUnwindSafe(Some(shared.clock.clone())),
-            #[cfg(feature = "single-threaded")]
-            clock: AssertUnwindSafe(None),
+            clock: IfThreadSafe::new(&shared.clock),
         }
     }
 
@@ -61,7 +58,7 @@ impl<C: TypeConfig> MetricsWatch<C> {
     ///
     /// `None` on a stopped node, and on one that has restarted or caught up, until it leads or receives a new entry.
     pub fn clock_skew_ms(&self) -> Option<i64> {
-        self.watch.source.latest().clock_skew_ms(self.clock.as_deref().map(|clock| clock as &dyn Clock))
+        self.watch.source.latest().clock_skew_ms(self.clock.get())
     }
 
     /// Waits for metrics that this method has not yet returned, and returns the latest. The first call returns at once.
@@ -81,7 +78,7 @@ impl<C: TypeConfig> Clone for MetricsWatch<C> {
             watch: self.watch.clone(),
             host_histograms: self.host_histograms.clone(),
             has_diverged: self.has_diverged.clone(),
-            clock: AssertUnwindSafe(self.clock.0.clone()),
+            clock: self.clock.clone(),
         }
     }
 }
