@@ -84,6 +84,9 @@ pub struct JoinRequest {
 pub struct JoinResponse {
     #[prost(enumeration = "Outcome", tag = "1")]
     pub outcome: i32,
+    /// Whether another member had the address of the caller.
+    #[prost(bool, tag = "2")]
+    pub replaces_member: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -123,6 +123,11 @@ pub async fn restore<S: Store>(args: RestoreArgs, program: &Profile, store: &S) 
         output["fencing"] = (!no_fence).into();
         say!("{output}")?;
     } else {
+        if !no_fence {
+            say!(
+                "Once started, the new cluster stops the backup's cluster at the addresses in its --peers. For a rehearsal, pass --no-fence."
+            )?;
+        }
         print_next_steps(program, &new, &target)?;
     }
     Ok(Exit::Done)

@@ -16,14 +16,16 @@ mod proto {
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openconsensus::{EntryCodec, Raft, RaftMetrics, RaftNetwork, RoleName, Standing, StoreId};
-use openconsensus_network_grpc::GrpcNetwork;
 use openconsensus_network_grpc::cluster::format_id;
+use openconsensus_network_grpc::{GrpcNetwork, RefusedCalls};
+use tokio::time::Instant;
 
 use self::calls::Caller;
 use self::proto::{Ancestor, Report};
@@ -39,6 +41,9 @@ pub(super) use task::Task;
 pub(super) const DESCRIPTORS: &[u8] = include_bytes!("../../proto/openconsensus.discovery.v1.binpb");
 
 pub(super) const REQUEST_BYTES_MAX: usize = 4096;
+
+/// A leader calls an unreachable member at least once a second.
+const CALL_INTERVAL_MAX: Duration = Duration::from_millis(1250);
 
 /// The name of the gRPC service.
 pub(crate) const SERVICE: &str = "openconsensus.discovery.v1.Discovery";
@@ -59,6 +64,12 @@ pub(super) struct Discovery<C: NodeTypes> {
     first_zones: OnceLock<BTreeMap<u64, String>>,
     awaits_zone: AtomicBool,
     has_seen_leader: AtomicBool,
+    /// Whether a new node is not in its own list, and has replaced no member either.
+    may_be_misplaced: AtomicBool,
+    /// What the node waits for, until it is a member that has caught up.
+    waits_for: Mutex<Option<String>>,
+    /// By then, the leader of any cluster that has a member at this address has called it.
+    called_by: Instant,
 }
 
 /// What discovery asks the transport to the peers.
@@ -66,8 +77,7 @@ pub(super) trait Transport: Send + Sync + 'static {
     /// Resolves to whether the node has a connection to member `id`.
     fn connects(&self, id: u64, address: String) -> BoxFuture<'static, bool>;
 
-    /// Why it has recently rejected a node that took it for a peer, if it has.
-    fn rejected_peer(&self) -> Option<String>;
+    fn rejections(&self) -> RefusedCalls;
 }
 
 impl<C: NodeTypes, K: EntryCodec<C>> Transport for GrpcNetwork<C, K> {
@@ -75,8 +85,8 @@ impl<C: NodeTypes, K: EntryCodec<C>> Transport for GrpcNetwork<C, K> {
         self.peer_schema(id, &address).map(|schema| schema.is_ok()).boxed()
     }
 
-    fn rejected_peer(&self) -> Option<String> {
-        self.refused_calls().last_of_peer.map(|error| error.text)
+    fn rejections(&self) -> RefusedCalls {
+        self.refused_calls()
     }
 }
 
@@ -98,6 +108,7 @@ impl<C: NodeTypes> Discovery<C> {
         if peers.is_empty() {
             gate.set(None);
         }
+        let is_unlisted = !peers.is_empty() && !peers.contains(&address);
         let constant = Report {
             cluster_name: plan.cluster.clone(),
             id: raft.id(),
@@ -119,6 +130,9 @@ impl<C: NodeTypes> Discovery<C> {
             first_zones: OnceLock::new(),
             awaits_zone: plan.zone.is_some().into(),
             has_seen_leader: false.into(),
+            may_be_misplaced: (is_new && is_unlisted).into(),
+            waits_for: Mutex::default(),
+            called_by: Instant::now() + CALL_INTERVAL_MAX,
         }
     }
 
@@ -129,6 +143,16 @@ impl<C: NodeTypes> Discovery<C> {
 
     pub(super) fn gate(&self) -> &Gate {
         &self.gate
+    }
+
+    pub(super) fn waits_for(&self) -> MutexGuard<'_, Option<String>> {
+        self.waits_for.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The recent calls that the node has rejected, once a leader has had the time to make one.
+    async fn rejections(&self) -> RefusedCalls {
+        tokio::time::sleep_until(self.called_by).await;
+        self.transport.rejections()
     }
 
     /// The expected addresses, other than the node's own.

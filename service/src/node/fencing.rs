@@ -181,8 +181,9 @@ pub(super) fn mark_fenced(data_dir: &Path, successor: &str) -> Failure {
 
 fn fenced(marker: &Path, successor: &str) -> Failure {
     Failure::refused(format!(
-        "this node is fenced: its cluster was restored or recovered as cluster {successor}. Join that one with a new, empty directory. \
-         The data is intact: to return to the old cluster, stop the new one and delete {}",
+        "this node is fenced: its cluster was restored or recovered as cluster {successor}. Keep its data, which may have writes \
+         that the other lacks. To join that cluster, start with a new, empty directory. To return to this one, stop all nodes of the \
+         other, move their directories aside, and delete {}",
         marker.display()
     ))
 }

@@ -68,7 +68,9 @@ pub(super) async fn check_ready<C: NodeTypes>(
     let ready = if is_current(raft).await {
         discovery.check_ready(route).await
     } else {
-        Err("no leader confirms that the node has caught up".into())
+        let reason =
+            discovery.waits_for().clone().unwrap_or_else(|| "see `status` and the node's log".into());
+        Err(format!("no leader confirms that the node has caught up: {reason}"))
     };
     match ready {
         Ok(()) => Ok("the node is a member, and has caught up"),

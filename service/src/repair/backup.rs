@@ -137,19 +137,25 @@ impl<S: Store> BackupFile<S> {
             compressed::compress(plain.path(), &mut output).map_err(unwritable)?;
             info.size_bytes = output.path().metadata().map_err(unwritable)?.len();
         }
-        if let Some((found, own)) = Self::owner(path)?.zip(owner).filter(|(found, own)| found != own) {
-            return Err(Failure::refused(format!(
-                "{} is a backup of {found}, but the endpoints belong to {own}. It stays unchanged: check the endpoints, then \
-                 name another file or move this one",
-                path.display()
-            )));
-        }
-        output.commit().map_err(unwritable)?;
-        Ok(info)
+        let conflict = match Self::owner(path)?.zip(owner) {
+            Some(((found, _), (own, _))) if found != own => {
+                format!("is a backup of {found}, but the endpoints belong to {own}")
+            }
+            Some(((_, found), (_, own))) if own.index < found.index => {
+                format!(
+                    "is a backup up to entry {found}, but this one comes from a node that lags at entry {own}"
+                )
+            }
+            Some(_) | None => return output.commit().map(|()| info).map_err(unwritable),
+        };
+        Err(Failure::refused(format!(
+            "{} {conflict}. It stays unchanged: check the endpoints, then name another file or move this one",
+            path.display()
+        )))
     }
 
     /// The cluster of the backup at `path`, or `None` if the file is missing or empty.
-    fn owner(path: &Path) -> Result<Option<Owner>> {
+    fn owner(path: &Path) -> Result<Option<(Owner, LogId)>> {
         let header = match path.metadata() {
             Ok(found) if found.len() == 0 => return Ok(None),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -161,7 +167,7 @@ impl<S: Store> BackupFile<S> {
                 path.display()
             ))
         })?;
-        Ok(Some(Owner { name, id: meta.membership.membership.cluster() }))
+        Ok(Some((Owner { name, id: meta.membership.membership.cluster() }, meta.last)))
     }
 
     /// What it contains.

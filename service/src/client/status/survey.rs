@@ -65,7 +65,13 @@ async fn fetch_status(client: &Admin, member: Member, cluster: Option<&str>) -> 
     let is_ours = |status: &NodeStatus| status.cluster_id.as_deref().is_none_or(|id| Some(id) == cluster);
     let problem = match client.member_status(&member).await {
         Ok(status) if status.id == member.id && is_ours(&status) => {
-            return MemberReport::new(member, Some(status), None);
+            // A member has forwarded the call, or the node has another name.
+            let text = (status.address != member.address).then(|| moved(client, &member, &status.address));
+            return MemberReport::new(
+                member,
+                Some(status),
+                text.map(|text| Problem { cause: Cause::Moved, text }),
+            );
         }
         Ok(status) => wrong_node(&member.address, status, cluster),
         Err(ClientError::Unavailable { last, .. }) => {
@@ -94,9 +100,16 @@ fn wrong_node(address: &str, status: NodeStatus, ours: Option<&str>) -> Problem 
     }
 }
 
+fn moved(client: &Admin, Member { id, address: known, .. }: &Member, address: &str) -> String {
+    format!(
+        "it runs at {address}, but the membership has {known}: run `{} member address {id}={address}`; if there is no leader, \
+         first restart the nodes with --peer-via",
+        client.profile().name
+    )
+}
+
 /// Searches the endpoints for members that now advertise another address.
 async fn find_moved(client: &Admin, all: &mut [MemberReport], cluster: Option<&str>) {
-    let name = client.profile().name;
     let mut endpoints = client.endpoints().to_vec();
     endpoints
         .retain(|endpoint| all.iter().all(|one| for_clients(&one.member.address) != for_clients(endpoint)));
@@ -114,11 +127,7 @@ async fn find_moved(client: &Admin, all: &mut [MemberReport], cluster: Option<&s
                     String::new()
                 }
             };
-            let text = format!(
-                "{other}it runs at {address}, but the membership has {}: run `{name} member address {id}={address}`; \
-                 if there is no leader, first restart the nodes with --peer-via",
-                one.member.address
-            );
+            let text = other + &moved(client, &one.member, address);
             one.problem = Some(Problem { cause: Cause::Moved, text });
             one.status = Some(status);
         }

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tonic::{Code, Request, Status};
 
 use super::SERVICE;
-use super::proto::{JoinRequest, JoinResponse, Outcome, ProbeRequest, Report};
+use super::proto::{JoinRequest, JoinResponse, ProbeRequest, Report};
 use super::rules::{Probe, Probes};
 use crate::address::for_clients;
 use crate::client::{Connection, Target, describe, is_untrusted, send_unary};
@@ -82,9 +82,9 @@ impl Caller {
         decode(self.call(address, "Probe", request.encode_to_vec().into(), PROBE_TIMEOUT).await?)
     }
 
-    pub(super) async fn join(&self, leader: &str, request: JoinRequest) -> Result<Outcome, Status> {
+    pub(super) async fn join(&self, leader: &str, request: JoinRequest) -> Result<JoinResponse, Status> {
         let response = self.call(leader, "Join", request.encode_to_vec().into(), JOIN_TIMEOUT).await?;
-        Ok(decode::<JoinResponse>(response)?.outcome())
+        decode(response)
     }
 
     async fn call(

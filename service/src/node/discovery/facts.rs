@@ -19,6 +19,15 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 impl<C: NodeTypes> Discovery<C> {
     /// Applies the rule to a node that has just caught up with its leader.
     pub(in crate::node) async fn check_ready(&self, route: Route) -> Result<(), String> {
+        // With the list and certificates of another live cluster, an empty node joins that one, and its own misses it.
+        if self.may_be_misplaced.load(Ordering::Relaxed)
+            && let Some(call) = self.rejections().await.last
+        {
+            return Err(format!(
+                "this node is not in its --peers, and may have joined the wrong cluster: {}",
+                call.text
+            ));
+        }
         let metrics = self.raft.metrics().latest();
         let leader = metrics.leader.ok_or("the node has no leader")?;
         let (mut own, mut members) = (self.report(&metrics), members(&metrics));

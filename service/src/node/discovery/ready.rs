@@ -73,7 +73,7 @@ impl fmt::Display for Unready {
             ),
             Self::Displaced { voter } => write!(
                 f,
-                "the node at the address of node {voter} has bootstrapped another cluster: correct its --peers"
+                "the node at the address of node {voter} is in another cluster: restart it with the right --peers and a new, empty directory"
             ),
             Self::Forgotten { voters } => write!(
                 f,

@@ -56,7 +56,7 @@ impl Rivals {
         match self.0.first_key_value().filter(|_| is_minority) {
             Some((address, cluster)) if !own.peers.contains(&own.address) => Verdict::Suspend(format!(
                 "this node serves no clients: its --peers lacks its own address, and has {address}, which is in another \
-                     cluster, {cluster}. Correct --peers"
+                     cluster, {cluster}. Correct --peers. For a rehearsal, list none of the live nodes: a restored node fences those on its list"
             )),
             Some((address, cluster)) => Verdict::Suspend(format!(
                 "this node serves no clients: its cluster {} lacks a majority of the addresses in --peers, and {address} is \

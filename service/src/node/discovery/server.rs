@@ -18,7 +18,13 @@ impl<C: NodeTypes> Methods for Discovery<C> {
     async fn call(&self, method: &str, request: Bytes) -> Result<Responses, Status> {
         Ok(match method {
             "Probe" => unary(&self.probe(decode(request)?).await),
-            "Join" => unary(&JoinResponse { outcome: self.join(decode(request)?).await?.into() }),
+            "Join" => {
+                let request: JoinRequest = decode(request)?;
+                let before = self.raft.metrics().latest();
+                let nodes = before.membership.membership.nodes();
+                let replaces_member = rules::others_at(nodes, request.id, &request.address).next().is_some();
+                unary(&JoinResponse { outcome: self.join(request).await?.into(), replaces_member })
+            }
             _ => return Err(unknown_method(method)),
         })
     }

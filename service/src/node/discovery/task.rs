@@ -22,8 +22,6 @@ use crate::{Exit, NodeTypes};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
-/// A leader calls an unreachable member at least once a second.
-const SOLE_FOUNDER_DELAY: Duration = Duration::from_millis(1250);
 /// How often an unchanged reason to wait is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -78,8 +76,10 @@ impl<C: NodeTypes> Task<C> {
                 Step::Wait(text) => self.pace.info(&text),
                 Step::Blocked(text) => self.pace.warn(&text),
             }
+            self.node.waits_for().clone_from(&self.pace.latest);
             self.pace.wait().await;
         }
+        self.node.waits_for().take();
         tracing::info!("node {} is a member, and has caught up", self.node.raft.id());
         Ok(())
     }
@@ -105,14 +105,14 @@ impl<C: NodeTypes> Task<C> {
 
     async fn initialize(&mut self, members: BTreeMap<u64, String>) {
         // A node that lists only itself has no peer to ask whether it has lost the volume of a member.
-        if members.len() == 1 {
-            tokio::time::sleep(SOLE_FOUNDER_DELAY).await;
-            if let Some(call) = self.node.transport.rejected_peer() {
-                return self.pace.warn(&format!(
-                    "cannot bootstrap: a cluster has a member at this address ({call}). To replace that member, list all nodes in \
-                     --peers. For a separate cluster, use --id and --init"
-                ));
-            }
+        if members.len() == 1
+            && let Some(call) = self.node.rejections().await.last_of_peer
+        {
+            return self.pace.warn(&format!(
+                "cannot bootstrap: a cluster has a member at this address ({}). To replace that member, list all nodes in \
+                 --peers. For a separate cluster, use --id and --init",
+                call.text
+            ));
         }
         self.pace.info(&format!("all expected nodes are empty: bootstrapping a cluster of {members:?}"));
         let raft = self.node.raft.clone();
@@ -133,11 +133,14 @@ impl<C: NodeTypes> Task<C> {
     async fn join(&mut self, leader: &str, own: Report) -> Option<Reason> {
         let Report { id, address, store_id, cluster_id, .. } = own;
         let (zone, is_witness) = (self.zone.clone(), self.node.raft.is_witness());
-        match self
+        let response = self
             .caller
             .join(leader, JoinRequest { id, address, store_id, cluster_id, zone, is_witness })
-            .await
-        {
+            .await;
+        if response.as_ref().is_ok_and(|response| response.replaces_member) {
+            self.node.may_be_misplaced.store(false, Ordering::Relaxed);
+        }
+        match response.map(|response| response.outcome()) {
             Ok(Outcome::Member) => {
                 self.stays_removed = true;
                 self.pace.info(&format!("joined through the leader at {leader}; catching up"));
@@ -155,6 +158,7 @@ impl<C: NodeTypes> Task<C> {
 
     async fn leave(&self, reason: Reason) -> Result<()> {
         let id = self.node.raft.id();
+        *self.node.waits_for() = Some(format!("node {id} {reason}"));
         if self.has_fixed_id {
             tracing::warn!("node {id} {reason}: restart it without --id, and it joins under a new id");
         } else if reason == Reason::Removed && self.stays_removed {
@@ -194,11 +198,12 @@ impl<C: NodeTypes> Task<C> {
 struct Pace {
     interval: Duration,
     logged: Option<(String, Instant)>,
+    latest: Option<String>,
 }
 
 impl Pace {
     fn new() -> Self {
-        Self { interval: INTERVAL_MIN, logged: None }
+        Self { interval: INTERVAL_MIN, logged: None, latest: None }
     }
 
     fn info(&mut self, text: &str) {
@@ -214,6 +219,7 @@ impl Pace {
     }
 
     fn is_due(&mut self, text: &str) -> bool {
+        self.latest = Some(text.to_owned());
         // Errors can contain log indexes and the current time.
         let kind = text.replace(|c: char| c.is_ascii_digit(), "");
         match &self.logged {

@@ -167,6 +167,23 @@ async fn node_that_restarts_beside_a_clone_without_a_list_is_not_fenced() {
 }
 
 #[tokio::test]
+#[ignore = "needs some seconds"]
+async fn backup_of_a_lagging_node_does_not_replace_a_later_one() {
+    let mut pods = backed_up(3).await;
+    pods.await_status(2, "/readyz", 200).await;
+    pods.stop([2]).await;
+    pods.add("n", 1).await;
+    let file = pods.dir(BACKUP);
+    run(&["backup", text(&file), "--endpoints", &pods.addresses[..2].join(",")]).await.unwrap();
+    pods.stop(0..2).await;
+    pods.start([2]).await;
+    let error =
+        run(&["backup", text(&file), "--local", "--endpoints", &pods.addresses[2]]).await.unwrap_err();
+    assert!(error.exit == Exit::Refused && error.text.contains("lags at entry"), "{error}");
+    pods.stop([2]).await;
+}
+
+#[tokio::test]
 async fn nodes_that_must_not_bootstrap_wait_for_their_volumes_and_still_join() {
     let mut pods = backed_up(3).await;
     swap_volumes(&mut pods, 0..3).await;
@@ -174,7 +191,7 @@ async fn nodes_that_must_not_bootstrap_wait_for_their_volumes_and_still_join() {
     pods.start(0..2).await;
     pods.spawn(2, pods.builder(2).no_bootstrap());
     await_warning(&format!("{} runs with --no-bootstrap", pods.addresses[2])).await;
-    pods.await_text(0, "/readyz", "no leader").await;
+    pods.await_text(0, "/readyz", "--no-bootstrap").await;
     assert!(pods.membership(0).is_empty());
 
     swap_volumes(&mut pods, 0..2).await;

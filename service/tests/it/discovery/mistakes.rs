@@ -85,7 +85,7 @@ async fn node_that_has_bootstrapped_alone_stops_a_rollout_and_serves_nothing_wit
     pods.await_status(0, "/health", 200).await;
     pods.expected = 3;
     pods.start(1..3).await;
-    pods.await_text(1, "/readyz", "has bootstrapped another cluster").await;
+    pods.await_text(1, "/readyz", "is in another cluster: restart it").await;
     pods.stop([0]).await;
 
     pods.expected = 3;
@@ -132,5 +132,37 @@ async fn running_member_cannot_take_the_address_of_another() {
         assert_eq!(pods.membership(0), members);
         pods.stop([2]).await;
     }
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn node_with_the_list_of_another_cluster_is_not_ready() {
+    let (mut pods, mut staging) = (Pods::new(3), Pods::new(3));
+    for cluster in [&mut pods, &mut staging] {
+        cluster.start(0..3).await;
+        cluster.await_voters().await;
+    }
+    pods.wipe(2).await;
+    pods.spawn(2, pods.builder(2).peers(&staging.addresses));
+    pods.await_status(2, "/health", 200).await;
+    assert_eq!(pods.get(2, "/readyz").await, 503);
+    pods.await_text(2, "/readyz", "may have joined the wrong cluster").await;
+    pods.stop(0..3).await;
+    staging.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn status_names_a_member_that_advertises_another_address() {
+    let mut pods = Pods::new(3);
+    pods.start(0..3).await;
+    pods.await_voters().await;
+    pods.stop([2]).await;
+    let alias = pods.addresses[2].replace("127.0.0.1", "localhost");
+    pods.spawn(2, pods.builder(2).advertise(&alias));
+    pods.await_text(2, "/readyz", "the members know this node at").await;
+    let remarks = pods.remarks().await;
+    assert!(remarks.contains(&format!("it runs at {alias}, but the membership has")), "{remarks}");
     pods.stop(0..3).await;
 }

@@ -52,7 +52,9 @@ impl Folder {
     /// As [`check_room`](Self::check_room), for writes of the state. They may use three quarters of the reserve; the
     /// last quarter is for the log.
     pub fn check_room_for_state(&self, bytes: u64) -> io::Result<()> {
-        room::check_room(&self.dir, bytes, self.free_bytes_min / 4)
+        // The state does not depend on this directory, so its loss must not pass for a full disk.
+        let dir = self.dir.parent().filter(|_| !self.dir.exists()).unwrap_or(&self.dir);
+        room::check_room(dir, bytes, self.free_bytes_min / 4)
     }
 
     /// The free disk space, or `u64::MAX` if it is unknown.

@@ -234,7 +234,8 @@ fn idle_log_reports_a_lost_segment() {
 #[test]
 fn no_write_completes_after_real_files_are_deleted_moved_or_replaced() {
     let files = three_segments().all_bytes();
-    let losses: [&dyn Fn(&Path) -> io::Result<()>; 5] = [
+    type Loss<'a> = &'a dyn Fn(&Path) -> io::Result<()>;
+    let losses: [Loss<'_>; 5] = [
         &|dir| fs::remove_file(dir.join(name(1))),
         &|dir| fs::remove_file(dir.join(name(3))),
         &|dir| fs::remove_dir_all(dir),
