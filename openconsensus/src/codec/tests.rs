@@ -1,5 +1,6 @@
 //! Property tests of both serde codecs, and their golden bytes.
 
+mod lossy_node;
 mod type_changes;
 
 use std::borrow::Cow;

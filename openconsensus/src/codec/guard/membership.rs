@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::CommandGuard;
 use crate::codec::EntryCodec;
+use crate::codec::form::{Field, Kind};
 use crate::types::{CodecError, Membership, MembershipFields, TypeConfig};
 
 /// Returns the encoding of a membership, and what that decodes to.
@@ -36,7 +37,17 @@ pub(super) fn round_trip<C: TypeConfig, K: EntryCodec<C>>(
 ) -> Result<(Vec<u8>, Membership<C>), CodecError> {
     let mut bytes = Vec::new();
     K::encode_membership(membership, &mut bytes)?;
-    Ok((bytes.clone(), K::decode_membership(bytes.into())?))
+    let decoded = K::decode_membership(bytes.clone().into())?;
+    let mut nodes = membership.nodes().iter().filter_map(|(id, node)| Some((node, decoded.node(*id)?)));
+    // Only a codec that overrides `encode_membership`, as the serde codecs do, may skip a field of a node.
+    if let Some((node, read)) = nodes.find(|(node, read)| node != read)
+        && Kind::Membership
+            .encode(|out| Field::<C, K>::put(membership, out))
+            .is_ok_and(|default| default == bytes)
+    {
+        return Err(CodecError(format!("`encode_node` and `decode_node` turn `{node:?}` into `{read:?}`")));
+    }
+    Ok((bytes, decoded))
 }
 
 /// Returns what `node` is read back as. Fails if that differs in more than the fields that the codec skips.
