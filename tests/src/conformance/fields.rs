@@ -148,7 +148,7 @@ structs! {
     LogState<C> where C: TypeConfig {
         hard_state,
         purged: "a restarted node cannot match its log with its snapshot",
-        last: "a restarted node forgets acknowledged entries, or keeps truncated ones. Index keys must sort as numbers",
+        last: "a restarted node forgets acknowledged entries, or keeps truncated ones",
     }
     MembershipFields<C> where C: TypeConfig {
         incoming: "nodes count different quorums, and two leaders acknowledge writes",

@@ -83,6 +83,7 @@ checks! {
     ];
     fidelity::every_field_of_an_entry_is_stored_at_any_index: [
         "`read` returns the entries as they were appended. Terms and indexes have up to 63 bits.",
+        "`truncate` removes the entries at and after `from`, and `purge` those up to and including `upto`.",
     ];
     basics::a_new_log_is_empty: [
         "`load` returns the stored state.",

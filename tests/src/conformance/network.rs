@@ -1,6 +1,7 @@
 //! The conformance suite for `RaftNetwork`, and for the receiving side that delivers to the node.
 
 mod fidelity;
+mod impatient;
 mod member;
 mod messages;
 mod peers;
@@ -16,6 +17,7 @@ use openconsensus::{AsyncRuntime, RaftNetwork, Receiver, TypeConfig};
 
 use super::report::{Report, checks};
 use super::samples::Samples;
+use impatient::Impatient;
 
 /// A node that was started for [`check_network`].
 pub struct Started<C: TypeConfig, N, E> {
@@ -97,7 +99,8 @@ impl Default for NetworkLimits {
 /// Checks both sides of a network against its contract, including nodes that stop, move and restart. See
 /// [`Report::assert_passed`].
 ///
-/// Call it inside the factory's runtime. Each wait is bounded by [`NetworkLimits::patience`].
+/// Call it inside the factory's runtime. Each wait is bounded by [`NetworkLimits::patience`], and by two seconds once a check has
+/// failed. So fix the first failure first.
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -154,7 +157,8 @@ where
     F: NetworkFactory<C>,
 {
     let mut report = Report::new("network");
-    run_checks(&mut report, factory).await;
+    let factory = Impatient { factory, has_failed: report.failure_flag() };
+    run_checks(&mut report, &factory).await;
     report
 }
 
@@ -172,6 +176,7 @@ checks! {
     ];
     messages::large_messages_arrive: [
         "The network delivers messages and snapshots to peers.",
+        "`message_bytes_max` is the largest encoded message that the network carries.",
     ];
     messages::nodes_that_speak_at_once_are_told_apart: [
         "The receiver checks the sender's cluster and the target node before it delivers.",

@@ -4,7 +4,8 @@ use std::fmt;
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -52,6 +53,7 @@ pub struct Outcome {
 pub struct Report {
     suite: &'static str,
     outcomes: Vec<Outcome>,
+    has_failed: Arc<AtomicBool>,
 }
 
 /// A check that takes longer is considered hung.
@@ -59,7 +61,12 @@ const CHECK_LIMIT: Duration = Duration::from_secs(120);
 
 impl Report {
     pub(super) fn new(suite: &'static str) -> Self {
-        Self { suite, outcomes: Vec::new() }
+        Self { suite, outcomes: Vec::new(), has_failed: Arc::default() }
+    }
+
+    /// A flag that is set when a check fails.
+    pub(super) fn failure_flag(&self) -> Arc<AtomicBool> {
+        self.has_failed.clone()
     }
 
     /// All outcomes.
@@ -118,6 +125,7 @@ impl Report {
     ) {
         let (mut checking, mut timer) = (pin!(checking), None);
         let verdict = poll_fn(|cx| poll_check(checking.as_mut(), &mut timer, cx)).await;
+        self.has_failed.fetch_or(matches!(verdict, Verdict::Failed { .. }), Ordering::Relaxed);
         self.outcomes.push(Outcome { check, contract, verdict });
     }
 }

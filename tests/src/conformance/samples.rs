@@ -9,7 +9,7 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Command, Kv};
 
-pub(super) use values::{BOUNDARIES, SHAPES, Scale, Values, hard_states, snapshot_metas, time};
+pub(super) use values::{BOUNDARIES, SHAPES, Scale, Values, hard_states, snapshot_metas, time, zero_id};
 
 /// Generates sample values of an application's types. It must be deterministic.
 pub trait Samples<C: TypeConfig> {
@@ -18,10 +18,10 @@ pub trait Samples<C: TypeConfig> {
     /// The state must reveal which commands were applied and in which order, for example by overwriting a few keys.
     fn command(&self, number: u64, bytes: usize) -> C::Command;
 
-    /// The id of node `number`, which is at least 1.
+    /// The id of node `number`.
     ///
-    /// The suites use the numbers 1 to 7, and the largest ones, up to `u64::MAX`, that give distinct ids without a panic. If your ids
-    /// have a smaller range than their type, map `number` into it.
+    /// The suites use the numbers 1 to 7. They also use 0 and the largest ones, up to `u64::MAX`, where those give distinct ids without
+    /// a panic. If your ids have a smaller range than their type, map `number` into it.
     fn node_id(&self, number: u64) -> C::NodeId;
 
     /// The address of node `number`. The suites never connect to it.

@@ -7,6 +7,7 @@ mod fidelity;
 mod image;
 mod installing;
 mod scenario;
+mod sessions;
 mod snapshots;
 mod subject;
 
@@ -76,6 +77,7 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
 ///
 /// To reach high indexes, one check skips some between two batches, which a node never does. If `apply` or a restart rejects that with
 /// an error or a panic, the check uses low indexes instead. See also [`StateMachineFactory::may_skip_indexes`].
+/// Likewise, another check stores 88 sessions instead of 2,100 if a restart after that many blank entries fails.
 ///
 /// A failed random check prints its seed. Set `CONFORMANCE_SEED` to reproduce it.
 ///
@@ -147,8 +149,9 @@ checks! {
         "A volatile one restarts from its snapshot, which must be as durable as the log.",
         "`apply` need not be durable: entries lost in a crash are applied again.",
     ];
-    applying::what_it_stores_of_sessions_is_part_of_its_state: [
+    sessions::what_it_stores_of_sessions_is_part_of_its_state: [
         "`sessions` loads the stored session rows.",
+        "`apply` writes the session rows of every batch, even of one that has no commands.",
         "Snapshots contain all session rows.",
     ];
     applying::a_random_workload_does_as_the_story: [

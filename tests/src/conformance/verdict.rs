@@ -32,6 +32,13 @@ pub(super) fn skip<T>(needs: impl Display) -> Result<T, CheckError> {
     Err(CheckError::Skip { why: format!("the factory offers no {needs}") })
 }
 
+/// Skips a check that needs sessions.
+pub(super) fn skip_without_sessions<T>() -> Result<T, CheckError> {
+    Err(CheckError::Skip {
+        why: "the state machine stores no sessions: its `sessions` returns `None`".into(),
+    })
+}
+
 /// Fails unless the values are equal.
 pub(super) fn ensure_eq<T: PartialEq + Debug>(
     what: impl Display,

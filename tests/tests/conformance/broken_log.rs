@@ -36,6 +36,10 @@ enum Fault {
     TimeLost,
     /// Truncated entries reappear after reopening.
     TruncatedComesBack,
+    /// `truncate` keeps the first entry that it must remove.
+    TruncatesOneLate,
+    /// `load` takes the last entry by the order of the indexes as text.
+    LastByText,
     /// A purge beyond the last entry empties the log, but does not advance it.
     PurgeStopsAtTheEnd,
     /// The term of the last purged entry is not stored.
@@ -197,6 +201,11 @@ impl RaftLogStorage<Kv> for BrokenLog {
         if self.fault == Fault::PurgedTermLost && state.purged != state.last {
             state.purged.term = 0;
         }
+        if self.fault == Fault::LastByText {
+            let entries = self.inner.entries(state.purged.index + 1..Index::MAX);
+            let ids = entries.iter().map(|entry| entry.log_id);
+            state.last = ids.max_by_key(|id| id.index.to_string()).unwrap_or(state.purged);
+        }
         let LogState { hard_state, purged, last } = state;
         Ok(LogState {
             hard_state: carry("stored_hard_state", hard_state)?,
@@ -254,7 +263,7 @@ impl RaftLogStorage<Kv> for BrokenLog {
         if !self.begin()? {
             return Ok(());
         }
-        self.inner.truncate(from).await?;
+        self.inner.truncate(from + u64::from(self.fault == Fault::TruncatesOneLate)).await?;
         self.disk.0.lock().unwrap().truncated = cut;
         self.end();
         Ok(())
@@ -396,6 +405,16 @@ fn catches_wrong_truncate_and_purge() {
     assert_caught(Fault::TruncatedComesBack, "truncated_entries_do_not_come_back");
     assert_caught(Fault::PurgeStopsAtTheEnd, "a_purge_behind_the_end_begins_the_log_anew");
     assert_caught(Fault::PurgedTermLost, "a_purge_removes_the_start_and_is_remembered");
+}
+
+#[test]
+fn failure_blames_the_broken_method() {
+    let report = block_on(check_log_storage(&Logs(Fault::TruncatesOneLate)));
+    assert!(report.passed().contains(&"the_hard_state_is_replaced_as_a_whole"), "{report}");
+    let text = report.to_string();
+    assert!(text.contains("after truncating from 999999") && !text.contains("sort as numbers"), "{text}");
+    let text = block_on(check_log_storage(&Logs(Fault::LastByText))).to_string();
+    assert!(text.contains("sort as numbers"), "{text}");
 }
 
 #[test]

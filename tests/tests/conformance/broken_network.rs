@@ -37,6 +37,14 @@ enum Fault {
     Repeats,
     /// Large messages are lost.
     LosesLarge,
+    /// Messages above 5 MiB are lost, although the network advertises 64 MiB.
+    OverstatesLimit,
+    /// Messages from node 0 are dropped, as if they had no sender.
+    ZeroIsNoSender,
+    /// Every message is attributed to its receiver.
+    SenderIsReceiver,
+    /// An empty chunk ends a snapshot stream.
+    EmptyChunkEnds,
     /// The commit index of a heartbeat is lost.
     DropsCommitIndex,
     /// Every message is attributed to node 1.
@@ -87,7 +95,7 @@ impl NetworkFactory<Kv> for Nodes {
     ) -> Started<Kv, Sending, u64> {
         planted::new_part();
         let shared = Arc::new(Shared::default());
-        let receiving = Receiving { fault: self.fault, receiver, shared: shared.clone() };
+        let receiving = Receiving { fault: self.fault, id, receiver, shared: shared.clone() };
         self.network.connect_receiver(id, Arc::new(receiving));
         let network = Sending {
             fault: self.fault,
@@ -106,7 +114,11 @@ impl NetworkFactory<Kv> for Nodes {
         NetworkLimits {
             passes_bulk: false,
             has_addresses: false,
-            patience: Duration::from_millis(if self.fault == Fault::Planted { 20 } else { 1500 }),
+            patience: match self.fault {
+                Fault::Planted => Duration::from_millis(20),
+                Fault::SenderIsReceiver => NetworkLimits::default().patience,
+                _ => Duration::from_millis(1500),
+            },
             ..NetworkLimits::default()
         }
     }
@@ -146,6 +158,7 @@ impl RaftNetwork<Kv> for Sending {
                 messages = messages.iter().flat_map(|message| [message.clone(), message.clone()]).collect()
             }
             Fault::LosesLarge => messages.retain(|message| message.size_bytes() < 1 << 20),
+            Fault::OverstatesLimit => messages.retain(|message| message.size_bytes() < 5 << 20),
             Fault::DropsCommitIndex => messages.iter_mut().for_each(|message| {
                 if let Body::Heartbeat { commit, .. } = &mut message.body {
                     *commit = LogId::ZERO;
@@ -166,6 +179,10 @@ impl RaftNetwork<Kv> for Sending {
         }
     }
 
+    fn message_bytes_max(&self) -> Option<u64> {
+        (self.fault == Fault::OverstatesLimit).then_some(64 << 20)
+    }
+
     fn send_snapshot(
         &self,
         peer: u64,
@@ -184,6 +201,9 @@ impl RaftNetwork<Kv> for Sending {
                     })
                 };
                 snapshot_stream(stream::once(collected).flatten())
+            }
+            Fault::EmptyChunkEnds => {
+                snapshot_stream(data.try_take_while(|chunk| std::future::ready(Ok(!chunk.is_empty()))))
             }
             Fault::Unbuffered => {
                 SOURCE.set(Some(data));
@@ -209,13 +229,19 @@ impl RaftNetwork<Kv> for Sending {
 /// The receiving side of a node.
 struct Receiving {
     fault: Fault,
+    id: u64,
     receiver: Arc<dyn Receiver<Kv>>,
     shared: Arc<Shared>,
 }
 
 impl Receiver<Kv> for Receiving {
     fn receive(&self, from: u64, messages: Vec<Message<Kv>>) -> BoxFuture<'_, Result<(), Fatal>> {
-        let from = if self.fault == Fault::WrongSender { 1 } else { carry("sender", from).unwrap() };
+        let from = match self.fault {
+            Fault::WrongSender => 1,
+            Fault::SenderIsReceiver => self.id,
+            Fault::ZeroIsNoSender if from == 0 => return Box::pin(async { Ok(()) }),
+            _ => carry("sender", from).unwrap(),
+        };
         self.receiver.receive(from, messages)
     }
 
@@ -244,8 +270,8 @@ pub(crate) async fn run_suite() -> Report {
     check_network(&Nodes { fault: Fault::Planted, network: MemNetwork::new(1) }).await
 }
 
-/// Asserts that `check` catches `fault`, and that some other check still passes.
-async fn assert_caught(fault: Fault, check: &str) {
+/// Asserts that `check` catches `fault`, and that some other check still passes. Returns the report.
+async fn assert_caught(fault: Fault, check: &str) -> String {
     let report = check_network(&Nodes { fault, network: MemNetwork::new(1) }).await;
     let failed = report.failed();
     assert!(failed.contains(&check), "{fault:?} is not caught by {check}, but by {failed:?}\n{report}");
@@ -253,6 +279,35 @@ async fn assert_caught(fault: Fault, check: &str) {
     let caught = report.outcomes().iter().find(|outcome| outcome.check == check).unwrap();
     let text = report.to_string();
     assert!(text.contains(&format!("FAILED  {check}")) && text.contains(caught.contract[0]), "{text}");
+    text
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs a long run"]
+async fn catches_an_overstated_message_limit() {
+    let text = assert_caught(Fault::OverstatesLimit, "large_messages_arrive").await;
+    assert!(text.contains("`message_bytes_max`"), "{text}");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs a long run"]
+async fn catches_node_zero_taken_for_no_sender() {
+    assert_caught(Fault::ZeroIsNoSender, "nodes_that_speak_at_once_are_told_apart").await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs a long run"]
+async fn failure_mentions_empty_chunks() {
+    let text = assert_caught(Fault::EmptyChunkEnds, "a_snapshot_arrives_whole").await;
+    assert!(text.contains("empty chunk"), "{text}");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs a long run"]
+async fn failed_suite_does_not_wait_out_every_timeout() {
+    let start = tokio::time::Instant::now();
+    assert_caught(Fault::SenderIsReceiver, "every_message_arrives_as_it_was_sent").await;
+    assert!(start.elapsed() < 2 * NetworkLimits::default().patience, "{:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -75,6 +75,12 @@ enum Fault {
     SessionsForgotten,
     /// Session rows are never deleted.
     SessionsGrow,
+    /// `sessions` loads only the first 1,000 rows.
+    SessionsPaged,
+    /// The session rows of a batch without commands are not written.
+    RowsOnlyWithCommands,
+    /// A session row that exists is not replaced.
+    RowsNotReplaced,
     /// The checksum of a snapshot is not verified.
     ChecksumIgnored,
     /// A corrupt incoming snapshot fails with another kind than `InvalidData`.
@@ -301,6 +307,8 @@ impl Broken {
                 carry("stored_session_key", RowKey { after, random, block })?;
             let key = format!("{SESSION}{after:016x}{random:016x}{block:016x}");
             match value {
+                _ if self.fault == Fault::RowsOnlyWithCommands && responses.is_empty() => {}
+                Some(_) if self.fault == Fault::RowsNotReplaced && pairs.contains_key(&key) => {}
                 Some(_) if self.fault == Fault::SessionsForgotten => {}
                 Some(value) => drop(pairs.insert(key, value)),
                 None if self.fault == Fault::SessionsGrow => {}
@@ -334,7 +342,8 @@ impl RaftStateMachine<Kv> for Broken {
             let byte = |at: usize| u8::from_str_radix(str::from_utf8(&digits[2 * at..][..2]).ok()?, 16).ok();
             Some(Ok((std::array::from_fn(|at| byte(at).expect("two digits")), value.into())))
         });
-        Sessions::load::<PostcardCodec>(rows).map(Some)
+        let limit = if self.fault == Fault::SessionsPaged { 1000 } else { usize::MAX };
+        Sessions::load::<PostcardCodec>(rows.take(limit)).map(Some)
     }
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
@@ -483,8 +492,8 @@ pub(crate) async fn run_suite() -> Report {
     check_state_machine(&Machines { fault: Fault::None, instances: AtomicU64::new(0) }).await
 }
 
-/// Asserts that `check` catches `fault`, and that some other check still passes.
-fn assert_caught(fault: Fault, check: &str) {
+/// Asserts that `check` catches `fault`, and that some other check still passes. Returns the report.
+fn assert_caught(fault: Fault, check: &str) -> String {
     let report = block_on(check_state_machine(&Machines { fault, instances: AtomicU64::new(0) }));
     let failed = report.failed();
     assert!(failed.contains(&check), "{fault:?} is not caught by {check}, but by {failed:?}\n{report}");
@@ -492,6 +501,7 @@ fn assert_caught(fault: Fault, check: &str) {
     let caught = report.outcomes().iter().find(|outcome| outcome.check == check).unwrap();
     let text = report.to_string();
     assert!(text.contains(&format!("FAILED  {check}")) && text.contains(caught.contract[0]), "{text}");
+    text
 }
 
 #[test]
@@ -521,6 +531,23 @@ fn catches_wrong_apply() {
     assert_caught(Fault::DigestOfNothing, "two_instances_do_the_same");
     assert_caught(Fault::DigestOfKeys, "two_instances_do_the_same");
     assert_caught(Fault::SpuriousFailure, "who_works_does_not_say_that_it_has_failed");
+}
+
+#[test]
+fn catches_sessions_that_load_one_page() {
+    assert_caught(Fault::SessionsPaged, "what_it_stores_of_sessions_is_part_of_its_state");
+}
+
+#[test]
+fn catches_rows_skipped_in_a_batch_without_commands() {
+    let text = assert_caught(Fault::RowsOnlyWithCommands, "what_it_stores_of_sessions_is_part_of_its_state");
+    assert!(text.contains("a batch without commands"), "{text}");
+}
+
+#[test]
+fn failure_names_the_session_write_that_differs() {
+    let text = assert_caught(Fault::RowsNotReplaced, "what_it_stores_of_sessions_is_part_of_its_state");
+    assert!(text.contains("has no record of write ") && !text.contains("Sessions {"), "{text}");
 }
 
 #[test]

@@ -151,9 +151,14 @@ fn correct_codecs_conform() {
 
 #[test]
 fn samples_may_have_narrow_ids_and_no_responses() {
-    for ids in
-        [Ids(|n| u8::try_from(n).unwrap().into()), Ids(|n| n.min(9)), Ids(|n| 100 * n), Ids(|n| n % 1000)]
-    {
+    for ids in [
+        Ids(|n| u8::try_from(n).unwrap().into()),
+        Ids(|n| n.min(9)),
+        Ids(|n| 100 * n),
+        Ids(|n| n % 1000),
+        Ids(|n| n.checked_sub(1).unwrap()),
+        Ids(|n| n.max(1)),
+    ] {
         check_codec::<Kv, Broken>(&ids, &[]).assert_passed_except(&["responses_round_trip"]);
     }
 }

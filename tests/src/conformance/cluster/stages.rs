@@ -10,7 +10,7 @@ use openconsensus::{Index, InitializeError, Membership, MembershipChange, RoleNa
 use super::Comparable;
 use super::gate::Fault;
 use super::nodes::Cluster;
-use crate::conformance::verdict::{CheckError, skip};
+use crate::conformance::verdict::{CheckError, skip_without_sessions};
 use crate::conformance::{LogStorageFactory, NetworkFactory, StateMachineFactory};
 
 /// A few commands of this size make a snapshot of several chunks.
@@ -58,7 +58,7 @@ where
     /// All later stages retry the last of these writes.
     pub(super) async fn a_session_write_is_applied_once(&mut self) -> Result<(), CheckError> {
         if !self.reference().await?.has_sessions() {
-            return skip("state machine with sessions");
+            return skip_without_sessions();
         }
         let (clients, ids) = (self.clients(), self.running.ids());
         let session = self.running.nodes[&ids[0]].new_session();

@@ -3,7 +3,8 @@
 use openconsensus::{Entries, RaftLogReader, TypeConfig};
 
 use super::LogStorageFactory;
-use super::subject::Subject;
+use super::subject::{Subject, open};
+use crate::conformance::fields::ensure_same;
 use crate::conformance::samples::{commands, commands_of, mixed};
 use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_eq, ensure_ok};
 
@@ -37,7 +38,11 @@ where
     subject.append(mixed(factory, 11, 1..20), 0).await?;
     subject.truncate(12).await?;
     subject.purge_to(3).await?;
-    subject.reopen("a hard state, then entries").await
+    // Other checks judge the entries.
+    subject.close();
+    let what = "a hard state, then entries, reopened";
+    let (_log, state) = open(factory, &subject.disk, what).await?;
+    ensure_same(what, &state.hard_state, &subject.model.hard_state)
 }
 
 pub(super) async fn the_commit_hint_is_kept_or_dropped_and_never_ahead<C, F>(

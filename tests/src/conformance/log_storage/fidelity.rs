@@ -42,10 +42,11 @@ where
         check_memberships(&mut subject.reader(), &subject.model, subject.model.entries.range(), &what)
             .await?;
         subject.truncate(boundary - 1).await?;
+        subject.check(&format!("after truncating from {}", boundary - 1)).await?;
         subject.append(values.entries(LogId::new(boundary + 2, boundary - 2), shape..shape + 1), 0).await?;
         subject.check(&format!("{what}, truncated and replaced")).await?;
         subject.purge_to(boundary + 1).await?;
-        subject.reopen(&format!("{what}, purged")).await?;
+        subject.check_and_reopen(&format!("after purging up to {}", boundary + 1)).await?;
     }
     Ok(())
 }

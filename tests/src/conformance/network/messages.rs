@@ -1,14 +1,20 @@
 //! Messages between healthy nodes: order, size, and a `send` that never blocks.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 
+use futures::FutureExt;
 use openconsensus::{Body, LogId, Message, RaftNetwork, TypeConfig};
 
 use super::NetworkFactory;
 use super::member::{Member, append, eventually, heartbeat, spawn};
+use super::recorder::Recorder;
 use crate::conformance::fields::ensure_same;
-use crate::conformance::samples::commands_of;
+use crate::conformance::samples::{commands_of, zero_id};
 use crate::conformance::verdict::{CheckError, ensure, ensure_eq, skip};
+
+/// Bounds the cost of testing a network's `message_bytes_max`. It exceeds the usual frame limits of 4 and 8 MiB.
+const PROBE_BYTES_MAX: u64 = 9 << 20;
 
 pub(super) async fn messages_to_one_peer_keep_their_order<C, F>(factory: &F) -> Result<(), CheckError>
 where
@@ -95,9 +101,35 @@ where
         .iter()
         .zip(&messages)
         .try_for_each(|(arrived, sent)| ensure_same("a large append", arrived, sent))?;
+    check_advertised_limit(factory, &a, &b).await?;
     a.stop(factory).await;
     b.stop(factory).await;
     Ok(())
+}
+
+/// A node accepts commands up to the network's `message_bytes_max`, whatever the factory's limits say.
+async fn check_advertised_limit<C, F>(
+    factory: &F,
+    a: &Member<C, F>,
+    b: &Member<C, F>,
+) -> Result<(), CheckError>
+where
+    C: TypeConfig<Command: PartialEq>,
+    F: NetworkFactory<C>,
+{
+    let Some(limit) = a.network.message_bytes_max() else { return Ok(()) };
+    // The limit applies to the encoding, and JSON takes up to four characters for a byte.
+    let bytes = (limit / 4).saturating_sub(4096).min(PROBE_BYTES_MAX);
+    if bytes <= factory.limits().message_bytes {
+        return Ok(());
+    }
+    b.recorder.received().messages.clear();
+    let sent = append(factory, 516, bytes as usize);
+    a.send(b, vec![sent.clone()]);
+    let seen = format!("a command of {bytes} bytes, where the network's `message_bytes_max` is {limit}");
+    let expectation = "it arrives; otherwise a node accepts a command that stalls replication";
+    b.until(factory, a, &seen, expectation, |received| !received.messages.is_empty()).await?;
+    ensure_same(seen, &b.recorder.received().messages[0], &sent)
 }
 
 pub(super) async fn nodes_that_speak_at_once_are_told_apart<C, F>(factory: &F) -> Result<(), CheckError>
@@ -108,6 +140,13 @@ where
     let mut members = Vec::new();
     for number in 1..=4 {
         members.push(Member::start(factory, number).await);
+    }
+    // A transport may take id 0 for an absent sender. A factory that derives ports from ids may panic for it.
+    if let Some(zero) =
+        zero_id(factory).filter(|zero| members.iter().all(|other| C::host(other.id) != C::host(*zero)))
+    {
+        let start = Member::start_as(factory, zero, None, Recorder::new());
+        members.extend(AssertUnwindSafe(start).catch_unwind().await.ok());
     }
     // Every node sends to every other. The round encodes the sender and the recipient.
     for sequence in 1..=50 {

@@ -50,7 +50,7 @@ async fn send_and_verify<C: TypeConfig, F: NetworkFactory<C>>(
 ) -> Result<(), CheckError> {
     let (bytes, data) = bytes_of(size);
     let request = request(factory, from, number, number.is_multiple_of(2).then_some(size as u64));
-    let what = format!("a snapshot of {size} bytes");
+    let what = format!("a snapshot of {size} bytes that starts with an empty chunk");
     let expected = Ok(InstallSnapshotResponse {
         term: request.term,
         installed: Some(request.meta.last.index),
@@ -75,7 +75,10 @@ async fn send_and_verify<C: TypeConfig, F: NetworkFactory<C>>(
         Ok(arrived) => format!("{} bytes", arrived.len()),
         Err(error) => format!("the error {error}"),
     };
-    fail(format!("{what}, what the receiver read: {arrived}"), format!("the {size} bytes that were sent"))
+    fail(
+        format!("{what}, what the receiver read: {arrived}"),
+        format!("the {size} bytes that were sent. An empty chunk does not end the stream"),
+    )
 }
 
 pub(super) async fn a_snapshot_arrives_whole<C, F>(factory: &F) -> Result<(), CheckError>

@@ -32,7 +32,7 @@ pub(in crate::conformance) const BOUNDARIES: [Index; 6] =
 pub(in crate::conformance) enum Scale {
     /// Each differs from the others, and needs all of its bits.
     Large,
-    /// Terms, indexes and node ids are those of a young cluster.
+    /// Terms, indexes and node ids are those of a young cluster. One node has id 0.
     Small,
     /// Zero, which an encoding may confuse with an absent value.
     Zero,
@@ -55,7 +55,11 @@ pub(in crate::conformance) struct Values<'a, C: TypeConfig> {
 impl<'a, C: TypeConfig> Values<'a, C> {
     pub(in crate::conformance) fn new(samples: &'a dyn Samples<C>, scale: Scale) -> Self {
         let large = matches!(scale, Scale::Large | Scale::Max).then(|| largest_ids(samples)).flatten();
-        let ids = large.unwrap_or_else(|| array::from_fn(|at| samples.node_id(1 + at as u64)));
+        let mut ids = large.unwrap_or_else(|| array::from_fn(|at| samples.node_id(1 + at as u64)));
+        if matches!(scale, Scale::Small | Scale::Zero) {
+            // The second id is the one in optional fields.
+            ids[1] = zero_id(samples).unwrap_or(ids[1]);
+        }
         Self { samples, scale, ids, random: Rng::with_seed(scale as u64) }
     }
 
@@ -177,6 +181,12 @@ impl<'a, C: TypeConfig> Values<'a, C> {
     }
 }
 
+/// The id of node 0, which a part may confuse with an absent one. `None` if the application has no such id.
+pub(in crate::conformance) fn zero_id<C: TypeConfig>(samples: &dyn Samples<C>) -> Option<C::NodeId> {
+    let zero = catch(|| samples.node_id(0)).ok()?;
+    (1..=NODES as u64).all(|number| samples.node_id(number) != zero).then_some(zero)
+}
+
 /// The widest distinct ids that the application's type holds. A conversion to a narrow type may panic or saturate.
 fn largest_ids<C: TypeConfig>(samples: &dyn Samples<C>) -> Option<[C::NodeId; NODES]> {
     [64, 63, 32, 31, 16, 15, 8].into_iter().find_map(|bits| {
@@ -207,6 +217,8 @@ pub(in crate::conformance) fn hard_states<C: TypeConfig>(samples: &impl Samples<
         (1, one, 0, first),
         (1, one, 0, next),
         (1, one, 5, next),
+        (2, zero_id(samples), 5, next),
+        (3, None, 5, next),
         (high, other, high - 2, witness),
         (high + 1, None, high, StoreId::new(7)),
         (NUMBER_MAX, Some(samples.node_id(1)), NUMBER_MAX, StoreId::new(u128::MAX)),

@@ -8,7 +8,7 @@ use super::StateMachineFactory;
 use super::digests::check_digests;
 use super::scenario::{LENGTH, Scenario};
 use super::subject::Subject;
-use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, seeded, seeds, skip};
+use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, seeded, seeds};
 
 pub(super) async fn a_new_state_machine_has_applied_nothing<C, F>(factory: &F) -> Result<(), CheckError>
 where
@@ -118,29 +118,6 @@ where
     }
     subject.apply_to(LENGTH).await?;
     subject.restart("at the end").await
-}
-
-pub(super) async fn what_it_stores_of_sessions_is_part_of_its_state<C, F>(
-    factory: &F,
-) -> Result<(), CheckError>
-where
-    C: TypeConfig<Response: PartialEq>,
-    F: StateMachineFactory<C>,
-{
-    let scenario = Scenario::record(factory, 1).await?;
-    if scenario.sessions[0].is_none() {
-        return skip("`sessions`: storage of client sessions");
-    }
-    let (mut one, mut other) =
-        (Subject::new(factory, &scenario).await?, Subject::new(factory, &scenario).await?);
-    for upto in (5..=LENGTH).step_by(5) {
-        one.apply_to(upto).await?;
-        one.restart(&format!("at entry {upto}")).await?;
-        let image = one.build().await?;
-        other.install(&image, 4096).await?;
-        other.check(&format!("a snapshot of entry {upto}, installed elsewhere")).await?;
-    }
-    Ok(())
 }
 
 pub(super) async fn who_works_does_not_say_that_it_has_failed<C, F>(factory: &F) -> Result<(), CheckError>

@@ -17,17 +17,20 @@ const HALF: Index = LENGTH / 2;
 
 /// A log with entries of every kind, and the responses and states of a reference instance that applied them one by one.
 ///
-/// Entries are addressed by their position, from 1. That is also their index, unless the log has gaps.
+/// Entries are addressed by their position, from 1. That is also their index, unless the log has gaps. In a scenario
+/// [of batches](Self::of_batches), a position is a batch.
 pub(super) struct Scenario<C: TypeConfig> {
     /// The entries, split at the gaps.
     runs: Vec<Entries<C>>,
+    /// By position, the number of entries up to it.
+    ends: Vec<u64>,
     /// By position. Element 0 is the state of a new state machine.
     pub(super) applied: Vec<AppliedState<C>>,
     /// By position. `None` if the state machine stores no sessions.
     pub(super) sessions: Vec<Option<Sessions<C>>>,
     pub(super) contents: Vec<Vec<u8>>,
-    /// By position. `None` for an entry without a command.
-    pub(super) responses: Vec<Option<C::Response>>,
+    /// By position, the responses to its commands.
+    pub(super) responses: Vec<Vec<C::Response>>,
 }
 
 impl<C: TypeConfig> Scenario<C> {
@@ -47,26 +50,41 @@ impl<C: TypeConfig> Scenario<C> {
         factory: &F,
         log: impl FnOnce(bool) -> Vec<Entry<C>>,
     ) -> Result<Self, CheckError> {
+        Self::of_batches(factory, |has_sessions| {
+            log(has_sessions).into_iter().map(|entry| vec![entry]).collect()
+        })
+        .await
+    }
+
+    /// As [`of`](Self::of), but records only the end of each batch, which a long log needs.
+    pub(super) async fn of_batches<F: StateMachineFactory<C>>(
+        factory: &F,
+        log: impl FnOnce(bool) -> Vec<Vec<Entry<C>>>,
+    ) -> Result<Self, CheckError> {
         let disk = factory.disk();
         let mut machine = ensure_ok("opening a new state machine", factory.open(&disk).await)?;
         let applied = ensure_ok("the applied state of a new state machine", machine.applied_state().await)?;
         ensure_eq("the applied state of a new state machine", applied, AppliedState::default())?;
         let sessions = ensure_ok("the sessions of a new state machine", machine.sessions().await)?;
-        let entries = log(sessions.is_some());
-        let length = entries.len() as u64;
+        let batches = log(sessions.is_some());
+        let length = batches.len() as u64;
+        let mut ends = vec![0];
+        for (at, batch) in batches.iter().enumerate() {
+            ends.push(ends[at] + batch.len() as u64);
+        }
         let mut scenario = Self {
-            runs: split_at_gaps(entries),
+            runs: split_at_gaps(batches.into_iter().flatten().collect()),
+            ends,
             applied: vec![AppliedState::default()],
             sessions: vec![sessions],
             contents: Vec::new(),
-            responses: vec![None],
+            responses: vec![Vec::new()],
         };
         scenario.contents.push(ensure_ok("reading the contents", factory.contents(&mut machine).await)?);
         for position in 1..=length {
             let (batch, mut sessions) = scenario.batch(position - 1, position);
             let index = batch.applied_state().last_applied;
-            let mut responses =
-                ensure_ok(format!("applying entry {index}"), machine.apply(batch.clone()).await)?;
+            let responses = ensure_ok(format!("applying entry {index}"), machine.apply(batch.clone()).await)?;
             ensure_eq(
                 format!("the number of responses to entry {index}"),
                 responses.len(),
@@ -75,7 +93,7 @@ impl<C: TypeConfig> Scenario<C> {
             if let Some(sessions) = &mut sessions {
                 sessions.outcomes(&batch, responses.clone());
             }
-            scenario.responses.push(responses.pop());
+            scenario.responses.push(responses);
             scenario.applied.push(batch.applied_state().clone());
             scenario.sessions.push(sessions);
             scenario.contents.push(ensure_ok("reading the contents", factory.contents(&mut machine).await)?);
@@ -86,12 +104,13 @@ impl<C: TypeConfig> Scenario<C> {
     /// The batch of the entries after `before`, up to and including `upto`, and the sessions that will receive their
     /// responses. It must not span a gap.
     pub(super) fn batch(&self, before: Index, upto: Index) -> (ApplyBatch<C>, Option<Sessions<C>>) {
-        let (mut runs, mut offset) = (&self.runs[..], before);
+        let (mut runs, mut offset) = (&self.runs[..], self.ends[before as usize]);
+        let count = self.ends[upto as usize] - offset;
         while 1 < runs.len() && runs[0].len() as u64 <= offset {
             (offset, runs) = (offset - runs[0].len() as u64, &runs[1..]);
         }
         let first = runs[0].range().start + offset;
-        let entries = runs[0].slice(first..first + (upto - before));
+        let entries = runs[0].slice(first..first + count);
         let applied = &mut self.applied[before as usize].clone();
         applied.last_applied.index = first - 1;
         let mut sessions = self.sessions[before as usize].clone();
@@ -100,6 +119,16 @@ impl<C: TypeConfig> Scenario<C> {
             None => ApplyBatch::new(applied, entries),
         };
         (batch, sessions)
+    }
+
+    /// The session writes up to `position`, the latest first.
+    pub(super) fn session_writes(&self, position: u64) -> impl Iterator<Item = SessionWrite> {
+        let entries = self.runs.iter().flat_map(Entries::iter).take(self.ends[position as usize] as usize);
+        let writes = entries.filter_map(|entry| match &entry.payload {
+            Payload::InSession(command) => Some(command.write),
+            Payload::Blank | Payload::Command(_) | Payload::Membership(_) => None,
+        });
+        writes.collect::<Vec<_>>().into_iter().rev()
     }
 
     /// The log id of the entry at `position`.

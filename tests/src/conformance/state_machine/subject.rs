@@ -5,8 +5,9 @@ use openconsensus::{AppliedState, Index, RaftStateMachine, Snapshot, TypeConfig}
 use super::StateMachineFactory;
 use super::image::Image;
 use super::scenario::Scenario;
+use super::sessions::difference;
 use crate::conformance::fields::ensure_same;
-use crate::conformance::verdict::{CheckError, abbreviate, ensure_eq, ensure_ok, fail};
+use crate::conformance::verdict::{CheckError, ensure_eq, ensure_ok, fail};
 
 /// A state machine on its own disk, which has applied a prefix of a scenario.
 pub(super) struct Subject<'a, C: TypeConfig, F: StateMachineFactory<C>> {
@@ -54,7 +55,8 @@ where
             return Ok(());
         }
         let (before, scenario) = (self.at, self.scenario);
-        let what = format!("applying entries {} to {}", scenario.log_id(before + 1), scenario.log_id(upto));
+        let what =
+            format!("applying the entries after {} up to {}", scenario.log_id(before), scenario.log_id(upto));
         let responses = ensure_ok(&what, self.machine().apply(scenario.batch(before, upto).0).await)?;
         let expected = &scenario.responses[before as usize + 1..=upto as usize];
         let expected: Vec<_> = expected.iter().flatten().collect();
@@ -68,12 +70,13 @@ where
         let sessions = ensure_ok(format!("{what}, reading the sessions"), self.machine().sessions().await)?;
         let expected = &self.scenario.sessions[self.at as usize];
         if sessions != *expected {
+            let [observed, expected] =
+                difference([&sessions, expected], self.scenario.session_writes(self.at));
             let expected = format!(
-                "{}; otherwise a retried write is applied twice. `apply` must write and delete session rows, and an install \
-                 must replace them all",
-                abbreviate(expected)
+                "{expected}; otherwise a retried write is applied twice. `apply` must insert, replace and delete session rows, \
+                 `sessions` must load them all, and an install must replace them all"
             );
-            return fail(format!("{what}: `sessions` returns {}", abbreviate(&sessions)), expected);
+            return fail(format!("{what}: `sessions` returns {observed}"), expected);
         }
         let factory = self.factory;
         let contents =

@@ -139,7 +139,8 @@ fn damages(name: &str, values: &[Value]) -> Vec<Damage> {
     let mut all = Vec::new();
     if values.contains(&Value::Null) {
         all.extend([Constant(Value::Null), NotCleared]);
-        all.extend(is(&["expected", "size_bytes", "installed"]).then_some(ZeroIsAbsent));
+        // No node sends a route to itself, a quorum of zero zones or an empty reason.
+        all.extend((!is(&["between", "zones", "reason"])).then_some(ZeroIsAbsent));
     }
     let variants: BTreeMap<_, _> =
         values.iter().rev().filter_map(|value| Some((variant(value)?, value))).collect();
@@ -291,7 +292,7 @@ fn is_default(value: &Value) -> bool {
     match value {
         Value::Array(items) => items.is_empty(),
         Value::Object(fields) => fields.values().all(is_default),
-        _ => value.is_null() || *value == 0,
+        _ => value.is_null() || *value == 0 || *value == false,
     }
 }
 

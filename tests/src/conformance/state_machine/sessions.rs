@@ -1,0 +1,112 @@
+//! The session rows: few and many, written and deleted.
+
+use std::panic::AssertUnwindSafe;
+
+use futures::FutureExt;
+use openconsensus::{
+    Entry, Index, LogId, Payload, SessionCommand, SessionId, SessionWrite, Sessions, TypeConfig,
+};
+
+use super::StateMachineFactory;
+use super::scenario::{LENGTH, Scenario};
+use super::subject::Subject;
+use crate::conformance::samples::{membership, time};
+use crate::conformance::verdict::{CheckError, abbreviate, skip_without_sessions};
+
+/// More sessions, with a row each, than the usual page of a query or the parameters of a statement.
+const MANY: u64 = 2100;
+
+pub(super) async fn what_it_stores_of_sessions_is_part_of_its_state<C, F>(
+    factory: &F,
+) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let scenario = Scenario::record(factory, 1).await?;
+    if scenario.sessions[0].is_none() {
+        return skip_without_sessions();
+    }
+    let (mut one, mut other) =
+        (Subject::new(factory, &scenario).await?, Subject::new(factory, &scenario).await?);
+    for upto in (5..=LENGTH).step_by(5) {
+        one.apply_to(upto).await?;
+        one.restart(&format!("at entry {upto}")).await?;
+        let image = one.build().await?;
+        other.install(&image, 4096).await?;
+        other.check(&format!("a snapshot of entry {upto}, installed elsewhere")).await?;
+    }
+    check_many_sessions(factory).await
+}
+
+/// Stores many sessions. Then a late retry expires them all, and is itself rejected, so that its batch has rows but no commands.
+async fn check_many_sessions<C, F>(factory: &F) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let count = if accepts_long_log(factory).await { MANY } else { LENGTH - 2 };
+    let write = |random| {
+        let write = SessionWrite { session: SessionId { after: 1, random }, number: 1, oldest_open: 1 };
+        Payload::InSession(Box::new(SessionCommand { write, command: factory.command(random, 0) }))
+    };
+    let batches = vec![
+        vec![entry(1, Payload::Membership(membership(factory, 0)))],
+        (1..=count).map(|number| entry(1 + number, write(number))).collect(),
+        vec![Entry { time: time(count) + 2 * Sessions::<C>::IDLE, ..entry(count + 2, write(1)) }],
+    ];
+    let scenario = Scenario::of_batches(factory, |_| batches).await?;
+    let what = format!("with {count} sessions");
+    let mut one = Subject::at(factory, &scenario, 2).await?;
+    one.restart(&what).await?;
+    let mut other = Subject::new(factory, &scenario).await?;
+    other.install(&one.build().await?, 65_536).await?;
+    other.check(&format!("a snapshot {what}, installed elsewhere")).await?;
+    let what = format!("after a batch without commands, whose rows delete {count} sessions");
+    one.apply_to(3).await?;
+    one.check(&what).await?;
+    one.restart(&what).await
+}
+
+/// Whether it restarts after as many blank entries. A factory may pair its state machines with a short log, and then rejects that.
+async fn accepts_long_log<C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>>(
+    factory: &F,
+) -> bool {
+    let probe = async {
+        let blanks = (1..=MANY + 2).map(|index| entry(index, Payload::Blank)).collect();
+        let scenario = Scenario::of_batches(factory, |_| vec![blanks]).await?;
+        Subject::at(factory, &scenario, 1).await?.restart("after a long log").await
+    };
+    matches!(AssertUnwindSafe(probe).catch_unwind().await, Ok(Ok(())))
+}
+
+fn entry<C: TypeConfig>(index: Index, payload: Payload<C>) -> Entry<C> {
+    Entry { log_id: LogId::new(1, index), time: time(index), payload }
+}
+
+/// Describes one difference between two session tables, for each of them. `writes` are the candidates.
+pub(super) fn difference<C: TypeConfig<Response: PartialEq>>(
+    tables: [&Option<Sessions<C>>; 2],
+    mut writes: impl Iterator<Item = SessionWrite>,
+) -> [String; 2] {
+    let [Some(one), Some(other)] = tables else {
+        return tables.map(|table| if table.is_some() { "a table" } else { "`None`" }.into());
+    };
+    if let Some(write) = writes.find(|write| one.recall(write).ok() != other.recall(write).ok()) {
+        let name = format!("write {} of {:?}", write.number, write.session);
+        return [one, other].map(|table| match table.recall(&write) {
+            Ok(Some(response)) => {
+                format!("a table that has the response {} to {name}", abbreviate(&response))
+            }
+            Ok(None) => format!("a table that has no record of {name}"),
+            Err(_) => format!("a table in which {name} has expired"),
+        });
+    }
+    // The table is opaque, so show the surroundings of the first difference in its text.
+    let texts = [one, other].map(|table| format!("{table:?}"));
+    let same = texts[0].chars().zip(texts[1].chars()).take_while(|(one, other)| one == other).count();
+    texts.map(|text| {
+        let excerpt: String = text.chars().skip(same.saturating_sub(60)).take(140).collect();
+        format!("a table with …{excerpt}…")
+    })
+}
