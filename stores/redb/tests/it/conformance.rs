@@ -136,7 +136,7 @@ impl Machine for GroupStateMachine<Kv> {
         if is_new {
             // The suite writes no log, but opening rejects a state that is ahead of its log.
             let blanks: Vec<_> =
-                (1..200).map(|index| Entry::new(LogId::new(1, index), Payload::Blank)).collect();
+                (1..2200).map(|index| Entry::new(LogId::new(1, index), Payload::Blank)).collect();
             log.append(blanks.into(), 0).await?;
         }
         let neighbour = KvReader::from(groups.reader(11).unwrap()).scan(.., usize::MAX)?;
