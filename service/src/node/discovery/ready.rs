@@ -58,8 +58,8 @@ impl fmt::Display for Unready {
                 "commits require several zones, and this node is in none: give it --zone, or run `zones set`",
             ),
             Self::AddsNoZone => f.write_str(
-                "this node has joined as a witness or in the zone of another member, and a zone has left since, so one failure would stop writes: \
-                 add a full replica in another zone, or restart this node to accept that",
+                "this node has joined as a witness or in the zone of another member, and a zone has left since, so one failure would \
+                 stop writes: add a full replica in another zone, or restart this node to accept that",
             ),
             Self::Learner => f.write_str(
                 "the node is a learner, and the cluster needs more voters: wait for autopilot, or run `member promote`",
@@ -73,7 +73,8 @@ impl fmt::Display for Unready {
             ),
             Self::Displaced { voter } => write!(
                 f,
-                "the node at the address of node {voter} is in another cluster: restart it with the right --peers and a new, empty directory"
+                "the node at the address of node {voter} is in another cluster: restart it with the right --peers and a new, \
+                 empty directory"
             ),
             Self::Forgotten { voters } => write!(
                 f,

@@ -19,7 +19,7 @@ pub(super) enum Verdict {
 
 /// The unrelated cluster that was last seen at each address. An address that stops responding keeps its entry, since a partition
 /// must not let both clusters serve again.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Rivals(BTreeMap<String, String>);
 
 impl Rivals {
@@ -56,12 +56,13 @@ impl Rivals {
         match self.0.first_key_value().filter(|_| is_minority) {
             Some((address, cluster)) if !own.peers.contains(&own.address) => Verdict::Suspend(format!(
                 "this node serves no clients: its --peers lacks its own address, and has {address}, which is in another \
-                     cluster, {cluster}. Correct --peers. For a rehearsal, list none of the live nodes: a restored node fences those on its list"
+                 cluster, {cluster}. Correct --peers. For a rehearsal, list none of the live nodes: a restored node fences those on \
+                 its list"
             )),
             Some((address, cluster)) => Verdict::Suspend(format!(
                 "this node serves no clients: its cluster {} lacks a majority of the addresses in --peers, and {address} is \
-                     in cluster {cluster}. Either may have writes that the other lacks, so back up both. Then choose one, and restart \
-                     the nodes of the other with new, empty directories",
+                 in cluster {cluster}. Either may have writes that the other lacks, so back up both. Then choose one, and restart \
+                 the nodes of the other with new, empty directories",
                 own.cluster_id
             )),
             None => Verdict::Serve,

@@ -152,7 +152,7 @@ fn stray_file_that_cannot_be_removed_blocks_no_snapshot() {
 #[test]
 fn lost_snapshot_directory_does_not_pass_for_a_full_disk() {
     let temp = tempfile::tempdir().unwrap();
-    let folder = crate::snapshot::Folder::new(&temp.path().join("snapshots"), 4);
+    let folder = Folder::new(&temp.path().join("snapshots"), 4);
     folder.check_room_for_state(1).unwrap();
     assert_eq!(folder.unfinished().err().unwrap().kind(), ErrorKind::NotFound);
 }
