@@ -61,7 +61,10 @@ async fn hand_over<C: NodeTypes>(raft: &Raft<C>, admin: &Admin) {
         if advertised(admin, &metrics, id).await.as_ref() == membership.node(id)
             && raft.transfer_leadership(Some(id)).await.is_ok()
         {
-            return tracing::warn!("node {id} leads now, because this node has moved: run `member address`");
+            return tracing::warn!(
+                "node {} has moved, so node {id} leads now: run `member address`",
+                metrics.id
+            );
         }
     }
 }

@@ -70,16 +70,17 @@ async fn restore_on_every_node_serves_nothing_until_one_cluster_is_left() {
         restore(&pods, pod, pod).await;
     }
     pods.start([0]).await;
-    // Concurrent writes open a stream, which outlives the decision.
     let (early, zero) = (client(&pods, 0), add("n", 0));
-    futures::future::try_join_all((0..8).map(|_| early.write(&zero))).await.unwrap();
-
-    pods.start(1..3).await;
-    for pod in [1, 2, 0] {
+    early.write(&zero).await.unwrap();
+    // Concurrent writes keep one stream open across the decision.
+    let early = early.with_timeout(INTERVAL * 20);
+    let writers = (0..16).map(async |_| while early.write(&zero).await.is_ok() {});
+    let writers = tokio::time::timeout(TIMEOUT, futures::future::join_all(writers));
+    let (ended, ()) = tokio::join!(writers, pods.start(1..3));
+    ended.expect("the open stream still accepts writes");
+    for pod in 0..3 {
         assert_rejects_clients(&pods, pod).await;
     }
-    let late = (0..8).map(|_| tokio::time::timeout(INTERVAL * 4, early.write(&zero)));
-    assert!(futures::future::join_all(late).await.iter().all(|write| !matches!(write, Ok(Ok(_)))));
     let status = cluster_status(&Admin::new(pods.addresses[..1].to_vec(), options()), TIMEOUT).await.unwrap();
     assert!(status.remarks().join("\n").contains("serves no clients"), "{:?}", status.remarks());
 

@@ -76,10 +76,10 @@ async fn moved_voter_is_ready_once_the_members_know_its_address() {
     assert_eq!(pods.get(3, "/ready").await, 503);
 
     // As the leader, it would be out of reach of clients that ask the others.
-    let moved = pods.node(3).raft().clone();
+    let (moved, handed_over) = (pods.node(3).raft().clone(), format!("node {id} has moved, so node"));
     let elect = async || {
         moved.force_campaign().unwrap();
-        moved.wait(INTERVAL * 10).leader_is(id).await
+        tokio::time::timeout(INTERVAL * 40, await_warning(&handed_over)).await
     };
     poll(TIMEOUT, INTERVAL, elect).await.unwrap();
     Admin::new(pods.addresses[..2].to_vec(), options()).member_move(id, &pods.addresses[3]).await.unwrap();
