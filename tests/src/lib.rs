@@ -28,6 +28,7 @@ mod eventually;
 pub mod everywhere;
 mod faulty_log;
 mod faulty_state_machine;
+mod feature_pairs;
 #[cfg(doctest)]
 mod guide;
 pub mod linearizability;
@@ -50,6 +51,7 @@ pub use cluster::{Cluster, ClusterOptions, StateKind};
 pub use eventually::{eventually, eventually_blocking, eventually_within, poll, poll_blocking};
 pub use faulty_log::{FaultyLog, FaultyLogReader};
 pub use faulty_state_machine::FaultyStateMachine;
+pub use feature_pairs::FeaturePairs;
 pub use load::Load;
 pub use network::{LinkFaults, MemNetwork, MemNetworkNode, SnapshotFaults, Traffic};
 pub use register::Register;
