@@ -16,6 +16,7 @@ mod host;
 mod network;
 pub(crate) mod node;
 mod oracle;
+pub(crate) mod placement;
 mod priorities;
 mod time;
 
@@ -96,10 +97,14 @@ pub fn log_of(voters: u64, terms: &[Term]) -> Vec<Entry<Test>> {
 /// The initial state of a group with the voters `1..=voters` and leader 1, split off by the first entry of another
 /// group.
 pub fn split_off(voters: u64) -> Image {
+    split_off_from(&Membership::of_voters(nodes(1..=voters)))
+}
+
+/// Like [`split_off`], from a group with the membership `old`.
+pub(crate) fn split_off_from(old: &Membership<Test>) -> Image {
     let at = Stamp { log_id: LogId::new(1, 1), time: LogTime::ZERO };
-    let nodes = (1..=voters).map(|id| (id, id)).collect();
-    let old = Membership::of_voters(self::nodes(1..=voters));
-    let applied = AppliedState::split_off(&old, at, &nodes, 1).expect("every member has a counterpart");
+    let nodes = old.nodes().keys().map(|id| (*id, *id)).collect();
+    let applied = AppliedState::split_off(old, at, &nodes, 1).expect("every member has a counterpart");
     Image { applied, commands: Vec::new() }
 }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use openconsensus_tests::simulation::{
-    Effort, PRIORITY_SEEDS, Report, Run, Sabotage, Story, campaign, replay, run,
+    Effort, PAIR_SEEDS_MIN, Report, Run, Sabotage, Story, campaign, replay, run,
 };
 
 const USAGE: &str = "\
@@ -19,9 +19,7 @@ usage: simulate [--seeds N] [--from SEED] [--threads N] [--sabotage NAME] [--out
        simulate --seed SEED [--trace] [--sabotage NAME] [--out DIR] [--minimise-seconds N]
 
   --seeds N             number of seeds (default 200)
-  --from SEED           first seed (default 0); seeds from 1000000000 on have election priorities,
-                        those from 2000000000 on have faults that never heal,
-                        and those from 3000000000 on set the wall clocks
+  --from SEED           first seed (default 0)
   --threads N           number of threads (default: one per core)
   --seed SEED           run one seed and print its coverage and hash
   --trace               print every event and message of that seed
@@ -125,8 +123,17 @@ fn run_many(options: &Options) -> ExitCode {
     if let Some(run) = report.violations.first() {
         return report_violation(run, options);
     }
-    // Seeds with election priorities or lasting faults omit some faults.
-    let missing = if options.from < PRIORITY_SEEDS { report.missing() } else { Vec::new() };
+    let never_met: Vec<String> =
+        report.coverage.never_met().iter().map(|(a, b)| format!("{a} + {b}")).collect();
+    if never_met.is_empty() {
+        println!("every pair of features that can meet has met");
+    } else {
+        println!("features that never met: {}", never_met.join(", "));
+        if PAIR_SEEDS_MIN <= report.runs {
+            return ExitCode::FAILURE;
+        }
+    }
+    let missing = report.missing();
     if !missing.is_empty() {
         eprintln!("missing coverage: these runs had no {}", missing.join(", no "));
         return ExitCode::FAILURE;

@@ -12,7 +12,7 @@ use openconsensus::{
 use super::network::Letter;
 use super::node::{Image, Node};
 use super::oracle::Oracle;
-use super::{Disk, Test, log_of};
+use super::{Disk, Test, log_of, placement};
 
 /// An upper bound on the election timeouts of the default configuration.
 pub const ELECTION_TIMEOUT_MS: u64 = 300;
@@ -76,6 +76,22 @@ impl Cluster {
     pub fn of_hosts(voters: u64, config: Config) -> Self {
         let mut cluster = Self { may_quiesce: true, ..Self::empty(config) };
         cluster.place_logs(voters, &(1..=voters).map(|id| (id, &[1][..])).collect::<Vec<_>>());
+        cluster
+    }
+
+    /// Voters with store ids, one for each letter of `layout`, which is its zone. A capital letter is a witness. A commit requires
+    /// `commit_zones` zones; with 0, the members have none.
+    pub fn with_layout(layout: &str, commit_zones: u32, config: Config) -> Self {
+        let letters: BTreeMap<u64, char> = (1..).zip(layout.chars()).collect();
+        let plain = Membership::of_voters(super::nodes(letters.keys().copied()));
+        let mut membership = placement::with_stores(&plain, |id| letters[&id].is_uppercase());
+        if 0 < commit_zones {
+            let zones = letters.iter().map(|(id, zone)| (*id, zone.to_lowercase().collect())).collect();
+            membership = placement::with_zones(&membership, zones, commit_zones);
+        }
+        let mut cluster = Self::empty(config);
+        letters.keys().for_each(|id| cluster.place(*id, placement::preloaded(&membership, *id)));
+        letters.keys().for_each(|id| cluster.restart(*id));
         cluster
     }
 

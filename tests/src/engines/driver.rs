@@ -20,6 +20,7 @@ impl Cluster {
         if !node.is_alive() {
             return;
         }
+        node.requested_zones.retain(|request, _| !node.replies.contains_key(request));
         for input in inputs {
             node.step(now, input);
         }
@@ -103,8 +104,7 @@ impl Cluster {
                 engine.step(now, Input::SnapshotUnreadable { id: snapshot, last });
             }
             SnapshotEffect::Send { id: snapshot, peer, term, recipient } => {
-                let image =
-                    Box::new(node.snapshot.clone().expect("a snapshot is sent only where there is one"));
+                let image = node.snapshot_for(recipient);
                 let request = openconsensus::InstallSnapshot {
                     recipient,
                     term,

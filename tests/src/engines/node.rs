@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use openconsensus::engine::{Apply, Engine, Input, LogWrite, Recovered, Reply, RequestId, SnapshotId};
 use openconsensus::{
-    AppliedState, ApplyBatch, Entries, Index, InstallSnapshot, LogId, RaftMetrics, RoleName, SnapshotMeta,
-    Term, ValidConfig,
+    AppliedState, ApplyBatch, Entries, Index, InstallSnapshot, LogId, MembershipChange, RaftMetrics,
+    Recipient, RoleName, SnapshotMeta, Term, ValidConfig,
 };
 
 use super::{Disk, Durable, Host, Test};
@@ -92,6 +92,8 @@ pub struct Node {
     pub host: Option<Host>,
     /// Whether it can quiesce without `host`, because the simulator runs another failure detector for it.
     pub is_monitored: bool,
+    /// The numbers of zones that pending changes ask for.
+    pub requested_zones: BTreeMap<RequestId, u32>,
 }
 
 impl Node {
@@ -118,6 +120,7 @@ impl Node {
             starts: 0,
             host: None,
             is_monitored: false,
+            requested_zones: BTreeMap::new(),
         }
     }
 
@@ -169,6 +172,14 @@ impl Node {
         if let Some(news) = self.host.as_ref().and_then(|host| host.news(engine)) {
             engine.step(now, news);
         }
+        if let Input::ChangeMembership {
+            request,
+            change: MembershipChange::SetCommitZones(zones @ 1..),
+            ..
+        } = &input
+        {
+            self.requested_zones.insert(*request, *zones);
+        }
         engine.step(now, input);
     }
 
@@ -187,6 +198,7 @@ impl Node {
         self.to_do.clear();
         self.to_build.clear();
         self.installing = None;
+        self.requested_zones.clear();
         self.view = self.disk.clone();
     }
 
@@ -199,6 +211,22 @@ impl Node {
     pub fn replace_snapshot(&mut self, image: Image) {
         self.snapshot = Some(image);
         self.is_snapshot_damaged = self.damages_snapshots;
+    }
+
+    /// The current snapshot as `recipient` gets it. A witness gets no state, and has none for a full node.
+    pub fn snapshot_for(&self, recipient: Recipient) -> Box<Image> {
+        let mut image = Box::new(self.snapshot.clone().expect("a snapshot is sent only where there is one"));
+        if recipient.store.is_witness() {
+            image.commands.clear();
+        } else {
+            assert!(!self.is_witness(), "witness {} sends its snapshot to a full node", self.id);
+        }
+        image
+    }
+
+    /// Whether the node is a witness, which applies no command.
+    pub fn is_witness(&self) -> bool {
+        self.disk.hard_state.store.is_witness()
     }
 
     /// The last index of the current snapshot, which is durable.
@@ -245,7 +273,9 @@ impl Node {
             assert!(self.disk.covers(entry.log_id), "{} is applied before it is durable", entry.log_id);
         }
         let batch = ApplyBatch::new(&self.machine.applied, entries);
-        self.machine.commands.extend(batch.commands().map(|(at, command)| (at.log_id, *command)));
+        if !self.is_witness() {
+            self.machine.commands.extend(batch.commands().map(|(at, command)| (at.log_id, *command)));
+        }
         self.machine.applied = batch.applied_state().clone();
         self.machine.applied.last_applied
     }

@@ -10,10 +10,12 @@
 //! | a committed entry is durable on a quorum | `note_committed`, `check_matched` |
 //! | votes and acknowledgements survive a crash | `saw_message`, `restarted` |
 //! | one membership change at a time, and overlapping quorums | `check_one_change`, `check_intersection` |
+//! | a committed entry is durable in the required zones, and a committed membership on one of its full voters | `check_placement` |
 //! | leadership events match the role | `saw_leadership` |
 //!
 //! The first five are Figure 3 of the Raft paper. Section numbers refer to that paper.
 
+mod placement;
 mod quorums;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -406,6 +408,7 @@ impl Oracle {
             "node {} commits {id}, which no quorum of {membership} has",
             node.id
         );
+        self.check_placement(id, node, [membership, before], nodes);
         let is_command = matches!(self.payload_of(id), Some(Payload::Command(_)));
         let commands = self.committed.get(&(id.index - 1)).map_or(0, |(_, commands)| *commands);
         self.committed.insert(id.index, (id, commands + usize::from(is_command)));

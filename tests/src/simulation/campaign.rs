@@ -11,6 +11,9 @@ use super::sabotage::Sabotage;
 /// With at least this many seeds, every [`Count`](super::Count) is expected to be nonzero.
 pub const CAMPAIGN_SEEDS_MIN: u64 = 200;
 
+/// With at least this many seeds, every pair of features that can meet is expected to be exercised in one run.
+pub const PAIR_SEEDS_MIN: u64 = 2_000;
+
 /// The combined result of many runs.
 #[derive(Clone, Debug, Default)]
 pub struct Report {

@@ -67,6 +67,7 @@ struct PendingRead {
     index: Index,
     floor: Index,
     until_us: u64,
+    request: RequestId,
 }
 
 /// The clients of one node.
@@ -76,6 +77,8 @@ struct NodeClients {
     /// The latest term in which this node has led.
     led_in: Option<Term>,
     readers: Vec<PendingRead>,
+    /// The latest of the reads that have been served.
+    served: RequestId,
 }
 
 /// The clients of all nodes.
@@ -147,6 +150,22 @@ impl Clients {
         self.outcomes[command as usize] == Outcome::Applied
     }
 
+    /// The id of the next request.
+    pub(super) fn next_request(&self) -> RequestId {
+        RequestId(self.last_request + 1)
+    }
+
+    /// Whether a read or a change on `node` has no response yet.
+    pub(super) fn is_pending(&self, node: u64, request: RequestId) -> bool {
+        let readers = &self.clients[node as usize].readers;
+        self.pending.contains_key(&request) || readers.iter().any(|reader| reader.request == request)
+    }
+
+    /// Whether `node` has served the read `request`, or a later one.
+    pub(super) fn has_served(&self, node: u64, request: RequestId) -> bool {
+        request <= self.clients[node as usize].served
+    }
+
     /// Starts a read. All entries up to `floor` are known to be committed.
     pub(super) fn read(
         &mut self,
@@ -209,7 +228,12 @@ impl Clients {
                     "a read at {index} on node {node}, but {floor} was committed when it was asked for"
                 );
                 let until_us = now_us + self.read_timeout_us;
-                self.clients[node as usize].readers.push(PendingRead { index: *index, floor, until_us });
+                self.clients[node as usize].readers.push(PendingRead {
+                    index: *index,
+                    floor,
+                    until_us,
+                    request,
+                });
             }
             (Request::Read { .. }, Reply::ReadFailed { .. }) => coverage.add(Count::ReadsFailed),
             (Request::Change, Reply::MembershipChanged { log_id }) => {
@@ -269,7 +293,7 @@ impl Clients {
                     commands.zip(ids).map(|(command, id)| Appended { id, command, until_us: None });
                 self.clients[node as usize].appended.extend(appended);
             }
-            Reply::NotLeader { .. } => {
+            Reply::NotLeader { .. } | Reply::ZonesUnavailable { .. } => {
                 coverage.add_many(Count::WritesRefused, count);
                 commands.for_each(|command| self.not_applied(command, Outcome::Rejected));
             }
@@ -324,11 +348,13 @@ impl Clients {
     }
 
     fn serve(&mut self, node: u64, applied: Index, coverage: &mut Coverage) {
-        self.clients[node as usize].readers.retain(|reader| {
+        let NodeClients { readers, served, .. } = &mut self.clients[node as usize];
+        readers.retain(|reader| {
             if applied < reader.index {
                 return true;
             }
             assert_fresh(node, reader.floor, applied);
+            *served = reader.request.max(*served);
             coverage.add(Count::ReadsServed);
             false
         });

@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+use super::features;
+use crate::FeaturePairs;
+
 macro_rules! counts {
     ($($name:ident $text:literal,)*) => {
         /// A kind of occurrence that runs count.
@@ -144,7 +147,7 @@ counts! {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     counts: Vec<u64>,
-    /// Transfers started because of an election priority. Not a [`Count`], because most seeds have no priorities.
+    /// Transfers started because of an election priority.
     pub priority_transfers: u64,
     /// Runs with lasting faults in which the oracle required writes to resume and leadership to settle.
     pub promises_checked: u64,
@@ -152,6 +155,10 @@ pub struct Coverage {
     pub sick_leaders_replaced: u64,
     /// Entries whose timestamps were checked against a lease from an earlier term.
     pub leases_checked: u64,
+    /// Runs with lasting faults in which the oracle required reads to continue with too few zones.
+    pub zone_outages_checked: u64,
+    /// The features that runs have exercised together.
+    pub(super) pairs: FeaturePairs,
 }
 
 impl Default for Coverage {
@@ -162,6 +169,8 @@ impl Default for Coverage {
             promises_checked: 0,
             sick_leaders_replaced: 0,
             leases_checked: 0,
+            zone_outages_checked: 0,
+            pairs: FeaturePairs::default(),
         }
     }
 }
@@ -191,6 +200,13 @@ impl Coverage {
         self.promises_checked += other.promises_checked;
         self.sick_leaders_replaced += other.sick_leaders_replaced;
         self.leases_checked += other.leases_checked;
+        self.zone_outages_checked += other.zone_outages_checked;
+        self.pairs.add(&other.pairs);
+    }
+
+    /// The pairs of features that can meet, but that no run has exercised together.
+    pub fn never_met(&self) -> Vec<(&'static str, &'static str)> {
+        features::never_met(&self.pairs)
     }
 
     /// The labels of the counts that are zero.
@@ -207,6 +223,7 @@ impl fmt::Display for Coverage {
         writeln!(f, "{:>14}  transfers by election priority", self.priority_transfers)?;
         writeln!(f, "{:>14}  healthy quorums checked under lasting faults", self.promises_checked)?;
         writeln!(f, "{:>14}  timestamps checked against a lease of an earlier term", self.leases_checked)?;
+        writeln!(f, "{:>14}  zone outages checked for reads", self.zone_outages_checked)?;
         writeln!(f, "{:>14}  sick leaders replaced", self.sick_leaders_replaced)
     }
 }

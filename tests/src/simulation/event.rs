@@ -5,6 +5,7 @@ use std::fmt;
 
 use openconsensus::MembershipChange;
 
+use super::layout::Zones;
 use super::messages::MessageRef;
 use crate::engines::{Test, nodes};
 
@@ -68,6 +69,8 @@ pub(super) enum EventKind {
     SetClock { node: u64, rate_ppm: u64, jump_us: u64 },
     /// The node's wall clock is set to the simulated time plus an offset.
     SetWallClock { node: u64, offset_ms: i64 },
+    /// The node's disk fills up, or has free space again. Its application rejects writes while it is full.
+    FillDisk { node: u64, is_full: bool },
     /// The node's machine is suspended, including its clock.
     Suspend { node: u64, for_us: u64 },
     /// An operator bootstraps the cluster on this node.
@@ -137,6 +140,10 @@ pub(super) enum Change {
     Update,
     /// Replace the membership: these nodes are the voters, and the rest of nodes 1 to 3 are learners.
     Set,
+    /// Assign the members to these zones.
+    SetZones(Zones),
+    /// Require this many zones, whatever the ids.
+    SetCommitZones(u32),
 }
 
 impl Change {
@@ -150,6 +157,8 @@ impl Change {
             Self::SetVoters => MembershipChange::SetVoters(set),
             Self::Update => MembershipChange::UpdateNodes(nodes(ids.iter())),
             Self::Set => MembershipChange::Set { voters: set, nodes: nodes(ids.iter().chain(1..=3)) },
+            Self::SetZones(zones) => MembershipChange::SetZones(zones.names(ids.iter())),
+            Self::SetCommitZones(zones) => MembershipChange::SetCommitZones(zones),
         }
     }
 }
@@ -182,6 +191,7 @@ impl EventKind {
             | Self::SetClock { node, .. }
             | Self::SetWallClock { node, .. }
             | Self::Suspend { node, .. }
+            | Self::FillDisk { node, .. }
             | Self::Initialize { node, .. }
             | Self::Write { node, .. }
             | Self::Read { node, .. }
@@ -266,6 +276,7 @@ impl fmt::Display for EventKind {
             Self::SetWallClock { node, offset_ms } => {
                 write!(f, "n{node}: the wall clock is set to {offset_ms:+} ms")
             }
+            Self::FillDisk { node, is_full } => write!(f, "n{node}: the disk is full: {is_full}"),
             Self::Suspend { node, for_us } => write!(f, "n{node}: the machine is suspended for {for_us} us"),
             Self::Initialize { node, voters } => write!(f, "n{node}: initialize with {voters}"),
             Self::Write { node, count } => write!(f, "n{node}: a client writes {count} commands"),

@@ -45,6 +45,7 @@ impl Story {
             format!("seed {} violates an oracle {when}, at {}:", run.seed, violation.place),
             violation.message.clone(),
             String::new(),
+            format!("features: {:?}", Plan::of(run.seed).features),
             format!("repeat with: {}", command(run)),
             format!(
                 "{} of {} events are needed ({} lists were tried):",
@@ -64,7 +65,7 @@ impl Story {
         summary.extend(lines[skipped..].iter().map(String::as_str));
         let events = lines.concat();
         let trace = found.trace.clone().unwrap_or_default();
-        let nodes = Plan::of(run.seed).nodes;
+        let nodes = Plan::of(run.seed).layout.nodes;
         let html = trace.html(&format!("Seed {}", run.seed), &summary, nodes, SIGHTS_MAX);
         Self { summary, events, trace: trace.text(), html, minimised }
     }

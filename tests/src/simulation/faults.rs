@@ -3,6 +3,7 @@
 use super::agenda::Due;
 use super::coverage::Count;
 use super::event::EventKind;
+use super::features::Feature;
 use super::planner::Planner;
 use super::world::World;
 use crate::engines::Disk;
@@ -13,6 +14,11 @@ impl Planner {
         let delay = 1 + self.rng.u64(0..2 * self.plan.fault_us);
         self.push(delay, Due::Fault);
         let node = self.leader_or_any(world, 40);
+        if self.plan.has(Feature::FullDisk) && self.percent(15) {
+            let duration_us = self.rng.u64(1..10 * self.plan.election_us);
+            self.push(duration_us, Due::Planned(EventKind::FillDisk { node, is_full: false }));
+            return Some(EventKind::FillDisk { node, is_full: true });
+        }
         match self.rng.u64(0..100) {
             0..4 => self.cut_appends(node, world),
             4..10 => self.cut_some_links(world),
@@ -45,7 +51,7 @@ impl Planner {
         world.coverage.add(Count::BulkCuts);
         let share = if self.percent(70) { 100 } else { 50 };
         let duration_us = self.rng.u64(1..20 * self.plan.election_us);
-        for to in (1..=self.plan.nodes).filter(|to| *to != node) {
+        for to in self.plan.ids().filter(|to| *to != node) {
             if self.percent(share) {
                 self.immediate.push_back(EventKind::CutAppends { from: node, to });
                 self.push(duration_us, Due::Heal(node, to));
@@ -70,7 +76,7 @@ impl Planner {
     fn isolate(&mut self, node: u64, world: &mut World) {
         let direction = self.rng.u64(0..3);
         world.coverage.add(if direction == 2 { Count::TwoWayCuts } else { Count::OneWayCuts });
-        for other in 1..=self.plan.nodes {
+        for other in self.plan.ids() {
             if direction != 0 {
                 self.cut(node, other);
             }
@@ -83,10 +89,10 @@ impl Planner {
     /// Partitions the nodes into two sides. Sometimes one node still reaches both.
     fn partition_randomly(&mut self, world: &mut World) {
         world.coverage.add(Count::Partitions);
-        let groups: Vec<u64> = (0..=self.plan.nodes).map(|_| self.rng.u64(0..2)).collect();
+        let groups: Vec<u64> = (0..=self.plan.layout.nodes).map(|_| self.rng.u64(0..2)).collect();
         let bridge = if self.percent(40) { self.any() } else { 0 };
-        for from in 1..=self.plan.nodes {
-            for to in 1..=self.plan.nodes {
+        for from in self.plan.ids() {
+            for to in self.plan.ids() {
                 let is_apart = groups[from as usize] != groups[to as usize];
                 if is_apart && from != bridge && to != bridge {
                     self.cut(from, to);
@@ -141,7 +147,7 @@ impl Planner {
 
     /// A power failure: crashes most nodes at once.
     fn crash_all(&mut self, world: &World) {
-        for node in 1..=self.plan.nodes {
+        for node in self.plan.ids() {
             let crash = if self.percent(80) { self.crash(node, world) } else { None };
             self.immediate.extend(crash);
         }
@@ -180,7 +186,7 @@ impl Planner {
             _ => self.rng.u64(slowest..=fastest),
         };
         // Leases assume that clocks do not jump.
-        let jumps = !self.plan.has_leases() && self.percent(20);
+        let jumps = !self.plan.has(Feature::Leases) && self.percent(20);
         let jump_us = if jumps { self.rng.u64(0..self.plan.election_us) } else { 0 };
         Some(EventKind::SetClock { node, rate_ppm, jump_us })
     }

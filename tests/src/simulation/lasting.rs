@@ -1,24 +1,24 @@
 //! Faults that never heal: which ones a seed draws, and how they delay a node's work and messages.
 //!
-//! These seeds start their calm phase like all others. The faults begin once the cluster has converged, and
+//! The faults begin once the cluster has passed the checks of the calm phase, and
 //! [`promise`](super::promise) checks what follows.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use fastrand::Rng;
-use openconsensus::{Config, Membership, Message, Tuning};
+use openconsensus::{Config, Membership, Tuning};
 
 use super::agenda::Due;
 use super::event::Ids;
+use super::features::Feature;
 use super::messages::{MessageKind, Sent};
 use super::plan::{Plan, one_of};
 use super::planner::Planner;
+use super::priority::priority_in;
 use super::world::World;
-use crate::engines::{Priorities, Test, is_advisory};
-
-/// Seeds from this one up to [`WALL_CLOCK_SEEDS`](super::WALL_CLOCK_SEEDS) have faults that never heal.
-pub const LASTING_FAULT_SEEDS: u64 = 2_000_000_000;
+use crate::engines::Test;
+use crate::engines::placement::has_enough_zones;
 
 /// A delay that outlasts every run.
 const NEVER_US: u64 = 1 << 50;
@@ -28,8 +28,14 @@ const QUEUE_TIMEOUTS_MAX: u64 = 8;
 /// A fault that never heals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// Each job of the node's state machine takes `us`.
+    /// Each job of the node's state machine takes `us`, and so does opening a snapshot to send it.
     SlowApply { node: u64, us: u64 },
+    /// The node has crashed.
+    Dead { node: u64 },
+    /// The node's disk is full.
+    FullDisk { node: u64 },
+    /// The node is healthy, but starts out lacking entries that the leader has purged.
+    Lags { node: u64 },
     /// Each fsync takes `us`, and covers the writes that were pending at its start.
     SlowFsync { node: u64, us: u64 },
     /// The node needs a snapshot, and each installation takes `us`.
@@ -53,14 +59,24 @@ pub(super) struct Faults {
     fsync_writes: BTreeMap<u64, usize>,
 }
 
+/// A quorum of healthy, connected voters.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Quorum {
+    pub(super) voters: Ids,
+    /// Whether they satisfy the zone rule, together with the healthy learners that are connected to them.
+    pub(super) has_zones: bool,
+}
+
 impl Fault {
-    /// The sick node, unless this is a fault of a link.
+    /// The sick node, if there is one.
     pub(super) fn node(self) -> Option<u64> {
         match self {
-            Self::SlowApply { node, .. } | Self::SlowFsync { node, .. } | Self::LongInstall { node, .. } => {
-                Some(node)
-            }
-            Self::Thin { .. } | Self::Cut { .. } | Self::CutAppends { .. } => None,
+            Self::SlowApply { node, .. }
+            | Self::SlowFsync { node, .. }
+            | Self::LongInstall { node, .. }
+            | Self::Dead { node }
+            | Self::FullDisk { node } => Some(node),
+            Self::Lags { .. } | Self::Thin { .. } | Self::Cut { .. } | Self::CutAppends { .. } => None,
         }
     }
 
@@ -69,7 +85,12 @@ impl Fault {
             Self::Thin { from, to, .. } | Self::Cut { from, to } | Self::CutAppends { from, to } => {
                 Some((from, to))
             }
-            Self::SlowApply { .. } | Self::SlowFsync { .. } | Self::LongInstall { .. } => None,
+            Self::SlowApply { .. }
+            | Self::SlowFsync { .. }
+            | Self::LongInstall { .. }
+            | Self::Dead { .. }
+            | Self::FullDisk { .. }
+            | Self::Lags { .. } => None,
         }
     }
 }
@@ -88,24 +109,48 @@ impl Faults {
         self.delay_us(Due::Machine(id)).max(self.delay_us(Due::Disk(id))).unwrap_or(0)
     }
 
-    /// Every quorum of voters that are healthy, and have intact links to each other in both directions.
-    pub(super) fn healthy_quorums(&self, membership: &Membership<Test>) -> Vec<Ids> {
+    /// Whether a fault slows the disk or the state machine of node `id`.
+    pub(super) fn is_slow(&self, id: u64) -> bool {
+        0 < self.write_delay_us(id) || self.delay_us(Due::Installing(id)).is_some()
+    }
+
+    /// Whether node `id` could respond to all of `others` at once.
+    pub(super) fn can_respond(&self, id: u64, others: Ids) -> bool {
+        let is_up = !self.all.contains(&Fault::Dead { node: id }) && self.delay_us(Due::Disk(id)).is_none();
+        is_up && self.is_connected(others.iter().chain([id]).collect())
+    }
+
+    /// Whether the links between `ids` are intact in both directions.
+    fn is_connected(&self, ids: Ids) -> bool {
+        !self
+            .all
+            .iter()
+            .filter_map(|fault| fault.link())
+            .any(|(from, to)| ids.contains(from) && ids.contains(to))
+    }
+
+    /// Every quorum of healthy, connected voters that includes a full one.
+    pub(super) fn healthy_quorums(&self, membership: &Membership<Test>) -> Vec<Quorum> {
         let healthy: Vec<u64> = membership.voters().iter().copied().filter(|id| !self.is_sick(*id)).collect();
         let subset = |bits: u32| -> Ids {
             healthy.iter().enumerate().filter(|(at, _)| bits >> at & 1 == 1).map(|(_, id)| *id).collect()
         };
-        let is_connected = |ids: &Ids| {
-            let mut links = self.all.iter().filter_map(|fault| fault.link());
-            !links.any(|(from, to)| ids.contains(from) && ids.contains(to))
+        let is_healthy = |ids: &Ids| {
+            membership.is_quorum(|id| ids.contains(id))
+                && membership.full_voters().any(|id| ids.contains(id))
+                && self.is_connected(*ids)
         };
-        let is_quorum = |ids: &Ids| membership.is_quorum(|id| ids.contains(id));
-        (0..1 << healthy.len()).map(subset).filter(is_quorum).filter(is_connected).collect()
+        let quorum = |voters: Ids| {
+            let helps = |id| !membership.is_voter(id) && !self.is_sick(id) && self.can_respond(id, voters);
+            Quorum { voters, has_zones: has_enough_zones(membership, |id| voters.contains(id) || helps(id)) }
+        };
+        (0..1 << healthy.len()).map(subset).filter(is_healthy).map(quorum).collect()
     }
 
     /// How long the work `due` takes, if a fault slows it.
     fn delay_us(&self, due: Due) -> Option<u64> {
         let delay = |fault: &Fault| match (*fault, due) {
-            (Fault::SlowApply { node, us }, Due::Machine(id))
+            (Fault::SlowApply { node, us }, Due::Machine(id) | Due::Sending(id))
             | (Fault::SlowFsync { node, us }, Due::Disk(id))
             | (Fault::LongInstall { node, us }, Due::Installing(id)) => (node == id).then_some(us),
             _ => None,
@@ -154,27 +199,12 @@ impl fmt::Display for Faults {
 }
 
 impl Plan {
-    /// Adapts the plan to lasting faults. Any four consecutive seeds have plain and quiescing nodes, each with and without
-    /// priorities.
-    pub(super) fn with_lasting_faults(self) -> Self {
-        let rng = &mut Rng::with_seed(self.seed ^ 0x51C4_0000);
-        let voters = one_of(rng, &[3, 3, 4, 5, 5]);
-        let nodes = voters + rng.u64(0..=1);
-        let (may_quiesce, has_priorities) = (self.seed & 1 == 1, self.seed & 2 == 2);
-        let (has_fault_phase, is_mixed) = (rng.u64(0..5) == 0, rng.u64(0..4) == 0);
+    /// Adapts the settings to what the oracles of lasting faults assume.
+    pub(super) fn with_scaled_limits(self, rng: &mut Rng) -> Self {
         Self {
-            voters,
-            nodes,
             config: scaled_config(rng, self.config.clone()),
-            has_lasting_faults: true,
-            old_nodes: (1..=nodes).filter(|_| is_mixed && rng.u64(0..3) == 0).collect(),
-            may_quiesce,
-            has_monitors: may_quiesce && self.seed % 7 != 3,
-            priorities: (0..=nodes).filter(|_| has_priorities).map(|_| rng.u32(0..=3)).collect(),
-            events: if has_fault_phase { self.events } else { 0 },
             // Frequent changes would leave too few voters to spare one.
             admin_us: 4 * self.election_us,
-            loses_stores: false,
             // The backoff after a failed build would let the log grow for longer than a run lasts.
             snapshot_failure_percent: 0,
             command_bytes_max: 300,
@@ -213,27 +243,24 @@ fn scaled_config(rng: &mut Rng, config: Config) -> Config {
     }
 }
 
-impl World {
-    /// Whether `message` is one that release 0.1.2 neither sends nor understands, and one end of its link runs that release.
-    pub(super) fn is_lost_on_old_node(&self, from: u64, to: u64, message: &Message<Test>) -> bool {
-        (self.old_nodes.contains(from) || self.old_nodes.contains(to)) && is_advisory(&message.body)
-    }
-}
-
 impl Planner {
-    /// Draws up to three causes of faults, which together leave a healthy quorum.
+    /// Draws up to three causes of faults. Most runs keep a healthy quorum that satisfies the zone rule, some only a quorum, and some
+    /// not even that.
     pub(super) fn draw_faults(&mut self, membership: &Membership<Test>, leader: u64) -> Faults {
         let mut faults = Faults::default();
-        let mut causes = one_of(&mut self.rng, &[1, 1, 1, 2, 2, 3]);
+        let mut causes = one_of(&mut self.rng, &[1, 1, 2, 2, 3]);
+        let (needs_quorum, needs_zones) = (self.percent(95), self.percent(65));
         for _ in 0..20 {
             let node = self.draw_victim(membership, leader);
-            let more = if self.percent(55) {
-                vec![self.node_fault(node)]
-            } else {
-                self.link_faults(node, membership, leader)
+            let more = match self.rng.u64(0..100) {
+                0..35 if 1 < membership.commit_zones() => self.zone_faults(membership, leader),
+                0..65 => self.node_faults(node, membership, leader),
+                _ => self.link_faults(node, membership, leader),
             };
             let together = Faults::new([faults.all.clone(), more].concat());
-            if 0 < causes && !together.healthy_quorums(membership).is_empty() {
+            let has_quorum =
+                together.healthy_quorums(membership).iter().any(|it| it.has_zones || !needs_zones);
+            if 0 < causes && (has_quorum || !needs_quorum) {
                 (faults, causes) = (together, causes - 1);
             }
         }
@@ -242,24 +269,48 @@ impl Planner {
 
     /// The leader, the voter that priorities prefer, a learner or any member.
     fn draw_victim(&mut self, membership: &Membership<Test>, leader: u64) -> u64 {
-        let preferred = membership.voters().iter().copied().max_by_key(|id| Priorities::of(*id));
+        let preferred = membership.voters().iter().copied().max_by_key(|id| priority_in(membership, *id));
         let any = self.rng.choice(membership.nodes().keys()).copied();
         let victims = [Some(leader), Some(leader), preferred, membership.learners().next(), any];
         one_of(&mut self.rng, &victims).or(any).unwrap_or(leader)
     }
 
+    /// Makes `node` sick. Another voter may lag at that time, so that it needs a snapshot or the log of a witness.
+    fn node_faults(&mut self, node: u64, membership: &Membership<Test>, leader: u64) -> Vec<Fault> {
+        let others: Vec<u64> = membership.full_voters().filter(|id| ![node, leader].contains(id)).collect();
+        let lagging = self.rng.choice(others).filter(|_| self.percent(30));
+        lagging.map(|node| Fault::Lags { node }).into_iter().chain([self.node_fault(node)]).collect()
+    }
+
+    /// Makes all members of a zone sick, or breaks their links to the leader or to all other members.
+    fn zone_faults(&mut self, membership: &Membership<Test>, leader: u64) -> Vec<Fault> {
+        let zone = self.rng.choice(membership.zones());
+        let (inside, mut outside): (Vec<u64>, Vec<u64>) =
+            membership.nodes().keys().partition(|id| membership.zone(**id) == zone);
+        match self.rng.u64(0..3) {
+            0 => return inside.into_iter().map(|node| self.node_fault(node)).collect(),
+            1 => outside.retain(|id| *id == leader),
+            _ => {}
+        }
+        self.break_links(&inside, &outside)
+    }
+
     fn node_fault(&mut self, node: u64) -> Fault {
+        if self.plan.has(Feature::FullDisk) && self.percent(30) {
+            return Fault::FullDisk { node };
+        }
         let (timeout, stall) = (self.plan.election_us, self.plan.stall_us());
         let delays = [timeout / 4, timeout * 14 / 15, 3 * timeout, 2 * stall, NEVER_US, NEVER_US];
         let us = one_of(&mut self.rng, &delays);
-        match self.rng.u64(0..5) {
+        match self.rng.u64(0..6) {
+            5 => Fault::Dead { node },
             0 | 1 => Fault::SlowApply { node, us },
             2 | 3 => Fault::SlowFsync { node, us },
             _ => Fault::LongInstall { node, us: us.max(3 * timeout) },
         }
     }
 
-    /// Breaks the links between `node` and one, some or all other members, in one direction or both.
+    /// Breaks the links between `node` and one, some or all other members.
     fn link_faults(&mut self, node: u64, membership: &Membership<Test>, leader: u64) -> Vec<Fault> {
         let mut others: Vec<u64> = membership.nodes().keys().copied().filter(|id| *id != node).collect();
         self.rng.shuffle(&mut others);
@@ -269,13 +320,19 @@ impl Planner {
             2 => _ = others.pop(),
             _ => {}
         }
-        let (kind, direction) = (self.rng.u64(0..6), self.rng.u64(0..3));
+        self.break_links(&[node], &others)
+    }
+
+    /// Breaks the links between two sets of nodes, in one direction or both.
+    fn break_links(&mut self, these: &[u64], others: &[u64]) -> Vec<Fault> {
+        let links = these.iter().flat_map(|node| others.iter().map(move |other| (*node, *other)));
+        let (kind, direction) = (self.rng.u64(0..7), self.rng.u64(0..3));
         let (bytes, is_shared) = (one_of(&mut self.rng, &[50, 300, 1_000]), self.rng.bool());
-        let outgoing = others.iter().filter(|_| direction != 0).map(|other| (node, *other));
-        let incoming = others.iter().filter(|_| direction != 1).map(|other| (*other, node));
+        let outgoing = links.clone().filter(|_| direction != 0);
+        let incoming = links.filter(|_| direction != 1).map(|(node, other)| (other, node));
         let fault = |(from, to)| match kind {
             0..3 => Fault::Cut { from, to },
-            3 => Fault::CutAppends { from, to },
+            3 | 4 => Fault::CutAppends { from, to },
             _ => Fault::Thin { from, to, bytes, is_shared },
         };
         outgoing.chain(incoming).map(fault).collect()

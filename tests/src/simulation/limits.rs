@@ -39,7 +39,9 @@ pub(super) fn exceeded(
     let held_bytes = metrics.log_bytes.saturating_sub(unsnapshotted);
     let hold_bytes_max = plan.log_hold_bytes_max.expect("these plans limit the held log");
     let unsnapshotted_max = snapshot_interval + uncommitted;
-    let held_max = hold_bytes_max + (config.log_keep_entries + 1) * entry;
+    let is_witness = metrics.membership.membership.is_witness(metrics.id);
+    let kept = if is_witness { tuning.log_hold_entries_max } else { config.log_keep_entries };
+    let held_max = hold_bytes_max + (kept + 1) * entry;
     let log = match backlog {
         None => vec![
             ("log bytes after the snapshot", unsnapshotted, unsnapshotted_max),

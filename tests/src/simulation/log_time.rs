@@ -6,17 +6,16 @@
 use std::collections::BTreeMap;
 
 use openconsensus::engine::Input;
-use openconsensus::{LogId, LogTime, Payload};
+use openconsensus::{LogId, LogTime, Membership, Payload};
 
 use super::agenda::Due;
 use super::event::EventKind;
+use super::features::Feature;
 use super::plan::{Plan, one_of};
 use super::planner::Planner;
-use super::run::advance;
+use super::run::{advance, converge};
 use super::world::World;
-
-/// Seeds from this one on set the wall clocks.
-pub const WALL_CLOCK_SEEDS: u64 = 3_000_000_000;
+use crate::engines::Test;
 
 /// What an unset wall clock shows at the start of a run.
 const START_MS: i64 = 1_800_000_000_000;
@@ -46,7 +45,7 @@ struct Append {
     at_ms: i64,
     /// If the clocks were right, the number of steps before that.
     period: Option<u64>,
-    /// A sole voter cannot tell a correction from a wrong step, and promises nothing after either.
+    /// A leader that commits alone or with witnesses cannot tell a correction from a wrong step, and promises nothing after either.
     has_other_voter: bool,
 }
 
@@ -72,18 +71,12 @@ impl WallClocks {
     }
 }
 
-impl Plan {
-    /// Makes the monotonic clocks exact, since their drift shortens leases too.
-    pub(super) fn with_wall_clocks(self) -> Self {
-        Self { has_wall_clocks: true, skew_ppm: 0, loses_stores: false, ..self }
-    }
-}
-
 impl World {
     pub(super) fn set_wall_clock(&mut self, id: u64, offset_ms: i64) {
         let Some(clocks) = &mut self.wall_clocks else { return };
         clocks.offsets_ms[id as usize - 1] = offset_ms;
         clocks.steps += 1;
+        self.used.add_if(Feature::WallClocks, offset_ms != 0);
     }
 
     /// Gives the engine its wall clock, before each other input.
@@ -104,7 +97,7 @@ impl World {
         if !self.nodes[&id].leads_in(last.term) {
             return;
         }
-        let has_other_voter = engine.membership().voters().iter().any(|voter| *voter != id);
+        let has_other_voter = needs_other_full_voter(engine.membership(), id);
         let append = Append { at_ms, period: clocks.are_right().then_some(clocks.steps), has_other_voter };
         let known = clocks.appends.range(..=last).next_back().filter(|(known, _)| known.term == last.term);
         for index in known.map_or(last.index, |(known, _)| known.index + 1)..=last.index {
@@ -163,7 +156,7 @@ impl Planner {
             return Some(EventKind::SetWallClock { node, offset_ms });
         }
         let spread_us = one_of(&mut self.rng, &[0, election_us]);
-        for node in 1..=self.plan.nodes {
+        for node in self.plan.ids() {
             let delay_us = self.rng.u64(0..=spread_us);
             self.push(delay_us, Due::Planned(EventKind::SetWallClock { node, offset_ms }));
         }
@@ -174,11 +167,14 @@ impl Planner {
 /// On a converged cluster, sets all clocks a year ahead, one after another. Writes must continue after each step. The leader's step must
 /// not move log time, and after the last one log time must be right.
 pub(super) fn check_steps(plan: &Plan, planner: &mut Planner, world: &mut World) {
-    let (Some(first), Some(_)) = (world.leader(), &world.wall_clocks) else { return };
-    let has_other_voter = 1 < world.nodes[&first].engine().membership().voters().len();
+    if !plan.has(Feature::WallClocks) {
+        return;
+    }
+    let first = converge(plan, planner, world);
+    let has_other_voter = needs_other_full_voter(world.nodes[&first].engine().membership(), first);
     let offset_ms = 365 * 24 * HOUR_MS;
     let before_ms = write(plan, planner, world);
-    let mut unset: Vec<u64> = (1..=plan.nodes).collect();
+    let mut unset: Vec<u64> = plan.ids().collect();
     let mut after_ms = before_ms;
     while !unset.is_empty() {
         let leading = unset.iter().position(|id| Some(*id) == world.leader());
@@ -193,6 +189,10 @@ pub(super) fn check_steps(plan: &Plan, planner: &mut Planner, world: &mut World)
     }
     let lag_ms = offset_ms - after_ms;
     assert!(!has_other_voter || lag_ms <= CUT_MAX_MS, "log time lags all clocks by {lag_ms} ms");
+}
+
+fn needs_other_full_voter(membership: &Membership<Test>, leader: u64) -> bool {
+    !membership.is_quorum(|id| id == leader || membership.is_witness(id))
 }
 
 /// Commits a command, and returns its offset.

@@ -1,5 +1,4 @@
-//! A simulated host that runs the failure detector of production. [`Host`](crate::engines::Host) runs the simpler one that
-//! applications with their own driver use.
+//! A simulated host, which runs the failure detector of [`Host`](openconsensus::Host).
 
 use std::time::{Duration, Instant};
 
@@ -56,9 +55,9 @@ impl MonitoredHost {
         for input in self.detector.tick(now, send) {
             match input {
                 Input::HostSilent { host, .. } if engine.leader() == Some(host) => {
-                    let first_survivor = engine.membership().voters().iter().find(|id| **id != host);
+                    let first_survivor = engine.membership().full_voters().find(|id| *id != host);
                     self.failover.push(input);
-                    self.failover.extend((first_survivor == Some(&self.id)).then_some(Input::Campaign));
+                    self.failover.extend((first_survivor == Some(self.id)).then_some(Input::Campaign));
                 }
                 input => inputs.push(input),
             }

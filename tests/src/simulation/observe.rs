@@ -3,6 +3,8 @@
 use openconsensus::{Counters, Index, LogId, Membership, Payload, RoleName, Term};
 
 use super::coverage::{Count, Coverage};
+use super::features::Feature;
+use super::releases::OldNodes;
 use super::world::World;
 use crate::engines::Test;
 
@@ -40,7 +42,21 @@ impl World {
         self.clients.on_committed(id, payload);
         match payload {
             Payload::Blank => {}
-            Payload::Command(_) | Payload::InSession(_) => self.coverage.add(Count::CommandsCommitted),
+            Payload::Command(_) | Payload::InSession(_) => {
+                self.coverage.add(Count::CommandsCommitted);
+                let (membership, used) = (&self.seen_membership, &mut self.used);
+                let OldNodes { silent, all } = self.old_nodes;
+                used.add_if(
+                    Feature::Witnesses,
+                    membership.voters().iter().any(|id| membership.is_witness(*id)),
+                );
+                used.add_if(Feature::Zones, 1 < membership.commit_zones());
+                used.add_if(Feature::Learners, membership.learners().next().is_some());
+                used.add_if(
+                    Feature::Release013,
+                    all.iter().any(|id| !silent.contains(id) && membership.is_member(id)),
+                );
+            }
             Payload::Membership(membership) => {
                 self.coverage.count_change(&self.seen_membership, membership);
                 self.seen_membership = membership.clone();
@@ -62,11 +78,19 @@ impl World {
         }
     }
 
-    /// Adds the counters of the running engines to the coverage.
+    /// Adds the counters of the running engines to the coverage, and the features that the run has exercised.
     pub(super) fn count_engines(&mut self) {
         for engine in self.nodes.values().filter_map(|node| node.engine.as_ref()) {
             self.coverage.add_counters(engine.counters());
         }
+        for (feature, count) in [
+            (Feature::Leases, self.coverage.of(Count::ReadsByLease)),
+            (Feature::Quiescence, self.coverage.of(Count::NodesAtRest)),
+            (Feature::Priorities, self.coverage.priority_transfers),
+        ] {
+            self.used.add_if(feature, 0 < count);
+        }
+        self.used.record_in(&mut self.coverage.pairs);
     }
 
     /// Describes every node, for failure messages.
@@ -81,9 +105,10 @@ impl World {
                     .map(|(id, peer)| format!("{id} {} matched {}", peer.progress, peer.matched))
                     .collect();
                 format!(
-                    "node {}: {} in {} follows {:?}, log {}..{} stable {} committed {} applied {}, snapshot {}, {} at \
+                    "node {}{}: {} in {} follows {:?}, log {}..{} stable {} committed {} applied {}, snapshot {}, {} at \
                      {}, peers {peers:?}\n",
                     m.id,
+                    if node.is_witness() { " (witness)" } else { "" },
                     m.role,
                     m.term,
                     m.leader,
@@ -98,7 +123,12 @@ impl World {
                 )
             }
         });
-        lines.collect()
+        let membership = &self.seen_membership;
+        let zones: Vec<_> =
+            membership.nodes().keys().filter_map(|id| Some((id, membership.zone(*id)?))).collect();
+        let zones =
+            (!zones.is_empty()).then(|| format!("zones {zones:?}, {} required\n", membership.commit_zones()));
+        lines.chain(zones).collect()
     }
 }
 

@@ -3,28 +3,32 @@
 use fastrand::Rng;
 use openconsensus::{Config, Tuning};
 
-use super::event::Ids;
-use super::lasting::LASTING_FAULT_SEEDS;
-use super::log_time::WALL_CLOCK_SEEDS;
-use super::priority::{Defect, PRIORITY_SEEDS};
+use super::features::{Feature, Features};
+use super::layout::Layout;
+use super::priority::{self, Defect};
+use super::releases::OldNodes;
 
 /// How the cluster is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Bootstrap {
     /// Node 1 is asked to initialize it.
     Initialized,
-    /// The voters start with the first membership already in their logs.
+    /// The members start with the first membership already in their logs.
     Preloaded,
+    /// The same without store ids, as with a custom driver.
+    Anonymous,
     /// The group is split off from another one, with node 1 as its leader.
     SplitOff,
 }
 
 impl Bootstrap {
-    fn of(rng: &mut Rng, seed: u64) -> Self {
+    fn draw(rng: &mut Rng, features: Features) -> Self {
+        let needs_stores =
+            [Feature::Witnesses, Feature::Zones, Feature::LostStores].iter().any(|it| features.has(*it));
         match rng.u64(0..3) {
+            _ if features.has(Feature::SplitOff) => Self::SplitOff,
             0 => Self::Initialized,
-            // Derived from the seed without a random draw, which would change the plans of all other seeds.
-            _ if seed % 5 == 1 => Self::SplitOff,
+            1 if !needs_stores => Self::Anonymous,
             _ => Self::Preloaded,
         }
     }
@@ -35,14 +39,12 @@ impl Bootstrap {
 pub(super) struct Plan {
     pub(super) seed: u64,
     pub(super) config: Config,
-    /// The nodes are `1..=nodes`.
-    pub(super) nodes: u64,
-    /// The initial voters are `1..=voters`.
-    pub(super) voters: u64,
+    pub(super) features: Features,
+    pub(super) layout: Layout,
     pub(super) bootstrap: Bootstrap,
     pub(super) keeps_commit_hint: bool,
-    /// Whether nodes restart with an empty store, or with another node's.
-    pub(super) loses_stores: bool,
+    /// Whether leaders delay their commit messages.
+    pub(super) delays_commits: bool,
     /// The number of events in the fault phase.
     pub(super) events: usize,
     /// The maximum election timeout.
@@ -69,21 +71,12 @@ pub(super) struct Plan {
     pub(super) admin_us: u64,
     /// The maximum clock drift.
     pub(super) skew_ppm: u64,
-    /// Whether nodes run on hosts that exchange heartbeats, which lets them quiesce.
-    pub(super) may_quiesce: bool,
-    /// Whether those hosts run the failure detector of production, instead of [`Beats`](openconsensus::engine::Beats).
-    pub(super) has_monitors: bool,
     /// Election priorities by node id, or empty.
     pub(super) priorities: Vec<u32>,
     pub(super) defect: Option<Defect>,
-    /// Whether faults that never heal begin in the calm phase.
-    pub(super) has_lasting_faults: bool,
-    /// Whether engines are given wall clocks, and those are set.
-    pub(super) has_wall_clocks: bool,
     /// The limit of the held log, if it is not the default.
     pub(super) log_hold_bytes_max: Option<u64>,
-    /// The nodes that behave like release 0.1.2, as far as messages show it.
-    pub(super) old_nodes: Ids,
+    pub(super) old_nodes: OldNodes,
 }
 
 /// The delays and fault rates of the network.
@@ -126,57 +119,35 @@ impl Latency {
 
 impl Plan {
     pub(super) fn of(seed: u64) -> Self {
-        let plan = Self::without_priorities(seed);
-        match seed {
-            ..PRIORITY_SEEDS => plan,
-            PRIORITY_SEEDS..LASTING_FAULT_SEEDS => plan.with_priorities(),
-            LASTING_FAULT_SEEDS..WALL_CLOCK_SEEDS => plan.with_lasting_faults(),
-            WALL_CLOCK_SEEDS.. => plan.with_wall_clocks(),
-        }
+        let rng = &mut Rng::with_seed(seed);
+        let features = Features::draw(rng);
+        Self::with_features(seed, features, rng)
     }
 
-    fn without_priorities(seed: u64) -> Self {
-        let mut rng = Rng::with_seed(seed);
-        let rng = &mut rng;
-        let mut config = config(rng);
-        // These come from a separate generator, so that they do not shift the other draws.
-        let extra_rng = &mut Rng::with_seed(seed ^ 0x1EA5_E000);
-        config.lease_clock_drift_ppm_max =
-            one_of(extra_rng, &[None, None, None, Some(1_000), Some(50_000), Some(500_000)]);
-        config.snapshot_after_bytes = one_of(extra_rng, &[None, None, Some(1_000), Some(6_000)]);
-        config.tuning.snapshot_after_ms = one_of(extra_rng, &[None, None, Some(50), Some(1_000)]);
-        config.tuning.snapshot_jitter_percent = one_of(extra_rng, &[0, 10, 50]);
-        config.tuning.log_keep_bytes = one_of(extra_rng, &[u64::MAX, 0, 500]);
-        let is_steady = extra_rng.u64(0..4) == 0;
-        let tests_leases = config.lease_clock_drift_ppm_max.is_some() && extra_rng.bool();
-        // Derived from the seed without a random draw, which would change the plans of all other seeds.
-        if seed % 4 == 3 {
-            (config.uncommitted_bytes_max, config.command_bytes_max) = (2048, 2048);
-        }
+    pub(super) fn with_features(seed: u64, features: Features, rng: &mut Rng) -> Self {
+        let has = |feature| features.has(feature);
+        let config = config(rng, features);
         let election_us = 1000 * config.election_timeout_ms_max();
-        let voters = rng.u64(1..=7);
-        let net = Net::of(rng, election_us);
+        let layout = Layout::draw(rng, features);
         let latency = |rng: &mut Rng| Latency {
             usual_us: one_of(rng, &[20, 200, 2_000]),
             slow_us: one_of(rng, &[2_000, election_us / 3, 2 * election_us]),
             slow_percent: one_of(rng, &[0, 3, 20]),
         };
-        let skew_ppm = skew_ppm(extra_rng, config.lease_clock_drift_ppm_max, is_steady);
-        let loses_stores = !tests_leases && extra_rng.u64(0..5) < 2;
+        let (priorities, defect) = priority::draw(rng, features, &layout);
         let plan = Self {
             seed,
-            nodes: (voters + rng.u64(0..=3)).clamp(2, 8),
-            voters,
-            bootstrap: Bootstrap::of(rng, seed),
-            loses_stores,
+            features,
+            bootstrap: Bootstrap::draw(rng, features),
             keeps_commit_hint: rng.bool(),
+            delays_commits: rng.u64(0..3) == 0,
             events: rng.usize(1_500..6_000),
             election_us,
-            net,
+            net: Net::of(rng, election_us),
             disk: latency(rng),
             machine: latency(rng),
             coalesce_percent: one_of(rng, &[0, 30, 80]),
-            batch_percent: one_of(rng, &[0, 10, 50]),
+            batch_percent: if has(Feature::Batching) { one_of(rng, &[10, 50]) } else { 0 },
             snapshot_failure_percent: one_of(rng, &[0, 10, 40]),
             is_volatile: rng.bool(),
             command_bytes_max: one_of(rng, &[8, 300, 1_500]),
@@ -185,22 +156,28 @@ impl Plan {
             fault_us: one_of(rng, &[election_us / 4, election_us, 5 * election_us]),
             client_us: one_of(rng, &[300, 2_000, 10_000]),
             admin_us: one_of(rng, &[election_us / 4, election_us, 4 * election_us]),
-            skew_ppm,
-            // Also derived without a random draw.
-            may_quiesce: seed % 4 == 1,
-            has_monitors: false,
-            priorities: Vec::new(),
-            defect: None,
-            has_lasting_faults: false,
-            has_wall_clocks: false,
+            // The drift of a monotonic clock shortens a lease in log time too.
+            skew_ppm: if has(Feature::WallClocks) {
+                0
+            } else {
+                skew_ppm(rng, config.lease_clock_drift_ppm_max)
+            },
+            priorities,
+            defect,
             log_hold_bytes_max: None,
-            old_nodes: Ids::default(),
+            old_nodes: OldNodes::draw(rng, features, layout.nodes),
+            layout,
             config,
         };
-        match (tests_leases, loses_stores) {
-            (true, _) => plan.for_leases(),
-            (false, true) => plan.for_store_losses(),
-            (false, false) => plan,
+        let plan = if has(Feature::LastingFaults) { plan.with_scaled_limits(rng) } else { plan };
+        // Some features need a quiet spell to act in the fault phase. One of them may set the pace for all.
+        let paced =
+            [Feature::Leases, Feature::LostStores, Feature::Priorities].into_iter().filter(|it| has(*it));
+        match one_of(rng, &paced.map(Some).chain([None]).collect::<Vec<_>>()) {
+            Some(Feature::Leases) => plan.for_leases(),
+            Some(Feature::LostStores) => plan.for_store_losses(),
+            Some(_) => plan.for_priorities(),
+            None => plan,
         }
     }
 
@@ -220,26 +197,37 @@ impl Plan {
         }
     }
 
-    /// Makes the cluster large enough to lose a voter. Membership changes are rare, because a removed node cannot
-    /// rejoin and the run would soon be out of nodes.
+    /// Makes membership changes rare, because a removed node cannot rejoin and the run would soon be out of nodes.
     fn for_store_losses(self) -> Self {
-        let voters = self.voters.clamp(3, 5);
         Self {
-            voters,
-            nodes: voters.max(self.nodes),
-            // Only a cluster that was bootstrapped through `initialize` records the store ids of its members.
-            bootstrap: Bootstrap::Initialized,
             leader_fault_percent: 0,
             fault_us: 5 * self.election_us,
             admin_us: 10 * self.election_us,
             ..self
         }
     }
-}
 
-impl Plan {
-    pub(super) fn has_leases(&self) -> bool {
-        self.config.lease_clock_drift_ppm_max.is_some()
+    /// Makes the fault phase long, and faults and requests rare enough for a probation to pass.
+    fn for_priorities(self) -> Self {
+        Self {
+            events: 4 * self.events,
+            net: Net { loss_percent: self.net.loss_percent.min(5), ..self.net },
+            leader_fault_percent: self.leader_fault_percent.min(15),
+            tear_percent: 0,
+            fault_us: 30 * self.election_us,
+            client_us: 2 * self.election_us,
+            admin_us: 30 * self.election_us,
+            ..self
+        }
+    }
+
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        self.features.has(feature)
+    }
+
+    /// The ids of all nodes.
+    pub(super) fn ids(&self) -> std::ops::RangeInclusive<u64> {
+        1..=self.layout.nodes
     }
 
     pub(super) fn stall_us(&self) -> u64 {
@@ -248,21 +236,33 @@ impl Plan {
 }
 
 /// The most by which a clock's rate differs from true time.
-fn skew_ppm(rng: &mut Rng, lease_drift_ppm: Option<u64>, is_steady: bool) -> u64 {
+fn skew_ppm(rng: &mut Rng, lease_drift_ppm: Option<u64>) -> u64 {
     let skew_ppm = one_of(rng, &[0, 1_000, 30_000, 150_000]);
     match lease_drift_ppm {
         None => skew_ppm,
-        Some(_) if is_steady => 0,
+        Some(_) if rng.u64(0..4) == 0 => 0,
         // The fastest clock then exceeds the slowest by exactly the allowed drift.
         Some(drift) => drift * 1_000_000 / (2_000_000 + drift),
     }
 }
 
-fn config(rng: &mut Rng) -> Config {
+fn config(rng: &mut Rng, features: Features) -> Config {
     let election_timeout_ms = rng.u64(20..60);
     let pre_vote = rng.u64(0..4) > 0;
+    let defaults = Config::default();
+    let (uncommitted_bytes_max, command_bytes_max) = if rng.u64(0..4) == 0 {
+        (2048, 2048)
+    } else {
+        (defaults.uncommitted_bytes_max, defaults.command_bytes_max)
+    };
     Config {
         election_timeout_ms,
+        uncommitted_bytes_max,
+        command_bytes_max,
+        lease_clock_drift_ppm_max: features
+            .has(Feature::Leases)
+            .then(|| one_of(rng, &[1_000, 50_000, 500_000])),
+        snapshot_after_bytes: one_of(rng, &[None, None, Some(1_000), Some(6_000)]),
         snapshot_after_entries: one_of(rng, &[None, Some(5), Some(30)]),
         log_keep_entries: rng.u64(0..8),
         tuning: Tuning {
@@ -277,7 +277,15 @@ fn config(rng: &mut Rng) -> Config {
             tail_bytes_max: one_of(rng, &[0, 300, 2_000, 1 << 20]),
             apply_entries_max: one_of(rng, &[1, 7, 4_096]),
             apply_bytes_max: one_of(rng, &[1_024, 1 << 20]),
-            log_hold_entries_max: 8 + rng.u64(0..30),
+            // This is also how far a full voter may lag before a witness cannot catch it up.
+            log_hold_entries_max: if features.has(Feature::Witnesses) && rng.bool() {
+                1_000
+            } else {
+                8 + rng.u64(0..30)
+            },
+            log_keep_bytes: one_of(rng, &[u64::MAX, u64::MAX, 0, 500]),
+            snapshot_after_ms: one_of(rng, &[None, None, Some(50), Some(1_000)]),
+            snapshot_jitter_percent: one_of(rng, &[0, 10, 50]),
             promotion_lag_entries_max: one_of(rng, &[0, 5, 100]),
             transfer_timeout_ms: one_of(rng, &[10, 100]),
             write_outcome_timeout_ms: one_of(rng, &[0, 50, 200]),
@@ -285,7 +293,7 @@ fn config(rng: &mut Rng) -> Config {
             ..Tuning::default()
         },
         forward_writes: rng.u64(0..4) > 0,
-        ..Config::default()
+        ..defaults
     }
 }
 

@@ -8,6 +8,7 @@ use openconsensus::Term;
 use super::agenda::{Agenda, Due};
 use super::coverage::Count;
 use super::event::{Event, EventKind};
+use super::features::Feature;
 use super::hidden_election::SlowLinks;
 use super::lasting::Faults;
 use super::messages::{MessageKind, Sent};
@@ -71,13 +72,13 @@ impl Planner {
         for due in [Due::Client, Due::Admin, Due::Fault, Due::Load] {
             planner.push(1, due);
         }
-        if plan.has_leases() {
+        if plan.has(Feature::Leases) {
             planner.push(2 * plan.election_us, Due::HiddenElection);
         }
-        if plan.has_wall_clocks {
+        if plan.has(Feature::WallClocks) {
             planner.push(2 * plan.election_us, Due::WallClocks);
         }
-        if plan.loses_stores {
+        if plan.has(Feature::LostStores) {
             planner.push(2 * plan.election_us, Due::StoreLoss);
             planner.push(3 * plan.election_us, Due::Replacement);
         }
@@ -88,7 +89,7 @@ impl Planner {
     pub(super) fn calm_phase(plan: &Plan, world: &mut World) -> Self {
         let mut planner = Self::new(plan, true);
         // Wait until all machines have resumed, because a suspended one would miss the events below.
-        let resumed_us = (1..=plan.nodes).map(|id| world.suspended_until(id));
+        let resumed_us = plan.ids().map(|id| world.suspended_until(id));
         planner.now_us = resumed_us.fold(world.now_us, u64::max);
         world.touched = u32::MAX;
         world.messages.resend();
@@ -96,16 +97,17 @@ impl Planner {
         planner.immediate.push_back(EventKind::HealAll);
         planner.push(1, Due::Bootstrap);
         planner.push(plan.election_us, Due::Replacement);
-        for id in 1..=plan.nodes {
+        for id in plan.ids() {
             planner.immediate.push_back(EventKind::SetClock {
                 node: id,
                 rate_ppm: super::clock::EXACT_PPM,
                 jump_us: 0,
             });
-            if plan.has_wall_clocks {
+            if plan.has(Feature::WallClocks) {
                 planner.immediate.push_back(EventKind::SetWallClock { node: id, offset_ms: 0 });
             }
             planner.immediate.push_back(EventKind::CorruptSnapshot { node: id, is_corrupt: false });
+            planner.immediate.push_back(EventKind::FillDisk { node: id, is_full: false });
             planner.immediate.push_back(EventKind::Restart { node: id });
             // After repeated failures, the backoff of automatic snapshots could outlast the calm phase.
             planner.immediate.push_back(EventKind::BuildSnapshot { node: id });
@@ -116,7 +118,7 @@ impl Planner {
     }
 
     fn new(plan: &Plan, is_calm: bool) -> Self {
-        let ids = plan.nodes as usize + 1;
+        let ids = plan.layout.nodes as usize + 1;
         Self {
             rng: Rng::with_seed(plan.seed ^ if is_calm { 0x5EED_0002 } else { 0x5EED_0001 }),
             plan: plan.clone(),
@@ -201,6 +203,7 @@ impl Planner {
             | EventKind::SetClock { .. }
             | EventKind::SetWallClock { .. }
             | EventKind::Suspend { .. }
+            | EventKind::FillDisk { .. }
             | EventKind::Initialize { .. } => false,
         };
         let defers_effects = may_defer && self.percent(self.plan.batch_percent);
@@ -259,7 +262,7 @@ impl Planner {
             // Retry later, because the nodes may be down or unreachable.
             Due::Bootstrap => (!world.is_bootstrapped()).then(|| {
                 self.push(2 * self.plan.election_us, Due::Bootstrap);
-                EventKind::Initialize { node: 1, voters: (1..=self.plan.voters).collect() }
+                EventKind::Initialize { node: 1, voters: (1..=self.plan.layout.voters).collect() }
             }),
             Due::WallClocks => self.set_wall_clocks(world),
             Due::Client => self.client(world),
@@ -347,7 +350,7 @@ impl Planner {
             self.on_new_leader(world);
         }
         let touched = std::mem::take(&mut world.touched);
-        for node in (1..=self.plan.nodes).filter(|node| touched >> node & 1 == 1) {
+        for node in self.plan.ids().filter(|node| touched >> node & 1 == 1) {
             self.schedule_node_work(node, world);
         }
     }

@@ -1,25 +1,24 @@
 //! Runs with election priorities, and their oracles. All times are in maximum election timeouts.
 //!
-//! About half of these seeds have a long fault phase, which also disrupts leadership transfers. In the others, the
-//! preferred voter has a permanent defect.
+//! The fault phase also disrupts leadership transfers. In some runs without lasting faults, the preferred voter then gets a permanent defect.
 
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
 use openconsensus::engine::Input;
-use openconsensus::{Body, Message};
+use openconsensus::{Body, Membership, Message};
 
 use super::agenda::Due;
 use super::event::EventKind;
+use super::features::{Feature, Features};
+use super::layout::Layout;
 use super::messages::Sent;
-use super::plan::{Bootstrap, Plan};
+use super::plan::{Bootstrap, Plan, one_of};
 use super::planner::Planner;
-use super::run::advance;
+use super::run::{advance, converge, restart_all};
 use super::world::World;
+use crate::engines::placement::has_enough_zones;
 use crate::engines::{Priorities, Test};
-
-/// Seeds from this one up to [`LASTING_FAULT_SEEDS`](super::LASTING_FAULT_SEEDS) have election priorities.
-pub const PRIORITY_SEEDS: u64 = 1_000_000_000;
 
 const PRIORITY_MAX: u32 = 3;
 /// The first backoff, and how long a leader keeps a leadership that was transferred to it.
@@ -46,50 +45,31 @@ pub(super) struct PriorityTransfer {
     pub(super) to: u64,
 }
 
-impl Plan {
-    /// Adds priorities, and makes faults and requests rare enough for a probation to pass.
-    pub(super) fn with_priorities(self) -> Self {
-        use Defect::*;
-        let rng = &mut Rng::with_seed(self.seed ^ 0x9210_0000);
-        let voters = self.voters.clamp(3, 5);
-        let nodes = self.nodes.clamp(voters, 6);
-        let mut plan = Self {
-            voters,
-            nodes,
-            priorities: (0..=nodes).map(|_| rng.u32(0..=PRIORITY_MAX)).collect(),
-            events: 4 * self.events,
-            loses_stores: false,
-            leader_fault_percent: self.leader_fault_percent.min(15),
-            tear_percent: 0,
-            fault_us: 30 * self.election_us,
-            client_us: 2 * self.election_us,
-            admin_us: 30 * self.election_us,
-            ..self
-        };
-        plan.net.loss_percent = plan.net.loss_percent.min(5);
-        let all = [
-            CrashesAsLeader,
-            CrashesAsCandidate,
-            StallsAsLeader,
-            StalledDisk,
-            StalledStateMachine,
-            ReachesOnlyLeader,
-        ];
-        // The cycle length is odd, so that each defect also occurs in the seeds that allow quiescence.
-        plan.defect = all.get(((plan.seed - PRIORITY_SEEDS) % 13) as usize).copied();
-        if plan.defect.is_none() {
-            return plan;
-        }
-        plan.priorities[rng.usize(1..=voters as usize)] = PRIORITY_MAX + 1;
-        plan.events = 0;
-        if plan.defect == Some(ReachesOnlyLeader) {
-            // Two of three voters would be a quorum.
-            (plan.voters, plan.nodes) = (5, 5);
-        }
-        // Without pre-votes, an isolated voter causes elections whatever the priorities.
-        plan.config.tuning.pre_vote |= plan.defect == Some(ReachesOnlyLeader);
-        plan
+/// Draws the priorities by node id, and a defect for the voter that has the highest.
+pub(super) fn draw(rng: &mut Rng, features: Features, layout: &Layout) -> (Vec<u32>, Option<Defect>) {
+    use Defect::*;
+    if !features.has(Feature::Priorities) {
+        return (Vec::new(), None);
     }
+    let mut priorities: Vec<u32> = (0..=layout.nodes).map(|_| rng.u32(0..=PRIORITY_MAX)).collect();
+    let all = [
+        CrashesAsLeader,
+        CrashesAsCandidate,
+        StallsAsLeader,
+        StalledDisk,
+        StalledStateMachine,
+        ReachesOnlyLeader,
+    ];
+    let defect = rng.bool().then(|| one_of(rng, &all));
+    if defect.is_some() {
+        priorities[rng.usize(1..=layout.voters as usize)] = PRIORITY_MAX + 1;
+    }
+    (priorities, defect)
+}
+
+/// The priority of a member. That of a witness is ignored.
+pub(super) fn priority_in(membership: &Membership<Test>, id: u64) -> u32 {
+    if membership.is_witness(id) { 0 } else { Priorities::of(id) }
 }
 
 /// Whether `input` is a voter's own request for leadership.
@@ -99,12 +79,16 @@ pub(super) fn is_priority_request(input: &Input<Test>) -> bool {
 }
 
 impl World {
-    /// Checks and records a transfer that node `id` has started at a voter's request.
+    /// Checks and records a transfer that node `id` has started at a voter's request, unless it has invited that request.
     pub(super) fn on_priority_transfer(&mut self, id: u64) {
         let metrics = self.nodes[&id].metrics(self.clock_of(id));
         let to = metrics.transfer_to.expect("a transfer is in progress");
+        if self.invitations.get(&id) == Some(&metrics.term) {
+            return;
+        }
+        let membership = &metrics.membership.membership;
         assert!(
-            Priorities::of(id) < Priorities::of(to),
+            priority_in(membership, id) < priority_in(membership, to),
             "leader {id} yields to {to}, which does not outrank it"
         );
         let at = metrics.membership;
@@ -117,9 +101,10 @@ impl World {
     /// Whether there is a leader that no voter other than `faulty` outranks.
     fn is_led_by_best(&self, faulty: Option<u64>) -> bool {
         self.leader().is_some_and(|leader| {
-            let voters = self.nodes[&leader].engine().membership().voters();
-            let mut healthy = voters.iter().filter(|voter| Some(**voter) != faulty);
-            voters.contains(&leader) && healthy.all(|voter| Priorities::of(*voter) <= Priorities::of(leader))
+            let membership = self.nodes[&leader].engine().membership();
+            let mut healthy = membership.full_voters().filter(|voter| Some(*voter) != faulty);
+            membership.full_voters().any(|voter| voter == leader)
+                && healthy.all(|voter| Priorities::of(voter) <= Priorities::of(leader))
         })
     }
 
@@ -183,7 +168,7 @@ pub(super) fn check_settling(plan: &Plan, planner: &mut Planner, world: &mut Wor
     planner.advance(world, 20);
     planner.advance_until(world, bound, "a voter outranks the leader", |world| world.is_led_by_best(None));
     let term = world.latest_term();
-    planner.advance(world, if plan.defect.is_some() { 1 } else { BACKOFF + PROBATION_MAX });
+    planner.advance(world, BACKOFF + PROBATION_MAX);
     assert_eq!(world.latest_term(), term, "leadership leaves the best voter:\n{}", world.describe());
 }
 
@@ -191,16 +176,21 @@ pub(super) fn check_settling(plan: &Plan, planner: &mut Planner, world: &mut Wor
 /// never become leader again. Otherwise it may, but only at doubling intervals.
 pub(super) fn check_defect(plan: &Plan, planner: &mut Planner, world: &mut World, defect: Defect) {
     use Defect::*;
-    let faulty = world.leader().expect("leadership has settled");
+    let leader = converge(plan, planner, world);
+    let membership = world.nodes[&leader].engine().membership().clone();
+    let Some(faulty) = victim_of(defect, plan, &membership) else { return };
+    restart_all(plan, planner, world);
+    let bound = 4 * (BACKOFF + PROBATION_MAX);
+    planner.advance_until(world, bound, "the preferred voter does not lead", |world| {
+        world.leader() == Some(faulty)
+    });
+    converge(plan, planner, world);
     let crashed_us = world.now_us;
     planner.crash_now(world, faulty);
     planner.advance_until(world, 20, "no failover", |world| world.leader().is_some());
-    planner.advance_until(
-        world,
-        4 * (BACKOFF + PROBATION_MAX),
-        "a healthy voter outranks the leader",
-        |world| world.is_led_by_best(Some(faulty)),
-    );
+    planner.advance_until(world, bound, "a healthy voter outranks the leader", |world| {
+        world.is_led_by_best(Some(faulty))
+    });
     planner.immediate.push_back(EventKind::Restart { node: faulty });
     planner.advance(world, 5);
     world.priority_transfers.clear();
@@ -219,13 +209,25 @@ pub(super) fn check_defect(plan: &Plan, planner: &mut Planner, world: &mut World
             planner.immediate.push_back(EventKind::Write { node: leader, count: 1 });
         }
         _ => {
-            let others = (1..=plan.nodes).filter(|id| ![faulty, leader].contains(id));
+            let others = plan.ids().filter(|id| ![faulty, leader].contains(id));
             planner.immediate.extend(others.map(|to| EventKind::Cut { from: faulty, to }));
         }
     }
     planner.advance(world, BACKOFF + PROBATION_MAX);
     let is_undisturbed = world.priority_transfers.is_empty() && world.latest_term() == term;
     assert!(is_undisturbed, "node {faulty} attracts leadership with {defect:?}:\n{}", world.describe());
+}
+
+/// The preferred voter, if it is still a voter and the others can do without it.
+fn victim_of(defect: Defect, plan: &Plan, membership: &Membership<Test>) -> Option<u64> {
+    let victim = membership.full_voters().find(|id| PRIORITY_MAX < Priorities::of(*id))?;
+    let is_spare = membership.is_quorum(|id| id != victim)
+        && has_enough_zones(membership, |id| id != victim)
+        && 1 < membership.full_voters().count();
+    // Two of three voters are a quorum. Without pre-votes, an isolated voter causes elections whatever the priorities.
+    let is_a_defect =
+        defect != Defect::ReachesOnlyLeader || 3 < membership.voters().len() && plan.config.tuning.pre_vote;
+    (is_spare && is_a_defect).then_some(victim)
 }
 
 /// Runs one event. If `faulty` is taking over, makes it fail and then recover.
@@ -272,7 +274,12 @@ fn check_backoff(plan: &Plan, world: &World, faulty: u64, crashed_us: u64, is_pe
 /// The seed decides the time of the crash. An early crash precedes all transfers, so the second run never has
 /// priorities. Otherwise it keeps them until the crash, so that both runs start from the same state.
 pub fn failover_times(seed: u64) -> [u64; 2] {
-    let plan = Plan { bootstrap: Bootstrap::Preloaded, ..Plan::of(PRIORITY_SEEDS + seed) };
+    let quiescence = (seed % 4 == 1).then_some(Feature::Quiescence);
+    let features = quiescence.into_iter().chain([Feature::Priorities]).collect();
+    let plan = Plan {
+        bootstrap: Bootstrap::Preloaded,
+        ..Plan::with_features(seed, features, &mut Rng::with_seed(seed))
+    };
     let is_early = seed.is_multiple_of(2);
     let timeouts = if is_early { 4..9 } else { 9..40 };
     let crash_us =

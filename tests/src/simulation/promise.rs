@@ -1,27 +1,38 @@
-//! The oracle for [lasting faults](super::lasting). While a quorum of voters is healthy and connected:
+//! The oracle for [lasting faults](super::lasting). It concerns each quorum of healthy, connected voters that includes a *current* full
+//! voter: one that the quorum's logs can catch up. If the quorum satisfies the zone rule:
 //!
-//! - Writes through it resume. Of the writes that its clients submit from any time on, one is applied and responded to within
-//!   the *bound*: the stall timeout plus ten maximum election timeouts.
-//! - Leadership settles within the bound, and not on a node that is stalled.
+//! - Writes and reads through it resume. Of those that its clients submit from any time on, one succeeds within the *bound*: the stall
+//!   timeout plus ten maximum election timeouts.
+//! - Leadership settles within the bound, and not on a node that is stalled or has a full disk.
 //! - A leader in such a quorum is not deposed, and yields to a higher priority only if that voter is fit to lead.
 //! - Logs and memory stay within their [limits](super::limits).
+//! - A request for more zones is rejected, or commits within the bound.
 //!
-//! A node of release 0.1.2 neither reports its health nor acts on reports. If it is sick, leads when the faults begin, chooses a
-//! successor, or follows a sick leader, the run continues with the safety oracles alone.
+//! With too few zones, reads still resume, unless a leader with uncommitted entries has crashed or is cut off from its successor. With
+//! or without a quorum, [every call gets a response](super::calls).
+//!
+//! [Earlier releases](super::releases) promise less. Only safety and responses are checked once a node of 0.1.2 is sick, leads when the
+//! faults begin, chooses a successor or follows a sick leader, or once a node of 0.1.3 would have to invite a successor or report its
+//! full disk. Where witnesses or zones need invitations, a quorum must not depend on either release.
 
 use std::collections::BTreeMap;
 
-use openconsensus::Term;
+use openconsensus::{Membership, Term};
 
+use super::calls::{Calls, response_bound_us};
 use super::event::{Change, EventKind, Ids};
-use super::lasting::{Fault, Faults};
+use super::features::Feature;
+use super::lasting::{Fault, Faults, Quorum};
+use super::layout::Zones;
 use super::limits;
 use super::plan::{Plan, one_of};
 use super::planner::Planner;
 use super::priority::PriorityTransfer;
-use super::run::advance;
+use super::run::{advance, converge, restart_all};
 use super::trace::Sight;
 use super::world::World;
+use crate::engines::Test;
+use crate::engines::placement::zones_of;
 
 // All of these are in maximum election timeouts.
 /// What the bound adds to the stall timeout.
@@ -32,8 +43,6 @@ const OBSERVATION: u64 = 20;
 const TRANSFER: u64 = 2;
 /// A request for leadership may rest on a probation that ended before its sender could notice a new fault.
 const NOTICE: u64 = 4;
-/// How long the cluster may take to work off the fault phase.
-const CONVERGENCE: u64 = 500;
 
 /// Lets the cluster converge, starts the lasting faults, and checks the promise twice per maximum election timeout.
 pub(super) fn check_promise(plan: &Plan, planner: &mut Planner, world: &mut World) {
@@ -41,67 +50,79 @@ pub(super) fn check_promise(plan: &Plan, planner: &mut Planner, world: &mut Worl
     let leader = converge(plan, planner, world);
     let membership = world.nodes[&leader].engine().membership().clone();
     let faults = planner.draw_faults(&membership, leader);
-    let quorums = faults.healthy_quorums(&membership);
     let leader = start_faults(plan, planner, world, faults);
     // A stall shows only once there is something to write, but a broken link also disturbs an idle group.
     let idle_us = one_of(&mut planner.rng, &[0, 0, 8, 25]) * plan.election_us;
     let period = one_of(&mut planner.rng, &[1, 1, 4]);
     let step_us = plan.election_us / 2;
-    let mut promise = Promise::new(plan, world, planner.faults.clone(), quorums, leader);
-    promise.expect_writes(promise.onset_us + idle_us, period * step_us);
-    let steps = (idle_us + promise.bound_us + OBSERVATION * plan.election_us) / step_us;
-    for step in 0..steps {
+    let clients = membership.voters().iter().copied().filter(|id| world.is_alive(*id)).collect();
+    let calls = Calls::new(clients, world.now_us + idle_us, period * step_us);
+    let mut promise = Promise::new(plan, world, planner.faults.clone(), membership, calls, leader);
+    if planner.percent(30) {
+        promise.rename_zone(planner, world, leader.0);
+    }
+    let observed_us = (promise.bound_us + OBSERVATION * plan.election_us)
+        .max(response_bound_us(plan, promise.bound_us) + 2 * step_us);
+    for step in 0..(idle_us + observed_us) / step_us {
         if idle_us <= step * step_us && (step - idle_us / step_us).is_multiple_of(period) {
-            promise.write(planner, world);
+            promise.calls.submit(planner, world);
         }
         advance(planner, world, promise.onset_us + (step + 1) * step_us);
         promise.check(world);
     }
-    if promise.is_owed {
+    if promise.is_owed && promise.owes_writes() {
         world.coverage.promises_checked += 1;
-        let is_replaced = !promise.is_in_quorum(leader) && world.leader() != Some(leader);
+        let is_replaced = !promise.is_in_quorum(leader.0) && world.leader() != Some(leader.0);
         world.coverage.sick_leaders_replaced += u64::from(is_replaced);
+        promise.check_more_zones(planner, world);
+    } else if promise.is_owed && !promise.quorums.is_empty() {
+        world.coverage.zone_outages_checked += 1;
     }
 }
 
-/// Adds the spare nodes as learners, and idles. The group may quiesce meanwhile, and a preferred voter may take over.
+/// Restores the planned layout as far as the fault phase has left nodes for it, and idles. The group may quiesce meanwhile, and a
+/// preferred voter may take over.
 fn prepare(plan: &Plan, planner: &mut Planner, world: &mut World) {
-    let node = converge(plan, planner, world);
-    let membership = world.nodes[&node].engine().membership();
-    let ids: Ids = (1..=plan.nodes).filter(|id| !membership.is_member(*id)).collect();
-    if !ids.is_empty() {
-        planner.run_now(world, EventKind::Change { node, change: Change::Add, ids });
+    let mut request =
+        |world: &mut World, change: Change, concerns: &dyn Fn(&Membership<Test>, u64) -> bool| {
+            let node = converge(plan, planner, world);
+            let ids: Ids =
+                plan.ids().filter(|id| concerns(world.nodes[&node].engine().membership(), *id)).collect();
+            if !ids.is_empty() {
+                planner.run_now(world, EventKind::Change { node, change, ids });
+            }
+        };
+    request(world, Change::Add, &|membership, id| {
+        !membership.is_member(id) && membership.store(id).is_none()
+    });
+    request(world, Change::Promote, &|membership, id| {
+        let lacking = plan.layout.voters.saturating_sub(membership.voters().len() as u64);
+        membership.learners().take(lacking as usize).any(|learner| learner == id)
+    });
+    if let Some((zones, required)) = plan.layout.zones {
+        request(world, Change::SetZones(zones), &|membership, id| membership.is_member(id));
+        request(world, Change::SetCommitZones(required), &|_, _| true);
     }
+    if plan.has(Feature::Priorities) && planner.percent(70) {
+        restart_all(plan, planner, world);
+    }
+    let node = converge(plan, planner, world);
     planner.run_now(world, EventKind::Write { node, count: 3 });
     let timeouts = if plan.priorities.is_empty() { 4 } else { one_of(&mut planner.rng, &[4, 10, 20]) };
     let idle_us = planner.rng.u64(plan.election_us..timeouts * plan.election_us);
     advance(planner, world, world.now_us + idle_us);
 }
 
-/// Runs until all members follow one leader and have applied its whole log. Returns that leader.
-fn converge(plan: &Plan, planner: &mut Planner, world: &mut World) -> u64 {
-    for _ in 0..4 * CONVERGENCE {
-        advance(planner, world, world.now_us.max(planner.now_us) + plan.election_us / 4);
-        let Some(leader) = world.leader() else { continue };
-        let engine = world.nodes[&leader].engine();
-        let follows = |id: &u64| {
-            let member = world.nodes[id].engine();
-            (member.leader(), member.applied()) == (Some(leader), engine.last())
-        };
-        let membership = engine.membership();
-        let is_stable = membership.is_voter(leader) && !membership.is_joint() && !engine.holds_writes();
-        if is_stable && membership.nodes().keys().all(follows) && world.clients.waiting().is_empty() {
-            return leader;
-        }
-    }
-    panic!("no convergence without faults:\n{}", world.describe());
-}
-
-/// Starts the faults with one write, which makes a slow node notice. Returns the leader at that time.
-fn start_faults(plan: &Plan, planner: &mut Planner, world: &mut World, faults: Faults) -> u64 {
+/// Starts the faults with one write, which makes a slow node notice. Returns the leader at that time, and its term.
+fn start_faults(plan: &Plan, planner: &mut Planner, world: &mut World, faults: Faults) -> (u64, Term) {
     let leader = converge(plan, planner, world);
+    let term = world.nodes[&leader].engine().term();
+    world.used.add_if(Feature::LastingFaults, !faults.all.is_empty());
     world.record(Sight::All { text: format!("lasting faults begin: {faults}") });
-    let needs_snapshot = |fault: &Fault| fault.node().filter(|_| matches!(fault, Fault::LongInstall { .. }));
+    let needs_snapshot = |fault: &Fault| match *fault {
+        Fault::LongInstall { node, .. } | Fault::Lags { node } => Some(node),
+        _ => None,
+    };
     let lagging: Vec<u64> = faults.all.iter().filter_map(needs_snapshot).collect();
     if !lagging.is_empty() {
         for to in lagging {
@@ -122,40 +143,36 @@ fn start_faults(plan: &Plan, planner: &mut Planner, world: &mut World, faults: F
         match *fault {
             Fault::Cut { from, to } => planner.run_now(world, EventKind::Cut { from, to }),
             Fault::CutAppends { from, to } => planner.run_now(world, EventKind::CutAppends { from, to }),
-            Fault::SlowApply { .. }
+            Fault::Dead { node } => {
+                planner.run_now(world, EventKind::Crash { node, writes: 0, parts: 0, loses_state: false })
+            }
+            Fault::FullDisk { node } => planner.run_now(world, EventKind::FillDisk { node, is_full: true }),
+            Fault::Lags { .. }
+            | Fault::SlowApply { .. }
             | Fault::SlowFsync { .. }
             | Fault::LongInstall { .. }
             | Fault::Thin { .. } => {}
         }
     }
-    if faults.all.iter().any(|fault| fault.node().is_some()) {
-        planner.immediate.push_back(EventKind::Write { node: leader, count: 1 });
-    }
     planner.faults = faults;
-    leader
-}
-
-/// A write that awaits its outcome.
-struct Write {
-    command: u64,
-    /// The healthy voters whose clients it stands for.
-    clients: Ids,
-    /// When these clients submit their next write.
-    next_us: u64,
+    if planner.faults.all.iter().any(|fault| fault.node().is_some()) {
+        planner.run_now(world, EventKind::Write { node: leader, count: 1 });
+    }
+    (leader, term)
 }
 
 /// The state of the oracle.
 struct Promise<'a> {
     plan: &'a Plan,
     faults: Faults,
-    quorums: Vec<Ids>,
+    membership: Membership<Test>,
+    /// The quorums to which the promise applies.
+    quorums: Vec<Quorum>,
+    /// Cleared once an earlier release voids the promise.
     is_owed: bool,
     onset_us: u64,
     bound_us: u64,
-    period_us: u64,
-    writes: Vec<Write>,
-    /// For each voter in a healthy quorum, when its client submitted the first write after its latest successful one.
-    waiting_since_us: BTreeMap<u64, u64>,
+    calls: Calls,
     /// From this time on there must be a leader, and it must stay.
     settles_us: u64,
     /// That leader and its term.
@@ -163,93 +180,155 @@ struct Promise<'a> {
     /// A leader outside the healthy quorums may serve until its backlog has grown, and then hand over. That may happen once.
     has_late_handover: bool,
     first_term: Term,
-    /// The number of transfers that each old node had begun at the onset.
+    /// The number of transfers that each node of 0.1.2 had begun at the onset.
     old_transfers: BTreeMap<u64, u64>,
 }
 
 impl<'a> Promise<'a> {
-    fn new(plan: &'a Plan, world: &mut World, faults: Faults, quorums: Vec<Ids>, leader: u64) -> Self {
-        let (onset_us, first_term) = (world.now_us, world.nodes[&leader].engine().term());
+    fn new(
+        plan: &'a Plan,
+        world: &mut World,
+        faults: Faults,
+        membership: Membership<Test>,
+        calls: Calls,
+        (leader, first_term): (u64, Term),
+    ) -> Self {
+        let (onset_us, old) = (world.now_us, plan.old_nodes);
         world.priority_transfers.retain(|transfer| onset_us < transfer.at_us + plan.election_us / 4);
-        let transfers = |id: u64| (id, world.nodes[&id].engine().counters().transfers_begun);
-        Self {
-            is_owed: !plan.old_nodes.iter().any(|id| id == leader || faults.is_sick(id)),
-            old_transfers: plan.old_nodes.iter().map(transfers).collect(),
+        let transfers = |id: u64| Some((id, world.nodes[&id].engine.as_ref()?.counters().transfers_begun));
+        let has_placement =
+            1 < membership.commit_zones() || membership.voters().iter().any(|id| membership.is_witness(*id));
+        let mut quorums = faults.healthy_quorums(&membership);
+        quorums.retain(|quorum| !has_placement || !old.all.iter().any(|id| quorum.voters.contains(id)));
+        let mut promise = Self {
+            is_owed: !old.silent.iter().any(|id| id == leader || faults.is_sick(id))
+                && !old.all.iter().any(|node| faults.all.contains(&Fault::FullDisk { node })),
+            old_transfers: old.silent.iter().filter_map(transfers).collect(),
             plan,
             faults,
+            membership,
             quorums,
             onset_us,
             bound_us: plan.stall_us() + RESUME * plan.election_us,
-            period_us: 0,
-            writes: Vec::new(),
-            waiting_since_us: BTreeMap::new(),
+            calls,
             settles_us: onset_us,
             settled: Some((leader, first_term)),
             has_late_handover: false,
             first_term,
+        };
+        if !promise.is_in_quorum(leader) {
+            promise.unsettle_until(promise.first_write_us() + promise.bound_us);
         }
+        promise
     }
 
-    /// Clients will write once per `period_us`, from `start_us` on.
-    fn expect_writes(&mut self, start_us: u64, period_us: u64) {
-        self.period_us = period_us;
-        self.waiting_since_us =
-            self.quorums.iter().flat_map(|ids| ids.iter()).map(|id| (id, start_us)).collect();
-        if self.settled.is_some_and(|(leader, _)| !self.is_in_quorum(leader)) {
-            self.unsettle_until(start_us + self.bound_us);
-        }
+    fn owes_writes(&self) -> bool {
+        self.quorums.iter().any(|quorum| quorum.has_zones)
     }
 
+    /// Whether `id` is in a healthy quorum that satisfies the zone rule.
     fn is_in_quorum(&self, id: u64) -> bool {
-        self.quorums.iter().any(|ids| ids.contains(id))
+        self.quorums.iter().any(|quorum| quorum.has_zones && quorum.voters.contains(id))
     }
 
-    /// Each client writes to its node or, if nodes do not forward writes, to the leader that its node names.
-    fn write(&mut self, planner: &mut Planner, world: &mut World) {
-        let mut targets: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
-        for id in self.waiting_since_us.keys().copied() {
-            let target =
-                if self.plan.config.forward_writes { Some(id) } else { world.nodes[&id].engine().leader() };
-            target.into_iter().for_each(|target| targets.entry(target).or_default().push(id));
-        }
-        for (node, clients) in targets {
-            let (command, next_us) = (world.clients.next_command(), world.now_us + self.period_us);
-            self.writes.push(Write { command, clients: clients.into_iter().collect(), next_us });
-            planner.run_now(world, EventKind::Write { node, count: 1 });
-        }
+    /// When the client in a healthy quorum that has waited longest began to wait.
+    fn first_write_us(&self) -> u64 {
+        let waiting = self.calls.writing_since_us.iter().filter(|(id, _)| self.is_in_quorum(**id));
+        waiting.map(|(_, since_us)| *since_us).min().unwrap_or(0)
+    }
+
+    /// Requests a membership change that alters no quorum, before the leader can notice the faults.
+    fn rename_zone(&mut self, planner: &mut Planner, world: &mut World, leader: u64) {
+        let Some(zone) = self.membership.zone(leader).filter(|_| world.is_alive(leader)) else { return };
+        let ids = self.plan.ids().filter(|id| self.membership.zone(*id) == Some(zone)).collect();
+        self.calls.change(planner, world, leader, Change::SetZones(Zones([4; 9])), ids);
     }
 
     fn check(&mut self, world: &mut World) {
+        if let Some(call) = self.calls.poll(self.plan, &self.faults, self.bound_us, world) {
+            panic!("a call gets no response: {call}{}", self.context(world));
+        }
+        let old = self.plan.old_nodes;
         let has_chosen =
             |(id, before): (&u64, &u64)| *before < world.nodes[id].engine().counters().transfers_begun;
         let may_lack_successor =
-            !self.plan.old_nodes.is_empty() && world.leader().is_some_and(|id| self.faults.is_sick(id));
-        self.is_owed &= !may_lack_successor && !self.old_transfers.iter().any(has_chosen);
-        if self.is_owed {
+            !old.silent.is_empty() && world.leader().is_some_and(|id| self.faults.is_sick(id));
+        let has_invited = |id| world.invitations.get(&id).is_some_and(|term| self.first_term <= *term);
+        self.is_owed &= !may_lack_successor
+            && !self.old_transfers.iter().any(has_chosen)
+            && !old.all.iter().any(has_invited);
+        self.quorums.retain(|quorum| has_current_full_voter(world, quorum.voters));
+        if !self.owes_writes() && self.has_lost_read_index(world) {
+            self.quorums.clear();
+        }
+        if !self.is_owed {
+            return;
+        }
+        self.check_service(world);
+        if self.owes_writes() {
             for transfer in std::mem::take(&mut world.priority_transfers) {
                 self.check_priority_transfer(world, transfer);
             }
-            self.check_writes(world);
             self.check_leadership(world);
             self.check_limits(world);
         }
     }
 
-    fn check_writes(&mut self, world: &World) {
-        for write in self.writes.extract_if(.., |write| world.clients.is_decided(write.command)) {
-            for id in write.clients.iter().filter(|_| world.clients.is_applied(write.command)) {
-                self.waiting_since_us
-                    .entry(id)
-                    .and_modify(|since_us| *since_us = write.next_us.max(*since_us));
-            }
-        }
-        for quorum in &self.quorums {
-            let is_served = quorum.iter().any(|id| world.now_us < self.waiting_since_us[&id] + self.bound_us);
+    /// Whether the leader has inherited uncommitted entries from a predecessor that cannot tell it how many of them are committed.
+    fn has_lost_read_index(&self, world: &World) -> bool {
+        let Some(leader) = world.leader() else { return false };
+        let (node, old) = (&world.nodes[&leader], self.plan.old_nodes.all);
+        let inherited = node.view.entries().iter().map(|entry| entry.log_id);
+        let mut inherited =
+            inherited.filter(|id| node.engine().committed() < id.index && id.term < node.engine().term());
+        inherited.any(|id| {
+            let Some(author) = world.oracle.leader_of(id.term).filter(|author| *author != leader) else {
+                return false;
+            };
+            !self.faults.can_respond(author, Ids::from_iter([leader]))
+                || old.contains(author)
+                || old.contains(leader)
+        })
+    }
+
+    fn check_service(&self, world: &World) {
+        for Quorum { voters, has_zones } in &self.quorums {
+            let is_served = |since_us: &BTreeMap<u64, u64>| {
+                voters.iter().any(|id| world.now_us < since_us[&id] + self.bound_us)
+            };
+            let has_writes = !has_zones || is_served(&self.calls.writing_since_us);
             assert!(
-                is_served,
-                "writes through the healthy quorum {quorum} do not resume{}",
+                has_writes,
+                "writes through the healthy quorum {voters} do not resume{}",
                 self.context(world)
             );
+            let has_reads = !has_zones && self.owes_writes() || is_served(&self.calls.reading_since_us);
+            assert!(
+                has_reads,
+                "reads through the healthy quorum {voters} do not resume{}",
+                self.context(world)
+            );
+        }
+    }
+
+    /// Requires one more zone. The leader must reject that if the zone lags so far that the change would stop the cluster.
+    fn check_more_zones(&mut self, planner: &mut Planner, world: &mut World) {
+        let required = self.membership.commit_zones() + 1;
+        let Some(leader) = world.leader().filter(|id| self.is_in_quorum(*id)) else { return };
+        if zones_of(&self.membership, |_| true) < required {
+            return;
+        }
+        let until_us = world.now_us + self.bound_us;
+        self.calls.change(planner, world, leader, Change::SetCommitZones(required), Ids::default());
+        let is_accepted = world.nodes[&leader].engine().membership().commit_zones() == required;
+        while is_accepted && world.seen_membership.commit_zones() < required {
+            assert!(
+                world.now_us < until_us,
+                "a request for {required} zones stops the cluster{}",
+                self.context(world)
+            );
+            self.calls.submit(planner, world);
+            advance(planner, world, world.now_us + self.calls.period_us);
         }
     }
 
@@ -263,11 +342,10 @@ impl<'a> Promise<'a> {
         let is_excused = at_us < self.onset_us + NOTICE * timeout_us;
         assert!(is_fit || is_excused, "leader {from} yields to the slow node {to}{}", self.context(world));
         let is_healthy = self.is_in_quorum(from) && self.is_in_quorum(to);
-        let first_write_us = self.waiting_since_us.values().copied().min().unwrap_or(0);
         self.unsettle_until(if is_healthy {
             at_us + TRANSFER * timeout_us
         } else {
-            at_us.max(first_write_us) + self.bound_us
+            at_us.max(self.first_write_us()) + self.bound_us
         });
     }
 
@@ -285,7 +363,8 @@ impl<'a> Promise<'a> {
         };
         self.settled = Some((leader, term));
         if current == self.settled {
-            let is_stalled = 2 * self.plan.stall_us() <= self.faults.write_delay_us(leader);
+            let is_stalled = 2 * self.plan.stall_us() <= self.faults.write_delay_us(leader)
+                || world.envs[leader as usize].is_disk_full;
             assert!(!is_stalled, "the stalled node {leader} keeps leading{}", self.context(world));
             return;
         }
@@ -297,8 +376,11 @@ impl<'a> Promise<'a> {
 
     fn check_limits(&self, world: &World) {
         let leaders = world.seen_leader.map_or(0, |(term, _)| term - self.first_term) + 1;
-        let writes_within = |us: u64| us.div_ceil(self.period_us) * self.waiting_since_us.len() as u64;
-        for (id, node) in &world.nodes {
+        let writes_within =
+            |us: u64| us.div_ceil(self.calls.period_us) * self.calls.writing_since_us.len() as u64;
+        for (id, node) in
+            world.nodes.iter().filter(|(id, node)| node.is_alive() && self.membership.is_member(**id))
+        {
             let metrics = node.metrics(world.clock_of(*id));
             let has_led = 0 < metrics.counters.elections_won;
             let unnoticed_us = if has_led { self.bound_us } else { self.plan.election_us };
@@ -310,16 +392,24 @@ impl<'a> Promise<'a> {
     }
 
     fn context(&self, world: &World) -> String {
-        let Plan { election_us, may_quiesce, has_monitors, priorities, old_nodes, config, .. } = self.plan;
+        let Plan { election_us, features, priorities, old_nodes, config, .. } = self.plan;
         format!(
             ", {} timeouts after the onset at {} us\nfaults {}\ntimeout {election_us} us, stall timeout {} timeouts, \
-             quiescence {may_quiesce}, monitors {has_monitors}, forwarding {}, priorities by id {priorities:?}, old nodes {old_nodes}\n{}",
+             features {features:?}, forwarding {}, priorities by id {priorities:?}, old nodes {}\n{}",
             (world.now_us - self.onset_us) / election_us,
             self.onset_us,
             self.faults,
             self.plan.stall_us() / election_us,
             config.forward_writes,
+            old_nodes.all,
             world.describe()
         )
     }
+}
+
+/// Whether `voters` include a full one that each of their witnesses could catch up.
+fn has_current_full_voter(world: &World, voters: Ids) -> bool {
+    let (witnesses, full): (Vec<_>, Vec<_>) =
+        voters.iter().map(|id| &world.nodes[&id]).partition(|node| node.is_witness());
+    full.iter().any(|full| witnesses.iter().all(|witness| full.view.covers(witness.view.purged)))
 }

@@ -4,18 +4,19 @@ use openconsensus::RoleName;
 
 use super::coverage::Count;
 use super::event::EventKind;
+use super::features::Feature;
 use super::plan::Plan;
 use super::planner::Planner;
 use super::run::advance;
 use super::world::World;
 use crate::engines::What;
+use crate::engines::placement::has_enough_zones;
 
 impl World {
     /// The next deadline of a running node or its host, in simulated time.
     pub(super) fn deadline_of(&self, id: u64) -> Option<u64> {
         let node = &self.nodes[&id];
-        let monitor = self.envs[id as usize].monitor.as_ref().map(|host| host.ticks_at);
-        let host = node.host.as_ref().map(|host| host.ticks_at).or(monitor);
+        let host = self.envs[id as usize].monitor.as_ref().map(|host| host.ticks_at);
         let deadline = node.engine.as_ref()?.next_deadline().into_iter().chain(host).min()?;
         // Round up, because a timer that fires early would have to be scheduled again.
         let local_us = (deadline - self.start).as_nanos().div_ceil(1000) as u64;
@@ -25,17 +26,12 @@ impl World {
     /// Sends the host's heartbeats, if they are due.
     pub(super) fn tick_host(&mut self, id: u64) {
         let now = self.clock_of(id);
-        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_alive()) else { return };
-        let mut send = |to, message| self.messages.push(id, to, What::Message(message), self.now_us);
-        let inputs = match (&mut self.envs[id as usize].monitor, &mut node.host) {
-            (Some(host), _) if host.ticks_at <= now => host.tick(now, node.engine(), send),
-            (None, Some(host)) if host.ticks_at <= now => {
-                let (others, inputs) = host.tick(now);
-                others.into_iter().for_each(|other| send(other, host.beat()));
-                inputs
-            }
-            _ => return,
+        let Some(engine) = &self.nodes[&id].engine else { return };
+        let Some(host) = self.envs[id as usize].monitor.as_mut().filter(|host| host.ticks_at <= now) else {
+            return;
         };
+        let inputs = host
+            .tick(now, engine, |to, message| self.messages.push(id, to, What::Message(message), self.now_us));
         self.touched |= 1 << id;
         inputs.into_iter().for_each(|input| self.step(id, input, false));
     }
@@ -43,12 +39,8 @@ impl World {
     /// Tells the node's host whether the node is quiesced.
     pub(super) fn update_host(&mut self, id: u64) {
         let now = self.clock_of(id);
-        let node = self.nodes.get_mut(&id).expect("the node is running");
-        let has_quiesced = match &mut self.envs[id as usize].monitor {
-            Some(host) => host.after_effects(now, node.engine()),
-            None => node.tell_host(now),
-        };
-        if has_quiesced {
+        let host = self.envs[id as usize].monitor.as_mut();
+        if host.is_some_and(|host| host.after_effects(now, self.nodes[&id].engine())) {
             self.coverage.add(Count::NodesAtRest);
         }
     }
@@ -57,7 +49,7 @@ impl World {
 /// Checks that all members of an idle group quiesce, and that they elect a new leader within two and a half election
 /// timeouts after the leader's host dies.
 pub(super) fn check_quiescence(plan: &Plan, planner: &mut Planner, world: &mut World) {
-    let Some(leader) = world.leader().filter(|_| plan.may_quiesce) else { return };
+    let Some(leader) = world.leader().filter(|_| plan.has(Feature::Quiescence)) else { return };
     advance(planner, world, world.now_us + 4 * plan.election_us);
     let membership = world.nodes[&leader].engine().membership().clone();
     let is_quiesced = |id: &u64| world.nodes[id].engine().is_resting();
@@ -69,14 +61,20 @@ pub(super) fn check_quiescence(plan: &Plan, planner: &mut Planner, world: &mut W
     if membership.voters().len() < 3 {
         return;
     }
-    let follower = *membership.voters().iter().find(|id| **id != leader).expect("there are three voters");
-    check_lagging_follower(plan, planner, world, leader, follower);
+    let is_spare = |spare: &&u64| **spare != leader && has_enough_zones(&membership, |id| id != **spare);
+    if let Some(follower) = membership.voters().iter().find(is_spare) {
+        check_lagging_follower(plan, planner, world, leader, *follower);
+    }
+    if membership.full_voters().count() < 2 {
+        return;
+    }
     planner.immediate.push_back(EventKind::Crash { node: leader, writes: 0, parts: 0, loses_state: false });
     advance(planner, world, world.now_us + 2 * plan.election_us + plan.election_us / 2);
     let leads = |node: &crate::engines::node::Node| {
         node.engine.as_ref().is_some_and(|engine| engine.role() == RoleName::Leader)
     };
     assert!(world.nodes.values().any(leads), "no leader after two election timeouts:\n{}", world.describe());
+    planner.run_now(world, EventKind::Restart { node: leader });
 }
 
 /// A follower of a long-quiesced group misses entries that the leader then purges, while its host stays reachable. It catches up without

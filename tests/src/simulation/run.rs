@@ -8,6 +8,7 @@ use crate::panics::{Caught, catch};
 
 use super::coverage::Coverage;
 use super::event::{Event, EventKind};
+use super::features::Feature;
 use super::log_time;
 use super::observe::NodeStatus;
 use super::plan::Plan;
@@ -128,14 +129,8 @@ fn run_phases(
 /// Heals all faults and checks the liveness oracles.
 fn run_calm_phase(plan: &Plan, world: &mut World) {
     let mut planner = Planner::calm_phase(plan, world);
-    if plan.has_lasting_faults {
-        return promise::check_promise(plan, &mut planner, world);
-    }
-    if !plan.priorities.is_empty() {
+    if plan.has(Feature::Priorities) {
         priority::check_settling(plan, &mut planner, world);
-    }
-    if let Some(defect) = plan.defect {
-        return priority::check_defect(plan, &mut planner, world, defect);
     }
     let start = world.now_us;
     let mut advance = |world: &mut World, until_us: u64| advance(&mut planner, world, until_us);
@@ -155,10 +150,45 @@ fn run_calm_phase(plan: &Plan, world: &mut World) {
     }
     check_convergence(world, &terms);
     // With unbounded clock drift, a leader may be deposed at any time.
-    if world.sabotage != Some(Sabotage::SkewClocks) {
-        check_recovery(plan, &mut planner, world);
-        log_time::check_steps(plan, &mut planner, world);
-        quiescence::check_quiescence(plan, &mut planner, world);
+    if world.sabotage == Some(Sabotage::SkewClocks) {
+        return;
+    }
+    check_recovery(plan, &mut planner, world);
+    quiescence::check_quiescence(plan, &mut planner, world);
+    log_time::check_steps(plan, &mut planner, world);
+    if plan.has(Feature::LastingFaults) {
+        promise::check_promise(plan, &mut planner, world);
+    } else if let Some(defect) = plan.defect {
+        priority::check_defect(plan, &mut planner, world, defect);
+    }
+}
+
+/// Runs until all members follow one leader and have applied its whole log. Returns that leader.
+pub(super) fn converge(plan: &Plan, planner: &mut Planner, world: &mut World) -> u64 {
+    for _ in 0..4 * BACKLOG_TIMEOUTS_MAX {
+        advance(planner, world, world.now_us.max(planner.now_us) + plan.election_us / 4);
+        let Some(leader) = world.leader() else { continue };
+        let engine = world.nodes[&leader].engine();
+        let follows = |id: &u64| {
+            let member = world.nodes[id].engine();
+            (member.leader(), member.applied()) == (Some(leader), engine.last())
+        };
+        let membership = engine.membership();
+        let is_stable = membership.is_voter(leader) && !membership.is_joint() && !engine.holds_writes();
+        if is_stable && membership.nodes().keys().all(follows) && world.clients.waiting().is_empty() {
+            return leader;
+        }
+    }
+    panic!("no convergence without faults:\n{}", world.describe());
+}
+
+/// Restarts all nodes at once, which ends their back-offs.
+pub(super) fn restart_all(plan: &Plan, planner: &mut Planner, world: &mut World) {
+    for node in plan.ids() {
+        planner.run_now(world, EventKind::Crash { node, writes: 0, parts: 0, loses_state: false });
+    }
+    for node in plan.ids() {
+        planner.run_now(world, EventKind::Restart { node });
     }
 }
 
@@ -180,11 +210,11 @@ fn check_recovery(plan: &Plan, planner: &mut Planner, world: &mut World) {
     let longest_us = stall_timeout_us.saturating_sub(4 * interval_us).min(20 * plan.election_us);
     let Some(leader) = world.leader().filter(|_| 1 < longest_us) else { return };
     let term = world.nodes[&leader].engine().term();
-    for peer in (1..=plan.nodes).filter(|peer| *peer != leader) {
+    for peer in plan.ids().filter(|peer| *peer != leader) {
         planner.immediate.push_back(EventKind::CutAppends { from: leader, to: peer });
     }
     planner.immediate.push_back(EventKind::Write { node: leader, count: 1 });
-    for peer in (1..=plan.nodes).filter(|peer| *peer != leader) {
+    for peer in plan.ids().filter(|peer| *peer != leader) {
         planner.immediate.push_back(EventKind::Unreachable { node: leader, peer });
     }
     let until_us = world.now_us + planner.rng.u64(1..longest_us);

@@ -1,15 +1,16 @@
 //! The initial stores of nodes, restarts with an empty store or another node's, and the operator's remedies.
 
-use openconsensus::{HardState, LogId, Payload, StoreId};
+use openconsensus::{HardState, LogId, Membership, StoreId};
 
 use super::agenda::Due;
 use super::coverage::Count;
 use super::event::{Change, EventKind, Ids};
+use super::features::Feature;
 use super::plan::{Bootstrap, Plan};
 use super::planner::Planner;
 use super::world::World;
 use crate::engines::node::Node;
-use crate::engines::{Disk, log_of, split_off};
+use crate::engines::{Disk, Test, placement, split_off_from};
 use crate::lost_stores::{self, has_lost_store};
 
 /// Node 3's first store has id 3, its second 103, and so on.
@@ -18,16 +19,24 @@ const STORES_OF_A_NODE: u64 = 100;
 impl World {
     /// Creates all nodes with their initial stores, but does not start them.
     pub(super) fn create_nodes(&mut self, plan: &Plan) {
-        let split = split_off(plan.voters);
-        if plan.bootstrap == Bootstrap::SplitOff {
+        let layout = &plan.layout;
+        let membership = if plan.bootstrap == Bootstrap::Anonymous {
+            layout.plain_membership()
+        } else {
+            layout.membership()
+        };
+        let split = (plan.bootstrap == Bootstrap::SplitOff).then(|| split_off_from(&membership));
+        if let Some(split) = &split {
             self.coverage.add(Count::GroupsSplitOff);
+            self.used.add_if(Feature::SplitOff, true);
             self.oracle.saw_split_off(&split.applied, 1);
         }
-        for id in 1..=plan.nodes {
-            let node = match plan.bootstrap {
-                Bootstrap::Preloaded if id <= plan.voters => Node::new(id, preloaded(plan.voters)),
-                Bootstrap::SplitOff if id <= plan.voters => Node::split_off(id, split.clone()),
-                _ => Node::new(id, empty(id)),
+        for id in plan.ids() {
+            let is_member = plan.bootstrap != Bootstrap::Initialized && membership.is_member(id);
+            let node = match &split {
+                _ if !is_member => Node::new(id, self.empty_disk(id)),
+                Some(split) => Node::split_off(id, split.clone()),
+                None => Node::new(id, placement::preloaded(&membership, id)),
             };
             self.nodes.insert(id, node);
         }
@@ -40,24 +49,34 @@ impl World {
             self.crash(id, 0, 0, false);
             let env = &mut self.envs[id as usize];
             env.stores += 1;
-            let store = empty(id + STORES_OF_A_NODE * env.stores);
-            self.replace_store(Node::new(id, store));
+            env.store_owner = id;
+            self.replace_store(Node::new(id, self.empty_disk(id)));
         }
     }
 
     /// Crashes the node and gives it a copy of the store of `from`. Does nothing if that is an old copy of this node's
     /// own store: the store id would match, so no node could detect the lost votes and entries.
     pub(super) fn copy_store(&mut self, id: u64, from: u64) {
-        let owner = self.nodes[&from].disk.hard_state.store.bits() % u128::from(STORES_OF_A_NODE);
-        if owner == u128::from(id) || !self.can_do_without(id) {
+        let owner = self.envs[from as usize].store_owner;
+        // A node that was split off derives its store id at its first start, and would do so in the copy too.
+        if owner == id || self.nodes[&from].disk.hard_state.store.is_none() || !self.can_do_without(id) {
             return;
         }
+        self.envs[id as usize].store_owner = owner;
         self.coverage.add(Count::StoresCopied);
         self.crash(id, 0, 0, false);
         self.replace_store(self.nodes[&from].copy_as(id));
     }
 
+    /// The disk of a node that has never run.
+    fn empty_disk(&self, id: u64) -> Disk {
+        let number = id + STORES_OF_A_NODE * self.envs[id as usize].stores;
+        let store = placement::store_id(number, self.witnesses.contains(id));
+        Disk::new(HardState { store, ..HardState::default() }, Vec::new())
+    }
+
     fn replace_store(&mut self, node: Node) {
+        self.used.add_if(Feature::LostStores, true);
         let id = node.id;
         let before = &self.nodes[&id];
         self.oracle.loses_store(before);
@@ -67,21 +86,39 @@ impl World {
         self.touched |= 1 << id;
     }
 
-    /// Whether the cluster keeps a quorum without the store of node `id`, now and after any pending membership change.
+    /// Whether the cluster keeps a quorum and its state without the store of node `id`, now and after any pending membership change.
     fn can_do_without(&self, id: u64) -> bool {
         let uncommitted = self.nodes.values().flat_map(|node| node.view.entries());
         let uncommitted = uncommitted.filter(|entry| self.seen_committed < entry.log_id.index);
         let uncommitted = uncommitted.filter_map(|entry| entry.payload.membership());
-        // A preloaded membership has no store ids, so it could not detect the loss.
+        // A membership without store ids could not detect the loss.
         let is_bootstrapped = !self.seen_membership.cluster().is_none();
         let memberships = uncommitted.chain([&self.seen_membership]);
         is_bootstrapped
             && !self.clients.is_changing()
+            && memberships.clone().all(|membership| self.keeps_state_without(id, membership))
             && lost_stores::can_do_without(id, memberships, |id| self.store_of(id))
     }
 
+    /// Whether another full voter has every entry that a witness has or may get from node `id`. A witness may purge the others.
+    fn keeps_state_without(&self, id: u64, membership: &Membership<Test>) -> bool {
+        let is_lost = |voter: u64| voter == id || has_lost_store(membership, voter, |id| self.store_of(id));
+        let sources = self.nodes.values().filter(|node| node.id == id || node.is_witness());
+        let needed: Vec<LogId> = sources.map(|node| node.view.last()).collect();
+        let is_current = |voter: &u64| {
+            !membership.is_witness(*voter)
+                && !is_lost(*voter)
+                && needed.iter().all(|last| self.nodes[voter].has_durably(*last))
+        };
+        let goal = membership.goal();
+        self.witnesses.is_empty()
+            || membership.voters().iter().any(is_current) && (goal.is_empty() || goal.iter().any(is_current))
+    }
+
     fn store_of(&self, id: u64) -> StoreId {
-        self.nodes[&id].disk.hard_state.store
+        let store = self.nodes[&id].disk.hard_state.store;
+        // A node that was split off has yet to save its store id.
+        if store.is_none() { self.seen_membership.store(id).unwrap_or(store) } else { store }
     }
 
     /// The members of the committed membership that have lost their stores.
@@ -105,7 +142,7 @@ impl World {
     fn may_change(&self, change: Change, ids: Ids) -> bool {
         let lost = self.members_without_store();
         match change {
-            Change::Add | Change::Update => true,
+            Change::Add | Change::Update | Change::SetZones(_) | Change::SetCommitZones(_) => true,
             Change::Remove => lost.is_empty() || ids.iter().all(|id| lost.contains(id)),
             Change::Promote | Change::Demote | Change::SetVoters | Change::Set => lost.is_empty(),
         }
@@ -126,19 +163,6 @@ impl World {
 
 fn has_log(node: &Node) -> bool {
     node.disk.last() != LogId::ZERO
-}
-
-/// The disk of a voter in an existing cluster.
-fn preloaded(voters: u64) -> Disk {
-    let hard_state = HardState { term: 1, commit: 1, ..HardState::default() };
-    let disk = Disk::new(hard_state, log_of(voters, &[1]));
-    debug_assert!(matches!(disk.at(1).map(|entry| &entry.payload), Some(Payload::Membership(_))));
-    disk
-}
-
-/// The disk of a node that has never run.
-fn empty(store: u64) -> Disk {
-    Disk::new(HardState { store: StoreId::new(store.into()), ..HardState::default() }, Vec::new())
 }
 
 impl Planner {
@@ -184,13 +208,17 @@ impl Planner {
         }
     }
 
-    /// Acts as an operator who removes the members that have lost their stores. In the fault phase, the operator also
-    /// tries to add them back immediately under their old ids.
+    /// Acts as an operator who removes the members that have lost their stores, after requiring fewer zones if necessary. In the fault
+    /// phase, the operator also tries to add them back immediately under their old ids.
     pub(super) fn replace_members(&mut self, world: &World) -> Option<EventKind> {
         let election_us = self.plan.election_us;
         self.push(election_us / 4, Due::Replacement);
         let ids = world.members_without_store();
         let node = world.leader().filter(|_| !ids.is_empty())?;
+        let membership = world.nodes[&node].engine().membership();
+        if !placement::has_enough_zones(membership, |id| !ids.contains(id)) {
+            return Some(EventKind::Change { node, change: Change::SetCommitZones(1), ids });
+        }
         if !self.is_calm {
             for (delay, change) in [(election_us / 8, Change::Add), (election_us / 4, Change::Promote)] {
                 self.push(delay, Due::Planned(EventKind::Change { node, change, ids }));

@@ -29,6 +29,7 @@ impl World {
                 | EventKind::Restart { .. }
                 | EventKind::SetClock { .. }
                 | EventKind::SetWallClock { .. }
+                | EventKind::FillDisk { .. }
                 | EventKind::Suspend { .. }
         );
         !is_of_machine && event.kind.node().is_some_and(|node| self.now_us < self.suspended_until(node))

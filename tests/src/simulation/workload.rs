@@ -4,6 +4,9 @@ use openconsensus::Membership;
 
 use super::agenda::Due;
 use super::event::{Change, EventKind, Ids};
+use super::features::Feature;
+use super::layout::Zones;
+use super::plan::one_of;
 use super::planner::{Load, Planner};
 use super::world::World;
 use crate::engines::Test;
@@ -36,7 +39,7 @@ impl Planner {
         match self.rng.u64(0..100) {
             0..75 if backlog < BACKLOG_MAX => Some(EventKind::Write { node, count: self.batch_size() }),
             _ => {
-                let by_lease = self.percent(if self.plan.has_leases() { 75 } else { 5 });
+                let by_lease = self.percent(if self.plan.has(Feature::Leases) { 75 } else { 5 });
                 // Lease reads are most likely to be stale on a leader that may have been deposed.
                 let target = if self.percent(if by_lease { 80 } else { 50 }) { node } else { self.any() };
                 Some(EventKind::Read { node: target, by_lease })
@@ -99,12 +102,30 @@ impl Planner {
             return None;
         }
         let membership = world.nodes[&node].engine().membership();
-        let (change, ids) = if self.percent(10) {
+        let (change, ids) = if self.plan.has(Feature::Zones) && self.percent(40) {
+            self.zone_change(membership)
+        } else if self.percent(10) {
             (self.any_change(), [self.any()].into_iter().collect())
         } else {
             self.sensible_change(membership)
         };
         Some(EventKind::Change { node, change, ids })
+    }
+
+    /// Assigns the planned zones if a member has none. Otherwise moves one member, or changes the required number.
+    fn zone_change(&mut self, membership: &Membership<Test>) -> (Change, Ids) {
+        let unassigned: Ids =
+            membership.nodes().keys().copied().filter(|id| membership.zone(*id).is_none()).collect();
+        let planned = self.plan.layout.zones;
+        match planned {
+            Some((zones, _)) if !unassigned.is_empty() && self.percent(80) => {
+                (Change::SetZones(zones), unassigned)
+            }
+            _ if self.percent(25) => {
+                (Change::SetZones(Zones([self.rng.u8(0..=3); 9])), Ids::from_iter([self.any()]))
+            }
+            _ => (Change::SetCommitZones(one_of(&mut self.rng, &[1, 2, 2, 3])), Ids::default()),
+        }
     }
 
     fn any_change(&mut self) -> Change {
@@ -121,7 +142,7 @@ impl Planner {
     }
 
     fn sensible_change(&mut self, membership: &Membership<Test>) -> (Change, Ids) {
-        let outside: Vec<u64> = (1..=self.plan.nodes).filter(|id| !membership.is_member(*id)).collect();
+        let outside: Vec<u64> = self.plan.ids().filter(|id| !membership.is_member(*id)).collect();
         let learners: Vec<u64> = membership.learners().collect();
         let voters: Vec<u64> = membership.voters().iter().copied().collect();
         let members: Vec<u64> = membership.nodes().keys().copied().collect();
@@ -154,7 +175,7 @@ impl Planner {
     }
 
     pub(super) fn any(&mut self) -> u64 {
-        self.rng.u64(1..=self.plan.nodes)
+        self.rng.u64(self.plan.ids())
     }
 
     pub(super) fn leader_or_any(&mut self, world: &World, percent: u64) -> u64 {

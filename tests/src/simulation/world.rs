@@ -15,16 +15,18 @@ use super::clients::Clients;
 use super::clock::{Clock, EXACT_PPM};
 use super::coverage::{Count, Coverage};
 use super::event::{Event, EventKind, Ids};
+use super::features::{Feature, Features};
 use super::log_time::WallClocks;
 use super::messages::{Envelope, Links, MessageKind, MessageRef, Messages};
 use super::monitor::MonitoredHost;
 use super::plan::Plan;
 use super::priority::{PriorityTransfer, is_priority_request};
+use super::releases::OldNodes;
 use super::sabotage::Sabotage;
 use super::suspend::Suspended;
 use super::trace::{Sight, Trace, describe};
 use crate::engines::node::{Arrival, Installation, Node, Work};
-use crate::engines::{Disk, Host, Oracle, Test, What};
+use crate::engines::{Disk, Oracle, Test, What};
 
 /// The complete state of a simulation.
 pub(super) struct World {
@@ -59,11 +61,16 @@ pub(super) struct World {
     /// Whether disks store the commit hint that accompanies an append.
     pub(super) keeps_commit_hint: bool,
     /// Whether nodes run on hosts that exchange heartbeats, which lets them quiesce.
-    pub(super) may_quiesce: bool,
-    has_monitors: bool,
+    may_quiesce: bool,
+    delays_commits: bool,
+    /// The nodes whose empty stores are those of witnesses.
+    pub(super) witnesses: Ids,
+    /// The features that the run has exercised.
+    pub(super) used: Features,
     pub(super) priority_transfers: Vec<PriorityTransfer>,
-    /// The nodes that behave like release 0.1.2, as far as messages show it.
-    pub(super) old_nodes: Ids,
+    /// For each leader that has invited a voter to claim leadership, the latest such term.
+    pub(super) invitations: BTreeMap<u64, Term>,
+    pub(super) old_nodes: OldNodes,
     pub(super) wall_clocks: Option<WallClocks>,
 }
 
@@ -72,7 +79,7 @@ pub(super) struct World {
 pub(super) struct NodeEnv {
     pub(super) clock: Clock,
     pub(super) suspended: Suspended,
-    /// The node's host, in plans with monitors.
+    /// The node's host, in plans with quiescence.
     pub(super) monitor: Option<MonitoredHost>,
     /// Catch-up reads in flight.
     pub(super) to_read: VecDeque<LogRead>,
@@ -86,6 +93,9 @@ pub(super) struct NodeEnv {
     pub(super) before_last: Option<Disk>,
     /// The number of times the node's store was wiped.
     pub(super) stores: u64,
+    /// The node for which its store was created.
+    pub(super) store_owner: u64,
+    pub(super) is_disk_full: bool,
     /// When the node last lost its store.
     pub(super) lost_us: Option<u64>,
 }
@@ -100,7 +110,7 @@ impl World {
             .validate()
             .expect("the configuration of a plan is valid")
             .with_options(options);
-        let count = plan.nodes as usize;
+        let count = plan.layout.nodes as usize;
         let timeout_us = |ms: u64| 1000 * ms;
         let (outcome, read) = (config.tuning.write_outcome_timeout_ms, config.tuning.read_timeout_ms);
         let mut clients = Clients::new(count, timeout_us(outcome), timeout_us(read));
@@ -116,11 +126,13 @@ impl World {
             unflushed: VecDeque::new(),
             before_last: None,
             stores: 0,
+            store_owner: id,
+            is_disk_full: false,
             lost_us: None,
         };
         let mut world = Self {
             nodes: BTreeMap::new(),
-            envs: (0..=plan.nodes).map(env).collect(),
+            envs: (0..=plan.layout.nodes).map(env).collect(),
             now_us: 0,
             start: Instant::now(),
             config,
@@ -141,14 +153,17 @@ impl World {
             seen_candidate: (0, 0),
             command_bytes_max: plan.command_bytes_max,
             keeps_commit_hint: plan.keeps_commit_hint,
-            may_quiesce: plan.may_quiesce,
-            has_monitors: plan.has_monitors,
+            may_quiesce: plan.has(Feature::Quiescence),
+            delays_commits: plan.delays_commits,
+            witnesses: plan.layout.witnesses,
+            used: Features::default(),
+            invitations: BTreeMap::new(),
             priority_transfers: Vec::new(),
             old_nodes: plan.old_nodes,
-            wall_clocks: plan.has_wall_clocks.then(|| WallClocks::new(plan.nodes)),
+            wall_clocks: plan.has(Feature::WallClocks).then(|| WallClocks::new(plan.layout.nodes)),
         };
         world.create_nodes(plan);
-        for id in 1..=plan.nodes {
+        for id in plan.ids() {
             world.restart(id);
         }
         world
@@ -163,6 +178,7 @@ impl World {
         }
         self.trace_event(event);
         let defers_effects = event.defers_effects;
+        self.used.add_if(Feature::Batching, defers_effects);
         match event.kind {
             EventKind::Timeout { node } => {
                 self.tick_host(node);
@@ -194,6 +210,7 @@ impl World {
             EventKind::Heal { from, to } => self.links.heal(from, to),
             EventKind::HealAll => self.links.heal_all(self.sabotage == Some(Sabotage::StayCut)),
             EventKind::Suspend { node, for_us } => self.suspend(node, for_us),
+            EventKind::FillDisk { node, is_full } => self.fill_disk(node, is_full),
             EventKind::SetClock { node, rate_ppm, jump_us } => self.set_clock(node, rate_ppm, jump_us),
             EventKind::SetWallClock { node, offset_ms } => self.set_wall_clock(node, offset_ms),
             EventKind::Initialize { .. }
@@ -214,6 +231,9 @@ impl World {
     fn submit(&mut self, event: &Event) {
         let may_submit = |id: &u64| self.is_alive(*id) && self.is_safe_request(event.kind);
         let Some(id) = event.kind.node().filter(may_submit) else { return };
+        if matches!(event.kind, EventKind::Write { .. }) && self.envs[id as usize].is_disk_full {
+            return;
+        }
         let applied = self.nodes[&id].machine.applied.last_applied.index;
         let clients = &mut self.clients;
         let input = match event.kind {
@@ -342,6 +362,9 @@ impl World {
         if let Body::VoteRequest { kind: VoteKind::Normal | VoteKind::Transfer, .. } = message.body {
             self.saw_candidate(message.term, id);
         }
+        if matches!(message.body, Body::TransferRequest { .. }) && self.is_from_leader(id, &message) {
+            self.invitations.insert(id, message.term);
+        }
         if !self.nodes.contains_key(&to) || self.is_lost_on_old_node(id, to, &message) {
             return;
         }
@@ -359,6 +382,7 @@ impl World {
     fn take_reply(&mut self, id: u64, request: RequestId, reply: &Reply<Test>) {
         self.mix(request.0);
         let node = self.nodes.get_mut(&id).expect("the node is running");
+        node.requested_zones.remove(&request);
         node.durable().check_reply(reply).unwrap_or_else(|violation| panic!("{violation}"));
         if let Reply::InstallFinished(response) = reply {
             let arrival = node.arrivals.remove(&request).expect("the snapshot came with this request");
@@ -500,6 +524,20 @@ impl World {
         }
     }
 
+    fn fill_disk(&mut self, id: u64, is_full: bool) {
+        let was_full = std::mem::replace(&mut self.envs[id as usize].is_disk_full, is_full);
+        if was_full != is_full {
+            self.report_disk_space(id);
+        }
+    }
+
+    fn report_disk_space(&mut self, id: u64) {
+        if self.is_alive(id) && !self.old_nodes.all.contains(id) {
+            let is_full = self.envs[id as usize].is_disk_full;
+            self.used.add_if(Feature::FullDisk, is_full);
+        }
+    }
+
     pub(super) fn fail_disk(&mut self, id: u64, writes: usize, parts: usize) {
         let now = self.clock_of(id);
         let Some(engine) = self.nodes.get_mut(&id).and_then(|node| node.engine.as_mut()) else { return };
@@ -573,22 +611,24 @@ impl World {
         if 0 < node.starts {
             self.coverage.add(Count::Restarts);
         }
-        if self.has_monitors {
+        if self.may_quiesce {
             node.is_monitored = true;
             self.envs[id as usize].monitor = Some(MonitoredHost::new(id, &self.config, node.starts, now));
-        } else {
-            node.host = self.may_quiesce.then(|| Host::new(&self.config, node.starts, now));
         }
         if let Err(error) = node.start_seeded(&self.config, seed, now) {
             panic!("node {id} fails to start: {error}");
         }
-        if let Some(engine) = node.engine.as_mut().filter(|_| self.seed % 3 == 1) {
+        if let Some(engine) = node.engine.as_mut().filter(|_| self.delays_commits) {
             engine.delay_commits(Duration::from_millis(5));
         }
         self.oracle.restarted(&self.nodes[&id]);
         self.oracle.saw_entries(&self.nodes[&id].view, 0);
         self.oracle.check_node(id, &self.nodes);
+        self.oracle.check_state_is_complete(&self.nodes[&id]);
         self.touched |= 1 << id;
+        if self.envs[id as usize].is_disk_full {
+            self.report_disk_space(id);
+        }
     }
 
     /// Completes a catch-up read. Some of the entries may have been purged since it was requested.
@@ -636,6 +676,7 @@ impl World {
         let applied: Vec<LogId> = range.filter_map(|index| node.disk.id_at(index)).collect();
         // Check the state first, so that a client hears "applied" only for a command that the oracle has verified.
         self.oracle.saw_state(&self.nodes[&id]);
+        self.oracle.check_state_is_complete(&self.nodes[&id]);
         self.clients.on_applied(id, &applied, &mut self.coverage);
         self.step(id, Input::Applied { last }, defers_effects);
     }
@@ -652,6 +693,7 @@ impl World {
             node.machine = image.clone();
             node.replace_snapshot(image);
             self.oracle.state_replaced(id);
+            self.oracle.check_state_is_complete(&self.nodes[&id]);
             self.clients.on_installed(id, last.index, &mut self.coverage);
         } else {
             self.coverage.add(Count::SnapshotsBroken);
@@ -709,13 +751,10 @@ impl World {
         self.coverage.add_many(Count::LettersReordered, u64::from(0 < position));
         self.coverage.add_many(Count::LettersRepeated, u64::from(keep));
         match envelope.what {
-            What::Message(ref message @ Message { body: Body::Rest(Rest::Beat { process }), .. }) => {
+            What::Message(ref message @ Message { body: Body::Rest(Rest::Beat { .. }), .. }) => {
                 let now = self.clock_of(to);
-                let host = self.nodes.get_mut(&to).and_then(|node| node.host.as_mut());
-                let inputs = match &mut self.envs[to as usize].monitor {
-                    Some(host) => host.detector.receive(now, from, message),
-                    None => host.map_or_else(Vec::new, |host| host.hear(now, from, process)),
-                };
+                let Some(host) = &mut self.envs[to as usize].monitor else { return };
+                let inputs = host.detector.receive(now, from, message);
                 inputs.into_iter().for_each(|input| self.step(to, input, false));
             }
             What::Message(message) => self.step(to, Input::Receive { from, message }, defers_effects),
@@ -833,7 +872,7 @@ impl World {
         let Some((snapshot, peer, term, recipient)) = self.envs[id as usize].to_send.pop_front() else {
             return;
         };
-        let image = Box::new(node.snapshot.clone().expect("the sender has a snapshot"));
+        let image = node.snapshot_for(recipient);
         if node.is_snapshot_damaged {
             let last = Some(image.applied.last_applied);
             return self.step(id, Input::SnapshotUnreadable { id: snapshot, last }, false);

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use openconsensus_tests::simulation::{
-    CAMPAIGN_SEEDS_MIN, Count, Effort, LASTING_FAULT_SEEDS, PRIORITY_SEEDS, Report, Run, Sabotage, Story,
-    WALL_CLOCK_SEEDS, campaign, command, failover_times, replay, run,
+    CAMPAIGN_SEEDS_MIN, Count, Effort, Report, Run, Sabotage, Story, campaign, command, failover_times,
+    replay, run,
 };
 
 /// The budget for minimising a failing run.
@@ -36,7 +36,7 @@ fn fail(run: &Run) -> ! {
 /// Checks at every step the properties of figure 3, durability, the membership change rules, linearizable reads and
 /// correct client replies. Meanwhile messages are lost, duplicated and reordered, disks stall or fail, clocks drift,
 /// nodes crash, memberships change, leadership is transferred, and snapshots are built and sent. Once the faults stop,
-/// the cluster must converge (5.5, 5.6).
+/// the cluster must converge (5.5, 5.6). Each seed draws its features, and some end with faults that never heal.
 #[test]
 fn safety_and_liveness_hold_under_random_faults() {
     let seeds = seeds();
@@ -70,53 +70,11 @@ fn safety_and_liveness_hold_under_random_faults() {
         for count in some {
             assert!(0 < report.coverage.of(count), "no {count:?} in {} runs", report.runs);
         }
+        let seen = &report.coverage;
+        let checks =
+            [seen.priority_transfers, seen.promises_checked, seen.sick_leaders_replaced, seen.leases_checked];
+        assert!(!checks.contains(&0), "an oracle had nothing to check:\n{seen}");
     }
-}
-
-fn check_priorities(seeds: Range<u64>) {
-    let threads = std::thread::available_parallelism().map_or(1, |threads| threads.get());
-    let report = campaign(PRIORITY_SEEDS + seeds.start..PRIORITY_SEEDS + seeds.end, threads, None, &|_| {});
-    if let Some(run) = report.violations.first() {
-        fail(run);
-    }
-    assert!(0 < report.coverage.priority_transfers, "{}", report.coverage);
-}
-
-/// With election priorities, leadership also settles on the highest-priority healthy voter, and rarely moves to an
-/// unhealthy one.
-#[test]
-fn leadership_settles_by_priority_under_random_faults() {
-    check_priorities(0..8);
-}
-
-#[test]
-#[ignore = "needs a long run"]
-fn leadership_settles_by_priority_in_more_runs() {
-    check_priorities(8..22);
-}
-
-/// Slow or stalled state machines and disks, long installations, thin links and partial partitions that never heal do not stop
-/// writes through a healthy quorum, depose a healthy leader, or exhaust a log or memory.
-#[test]
-fn healthy_quorum_keeps_writing_under_lasting_faults() {
-    let threads = std::thread::available_parallelism().map_or(1, |threads| threads.get());
-    let report = campaign(LASTING_FAULT_SEEDS..LASTING_FAULT_SEEDS + 8, threads, None, &|_| {});
-    if let Some(run) = report.violations.first() {
-        fail(run);
-    }
-    assert!(report.runs / 2 <= report.coverage.promises_checked, "{}", report.coverage);
-    assert!(0 < report.coverage.sick_leaders_replaced, "{}", report.coverage);
-}
-
-/// Wall clocks are set, alone or together, among the other faults.
-#[test]
-fn leases_outlast_leader_changes_while_clocks_are_right() {
-    let threads = std::thread::available_parallelism().map_or(1, |threads| threads.get());
-    let report = campaign(WALL_CLOCK_SEEDS..WALL_CLOCK_SEEDS + 8, threads, None, &|_| {});
-    if let Some(run) = report.violations.first() {
-        fail(run);
-    }
-    assert!(0 < report.coverage.leases_checked, "{}", report.coverage);
 }
 
 #[test]
