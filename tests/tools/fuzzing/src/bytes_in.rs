@@ -1,12 +1,16 @@
 //! Turns fuzzer input into choices. Exhausted input reads as zeros.
 
+use std::collections::BTreeMap;
+
 pub(crate) struct BytesIn<'a> {
     remaining: &'a [u8],
+    /// Whether the memberships that are drawn from it have witnesses and zones.
+    pub(crate) has_placement: bool,
 }
 
 impl<'a> BytesIn<'a> {
     pub(crate) fn new(data: &'a [u8]) -> Self {
-        Self { remaining: data }
+        Self { remaining: data, has_placement: false }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -22,6 +26,11 @@ impl<'a> BytesIn<'a> {
     /// A number below `end`.
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         u64::from(self.byte()) % end
+    }
+
+    /// One of three zones for each of `ids`, or the empty name.
+    pub(crate) fn zones(&mut self, ids: impl IntoIterator<Item = u64>) -> BTreeMap<u64, String> {
+        ids.into_iter().map(|id| (id, ["a", "b", "c", ""][self.below(4) as usize].to_owned())).collect()
     }
 
     /// A number that is usually small, sometimes near `u64::MAX`, and sometimes arbitrary.

@@ -3,8 +3,9 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use openconsensus::{Config, MembershipChange, Tuning};
-use openconsensus_tests::engines::{Cluster, Letter, Test, nodes};
+use openconsensus::engine::Input;
+use openconsensus::{Config, HardState, MembershipChange, StoreId, Tuning};
+use openconsensus_tests::engines::{Cluster, Disk, Letter, Test, nodes};
 
 use crate::bytes_in::BytesIn;
 
@@ -25,14 +26,43 @@ pub(crate) fn run(input: &mut BytesIn<'_>) {
         },
         ..Config::default()
     };
-    let mut cluster = Cluster::with_config(voters, config);
-    cluster.add_fresh(voters + 1);
+    let (has_witnesses, has_zones) = (choice & 64 != 0, choice & 128 != 0);
+    input.has_placement = has_witnesses || has_zones;
+    let mut cluster = if input.has_placement {
+        placed_cluster(input, voters, has_witnesses, has_zones, config)
+    } else {
+        let mut cluster = Cluster::with_config(voters, config);
+        cluster.add_fresh(voters + 1);
+        cluster
+    };
     for number in 0..STEPS_MAX {
         if input.is_empty() {
             break;
         }
         step(&mut cluster, input, number as u64, voters + 1);
     }
+}
+
+/// A cluster with store ids. Node 1 is a full voter in zone `a`; the input decides the kind and the zone of the others.
+fn placed_cluster(
+    input: &mut BytesIn<'_>,
+    voters: u64,
+    has_witnesses: bool,
+    has_zones: bool,
+    config: Config,
+) -> Cluster {
+    let letters: &[u8] = if has_witnesses { b"abcABC" } else { b"abc" };
+    let mut letter = || char::from(letters[input.below(letters.len() as u64) as usize]);
+    let layout: String = std::iter::once('a').chain((1..voters).map(|_| letter())).collect();
+    let number = u128::from(voters + 1);
+    let store = if letter().is_uppercase() { StoreId::of_witness(number) } else { StoreId::new(number) };
+    let zones = layout.chars().filter(char::is_ascii_lowercase).collect::<BTreeSet<_>>().len() as u64;
+    let commit_zones = if has_zones { zones - input.below(zones) } else { 0 };
+    let mut cluster = Cluster::with_layout(&layout, commit_zones as u32, config);
+    cluster.sends_advisories = true;
+    cluster.place(voters + 1, Disk::new(HardState { store, ..HardState::default() }, Vec::new()));
+    cluster.restart(voters + 1);
+    cluster
 }
 
 /// Removes the in-flight message at position `number`, modulo their count.
@@ -97,13 +127,21 @@ fn step(cluster: &mut Cluster, input: &mut BytesIn<'_>, number: u64, size: u64) 
 fn change(cluster: &mut Cluster, input: &mut BytesIn<'_>, id: u64, size: u64) {
     let mask = input.byte();
     let set: BTreeSet<u64> = (1..=size).filter(|id| mask >> id & 1 == 1).collect();
-    let change: MembershipChange<Test> = match input.below(6) {
+    let change: MembershipChange<Test> = match input.below(if input.has_placement { 8 } else { 6 }) {
         0 => MembershipChange::AddLearners(nodes(set)),
         1 => MembershipChange::Promote(set),
         2 => MembershipChange::Demote(set),
         3 => MembershipChange::Remove(set),
         4 => MembershipChange::Set { voters: set, nodes: nodes(1..=1 + input.below(size)) },
-        _ => MembershipChange::SetVoters(set),
+        5 => MembershipChange::SetVoters(set),
+        6 => MembershipChange::SetZones(input.zones(set)),
+        _ => MembershipChange::SetCommitZones(input.below(4) as u32),
     };
-    cluster.change(id, change);
+    // `Cluster::change` would respond for the new members, without their store ids.
+    if cluster.node(id).disk.hard_state.store.is_none() {
+        cluster.change(id, change);
+    } else {
+        let request = cluster.request();
+        cluster.step(id, Input::ChangeMembership { request, change, expected: None });
+    }
 }

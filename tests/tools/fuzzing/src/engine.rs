@@ -11,6 +11,8 @@ use crate::{cluster, lone};
 ///   votes, unknown senders. It must reject or ignore them without panicking. It must never change a vote, lower its
 ///   term, or acknowledge what is not durable.
 ///
+/// In both modes, the input also decides on witnesses and zones.
+///
 /// The engine may stop if its peers provably violate Raft, with two leaders in one term or entries that conflict with
 /// committed ones. Data is then lost whatever it does, so it panics with a message that says so, and
 /// [`Raft`](openconsensus::Raft) stops the node.

@@ -8,8 +8,9 @@ use openconsensus::engine::{
 };
 use openconsensus::{
     AppendResult, AppliedState, Body, Config, Entries, Entry, HardState, InstallSnapshot,
-    InstallSnapshotResponse, LogId, Membership, MembershipAt, MembershipChange, Message, Payload, RoleName,
-    SnapshotMeta, Term, TransferAnswer, TransferRefusal, Tuning, VoteKind, WriteAnswer,
+    InstallSnapshotResponse, LogId, Membership, MembershipAt, MembershipChange, MembershipFields, Message,
+    Payload, RoleName, SnapshotMeta, StoreId, Term, TransferAnswer, TransferRefusal, Tuning, VoteKind,
+    WriteAnswer,
 };
 use openconsensus_tests::engines::{Disk, Test, log_of, nodes};
 
@@ -54,8 +55,15 @@ pub(crate) fn run(input: &mut BytesIn<'_>) {
     let now = Instant::now();
     let terms = &[1, 1, 2, 2, 4][..1 + input.below(5) as usize];
     let term = terms.last().copied().unwrap_or_default();
-    let disk =
-        Disk::new(HardState { term, voted_for: None, commit: 1, ..HardState::default() }, log_of(3, terms));
+    let mut log = log_of(3, terms);
+    let mut store = StoreId::default();
+    input.has_placement = choice & 16 != 0;
+    if input.has_placement {
+        let first = placed(input, Membership::of_voters(nodes(1..=3)));
+        store = first.store(ME).unwrap_or_default();
+        log[0].payload = Payload::Membership(first);
+    }
+    let disk = Disk::new(HardState { term, voted_for: None, commit: 1, store, ..HardState::default() }, log);
     let applied = AppliedState::default();
     let recovered = disk.recover(ME, 7, applied.clone(), LogId::ZERO);
     let config = config.validate().expect("the configuration is valid");
@@ -295,7 +303,24 @@ fn log_id(input: &mut BytesIn<'_>) -> LogId {
 fn membership(input: &mut BytesIn<'_>) -> Membership<Test> {
     let mask = input.byte();
     let of = |shift: u32| (0..4).filter(move |id| mask >> shift >> id & 1 == 1);
-    Membership::new(of(0).collect(), nodes(of(0).chain(of(4)))).expect("every voter is a member")
+    let plain = Membership::new(of(0).collect(), nodes(of(0).chain(of(4)))).expect("every voter is a member");
+    if input.has_placement { placed(input, plain) } else { plain }
+}
+
+/// Adds witnesses and zones, also in ways that no leader would accept.
+fn placed(input: &mut BytesIn<'_>, plain: Membership<Test>) -> Membership<Test> {
+    let (ids, witnesses) = (plain.nodes().keys().copied(), input.byte() & input.byte());
+    let store = |id: u64| {
+        if witnesses >> id & 1 == 1 {
+            StoreId::of_witness(id.into())
+        } else {
+            StoreId::new(u128::from(id) + 1)
+        }
+    };
+    let mut zones = input.zones(ids.clone());
+    zones.retain(|_, zone| !zone.is_empty());
+    let (stores, zones) = (ids.map(|id| (id, store(id))).collect(), Some((zones, input.below(4) as u32)));
+    MembershipFields { stores, zones, ..(&plain).into() }.into()
 }
 
 /// Consecutive entries with non-decreasing terms, as `Entries` requires. They usually follow `prev`.
@@ -390,13 +415,15 @@ fn answer(input: &mut BytesIn<'_>) -> TransferAnswer<Test> {
 fn change(input: &mut BytesIn<'_>) -> MembershipChange<Test> {
     let mask = input.byte();
     let set: BTreeSet<u64> = (0..5).filter(|id| mask >> id & 1 == 1).collect();
-    match input.below(7) {
+    match input.below(if input.has_placement { 9 } else { 7 }) {
         0 => MembershipChange::AddLearners(nodes(set)),
         1 => MembershipChange::Promote(set),
         2 => MembershipChange::Demote(set),
         3 => MembershipChange::Remove(set),
         4 => MembershipChange::UpdateNodes(nodes(set)),
         5 => MembershipChange::Set { voters: set, nodes: nodes(0..input.below(6)) },
-        _ => MembershipChange::SetVoters(set),
+        6 => MembershipChange::SetVoters(set),
+        7 => MembershipChange::SetZones(input.zones(set)),
+        _ => MembershipChange::SetCommitZones(input.below(4) as u32),
     }
 }
