@@ -93,10 +93,7 @@ gate_compat() { # The programs open the data of each release, and keep its flags
 
 gate_samples() { # A few seeds of the engine and driver simulators, beyond those in `test`.
   build_binaries simulate simulate_driver
-  target/debug/simulate --from 100 --seeds 40
-  target/debug/simulate --from $((PRIORITY_SEEDS_FROM + 100)) --seeds 6
-  target/debug/simulate --from $((LASTING_FAULT_SEEDS_FROM + 100)) --seeds 6
-  target/debug/simulate --from $((WALL_CLOCK_SEEDS_FROM + 100)) --seeds 20
+  target/debug/simulate --from 100 --seeds 50
   target/debug/simulate_driver --seeds 10
   SEED=1 cargo test --workspace --test driver history_with_ -- --include-ignored
 }

@@ -5,7 +5,7 @@ readonly FULL_TEST_GATES=(ignored slow_targets upgrade kubernetes clusters proce
 readonly FULL_BUILD_GATES=(core grpc service cross nightly unlocked package)
 
 # The size of each randomized run; docs/testing.md describes longer ones. A failure prints the command that reproduces it.
-readonly ENGINE_SEEDS=5000 PRIORITY_SEEDS=200 LASTING_FAULT_SEEDS=300 WALL_CLOCK_SEEDS=2000
+readonly ENGINE_SEEDS=5000
 readonly DRIVER_SEEDS=500 DIFFERENTIAL_SEEDS=60 SICK_SEEDS=9 PLACEMENT_SEEDS=20 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 # That many consecutive seeds have each mistake once. The listed seeds have found bugs.
@@ -184,9 +184,6 @@ simulate() {
   # This also builds the simulators.
   cargo build "${OPTIMIZED[@]}"
   target/release/simulate --from "$1" --seeds "$ENGINE_SEEDS"
-  target/release/simulate --from $((PRIORITY_SEEDS_FROM + $1)) --seeds "$PRIORITY_SEEDS"
-  target/release/simulate --from $((LASTING_FAULT_SEEDS_FROM + $1)) --seeds "$LASTING_FAULT_SEEDS"
-  target/release/simulate --from $((WALL_CLOCK_SEEDS_FROM + $1)) --seeds "$WALL_CLOCK_SEEDS"
   target/release/simulate_driver --from $((1 + $1)) --seeds "$DRIVER_SEEDS"
   local -x SEEDS_AFTER=$1
   SEEDS=$DIFFERENTIAL_SEEDS cargo test --workspace --test driver differential

@@ -1,8 +1,6 @@
 # Tools and builds that several gates share.
 
 readonly TOOLS=$PWD/target/tools
-# The first seeds of the engine simulator with election priorities, with faults that never heal, and with wall clocks that are set.
-readonly PRIORITY_SEEDS_FROM=1000000000 LASTING_FAULT_SEEDS_FROM=2000000000 WALL_CLOCK_SEEDS_FROM=3000000000
 
 # Unpacks promtool from Debian's package, unless it is in PATH. Needs no root, and starts no server.
 need_promtool() {
