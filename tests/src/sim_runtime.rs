@@ -14,7 +14,7 @@
 //!   nodes, and has clients for it. **Start here for Multi-Raft.**
 //! - [`KvApplication`] is the key-value store of `openconsensus-memstore` as an application. [`KvWorkload`] runs
 //!   clients against it and records their history, and [`KvCampaign`] combines both with faults and a linearizability
-//!   check.
+//!   check. [`FeatureCampaign`] lets the seed add every feature of the library, and faults that do not heal.
 //! - [`for_seeds`] runs a simulation for many seeds, and prints how to reproduce a failure.
 
 mod application;
@@ -30,6 +30,7 @@ mod executor;
 mod group;
 mod hosts;
 mod kv;
+mod lasting;
 mod losses;
 mod machine;
 mod many_groups;
@@ -47,7 +48,7 @@ mod uses;
 mod workload;
 
 pub use application::SimApplication;
-pub use campaign::{CampaignReport, KvCampaign};
+pub use campaign::{CampaignReport, FeatureCampaign, FeatureReport, KvCampaign};
 pub use clock::NodeClock;
 pub use cluster::SimCluster;
 pub use coverage::Coverage;

@@ -1,5 +1,6 @@
 //! Runs the driver simulator: many seeds with a coverage table, or one seed with its trace.
 
+use std::collections::BTreeMap;
 use std::io::{IsTerminal, stderr};
 use std::num::NonZero;
 use std::process::ExitCode;
@@ -7,28 +8,34 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use openconsensus_tests::FeaturePairs;
 use openconsensus_tests::linearizability::Counts;
 use openconsensus_tests::panics::catch;
 use openconsensus_tests::sim_runtime::{
-    CampaignReport, Coverage, KvCampaign, SeedFailure, Sim, TraceText, run_seed,
+    Coverage, FeatureCampaign, FeatureReport, SeedFailure, Sim, TraceText, run_seed,
 };
 
 const USAGE: &str = "\
 Simulates whole clusters, the real driver on simulated disks and links, and checks what their clients see.
 
-usage: simulate_driver [--seeds N] [--from SEED] [--threads N]
+usage: simulate_driver [--seeds N] [--from SEED] [--threads N] [--keep-going]
        SEED=N simulate_driver [--trace events|all]
 
   --seeds N      number of seeds (default 200)
   --from SEED    first seed (default 1)
   --threads N    number of threads (default: one per core)
+  --keep-going   list every seed that fails, instead of tracing the first
   --trace WHAT   print the seed's trace: events, or all, which adds every scheduler decision
 
 The environment variable SEED selects one seed. SIM_TRACE=all adds scheduler decisions to the trace of a failure.";
 
 const REPEAT: &str = "cargo run --release -p openconsensus-tests --bin simulate_driver";
 
+/// This many seeds must reach every kind of event, and combine every pair of features.
+const COVERAGE_SEEDS_MIN: u64 = 2000;
+
 struct Options {
+    keeps_going: bool,
     seeds: u64,
     from: u64,
     threads: usize,
@@ -41,9 +48,13 @@ struct Total {
     seeds: u64,
     coverage: Coverage,
     operations: Counts,
+    events: BTreeMap<&'static str, u64>,
+    pairs: FeaturePairs,
     elapsed: Duration,
     decisions: u64,
     failure: Option<SeedFailure>,
+    /// The number of seeds that `--keep-going` has listed.
+    failed: u64,
 }
 
 fn main() -> ExitCode {
@@ -73,13 +84,14 @@ fn main() -> ExitCode {
 /// Returns `None` for `--help`.
 fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, String> {
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
-    let mut options = Options { seeds: 200, from: 1, threads, trace: None };
+    let mut options = Options { keeps_going: false, seeds: 200, from: 1, threads, trace: None };
     while let Some(name) = args.next() {
         let mut value = || args.next().ok_or_else(|| format!("{name} needs a value"));
         let number = |value: String| value.parse::<u64>().map_err(|_| format!("{value} is not a number"));
         match name.as_str() {
             "--help" | "-h" => return Ok(None),
             "--seeds" => options.seeds = number(value()?)?,
+            "--keep-going" => options.keeps_going = true,
             "--from" => options.from = number(value()?)?,
             "--threads" => options.threads = number(value()?)?.max(1) as usize,
             "--trace" => {
@@ -96,7 +108,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, Stri
 }
 
 fn run_one(seed: u64, trace: Option<TraceText>) -> ExitCode {
-    let campaign = KvCampaign::of_seed(seed);
+    let campaign = FeatureCampaign::of_seed(seed);
     println!("{campaign:?}");
     if let Some(text) = trace {
         let sim = Sim::with_trace(seed, text);
@@ -121,24 +133,36 @@ fn run_many(options: &Options) -> ExitCode {
     println!("{:>12} seeds, {:.1} a second", total.seeds, total.seeds as f64 / seconds);
     println!("{:>12.0} seconds of virtual time in {seconds:.1} seconds", total.elapsed.as_secs_f64());
     println!("{:>12} decisions, {:.0} a second", total.decisions, total.decisions as f64 / seconds);
-    for (what, count) in total.coverage.counts() {
+    let counts: Vec<_> = total.coverage.counts().into_iter().chain(total.events).collect();
+    for (what, count) in &counts {
         println!("{count:>12} {what}");
     }
     let Counts { returned, absent, unknown } = total.operations;
     println!("{returned:>12} operations returned, {absent} not applied, {unknown} with unknown outcome");
+    println!("{}", total.pairs);
     if let Some(failure) = &total.failure {
         return report_failure(failure);
     }
-    let missing: Vec<&str> =
-        total.coverage.counts().into_iter().filter(|(_, count)| *count == 0).map(|(what, _)| what).collect();
-    if !missing.is_empty() && 50 <= options.seeds {
-        eprintln!("missing coverage: these runs had no {}", missing.join(", no "));
+    if 0 < total.failed {
+        eprintln!("{} seeds failed", total.failed);
         return ExitCode::FAILURE;
     }
-    ExitCode::SUCCESS
+    let missing: Vec<&str> =
+        counts.into_iter().filter(|(_, count)| *count == 0).map(|(what, _)| what).collect();
+    if options.seeds < COVERAGE_SEEDS_MIN {
+        return ExitCode::SUCCESS;
+    }
+    if !missing.is_empty() {
+        eprintln!("missing coverage: these runs had no {}", missing.join(", no "));
+    }
+    if missing.is_empty() && total.pairs.never_met().is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
-/// Runs the seeds until one fails.
+/// Runs the seeds, until one fails unless `keeps_going`.
 fn run_on_threads(options: &Options) -> Total {
     let total = Mutex::new(Total::default());
     let is_terminal = stderr().is_terminal();
@@ -151,15 +175,21 @@ fn run_on_threads(options: &Options) -> Total {
                 return;
             }
             let report = Mutex::new(None);
-            let result = run_seed(seed, |sim| *lock(&report) = Some(KvCampaign::of_seed(seed).run(sim)));
+            let campaign = FeatureCampaign::of_seed(seed);
+            let result = run_seed(seed, |sim| *lock(&report) = Some(campaign.run(sim)));
             let mut total = lock(&total);
             match result {
                 Ok(run) => {
                     total.elapsed += run.elapsed;
                     total.decisions += run.decisions;
-                    if let Some(report) = *lock(&report) {
-                        total.add(&report);
+                    total.pairs.record(campaign.features());
+                    if let Some(report) = &*lock(&report) {
+                        total.add(report);
                     }
+                }
+                Err(failure) if options.keeps_going => {
+                    eprintln!("seed {seed}: {}", failure.panic.lines().next().unwrap_or_default());
+                    total.failed += 1;
                 }
                 Err(failure) => {
                     total.failure.get_or_insert(failure);
@@ -184,7 +214,10 @@ fn run_on_threads(options: &Options) -> Total {
 }
 
 impl Total {
-    fn add(&mut self, report: &CampaignReport) {
+    fn add(&mut self, FeatureReport { totals: report, events, .. }: &FeatureReport) {
+        for (event, occurred) in events {
+            *self.events.entry(event).or_default() += u64::from(*occurred);
+        }
         self.coverage.add(&report.coverage);
         self.operations.returned += report.operations.returned;
         self.operations.absent += report.operations.absent;

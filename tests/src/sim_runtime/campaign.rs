@@ -1,25 +1,43 @@
-//! `KvCampaign`: a randomized test of a key-value cluster under load and faults.
+//! `KvCampaign` and `FeatureCampaign`: randomized tests of a key-value cluster under load and faults.
 
+mod features;
+mod forming;
+mod links;
+mod site;
+mod state;
+
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::join_all;
 use openconsensus::{Config, Tuning};
-use openconsensus_memstore::KvReader;
 
-use super::cluster::SimCluster;
 use super::coverage::Coverage;
 use super::disturb::Disturbances;
-use super::kv::KvApplication;
+use super::group::{RECOVERY_MAX, SimGroup};
+use super::hosts::SimHosts;
+use super::lasting;
 use super::misbehaving::MisbehavingClients;
 use super::options::SimOptions;
+use super::program::ONLY_GROUP;
 use super::runtime::Sim;
 use super::workload::{KvWorkload, WorkloadOptions};
 use crate::client::{Outcome, put};
 use crate::cluster::StateKind;
 use crate::linearizability::{Counts, KvModel, Limits, check};
 use crate::network::Traffic;
+use features::{Features, Phases};
+use forming::assign_zones;
+pub(super) use forming::form;
+pub(super) use site::Site;
+use site::Stores;
+pub(super) use state::{LARGE_BYTES, LARGE_KEY, RankedKv};
+
+type Hosts = SimHosts<RankedKv, Stores>;
+pub(super) type Group = SimGroup<RankedKv, Stores>;
 
 /// After the repair, a write must be acknowledged within this many maximum election timeouts.
-const RECOVERY_TIMEOUTS_MAX: u32 = 5;
+const RECOVERY_TIMEOUTS_MAX: u64 = 5;
 
 /// One randomized run of a key-value cluster.
 ///
@@ -55,6 +73,27 @@ pub struct CampaignReport {
     pub operations: Counts,
 }
 
+/// A [`KvCampaign`] whose seed also draws witnesses, zones, priorities, hosts, learners, batching, full disks and lasting faults, each
+/// independently of the others.
+///
+/// Lasting faults follow the transient ones, or replace them. They heal only at the end, and meanwhile the cluster must keep its
+/// [promise](openconsensus::guide::health#the-promise).
+#[derive(Clone, Debug)]
+pub struct FeatureCampaign {
+    base: KvCampaign,
+    features: Features,
+}
+
+/// Statistics of a successful [`FeatureCampaign`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct FeatureReport {
+    /// Those that a [`KvCampaign`] also has.
+    pub totals: CampaignReport,
+    /// Everything that lasting faults can exercise, and whether this run did.
+    pub events: Vec<(&'static str, bool)>,
+}
+
 impl KvCampaign {
     /// Derives a run from `seed`: most often three voters, any kind of state machine, all or some kinds of fault, and
     /// randomized limits.
@@ -83,67 +122,126 @@ impl KvCampaign {
     /// # Panics
     ///
     /// If a safety check fails, the history is not linearizable, or the cluster does not
-    /// [converge](SimCluster::converge).
+    /// [converge](SimGroup::converge).
     pub fn run(&self, sim: &Sim) -> CampaignReport {
+        FeatureCampaign { base: self.clone(), features: Features::default() }.run(sim).totals
+    }
+}
+
+impl FeatureCampaign {
+    /// Derives a run from `seed`.
+    pub fn of_seed(seed: u64) -> Self {
+        let mut base = KvCampaign::of_seed(seed);
+        let mut random = fastrand::Rng::with_seed(!seed).fork();
+        let mut features = Features::draw(&mut random, base.voters, base.spare_nodes);
+        if features.faults != Phases::Transient {
+            base.options.config = lasting::limit(base.options.config, &mut random);
+            // With these limits, slower disks would not be healthy.
+            base.options.log_latency.end = base.options.log_latency.end.min(Duration::from_millis(5));
+            features.node_options = features.node_options.log_hold_bytes_max(lasting::HOLD_BYTES);
+        }
+        if features.is_hosted && random.bool() {
+            base.workload.pause_max = Duration::from_millis(random.u64(300..3000));
+        }
+        Self { base, features }
+    }
+
+    /// Every feature that a seed can draw, and whether this run has it.
+    pub fn features(&self) -> Vec<(&'static str, bool)> {
+        let Self { base, features } = self;
+        vec![
+            ("witnesses", features.witnesses.iter().any(|id| *id <= base.voters)),
+            ("zones", BTreeSet::from_iter(&features.zones).len() > 1 && 1 < features.commit_zones),
+            ("priorities", features.has_priorities()),
+            ("leases", base.options.config.lease_clock_drift_ppm_max.is_some()),
+            ("quiescence", features.is_hosted),
+            ("learners", 0 < features.learners),
+            ("batching", features.has_batching),
+            ("full disks", features.has_full_disks),
+            ("transient faults", features.faults != Phases::Lasting),
+            ("lasting faults", features.faults != Phases::Transient),
+        ]
+    }
+
+    /// Runs the test in `sim`.
+    ///
+    /// # Panics
+    ///
+    /// As [`KvCampaign::run`], and if the cluster breaks its [promise](openconsensus::guide::health#the-promise).
+    pub fn run(&self, sim: &Sim) -> FeatureReport {
         sim.run(self.run_in(sim))
     }
 
-    async fn run_in(&self, sim: &Sim) -> CampaignReport {
-        let app = KvApplication::new(self.state);
-        let cluster = SimCluster::of_voters(sim, self.voters, self.options.clone(), app).await;
-        for id in self.voters + 1..=self.voters + self.spare_nodes {
-            cluster.start(id).await;
+    async fn run_in(&self, sim: &Sim) -> FeatureReport {
+        let Self { base, features } = self;
+        let site = Site::new(features.clone(), base.state);
+        let hosts = SimHosts::of(sim, base.options.clone(), site.clone());
+        for id in 1..=base.voters + base.spare_nodes {
+            hosts.start(id).await;
         }
-        let workload = KvWorkload::start(&cluster, self.workload, KvReader::get);
-        let misbehaving = MisbehavingClients::start(&cluster);
-        futures::join!(
-            cluster.disturb(self.disturbances, self.duration),
-            cluster.keep_comparing(self.duration)
-        );
-        // The misbehaving clients can overload a slow disk, which would delay the timed write below.
-        drop(misbehaving);
-        cluster.repair().await;
-        if !self.options.config.tuning.pre_vote {
-            // With one of three voters lost, perhaps only one survivor can win, and without pre-vote both may campaign
-            // many times.
-            let all_replaced = || (!cluster.has_lost_disks()).then_some(());
-            cluster.until(Duration::from_secs(60), "lost members to be replaced", all_replaced).await;
+        let learners = (1..=features.learners).map(|number| base.voters + number).collect();
+        let group = form(&hosts, &site, ONLY_GROUP, &(1..=base.voters).collect(), &learners).await;
+        let (mut operations, mut events) = (Counts::default(), BTreeSet::new());
+        if features.faults != Phases::Lasting {
+            operations = self.run_transient_faults(&group).await;
         }
-        self.assert_write_recovers(&cluster).await;
-        let misbehaving = MisbehavingClients::start(&cluster);
-        let goal = workload.returned() + 20;
-        let limit = Duration::from_secs(60);
-        cluster.until(limit, "twenty more responses", || (goal <= workload.returned()).then_some(())).await;
-        drop(misbehaving);
-        let history = workload.stop().await;
-        cluster.converge().await;
-        let comparison = cluster.compare_replicas().await.expect("the state machine has digests");
-        assert!(comparison.is_consistent(), "the cluster has converged, but {comparison}");
-        if !self.disturbances.membership {
-            let membership = &cluster.metrics(cluster.leader().await).membership.membership;
-            let voters = membership.voters().len() as u64;
-            assert_eq!(voters, self.voters, "the number of voters changed without a request: {membership}");
+        if features.faults != Phases::Transient {
+            assign_zones(&group, &site).await;
+            events = lasting::run(&group, &site).await;
+            join_all(hosts.groups().iter().map(SimGroup::converge)).await;
         }
-        check(&KvModel::new(), &history, &Limits::default()).assert_linearizable();
-        CampaignReport {
-            coverage: cluster.coverage(),
-            traffic: cluster.network().traffic(),
-            operations: history.counts(),
-        }
+        let totals =
+            CampaignReport { coverage: group.coverage(), traffic: group.network().traffic(), operations };
+        FeatureReport { totals, events: lasting::EVENTS.map(|event| (event, events.contains(event))).into() }
     }
 
-    /// Asserts that a write is acknowledged within [`RECOVERY_TIMEOUTS_MAX`] election timeouts.
-    async fn assert_write_recovers(&self, cluster: &SimCluster<KvApplication>) {
-        let timeout = Duration::from_millis(self.options.config.election_timeout_ms_max());
-        let limit = timeout * RECOVERY_TIMEOUTS_MAX;
-        let (world, begin) = (cluster.world(), cluster.world().elapsed());
+    async fn run_transient_faults(&self, group: &Group) -> Counts {
+        let base = &self.base;
+        let read_key = |stores: &Stores, key: &str| stores.reader(ONLY_GROUP).get(key);
+        let workload = KvWorkload::start(group, base.workload, read_key);
+        // They would keep a group from quiescing between the calls of slow clients.
+        let is_quiet = Duration::from_millis(300) <= base.workload.pause_max && self.features.is_hosted;
+        let misbehaving = (!is_quiet).then(|| MisbehavingClients::start(group));
+        futures::join!(group.disturb(base.disturbances, base.duration), group.keep_comparing(base.duration));
+        // The misbehaving clients can overload a slow disk, which would delay the timed write below.
+        drop(misbehaving);
+        group.repair().await;
+        if !base.options.config.tuning.pre_vote || !self.features.zones.is_empty() {
+            // With one of three voters lost, perhaps only one survivor can win, and without pre-vote both may campaign
+            // many times. With the only member of a zone lost, writes wait for the operator.
+            let all_replaced = || (!group.has_lost_disks()).then_some(());
+            group.until(RECOVERY_MAX, "lost members to be replaced", all_replaced).await;
+        }
+        self.assert_write_recovers(group).await;
+        let misbehaving = (!is_quiet).then(|| MisbehavingClients::start(group));
+        let goal = workload.returned() + if is_quiet { 3 } else { 20 };
+        group.until(RECOVERY_MAX, "more responses", || (goal <= workload.returned()).then_some(())).await;
+        drop(misbehaving);
+        let history = workload.stop().await;
+        group.converge().await;
+        let comparison = group.compare_replicas().await.expect("the state machine has digests");
+        assert!(comparison.is_consistent(), "the cluster has converged, but {comparison}");
+        if !base.disturbances.membership {
+            let membership = &group.metrics(group.leader().await).membership.membership;
+            let voters = membership.voters().len() as u64;
+            assert_eq!(voters, base.voters, "the number of voters changed without a request: {membership}");
+        }
+        check(&KvModel::new(), &history, &Limits::default()).assert_linearizable();
+        history.counts()
+    }
+
+    /// Asserts that a write is acknowledged within [`RECOVERY_TIMEOUTS_MAX`] election timeouts. A witness may be elected first, and a
+    /// zone may have to catch up, so those get the time of the promise.
+    async fn assert_write_recovers(&self, group: &Group) {
+        let config = &self.base.options.config;
+        let is_plain = self.features.witnesses.is_empty() && self.features.zones.is_empty();
+        let limit_ms = RECOVERY_TIMEOUTS_MAX * config.election_timeout_ms_max();
+        let limit = if is_plain { Duration::from_millis(limit_ms) } else { lasting::recovery_max(config) };
+        let (world, begin) = (group.world(), group.world().elapsed());
         loop {
-            let outcome = cluster.write_within(put("repaired", "yes"), limit).await;
+            let outcome = group.write_within(put("repaired", "yes"), limit).await;
             let took = world.elapsed() - begin;
-            assert!(
-                took <= limit,
-                "{outcome:?} {took:?} after the repair, not within {limit:?}: {cluster:?}"
-            );
+            assert!(took <= limit, "{outcome:?} {took:?} after the repair, not within {limit:?}: {group:?}");
             if matches!(outcome, Outcome::Applied(_)) {
                 return;
             }

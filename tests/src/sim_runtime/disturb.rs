@@ -27,8 +27,8 @@ pub struct Disturbances {
     pub messages: bool,
     /// Disks slow down, stall, fill up and fail.
     pub disks: bool,
-    /// Members are added, removed, promoted and demoted. On hosts with many groups, the stores of former members are
-    /// deleted.
+    /// Members are added, removed, promoted and demoted. In a group with zones, those and the zone rule change too. On hosts
+    /// with many groups, the stores of former members are deleted.
     pub membership: bool,
     /// Leadership is transferred, campaigns are forced, and snapshots are built.
     pub administration: bool,
@@ -254,7 +254,11 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
         let nodes: Vec<(u64, C::Node)> = hosts
             .filter_map(|host| Some((group.observed.id_on(host)?, group.shared.program.address(host))))
             .collect();
-        let change: MembershipChange<C> = match self.random.u8(0..8) {
+        let zones = group
+            .memberships()
+            .first()
+            .map_or_else(Vec::new, |now| Vec::from_iter(now.zones().into_iter().map(str::to_owned)));
+        let change: MembershipChange<C> = match self.random.u8(0..if zones.is_empty() { 8 } else { 11 }) {
             0..=2 => MembershipChange::AddLearners([(node, group.shared.program.address(host))].into()),
             3 => MembershipChange::Promote([node].into()),
             4 => MembershipChange::Demote([node].into()),
@@ -266,6 +270,10 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
                 let nodes = others.chain(voters.clone()).collect();
                 MembershipChange::Set { voters: voters.into_keys().collect(), nodes }
             }
+            8 | 9 => {
+                MembershipChange::SetZones([(node, zones[self.random.usize(..zones.len())].clone())].into())
+            }
+            10 => MembershipChange::SetCommitZones(self.random.u32(1..=3)),
             _ => {
                 let voters = nodes.into_iter().filter(|_| self.random.u8(0..3) != 0);
                 MembershipChange::SetVoters(voters.map(|(id, _)| id).collect())

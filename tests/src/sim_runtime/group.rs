@@ -190,11 +190,20 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             let found = self.until(RECOVERY_MAX, "all members to be equal", || self.members_if_equal()).await;
             // Metrics may be stale, so require the same result twice.
             self.world().let_pass(METRICS_LATENESS_MAX).await;
-            if self.members_if_equal().as_ref() == Some(&found) {
+            if self.members_if_equal().as_ref() != Some(&found) {
+                continue;
+            }
+            let before = self.leader_priority();
+            self.world().let_pass(STABLE_FOR).await;
+            if self.metrics(found.0[0]).term == found.1 {
+                break found;
+            }
+            // A voter with a higher priority may take over at any time.
+            self.leader().await;
+            if self.leader_priority() <= before {
                 break found;
             }
         };
-        self.world().let_pass(STABLE_FOR).await;
         for id in &members {
             let now = self.metrics(*id);
             assert_eq!(now.term, term, "the term of node {id} changed without a fault: {now:?}");
@@ -203,6 +212,11 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.check();
         self.compare_replicas().await;
         members
+    }
+
+    fn leader_priority(&self) -> Option<u32> {
+        let leader = self.metrics(self.find_leader()?);
+        Some(C::election_priority(leader.id, leader.membership.membership.node(leader.id)?))
     }
 
     /// The members, term and last entry, if all members follow one leader and have committed and applied its whole log.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openconsensus::{
     AsyncRuntime, CommandGuard, Entries, FreeSpace, HardState, Index, LogId, LogState, MaybeSend, MaybeSync,
-    Membership, Owner, Payload, RaftLogStorage, StoreId, TypeConfig,
+    Membership, MembershipChange, Owner, Payload, RaftLogStorage, StoreId, TypeConfig,
 };
 
 use super::group::SimGroup;
@@ -91,6 +91,9 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     /// cluster could not survive the loss.
     pub(super) fn lose_disk(&self, id: u64, other: Option<u64>) {
         let memberships = self.memberships();
+        if !memberships.iter().all(|membership| self.keeps_state_without(id, membership)) {
+            return;
+        }
         let mut observed = self.observed.logs.lock();
         let is_member = memberships.iter().any(|membership| membership.is_member(id));
         if !is_member
@@ -121,6 +124,23 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         });
     }
 
+    /// A quorum with a witness may lack the state. So beside one, a disk is lost only if it is the first, and if another full voter has
+    /// all of its entries.
+    fn keeps_state_without(&self, id: u64, membership: &Membership<C>) -> bool {
+        if !membership.nodes().keys().any(|id| membership.is_witness(*id)) {
+            return true;
+        }
+        let log = |id: u64| Some(self.running_node(id)?.raft.metrics().latest());
+        let covers = |other: u64| {
+            log(id)
+                .zip(log(other))
+                .is_some_and(|(lost, other)| lost.last <= other.last && lost.last.index <= other.stable)
+        };
+        !self.has_lost_disks()
+            && membership.goal().is_empty()
+            && membership.full_voters().any(|other| other != id && covers(other))
+    }
+
     /// Whether some member no longer has the store that it joined with.
     pub(super) fn has_lost_disks(&self) -> bool {
         let (memberships, observed) = (self.memberships(), self.observed.logs.lock());
@@ -143,6 +163,13 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             let Some(leader) = self.some_leader() else { continue };
             let raft = self.raft(leader);
             let metrics = raft.metrics().latest();
+            if 1 < metrics.membership.membership.commit_zones() {
+                // The lost node may be the only one in its zone, and the new one has no zone.
+                let raft = raft.clone();
+                let lower =
+                    async move { raft.change_membership(MembershipChange::SetCommitZones(1), None).await };
+                self.request_within(REPLACE_TIMEOUT, lower).await;
+            }
             let leaving = metrics.membership.membership.retiring();
             let mut peers = metrics.peers.iter();
             let Some((&old, _)) = peers.find(|(id, peer)| peer.replaced && !leaving.contains(id)) else {

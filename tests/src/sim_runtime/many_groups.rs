@@ -254,12 +254,12 @@ where
 }
 
 /// Wraps a host's stores with fault injection and the oracles.
-struct ObservedGroups<C: TypeConfig, G> {
-    host: u64,
-    inner: G,
-    disks: Disks,
-    groups: hosts::Groups<C>,
-    runtime: SimRuntime,
+pub(super) struct ObservedGroups<C: TypeConfig, G> {
+    pub(super) host: u64,
+    pub(super) inner: G,
+    pub(super) disks: Disks,
+    pub(super) groups: hosts::Groups<C>,
+    pub(super) runtime: SimRuntime,
 }
 
 #[deny(clippy::missing_trait_methods)]

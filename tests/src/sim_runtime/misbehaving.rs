@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use openconsensus::{AsyncRuntime, BoxFuture, Payload, Raft, SessionNumbers};
-use openconsensus_memstore::kv::{Command, Kv};
+use openconsensus_memstore::kv::Command;
 
+use super::campaign::{Group, RankedKv};
 use super::cancel::{cancel, cancel_and_repeat};
-use super::cluster::SimCluster;
-use super::kv::KvApplication;
 use super::oracle::{any_session_key, session_key};
 
 /// The maximum number of futures that are kept without being polled.
@@ -26,7 +25,7 @@ pub(super) struct MisbehavingClients {
 }
 
 impl MisbehavingClients {
-    pub(super) fn start(cluster: &SimCluster<KvApplication>) -> Self {
+    pub(super) fn start(cluster: &Group) -> Self {
         cluster.shared.repeats_shutdowns.store(true, Ordering::SeqCst);
         let is_stopped = Arc::<AtomicBool>::default();
         let (own, stops) = (cluster.clone(), is_stopped.clone());
@@ -41,7 +40,7 @@ impl Drop for MisbehavingClients {
     }
 }
 
-async fn run(cluster: &SimCluster<KvApplication>, is_stopped: &AtomicBool) {
+async fn run(cluster: &Group, is_stopped: &AtomicBool) {
     let mut random = cluster.world().generator();
     let mut kept: VecDeque<BoxFuture<'static, ()>> = VecDeque::new();
     let mut written = 0;
@@ -61,7 +60,7 @@ async fn run(cluster: &SimCluster<KvApplication>, is_stopped: &AtomicBool) {
                 cluster
                     .observed
                     .oracle
-                    .record_attempt(&format!("{:?}", Payload::<Kv>::Command(command.clone())));
+                    .record_attempt(&format!("{:?}", Payload::<RankedKv>::Command(command.clone())));
                 command
             })
             .collect();
@@ -86,7 +85,7 @@ async fn run(cluster: &SimCluster<KvApplication>, is_stopped: &AtomicBool) {
 }
 
 /// Cancels one call at a random point, and repeats it if that is safe. A write must be applied at most once.
-async fn call_repeatedly(cluster: SimCluster<KvApplication>, raft: Raft<Kv>, number: u64) {
+async fn call_repeatedly(cluster: Group, raft: Raft<RankedKv>, number: u64) {
     let (world, oracle) = (cluster.world(), &cluster.observed.oracle);
     let command = Command::Put { key: "rude".to_owned(), value: number.to_string().into_bytes() };
     match world.random() % 8 {
@@ -103,7 +102,7 @@ async fn call_repeatedly(cluster: SimCluster<KvApplication>, raft: Raft<Kv>, num
             cancel_and_repeat(world, || raft.write_in_session(write, command.clone()).map(drop)).await;
         }
         4 => {
-            oracle.record_attempt(&format!("{:?}", Payload::<Kv>::Command(command.clone())));
+            oracle.record_attempt(&format!("{:?}", Payload::<RankedKv>::Command(command.clone())));
             cancel(world, raft.write(command).map(drop)).await;
         }
         5 => cancel_and_repeat(world, || raft.read().map(drop)).await,

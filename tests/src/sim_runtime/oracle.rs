@@ -49,6 +49,8 @@ struct Observed {
 struct Command {
     /// The number of indexes at which it was applied.
     applied: u64,
+    /// The last of them.
+    index: Option<Index>,
     /// The number of acknowledged attempts.
     acknowledged: u64,
     /// The number of attempts that are pending or have an unknown outcome.
@@ -98,6 +100,11 @@ impl Oracle {
     /// Which entry was applied at `index`, if any was.
     pub(super) fn applied_at(&self, index: Index) -> Option<LogId> {
         self.lock().applied.get(&index).map(|applied| applied.at.log_id)
+    }
+
+    /// The last index at which `command` was applied.
+    pub(super) fn index_of(&self, command: &str) -> Option<Index> {
+        self.lock().commands.get(command)?.index
     }
 
     pub(super) fn report(&self, violation: String) {
@@ -258,7 +265,8 @@ impl Oracle {
                 // The caller of a `Session` knows only the command, not its number.
                 let command = entry.rsplit_once(" as write ").map(|(command, _)| any_session_key(command));
                 for shown in command.into_iter().chain([entry.clone()]) {
-                    observed.commands.entry(shown.clone()).or_default().applied += 1;
+                    let known = observed.commands.entry(shown.clone()).or_default();
+                    (known.applied, known.index) = (known.applied + 1, Some(index));
                     observed.check_command(&shown);
                 }
             }

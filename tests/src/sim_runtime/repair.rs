@@ -1,5 +1,7 @@
 //! Heals the injected faults.
 
+use std::time::Duration;
+
 use openconsensus::{AsyncRuntime, MaybeSend, MaybeSync, TypeConfig};
 
 use super::group::RECOVERY_MAX;
@@ -43,6 +45,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         let (log, machine) = (self.log_faults(id), self.machine_faults(id));
         log.set_latency(options.log_latency.clone());
         machine.set_latency(options.machine_latency.clone());
+        machine.slow_down_entries(Duration::ZERO);
+        machine.slow_down_installs(Duration::ZERO);
         for faults in [log, machine] {
             faults.free();
             faults.release();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use openconsensus::{AsyncRuntime, MaybeSend, MaybeSync, SessionNumbers};
+use openconsensus::{AsyncRuntime, MaybeSend, MaybeSync, SessionNumbers, TypeConfig};
 use openconsensus_memstore::kv::{self, Kv};
 
 use super::group::SimGroup;
@@ -17,8 +17,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Clients of a simulated key-value group, which record a history for the linearizability checker. Each has one request
 /// in flight at a time: a put, delete or compare-and-set through the leader, or a read on any node. Half of the reads
 /// use leases.
-pub struct KvWorkload<S> {
-    group: SimGroup<Kv, S>,
+pub struct KvWorkload<S, C: TypeConfig<NodeId = u64> = Kv> {
+    group: SimGroup<C, S>,
     recorder: Recorder<KvRequest, KvResponse>,
     is_stopped: Arc<AtomicBool>,
     running: Arc<AtomicU64>,
@@ -42,10 +42,14 @@ impl Default for WorkloadOptions {
     }
 }
 
-impl<S: Clone + MaybeSend + MaybeSync + 'static> KvWorkload<S> {
+impl<S, C> KvWorkload<S, C>
+where
+    S: Clone + MaybeSend + MaybeSync + 'static,
+    C: TypeConfig<NodeId = u64, Command = kv::Command, Response = kv::Response>,
+{
     /// Starts the clients. `read_key` reads the value of a key from the stores of a host.
     pub fn start(
-        group: &SimGroup<Kv, S>,
+        group: &SimGroup<C, S>,
         options: WorkloadOptions,
         read_key: impl Fn(&S, &str) -> Option<Vec<u8>> + MaybeSend + MaybeSync + 'static,
     ) -> Self {
@@ -95,8 +99,8 @@ impl<S: Clone + MaybeSend + MaybeSync + 'static> KvWorkload<S> {
     }
 }
 
-struct Client<S, F> {
-    group: SimGroup<Kv, S>,
+struct Client<C: TypeConfig<NodeId = u64>, S, F> {
+    group: SimGroup<C, S>,
     read_key: Arc<F>,
     recorder: Recorder<KvRequest, KvResponse>,
     random: fastrand::Rng,
@@ -109,8 +113,9 @@ struct Client<S, F> {
     options: WorkloadOptions,
 }
 
-impl<S, F> Client<S, F>
+impl<C, S, F> Client<C, S, F>
 where
+    C: TypeConfig<NodeId = u64, Command = kv::Command, Response = kv::Response>,
     S: Clone + MaybeSend + MaybeSync + 'static,
     F: Fn(&S, &str) -> Option<Vec<u8>>,
 {

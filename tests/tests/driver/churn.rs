@@ -1,15 +1,20 @@
-//! Clients read and write under random crashes, partitions, disk faults and membership changes. Their history must be
-//! linearizable, and the cluster must recover without an operator.
+//! Clients read and write under random faults. Their history must be linearizable, and the cluster must recover without an operator.
+//! The `simulate_driver` program runs thousands of seeds.
 
-use openconsensus_tests::sim_runtime::{KvCampaign, for_seeds};
+use openconsensus_tests::FeaturePairs;
+use openconsensus_tests::sim_runtime::{FeatureCampaign, KvCampaign, for_seeds};
 
-/// Runs only a few seeds unless `SEEDS` is set. The `simulate_driver` program runs hundreds, and also checks that every
-/// kind of fault occurred.
+#[test]
+fn few_seeds_combine_every_pair_of_features() {
+    let mut pairs = FeaturePairs::default();
+    (1..=200).for_each(|seed| pairs.record(FeatureCampaign::of_seed(seed).features()));
+    assert_eq!(pairs.never_met(), []);
+}
+
 #[test]
 #[ignore = "needs a long run"]
 fn history_is_linearizable_under_random_faults() {
-    for_seeds("cargo test -p openconsensus-tests --test driver churn -- --include-ignored", 6, |sim| {
-        let report = KvCampaign::of_seed(sim.seed()).run(sim);
-        println!("seed {}: {report:?}", sim.seed());
+    for_seeds("cargo test -p openconsensus-tests --test driver churn -- --include-ignored", 2, |sim| {
+        KvCampaign::of_seed(sim.seed()).run(sim);
     });
 }

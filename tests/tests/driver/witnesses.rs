@@ -1,20 +1,17 @@
-//! Clusters with a witness, on plain nodes and on hosts.
+//! Clusters with a witness. `liveness::placement` has those with sick nodes.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use openconsensus::{
-    ChangeMembershipError, GroupId, Groups, MembershipChange, OrWitness, ReadError, StartError,
-    TransferError, Witness, WriteError,
+    ChangeMembershipError, MembershipChange, OrWitness, ReadError, StartError, TransferError, Witness,
+    WriteError,
 };
 use openconsensus_memstore::kv::Kv;
-use openconsensus_memstore::{KvReader, MemGroups, MemLog, MemStateMachine, MemWitnessStorage};
-use openconsensus_tests::linearizability::{KvModel, Limits, check};
+use openconsensus_memstore::{KvReader, MemLog, MemStateMachine, MemWitnessStorage};
 use openconsensus_tests::sim_runtime::{
-    Disturbances, KvApplication, KvWorkload, Sim, SimApplication, SimCluster, SimHosts, SimOptions,
-    WorkloadOptions, for_seeds,
+    KvApplication, Sim, SimApplication, SimCluster, SimOptions, for_seeds,
 };
 use openconsensus_tests::{Outcome, StateKind, put};
 
@@ -79,45 +76,6 @@ pub(crate) async fn write(cluster: &SimCluster<App>, keys: std::ops::Range<u64>)
             cluster.write_once(&cluster.session().unwrap(), put(format!("row{key}"), "v"), TIMEOUT).await;
         assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}: {cluster:?}");
     }
-}
-
-/// Runs clients under random faults, and checks their history and that the cluster recovers.
-pub(crate) async fn run_campaign(cluster: &SimCluster<App>, faults: Disturbances) {
-    let workload =
-        KvWorkload::start(cluster, WorkloadOptions::default(), |reader: &KvReader, key| reader.get(key));
-    cluster.disturb(faults, Duration::from_secs(8)).await;
-    cluster.repair().await;
-    let history = workload.stop().await;
-    write(cluster, 100..101).await;
-    cluster.converge().await;
-    let report = check(&KvModel::default(), &history, &Limits::default());
-    assert!(report.is_linearizable(), "{report}");
-}
-
-#[test]
-#[ignore = "needs a long run"]
-fn history_with_a_witness_is_linearizable_under_random_faults() {
-    for_seeds(
-        "cargo test -p openconsensus-tests --test driver history_with_a_witness -- --include-ignored",
-        4,
-        |sim| {
-            sim.run(async {
-                let (seed, mut options) = (sim.seed(), SimOptions::default());
-                // A lost disk is survivable only while the other full voter can catch up from the witness's log.
-                let losses = seed % 4 == 0;
-                if losses {
-                    options.config.log_keep_entries = 100_000;
-                    options.config.tuning.log_hold_entries_max = 100_000;
-                }
-                options.config.lease_clock_drift_ppm_max = (seed % 2 == 1).then_some(100_000);
-                let cluster = match seed % 5 {
-                    0 if !losses => start(sim, 5, &[2, 5], options).await,
-                    _ => start(sim, 3, &[1 + seed % 3], options).await,
-                };
-                run_campaign(&cluster, Disturbances { losses, ..Disturbances::all() }).await;
-            });
-        },
-    );
 }
 
 /// Only the leader and the witness have the writes, and the leader is lost with its disk.
@@ -222,70 +180,6 @@ fn witnesses_alone_cannot_bootstrap() {
             cluster.start(1).await;
             let error = cluster.raft(1).initialize([(1, "node-1".to_owned())].into()).await.unwrap_err();
             assert!(error.to_string().contains("full voter"), "{error}");
-        });
-    });
-}
-
-/// The stores of a host that is the witness of every third group.
-#[derive(Clone)]
-struct HostStores {
-    host: u64,
-    full: MemGroups,
-    witnesses: Arc<Mutex<BTreeMap<GroupId, MemWitnessStorage<Kv>>>>,
-}
-
-impl Groups<Kv> for HostStores {
-    type Log = MemLog<Kv>;
-    type StateMachine = Machine;
-
-    async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
-        self.full.load().await
-    }
-
-    async fn open(&self, group: GroupId, id: u64) -> io::Result<(MemLog<Kv>, Machine)> {
-        let (log, machine) = self.full.open(group, id).await?;
-        if group % 3 != self.host % 3 {
-            return Ok((log, OrWitness::Full(machine)));
-        }
-        let storage = self.witnesses.lock().unwrap().entry(group).or_default().clone();
-        Ok((log, OrWitness::Witness(Witness::new(storage))))
-    }
-
-    async fn remove(&self, group: GroupId) -> io::Result<()> {
-        self.witnesses.lock().unwrap().remove(&group);
-        self.full.remove(group).await
-    }
-
-    fn invited(&self, group: GroupId, id: u64) -> bool {
-        self.full.invited(group, id)
-    }
-}
-
-#[test]
-fn quiesced_groups_with_witnesses_survive_the_loss_of_a_host() {
-    for_seeds("cargo test -p openconsensus-tests --test driver quiesced_groups_with_witnesses", 3, |sim| {
-        sim.run(async {
-            let stores =
-                |host| (host, HostStores { host, full: MemGroups::new(), witnesses: Arc::default() });
-            let stores: BTreeMap<_, _> = (1..=3).map(stores).collect();
-            let addresses = (1..=3).map(|host| (host, format!("host-{host}"))).collect();
-            let hosts =
-                SimHosts::start_all(sim, SimOptions::default(), addresses, move |host| stores[&host].clone())
-                    .await;
-            for group in 1..=3 {
-                hosts.begin(group, &[1, 2, 3]).await;
-            }
-            hosts
-                .disturb(Disturbances { membership: false, ..Disturbances::all() }, Duration::from_secs(3))
-                .await;
-            hosts.repair().await;
-            for group in hosts.groups() {
-                group.converge().await;
-            }
-            hosts.rest().await;
-            hosts.kill(1 + sim.seed() % 3);
-            hosts.answer_soon(|_| put("alive", "yes")).await;
-            hosts.check();
         });
     });
 }

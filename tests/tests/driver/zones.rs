@@ -5,9 +5,9 @@ use std::time::Duration;
 use openconsensus::{ChangeMembershipError, LogId, MembershipChange, WriteError};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::put;
-use openconsensus_tests::sim_runtime::{Disturbances, Sim, SimCluster, SimOptions, for_seeds};
+use openconsensus_tests::sim_runtime::{Sim, SimCluster, SimOptions, for_seeds};
 
-use crate::witnesses::{App, TIMEOUT, run_campaign, start, write};
+use crate::witnesses::{App, TIMEOUT, start, write};
 
 async fn change(
     cluster: &SimCluster<App>,
@@ -24,25 +24,6 @@ async fn start_in_zones(sim: &Sim, letters: &str, witnesses: &[u64]) -> SimClust
         .unwrap();
     change(&cluster, MembershipChange::SetCommitZones(2)).await.unwrap();
     cluster
-}
-
-#[test]
-#[ignore = "needs a long run"]
-fn history_with_zones_is_linearizable_under_random_faults() {
-    for_seeds(
-        "cargo test -p openconsensus-tests --test driver history_with_zones -- --include-ignored",
-        4,
-        |sim| {
-            sim.run(async {
-                let (letters, witnesses): (_, &[u64]) =
-                    [("aab", &[][..]), ("aaabb", &[]), ("abc", &[3]), ("aabbc", &[5])]
-                        [sim.seed() as usize % 4];
-                let cluster = start_in_zones(sim, letters, witnesses).await;
-                // The simulated operator assigns no zone to a replacement.
-                run_campaign(&cluster, Disturbances { losses: false, ..Disturbances::all() }).await;
-            });
-        },
-    );
 }
 
 #[test]

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use openconsensus::{
-    AsyncRuntime, Config, GroupId, Groups, Host, HostOptions, Message, NodeOptions, Raft, RaftMetrics,
-    RoleName, Term, Tuning, TypeConfig,
+    AsyncRuntime, Config, GroupId, Groups, Host, HostOptions, Message, Raft, RaftMetrics, RoleName, Term,
+    Tuning, TypeConfig,
 };
 use openconsensus_tests::sim_runtime::{NodeClock, Sim, SimRuntime, for_seeds};
 use openconsensus_tests::{LinkFaults, MemNetwork};
@@ -45,7 +45,6 @@ enum Program {
 pub(super) struct Fleet {
     pub(super) mode: Mode,
     pub(super) config: Config,
-    options: NodeOptions,
     pub(super) world: SimRuntime,
     pub(super) network: MemNetwork<Counter>,
     pub(super) disks: BTreeMap<u64, Disk>,
@@ -88,10 +87,6 @@ impl Fleet {
     }
 
     pub(super) async fn with_config(sim: &Sim, mode: Mode, config: Config) -> Self {
-        Self::with_options(sim, mode, config, NodeOptions::default()).await
-    }
-
-    pub(super) async fn with_options(sim: &Sim, mode: Mode, config: Config, options: NodeOptions) -> Self {
         let world = sim.world();
         let network = MemNetwork::on(world.any(), world.random());
         network.set_faults(delay(1));
@@ -101,7 +96,6 @@ impl Fleet {
         let fleet = Self {
             mode,
             config,
-            options,
             world,
             network,
             disks,
@@ -124,7 +118,7 @@ impl Fleet {
         let runtime = self.world.process(format!("machine {machine}"), NodeClock::exact());
         let (disk, port) = (self.disks[&machine].clone(), self.port(machine, None));
         if self.mode == Mode::Hosted {
-            let options = options.nodes(self.options.clone()).workers(self.world.generator().usize(1..=3));
+            let options = options.workers(self.world.generator().usize(1..=3));
             let host = Host::start_with(machine, self.config.clone(), runtime.clone(), port, disk, options);
             let host = self.within(TIMEOUT * 20, "the host to start", host).await.unwrap();
             self.network.connect_receiver(machine, Arc::new(host.clone()));
@@ -196,9 +190,7 @@ impl Fleet {
         }
         let (log, count) = self.disks[&machine].open(group, id).await.unwrap();
         let (runtime, port) = (self.runtime(machine).unwrap(), self.port(machine, Some((group, id))));
-        let raft = Raft::start_with(id, self.config.clone(), runtime, port, log, count, self.options.clone())
-            .await
-            .unwrap();
+        let raft = Raft::start(id, self.config.clone(), runtime, port, log, count).await.unwrap();
         router.0.lock().unwrap().insert(group, raft.clone());
         raft
     }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::{TryStreamExt, stream};
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, GroupId, Groups, RaftStateMachine, Snapshot, SnapshotMeta,
-    TypeConfig, snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, GroupId, Groups, OrWitness, RaftStateMachine, Snapshot,
+    SnapshotMeta, StateDigest, TypeConfig, Witness, snapshot_stream,
 };
-use openconsensus_memstore::MemLog;
+use openconsensus_memstore::{MemLog, MemWitnessStorage};
 use openconsensus_tests::{AnyRuntime, FaultyLog, FaultyStateMachine, StoreFaults};
 
 /// A command's value is its size in bytes, and the response is the number of commands applied. Nodes 3, 13 and 23 are
@@ -53,6 +53,10 @@ impl Count {
     pub(super) fn get(&self) -> u64 {
         self.state.lock().unwrap().1
     }
+
+    pub(super) fn corrupt(&self) {
+        self.state.lock().unwrap().1 += 1;
+    }
 }
 
 impl RaftStateMachine<Counter> for Count {
@@ -78,6 +82,10 @@ impl RaftStateMachine<Counter> for Count {
         Box::pin(std::future::ready(Ok(meta)))
     }
 
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        Box::pin(std::future::ready(Ok(StateDigest::from_bits(self.get().into()))))
+    }
+
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Counter>>> {
         Ok(self.snapshot.lock().unwrap().as_ref().map(|state| Snapshot {
             meta: SnapshotMeta::of(&state.0, None),
@@ -100,6 +108,7 @@ pub(super) struct Replica {
     pub(super) id: u64,
     log: MemLog<Counter>,
     pub(super) count: Count,
+    witness: Option<MemWitnessStorage<Counter>>,
     pub(super) log_faults: StoreFaults,
     pub(super) apply_faults: StoreFaults,
 }
@@ -109,6 +118,8 @@ pub(super) struct Contents {
     pub(super) replicas: BTreeMap<GroupId, Replica>,
     removed: BTreeSet<(GroupId, u64)>,
     removing: BTreeSet<GroupId>,
+    /// Whether new replicas are witnesses.
+    pub(super) is_witness: bool,
     pub(super) interrupts_removals: bool,
     pub(super) removal_time: Duration,
 }
@@ -133,7 +144,7 @@ impl Disk {
 
 impl Groups<Counter> for Disk {
     type Log = FaultyLog<MemLog<Counter>>;
-    type StateMachine = FaultyStateMachine<Count>;
+    type StateMachine = FaultyStateMachine<OrWitness<Counter, Count>>;
 
     async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
         Ok(self.lock().replicas.iter().map(|(group, replica)| (*group, replica.id)).collect())
@@ -141,7 +152,9 @@ impl Groups<Counter> for Disk {
 
     async fn open(&self, group: GroupId, id: u64) -> io::Result<(Self::Log, Self::StateMachine)> {
         let faults = || StoreFaults::on(self.world.clone(), format!("group {group} node {id}"), id);
+        let witness = self.lock().is_witness.then(MemWitnessStorage::default);
         let new = || Replica {
+            witness,
             id,
             log: MemLog::new(),
             count: Count { may_block: self.may_block, ..Count::default() },
@@ -150,7 +163,11 @@ impl Groups<Counter> for Disk {
         };
         let replica = self.lock().replicas.entry(group).or_insert_with(new).clone();
         let log = FaultyLog::new(replica.log, replica.log_faults);
-        Ok((log, FaultyStateMachine::new(replica.count, replica.apply_faults)))
+        let machine = match replica.witness {
+            Some(storage) => OrWitness::Witness(Witness::new(storage)),
+            None => OrWitness::Full(replica.count),
+        };
+        Ok((log, FaultyStateMachine::new(machine, replica.apply_faults)))
     }
 
     async fn remove(&self, group: GroupId) -> io::Result<()> {

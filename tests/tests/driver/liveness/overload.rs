@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use openconsensus::Term;
 
-use crate::liveness::fleet::{Fleet, TIMEOUT, in_both_modes, ms};
+use super::fleet::{Fleet, TIMEOUT, in_both_modes, ms};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 

@@ -1,0 +1,84 @@
+//! `Features`: what a seed draws in addition to a `KvCampaign`.
+
+use std::collections::BTreeSet;
+
+use openconsensus::NodeOptions;
+
+const ZONES: [&str; 3] = ["a", "b", "c"];
+
+/// The default is plain full nodes, without zones or priorities, under transient faults.
+#[derive(Clone, Debug, Default)]
+pub(in crate::sim_runtime) struct Features {
+    /// Whether each machine runs a `Host`, on which idle groups quiesce.
+    pub(in crate::sim_runtime) is_hosted: bool,
+    /// How many of the spare nodes begin as learners.
+    pub(super) learners: u64,
+    pub(in crate::sim_runtime) witnesses: BTreeSet<u64>,
+    /// The zone of each machine, repeated for replacements. Empty for none.
+    pub(super) zones: Vec<&'static str>,
+    /// How many zones a commit requires, if the members have as many.
+    pub(super) commit_zones: u32,
+    /// The election priority of each machine, likewise.
+    pub(super) priorities: Vec<u32>,
+    pub(super) node_options: NodeOptions,
+    pub(super) has_batching: bool,
+    /// Whether nodes are told that their disks are full.
+    pub(in crate::sim_runtime) has_full_disks: bool,
+    pub(super) faults: Phases,
+}
+
+/// The phases of a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Phases {
+    #[default]
+    Transient,
+    Lasting,
+    /// The lasting faults hit whatever membership the transient ones have left.
+    Both,
+}
+
+impl Features {
+    pub(super) fn draw(random: &mut fastrand::Rng, voters: u64, spare_nodes: u64) -> Self {
+        let machines = voters + spare_nodes;
+        let has_batching = random.u8(..3) != 0;
+        let batching_ms = if has_batching { [2, 6, 80][random.usize(..3)] } else { 0 };
+        let (zones, priority_max) = ([0, 0, 2, 2, 3][random.usize(..5)], [0, 0, 2][random.usize(..3)]);
+        Self {
+            is_hosted: random.bool(),
+            learners: random.u64(..=spare_nodes),
+            witnesses: if random.bool() { draw_witnesses(random, voters, machines) } else { BTreeSet::new() },
+            zones: (0..machines).filter(|_| 0 < zones).map(|_| ZONES[random.usize(..zones)]).collect(),
+            commit_zones: [1, 2, 2, 2, 3][random.usize(..5)],
+            priorities: (0..machines).map(|_| random.u32(..=priority_max)).collect(),
+            node_options: NodeOptions::default().follower_batching_ms(batching_ms),
+            has_batching,
+            has_full_disks: random.u8(..4) == 0,
+            faults: match random.u8(..5) {
+                0 | 1 => Phases::Transient,
+                2 | 3 => Phases::Lasting,
+                _ => Phases::Both,
+            },
+        }
+    }
+
+    pub(in crate::sim_runtime) fn zone(&self, id: u64) -> Option<&'static str> {
+        self.zones.iter().cycle().nth(id as usize - 1).copied()
+    }
+
+    pub(in crate::sim_runtime) fn priority(&self, id: u64) -> u32 {
+        self.priorities.iter().cycle().nth(id as usize - 1).copied().unwrap_or(0)
+    }
+
+    pub(in crate::sim_runtime) fn has_priorities(&self) -> bool {
+        self.priorities.windows(2).any(|pair| pair[0] != pair[1])
+    }
+}
+
+/// At least one voter stays a full node. Witnesses may be half of the voters or more, and so form quorums without much state.
+fn draw_witnesses(random: &mut fastrand::Rng, voters: u64, machines: u64) -> BTreeSet<u64> {
+    let mut ids: Vec<u64> = (1..=voters).collect();
+    random.shuffle(&mut ids);
+    let count = if random.u8(..8) == 0 { ids.len() - 1 } else { ids.len() / 2 };
+    ids.truncate(if random.u8(..4) == 0 { count.min(1) } else { count });
+    ids.into_iter().chain((voters + 1..=machines).filter(|_| random.u8(..4) == 0)).collect()
+}

@@ -1,0 +1,260 @@
+//! The liveness oracle for lasting faults. While a quorum with a current full voter is healthy and connected:
+//!
+//! - writes resume within the *recovery time*, the stall timeout plus ten maximum election timeouts, if the quorum and its learners
+//!   span the required zones;
+//! - otherwise reads do, unless a leader was lost.
+//!
+//! Whatever the faults, every call gets a response, and every node's log and memory stay bounded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openconsensus::{Membership, RaftMetrics, RoleName};
+
+use super::diagnosis::Diagnosis;
+use super::faults::{Fault, Faults};
+use super::leadership::Leaders;
+use super::probes::{Pending, Probes};
+use super::{EVENTS, HOLD_BYTES, TICK};
+use crate::sim_runtime::campaign::{Group, LARGE_BYTES, RankedKv, Site};
+use crate::sim_runtime::hosts::lock;
+
+/// What the cluster must serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Owed {
+    Nothing,
+    Reads,
+    /// And reads.
+    Writes,
+}
+
+/// What a healthy, connected `quorum` owes if its full voters are current.
+pub(super) fn owed_by(quorum: &[u64], membership: &Membership<RankedKv>, commit_zones: u32) -> Owed {
+    if !membership.full_voters().any(|id| quorum.contains(&id)) {
+        return Owed::Nothing;
+    }
+    if has_zones(quorum.iter().copied(), membership, commit_zones) { Owed::Writes } else { Owed::Reads }
+}
+
+pub(super) fn has_zones(
+    ids: impl Iterator<Item = u64>,
+    membership: &Membership<RankedKv>,
+    required: u32,
+) -> bool {
+    let zones = ids.filter(|id| !membership.is_witness(*id)).filter_map(|id| membership.zone(id));
+    required <= 1 || required as usize <= zones.collect::<BTreeSet<_>>().len()
+}
+
+/// The state of a group at one tick.
+pub(super) struct View<'a> {
+    pub(super) group: &'a Group,
+    pub(super) faults: &'a Faults,
+    pub(super) now: Duration,
+    /// The running nodes.
+    pub(super) nodes: BTreeMap<u64, Arc<RaftMetrics<RankedKv>>>,
+    /// The leader with the highest term.
+    pub(super) leader: Option<Arc<RaftMetrics<RankedKv>>>,
+    pub(super) owed: Owed,
+    /// The members of the quorums that owe writes.
+    pub(super) able: BTreeSet<u64>,
+    /// Whether the group gets calls.
+    pub(super) is_busy: bool,
+    /// Whether the recovery time has passed since the last change of circumstances.
+    pub(super) is_due: bool,
+}
+
+pub(super) struct Promise {
+    group: Group,
+    pub(super) probes: Probes,
+    pub(super) recovery_max: Duration,
+    /// The zone rule that the operator wants, and has been able to ask for.
+    pub(super) commit_zones: u32,
+    /// What is owed, and since when.
+    owed: Option<(Owed, Duration)>,
+    /// The last change of what is owed, or of the membership.
+    pub(super) changed_at: Duration,
+    first_call_at: Option<Duration>,
+    /// What was owed for a whole recovery time.
+    checked: BTreeSet<Owed>,
+    pub(super) leaders: Leaders,
+    diagnosis: Diagnosis,
+}
+
+impl Promise {
+    pub(super) fn new(group: &Group, site: &Site) -> Self {
+        let (config, commit_zones) = (&group.shared.options.config, group.memberships()[0].commit_zones());
+        let recovery_max = super::recovery_max(config);
+        Self {
+            group: group.clone(),
+            probes: Probes::new(group, site, commit_zones),
+            recovery_max,
+            commit_zones,
+            owed: None,
+            changed_at: Duration::ZERO,
+            first_call_at: None,
+            checked: BTreeSet::new(),
+            leaders: Leaders::new(group, site),
+            diagnosis: Diagnosis::new(recovery_max),
+        }
+    }
+
+    /// Checks every clause, and makes calls if `is_busy`.
+    pub(super) fn tick(&mut self, faults: &Faults, is_busy: bool) {
+        let group = self.group.clone();
+        let mut view = View::new(&group, faults, self.commit_zones, is_busy);
+        if view.owed == Owed::Reads && self.leaders.has_lost_one(&view) {
+            view.owed = Owed::Nothing;
+        }
+        if self.owed.is_none_or(|(owed, _)| owed != view.owed) {
+            (self.owed, self.changed_at) = (Some((view.owed, view.now)), view.now);
+        }
+        if is_busy && self.first_call_at.is_none() {
+            (self.first_call_at, self.changed_at) = (Some(view.now), view.now);
+        }
+        view.is_due = self.changed_at + self.recovery_max < view.now;
+        if !group.observed.oracle.violations().is_empty() {
+            group.check();
+        }
+        self.check_service(&view);
+        self.check_responses(&view);
+        view.check_log_sizes();
+        if let Some(since) = self.leaders.check(&view) {
+            self.diagnosis.check(&view, since);
+        }
+        if is_busy {
+            self.call(&view);
+        }
+    }
+
+    pub(super) fn events(&self) -> Vec<&'static str> {
+        let events = [(Owed::Writes, EVENTS[0]), (Owed::Reads, EVENTS[1])].into_iter();
+        events.filter(|(owed, _)| self.checked.contains(owed)).map(|(_, event)| event).collect()
+    }
+
+    /// Calls a node that should serve, and now and then any node. A leader with a broken link to a healthy node may still have a
+    /// quorum. It then stays, and that node cannot serve.
+    fn call(&mut self, view: &View<'_>) {
+        let (faults, mut random) = (view.faults, self.group.world().generator());
+        let leader = view.leader.as_ref().map(|leader| leader.id);
+        let is_full = |id: &u64| {
+            !view.nodes[id].store.is_witness() && view.nodes[id].membership.membership.is_member(*id)
+        };
+        let full: Vec<u64> = view.nodes.keys().copied().filter(is_full).collect();
+        let mut serving = full.clone();
+        serving.retain(|id| {
+            let is_member =
+                view.leader.as_ref().is_none_or(|leader| leader.membership.membership.is_member(*id));
+            is_member
+                && faults.is_healthy(*id)
+                && leader.is_none_or(|leader| faults.is_connected(leader, *id))
+        });
+        let (healthy, leader) = (random.choice(serving), leader.filter(is_full));
+        let target = if faults.writes_on_leader { leader.or(healthy) } else { healthy.or(leader) };
+        target.into_iter().for_each(|id| self.probes.write(id));
+        healthy.or(leader).into_iter().for_each(|id| self.probes.read(id));
+        match (random.choice(full), random.u8(..8)) {
+            (Some(id), 0) => self.probes.write(id),
+            (Some(id), 1 | 2) => self.probes.read(id),
+            _ => {}
+        }
+    }
+
+    fn check_service(&mut self, view: &View<'_>) {
+        let (Some((owed, since)), Some(first_call_at)) = (self.owed, self.first_call_at) else { return };
+        let since = since.max(first_call_at);
+        if since + self.recovery_max < view.now {
+            self.checked.insert(owed);
+        }
+        let (written_at, read_at) = {
+            let seen = lock(&self.probes.seen);
+            (seen.written_at, seen.read_at)
+        };
+        for (level, clause, at) in
+            [(Owed::Writes, "writes resume", written_at), (Owed::Reads, "reads continue", read_at)]
+        {
+            let outage = view.now - at.unwrap_or(since).max(since);
+            if level <= owed && self.recovery_max + TICK < outage {
+                view.fail(clause, format_args!("none has succeeded for {outage:?}"));
+            }
+        }
+    }
+
+    /// A node whose own stores hang cannot respond.
+    fn check_responses(&self, view: &View<'_>) {
+        let tuning = &self.group.shared.options.config.tuning;
+        let limit = self.recovery_max + Duration::from_millis(tuning.write_outcome_timeout_ms);
+        let hangs = |fault: &Fault| matches!(fault, Fault::StuckApply | Fault::StalledFsync);
+        let oldest =
+            lock(&self.probes.seen).pending.values().find(|call| !view.faults.has(call.node, hangs)).copied();
+        if let Some(Pending { what, node, since }) = oldest.filter(|call| call.since + limit < view.now) {
+            view.fail(
+                "every call gets a response",
+                format_args!("a {what} on node {node} is pending since {since:?}"),
+            );
+        }
+    }
+}
+
+impl<'a> View<'a> {
+    fn new(group: &'a Group, faults: &'a Faults, commit_zones: u32, is_busy: bool) -> Self {
+        let nodes = group.nodes().into_iter().map(|node| (node.host, node.raft.metrics().latest()));
+        let nodes: BTreeMap<_, _> = nodes.collect();
+        let leaders = nodes.values().filter(|node| node.role == RoleName::Leader);
+        let leader = leaders.max_by_key(|node| node.term).cloned();
+        let (now, owed, able) = (group.world().elapsed(), Owed::Writes, nodes.keys().copied().collect());
+        let mut view = Self { group, faults, now, nodes, leader, owed, able, is_busy, is_due: false };
+        // Each membership that may still take effect needs its quorum.
+        for membership in group.memberships() {
+            let mut quorums = faults.healthy_quorums(&membership);
+            quorums.retain(|quorum| view.has_current_full_voter(quorum, &membership));
+            let owed = |quorum: &Vec<u64>| owed_by(quorum, &membership, commit_zones);
+            view.owed = view.owed.min(quorums.iter().map(owed).max().unwrap_or(Owed::Nothing));
+            view.able.retain(|id| {
+                quorums.iter().any(|quorum| quorum.contains(id) && owed(quorum) == Owed::Writes)
+            });
+        }
+        view
+    }
+
+    /// Whether the best log among the voters of `quorum` is on a full voter, or reaches back to one.
+    fn has_current_full_voter(&self, quorum: &[u64], membership: &Membership<RankedKv>) -> bool {
+        let voters =
+            || quorum.iter().filter(|id| membership.is_voter(**id)).filter_map(|id| self.nodes.get(id));
+        let Some(best) = voters().map(|node| node.last).max() else { return false };
+        let purged = voters().filter(|node| node.last == best).map(|node| node.purged.index).max();
+        voters().any(|node| !node.store.is_witness() && (node.last == best || purged <= Some(node.committed)))
+    }
+
+    /// The bound is the held log, the entries that are kept anyway, those until the next snapshot, and those in flight.
+    fn check_log_sizes(&self) {
+        let config = &self.group.shared.options.config;
+        for node in self.nodes.values() {
+            let kept = if node.store.is_witness() {
+                config.tuning.log_hold_entries_max
+            } else {
+                config.log_keep_entries
+            };
+            let entries = kept + config.snapshot_after_entries.expect("the phase sets it");
+            let in_flight = config.uncommitted_bytes_max + config.tuning.inflight_bytes_max;
+            let (bound, bytes) = (HOLD_BYTES + entries * (LARGE_BYTES + 64) + in_flight, node.log_bytes);
+            if bound < bytes {
+                self.fail(
+                    "bounded log",
+                    format_args!("node {} has {bytes} bytes, at most {bound} are allowed", node.id),
+                );
+            }
+        }
+    }
+
+    pub(super) fn fail(&self, clause: &str, details: fmt::Arguments<'_>) -> ! {
+        let Self { group, faults, owed, .. } = self;
+        self.nodes.values().for_each(|node| group.world().note(format_args!("{node:?}")));
+        let (leader, membership) = (self.leader.as_ref().map(|leader| leader.id), &group.memberships()[0]);
+        panic!(
+            "group {} violates \"{clause}\": {details}; it owes {owed:?}, {leader:?} leads {membership}, {faults:?}",
+            group.id()
+        );
+    }
+}
