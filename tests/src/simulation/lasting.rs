@@ -254,7 +254,10 @@ impl Planner {
             let node = self.draw_victim(membership, leader);
             let more = match self.rng.u64(0..100) {
                 0..35 if 1 < membership.commit_zones() => self.zone_faults(membership, leader),
-                0..65 => self.node_faults(node, membership, leader),
+                35..60 if membership.full_voters().count() < membership.voters().len() => {
+                    self.witness_faults(membership, leader)
+                }
+                0..70 => self.node_faults(node, membership, leader),
                 _ => self.link_faults(node, membership, leader),
             };
             let together = Faults::new([faults.all.clone(), more].concat());
@@ -280,6 +283,19 @@ impl Planner {
         let others: Vec<u64> = membership.full_voters().filter(|id| ![node, leader].contains(id)).collect();
         let lagging = self.rng.choice(others).filter(|_| self.percent(30));
         lagging.map(|node| Fault::Lags { node }).into_iter().chain([self.node_fault(node)]).collect()
+    }
+
+    /// Makes the leader sick, and separates it from the other full voters, so that only a witness can bridge them.
+    fn witness_faults(&mut self, membership: &Membership<Test>, leader: u64) -> Vec<Fault> {
+        let others: Vec<u64> = membership.full_voters().filter(|id| *id != leader).collect();
+        let mut faults = if self.percent(35) {
+            others.into_iter().map(|node| Fault::Lags { node }).collect()
+        } else {
+            self.break_links(&[leader], &others)
+        };
+        let stuck = Fault::SlowApply { node: leader, us: NEVER_US };
+        faults.push(if self.percent(40) { stuck } else { self.node_fault(leader) });
+        faults
     }
 
     /// Makes all members of a zone sick, or breaks their links to the leader or to all other members.

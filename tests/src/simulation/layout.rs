@@ -48,7 +48,7 @@ impl Layout {
         let mut witnesses = Vec::new();
         if features.has(Witnesses) {
             witnesses.push(rng.u64(1..=voters));
-            witnesses.extend((rng.u64(0..3) == 0).then(|| rng.u64(1..=nodes)));
+            witnesses.extend(rng.bool().then(|| rng.u64(1..=nodes)));
         }
         let mut layout = Self {
             nodes,

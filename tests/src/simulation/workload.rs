@@ -57,6 +57,7 @@ impl Planner {
         self.push(delay, Due::Admin);
         let node = self.leader_or_any(world, 90);
         match self.rng.u64(0..100) {
+            0..20 if self.plan.has(Feature::Witnesses) => self.remove_current_state(node, world),
             0..62 => {
                 let node = if self.percent(30) { self.any() } else { node };
                 self.change(node, world)
@@ -76,6 +77,23 @@ impl Planner {
             91..94 => Some(self.pause_or_forget(node)),
             _ => Some(EventKind::Unreachable { node, peer: self.any() }),
         }
+    }
+
+    /// Lets the other full voters fall behind `node`, and then removes or demotes it. Witnesses alone must not commit that.
+    fn remove_current_state(&mut self, node: u64, world: &World) -> Option<EventKind> {
+        let membership = world.nodes[&node].engine.as_ref()?.membership();
+        let duration_us = self.rng.u64(self.plan.election_us..4 * self.plan.election_us);
+        for to in membership.full_voters().filter(|id| *id != node) {
+            self.immediate.push_back(EventKind::CutAppends { from: node, to });
+            self.push(duration_us, Due::Heal(node, to));
+        }
+        self.immediate.push_back(EventKind::Write { node, count: 4 });
+        let change = one_of(&mut self.rng, &[Change::Remove, Change::Demote]);
+        self.push(
+            duration_us / 8,
+            Due::Planned(EventKind::Change { node, change, ids: Ids::from_iter([node]) }),
+        );
+        self.immediate.pop_front()
     }
 
     /// Purges to a random index near a node's snapshot, so that some purges are rejected.
