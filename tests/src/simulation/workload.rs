@@ -79,7 +79,7 @@ impl Planner {
         }
     }
 
-    /// Lets the other full voters fall behind `node`, and then removes or demotes it. Witnesses alone must not commit that.
+    /// Lets the other full voters fall behind `node`, and then leaves only one of them and the witnesses as voters.
     fn remove_current_state(&mut self, node: u64, world: &World) -> Option<EventKind> {
         let membership = world.nodes[&node].engine.as_ref()?.membership();
         let duration_us = self.rng.u64(self.plan.election_us..4 * self.plan.election_us);
@@ -87,12 +87,11 @@ impl Planner {
             self.immediate.push_back(EventKind::CutAppends { from: node, to });
             self.push(duration_us, Due::Heal(node, to));
         }
-        self.immediate.push_back(EventKind::Write { node, count: 4 });
-        let change = one_of(&mut self.rng, &[Change::Remove, Change::Demote]);
-        self.push(
-            duration_us / 8,
-            Due::Planned(EventKind::Change { node, change, ids: Ids::from_iter([node]) }),
-        );
+        self.immediate.push_back(EventKind::Write { node, count: 2 });
+        let witnesses = membership.nodes().keys().copied().filter(|id| membership.is_witness(*id));
+        let ids = witnesses.chain(membership.full_voters().find(|id| *id != node)).collect();
+        let change = EventKind::Change { node, change: Change::SetVoters, ids };
+        self.push(duration_us / 16, Due::Planned(change));
         self.immediate.pop_front()
     }
 
