@@ -29,7 +29,7 @@ pub struct Comparison<C: TypeConfig> {
     pub index: Index,
     /// The digest of each member other than witnesses, or why there is none.
     pub digests: BTreeMap<C::NodeId, Result<StateDigest, NoDigest>>,
-    /// The digest that a quorum of the voters has, if any. Learners do not count: they often hold a copy of the leader's state.
+    /// The digest that a majority of the full voters has, if any. Witnesses have no state, and learners often hold a copy of the leader's.
     pub majority: Option<StateDigest>,
 }
 
@@ -39,8 +39,14 @@ impl<C: TypeConfig> Comparison<C> {
         digests: BTreeMap<C::NodeId, Result<StateDigest, NoDigest>>,
         membership: &Membership<C>,
     ) -> Self {
-        let has_quorum =
-            |digest: &&StateDigest| membership.is_quorum(|id| digests.get(&id) == Some(&Ok(**digest)));
+        let has_quorum = |digest: &&StateDigest| {
+            let is_majority = |voters: &BTreeSet<C::NodeId>| {
+                let full = || voters.iter().filter(|id| !membership.is_witness(**id));
+                full().count() < 2 * full().filter(|id| digests.get(id) == Some(&Ok(**digest))).count()
+            };
+            is_majority(membership.voters())
+                && (!membership.is_joint() || is_majority(membership.outgoing_voters()))
+        };
         let majority = digests.values().flatten().find(has_quorum).copied();
         Self { index, digests, majority }
     }

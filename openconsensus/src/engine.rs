@@ -24,6 +24,7 @@ mod leader;
 mod log;
 mod membership;
 mod memory;
+mod policy;
 mod progress;
 mod quiesce;
 mod read;
@@ -57,14 +58,13 @@ use crate::types::{HardState, Index, Membership, StoreId, Term, TypeConfig};
 use collect::{Dirty, Outbox};
 use election::Campaign;
 use election::priority::Priorities;
+use election::rehearsal::Rehearsal;
 use election::transfer::awaited::AwaitedTransfer;
 use fingerprint::fingerprint;
 use forward::Forwarded;
 use health::apply_delay::ApplyDelay;
-use health::overload::SlowLeadership;
 use health::report::SentReport;
 use leader::Leader;
-use leader::step_down::StallBackoff;
 use log::Log;
 use log::clock::LogClock;
 use log::writes::{HeldReply, Writes};
@@ -72,8 +72,10 @@ use membership::Removal;
 use membership::change::PendingChange;
 use membership::join::Joining;
 use membership::lossy::CodecGate;
+use policy::backoff::Setback;
 use quiesce::Activity;
 use read::PendingRead;
+use read::inherited::FinalCommit;
 use read::lease::Promise;
 use schemas::SchemaGate;
 pub(crate) use schemas::Verdict;
@@ -102,13 +104,16 @@ pub struct Engine<C: TypeConfig> {
     reads: Vec<PendingRead>,
     /// The lease promise to a leader. It is not part of `role`, because it survives changes of role and term.
     promise: Option<Box<Promise<C>>>,
-    /// Lengthens the commit stall timeout after this node has stepped down because of a stall.
-    stall_backoff: StallBackoff,
+    /// What this node committed in its latest leadership, if that required zones.
+    final_commit: Option<Box<FinalCommit>>,
+    setback: Option<Box<Setback>>,
     /// The peers that have responded to a heartbeat since this node last stopped leading.
     late_responders: BTreeSet<C::NodeId>,
     apply_delay: ApplyDelay,
     sent_report: SentReport,
-    slow_leadership: Option<Box<SlowLeadership>>,
+    /// See [`Input::DiskFull`].
+    is_disk_full: bool,
+    rehearsal: Option<Box<Rehearsal<C>>>,
     /// Writes and membership changes that were forwarded to the leader and await its response.
     forwarded: Vec<Forwarded<C>>,
     /// Membership changes that have started, and whose outcome local clients await.
@@ -154,10 +159,11 @@ pub struct Engine<C: TypeConfig> {
 }
 
 fingerprint! { Engine<C> {
-    value: store, term, last_id, stall_backoff, removal, elections_paused, heartbeats_paused, failed;
+    value: store, term, last_id, is_disk_full, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     part: role, log, clock, writes, snapshots, timers, activity, apply_delay;
-    parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies, slow_leadership;
+    parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies;
+    parts: final_commit, setback, rehearsal;
     // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators.
     // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies. Any
     // health report may be lost, so it does not matter when the next one is due. Late responders only lengthen an election timeout.
@@ -232,11 +238,13 @@ impl<C: TypeConfig> Engine<C> {
             snapshots,
             reads: Vec::new(),
             promise,
-            stall_backoff: StallBackoff::default(),
+            final_commit: None,
+            setback: None,
             late_responders: BTreeSet::new(),
             apply_delay: ApplyDelay::default(),
             sent_report: SentReport::none(now),
-            slow_leadership: None,
+            is_disk_full: false,
+            rehearsal: None,
             forwarded: Vec::new(),
             changes: Vec::new(),
             awaited_transfers: Vec::new(),
@@ -328,6 +336,7 @@ impl<C: TypeConfig> Engine<C> {
             Input::ClockJumped => self.on_clock_jump(),
             Input::PauseElections { paused } => self.on_pause_elections(now, paused),
             Input::PauseHeartbeats { paused } => self.heartbeats_paused = paused,
+            Input::DiskFull { is_full } => self.is_disk_full = is_full,
             Input::Reconfigure { config } => self.on_reconfigure(now, *config),
             Input::ForgetLeader { request } => self.on_forget_leader(request),
             Input::Unreachable { peer } => {

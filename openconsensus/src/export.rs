@@ -15,7 +15,7 @@ mod host;
 mod out;
 mod series;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::health::Health;
 use crate::metrics::RaftMetrics;
 use crate::raft::{MetricsWatch, Raft};
 use crate::runtime::MaybeSend;
-use crate::types::TypeConfig;
+use crate::types::{Membership, TypeConfig};
 
 pub use host::HostExporter;
 use out::{Out, ROLES, STANDINGS, flag, seconds};
@@ -57,6 +57,8 @@ pub fn export<C: TypeConfig>(
 pub struct MetricsExporter {
     peers: BTreeSet<String>,
     leaders: BTreeSet<String>,
+    members: BTreeSet<String>,
+    zones: BTreeSet<String>,
     has_diverged: Option<bool>,
     clock_skew_ms: Option<i64>,
 }
@@ -72,7 +74,14 @@ impl MetricsExporter {
     /// Creates an exporter, and describes all series to the installed recorder.
     pub fn new() -> Self {
         with_recorder(|recorder| SERIES.iter().for_each(|series| series.describe(recorder)));
-        Self { peers: BTreeSet::new(), leaders: BTreeSet::new(), has_diverged: None, clock_skew_ms: None }
+        Self {
+            peers: BTreeSet::new(),
+            leaders: BTreeSet::new(),
+            members: BTreeSet::new(),
+            zones: BTreeSet::new(),
+            has_diverged: None,
+            clock_skew_ms: None,
+        }
     }
 
     /// Records the latest metrics of a node, and returns them.
@@ -96,7 +105,28 @@ impl MetricsExporter {
         out.clock_skew(self.clock_skew_ms);
         out.own_health(health.map(Health::own));
         self.peers(&out, metrics, health);
+        self.losses(&out, &metrics.membership.membership, health);
         self.node(&out, metrics);
+    }
+
+    fn losses<C: TypeConfig>(
+        &mut self,
+        out: &Out<'_>,
+        membership: &Membership<C>,
+        health: Option<&Health<C>>,
+    ) {
+        let of_member = |member: &C::NodeId| Some((member.to_string(), health?.loss(|id| id == *member)?));
+        let of_zone =
+            |zone: &str| Some((zone.to_owned(), health?.loss(|id| membership.zone(id) == Some(zone))?));
+        let members: BTreeMap<_, _> = membership.nodes().keys().filter_map(of_member).collect();
+        let zones: BTreeMap<_, _> = membership.zones().into_iter().filter_map(of_zone).collect();
+        for (name, label, known, losses) in [
+            ("openconsensus_node_loss", "member", &mut self.members, members),
+            ("openconsensus_zone_loss", "zone", &mut self.zones, zones),
+        ] {
+            known.extend(losses.keys().cloned());
+            known.iter().for_each(|value| out.loss(name, (label, value), losses.get(value).copied()));
+        }
     }
 
     fn node<C: TypeConfig>(&mut self, out: &Out<'_>, metrics: &RaftMetrics<C>) {
@@ -180,12 +210,14 @@ impl MetricsExporter {
             let label = id.to_string();
             out.peer(&label, Some(peer));
             out.peer_health(&label, health.and_then(|health| health.peer(*id)));
+            out.witness_log_used(&label, health.and_then(|health| health.witness_log_used_percent(*id)));
             removed.remove(&label);
             self.peers.insert(label);
         }
         for label in &removed {
             out.peer(label, None);
             out.peer_health(label, None);
+            out.witness_log_used(label, None);
         }
     }
 }

@@ -1,8 +1,13 @@
 //! The health of a node and of its peers.
 
+pub(crate) mod condition;
+mod loss;
+
 use std::fmt;
 
-use crate::types::{Index, TypeConfig};
+use crate::types::{Index, Membership, TypeConfig};
+
+pub use condition::PeerCondition;
 
 /// Why a node is unhealthy. `Display` states the cause.
 ///
@@ -33,6 +38,8 @@ pub enum HealthFault {
     LogLagging,
     /// Its latest snapshot build failed, so its log cannot be purged.
     SnapshotFailing,
+    /// Its application has [reported](crate::Raft::set_disk_full) that the disk is too full for more writes.
+    DiskFull,
 }
 
 impl HealthFault {
@@ -48,6 +55,7 @@ impl HealthFault {
         Self::CommitSlow,
         Self::LogLagging,
         Self::SnapshotFailing,
+        Self::DiskFull,
     ];
 
     /// A stable name for metric labels and JSON, such as `apply_stalled`.
@@ -63,6 +71,7 @@ impl HealthFault {
             Self::CommitSlow => "commit_slow",
             Self::LogLagging => "log_lagging",
             Self::SnapshotFailing => "snapshot_failing",
+            Self::DiskFull => "disk_full",
         }
     }
 
@@ -81,6 +90,7 @@ impl HealthFault {
             }
             Self::LogLagging => "wait if its match index advances; otherwise check its link and its disk",
             Self::SnapshotFailing => "free disk space or fix the error that it logs, then request a snapshot",
+            Self::DiskFull => "remove other files from its disk, or enlarge the disk",
         }
     }
 
@@ -106,6 +116,7 @@ impl fmt::Display for HealthFault {
             Self::CommitSlow => "as leader it replicated entries too slowly",
             Self::LogLagging => "its log lags behind the leader's",
             Self::SnapshotFailing => "it fails to build snapshots",
+            Self::DiskFull => "its disk is nearly full",
         })
     }
 }
@@ -128,7 +139,9 @@ pub struct NodeHealth {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health<C: TypeConfig> {
     pub(crate) own: NodeHealth,
-    pub(crate) peers: Vec<(C::NodeId, NodeHealth)>,
+    pub(crate) peers: Vec<(C::NodeId, PeerCondition)>,
+    /// Set on a leader that knows its peers.
+    pub(crate) membership: Option<Membership<C>>,
 }
 
 impl<C: TypeConfig> Health<C> {
@@ -139,17 +152,22 @@ impl<C: TypeConfig> Health<C> {
 
     /// The leader's view of each peer, in the order of their ids. Empty on other nodes.
     pub fn peers(&self) -> impl Iterator<Item = (C::NodeId, NodeHealth)> + '_ {
-        self.peers.iter().copied()
+        self.peers.iter().map(|(id, peer)| (*id, peer.health()))
     }
 
     /// The leader's view of the peer `id`. `None` on other nodes, and for an unknown peer.
     pub fn peer(&self, id: C::NodeId) -> Option<NodeHealth> {
-        self.peers().find_map(|(peer, health)| (peer == id).then_some(health))
+        self.condition(id).map(|peer| peer.health())
+    }
+
+    /// All that the leader knows of the peer `id`. `None` on other nodes, and for an unknown peer.
+    pub fn condition(&self, id: C::NodeId) -> Option<PeerCondition> {
+        self.peers.iter().find_map(|(peer, condition)| (*peer == id).then_some(*condition))
     }
 }
 
 impl<C: TypeConfig> Default for Health<C> {
     fn default() -> Self {
-        Self { own: NodeHealth::default(), peers: Vec::new() }
+        Self { own: NodeHealth::default(), peers: Vec::new(), membership: None }
     }
 }

@@ -79,7 +79,7 @@ pub use error::{
     WaitError, WriteError,
 };
 pub use first_term::RepairOptions;
-pub use health::{Health, HealthFault, NodeHealth};
+pub use health::{Health, HealthFault, NodeHealth, PeerCondition};
 pub use host::{DeploymentMismatch, GroupChanges, Groups, Host, HostOptions, PeerHost};
 pub use leadership::LeadershipEvent;
 pub use message::{

@@ -4,9 +4,9 @@
 //! Responses carry their request's id, and stale ones are dropped.
 
 mod compare;
-mod health;
 pub(crate) mod host;
 mod quiesce;
+pub(crate) mod signal;
 mod snapshot;
 mod transfer;
 mod write;
@@ -134,7 +134,7 @@ pub enum Body<C: TypeConfig> {
         /// As in `Heartbeat`.
         commit: LogId,
     },
-    /// A follower's ReadIndex request (thesis 6.4).
+    /// A follower's ReadIndex request (thesis 6.4). A new leader that lacks zones sends it to learn its predecessor's commit index.
     ReadRequest {
         /// The request id, echoed in the response.
         read: u64,
@@ -188,10 +188,10 @@ pub enum Body<C: TypeConfig> {
     TimeoutNow,
     /// The target of a transfer cannot campaign now: it does not vote, its disk is stalled, or a snapshot is being installed.
     TimeoutNowDeclined,
-    /// A leadership transfer forwarded to the leader.
+    /// A leadership transfer forwarded to the leader. From the leader, it invites the receiver to show that it could take over.
     TransferRequest {
-        /// The request id, echoed in responses. The top bit marks a voter's own request by
-        /// [election priority](crate::TypeConfig::election_priority), which the leader may ignore.
+        /// The request id, echoed in responses. The top bit marks a voter's own claim, by
+        /// [election priority](crate::TypeConfig::election_priority) or by invitation, which the leader may ignore.
         transfer: u64,
         /// The target; with `None` the leader chooses.
         target: Option<C::NodeId>,

@@ -5,7 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::codec::EntryCodec;
-use crate::types::{CodecError, Membership, TypeConfig};
+use crate::types::{CodecError, Membership, StoreId, TypeConfig};
 
 /// Commands and responses are numbers, and nodes have no address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,6 +25,17 @@ impl TypeConfig for U64 {
 /// The start time of a test.
 pub(crate) fn start() -> Instant {
     Instant::now()
+}
+
+/// One voter for each letter, which is its zone. A capital letter is a witness.
+pub(crate) fn placed(letters: &str, commit: u32) -> Membership<U64> {
+    let members = || (1..).zip(letters.chars());
+    let witnesses =
+        members().filter(|(_, zone)| zone.is_uppercase()).map(|(id, _)| (id, StoreId::of_witness(id.into())));
+    Membership::of_voters(members().map(|(id, _)| (id, Default::default())).collect())
+        .with_stores(&witnesses.collect())
+        .with_zones(&members().map(|(id, zone)| (id, zone.to_lowercase().collect())).collect())
+        .with_commit_zones(commit)
 }
 
 /// Encodes numbers in eight bytes. It does not support memberships.

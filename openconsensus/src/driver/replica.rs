@@ -210,7 +210,10 @@ impl<C: TypeConfig> Replica<C> {
             self.start_store_calls(round)?;
         }
         round.upcoming.step();
-        self.orphan_writes(round.now, self.engine.leading_term());
+        self.orphan_writes(
+            round.now,
+            self.engine.leading_term().filter(|_| !self.engine.is_commit_blocked()),
+        );
         self.track_held_log(round.now);
         self.peers.update(self.engine.membership_at());
         if is_due {

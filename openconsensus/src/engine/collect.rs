@@ -173,9 +173,6 @@ impl<C: TypeConfig> Engine<C> {
                 self.announce_commit(now);
             }
         }
-        if let Role::Leader(leader) = &mut self.role {
-            leader.commit_stall.track(now, self.log.committed() < self.log.last().index);
-        }
         self.observe_apply(now);
         if self.may_dispatch() {
             effects.apply = self.apply();

@@ -1,6 +1,7 @@
 //! Leader election: the election timeout, pre-vote, voting and stepping down.
 
 pub(super) mod priority;
+pub(super) mod rehearsal;
 pub(super) mod transfer;
 
 use std::collections::BTreeSet;
@@ -423,6 +424,7 @@ impl<C: TypeConfig> Engine<C> {
             self.end_leadership();
         }
         self.cancel_probation();
+        self.rehearsal = None;
         // Forwarded reads will be sent again, to the next leader.
         self.reads.iter_mut().for_each(|read| read.sent = None);
     }

@@ -5,6 +5,7 @@ use std::time::Instant;
 use crate::message::{Body, Message};
 use crate::types::TypeConfig;
 
+use super::policy::decision::heir;
 use super::{Engine, Input, Reply};
 
 impl<C: TypeConfig> Engine<C> {
@@ -25,7 +26,8 @@ impl<C: TypeConfig> Engine<C> {
     /// Steps down, fails all pending requests, and asks a successor to campaign. That is the engine's last message.
     pub(super) fn on_storage_failed(&mut self, now: Instant) {
         let term = self.term;
-        let successor = self.leading().and_then(|(leader, cx)| leader.successor(&cx, now, 0));
+        let successor = self.view(now).filter(|view| !view.leader.has_sent_timeout_now());
+        let successor = successor.and_then(|view| heir(&view.voters(), 0));
         self.step_down(now);
         for read in std::mem::take(&mut self.reads) {
             self.reply(read.request, Reply::ReadFailed { leader: None });
@@ -98,6 +100,7 @@ impl<C: TypeConfig> Engine<C> {
             | Input::ClockJumped
             | Input::PauseElections { .. }
             | Input::PauseHeartbeats { .. }
+            | Input::DiskFull { .. }
             | Input::Reconfigure { .. }
             | Input::Unreachable { .. }
             | Input::Persisted { .. }

@@ -8,11 +8,9 @@ use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, LeaderContact, Reply, RequestId, Role, fingerprint, millis};
 use crate::entries::Entries;
 use crate::error::{ChangeMembershipError, JoinError};
+use crate::message::signal::Signal;
 use crate::message::{Body, WriteAnswer};
 use crate::types::{Commands, Condition, Term, TypeConfig};
-
-/// Marks the number of a `ChangeResponse` that carries the reason for a rejected write. No request number has this bit.
-const REASON: u64 = 1 << 63;
 
 /// A request that was forwarded to the leader of `term`, and awaits its response.
 #[derive(Clone, Debug)]
@@ -127,14 +125,12 @@ impl<C: TypeConfig> Engine<C> {
         number: u64,
         error: ChangeMembershipError<C>,
     ) {
-        self.send(peer, Body::ChangeResponse { number: number | REASON, answer: Err(error.into()) });
+        self.send(peer, Signal::WriteRejected { number, error: error.into() }.into());
         self.send(peer, Body::WriteResponse { number, answer: WriteAnswer::NotLeader });
     }
 
-    /// Handles a `ChangeResponse` that matches no membership change.
-    pub(super) fn on_rejection_reason(&mut self, number: u64, error: ChangeMembershipError<C>) {
-        let Some(forwarded) = self.forwarded.iter().find(|forwarded| forwarded.number | REASON == number)
-        else {
+    pub(super) fn on_write_rejected(&mut self, number: u64, error: ChangeMembershipError<C>) {
+        let Some(forwarded) = self.forwarded.iter().find(|forwarded| forwarded.number == number) else {
             return;
         };
         let reply = match (error, forwarded.version) {

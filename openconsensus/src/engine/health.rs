@@ -1,32 +1,38 @@
 //! Health: how a node judges itself, and how its leader learns of that.
 //!
 //! One measure covers a slow disk and a slow state machine: the time from commit to apply, see [`apply_delay`]. Each follower
-//! [`report`]s it to the leader, which adds what it sees of the follower's link and log, and [`rank`]s the voters. A leader that is
-//! sick itself tries to [`hand_over`], less readily under [`overload`].
-//!
-//! Health only chooses among ordinary leadership transfers, so safety does not depend on it.
+//! [`report`]s it to the leader, which adds what it sees of the follower's link and log. The result is that peer's [`condition`], on which
+//! the [leadership policy](super::policy), membership changes and the zone rule all rest.
 
 pub(super) mod apply_delay;
-mod hand_over;
-pub(super) mod overload;
-mod rank;
+pub(super) mod condition;
 pub(super) mod report;
 
 use std::time::Instant;
 
+use crate::health::condition::Holds;
 use crate::health::{Health, HealthFault, NodeHealth};
 use crate::types::TypeConfig;
 
-use super::Engine;
+use super::{Engine, millis};
+use condition::View;
 
 impl<C: TypeConfig> Engine<C> {
     /// The health of this node and, if it leads, of its peers.
     pub fn health(&self, now: Instant) -> Health<C> {
-        let peers = self.as_leader().map_or_else(Vec::new, |leader| {
-            let judge = |peer| leader.peer_health(&self.config, &self.log, now, peer);
-            leader.peers.iter().map(|(id, peer)| (*id, judge(peer))).collect()
-        });
-        Health { own: self.own_health(now), peers }
+        let own = self.own_health(now);
+        let Some(view) = self.view(now) else { return Health { own, ..Health::default() } };
+        let mut peers = Vec::with_capacity(view.leader.peers.values().count());
+        peers.extend(view.leader.peers.iter().filter_map(|(id, _)| Some((*id, view.condition(*id)?))));
+        let knows_peers = view.leader.since + millis(self.config.election_timeout_ms_max()) <= now
+            || peers.iter().all(|(_, peer)| Holds::Unknown < peer.holds);
+        Health { own, peers, membership: knows_peers.then(|| self.log.membership().clone()) }
+    }
+
+    /// This node's knowledge of its peers, if it leads.
+    #[inline]
+    pub(super) fn view(&self, now: Instant) -> Option<View<'_, C>> {
+        Some(View { leader: self.as_leader()?, config: &self.config, log: &self.log, now })
     }
 
     pub(super) fn own_health(&self, now: Instant) -> NodeHealth {
@@ -35,6 +41,7 @@ impl<C: TypeConfig> Engine<C> {
         } else {
             self.delay_fault(now)
                 .or(self.has_committed_slowly(now).then_some(HealthFault::CommitSlow))
+                .or(self.is_disk_full.then_some(HealthFault::DiskFull))
                 .or(self.snapshots.is_failing().then_some(HealthFault::SnapshotFailing))
         };
         let apply_delay_ms = self.apply_delay.latest(now).as_millis() as u64;

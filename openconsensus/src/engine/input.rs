@@ -241,4 +241,9 @@ pub enum Input<C: TypeConfig> {
         /// The host.
         host: C::NodeId,
     },
+    /// The disk is so full that the application rejects writes, or no longer is. See [`Raft::set_disk_full`](crate::Raft::set_disk_full).
+    DiskFull {
+        /// Whether it is full.
+        is_full: bool,
+    },
 }

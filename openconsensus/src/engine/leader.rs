@@ -3,9 +3,8 @@
 //! Modules such as `replication`, `read` and `membership` add their own methods to [`Leader`]. These reach the
 //! remainder of the engine through a [`Context`].
 
+mod contact;
 mod rounds;
-mod slow_commit;
-pub(super) mod step_down;
 mod tick;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -16,15 +15,18 @@ use crate::engine::election::transfer::{RejectedTransfer, Transfer};
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
 use crate::engine::forward::ForwardedSeen;
 use crate::engine::health::apply_delay::ApplyDelay;
-use crate::engine::health::overload::Succession;
+use crate::engine::health::condition::View;
 use crate::engine::log::Log;
 use crate::engine::log::clock::LogClock;
 use crate::engine::membership::change::DeferredChange;
 use crate::engine::membership::lossy::CodecGate;
+use crate::engine::policy::backoff::Succession;
+use crate::engine::policy::commit_watch::CommitWatch;
 use crate::engine::progress::peers::Peers;
 use crate::engine::progress::{Progress, ProgressState};
 use crate::engine::quiesce::Checkpoint;
 use crate::engine::read::LeaderRead;
+use crate::engine::read::inherited::Inherited;
 use crate::engine::snapshot::Snapshots;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect};
@@ -36,8 +38,6 @@ use crate::prefetch::{Depth, prefetch};
 use crate::types::{Entry, Index, LogId, Membership, Payload, Term, TypeConfig};
 
 use rounds::RoundTimes;
-use slow_commit::CommitSample;
-use step_down::CommitStall;
 
 /// The state that exists only while a node leads.
 #[derive(Clone, Debug)]
@@ -53,17 +53,16 @@ pub(super) struct Leader<C: TypeConfig> {
     /// When this leadership began, or its timeouts were last reconfigured.
     pub(super) since: Instant,
     pub(super) succession: Succession<C>,
-    /// Detects that replication to a quorum makes no progress.
-    pub(super) commit_stall: CommitStall,
-    /// The uncommitted entries that are being timed, oldest first.
-    commit_samples: Vec<CommitSample>,
+    pub(super) commit_watch: CommitWatch,
+    pub(super) inherited: Inherited,
     /// Reads that await confirmation, in the order of their heartbeat rounds.
     pub(super) reads: VecDeque<LeaderRead<C>>,
     /// `TimeoutNow` was sent in this term. That election overrides the voters' promises, so the lease is void.
     pub(super) is_lease_revoked: bool,
     pub(super) transfer: Option<Transfer<C>>,
-    /// The earliest time for another transfer for reasons of health.
+    /// The earliest time for another transfer of its own accord.
     pub(super) hand_over_not_before: Option<Instant>,
+    pub(super) invite_not_before: Option<Instant>,
     /// The latest rejected transfer request of each peer.
     pub(super) rejected_transfers: BTreeMap<C::NodeId, RejectedTransfer<C>>,
     /// Deduplicates the requests that peers forward.
@@ -77,14 +76,12 @@ pub(super) struct Leader<C: TypeConfig> {
 }
 
 fingerprint! { Leader<C> {
-    value: term_start, round, is_lease_revoked, peers_membership, woken_in;
+    value: term_start, round, is_lease_revoked, peers_membership, woken_in, inherited;
     past: since;
-    deadline: hand_over_not_before;
-    part: peers, rounds, succession, commit_stall;
+    deadline: hand_over_not_before, invite_not_before;
+    part: peers, rounds, succession, commit_watch;
     parts: reads, transfer, checkpoint, deferred_changes;
-    by_node: rejected_transfers, forwarded_seen;
-    // This only decides when to give up leadership, which is safe at any time.
-    nothing: commit_samples
+    by_node: rejected_transfers, forwarded_seen
 } }
 
 /// The origin of a request to the leader, which determines where the response goes.
@@ -171,7 +168,7 @@ impl<C: TypeConfig> Context<'_, C> {
 }
 
 impl<C: TypeConfig> Leader<C> {
-    fn new(term_start: Index, now: Instant, predecessor: Option<C::NodeId>) -> Self {
+    fn new(term_start: Index, now: Instant, predecessor: Option<C::NodeId>, inherited: Inherited) -> Self {
         Self {
             peers: Peers::new(),
             term_start,
@@ -179,12 +176,13 @@ impl<C: TypeConfig> Leader<C> {
             rounds: RoundTimes::default(),
             since: now,
             succession: Succession::new(now, predecessor),
-            commit_stall: CommitStall::new(now),
-            commit_samples: Vec::new(),
+            commit_watch: CommitWatch::default(),
+            inherited,
             reads: VecDeque::new(),
             is_lease_revoked: false,
             transfer: None,
             hand_over_not_before: None,
+            invite_not_before: None,
             rejected_transfers: BTreeMap::new(),
             forwarded_seen: BTreeMap::new(),
             peers_membership: LogId::ZERO,
@@ -204,6 +202,11 @@ impl<C: TypeConfig> Leader<C> {
             }
             Depth::Three => self.peers.values().for_each(Progress::prefetch),
         }
+    }
+
+    #[inline]
+    pub(super) fn view<'a>(&'a self, cx: &'a Context<'_, C>, now: Instant) -> View<'a, C> {
+        View { leader: self, config: cx.config, log: cx.log, now }
     }
 
     /// Whether a read, a transfer or a step of a membership change is pending.
@@ -249,7 +252,8 @@ impl<C: TypeConfig> Engine<C> {
         self.counters.elections_won += 1;
         let term_start = self.log.last().index + 1;
         self.clock.lead(self.term);
-        self.role = Role::Leader(Box::new(Leader::new(term_start, now, predecessor)));
+        let inherited = self.inherit();
+        self.role = Role::Leader(Box::new(Leader::new(term_start, now, predecessor, inherited)));
         self.effects.leadership.push(LeadershipEvent::Started { term: self.term, ready_at: term_start });
         self.timers.stop(Timer::Election);
         self.timers.stop(Timer::Tick);
@@ -263,6 +267,8 @@ impl<C: TypeConfig> Engine<C> {
             }
             // Committing a no-op entry of this term commits the inherited entries (Raft paper, section 8; thesis 6.4).
             cx.append_one(Payload::Blank);
+            // A predecessor that is shutting down stops at the first heartbeat.
+            leader.ask_for_inherited(&mut cx);
             leader.send_heartbeats(&mut cx, now, false);
             leader.notify_predecessor(&mut cx, predecessor);
         }
@@ -279,6 +285,7 @@ impl<C: TypeConfig> Engine<C> {
         self.dirty = Dirty::All;
         self.timers.stop(Timer::Commit);
         self.late_responders.clear();
+        self.final_commit = leader.final_commit(self.term, &self.log);
         self.abort_join();
         self.reset_schema_gate();
         self.reject_changes(leader.deferred_changes);
@@ -297,7 +304,10 @@ impl<C: TypeConfig> Engine<C> {
     /// it. Periodic work is in [`tick`](Self::tick).
     pub(super) fn lead(&mut self, now: Instant) {
         self.resume_changes(now);
-        self.hand_over_if_clock_ahead(now);
+        // These hand-overs hold writes, and so do not wait for the next tick.
+        if self.is_witness() || self.is_clock_ahead() {
+            self.reconsider(now, None);
+        }
         let is_quiesced = self.is_resting();
         let Some((leader, mut cx)) = self.leading() else { return };
         let cx = &mut cx;
@@ -307,7 +317,6 @@ impl<C: TypeConfig> Engine<C> {
         leader.sync_peers(cx, now);
         leader.start_read_round(cx, now, is_quiesced);
         leader.confirm_reads(cx);
-        leader.hand_over_if_witness(cx, now);
         leader.drive_transfer(cx);
         leader.replicate(cx, now);
         self.announce_commit(now);

@@ -15,6 +15,7 @@ use std::time::Instant;
 use crate::config::ValidConfig;
 use crate::error::{ChangeMembershipError, JoinError, check_member};
 use crate::health::HealthFault;
+use crate::message::signal::Signal;
 use crate::message::{Body, Rest};
 use crate::metrics::Standing;
 use crate::types::{LogId, Membership, MembershipAt, MembershipChange, Payload, StoreId, TypeConfig};
@@ -25,10 +26,6 @@ use super::{Engine, millis};
 
 /// The campaign id in a `Removed` that responds to a wake-up. No campaign has it.
 pub(super) const NO_CAMPAIGN: u64 = 0;
-
-/// The campaign id in a `Removed` which reports that the recipient's addition was discarded. No campaign has it, so earlier releases
-/// ignore the message.
-const DISCARDED: u64 = u64::MAX;
 
 impl<C: TypeConfig> Leader<C> {
     /// The nodes that `change` adds, with their addresses. Rejects an invalid change before any of them is contacted.
@@ -76,7 +73,7 @@ impl<C: TypeConfig> Leader<C> {
         {
             return Err("no remaining full voter is up to date, and witnesses have no state; wait until one has caught up".into());
         }
-        self.check_zones_are_up(cx, now, next, next.retiring())
+        self.view(cx, now).check_zones_are_current(next)
     }
 
     /// Checks the safety rules that apply to every change.
@@ -291,20 +288,23 @@ impl<C: TypeConfig> Leader<C> {
     ) -> Result<(), ChangeMembershipError<C>> {
         let Some(progress) = self.peers.get(&id) else { return Ok(()) };
         self.check_store(cx, id)?;
-        if !progress.has_responded_within(2 * cx.config.election_timeout_ms_max(), now) {
-            return Err(ChangeMembershipError::NotActive { id });
-        }
+        let view = self.view(cx, now);
+        let Some(peer) = view.condition(id) else { return Ok(()) };
         let behind = cx.log.last().index - progress.matched();
-        let limit = cx.config.tuning.promotion_lag_entries_max;
-        if limit < behind || progress.matched() == 0 {
-            return Err(ChangeMembershipError::NotCaughtUp { id, behind, limit });
-        }
-        // A slow learner may be promoted, since the voters may be as slow. A stalled one could never lead.
-        let is_stalled =
-            progress.report.is_some_and(|report| report.health.fault == Some(HealthFault::ApplyStalled));
-        match self.unapplied_by_sick_peer(cx, id).filter(|_| is_stalled) {
-            Some(behind) => Err(ChangeMembershipError::NotCaughtUp { id, behind, limit: 0 }),
-            None => Ok(()),
+        // A host's heartbeats are not enough: the replica on it may have failed.
+        if !peer.is_active() || !progress.has_responded_within(2 * cx.config.election_timeout_ms_max(), now) {
+            Err(ChangeMembershipError::NotActive { id })
+        } else if !peer.is_current() {
+            Err(ChangeMembershipError::NotCaughtUp {
+                id,
+                behind,
+                limit: cx.config.tuning.promotion_lag_entries_max,
+            })
+        } else if peer.reported_fault() == Some(HealthFault::ApplyStalled) {
+            // A slow learner may be promoted, since the voters may be as slow. A stalled one could never lead.
+            Err(ChangeMembershipError::NotCaughtUp { id, behind: view.unapplied(peer), limit: 0 })
+        } else {
+            Ok(())
         }
     }
 
@@ -482,14 +482,14 @@ impl<C: TypeConfig> Engine<C> {
             // A node ignores a notice that is older than its addition. The last committed entry may be newer.
             let last = self.log.log_id_at(self.log.committed());
             if let Some(last) = last.filter(|last| never_joined && membership < *last) {
-                self.send(from, Body::Removed { campaign: DISCARDED, membership: last });
+                self.send(from, Signal::AdditionDiscarded { last }.into());
             }
         }
     }
 
     /// Handles the report that no membership up to the committed entry `last` has included this node. If `last` is later than the
     /// entry that adds this node, no future leader's log contains that entry.
-    fn on_discarded(&mut self, last: LogId) {
+    pub(super) fn on_discarded(&mut self, last: LogId) {
         let added = self.log.membership_at();
         let is_pending = added.membership.names(self.id, self.store) && self.has_never_joined();
         // A leader that is in contact may be repeating the addition.
@@ -503,9 +503,6 @@ impl<C: TypeConfig> Engine<C> {
     /// Accepting a notice is harmless even if the node has been added again without knowing it. It then lacks a
     /// committed entry, so it could not win an election, and the leader's next message revokes the notice.
     pub(super) fn on_removed(&mut self, now: Instant, from: C::NodeId, campaign: u64, membership: LogId) {
-        if campaign == DISCARDED {
-            return self.on_discarded(membership);
-        }
         let has_asked = campaign == NO_CAMPAIGN && self.never_campaigns() && self.leader().is_none();
         // An id with a store is never added again, so any committed membership after one that names it is proof. The effective
         // membership may be an uncommitted entry of a later term than that proof.

@@ -3,7 +3,7 @@
 pub(super) mod peers;
 
 use std::collections::VecDeque;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
 use crate::engine::effects::{LogReadId, SnapshotId};
@@ -73,6 +73,10 @@ pub(super) struct Progress {
     /// Set once the peer is removed: until when the leader keeps replicating to it, so that it learns of its removal.
     pub(super) removal_deadline: Option<Instant>,
     pub(super) report: Option<ReceivedReport>,
+    /// The entry whose acknowledgement is being timed, and since when.
+    timed: Option<(Index, Instant)>,
+    /// For how many more timed entries the peer counts as slow.
+    slow_for: u8,
 }
 
 fingerprint! { Progress {
@@ -81,7 +85,9 @@ fingerprint! { Progress {
     value: presence, commit_acked, commit_awaited;
     past: contact, host_alive_until;
     deadline: lease_until, not_before, removal_deadline;
-    parts: report
+    parts: report;
+    // These only choose among successors, and postpone membership changes.
+    nothing: timed, slow_for
 } }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -170,7 +176,34 @@ impl Progress {
 
     /// Whether a snapshot is being sent, and the previous attempt did not fail.
     pub(super) fn awaits_snapshot(&self) -> bool {
-        self.failures == 0 && matches!(self.state, ProgressState::Snapshot { .. })
+        !self.has_failed() && matches!(self.state, ProgressState::Snapshot { .. })
+    }
+
+    /// Whether a snapshot or repeated entries were lost, and the peer has acknowledged nothing new since.
+    pub(super) fn has_failed(&self) -> bool {
+        0 < self.failures
+    }
+
+    /// How many entries up to `last` have yet to be sent.
+    pub(super) fn unsent(&self, last: Index) -> u64 {
+        (last + 1).saturating_sub(self.next)
+    }
+
+    /// Times one entry after another, at each tick. After one has taken `timeout`, the peer counts as slow until the next takes less.
+    pub(super) fn time_acknowledgements(&mut self, now: Instant, last: Index, timeout: Duration) {
+        match self.timed.filter(|(index, _)| self.matched < *index) {
+            Some((_, since)) if since + timeout <= now => self.slow_for = 2,
+            Some(_) => {}
+            None if last <= self.matched => (self.timed, self.slow_for) = (None, 0),
+            None => {
+                self.timed = Some(((self.next - 1).max(self.matched + 1), now));
+                self.slow_for = self.slow_for.saturating_sub(1);
+            }
+        }
+    }
+
+    pub(super) fn is_slow(&self, last: Index) -> bool {
+        0 < self.slow_for && self.matched < last
     }
 
     /// The time of the latest evidence that the peer is alive: its own response, or its host's heartbeat while it was
@@ -208,11 +241,6 @@ impl Progress {
 
     pub(super) fn inflight_appends(&self) -> u64 {
         self.inflight.appends.len() as u64
-    }
-
-    /// The heartbeat round in which the oldest append in flight was sent. `None` if there is none, or it is a retransmission.
-    pub(super) fn oldest_inflight_round(&self) -> Option<u64> {
-        self.inflight.appends.front()?.first_sent_in
     }
 
     pub(super) fn is_quiesced(&self) -> bool {

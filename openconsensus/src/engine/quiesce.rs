@@ -203,7 +203,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether the log is not entirely committed and durable, a request or installation is pending, a witness must hand over,
+    /// Whether the log is not entirely committed and durable, a request or installation is pending, a leader wants to hand over,
     /// or an operator has paused elections or heartbeats.
     fn has_local_work(&self) -> bool {
         self.log.committed() < self.log.last().index
@@ -211,7 +211,7 @@ impl<C: TypeConfig> Engine<C> {
             || self.snapshots.installing.is_some()
             || self.has_requests()
             || self.joining.is_some()
-            || self.leads_as_witness()
+            || (self.is_witness() || self.is_disk_full) && self.as_leader().is_some()
             || self.elections_paused
             || self.heartbeats_paused
     }

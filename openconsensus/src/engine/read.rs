@@ -1,5 +1,6 @@
 //! Linearizable reads by ReadIndex (thesis 6.4) or by lease: on the leader, and forwarded from followers.
 
+pub(super) mod inherited;
 pub(super) mod lease;
 
 use std::collections::VecDeque;
@@ -56,9 +57,13 @@ impl<C: TypeConfig> Leader<C> {
             cx.counters.reads_by_lease += 1;
             return respond(cx, requester, committed);
         }
-        // A new leader may not know the latest commit index yet, but every committed entry precedes its first entry.
-        let index = committed.max(self.term_start);
-        self.reads.push_back(LeaderRead { requester, deadline, by_lease, round: self.round + 1, index });
+        self.reads.push_back(LeaderRead {
+            requester,
+            deadline,
+            by_lease,
+            round: self.round + 1,
+            index: committed,
+        });
     }
 
     /// Starts one heartbeat round for all reads that have arrived since the previous round. It waits until that round
@@ -90,12 +95,14 @@ impl<C: TypeConfig> Leader<C> {
         if self.reads.is_empty() {
             return;
         }
+        // A new leader may not know the latest commit index yet.
+        let Some(inherited) = self.inherited_index(cx.log) else { return };
         let confirmed = self.confirmed_round(cx);
         while self.reads.front().is_some_and(|read| read.round <= confirmed)
             && let Some(read) = self.reads.pop_front()
         {
             cx.counters.reads_by_round += 1;
-            respond(cx, read.requester, read.index);
+            respond(cx, read.requester, read.index.max(inherited));
         }
     }
 }
@@ -122,7 +129,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn on_read_request(&mut self, now: Instant, from: C::NodeId, read: u64, by_lease: bool) {
         let deadline = now + millis(self.config.tuning.read_timeout_ms);
         let requester = Requester::Peer { peer: from, id: read };
-        let Some((leader, mut cx)) = self.leading() else { return };
+        let Some((leader, mut cx)) = self.leading() else { return self.on_inherited_request(from, read) };
         leader.expedite_commit(from, cx.log.committed());
         // Ignore a retransmission. The original also arrived after the peer's reads began, so its response serves them.
         if leader.reads.iter().all(|read| read.requester != requester) {
@@ -163,6 +170,9 @@ impl<C: TypeConfig> Engine<C> {
     /// Completes the reads of request `id` and of all earlier requests. A response that may have come from the lease
     /// completes only lease reads.
     pub(super) fn on_read_response(&mut self, id: u64, index: Index) {
+        if let Some((leader, mut cx)) = self.leading() {
+            return leader.on_inherited(&mut cx, id, index);
+        }
         let requested = self.reads.iter().find(|read| read.sent == Some(id));
         let Some(by_lease) = requested.map(|read| read.by_lease) else { return };
         let is_covered =

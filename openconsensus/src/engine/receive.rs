@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
+use crate::message::signal::Signal;
 use crate::message::{AppendResult, Body, Message, Rest};
 use crate::types::TypeConfig;
 
-use super::election::priority::is_probation_id;
 use super::leader::Requester;
 use super::membership::NO_CAMPAIGN;
 use super::{Engine, Role};
@@ -21,11 +21,8 @@ impl<C: TypeConfig> Engine<C> {
             return self.reject_impossible(now, from, message.recipient, &message);
         }
         match message.body {
-            Body::IdentityRequest { question } => {
-                return self.on_identity_request(from, question, message.recipient.cluster);
-            }
-            Body::IdentityResponse { question, who } => {
-                return self.on_identity_response(now, from, question, who);
+            Body::IdentityRequest { .. } | Body::IdentityResponse { .. } => {
+                return self.on_identity_message(now, from, &message);
             }
             ref body if !self.is_recipient(message.recipient, body.is_from_leader_or_candidate()) => {
                 return self.reject_misaddressed(now, from, &message);
@@ -39,10 +36,13 @@ impl<C: TypeConfig> Engine<C> {
         if let Body::VoteRequest { kind, campaign, last } = message.body {
             return self.on_vote_request(now, from, message.term, kind, campaign, last);
         }
-        if let Body::VoteResponse { campaign, .. } = message.body
-            && is_probation_id(campaign)
-        {
-            return self.on_rehearsal_response(now, from, message.term, campaign);
+        let signal = Signal::of(&message.body);
+        match signal {
+            Some(Signal::RehearsalResponse { id }) => {
+                return self.on_rehearsal_response(now, from, message.term, id);
+            }
+            Some(Signal::AdditionDiscarded { last }) => return self.on_discarded(last),
+            _ => {}
         }
         // A removal notice ignores terms: the removed node's term may be far ahead of the cluster's.
         if let Body::Removed { campaign, membership } = message.body {
@@ -67,7 +67,45 @@ impl<C: TypeConfig> Engine<C> {
         {
             return;
         }
-        self.on_current_message(now, from, message.body);
+        match signal {
+            Some(signal) => self.on_signal(now, from, signal),
+            None => self.on_current_message(now, from, message.body),
+        }
+    }
+
+    /// Any node handles these, whatever the sender's cluster and term.
+    fn on_identity_message(&mut self, now: Instant, from: C::NodeId, message: &Message<C>) {
+        let inviter = message.recipient.cluster;
+        match (Signal::of(&message.body), &message.body) {
+            (Some(Signal::SupportProbe { id }), _) => self.on_identity_request(from, id, inviter, true),
+            (Some(Signal::SupportLacking { id, who }), _) => {
+                self.on_identity_response(now, from, id, who, false)
+            }
+            (_, Body::IdentityRequest { question }) => {
+                self.on_identity_request(from, *question, inviter, false)
+            }
+            (_, Body::IdentityResponse { question, who }) => {
+                self.on_identity_response(now, from, *question, *who, true)
+            }
+            _ => {}
+        }
+    }
+
+    fn on_signal(&mut self, now: Instant, from: C::NodeId, signal: Signal<C>) {
+        match signal {
+            Signal::Report(report) => self.on_health_report(now, from, report),
+            Signal::TransferNotice(answer) => self.on_transfer_notice(now, from, &answer),
+            Signal::WriteRejected { number, error } => self.on_write_rejected(number, *error),
+            Signal::Claim { preferred: Some(_), .. } => self.on_priority_request(now, from),
+            Signal::Claim { preferred: None, .. } => self.reconsider(now, Some(from)),
+            // These are the driver's, or ignore terms.
+            Signal::ComparisonPoll
+            | Signal::AdditionDiscarded { .. }
+            | Signal::SupportProbe { .. }
+            | Signal::SupportLacking { .. }
+            | Signal::Rehearsal { .. }
+            | Signal::RehearsalResponse { .. } => {}
+        }
     }
 
     /// Whether a message of the current term contradicts what this node knows of the leader. Either it acknowledges
@@ -182,10 +220,7 @@ impl<C: TypeConfig> Engine<C> {
                 self.schedule_tick(now);
             }
             Body::ReadRequest { read, by_lease } => self.on_read_request(now, from, read, by_lease),
-            Body::ReadResponse { read, index } => match body.health_report() {
-                Some(health) => self.on_health_report(now, from, health),
-                None => self.on_read_response(read, index),
-            },
+            Body::ReadResponse { read, index } => self.on_read_response(read, index),
             Body::WriteRequest { process, number, condition, commands } => {
                 self.on_write_request(now, from, process, number, condition, commands);
             }
@@ -202,17 +237,15 @@ impl<C: TypeConfig> Engine<C> {
             Body::ChangeResponse { number, answer } => self.on_change_response(number, answer),
             Body::TimeoutNow => self.on_timeout_now(now, from),
             Body::TimeoutNowDeclined => self.on_timeout_now_declined(now, from),
-            Body::TransferRequest { transfer, .. } if is_probation_id(transfer) => {
-                self.on_priority_request(now, from, transfer);
+            Body::TransferRequest { target, .. } if self.leader() == Some(from) => {
+                self.on_invitation(now, target)
             }
             Body::TransferRequest { transfer, target } => {
                 if let Some((leader, mut cx)) = self.leading() {
                     leader.on_transfer_request(&mut cx, now, from, transfer, target);
                 }
             }
-            Body::TransferResponse { transfer, answer } => {
-                self.on_transfer_response(now, from, transfer, answer)
-            }
+            Body::TransferResponse { transfer, answer } => self.on_transfer_response(from, transfer, answer),
             Body::Rest(message) => self.on_quiesce_message(now, from, message),
         }
     }

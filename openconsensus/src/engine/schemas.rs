@@ -112,8 +112,8 @@ impl<C: TypeConfig> Engine<C> {
     /// Appends, holds or rejects the commands of a local or forwarded write.
     #[inline]
     pub(super) fn submit_write(&mut self, now: Instant, requester: Requester<C>, commands: Commands<C>) {
-        if let Some(reason) = self.leading().and_then(|(leader, cx)| leader.zone_shortage(&cx, now)) {
-            return self.reject_for_zones(requester, reason);
+        if let Some(reason) = self.view(now).and_then(|view| view.zone_shortage()) {
+            return self.reject_for_zones(now, requester, reason);
         }
         // Both conditions are constant for an application with one version.
         let version = commands.version();

@@ -307,6 +307,7 @@ impl<C: TypeConfig> Engine<C> {
             && let Some(upto) = self.log.log_id_at(upto)
         {
             self.purge_to(upto);
+            self.report_purge(now);
         }
         self.snapshots.hold.for_peers_bytes = self.log.sizes().between(self.log.purged().index, wanted);
     }

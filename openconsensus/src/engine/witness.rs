@@ -1,16 +1,13 @@
 //! The rules that differ for a witness: a node with a log and no state, whose store id [says so](crate::StoreId::is_witness).
 //!
 //! A witness votes and acknowledges like any node, so Raft's safety argument is unchanged. Its log may be the only surviving copy of a
-//! committed entry, so it can also win an election. It then leads only until a full voter has its log. The rules here decide who leads,
-//! and what a witness declines to do.
+//! committed entry, so it can also win an election. It then leads only until a full voter has its log. The [policy](super::policy)
+//! decides which one. The rules here say what a witness declines to do.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::types::TypeConfig;
 
-use super::election::transfer::Origin;
-use super::leader::{Context, Leader};
-use super::progress::Progress;
 use super::{Engine, millis};
 
 impl<C: TypeConfig> Engine<C> {
@@ -23,7 +20,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Whether this node is a witness that leads. It appends nothing for clients, and does not quiesce.
     #[inline]
-    pub(super) fn leads_as_witness(&self) -> bool {
+    fn leads_as_witness(&self) -> bool {
         self.is_witness() && self.as_leader().is_some()
     }
 
@@ -49,36 +46,5 @@ impl<C: TypeConfig> Engine<C> {
     #[inline]
     pub(super) fn kept_entries(&self) -> u64 {
         if self.is_witness() { self.config.tuning.log_hold_entries_max } else { self.config.log_keep_entries }
-    }
-
-    /// Whether this witness has led for the stall timeout, and no full voter is catching up from its log. Its heartbeats may keep a full
-    /// voter that it cannot reach from being elected.
-    pub(super) fn is_stuck_witness(&self, now: Instant) -> bool {
-        let Some(leader) = self.as_leader().filter(|_| self.is_witness()) else { return false };
-        let is_catching_up = |peer: &Progress| {
-            leader.is_active(&self.config, now, peer) && self.log.log_id_at(peer.next() - 1).is_some()
-        };
-        // A witness that bootstraps a cluster is its only voter at first.
-        let mut voters =
-            self.log.membership().full_voters().filter_map(|id| leader.peers.get(&id)).peekable();
-        leader.since + self.config.stall_timeout() <= now
-            && voters.peek().is_some()
-            && !voters.any(is_catching_up)
-    }
-}
-
-impl<C: TypeConfig> Leader<C> {
-    /// On a witness, transfers leadership to the best full voter that has the whole log.
-    pub(super) fn hand_over_if_witness(&mut self, cx: &mut Context<'_, C>, now: Instant) {
-        if !cx.log.membership().is_witness(cx.id) || !self.may_hand_over(now) {
-            return;
-        }
-        let mut ready = self.ranked_voters(cx, now);
-        let is_ready =
-            |peer: &Progress| peer.matched() == cx.log.last().index && self.is_active(cx.config, now, peer);
-        ready.retain(|id| self.peers.get(id).is_some_and(is_ready));
-        if let Some(&target) = ready.first() {
-            self.begin_transfer(cx, now, Origin::Health, target, ready.into_iter().collect());
-        }
     }
 }

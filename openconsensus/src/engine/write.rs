@@ -12,6 +12,12 @@ impl<C: TypeConfig> Engine<C> {
     /// Why the driver should queue writes for now, if it should. A write that it submits anyway gets `NotLeader` during
     /// a leadership transfer, and `Busy` while too many bytes are uncommitted.
     pub fn write_hold(&self) -> Option<WriteHold> {
+        // A queued write would wait without a bound.
+        self.hold().filter(|hold| !matches!(hold, WriteHold::Uncommitted { .. }) || !self.is_commit_blocked())
+    }
+
+    #[inline]
+    fn hold(&self) -> Option<WriteHold> {
         if self.transfer_target().is_some()
             || self.awaits_next_leader()
             || self.is_waking()
@@ -55,7 +61,7 @@ impl<C: TypeConfig> Engine<C> {
         {
             self.log_hold()
         } else {
-            self.write_hold()
+            self.hold()
         };
         let answer = if is_forwarded && hold == Some(WriteHold::Founding) {
             WriteAnswer::NotLeader

@@ -1,15 +1,14 @@
 //! Zone-aware commit: an entry commits once it is durable on a quorum, and in [`commit_zones`](Membership::commit_zones) zones.
 //!
-//! The rule only delays commits, so Raft's safety argument is unchanged. Elections and reads need only a quorum.
+//! The rule only delays commits, so Raft's safety argument is unchanged. Elections and [reads](super::read::inherited) need only a quorum.
 
-use std::collections::BTreeSet;
 use std::time::Instant;
 
 use crate::error::ChangeMembershipError;
 use crate::types::{Index, Membership, TypeConfig};
 
+use super::health::condition::View;
 use super::leader::{Context, Leader, Requester};
-use super::progress::{Progress, ProgressState};
 use super::{Engine, Reply};
 
 impl<C: TypeConfig> Leader<C> {
@@ -28,61 +27,67 @@ impl<C: TypeConfig> Leader<C> {
             zones => cx.log.membership().zone_value(zones, durable),
         }
     }
+}
 
-    /// Why no entry can commit now, if too few zones are up. Another leader would do no better, so that is no commit stall.
+impl<C: TypeConfig> View<'_, C> {
+    /// Why no entry can commit now, if too few zones are up.
     #[inline]
-    pub(super) fn zone_shortage(&self, cx: &Context<'_, C>, now: Instant) -> Option<String> {
-        let membership = cx.log.membership();
+    pub(super) fn zone_shortage(self) -> Option<String> {
+        let membership = self.log.membership();
         if membership.commit_zones() <= 1 {
-            None
-        } else {
-            self.check_zones_are_up(cx, now, membership, &BTreeSet::new()).err()
+            return None;
         }
+        self.check_zones(membership, &|id| self.is_up(id), "are down or receiving a snapshot; restore them")
+            .err()
     }
 
-    /// The zones of `membership` with a member, other than those that are `leaving`, that responds and needs no snapshot.
-    pub(super) fn zones_up<'a>(
-        &self,
-        cx: &Context<'_, C>,
-        now: Instant,
-        membership: &'a Membership<C>,
-        leaving: &BTreeSet<C::NodeId>,
-    ) -> BTreeSet<&'a str> {
-        let is_up = |peer: &Progress| {
-            peer.wrong_store.is_none()
-                && self.is_active(cx.config, now, peer)
-                && !matches!(peer.state(), ProgressState::Snapshot { .. })
-        };
-        membership.counted_zones(|id| {
-            !leaving.contains(&id) && (id == cx.id || self.peers.get(&id).is_some_and(is_up))
-        })
+    /// Whether member `id` counts for its zone. The leader always does.
+    pub(super) fn is_up(self, id: C::NodeId) -> bool {
+        self.condition(id).is_none_or(|peer| peer.can_acknowledge())
     }
 
-    /// Checks that `membership` has as many [zones up](Self::zones_up) as it requires.
+    /// Whether too few zones are up, but another leader might reach enough.
+    pub(super) fn may_be_cut_off_from_zones(self) -> bool {
+        let may_be_up =
+            |id| self.condition(id).is_none_or(|peer| peer.can_acknowledge() || peer.may_be_cut_off());
+        self.zone_shortage().is_some() && self.log.membership().spans_commit_zones(may_be_up)
+    }
+
+    /// Checks that `next` could commit at once. Otherwise it would stop writes until a zone has caught up.
+    pub(super) fn check_zones_are_current(self, next: &Membership<C>) -> Result<(), String> {
+        // Fewer zones are the way out of an outage, so a lagging member does not hold that up.
+        let is_relaxed = next.commit_zones() < self.log.membership().commit_zones();
+        let is_current = |id| self.condition(id).is_none_or(|peer| peer.is_current());
+        let counts =
+            |id| !next.retiring().contains(&id) && if is_relaxed { self.is_up(id) } else { is_current(id) };
+        self.check_zones(next, &counts, "are down or lagging; wait until they have caught up")
+    }
+
     #[inline(never)]
-    pub(super) fn check_zones_are_up(
-        &self,
-        cx: &Context<'_, C>,
-        now: Instant,
+    fn check_zones(
+        self,
         membership: &Membership<C>,
-        leaving: &BTreeSet<C::NodeId>,
+        is_up: &dyn Fn(C::NodeId) -> bool,
+        problem: &str,
     ) -> Result<(), String> {
-        let up = self.zones_up(cx, now, membership, leaving);
-        let required = membership.commit_zones();
-        if required <= 1 || required as usize <= up.len() {
+        if membership.spans_commit_zones(is_up) {
             return Ok(());
         }
-        let down = &membership.counted_zones(|_| true) - &up;
+        let (required, down) = (
+            membership.commit_zones(),
+            &membership.counted_zones(|_| true) - &membership.counted_zones(is_up),
+        );
         Err(format!(
-            "a commit requires {required} zones, but the members in {down:?} are down or receiving a snapshot; restore them, or require \
-             fewer zones"
+            "a commit requires {required} zones, but the members in {down:?} {problem}, or require fewer zones"
         ))
     }
 }
 
 impl<C: TypeConfig> Engine<C> {
     #[cold]
-    pub(super) fn reject_for_zones(&mut self, requester: Requester<C>, reason: String) {
+    pub(super) fn reject_for_zones(&mut self, now: Instant, requester: Requester<C>, reason: String) {
+        // A quiesced leader has no tick, and would never find out that only its own links are cut.
+        self.wake(now, true);
         match requester {
             Requester::Local(request) => self.reply(request, Reply::ZonesUnavailable { reason }),
             Requester::Peer { peer, id } => {

@@ -275,6 +275,10 @@ pub enum TransferError<C: TypeConfig> {
 fn learner_lag(behind: u64, limit: u64) -> String {
     if limit == 0 {
         format!("is stalled or lagging, and has not applied {behind} entries; {SICK_NODE_REMEDY}")
+    } else if behind <= limit {
+        format!(
+            "lacks {behind} entries, which are large, purged or slow to arrive; wait until it has caught up"
+        )
     } else {
         format!("is {behind} entries behind, at most {limit} are allowed; wait until it has caught up")
     }

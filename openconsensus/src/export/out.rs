@@ -7,7 +7,7 @@ use crate::metrics::{
     ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, PeerMetrics, ProgressName,
     QueueMetrics, RaftMetrics, ReadTimes, RoleName, Standing, WriteTimes,
 };
-use crate::types::{Index, Membership, TypeConfig};
+use crate::types::{Index, Membership, TypeConfig, ZoneLoss};
 
 pub(super) const ROLES: [RoleName; 4] =
     [RoleName::Follower, RoleName::PreCandidate, RoleName::Candidate, RoleName::Leader];
@@ -129,6 +129,19 @@ impl Out<'_> {
         self.faults("openconsensus_peer_fault", &peer, |fault| has_fault(health, fault));
         self.gauge("openconsensus_peer_applied_index", &peer, or_nan(applied));
         self.gauge("openconsensus_peer_apply_delay_seconds", &peer, apply_delay(health));
+    }
+
+    pub(super) fn witness_log_used(&self, peer: &str, percent: Option<u64>) {
+        self.gauge("openconsensus_peer_witness_log_used_ratio", &[("peer", peer)], or_nan(percent) / 100.0);
+    }
+
+    /// `label` is `member` or `zone`.
+    pub(super) fn loss(&self, name: &'static str, label: (&'static str, &str), loss: Option<ZoneLoss>) {
+        use ZoneLoss::{AwaitsMember, BlocksWrites, MayLoseWrites, NeedsRecovery, Survives};
+        for outcome in [Survives, AwaitsMember, BlocksWrites, NeedsRecovery, MayLoseWrites] {
+            let value = loss.map_or(f64::NAN, |loss| flag(loss == outcome));
+            self.gauge(name, &[label, ("outcome", outcome.name())], value);
+        }
     }
 
     pub(super) fn log_bytes(&self, parts: &[(&str, u64)]) {

@@ -147,6 +147,21 @@ pub const SERIES: &[Series] = &[
         &["peer"],
         "Time from commit to apply that a peer last reported",
     ),
+    gauge(
+        "openconsensus_peer_witness_log_used_ratio",
+        &["peer"],
+        "A full voter's lag as a share of the log that a witness retains; 1 once no witness covers it",
+    ),
+    gauge(
+        "openconsensus_node_loss",
+        &["member", "outcome"],
+        "On the leader, 1 for what the loss of a member would do now, 0 for the other outcomes",
+    ),
+    gauge(
+        "openconsensus_zone_loss",
+        &["zone", "outcome"],
+        "On the leader, 1 for what the loss of a zone would do now, 0 for the other outcomes",
+    ),
     counter("openconsensus_elections_started_total", &[], "Elections that this node started"),
     counter("openconsensus_elections_won_total", &[], "Elections that this node won"),
     counter("openconsensus_campaigns_refused_total", &[], "Campaigns blocked by a lease promise"),

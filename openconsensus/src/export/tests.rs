@@ -12,9 +12,9 @@ use metrics_facade::{
 use super::*;
 use crate::config::Config;
 use crate::engine::{Engine, Recovered};
-use crate::health::{HealthFault, NodeHealth};
+use crate::health::{HealthFault, NodeHealth, PeerCondition};
 use crate::metrics::{Histogram, Histograms, PeerMetrics, ProgressName};
-use crate::testing::U64;
+use crate::testing::{U64, placed};
 
 /// The latest value of each series, by kind, name and labels.
 #[derive(Default)]
@@ -125,8 +125,38 @@ fn peer() -> PeerMetrics {
     }
 }
 
+fn peer_with(report: NodeHealth) -> PeerCondition {
+    PeerCondition { report: Some(report), ..PeerCondition::of("ok") }
+}
+
 fn reported(fault: Option<HealthFault>, apply_delay_ms: u64) -> NodeHealth {
     NodeHealth { applied: Some(5), apply_delay_ms, fault }
+}
+
+/// The leader of two full voters and a witness, each in a zone of its own.
+fn beside_a_witness(voter: &str, witness: &str) -> (RaftMetrics<U64>, Health<U64>) {
+    let mut metrics = RaftMetrics { leader: Some(1), peers: [(2, peer()), (3, peer())].into(), ..metrics() };
+    metrics.membership.membership = placed("abC", 1);
+    let peers = vec![(2, PeerCondition::of(voter)), (3, PeerCondition::of(witness))];
+    (metrics, Health { own: reported(None, 0), peers, membership: Some(placed("abC", 1)) })
+}
+
+#[test]
+fn leader_exports_what_each_loss_would_do_until_it_steps_down() {
+    let (recorder, mut exporter) = (TestRecorder::default(), MetricsExporter::default());
+    let value = |series: &str| recorder.value(&format!("openconsensus_{series}")).unwrap();
+    let series = [
+        "node_loss node=1,member=1,outcome=may_lose_writes",
+        "node_loss node=1,member=2,outcome=survives",
+        "zone_loss node=1,zone=c,outcome=awaits_member",
+        "peer_witness_log_used_ratio node=1,peer=2",
+    ];
+    let (metrics, health) = beside_a_witness("far silent", "witness purged");
+    with_local_recorder(&recorder, || exporter.record_with(&metrics, Some(&health)));
+    assert_eq!(series.map(value), [1.0; 4]);
+    assert_eq!(value("node_loss node=1,member=1,outcome=survives"), 0.0);
+    with_local_recorder(&recorder, || exporter.record_with(&metrics, Some(&Health::default())));
+    assert_eq!(series.map(|series| value(series).is_nan()), [true; 4]);
 }
 
 #[test]
@@ -145,12 +175,11 @@ fn new_and_default_both_describe_all_series() {
 fn recorded_series_match_the_catalogue() {
     let recorder = TestRecorder::default();
     let mut exporter = with_local_recorder(&recorder, MetricsExporter::new);
-    let metrics = RaftMetrics { leader: Some(2), peers: [(2, peer())].into(), ..metrics() };
-    recorder.record(&mut exporter, &metrics);
+    let (metrics, health) = beside_a_witness("ok", "witness");
+    with_local_recorder(&recorder, || exporter.record_with(&metrics, Some(&health)));
     assert_matches_catalogue(&recorder, "node", SERIES);
 
     let recorder = TestRecorder::default();
-    let health = Health::<U64> { own: reported(None, 0), peers: vec![(2, reported(None, 0))] };
     with_local_recorder(&recorder, || HostExporter::new().record(1, [health].into_iter()));
     assert_matches_catalogue(&recorder, "host", HOST_SERIES);
 }
@@ -256,8 +285,9 @@ fn leader_exports_the_health_of_its_peers_until_it_steps_down() {
     let (recorder, mut exporter) = (TestRecorder::default(), MetricsExporter::default());
     let value = |series: &str| recorder.value(&format!("openconsensus_{series}")).unwrap();
     let leading = RaftMetrics { peers: [(2, peer()), (3, peer())].into(), ..metrics() };
-    let peers = vec![(2, reported(Some(HealthFault::ApplyStalled), 7000)), (3, NodeHealth::default())];
-    let health = Health { own: reported(Some(HealthFault::SnapshotFailing), 250), peers };
+    let peers =
+        vec![(2, peer_with(reported(Some(HealthFault::ApplyStalled), 7000))), (3, PeerCondition::of("mute"))];
+    let health = Health { own: reported(Some(HealthFault::SnapshotFailing), 250), peers, membership: None };
     with_local_recorder(&recorder, || exporter.record_with(&leading, Some(&health)));
     assert_eq!(value("fault node=1,fault=snapshot_failing"), 1.0);
     assert_eq!(value("fault node=1,fault=apply_stalled"), 0.0);
@@ -281,7 +311,11 @@ fn host_counts_faults_over_its_groups_and_resets_former_peers() {
     let value = |series: &str| recorder.value(&format!("openconsensus_host_{series}")).unwrap();
     let groups = (0..100).map(|group| Health::<U64> {
         own: reported((group < 3).then_some(HealthFault::DiskSlow), group),
-        peers: vec![(2, reported((group < 40).then_some(HealthFault::ApplyStalled), 9000 - group))],
+        peers: vec![(
+            2,
+            peer_with(reported((group < 40).then_some(HealthFault::ApplyStalled), 9000 - group)),
+        )],
+        membership: None,
     });
     with_local_recorder(&recorder, || exporter.record(1, groups));
     assert_eq!(value("faults host=1,fault=disk_slow"), 3.0);

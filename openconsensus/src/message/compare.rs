@@ -1,13 +1,11 @@
 //! The messages of a replica comparison.
 
 use crate::compare::StateDigest;
-use crate::types::{Index, TypeConfig};
-
-use super::Body;
+use crate::types::Index;
 
 /// A message of [`Raft::compare_replicas`](crate::Raft::compare_replicas). The driver handles it, and the engine ignores it.
 ///
-/// Earlier releases cannot decode these messages. So the leader polls each member with a [`Body::ReadResponse`] whose id is
+/// Earlier releases cannot decode these messages. So the leader polls each member with a [`ReadResponse`](super::Body::ReadResponse) whose id is
 /// `u64::MAX`, which they ignore, and sends these only to a member that has responded with a `Status`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -55,17 +53,4 @@ pub enum DigestStatus {
     Failed(String),
     /// It has recorded the verdict.
     Recorded,
-}
-
-/// No read has this id: the engine's ids have 63 bits.
-const POLL: u64 = u64::MAX;
-
-impl<C: TypeConfig> Body<C> {
-    /// Asks a member for its [`Compare::Status`].
-    pub(crate) const COMPARISON_POLL: Self = Self::ReadResponse { read: POLL, index: 0 };
-
-    #[inline]
-    pub(crate) fn is_comparison(&self) -> bool {
-        matches!(self, Self::Compare(_) | Self::ReadResponse { read: POLL, .. })
-    }
 }

@@ -219,6 +219,18 @@ impl<C: TypeConfig> Raft<C> {
         self.push(Event::input(Input::PauseElections { paused }))
     }
 
+    /// Reports whether this node's disk is so full that the application rejects writes. Call it when that changes. Not persisted; shown as
+    /// [`HealthFault::DiskFull`](crate::HealthFault::DiskFull).
+    ///
+    /// The node still replicates, votes and accepts writes. As leader it hands over to a healthy voter whose disk is not full.
+    ///
+    /// # Errors
+    ///
+    /// The node has stopped.
+    pub fn set_disk_full(&self, is_full: bool) -> Result<(), Fatal> {
+        self.push(Event::input(Input::DiskFull { is_full }))
+    }
+
     /// Pauses or resumes this node's periodic heartbeats, for tests or to end its leadership without a transfer. Not
     /// persisted; shown as [`heartbeats_paused`](crate::RaftMetrics::heartbeats_paused).
     ///

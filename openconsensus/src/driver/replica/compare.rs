@@ -67,7 +67,7 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    /// `body` is either a [`Compare`] message or [`Body::COMPARISON_POLL`].
+    /// `body` is either a [`Compare`] message or a poll.
     fn on_compare_body(&mut self, now: Instant, from: C::NodeId, body: Body<C>) {
         let Body::Compare(message) = body else { return self.on_poll(now, from) };
         let latest = self.comparisons().number;

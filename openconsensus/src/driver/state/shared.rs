@@ -198,7 +198,7 @@ impl<C: TypeConfig> Shared<C> {
             fatal: Some(reason),
             ..RaftMetrics::clone(&last.metrics)
         };
-        let health = Health { own: last.health.own, peers: Vec::new() };
+        let health = Health { own: last.health.own, ..Health::default() };
         self.watch.publish(Published::new(metrics, health, None, self.is_hosted()));
     }
 

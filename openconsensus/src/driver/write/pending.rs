@@ -17,7 +17,7 @@ pub(crate) struct Pending<C: TypeConfig> {
     /// The writes that this node appended as leader, in index order. All have one term, which may have ended since the
     /// last call of [`keep_only`](Self::keep_only).
     pub(super) leading: VecDeque<Responder<C>>,
-    /// The writes that another leader appended, or this node in an earlier term, each with its deadline. Several may
+    /// The writes that another leader appended, or this node in an earlier term or while it cannot commit, each with its deadline. Several may
     /// have the same index and different terms.
     orphans: Vec<(Responder<C>, Instant)>,
     /// The entries before this index have been passed to the state machine.
@@ -49,7 +49,7 @@ impl<C: TypeConfig> Pending<C> {
         self.leading.front().is_some_and(|responder| Some(responder.entry().term) != term)
     }
 
-    /// Orphans the writes of any term but `term`, which is `None` unless this node leads. They fail as `Unknown` at
+    /// Orphans the writes of any term but `term`, which is `None` unless this node leads and commits. They fail as `Unknown` at
     /// `deadline`.
     pub(crate) fn keep_only(&mut self, term: Option<Term>, deadline: Instant) {
         if self.has_other_than(term) {

@@ -12,15 +12,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::engine::leader::Requester;
 use crate::engine::{Engine, fingerprint, millis};
 use crate::types::{Membership, TypeConfig};
 
 use probation::Probation;
-
-/// Marks the ids of a probation's pre-vote and transfer request. Other ids count up from 63 random bits. A node that does not know the
-/// mark treats the request as an operator's.
-const PROBATION_BIT: u64 = 1 << 63;
 
 /// The first back-off, in maximum election timeouts. A leader that was elected by a transfer does not yield for the
 /// same period.
@@ -36,7 +31,7 @@ pub(in crate::engine) struct Priorities<C: TypeConfig> {
     incumbent: C::NodeId,
     since: Instant,
     backoffs: BTreeMap<C::NodeId, Backoff>,
-    probation: Option<Probation<C>>,
+    probation: Option<Probation>,
 }
 
 /// The period in which a voter may not take leadership by priority.
@@ -48,11 +43,6 @@ struct Backoff {
 
 fingerprint!(Priorities<C> { node: incumbent; past: since; by_node: backoffs; parts: probation });
 fingerprint!(Backoff { value: doublings; deadline: until });
-
-/// Whether a campaign id or transfer id belongs to a probation.
-pub(in crate::engine) fn is_probation_id(id: u64) -> bool {
-    id & PROBATION_BIT != 0
-}
 
 /// The priority of `id`, or 0 if it is a witness or no member.
 pub(in crate::engine) fn priority_in<C: TypeConfig>(membership: &Membership<C>, id: C::NodeId) -> u32 {
@@ -131,7 +121,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Handles the request of a voter that has passed its probation. A rejection needs no response: the voter asks
     /// again after another probation.
-    pub(in crate::engine) fn on_priority_request(&mut self, now: Instant, from: C::NodeId, transfer: u64) {
+    pub(in crate::engine) fn on_priority_request(&mut self, now: Instant, from: C::NodeId) {
         if self.as_leader().is_none() {
             return;
         }
@@ -140,28 +130,21 @@ impl<C: TypeConfig> Engine<C> {
         if is_backing_off || !self.outranks(from, self.id) || !self.may_yield(now) {
             return;
         }
-        let Some((leader, mut cx)) = self.leading() else { return };
-        if !leader.is_fit(&cx, now, from) {
-            return;
-        }
-        leader.request_transfer(&mut cx, now, Requester::Peer { peer: from, id: transfer }, Some(from));
+        self.yield_to(now, from);
         if self.transfer_target() == Some(from) {
-            tracing::info!(
-                name: "raft.priority.transfer", node = %self.id, term = self.term, voter = %from,
-                "transferring leadership to a voter with a higher priority"
-            );
             self.note_incumbent(now, from);
         }
     }
 
-    /// Whether this leader can yield without undoing a recent transfer, or disturbing a transfer or membership change in progress.
+    /// Whether this leader can yield without undoing a recent transfer, or disturbing a transfer, a membership change or reads in a zone outage.
     fn may_yield(&mut self, now: Instant) -> bool {
         let is_joining = self.joining.is_some();
         let Some((leader, cx)) = self.leading() else { return false };
         let is_recent =
-            leader.succession.is_by_transfer() && now < leader.since + backoff_period(cx.config, 0);
+            leader.succession.predecessor.is_some() && now < leader.since + backoff_period(cx.config, 0);
         let is_changing =
             is_joining || !leader.deferred_changes.is_empty() || !cx.log.membership().goal().is_empty();
-        !is_recent && !is_changing && leader.may_change(&cx, None).is_ok()
+        let has_zones = leader.view(&cx, now).zone_shortage().is_none();
+        !is_recent && !is_changing && has_zones && leader.may_change(&cx, None).is_ok()
     }
 }

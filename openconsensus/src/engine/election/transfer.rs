@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
 use crate::engine::leader::{Context, Leader, Requester};
+use crate::engine::policy::decision::ranked;
 use crate::engine::{Engine, Reply, RequestId, millis};
 use crate::error::TransferError;
 use crate::message::{Body, TransferAnswer, TransferRefusal};
@@ -39,8 +40,8 @@ pub(in crate::engine) enum Origin<C: TypeConfig> {
     Request(Requester<C>),
     /// The committed membership no longer has it as a voter. It steps down even if the transfer fails.
     Removal,
-    /// It cannot apply committed entries, in time or as a witness, and another voter can. Or its wall clock is ahead of log time.
-    Health,
+    /// Its [policy](crate::engine::policy) has found a better voter.
+    Policy,
 }
 
 impl<C: TypeConfig> Fingerprinted<C> for Origin<C> {
@@ -133,7 +134,7 @@ impl<C: TypeConfig> Leader<C> {
             let is_replaced = match origin {
                 Origin::Request(_) => named.is_some_and(|named| named != target),
                 Origin::Removal => false,
-                Origin::Health => true,
+                Origin::Policy => true,
             };
             if !is_replaced {
                 return Err(TransferRefusal::InProgress { target });
@@ -144,10 +145,11 @@ impl<C: TypeConfig> Leader<C> {
             return Ok(target);
         }
         self.check_target(cx, now, target)?;
-        match self.unapplied_by_sick_peer(cx, target) {
+        let view = self.view(cx, now);
+        match view.condition(target).filter(|peer| !peer.is_prompt()) {
             // It would keep clients waiting, and then return leadership. A leader that chooses has no better voter to offer.
-            Some(behind) if named.is_some() && cx.apply_delay.current(now) < cx.config.stall_timeout() => {
-                Err(TransferRefusal::TooFarBehind { target, behind, limit: 0 })
+            Some(peer) if named.is_some() && cx.apply_delay.current(now) < cx.config.stall_timeout() => {
+                Err(TransferRefusal::TooFarBehind { target, behind: view.unapplied(peer), limit: 0 })
             }
             Some(_) | None => Ok(target),
         }
@@ -164,19 +166,23 @@ impl<C: TypeConfig> Leader<C> {
         if !cx.log.membership().full_voters().any(|voter| voter == target) {
             return Err(TransferRefusal::NotAVoter { target });
         }
-        let Some(progress) = self.peers.get(&target) else { return Ok(()) };
-        if !self.is_active(cx.config, now, progress) {
+        let Some(peer) = self.view(cx, now).condition(target).filter(|peer| !peer.can_take_over()) else {
+            return Ok(());
+        };
+        if !peer.is_active() {
             return Err(TransferRefusal::NotActive { target });
         }
-        let limit = cx.config.tuning.promotion_lag_entries_max;
-        Self::excess_lag(cx.config, cx.log, progress)
-            .map_or(Ok(()), |behind| Err(TransferRefusal::TooFarBehind { target, behind, limit }))
+        let behind = self.peers.get(&target).map_or(0, |progress| progress.unsent(cx.log.last().index));
+        Err(TransferRefusal::TooFarBehind {
+            target,
+            behind,
+            limit: cx.config.tuning.promotion_lag_entries_max,
+        })
     }
 
-    /// The best other voter, preferring those that pass [`check_target`](Self::check_target).
+    /// The best other full voter.
     pub(in crate::engine) fn best_target(&self, cx: &Context<'_, C>, now: Instant) -> Option<C::NodeId> {
-        let ranked = self.ranked_voters(cx, now);
-        ranked.iter().find(|voter| self.check_target(cx, now, **voter).is_ok()).or(ranked.first()).copied()
+        ranked(&self.view(cx, now).voters(), |_, peer| !peer.is_witness).first().copied()
     }
 
     pub(in crate::engine) fn begin_transfer(
@@ -198,9 +204,10 @@ impl<C: TypeConfig> Leader<C> {
     /// Restarts the failed transfer with its best fallback. Returns `false` if none is left that could take over.
     fn try_fallback(&mut self, cx: &mut Context<'_, C>, now: Instant) -> bool {
         let Some(Transfer { origin, fallbacks, .. }) = self.transfer.clone() else { return false };
-        let is_usable =
-            |voter: &C::NodeId| fallbacks.contains(voter) && self.check_target(cx, now, *voter).is_ok();
-        let Some(target) = self.ranked_voters(cx, now).into_iter().find(is_usable) else { return false };
+        let usable = ranked(&self.view(cx, now).voters(), |id, peer| {
+            fallbacks.contains(&id) && !peer.is_witness && peer.can_take_over()
+        });
+        let Some(&target) = usable.first() else { return false };
         cx.counters.transfers_failed += 1;
         self.begin_transfer(cx, now, origin, target, fallbacks);
         if let Origin::Request(requester) = origin {
@@ -345,7 +352,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Moves on to the next candidate. Without one it aborts the transfer and resumes normal operation. A leader that is no longer a
-    /// voter, or whose wall clock is ahead, steps down instead, and leaves the others to hold an election.
+    /// voter steps down instead, and leaves the others to hold an election.
     pub(in crate::engine) fn fail_transfer(&mut self, now: Instant, rejection: TransferRefusal<C>) {
         let Some((leader, mut cx)) = self.leading() else { return };
         if leader.try_fallback(&mut cx, now) {
@@ -355,9 +362,6 @@ impl<C: TypeConfig> Engine<C> {
         leader.hand_over_not_before = Some(now + millis(cx.config.election_timeout_ms_max()));
         if leader.end_transfer(&mut cx, rejection) {
             self.step_down(now);
-        } else if self.must_yield_for_clock() {
-            self.step_down(now);
-            self.defer_campaign(now);
         }
     }
 

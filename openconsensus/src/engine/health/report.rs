@@ -8,8 +8,7 @@ use std::time::Instant;
 
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, fingerprint, millis};
-use crate::health::NodeHealth;
-use crate::message::Body;
+use crate::message::signal::{Report, Signal};
 use crate::types::{Term, TypeConfig};
 
 /// How many times a quiesced follower reports its recovery, since reports are not acknowledged.
@@ -18,7 +17,7 @@ const RECOVERY_REPORTS: u8 = 3;
 /// A follower's latest report.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) struct SentReport {
-    health: NodeHealth,
+    report: Report,
     term: Term,
     /// The earliest time for the next report with the same fault.
     not_before: Instant,
@@ -30,7 +29,7 @@ pub(in crate::engine) struct SentReport {
 
 impl SentReport {
     pub(in crate::engine) fn none(now: Instant) -> Self {
-        Self { health: NodeHealth::default(), term: 0, not_before: now, refresh_at: now, repeats: 0 }
+        Self { report: Report::default(), term: 0, not_before: now, refresh_at: now, repeats: 0 }
     }
 
     pub(in crate::engine) fn lift_rate_limit(&mut self, now: Instant) {
@@ -41,26 +40,27 @@ impl SentReport {
 /// A peer's latest report, on the leader.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) struct ReceivedReport {
-    pub(in crate::engine) health: NodeHealth,
+    pub(in crate::engine) report: Report,
     pub(super) at: Instant,
 }
 
-fingerprint!(ReceivedReport { value: health; past: at });
+fingerprint!(ReceivedReport { value: report; past: at });
 
 impl<C: TypeConfig> Engine<C> {
     /// Reports to `leader` at once if the fault or the term has changed, and otherwise at most once per election timeout.
     pub(in crate::engine) fn report_health(&mut self, now: Instant, leader: C::NodeId) {
         let (health, sent) = (self.own_health(now), self.sent_report);
+        let report = Report { health, purged: self.is_witness().then(|| self.log.purged().index) };
         let timeout = millis(self.config.election_timeout_ms);
         let is_unwell = health.fault.is_some() || timeout <= self.apply_delay.current(now);
-        let has_news = !self.is_resting() || health != sent.health || 0 < sent.repeats;
-        let is_urgent = health.fault != sent.health.fault || self.term != sent.term;
+        let has_news = !self.is_resting() || report != sent.report || 0 < sent.repeats;
+        let is_urgent = health.fault != sent.report.health.fault || self.term != sent.term;
         self.sent_report.refresh_at = now + self.config.stall_timeout();
         if is_urgent || has_news && sent.not_before <= now {
             let repeats = if is_unwell { RECOVERY_REPORTS } else { sent.repeats.saturating_sub(1) };
             let (term, not_before) = (self.term, now + timeout);
-            self.sent_report = SentReport { health, term, not_before, repeats, ..self.sent_report };
-            self.send(leader, Body::report(health));
+            self.sent_report = SentReport { report, term, not_before, repeats, ..self.sent_report };
+            self.send(leader, Signal::Report(report).into());
         } else if has_news {
             self.sent_report.refresh_at = now;
         }
@@ -81,11 +81,19 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(in crate::engine) fn on_health_report(&mut self, now: Instant, from: C::NodeId, health: NodeHealth) {
+    /// Has a quiesced witness tell its leader of a purge, which may leave a lagging voter without the entries that it needs.
+    pub(in crate::engine) fn report_purge(&mut self, now: Instant) {
+        if self.is_witness() && self.is_resting() {
+            self.sent_report.repeats = RECOVERY_REPORTS;
+            self.schedule_report(now);
+        }
+    }
+
+    pub(in crate::engine) fn on_health_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        if peer.report.replace(ReceivedReport { health, at: now }).is_none() {
-            leader.succession.on_first_report(from, health.fault);
+        if peer.report.replace(ReceivedReport { report, at: now }).is_none() {
+            leader.succession.on_first_report(from, report.health.fault);
         }
     }
 }

@@ -14,20 +14,27 @@ use super::{Context, Leader};
 impl<C: TypeConfig> Engine<C> {
     /// Runs once per heartbeat interval on a leader. Other traffic never postpones it.
     pub(in crate::engine) fn tick(&mut self, now: Instant) {
-        if self.maybe_step_down(now) {
+        if !self.is_resting() {
+            self.note_own_leadership(now);
+        }
+        self.watch_commits(now);
+        let Some((leader, cx)) = self.leading() else { return };
+        let (last, timeout) = (cx.log.last().index, millis(cx.config.election_timeout_ms_max()));
+        leader.peers.values_mut().for_each(|peer| peer.time_acknowledgements(now, last, timeout));
+        self.reconsider(now, None);
+        if self.as_leader().is_none() {
             return;
         }
         if self.is_resting() {
             return self.tick_quiesced(now);
         }
-        self.note_own_leadership(now);
-        self.hand_over_if_sick(now);
         let (heartbeats_paused, may_quiesce) = (self.heartbeats_paused, self.prepare_quiesce(now));
         let Some((leader, mut cx)) = self.leading() else { return };
         // Pending reads need heartbeats even while those are paused: their own round may have been lost.
         if !heartbeats_paused || !leader.reads.is_empty() {
             leader.send_heartbeats(&mut cx, now, may_quiesce);
             leader.probe_overdue_appends(&mut cx);
+            leader.ask_for_inherited(&mut cx);
         }
         match leader.failed_target(&cx, now) {
             Some(target) => self.fail_transfer(now, TransferRefusal::TimedOut { target }),

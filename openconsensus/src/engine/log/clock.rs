@@ -4,11 +4,8 @@
 //! while log time lagged the wall clocks. So a leader whose wall clock is ahead of log time appends no command. It cannot tell whether its
 //! clock was corrected or has gone wrong, and leaves that to a successor: log time jumps only if that node's clock is ahead too.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::engine::election::transfer::Origin;
-use crate::engine::leader::Leader;
 use crate::engine::{Dirty, Engine, fingerprint};
 use crate::types::{LogTime, Term, TypeConfig};
 
@@ -141,33 +138,17 @@ impl<C: TypeConfig> Engine<C> {
     /// Whether this leader must append no command and give up leadership, because its wall clock is ahead of log time.
     #[inline]
     pub(in crate::engine) fn must_yield_for_clock(&self) -> bool {
-        self.clock.is_ahead && self.as_leader().is_some_and(|leader| self.is_replaceable(leader))
+        self.clock.is_ahead && self.is_replaceable()
     }
 
     /// Whether another full voter could lead. A leader that commits alone or with witnesses might only be elected again, and then adopt a
     /// clock that no other node has confirmed.
     #[cold]
-    fn is_replaceable(&self, leader: &Leader<C>) -> bool {
-        let (config, membership) = (&self.config, self.log.membership());
-        let needs_full_voter = !membership.is_quorum(|id| id == self.id || membership.is_witness(id));
-        let is_ready = |id| {
-            leader.peers.get(&id).is_some_and(|peer| {
-                leader.is_active(config, self.clock.now, peer)
-                    && Leader::excess_lag(config, &self.log, peer).is_none()
-            })
+    fn is_replaceable(&self) -> bool {
+        let (Some(view), membership) = (self.view(self.clock.now), self.log.membership()) else {
+            return false;
         };
-        membership.full_voters().any(|id| id != self.id && (needs_full_voter || is_ready(id)))
-    }
-
-    /// Starts the transfer of a leader that [must yield](Self::must_yield_for_clock). It steps down if no voter takes over.
-    pub(in crate::engine) fn hand_over_if_clock_ahead(&mut self, now: Instant) {
-        if !self.must_yield_for_clock() || self.transfer_target().is_some() {
-            return;
-        }
-        self.wake(now, true);
-        let Some((leader, mut cx)) = self.leading() else { return };
-        let Some(target) = leader.best_target(&cx, now) else { return };
-        let fallbacks = BTreeSet::from_iter(leader.ranked_voters(&cx, now));
-        leader.begin_transfer(&mut cx, now, Origin::Health, target, fallbacks);
+        let needs_full_voter = !membership.is_quorum(|id| id == self.id || membership.is_witness(id));
+        view.voters().iter().any(|(_, peer)| !peer.is_witness && (needs_full_voter || peer.can_take_over()))
     }
 }

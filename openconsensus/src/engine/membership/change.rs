@@ -19,7 +19,7 @@ pub(in crate::engine) struct PendingChange {
     request: RequestId,
     /// Its first entry.
     first: LogId,
-    /// When to stop waiting. Set once this node waits without being the leader.
+    /// When to stop waiting. Set once this node waits without being a leader that commits.
     deadline: Option<Instant>,
 }
 
@@ -84,7 +84,7 @@ impl<C: TypeConfig> Engine<C> {
         let Some((leader, cx)) = self.leading() else { return };
         let is_settled = leader.check_settled(&cx, None).is_ok();
         // Fewer zones can unblock the log only if that many are up.
-        let zones_up = leader.zones_up(&cx, now, cx.log.membership(), &Default::default()).len().max(1);
+        let zones_up = cx.log.membership().counted_zones(|id| leader.view(&cx, now).is_up(id)).len().max(1);
         let unblocks = |change: &DeferredChange<C>| {
             change.relaxed_zones(cx.log).is_some_and(|zones| zones as usize <= zones_up)
         };
@@ -124,8 +124,6 @@ impl<C: TypeConfig> Engine<C> {
     ) {
         if let Some(request) = self.take_forwarded(number) {
             self.respond_to_change(Requester::Local(request), answer.map_err(|error| *error));
-        } else if let Err(error) = answer {
-            self.on_rejection_reason(number, *error);
         }
     }
 
@@ -148,7 +146,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Replies to the clients whose change has ended. A leader waits for that without a deadline.
+    /// Replies to the clients whose change has ended. A leader waits for that without a deadline, as long as it commits.
     pub(in crate::engine) fn resolve_changes(&mut self, now: Instant) {
         if self.changes.is_empty() {
             return;
@@ -159,7 +157,7 @@ impl<C: TypeConfig> Engine<C> {
                 self.reply(change.request, reply);
                 continue;
             }
-            if self.as_leader().is_none() {
+            if self.as_leader().is_none() || self.is_commit_blocked() {
                 let deadline = *change.deadline.get_or_insert(now + timeout);
                 if deadline <= now {
                     self.reply(change.request, unknown(change.first));

@@ -14,11 +14,12 @@ use crate::engine::timer::Timer;
 use crate::engine::{Engine, Fingerprint, Fingerprinted, Input, Reply, RequestId, millis};
 use crate::error::{ChangeMembershipError, Fatal, InitializeError, JoinError};
 use crate::message::Body;
+use crate::message::signal::Signal;
 use crate::types::{
     ClusterId, Entry, Introduction, LogId, Membership, MembershipChange, Payload, StoreId, TypeConfig,
 };
 
-use super::support::{self, PROBE, Support};
+use super::support::{self, Support};
 
 /// An identity handshake with the nodes that are about to become members.
 #[derive(Clone, Debug)]
@@ -179,9 +180,9 @@ impl<C: TypeConfig> Engine<C> {
             }
             return self.reject_join(JoinError::Silent { nodes, reason: None });
         }
-        let (question, deadline) = (joining.id | PROBE, joining.deadline);
+        let (question, deadline) = (joining.id, joining.deadline);
         for id in joining.pending.keys().copied().collect::<Vec<_>>() {
-            self.send(id, Body::IdentityRequest { question });
+            self.send(id, Signal::SupportProbe { id: question }.into());
         }
         let next = now + millis(self.config.heartbeat_interval_ms());
         self.timers.set(Timer::Join, next.min(deadline));
@@ -194,11 +195,12 @@ impl<C: TypeConfig> Engine<C> {
         from: C::NodeId,
         question: u64,
         inviter: ClusterId,
+        has_support: bool,
     ) {
-        if self.is_witness() && question & PROBE == 0 {
+        if self.is_witness() && !has_support {
             return tracing::warn!(name: "raft.witness.unsupported", node = %self.id, %from, "a release without witnesses cannot add this node");
         }
-        let (question, mut who) = (question & !PROBE, self.introduction());
+        let mut who = self.introduction();
         if who.cluster == inviter && self.has_never_joined() {
             who.cluster = ClusterId::NONE;
             // The stores are needed again, so the application must not delete them.
@@ -233,15 +235,16 @@ impl<C: TypeConfig> Engine<C> {
         from: C::NodeId,
         question: u64,
         who: Introduction,
+        has_support: bool,
     ) {
-        let is_match = |joining: &&mut Joining<C>| joining.id == question & !PROBE;
+        let is_match = |joining: &&mut Joining<C>| joining.id == question;
         let Some(joining) = self.joining.as_deref_mut().filter(is_match) else {
             return self.check_peer_identity(from, who);
         };
         if joining.pending.remove(&from).is_none() {
             return;
         }
-        joining.support.record(from, question);
+        joining.support.record(from, has_support);
         if joining.support.asks_members {
             return self.advance_handshake(now);
         }

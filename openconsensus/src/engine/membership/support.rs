@@ -1,15 +1,12 @@
 //! Whether nodes support witnesses and zones.
 //!
-//! An identity request has [`PROBE`] set in its id. An earlier release echoes the id, and a node with support clears that bit. Before the
-//! first witness or zone, the leader sends the request to all members. From then on, it suffices to check each new one.
+//! Every identity request probes for that. Before the first witness or zone, the leader sends one to all members. From then on, it suffices
+//! to check each new one.
 
 use std::collections::BTreeSet;
 
 use crate::engine::{Fingerprint, Fingerprinted};
 use crate::types::TypeConfig;
-
-/// Ids count up from 63 random bits, so none has this bit.
-pub(super) const PROBE: u64 = 1 << 63;
 
 /// What one handshake has found.
 #[derive(Clone, Debug)]
@@ -32,9 +29,8 @@ impl<C: TypeConfig> Support<C> {
         Self { lacking: BTreeSet::new(), asks_members: false }
     }
 
-    /// Records the response of `from`, which has the id `question`.
-    pub(super) fn record(&mut self, from: C::NodeId, question: u64) {
-        self.lacking.extend((question & PROBE != 0).then_some(from));
+    pub(super) fn record(&mut self, from: C::NodeId, has_support: bool) {
+        self.lacking.extend((!has_support).then_some(from));
     }
 
     /// Fails if a node has responded without support.

@@ -28,7 +28,19 @@ impl<C: TypeConfig> Leader<C> {
             Some(progress) => matched(progress),
             None => 0,
         };
-        let index = cx.log.membership().quorum_value(durable);
+        let mut index = cx.log.membership().quorum_value(durable);
+        // Witnesses can form a quorum. A node is deleted once its removal commits, so a remaining full voter must have the log by then.
+        let change = cx.log.membership_at();
+        if cx.log.committed() < change.log_id.index
+            && change
+                .membership
+                .full_voters()
+                .map(durable)
+                .max()
+                .is_some_and(|best| best < change.log_id.index)
+        {
+            index = index.min(change.log_id.index - 1);
+        }
         if cx.log.membership().commit_zones() <= 1 {
             index
         } else {

@@ -29,7 +29,7 @@ impl<I: Copy + Ord> Zones<I> {
     }
 }
 
-/// What the permanent loss of one zone does to a cluster whose other members are healthy. See [`Membership::zone_loss`].
+/// What the permanent loss of a zone or a node does to a cluster. See [`Membership::zone_loss`] and [`Health::loss`](crate::Health::loss).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ZoneLoss {
@@ -41,6 +41,8 @@ pub enum ZoneLoss {
     NeedsRecovery,
     /// Acknowledged writes may exist in that zone only.
     MayLoseWrites,
+    /// No write is lost, but writes fail until another member, which is down now, returns.
+    AwaitsMember,
 }
 
 impl ZoneLoss {
@@ -51,6 +53,7 @@ impl ZoneLoss {
             Self::BlocksWrites => "blocks_writes",
             Self::NeedsRecovery => "needs_recovery",
             Self::MayLoseWrites => "may_lose_writes",
+            Self::AwaitsMember => "awaits_member",
         }
     }
 }
@@ -62,6 +65,7 @@ impl fmt::Display for ZoneLoss {
             Self::BlocksWrites => "no write is lost, but writes fail until fewer zones are required",
             Self::NeedsRecovery => "no write is lost, but the quorum is, and the cluster must be recovered",
             Self::MayLoseWrites => "acknowledged writes may be lost",
+            Self::AwaitsMember => "no write is lost, but writes fail until a member that is down returns",
         })
     }
 }
@@ -84,13 +88,16 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.zones.as_ref().map_or(1, |zones| zones.commit)
     }
 
-    /// What losing all members in `zone` would do. Members without a zone count as survivors.
+    /// What losing all members in `zone` would do if the others were healthy. Members without a zone count as survivors.
     pub fn zone_loss(&self, zone: &str) -> ZoneLoss {
         let is_lost = |id| self.zone(id) == Some(zone);
         let required = self.commit_zones() as usize;
         if self.is_quorum(|id| !is_lost(id)) && !self.full_voters().all(is_lost) {
-            let is_blocked = 1 < required && self.counted_zones(|id| !is_lost(id)).len() < required;
-            if is_blocked { ZoneLoss::BlocksWrites } else { ZoneLoss::Survives }
+            if self.spans_commit_zones(|id| !is_lost(id)) {
+                ZoneLoss::Survives
+            } else {
+                ZoneLoss::BlocksWrites
+            }
         } else if 1 < required || !self.is_quorum(|id| is_lost(id) || self.is_witness(id)) {
             ZoneLoss::NeedsRecovery
         } else {
@@ -106,6 +113,11 @@ impl<C: TypeConfig> Membership<C> {
     /// The zones that have a counted member which satisfies `counts`.
     pub(crate) fn counted_zones(&self, counts: impl Fn(C::NodeId) -> bool) -> BTreeSet<&str> {
         self.counted_members().filter(|(id, _)| counts(*id)).map(|(_, zone)| zone).collect()
+    }
+
+    /// Whether the members that satisfy `counts` are in as many zones as a commit requires.
+    pub(crate) fn spans_commit_zones(&self, counts: impl Fn(C::NodeId) -> bool) -> bool {
+        self.commit_zones() <= 1 || self.commit_zones() as usize <= self.counted_zones(counts).len()
     }
 
     /// The greatest value that members in `zones` different zones have reached, or 0 if there are fewer zones.
@@ -166,21 +178,8 @@ pub fn check_zone_name(name: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::StoreId;
-    use crate::testing::U64;
+    use crate::testing::placed;
     use ZoneLoss::{BlocksWrites, MayLoseWrites, NeedsRecovery, Survives};
-
-    /// One voter for each letter, which is its zone. A capital letter is a witness.
-    fn membership(letters: &str, commit: u32) -> Membership<U64> {
-        let members = || (1..).zip(letters.chars());
-        let witnesses = members()
-            .filter(|(_, zone)| zone.is_uppercase())
-            .map(|(id, _)| (id, StoreId::of_witness(id.into())));
-        Membership::of_voters(members().map(|(id, _)| (id, Default::default())).collect())
-            .with_stores(&witnesses.collect())
-            .with_zones(&members().map(|(id, zone)| (id, zone.to_lowercase().collect())).collect())
-            .with_commit_zones(commit)
-    }
 
     #[test]
     fn the_loss_of_each_zone_is_classified() {
@@ -195,7 +194,7 @@ mod tests {
             ("aaB", 1, &[MayLoseWrites, Survives]),
             ("aBC", 1, &[MayLoseWrites, Survives, Survives]),
         ] {
-            let membership = membership(letters, commit);
+            let membership = placed(letters, commit);
             let losses: Vec<_> =
                 membership.zones().into_iter().map(|zone| membership.zone_loss(zone)).collect();
             assert_eq!(losses, expected, "{letters} with {commit}");
@@ -205,7 +204,7 @@ mod tests {
     #[test]
     fn each_zone_counts_once_and_no_witness_counts() {
         let values = [1, 2, 3, 4]
-            .map(|zones| membership("aabcD", 1).zone_value(zones, |id| [0, 9, 8, 5, 7, 10][id as usize]));
+            .map(|zones| placed("aabcD", 1).zone_value(zones, |id| [0, 9, 8, 5, 7, 10][id as usize]));
         assert_eq!(values, [9, 7, 5, 0]);
     }
 
@@ -217,8 +216,8 @@ mod tests {
             ("abc", 0, "0 zones"),
             ("a b", 1, "zone name"),
         ] {
-            assert!(membership(letters, commit).check_placement().unwrap_err().contains(phrase), "{letters}");
+            assert!(placed(letters, commit).check_placement().unwrap_err().contains(phrase), "{letters}");
         }
-        assert_eq!(membership("abC", 2).check_placement(), Ok(()));
+        assert_eq!(placed("abC", 2).check_placement(), Ok(()));
     }
 }

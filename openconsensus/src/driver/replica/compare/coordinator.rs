@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use crate::compare::{Comparison, NoDigest};
 use crate::config::ValidConfig;
+use crate::message::signal::Signal;
 use crate::message::{Body, Compare, DigestStatus};
 use crate::types::{Index, Membership, TypeConfig};
 
@@ -124,7 +125,7 @@ impl<C: TypeConfig> Coordinator<C> {
         if self.next_poll <= now {
             self.next_poll = now + self.poll_interval;
             // Poll finished members too, so that they keep the request for a later attempt or the verdict.
-            out.extend(self.members.keys().map(|id| (*id, Body::COMPARISON_POLL)));
+            out.extend(self.members.keys().map(|id| (*id, Signal::ComparisonPoll.into())));
         }
     }
 

@@ -1,33 +1,31 @@
 //! How a voter that outranks its leader verifies its own health before it requests leadership.
 //!
-//! It must follow the leader for a whole period, and apply each announced commit index within an election timeout. It then rehearses an
-//! election: an fsync, followed by a pre-vote to which a quorum must respond. Any failure starts the period again.
+//! It must follow the leader for a whole period, and apply each announced commit index within an election timeout. It then
+//! [rehearses](crate::engine::election::rehearsal) an election. Any failure starts the period again.
 //!
 //! Without writes, a slow state machine would pass the next period. So a late apply also starts a back-off, which a prompt one ends.
 //!
 //! The leader's heartbeats drive all this. A quiesced follower gets none, so it wakes when its period ends.
 
-use std::collections::BTreeSet;
 use std::time::Instant;
 
+use crate::engine::election::rehearsal::Purpose;
 use crate::engine::health::apply_delay::Sample;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Rng, fingerprint, millis};
-use crate::message::{Body, VoteKind};
-use crate::types::{Index, Term, TypeConfig};
+use crate::types::{Index, TypeConfig};
 
-use super::{PROBATION_BIT, backoff_period};
+use super::backoff_period;
 
 /// The period of the voter with the highest priority, in maximum election timeouts.
 const PERIOD_TIMEOUTS: u64 = 10;
 
 #[derive(Clone, Debug)]
-pub(super) struct Probation<C: TypeConfig> {
+pub(super) struct Probation {
     ends: Instant,
     /// The announced commit index that the state machine must reach next, and the deadline for that.
     commit: Index,
     apply_by: Instant,
-    rehearsal: Option<Rehearsal<C>>,
     record: ApplyRecord,
 }
 
@@ -40,17 +38,8 @@ struct ApplyRecord {
     backoff_end: Option<Instant>,
 }
 
-#[derive(Clone, Debug)]
-struct Rehearsal<C: TypeConfig> {
-    id: u64,
-    deadline: Instant,
-    /// The voters that have responded in time. Those that hear the leader reject the pre-vote, which also proves a round trip.
-    responders: BTreeSet<C::NodeId>,
-}
-
-fingerprint!(Probation<C> { value: commit; deadline: ends, apply_by; parts: rehearsal; part: record });
+fingerprint!(Probation { value: commit; deadline: ends, apply_by; part: record });
 fingerprint!(ApplyRecord { deadline: backoff_end; nothing: backlog_end });
-fingerprint!(Rehearsal<C> { value: id; deadline: deadline; node_set: responders });
 
 impl<C: TypeConfig> Engine<C> {
     /// Handles a heartbeat or quiesce request from `leader` that carries this commit index.
@@ -63,7 +52,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let record =
             current.as_ref().map_or(ApplyRecord { backlog_end: commit, backoff_end: None }, |it| it.record);
-        let continued = current.and_then(|probation| self.continue_probation(now, leader, commit, probation));
+        let continued = current.and_then(|probation| self.continue_probation(now, commit, probation));
         let probation = continued.unwrap_or_else(|| self.new_probation(now, commit, record));
         if let Some(state) = &mut self.priorities {
             state.probation = Some(probation);
@@ -104,7 +93,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The period is longer for each voter that outranks this one, so that leadership moves once and not rank by rank. Jitter spreads
     /// the groups of a host. It has its own generator, which leaves election timeouts as they are without priorities.
-    fn new_probation(&self, now: Instant, commit: Index, record: ApplyRecord) -> Probation<C> {
+    fn new_probation(&self, now: Instant, commit: Index, record: ApplyRecord) -> Probation {
         let timeout_ms = self.config.election_timeout_ms_max();
         let period_ms = PERIOD_TIMEOUTS * timeout_ms;
         let voters = self.log.membership().voters().iter();
@@ -113,21 +102,17 @@ impl<C: TypeConfig> Engine<C> {
         let earliest = now + millis(period_ms * (1 + rank));
         let backoff_end = self.backoff_end(self.id).max(record.backoff_end);
         let ends = backoff_end.map_or(earliest, |end| end.max(earliest)) + millis(jitter_ms);
-        Probation { ends, commit, apply_by: now + millis(timeout_ms), rehearsal: None, record }
+        Probation { ends, commit, apply_by: now + millis(timeout_ms), record }
     }
 
-    /// Returns `None` once the probation has failed, or has ended with a request.
+    /// Returns `None` once the probation has failed, or has ended with a rehearsal.
     fn continue_probation(
         &mut self,
         now: Instant,
-        leader: C::NodeId,
         commit: Index,
-        mut probation: Probation<C>,
-    ) -> Option<Probation<C>> {
-        if self.elections_paused || !self.is_electable(now) {
-            return None;
-        }
-        if self.clock.is_ahead() {
+        mut probation: Probation,
+    ) -> Option<Probation> {
+        if self.elections_paused || !self.is_electable(now) || self.clock.is_ahead() || self.is_disk_full {
             return None;
         }
         if self.log.applied().index < probation.commit {
@@ -135,49 +120,10 @@ impl<C: TypeConfig> Engine<C> {
         }
         (probation.commit, probation.apply_by) =
             (commit, now + millis(self.config.election_timeout_ms_max()));
-        match &probation.rehearsal {
-            None if probation.ends <= now => probation.rehearsal = Some(self.rehearse(now)),
-            None => {}
-            Some(rehearsal) if self.log.membership().is_quorum(|id| rehearsal.responders.contains(&id)) => {
-                self.send(leader, Body::TransferRequest { transfer: rehearsal.id, target: Some(self.id) });
-                return None;
-            }
-            Some(rehearsal) if rehearsal.deadline <= now => return None,
-            Some(_) => {}
+        if probation.ends <= now {
+            self.rehearse(now, Purpose::Priority);
+            return None;
         }
         Some(probation)
-    }
-
-    /// Rewrites the hard state first, because an idle node would not otherwise notice a stalled disk.
-    fn rehearse(&mut self, now: Instant) -> Rehearsal<C> {
-        let (id, last) = (self.next_id() | PROBATION_BIT, self.log.last());
-        self.writes.stage_hard_state();
-        let voters: Vec<_> = self.log.membership().all_voters().filter(|voter| *voter != self.id).collect();
-        for voter in voters {
-            let body = Body::VoteRequest { kind: VoteKind::Pre, campaign: id, last };
-            self.send_after(self.writes.of_hard_state(), voter, body);
-        }
-        // A real election may time out this soon, and would leave the group without a leader.
-        let deadline = now + millis(self.config.election_timeout_ms);
-        Rehearsal { id, deadline, responders: BTreeSet::from([self.id]) }
-    }
-
-    /// Counts a response to the rehearsal, unless the voter is in a later term and so would not elect this node. That
-    /// term is not adopted either, because it would depose a working leader.
-    pub(in crate::engine) fn on_rehearsal_response(
-        &mut self,
-        now: Instant,
-        from: C::NodeId,
-        term: Term,
-        id: u64,
-    ) {
-        let probation = self.priorities.as_mut().and_then(|state| state.probation.as_mut());
-        if let Some(rehearsal) = probation.and_then(|probation| probation.rehearsal.as_mut())
-            && rehearsal.id == id
-            && now < rehearsal.deadline
-            && term <= self.term
-        {
-            rehearsal.responders.insert(from);
-        }
     }
 }

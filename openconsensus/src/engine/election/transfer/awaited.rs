@@ -13,7 +13,6 @@ use crate::error::{LeaderHint, TransferError};
 use crate::message::{Body, TransferAnswer};
 use crate::types::{Term, TypeConfig};
 
-use super::notice::UNREQUESTED;
 use super::{Origin, Transfer};
 
 /// A transfer whose outcome a node awaits while it is not the leader. The next leader's identity decides the outcome.
@@ -32,8 +31,8 @@ pub(in crate::engine) struct AwaitedTransfer<C: TypeConfig> {
 
 #[derive(Clone, Copy, Debug)]
 struct SentRequest<C: TypeConfig> {
-    /// The request id, which exposes stale responses. It is [`UNREQUESTED`] if this node has sent no request.
-    id: u64,
+    /// The request id, which exposes stale responses. `None` if this node has sent no request.
+    id: Option<u64>,
     term: Term,
     leader: C::NodeId,
 }
@@ -44,13 +43,13 @@ fingerprint!(SentRequest<C> { value: id, term; node: leader });
 impl<C: TypeConfig> AwaitedTransfer<C> {
     /// A transfer that `leader` has started in `term` without a request from this node.
     pub(super) fn unrequested(term: Term, leader: C::NodeId, target: C::NodeId, deadline: Instant) -> Self {
-        let sent = Some(SentRequest { id: UNREQUESTED, term, leader });
+        let sent = Some(SentRequest { id: None, term, leader });
         Self { request: None, target: Some(target), deadline, sent, owes_ack: false }
     }
 
     /// The leader that has started this transfer, unless this node has requested it.
     pub(super) fn announcer(&self) -> Option<C::NodeId> {
-        self.sent.filter(|sent| sent.id == UNREQUESTED).map(|sent| sent.leader)
+        self.sent.filter(|sent| sent.id.is_none()).map(|sent| sent.leader)
     }
 }
 
@@ -73,7 +72,7 @@ impl<C: TypeConfig> Engine<C> {
         let request = match transfer.origin {
             Origin::Request(Requester::Local(request)) => Some(request),
             // A peer that requested it will hear from the new leader directly.
-            Origin::Request(Requester::Peer { .. }) | Origin::Removal | Origin::Health => None,
+            Origin::Request(Requester::Peer { .. }) | Origin::Removal | Origin::Policy => None,
         };
         let deadline = transfer.deadline + millis(self.config.election_timeout_ms_max());
         let awaited = AwaitedTransfer::unrequested(self.term, self.id, transfer.target, deadline);
@@ -113,7 +112,7 @@ impl<C: TypeConfig> Engine<C> {
         let mut transfers = std::mem::take(&mut self.awaited_transfers);
         for awaited in transfers.iter_mut().filter(|awaited| awaited.sent.is_none()) {
             let id = self.next_id();
-            awaited.sent = Some(SentRequest { id, term, leader });
+            awaited.sent = Some(SentRequest { id: Some(id), term, leader });
             self.send(leader, Body::TransferRequest { transfer: id, target: awaited.target });
         }
         self.awaited_transfers = transfers;
@@ -125,11 +124,11 @@ impl<C: TypeConfig> Engine<C> {
             self.awaited_transfers.extract_if(.., |awaited| awaited.deadline <= now).collect();
         expired.into_iter().for_each(|awaited| self.fail_awaited_transfer(&awaited));
         let (leader, term) = (self.leader(), self.term);
-        let requested = self.awaited_transfers.iter().filter(|awaited| awaited.announcer().is_none());
-        let pending = requested.filter_map(|awaited| awaited.sent.zip(Some(awaited.target)));
+        let pending =
+            self.awaited_transfers.iter().filter_map(|awaited| awaited.sent.zip(Some(awaited.target)));
         let retries = pending.filter(|(sent, _)| sent.term == term && Some(sent.leader) == leader);
         for (SentRequest { id, leader, .. }, target) in retries.collect::<Vec<_>>() {
-            self.send(leader, Body::TransferRequest { transfer: id, target });
+            id.into_iter().for_each(|transfer| self.send(leader, Body::TransferRequest { transfer, target }));
         }
         if let Some(deadline) = self.awaited_transfers.iter().map(|awaited| awaited.deadline).min() {
             self.timers.set_earlier(Timer::Transfer, deadline.min(now + self.retry_after()));
@@ -158,15 +157,11 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(in crate::engine) fn on_transfer_response(
         &mut self,
-        now: Instant,
         from: C::NodeId,
         transfer: u64,
         answer: TransferAnswer<C>,
     ) {
-        if transfer == UNREQUESTED {
-            return self.on_transfer_notice(now, from, &answer);
-        }
-        let is_match = |sent: SentRequest<C>| sent.id == transfer && sent.leader == from;
+        let is_match = |sent: SentRequest<C>| sent.id == Some(transfer) && sent.leader == from;
         let position = self.awaited_transfers.iter().position(|awaited| awaited.sent.is_some_and(is_match));
         let Some(position) = position else { return };
         let reply = match answer {

@@ -4,8 +4,7 @@
 //! writes until it knows the next leader. It acknowledges the notice once the writes that it has already forwarded have their responses.
 //! The leader accepts such writes, and delays `TimeoutNow`, until they have drained.
 //!
-//! Notices and acknowledgements are `TransferResponse`s with the id [`UNREQUESTED`], which earlier releases ignore. Every wait has a
-//! deadline, so a lost one costs a short delay or a failed write.
+//! Release 0.1.2 ignores notices. Every wait has a deadline, so a lost one costs a short delay or a failed write.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -13,13 +12,11 @@ use std::time::Instant;
 use crate::engine::leader::{Context, Leader};
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, fingerprint, millis};
-use crate::message::{Body, TransferAnswer};
+use crate::message::TransferAnswer;
+use crate::message::signal::Signal;
 use crate::types::TypeConfig;
 
 use super::awaited::AwaitedTransfer;
-
-/// The transfer id that no request has.
-pub(super) const UNREQUESTED: u64 = 0;
 
 /// The leader's wait for forwarded writes.
 #[derive(Clone, Debug)]
@@ -57,7 +54,7 @@ impl<C: TypeConfig> Leader<C> {
     fn send_notices(&self, cx: &mut Context<'_, C>, answer: &TransferAnswer<C>) {
         for (id, peer) in self.peers.iter() {
             if cx.config.forward_writes && peer.removal_deadline.is_none() {
-                cx.send(*id, Body::TransferResponse { transfer: UNREQUESTED, answer: answer.clone() });
+                cx.send(*id, Signal::TransferNotice(answer.clone()).into());
             }
         }
     }
@@ -83,7 +80,12 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Handles a notice on a follower, or its acknowledgement on the leader.
-    pub(super) fn on_transfer_notice(&mut self, now: Instant, from: C::NodeId, answer: &TransferAnswer<C>) {
+    pub(in crate::engine) fn on_transfer_notice(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        answer: &TransferAnswer<C>,
+    ) {
         if let Role::Leader(leader) = &mut self.role {
             return leader.end_drain(|peer, _| peer == from);
         }
@@ -108,10 +110,7 @@ impl<C: TypeConfig> Engine<C> {
             && let Some((leader, target)) = awaited.announcer().zip(awaited.target)
         {
             awaited.owes_ack = false;
-            self.send(
-                leader,
-                Body::TransferResponse { transfer: UNREQUESTED, answer: TransferAnswer::Begun { target } },
-            );
+            self.send(leader, Signal::TransferNotice(TransferAnswer::Begun { target }).into());
         }
     }
 

@@ -1,0 +1,118 @@
+//! Derives the [`PeerCondition`] of each peer from the leader's records.
+
+use std::time::Instant;
+
+use crate::config::ValidConfig;
+use crate::engine::election::priority::priority_in;
+use crate::engine::leader::Leader;
+use crate::engine::log::Log;
+use crate::engine::millis;
+use crate::engine::progress::{Progress, ProgressState};
+use crate::health::condition::{Holds, Lag, Reach};
+use crate::health::{HealthFault, PeerCondition};
+use crate::types::{Index, TypeConfig};
+
+/// For how many maximum election timeouts a report explains why its sender does not respond.
+const REPORT_TIMEOUTS: u32 = 4;
+
+/// A leader's knowledge of its peers at one time.
+#[derive(Clone, Copy)]
+pub(in crate::engine) struct View<'a, C: TypeConfig> {
+    pub(in crate::engine) leader: &'a Leader<C>,
+    pub(in crate::engine) config: &'a ValidConfig,
+    pub(in crate::engine) log: &'a Log<C>,
+    pub(in crate::engine) now: Instant,
+}
+
+impl<C: TypeConfig> View<'_, C> {
+    /// `None` for the leader itself, and for a node that is no peer.
+    pub(in crate::engine) fn condition(self, id: C::NodeId) -> Option<PeerCondition> {
+        let (peer, tuning) = (self.leader.peers.get(&id)?, &self.config.tuning);
+        let (report, lag_bytes) =
+            (peer.report.map(|received| received.report), self.lag_bytes(peer.matched()));
+        let lag_entries = self.log.committed().saturating_sub(peer.matched());
+        let holds = match peer.matched() {
+            0 => Holds::Unknown,
+            matched if matched == self.log.last().index => Holds::All,
+            _ if lag_entries == 0 => Holds::Committed,
+            _ if lag_entries <= tuning.promotion_lag_entries_max
+                && lag_bytes <= tuning.inflight_bytes_max =>
+            {
+                Holds::Most
+            }
+            _ => Holds::Little,
+        };
+        let percent = |part: u64, whole: u64| part.saturating_mul(100) / whole.max(1);
+        Some(PeerCondition {
+            reach: self.reach(peer),
+            lag: self.lag(peer),
+            holds,
+            matched: peer.matched(),
+            lag_bytes,
+            retention_percent: percent(lag_entries, tuning.log_hold_entries_max)
+                .max(percent(lag_bytes, tuning.log_keep_bytes)),
+            report: report.map(|report| report.health),
+            apply_timeouts: report.map_or(0, |it| it.health.apply_delay_ms / self.config.election_timeout_ms),
+            priority: priority_in(self.log.membership(), id),
+            is_witness: self.log.membership().is_witness(id),
+            purged: report.and_then(|report| report.purged),
+        })
+    }
+
+    /// The other voters, except those that a pending change takes out.
+    pub(in crate::engine) fn voters(self) -> Vec<(C::NodeId, PeerCondition)> {
+        self.log.membership().voters().iter().filter_map(|id| Some((*id, self.condition(*id)?))).collect()
+    }
+
+    /// Whether the voters could commit without this leader, and without waiting for a snapshot.
+    pub(in crate::engine) fn has_quorum_elsewhere(self) -> bool {
+        let helps = |peer: PeerCondition| peer.is_reachable() && peer.is_prompt() && !peer.needs_snapshot();
+        self.log.membership().is_quorum(|id| self.condition(id).is_some_and(helps))
+    }
+
+    /// How many committed entries a peer has not applied according to its report, and at least 1.
+    pub(in crate::engine) fn unapplied(self, peer: PeerCondition) -> u64 {
+        self.log.committed().saturating_sub(peer.health().applied.unwrap_or(0)).max(1)
+    }
+
+    fn reach(self, peer: &Progress) -> Reach {
+        let (now, timeout) = (self.now, millis(self.config.election_timeout_ms_max()));
+        if let Some(wrong_store) = peer.wrong_store {
+            return wrong_store.cluster.map_or(Reach::DataLost, |_| Reach::WrongAddress);
+        }
+        let alive_at = peer.alive_at(now);
+        if alive_at.unwrap_or(self.leader.since) + timeout <= now {
+            let report = peer.report.filter(|received| now < received.at + timeout * REPORT_TIMEOUTS);
+            let fault = report.and_then(|received| received.report.health.fault);
+            if fault == Some(HealthFault::DiskStalled) { Reach::DiskStalled } else { Reach::Silent }
+        } else if peer.is_unreachable && !peer.is_quiesced() {
+            // Only a heartbeat response clears the error, and a quiesced peer sends none. Its host's heartbeats vouch for it instead.
+            Reach::Failing
+        } else {
+            alive_at.map_or(Reach::Presumed, |_| Reach::Alive)
+        }
+    }
+
+    fn lag(self, peer: &Progress) -> Lag {
+        let last = self.log.last().index;
+        if matches!(peer.state(), ProgressState::Snapshot { .. })
+            || self.log.log_id_at(peer.next() - 1).is_none()
+        {
+            if peer.has_failed() { Lag::SnapshotFailing } else { Lag::Snapshot }
+        } else if self.config.tuning.promotion_lag_entries_max < peer.unsent(last) {
+            Lag::Far
+        } else if peer.is_slow(last) {
+            Lag::Overdue
+        } else {
+            Lag::None
+        }
+    }
+
+    /// The size of the committed entries after `matched`. Purged ones count with the average size of the others.
+    fn lag_bytes(self, matched: Index) -> u64 {
+        let (sizes, purged) = (self.log.sizes(), self.log.purged().index);
+        let average = sizes.all() / (self.log.last().index - purged).max(1);
+        let purged_bytes = purged.saturating_sub(matched).saturating_mul(average);
+        purged_bytes.saturating_add(sizes.between(matched, self.log.committed()))
+    }
+}

@@ -1,0 +1,150 @@
+//! The back-off of a leader's timeouts, which lets leadership settle when no voter does better.
+//!
+//! A leader cannot always know whether its successor will do better: under overload, or with entries that no link carries, every leader is
+//! slow. So a node doubles its timeout each time that it has given way in vain, and starts from the stall timeout again otherwise.
+
+use std::time::{Duration, Instant};
+
+use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
+use crate::engine::{Engine, Role, millis};
+use crate::health::HealthFault;
+use crate::types::{Term, TypeConfig};
+
+/// The timeout doubles at most this many times: by default from 5 to 320 seconds.
+const DOUBLINGS_MAX: u32 = 6;
+
+/// For how many stall timeouts a node remembers an overload. Two successors may each tolerate the longest delay meanwhile.
+const MEMORY_TIMEOUTS: u32 = 2 << DOUBLINGS_MAX;
+
+/// For how many timeouts a sign of overload lasts, and leadership that returns shows that an invited voter has failed.
+const SUSPICION_TIMEOUTS: u32 = 4;
+
+/// For how many maximum election timeouts a node reports [`HealthFault::CommitSlow`]. That covers the election of its successor.
+const COMMIT_SLOW_TIMEOUTS: u64 = 10;
+
+/// See [`Engine::trial_timeout`]. In maximum election timeouts.
+const TRIAL_TIMEOUTS: u64 = 4;
+
+/// How a leader came to lead.
+#[derive(Clone, Debug)]
+pub(in crate::engine) struct Succession<C: TypeConfig> {
+    /// The leader that transferred leadership to it.
+    pub(in crate::engine) predecessor: Option<C::NodeId>,
+    elected_at: Instant,
+    /// If it has replaced a slow leader: its election, or the latest time at which it tolerated a delay.
+    overloaded_at: Option<Instant>,
+}
+
+impl<C: TypeConfig> Fingerprinted<C> for Succession<C> {
+    fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
+        // The remainder only decides when to give up leadership, which is safe at any time.
+        to.value(self.predecessor.is_some());
+    }
+}
+
+impl<C: TypeConfig> Succession<C> {
+    pub(in crate::engine) fn new(now: Instant, predecessor: Option<C::NodeId>) -> Self {
+        Self { predecessor, elected_at: now, overloaded_at: None }
+    }
+
+    /// Handles the first health report of `peer` in this term.
+    pub(in crate::engine) fn on_first_report(&mut self, peer: C::NodeId, fault: Option<HealthFault>) {
+        // A leader that commits slowly steps down at once, so an ordinary election may follow.
+        let has_led = self.predecessor == Some(peer) || fault == Some(HealthFault::CommitSlow);
+        if has_led && fault.is_some_and(HealthFault::delays_clients) {
+            self.overloaded_at.get_or_insert(self.elected_at);
+        }
+    }
+}
+
+/// The latest time that this node gave way to a voter that might do no better.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::engine) struct Setback {
+    term: Term,
+    at: Instant,
+    doublings: u32,
+    /// The commit index minus the term. Each term starts with a no-op entry, so this grows only with commands.
+    commands: i64,
+    is_commit_slow: bool,
+    /// Its successor was invited.
+    was_invited: bool,
+}
+
+fingerprint!(Setback { value: term, doublings, commands, is_commit_slow, was_invited; past: at });
+
+impl<C: TypeConfig> Engine<C> {
+    /// How long this leader may delay its writes.
+    pub(super) fn tolerance(&self, now: Instant) -> Duration {
+        self.config.stall_timeout() * (1 << self.doublings(now))
+    }
+
+    /// How often the timeout of this leader has doubled.
+    pub(super) fn doublings(&self, now: Instant) -> u32 {
+        let Some((last, leader)) =
+            self.setback.as_deref().filter(|it| it.term < self.term).zip(self.as_leader())
+        else {
+            return 0;
+        };
+        let timeout = self.config.stall_timeout();
+        let has_returned = last.was_invited
+            && leader.succession.elected_at < last.at + timeout * (SUSPICION_TIMEOUTS << last.doublings);
+        let is_remembered = now < last.at + timeout * MEMORY_TIMEOUTS;
+        if self.commands() <= last.commands || has_returned && is_remembered {
+            (last.doublings + 1).min(DOUBLINGS_MAX)
+        } else if self.suspects_overload(now) && is_remembered {
+            last.doublings
+        } else {
+            0
+        }
+    }
+
+    /// A shorter limit on the time to commit, for a leader that has just replaced a slow one while a third could do better.
+    ///
+    /// Nothing shows a fault of its outgoing links before it leads. Clients have already waited for the stall timeout by then.
+    pub(super) fn trial_timeout(&self, now: Instant) -> Option<Duration> {
+        let view = self.view(now).filter(|_| self.suspects_overload(now) && self.doublings(now) == 0)?;
+        let stall_timeout = self.config.stall_timeout();
+        (now < view.leader.succession.elected_at + stall_timeout && view.has_quorum_elsewhere())
+            .then(|| stall_timeout.min(millis(TRIAL_TIMEOUTS * self.config.election_timeout_ms_max())))
+    }
+
+    /// A delay of commits or applies that only overload excuses renews that suspicion.
+    pub(super) fn note_delay(&mut self, now: Instant, commit_delay: Duration) {
+        if self.config.stall_timeout() <= commit_delay.max(self.apply_delay.current(now))
+            && self.suspects_overload(now)
+            && let Role::Leader(leader) = &mut self.role
+        {
+            leader.succession.overloaded_at = Some(now);
+        }
+    }
+
+    /// Records that this leader gives way. Repeated attempts in one term count once.
+    pub(super) fn note_setback(&mut self, now: Instant, is_commit_slow: bool, was_invited: bool) {
+        let doublings = match self.setback.as_deref() {
+            Some(last) if last.term == self.term => last.doublings,
+            last if self.suspects_overload(now) => {
+                let before = last.filter(|_| 0 < self.doublings(now)).map_or(0, |last| last.doublings);
+                (before + 1).min(DOUBLINGS_MAX)
+            }
+            Some(_) | None => self.doublings(now),
+        };
+        let (term, commands) = (self.term, self.commands());
+        self.setback =
+            Some(Box::new(Setback { term, at: now, doublings, commands, is_commit_slow, was_invited }));
+    }
+
+    pub(in crate::engine) fn has_committed_slowly(&self, now: Instant) -> bool {
+        let period = millis(COMMIT_SLOW_TIMEOUTS * self.config.election_timeout_ms_max());
+        self.setback.as_ref().is_some_and(|last| last.is_commit_slow && now < last.at + period)
+    }
+
+    /// Whether this leader has replaced a slow one, and has seen a recent sign that it is slow too.
+    fn suspects_overload(&self, now: Instant) -> bool {
+        let overloaded_at = self.as_leader().and_then(|leader| leader.succession.overloaded_at);
+        overloaded_at.is_some_and(|at| now < at + self.config.stall_timeout() * SUSPICION_TIMEOUTS)
+    }
+
+    fn commands(&self) -> i64 {
+        self.log.committed().cast_signed() - self.term.cast_signed()
+    }
+}

@@ -1,0 +1,129 @@
+//! Measures how long a leader's entries wait for a quorum. They wait if heartbeats arrive but appends are lost, if no follower can accept
+//! the next entry, or if the links are too thin for the load.
+
+use std::time::{Duration, Instant};
+
+use crate::engine::progress::Progress;
+use crate::engine::{Engine, fingerprint, millis};
+use crate::types::{Index, TypeConfig};
+
+use super::decision::{Trouble, after_witness};
+
+/// The slowest assumed transfer rate, about 1 MiB/s. The time that entries take at this rate does not count as a delay.
+const SLOWEST_BYTES_PER_MS: u64 = 1 << 10;
+
+/// How many entries are timed at once, at equal intervals across the timeout.
+const SAMPLES_MAX: u32 = 8;
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::engine) struct CommitWatch {
+    /// The index that replication had reached at the previous tick.
+    reached: Index,
+    /// The entries that are being timed, oldest first.
+    samples: Vec<Sample>,
+    /// The index that was durable on a quorum at the previous tick, and since when.
+    matched: Index,
+    since: Option<Instant>,
+    is_late: bool,
+    is_stalled: bool,
+}
+
+/// The entry at `index` has waited since `at`.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    index: Index,
+    at: Instant,
+}
+
+// The indexes only scale the timeout.
+fingerprint!(CommitWatch { value: is_late, is_stalled; past: since; parts: samples; nothing: reached, matched });
+fingerprint!(Sample { value: index; past: at });
+
+impl CommitWatch {
+    pub(super) fn trouble(&self) -> Option<Trouble> {
+        self.is_late.then_some(Trouble::CommitLate { is_stalled: self.is_stalled })
+    }
+
+    /// Records that replication has `reached` an index, with entries that deserve the time `credit`. Returns how long the oldest other
+    /// entry has waited.
+    fn observe(
+        &mut self,
+        now: Instant,
+        reached: Index,
+        credit: Duration,
+        last: Index,
+        timeout: Duration,
+    ) -> Duration {
+        self.reached = reached;
+        if last <= reached {
+            self.samples = Vec::new();
+            return Duration::ZERO;
+        }
+        self.samples.retain(|sample| reached < sample.index);
+        self.samples.iter_mut().for_each(|sample| sample.at = now.min(sample.at + credit));
+        let is_due = |latest: &Sample| latest.index < last && latest.at + timeout / SAMPLES_MAX <= now;
+        if self.samples.len() < SAMPLES_MAX as usize && self.samples.last().is_none_or(is_due) {
+            self.samples.push(Sample { index: last, at: now });
+        }
+        now.saturating_duration_since(self.samples[0].at)
+    }
+}
+
+impl<C: TypeConfig> Engine<C> {
+    /// Whether this node leads, and none of its pending entries has reached a quorum and the required zones for the
+    /// [stall timeout](crate::Tuning::write_stall_timeout_ms). That may last, so a driver should not let its callers wait without a deadline.
+    #[inline]
+    pub fn is_commit_blocked(&self) -> bool {
+        self.as_leader().is_some_and(|leader| leader.commit_watch.is_stalled)
+    }
+
+    /// Runs at each tick of a leader.
+    pub(in crate::engine) fn watch_commits(&mut self, now: Instant) {
+        let Some((leader, cx)) = self.leading() else { return };
+        let last = cx.log.last().index;
+        if last <= cx.log.committed() && !cx.log.membership().is_witness(cx.id) {
+            leader.commit_watch = CommitWatch { reached: last, matched: last, ..CommitWatch::default() };
+            return;
+        }
+        let matched = leader.quorum_matched(&cx, Progress::matched);
+        let reached = self.reached(now, matched);
+        let timeout = self.trial_timeout(now).unwrap_or_else(|| self.tolerance(now));
+        let Some((leader, cx)) = self.leading() else { return };
+        let (watch, append_bytes_max) = (&mut leader.commit_watch, cx.config.tuning.append_bytes_max);
+        let time_of = |bytes| millis(bytes / SLOWEST_BYTES_PER_MS);
+        // A large entry is acknowledged only once all of it has arrived.
+        let next_append = |after: Index| {
+            let unread = || append_bytes_max.min(cx.log.sizes().between(after, last));
+            time_of(cx.log.recent(after + 1, append_bytes_max).map_or_else(unread, |next| next.size_bytes()))
+        };
+        let credit = time_of(cx.log.sizes().between(watch.reached, reached));
+        let waited = watch.observe(now, reached, credit, last, timeout);
+        let since = watch.since.filter(|_| watch.matched == matched && matched < last).unwrap_or(now);
+        (watch.matched, watch.since) = (matched, Some(since));
+        let stall_timeout = cx.config.stall_timeout();
+        watch.is_stalled =
+            since + stall_timeout <= now && since + stall_timeout + next_append(matched) <= now;
+        watch.is_late = timeout <= waited && timeout + next_append(reached) <= waited;
+        self.note_delay(now, waited);
+    }
+
+    /// The index that counts as replicated, given the one that is durable on a quorum.
+    fn reached(&self, now: Instant, matched: Index) -> Index {
+        let Some(view) = self.view(now) else { return matched };
+        let membership = self.log.membership();
+        let is_awaited = |id| view.leader.peers.get(&id).is_some_and(Progress::awaits_snapshot);
+        let is_advanced = |id| view.leader.peers.get(&id).is_none_or(|peer| matched < peer.matched());
+        // Another leader would wait too: for the missing zones, or for the snapshot that completes the quorum.
+        let is_excused = view.zone_shortage().is_some()
+            || membership.all_voters().any(is_awaited)
+                && membership.is_quorum(|id| is_awaited(id) || is_advanced(id))
+                && !view.has_quorum_elsewhere();
+        let reached = if is_excused { self.log.last().index } else { matched.max(self.log.committed()) };
+        // A witness that bootstraps a cluster is its only voter at first.
+        if !self.is_witness() || membership.full_voters().next().is_none() {
+            return reached;
+        }
+        let successors = after_witness(&view.voters(), view.leader.succession.predecessor);
+        reached.min(successors.into_iter().filter_map(|id| self.matched(id)).max().unwrap_or(0))
+    }
+}

@@ -1,0 +1,234 @@
+//! Who should lead: a pure function from a leader's troubles and the conditions of its voters to one decision.
+//!
+//! A leader gives way only to a voter that can do better. If it sees none, it may be the one that is cut off. It then invites the voters
+//! that it does see to show their reach in a [rehearsal](crate::engine::election::rehearsal).
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use crate::engine::election::rehearsal::Purpose;
+use crate::engine::millis;
+use crate::health::condition::{Holds, Lag, Reach};
+use crate::health::{HealthFault, PeerCondition};
+use crate::types::Index;
+
+/// A reason to give up leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trouble {
+    NoQuorum,
+    DiskStalled,
+    /// Entries take too long to reach a quorum or, on a witness, a full voter. `is_stalled` means that none does.
+    CommitLate {
+        is_stalled: bool,
+    },
+    /// No full voter can catch up from this witness.
+    WitnessStuck,
+    Witness,
+    ClockAhead,
+    /// Committed entries after `applied` have waited for `delay`.
+    ApplyLate {
+        fault: HealthFault,
+        delay: Duration,
+        applied: Index,
+    },
+    DiskFull,
+    /// Too few zones are up, but enough would be if the members that this leader cannot reach were.
+    ZonesCutOff,
+    /// The claimant has a higher priority, and may take over now.
+    Outranked,
+}
+
+/// The state of the leader's own transfers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Attempt {
+    None,
+    Running,
+    /// One has just failed, and the writes that it held get a turn.
+    Failed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Decision<I> {
+    Stay,
+    /// Stay, and ask these voters to show that they could do better.
+    Invite(Vec<(I, Purpose)>),
+    /// Transfer leadership to the first of these voters, and fall back on the others.
+    HandOver(Trouble, Vec<I>),
+    /// Stop leading at once, and tell this voter to campaign.
+    StepDown(Trouble, Option<I>),
+}
+
+pub(super) struct Situation<'a, I> {
+    /// The most serious first.
+    pub(super) troubles: &'a [Trouble],
+    pub(super) voters: &'a [(I, PeerCondition)],
+    /// The leader that transferred leadership to this one.
+    pub(super) predecessor: Option<I>,
+    /// The voter that has just passed a rehearsal.
+    pub(super) claimant: Option<I>,
+    pub(super) attempt: Attempt,
+    /// How often in a row this node has given way in vain.
+    pub(super) setbacks: usize,
+}
+
+/// The ids of the `voters` that `admits` selects, from best to worst.
+pub(in crate::engine) fn ranked<I: Copy + Ord>(
+    voters: &[(I, PeerCondition)],
+    admits: impl Fn(I, &PeerCondition) -> bool,
+) -> Vec<I> {
+    let mut voters: Vec<_> = voters.iter().filter(|(id, peer)| admits(*id, peer)).collect();
+    voters.sort_by_key(|(id, peer)| Reverse((peer.rank(), *id)));
+    voters.into_iter().map(|(id, _)| *id).collect()
+}
+
+/// The voter to tell to campaign at once: the best that may win, or the next best after each of `setbacks`. A witness qualifies only
+/// while another full voter is alive, since it could otherwise only hand back.
+pub(in crate::engine) fn heir<I: Copy + Ord>(voters: &[(I, PeerCondition)], setbacks: usize) -> Option<I> {
+    voters.iter().find(|(_, peer)| !peer.is_witness && peer.is_active() && peer.reach != Reach::Presumed)?;
+    // The leader cannot wait for a voter to catch up, so the longest log counts for more than a priority.
+    let voters: Vec<_> =
+        voters.iter().map(|(id, peer)| (*id, PeerCondition { priority: 0, ..*peer })).collect();
+    ranked(&voters, |_, peer| peer.may_win()).into_iter().cycle().nth(setbacks)
+}
+
+/// The full voters that a witness can catch up: the healthy ones, if there are any. Its predecessor has given way for a reason, even if no
+/// report says so yet.
+pub(super) fn after_witness<I: Copy + Ord>(voters: &[(I, PeerCondition)], predecessor: Option<I>) -> Vec<I> {
+    let can_catch_up = |peer: &PeerCondition| !peer.is_witness && peer.can_acknowledge();
+    let healthy = ranked(voters, |id, peer| {
+        can_catch_up(peer) && peer.is_reachable() && peer.is_healthy() && Some(id) != predecessor
+    });
+    if healthy.is_empty() { ranked(voters, |_, peer| can_catch_up(peer)) } else { healthy }
+}
+
+impl<I: Copy + Ord> Situation<'_, I> {
+    /// The remedy for the most serious trouble that has one. An invitation is the last resort.
+    pub(super) fn decide(&self) -> Decision<I> {
+        let mut fallback = Decision::Stay;
+        for trouble in self.troubles {
+            match self.remedy(*trouble) {
+                Decision::Stay => {}
+                Decision::Invite(voters) if voters.is_empty() || fallback != Decision::Stay => {}
+                invitation @ Decision::Invite(_) => fallback = invitation,
+                decision @ (Decision::HandOver(..) | Decision::StepDown(..)) => return decision,
+            }
+        }
+        fallback
+    }
+
+    fn remedy(&self, trouble: Trouble) -> Decision<I> {
+        let full = |admits: &dyn Fn(&PeerCondition) -> bool| {
+            ranked(self.voters, |_, peer| !peer.is_witness && admits(peer))
+        };
+        match trouble {
+            Trouble::NoQuorum | Trouble::WitnessStuck => Decision::StepDown(trouble, None),
+            Trouble::DiskStalled => {
+                let heir = heir(self.voters, self.setbacks).filter(|_| self.attempt != Attempt::Running);
+                Decision::StepDown(trouble, heir)
+            }
+            _ if self.attempt == Attempt::Running => Decision::Stay,
+            Trouble::CommitLate { .. } => self.replace_slow_leader(trouble),
+            Trouble::Witness => {
+                let mut voters = after_witness(self.voters, self.predecessor);
+                voters.retain(|id| self.condition(*id).is_some_and(|peer| peer.holds == Holds::All));
+                self.hand_over(trouble, voters).unwrap_or(Decision::Stay)
+            }
+            Trouble::ClockAhead => {
+                self.hand_over(trouble, full(&|_| true)).unwrap_or(Decision::StepDown(trouble, None))
+            }
+            Trouble::ApplyLate { delay, applied, .. } => {
+                let is_faster = |peer: &PeerCondition| {
+                    peer.is_prompt() && millis(2 * peer.health().apply_delay_ms) <= delay
+                };
+                // A voter of release 0.1.2 reports nothing, and may be working on the same long command.
+                let better =
+                    full(&|peer| peer.is_fit() && is_faster(peer) && Some(applied) < peer.health().applied);
+                self.hand_over(trouble, better).unwrap_or_else(|| self.bridge(trouble, is_faster))
+            }
+            Trouble::DiskFull => {
+                let better = full(&|peer| peer.is_fit() && peer.is_healthy() && peer.report.is_some());
+                self.hand_over(trouble, better)
+                    .unwrap_or_else(|| self.bridge(trouble, PeerCondition::is_healthy))
+            }
+            Trouble::ZonesCutOff => self.give_way(trouble).unwrap_or_else(|| {
+                let purpose =
+                    |peer: &PeerCondition| if peer.is_witness { Purpose::Bridge } else { Purpose::Lead };
+                self.invite(|peer| peer.is_current().then(|| purpose(peer)))
+            }),
+            Trouble::Outranked => {
+                let is_better = |peer: PeerCondition| peer.is_fit() && peer.is_healthy();
+                let claimant = self.claimant.filter(|id| self.condition(*id).is_some_and(is_better));
+                claimant.map_or(Decision::Stay, |id| Decision::HandOver(trouble, vec![id]))
+            }
+        }
+    }
+
+    /// A transfer would need the links that are too slow, so the leader steps down. Only leading shows whether the links of its heir carry
+    /// entries any better.
+    fn replace_slow_leader(&self, trouble: Trouble) -> Decision<I> {
+        if self.troubles.contains(&Trouble::Witness) {
+            let ready = ranked(self.voters, |_, peer| {
+                !peer.is_witness && peer.is_active() && peer.holds == Holds::All
+            });
+            if let Some(decision) = self.hand_over(trouble, ready) {
+                return decision;
+            }
+            if after_witness(self.voters, self.predecessor).is_empty() {
+                return Decision::StepDown(Trouble::WitnessStuck, None);
+            }
+        }
+        match (heir(self.voters, self.setbacks), self.claimant) {
+            (Some(heir), _) => Decision::StepDown(trouble, Some(heir)),
+            (None, Some(claimant)) => self.step_down_for(trouble, claimant),
+            (None, None) if self.has_hidden_voter(|_| false) => self.invite(|_| Some(Purpose::Bridge)),
+            (None, None) => Decision::Stay,
+        }
+    }
+
+    /// Gives way to a witness that reaches a full voter, if one may be `better` than the leader.
+    fn bridge(&self, trouble: Trouble, better: impl Fn(&PeerCondition) -> bool) -> Decision<I> {
+        if !self.has_hidden_voter(better) {
+            return Decision::Stay;
+        }
+        self.give_way(trouble)
+            .unwrap_or_else(|| self.invite(|peer| peer.is_witness.then_some(Purpose::Bridge)))
+    }
+
+    /// Whether a full voter is `better` than the leader, or is out of its sight.
+    fn has_hidden_voter(&self, better: impl Fn(&PeerCondition) -> bool) -> bool {
+        let may_be_better =
+            |peer: &PeerCondition| peer.reach == Reach::Silent || peer.is_active() && better(peer);
+        self.voters.iter().any(|(_, peer)| !peer.is_witness && may_be_better(peer))
+    }
+
+    fn invite(&self, purpose: impl Fn(&PeerCondition) -> Option<Purpose>) -> Decision<I> {
+        let able = self.voters.iter().filter(|(_, peer)| peer.is_reachable() && peer.is_prompt());
+        Decision::Invite(able.filter_map(|(id, peer)| Some((*id, purpose(peer)?))).collect())
+    }
+
+    fn give_way(&self, trouble: Trouble) -> Option<Decision<I>> {
+        let claimant = self.claimant?;
+        Some(match self.condition(claimant)?.lag {
+            Lag::None => Decision::HandOver(trouble, vec![claimant]),
+            Lag::Overdue | Lag::Far | Lag::Snapshot | Lag::SnapshotFailing => {
+                self.step_down_for(trouble, claimant)
+            }
+        })
+    }
+
+    fn step_down_for(&self, trouble: Trouble, claimant: I) -> Decision<I> {
+        let may_win = self.condition(claimant).is_some_and(|peer| peer.may_win());
+        Decision::StepDown(trouble, may_win.then_some(claimant))
+    }
+
+    fn hand_over(&self, trouble: Trouble, voters: Vec<I>) -> Option<Decision<I>> {
+        (self.attempt == Attempt::None && !voters.is_empty()).then(|| Decision::HandOver(trouble, voters))
+    }
+
+    fn condition(&self, id: I) -> Option<PeerCondition> {
+        self.voters.iter().find_map(|(voter, peer)| (*voter == id).then_some(*peer))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,149 @@
+use super::*;
+
+const LATE: Trouble = Trouble::CommitLate { is_stalled: true };
+const APPLY: Trouble =
+    Trouble::ApplyLate { fault: HealthFault::ApplyStalled, delay: Duration::from_secs(5), applied: 90 };
+
+/// Node 1 leads, and `voters` describes the nodes from 2 on. A voter may also be the `claimant` or the `predecessor`.
+fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, setbacks: usize) -> String {
+    let words = || (2_u64..).zip(voters.split(','));
+    let marked = |mark| words().find_map(|(id, words)| words.contains(mark).then_some(id));
+    let condition =
+        |words: &str| PeerCondition::of(&words.replace("claimant", "").replace("predecessor", ""));
+    let voters: Vec<_> = words().map(|(id, words)| (id, condition(words))).collect();
+    let (predecessor, claimant) = (marked("predecessor"), marked("claimant"));
+    match (Situation { troubles, voters: &voters, predecessor, claimant, attempt, setbacks }).decide() {
+        Decision::Stay => "stay".into(),
+        Decision::Invite(voters) => format!("invite {voters:?}"),
+        Decision::HandOver(_, voters) => format!("hand over to {voters:?}"),
+        Decision::StepDown(Trouble::WitnessStuck, _) => "stuck".into(),
+        Decision::StepDown(_, Some(heir)) => format!("step down for {heir}"),
+        Decision::StepDown(_, None) => "step down".into(),
+    }
+}
+
+fn check(troubles: &[Trouble], rows: &[(&str, &str)]) {
+    for (voters, expected) in rows {
+        assert_eq!(decide(troubles, voters, Attempt::None, 0), *expected, "{troubles:?} with {voters}");
+    }
+}
+
+#[test]
+fn leader_that_cannot_serve_at_all_steps_down() {
+    check(&[], &[("ok, claimant preferred", "stay")]);
+    check(&[Trouble::NoQuorum, APPLY], &[("ok, silent", "step down")]);
+    check(&[Trouble::DiskStalled], &[("ok, stalled", "step down for 2"), ("silent, witness", "step down")]);
+}
+
+#[test]
+fn leader_that_cannot_commit_steps_down_only_for_a_voter_that_may_win() {
+    check(
+        &[LATE],
+        &[
+            ("ok, committed preferred", "step down for 2"),
+            ("stalled, witness", "step down for 2"),
+            ("trailing, witness", "step down for 3"),
+            ("trailing, far", "stay"),
+            ("hung, witness", "stay"),
+            ("silent, witness", "invite [(3, Bridge)]"),
+            ("silent, witness claimant", "step down for 3"),
+            ("silent, far", "invite [(3, Bridge)]"),
+            ("silent, far claimant", "step down"),
+        ],
+    );
+    let heirs = [0, 1, 2].map(|setbacks| decide(&[LATE], "ok, committed", Attempt::None, setbacks));
+    assert_eq!(heirs, ["step down for 2", "step down for 3", "step down for 2"]);
+}
+
+#[test]
+fn leader_that_applies_late_hands_over_to_a_faster_voter_or_a_bridge() {
+    check(
+        &[APPLY],
+        &[
+            ("ok, preferred, stalled, overdue", "hand over to [3, 2]"),
+            ("full, witness", "hand over to [2]"),
+            ("sluggish, stalled, mute, silent", "stay"),
+            ("sluggish, witness", "stay"),
+            ("wiped, witness", "stay"),
+            ("snapshot, witness", "invite [(3, Bridge)]"),
+            ("silent stalled, witness", "invite [(3, Bridge)]"),
+            ("silent, witness claimant", "hand over to [3]"),
+            ("stalled, witness claimant", "stay"),
+        ],
+    );
+}
+
+#[test]
+fn leader_with_a_full_disk_hands_over_only_to_a_voter_with_space() {
+    check(
+        &[Trouble::DiskFull],
+        &[
+            ("full, ok", "hand over to [3]"),
+            ("full, full", "stay"),
+            ("full, witness", "stay"),
+            ("silent, witness", "invite [(3, Bridge)]"),
+        ],
+    );
+}
+
+#[test]
+fn leader_without_zones_waits_for_a_voter_to_show_its_reach() {
+    check(
+        &[Trouble::ZonesCutOff],
+        &[
+            ("ok, stalled, far, witness, silent", "invite [(2, Lead), (5, Bridge)]"),
+            ("claimant, silent", "hand over to [2]"),
+            ("claimant committed overdue, silent", "step down for 2"),
+        ],
+    );
+    check(&[APPLY, Trouble::ZonesCutOff], &[("ok, silent", "hand over to [2]")]);
+}
+
+#[test]
+fn witness_waits_for_a_healthy_voter_as_long_as_one_catches_up() {
+    check(
+        &[Trouble::Witness],
+        &[
+            ("ok, committed", "hand over to [2]"),
+            ("deposed, far", "stay"),
+            ("predecessor, new", "stay"),
+            ("predecessor, ok", "hand over to [3]"),
+            ("stalled, snapshot", "hand over to [2]"),
+            ("full, silent", "hand over to [2]"),
+        ],
+    );
+    check(
+        &[LATE, Trouble::Witness],
+        &[
+            ("deposed, far", "hand over to [2]"),
+            ("far, witness", "step down for 3"),
+            ("snapshot, silent", "stuck"),
+        ],
+    );
+}
+
+#[test]
+fn leader_yields_to_a_priority_only_if_that_voter_is_fit() {
+    let rows = [
+        ("claimant, ok", "hand over to [2]"),
+        ("claimant overdue, ok", "stay"),
+        ("claimant full, ok", "stay"),
+    ];
+    check(&[Trouble::Outranked], &rows);
+}
+
+#[test]
+fn transfer_in_progress_is_awaited_and_a_failed_one_is_not_repeated_at_once() {
+    for (trouble, running, failed) in [
+        (Trouble::DiskStalled, "step down", "step down for 2"),
+        (LATE, "stay", "step down for 2"),
+        (Trouble::Witness, "stay", "stay"),
+        (Trouble::ClockAhead, "stay", "step down"),
+        (APPLY, "stay", "invite [(3, Bridge)]"),
+    ] {
+        let decisions =
+            [Attempt::Running, Attempt::Failed].map(|it| decide(&[trouble], "ok, witness", it, 0));
+        assert_eq!(decisions, [running, failed], "{trouble:?}");
+    }
+    check(&[Trouble::ClockAhead], &[("silent, stalled, witness", "hand over to [3, 2]")]);
+}

@@ -1,0 +1,283 @@
+//! The condition of a peer: all that a leader knows of it, and the judgements that follow.
+
+use std::cmp::Reverse;
+
+use crate::types::Index;
+
+use super::{HealthFault, NodeHealth};
+
+/// A leader's view of one peer. Promotion, the zone rule and the choice of a successor all read it. See
+/// [`Health::condition`](super::Health::condition).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerCondition {
+    pub(crate) reach: Reach,
+    pub(crate) lag: Lag,
+    pub(crate) holds: Holds,
+    pub(crate) matched: Index,
+    pub(crate) lag_bytes: u64,
+    /// Its lag in percent of the log that a witness retains.
+    pub(crate) retention_percent: u64,
+    /// Its latest report. A peer without one counts as healthy.
+    pub(crate) report: Option<NodeHealth>,
+    /// Its apply delay in whole election timeouts, so that noise does not outweigh priorities.
+    pub(crate) apply_timeouts: u64,
+    pub(crate) priority: u32,
+    pub(crate) is_witness: bool,
+    /// The last entry that a witness has purged, if it has reported that.
+    pub(crate) purged: Option<Index>,
+}
+
+/// Whether a peer responds, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reach {
+    DataLost,
+    WrongAddress,
+    /// It reports a stalled disk, and therefore sends no heartbeat responses.
+    DiskStalled,
+    /// Nothing has shown it alive for the maximum election timeout.
+    Silent,
+    /// It was alive within that time, but the network has since reported an error.
+    Failing,
+    /// The leader is too new to tell.
+    Presumed,
+    Alive,
+}
+
+/// How a peer's log keeps up with the leader's, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lag {
+    /// It needs a snapshot, and the latest attempt to send it anything has failed.
+    SnapshotFailing,
+    Snapshot,
+    /// More than `promotion_lag_entries_max` entries have yet to be sent.
+    Far,
+    /// It takes the maximum election timeout or longer to acknowledge entries.
+    Overdue,
+    None,
+}
+
+/// How much of the leader's log a peer has acknowledged, from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Holds {
+    /// It has acknowledged nothing in this term.
+    Unknown,
+    Little,
+    /// It lacks at most `promotion_lag_entries_max` committed entries, and `inflight_bytes_max` bytes of them.
+    Most,
+    Committed,
+    All,
+}
+
+impl PeerCondition {
+    /// Whether it responds to the leader, with the store that the membership names.
+    pub fn is_reachable(&self) -> bool {
+        Reach::Presumed <= self.reach
+    }
+
+    /// Whether it responds, and has the committed entries or is about to. A learner must be current to be promoted.
+    pub fn is_current(&self) -> bool {
+        self.can_acknowledge()
+            && (Holds::Committed <= self.holds || self.holds == Holds::Most && self.lag == Lag::None)
+    }
+
+    /// Whether the leader has purged entries that it lacks.
+    pub fn needs_snapshot(&self) -> bool {
+        self.lag <= Lag::Snapshot
+    }
+
+    /// The size of the committed entries that it has not acknowledged. The size of purged entries is an estimate.
+    pub fn lag_bytes(&self) -> u64 {
+        self.lag_bytes
+    }
+
+    /// Whether it is a [witness](crate::Witness).
+    pub fn is_witness(&self) -> bool {
+        self.is_witness
+    }
+
+    /// The most serious of the fault that it has reported, and those that only the leader can see.
+    pub fn fault(&self) -> Option<HealthFault> {
+        match self.reach {
+            Reach::DataLost => Some(HealthFault::DataLost),
+            Reach::WrongAddress => Some(HealthFault::WrongAddress),
+            Reach::DiskStalled => Some(HealthFault::DiskStalled),
+            Reach::Silent | Reach::Failing => Some(HealthFault::Unreachable),
+            Reach::Presumed | Reach::Alive if self.is_healthy() && self.lag < Lag::None => {
+                Some(HealthFault::LogLagging)
+            }
+            Reach::Presumed | Reach::Alive => self.reported_fault(),
+        }
+    }
+
+    pub(crate) fn health(&self) -> NodeHealth {
+        NodeHealth { fault: self.fault(), ..self.report.unwrap_or_default() }
+    }
+
+    pub(crate) fn reported_fault(&self) -> Option<HealthFault> {
+        self.report?.fault
+    }
+
+    /// Like [`is_reachable`](Self::is_reachable), but overlooks a network error, which may be brief.
+    pub(crate) fn is_active(&self) -> bool {
+        Reach::Failing <= self.reach
+    }
+
+    /// Whether it could acknowledge new entries, and so counts for its zone.
+    pub(crate) fn can_acknowledge(&self) -> bool {
+        self.is_active() && !self.needs_snapshot()
+    }
+
+    /// Whether it cannot acknowledge entries, and the cause may be its link to the leader.
+    pub(crate) fn may_be_cut_off(&self) -> bool {
+        self.reach == Reach::Silent || self.is_active() && self.lag == Lag::SnapshotFailing
+    }
+
+    /// Whether a leadership transfer to it could complete soon.
+    pub(crate) fn can_take_over(&self) -> bool {
+        self.is_active() && Lag::Far < self.lag
+    }
+
+    /// Whether it responds, and may have a log that can win an election.
+    pub(crate) fn may_win(&self) -> bool {
+        let has_log = self.holds == Holds::Unknown || Holds::Committed <= self.holds;
+        matches!(self.reach, Reach::Failing | Reach::Alive) && !self.needs_snapshot() && has_log
+    }
+
+    /// Whether it has reported no stalled or slow store.
+    pub(crate) fn is_prompt(&self) -> bool {
+        !self.reported_fault().is_some_and(HealthFault::delays_clients)
+    }
+
+    /// Whether it has reported no fault that would keep it from serving clients.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.is_prompt() && self.reported_fault() != Some(HealthFault::DiskFull)
+    }
+
+    /// Whether it is a full node that could lead at once, and without delaying clients.
+    pub(crate) fn is_fit(&self) -> bool {
+        !self.is_witness && self.is_reachable() && self.is_prompt() && self.lag == Lag::None
+    }
+
+    /// How well it could lead. Greater is better, and earlier parts weigh more.
+    pub(crate) fn rank(&self) -> impl Ord + use<> {
+        let is_ready = (!self.is_witness, self.can_take_over(), self.is_reachable());
+        let keeps_up = (self.is_prompt(), self.is_healthy(), self.lag == Lag::None);
+        (is_ready, keeps_up, Reverse(self.apply_timeouts), self.priority, self.report.is_some(), self.matched)
+    }
+}
+
+#[cfg(test)]
+impl PeerCondition {
+    /// A healthy full node with a whole log of 100 entries, changed by each word of `words`.
+    pub(crate) fn of(words: &str) -> Self {
+        let report = NodeHealth { applied: Some(100), apply_delay_ms: 0, fault: None };
+        let reporting = |fault, apply_delay_ms| Some(NodeHealth { fault, apply_delay_ms, ..report });
+        let (reach, lag, holds, report) = (Reach::Alive, Lag::None, Holds::All, Some(report));
+        let (lag_bytes, retention_percent, apply_timeouts, priority) = (0, 0, 0, 0);
+        let mut peer = Self {
+            reach,
+            lag,
+            holds,
+            matched: 100,
+            lag_bytes,
+            retention_percent,
+            report,
+            apply_timeouts,
+            priority,
+            is_witness: false,
+            purged: None,
+        };
+        for word in words.split_whitespace() {
+            match word {
+                "ok" => {}
+                "witness" => (peer.is_witness, peer.purged) = (true, Some(0)),
+                "purged" => peer.purged = Some(50),
+                "preferred" => peer.priority = 1,
+                "mute" => (peer.report, peer.purged) = (None, None),
+                "wiped" => peer.reach = Reach::DataLost,
+                "hung" => peer.reach = Reach::DiskStalled,
+                "silent" => peer.reach = Reach::Silent,
+                "failing" => peer.reach = Reach::Failing,
+                "new" => (peer.reach, peer.holds, peer.matched) = (Reach::Presumed, Holds::Unknown, 0),
+                "committed" => (peer.holds, peer.matched) = (Holds::Committed, 99),
+                "trailing" => (peer.holds, peer.matched) = (Holds::Most, 90),
+                "overdue" => peer.lag = Lag::Overdue,
+                "far" => (peer.lag, peer.holds, peer.matched) = (Lag::Far, Holds::Little, 10),
+                "snapshot" => (peer.lag, peer.holds, peer.matched) = (Lag::Snapshot, Holds::Little, 10),
+                "retrying" => peer.lag = Lag::SnapshotFailing,
+                "sluggish" => (peer.report, peer.apply_timeouts) = (reporting(None, 4000), 26),
+                "stalled" => peer.report = reporting(Some(HealthFault::ApplyStalled), 5000),
+                "deposed" => peer.report = reporting(Some(HealthFault::CommitSlow), 0),
+                "full" => peer.report = reporting(Some(HealthFault::DiskFull), 0),
+                _ => panic!("unknown word {word}"),
+            }
+        }
+        peer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_condition_has_its_judgements_and_fault() {
+        type Judgement = fn(&PeerCondition) -> bool;
+        let judgements: [(&str, Judgement); 6] = [
+            ("acks", PeerCondition::can_acknowledge),
+            ("current", PeerCondition::is_current),
+            ("target", PeerCondition::can_take_over),
+            ("wins", PeerCondition::may_win),
+            ("fit", PeerCondition::is_fit),
+            ("cut", PeerCondition::may_be_cut_off),
+        ];
+        for (words, expected, fault) in [
+            ("ok", "acks current target wins fit", ""),
+            ("mute", "acks current target wins fit", ""),
+            ("witness", "acks current target wins", ""),
+            ("new", "acks target fit", ""),
+            ("trailing", "acks current target fit", ""),
+            ("trailing overdue", "acks target", "log_lagging"),
+            ("committed overdue", "acks current target wins", "log_lagging"),
+            ("far", "acks", "log_lagging"),
+            ("snapshot", "", "log_lagging"),
+            ("snapshot retrying", "cut", "log_lagging"),
+            ("stalled", "acks current target wins", "apply_stalled"),
+            ("stalled far", "acks", "apply_stalled"),
+            ("full", "acks current target wins fit", "disk_full"),
+            ("failing", "acks current target wins", "unreachable"),
+            ("silent", "cut", "unreachable"),
+            ("hung", "", "disk_stalled"),
+            ("wiped", "", "data_lost"),
+        ] {
+            let peer = PeerCondition::of(words);
+            let held: Vec<_> = judgements.iter().filter(|(_, holds)| holds(&peer)).map(|it| it.0).collect();
+            assert_eq!(
+                (&*held.join(" "), peer.fault().map_or("", HealthFault::name)),
+                (expected, fault),
+                "{words}"
+            );
+        }
+    }
+
+    #[test]
+    fn ranks_descend() {
+        let order = [
+            "preferred",
+            "ok",
+            "committed",
+            "mute",
+            "sluggish preferred",
+            "overdue",
+            "full",
+            "stalled",
+            "failing",
+            "far",
+            "silent",
+            "witness",
+        ];
+        for pair in order.windows(2) {
+            assert!(PeerCondition::of(pair[1]).rank() < PeerCondition::of(pair[0]).rank(), "{pair:?}");
+        }
+    }
+}

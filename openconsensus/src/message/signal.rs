@@ -1,0 +1,250 @@
+//! Messages that travel as another [`Body`], with an id that no request has.
+//!
+//! A transport that converts messages to a format of its own has no case for a new variant, and earlier releases ignore or tolerate these
+//! ids. Only this module knows them. Ordinary ids count up from 63 random bits, so they lack the `TOP` bit, and are not 0.
+//!
+//! The `index` of a health report is the applied index, and its `read` holds the remainder:
+//!
+//! | bits | content |
+//! | --- | --- |
+//! | 63, 62 | `0b10` |
+//! | 61 to 40 | from a witness, the number of applied entries in its log plus 1, saturating; otherwise 0 |
+//! | 39 to 32 | the fault, as its position in `FAULTS` plus 1, or 0 |
+//! | 31 to 0 | the apply delay in milliseconds |
+
+use crate::error::ChangeMembershipError;
+use crate::health::{HealthFault, NodeHealth};
+use crate::types::{Index, Introduction, LogId, TypeConfig};
+
+use super::{Body, TransferAnswer, VoteKind};
+
+const TOP: u64 = 1 << 63;
+const RETAINED_SHIFT: u32 = 40;
+const RETAINED_MAX: u64 = (1 << 22) - 1;
+const FAULT_SHIFT: u32 = 32;
+
+/// The faults that a node can detect in itself. The order is part of the wire format.
+const FAULTS: [HealthFault; 7] = [
+    HealthFault::DiskStalled,
+    HealthFault::DiskSlow,
+    HealthFault::ApplyStalled,
+    HealthFault::ApplySlow,
+    HealthFault::SnapshotFailing,
+    HealthFault::CommitSlow,
+    HealthFault::DiskFull,
+];
+
+#[derive(Clone, Debug)]
+pub(crate) enum Signal<C: TypeConfig> {
+    /// A follower's health.
+    Report(Report),
+    /// The leader asks a member for its [`Compare::Status`](super::Compare::Status).
+    ComparisonPoll,
+    /// The leader has begun or aborted a transfer, or a follower acknowledges the former.
+    TransferNotice(TransferAnswer<C>),
+    /// Why the leader has rejected the forwarded write `number`. `WriteAnswer` is exhaustive, and cannot say so.
+    WriteRejected {
+        number: u64,
+        error: Box<ChangeMembershipError<C>>,
+    },
+    /// No membership up to the committed entry `last` has included the recipient.
+    AdditionDiscarded {
+        last: LogId,
+    },
+    /// An identity request that also asks for support of witnesses and zones. A node with support sends an ordinary response.
+    SupportProbe {
+        id: u64,
+    },
+    /// The response of an earlier release to that probe.
+    SupportLacking {
+        id: u64,
+        who: Introduction,
+    },
+    /// A follower tests its reach. The recipient handles this as a pre-vote.
+    Rehearsal {
+        id: u64,
+        last: LogId,
+    },
+    RehearsalResponse {
+        id: u64,
+    },
+    /// A follower has passed a rehearsal, and asks for leadership: as the `preferred` voter, or because the leader invited it.
+    Claim {
+        id: u64,
+        preferred: Option<C::NodeId>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Report {
+    pub(crate) health: NodeHealth,
+    /// On a witness, its log has at least the entries after this one.
+    pub(crate) purged: Option<Index>,
+}
+
+impl<C: TypeConfig> Signal<C> {
+    /// The signal that `body` carries, if any.
+    #[inline]
+    pub(crate) fn of(body: &Body<C>) -> Option<Self> {
+        Some(match *body {
+            Body::ReadResponse { read: u64::MAX, .. } => Self::ComparisonPoll,
+            Body::ReadResponse { read, index } if read >> 62 == TOP >> 62 => {
+                Self::Report(Report::decode(read, index))
+            }
+            Body::TransferResponse { transfer: 0, ref answer } => Self::TransferNotice(answer.clone()),
+            Body::ChangeResponse { number: number @ TOP.., answer: Err(ref error) } => {
+                Self::WriteRejected { number: number - TOP, error: error.clone() }
+            }
+            Body::Removed { campaign: u64::MAX, membership } => Self::AdditionDiscarded { last: membership },
+            Body::IdentityRequest { question: id @ TOP.. } => Self::SupportProbe { id: id - TOP },
+            Body::IdentityResponse { question: id @ TOP.., who } => {
+                Self::SupportLacking { id: id - TOP, who }
+            }
+            Body::VoteRequest { campaign: id @ TOP.., last, .. } => Self::Rehearsal { id: id - TOP, last },
+            Body::VoteResponse { campaign: id @ TOP.., .. } => Self::RehearsalResponse { id: id - TOP },
+            Body::TransferRequest { transfer: id @ TOP.., target } => {
+                Self::Claim { id: id - TOP, preferred: target }
+            }
+            _ => return None,
+        })
+    }
+}
+
+impl<C: TypeConfig> From<Signal<C>> for Body<C> {
+    fn from(signal: Signal<C>) -> Self {
+        let kind = VoteKind::Pre;
+        match signal {
+            Signal::Report(report) => Self::ReadResponse { read: report.encode(), index: report.applied() },
+            Signal::ComparisonPoll => Self::ReadResponse { read: u64::MAX, index: 0 },
+            Signal::TransferNotice(answer) => Self::TransferResponse { transfer: 0, answer },
+            Signal::WriteRejected { number, error } => {
+                Self::ChangeResponse { number: number | TOP, answer: Err(error) }
+            }
+            Signal::AdditionDiscarded { last } => Self::Removed { campaign: u64::MAX, membership: last },
+            Signal::SupportProbe { id } => Self::IdentityRequest { question: id | TOP },
+            Signal::SupportLacking { id, who } => Self::IdentityResponse { question: id | TOP, who },
+            Signal::Rehearsal { id, last } => Self::VoteRequest { kind, campaign: id | TOP, last },
+            Signal::RehearsalResponse { id } => {
+                Self::VoteResponse { kind, campaign: id | TOP, granted: false }
+            }
+            Signal::Claim { id, preferred } => {
+                Self::TransferRequest { transfer: id | TOP, target: preferred }
+            }
+        }
+    }
+}
+
+impl Report {
+    fn applied(self) -> Index {
+        self.health.applied.unwrap_or(0)
+    }
+
+    fn encode(self) -> u64 {
+        let retained = self.purged.map_or(0, |purged| (self.applied() - purged + 1).min(RETAINED_MAX));
+        let fault = FAULTS.iter().position(|fault| Some(*fault) == self.health.fault).map_or(0, |at| at + 1);
+        let delay_ms = self.health.apply_delay_ms.min(u32::MAX.into());
+        TOP | retained << RETAINED_SHIFT | (fault as u64) << FAULT_SHIFT | delay_ms
+    }
+
+    fn decode(bits: u64, applied: Index) -> Self {
+        let fault = usize::from((bits >> FAULT_SHIFT) as u8).checked_sub(1).and_then(|at| FAULTS.get(at));
+        let retained = (bits >> RETAINED_SHIFT & RETAINED_MAX).checked_sub(1);
+        Self {
+            health: NodeHealth {
+                applied: Some(applied),
+                apply_delay_ms: (bits as u32).into(),
+                fault: fault.copied(),
+            },
+            purged: retained.and_then(|retained| applied.checked_sub(retained)),
+        }
+    }
+}
+
+impl<C: TypeConfig> Body<C> {
+    /// The sender's health, if this is a follower's report to its leader. Reports have the form of a
+    /// [`ReadResponse`](Self::ReadResponse), so transports need not know of them.
+    #[inline]
+    pub fn health_report(&self) -> Option<NodeHealth> {
+        let Self::ReadResponse { .. } = self else { return None };
+        let Signal::Report(report) = Signal::of(self)? else { return None };
+        Some(report.health)
+    }
+
+    /// Whether it belongs to a replica comparison, which the driver handles.
+    #[inline]
+    pub(crate) fn is_comparison(&self) -> bool {
+        match self {
+            Self::ReadResponse { .. } => matches!(Signal::of(self), Some(Signal::ComparisonPoll)),
+            _ => matches!(self, Self::Compare(_)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::U64;
+    use crate::types::{ClusterId, StoreId};
+
+    fn report(
+        applied: Index,
+        apply_delay_ms: u64,
+        fault: Option<HealthFault>,
+        purged: Option<Index>,
+    ) -> Report {
+        Report { health: NodeHealth { applied: Some(applied), apply_delay_ms, fault }, purged }
+    }
+
+    #[test]
+    fn each_signal_has_a_stable_form_and_is_recognized() {
+        const ID: u64 = 0x8000_0000_0000_0005;
+        let (last, kind, answer) = (LogId::new(1, 2), VoteKind::Pre, TransferAnswer::Begun { target: 3 });
+        let error = Box::new(ChangeMembershipError::Empty);
+        let who = Introduction { store: StoreId::NONE, cluster: ClusterId::NONE, is_founding: false };
+        let rows: [(Signal<U64>, Body<U64>); 12] = [
+            (
+                Signal::Report(report(7, 0x1234, Some(HealthFault::ApplyStalled), None)),
+                Body::ReadResponse { read: 0x8000_0003_0000_1234, index: 7 },
+            ),
+            (
+                Signal::Report(report(7, 0, Some(HealthFault::DiskFull), Some(3))),
+                Body::ReadResponse { read: 0x8000_0507_0000_0000, index: 7 },
+            ),
+            (Signal::ComparisonPoll, Body::ReadResponse { read: u64::MAX, index: 0 }),
+            (Signal::TransferNotice(answer.clone()), Body::TransferResponse { transfer: 0, answer }),
+            (
+                Signal::WriteRejected { number: 5, error: error.clone() },
+                Body::ChangeResponse { number: ID, answer: Err(error) },
+            ),
+            (Signal::AdditionDiscarded { last }, Body::Removed { campaign: u64::MAX, membership: last }),
+            (Signal::SupportProbe { id: 5 }, Body::IdentityRequest { question: ID }),
+            (Signal::SupportLacking { id: 5, who }, Body::IdentityResponse { question: ID, who }),
+            (Signal::Rehearsal { id: 5, last }, Body::VoteRequest { kind, campaign: ID, last }),
+            (Signal::RehearsalResponse { id: 5 }, Body::VoteResponse { kind, campaign: ID, granted: false }),
+            (
+                Signal::Claim { id: 5, preferred: Some(3) },
+                Body::TransferRequest { transfer: ID, target: Some(3) },
+            ),
+            (Signal::Claim { id: 5, preferred: None }, Body::TransferRequest { transfer: ID, target: None }),
+        ];
+        for (signal, body) in rows {
+            assert_eq!(format!("{:?}", Signal::of(&body)), format!("{:?}", Some(&signal)));
+            assert_eq!(format!("{:?}", Body::from(signal)), format!("{body:?}"));
+        }
+        assert!(Signal::of(&Body::<U64>::ReadResponse { read: TOP - 1, index: 7 }).is_none());
+    }
+
+    #[test]
+    fn large_values_saturate_and_leave_the_fault_intact() {
+        for fault in FAULTS.map(Some).into_iter().chain([None]) {
+            let sent = report(1 << 30, u64::MAX, fault, Some(0));
+            let expected = report(1 << 30, u32::MAX.into(), fault, Some((1 << 30) - RETAINED_MAX + 1));
+            assert_eq!(Report::decode(sent.encode(), 1 << 30), expected);
+        }
+    }
+
+    #[test]
+    fn unknown_fault_and_impossible_retention_are_ignored() {
+        assert_eq!(Report::decode(0xBFFF_FF63_0000_0005, 7), report(7, 5, None, None));
+    }
+}
