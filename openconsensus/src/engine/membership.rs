@@ -292,9 +292,9 @@ impl<C: TypeConfig> Leader<C> {
         let Some(peer) = view.condition(id) else { return Ok(()) };
         let behind = cx.log.last().index - progress.matched();
         // A host's heartbeats are not enough: the replica on it may have failed.
-        if !peer.is_active() || !progress.has_responded_within(2 * cx.config.election_timeout_ms_max(), now) {
+        if !progress.has_responded_within(2 * cx.config.election_timeout_ms_max(), now) {
             Err(ChangeMembershipError::NotActive { id })
-        } else if !peer.is_current() {
+        } else if !peer.has_caught_up() {
             Err(ChangeMembershipError::NotCaughtUp {
                 id,
                 behind,

@@ -76,8 +76,7 @@ impl PeerCondition {
 
     /// Whether it responds, and has the committed entries or is about to. A learner must be current to be promoted.
     pub fn is_current(&self) -> bool {
-        self.can_acknowledge()
-            && (Holds::Committed <= self.holds || self.holds == Holds::Most && self.lag == Lag::None)
+        self.is_active() && self.has_caught_up()
     }
 
     /// Whether the leader has purged entries that it lacks.
@@ -115,6 +114,11 @@ impl PeerCondition {
 
     pub(crate) fn reported_fault(&self) -> Option<HealthFault> {
         self.report?.fault
+    }
+
+    pub(crate) fn has_caught_up(&self) -> bool {
+        !self.needs_snapshot()
+            && (Holds::Committed <= self.holds || self.holds == Holds::Most && self.lag == Lag::None)
     }
 
     /// Like [`is_reachable`](Self::is_reachable), but overlooks a network error, which may be brief.
