@@ -147,7 +147,7 @@ pub struct Tuning {
     pub promotion_lag_entries_max: u64,
     /// The timeout of a leadership transfer, during which writes wait. 10 to 600,000; default 500.
     pub transfer_timeout_ms: u64,
-    /// How long a deposed leader waits for the outcome of its writes before it returns
+    /// How long a leader that is deposed, or cannot commit for the stall timeout, waits for the outcome of its writes before it returns
     /// [`Unknown`](crate::WriteError::Unknown). 0 to 600,000; default 2000.
     pub write_outcome_timeout_ms: u64,
     /// How long a read waits for the leader's confirmation, and again for the local apply. Forwarded writes and

@@ -14,7 +14,6 @@ use std::time::Instant;
 
 use crate::config::ValidConfig;
 use crate::error::{ChangeMembershipError, JoinError, check_member};
-use crate::health::HealthFault;
 use crate::message::signal::Signal;
 use crate::message::{Body, Rest};
 use crate::metrics::Standing;
@@ -300,7 +299,7 @@ impl<C: TypeConfig> Leader<C> {
                 behind,
                 limit: cx.config.tuning.promotion_lag_entries_max,
             })
-        } else if peer.reported_fault() == Some(HealthFault::ApplyStalled) {
+        } else if peer.is_stalled() {
             // A slow learner may be promoted, since the voters may be as slow. A stalled one could never lead.
             Err(ChangeMembershipError::NotCaughtUp { id, behind: view.unapplied(peer), limit: 0 })
         } else {

@@ -146,7 +146,7 @@ impl<C: TypeConfig> Engine<C> {
     fn snapshot_due(&self, now: Instant) -> Option<Instant> {
         let Snapshots { last, since, building, not_before, installing, .. } = &self.snapshots;
         let (last, applied) = (last.index, self.log.applied().index);
-        if building.is_some() || installing.is_some() || applied <= last {
+        if building.is_some() || installing.is_some() || applied <= last || self.has_only_log() {
             return None;
         }
         let jittered = |limit| self.snapshots.jittered(&self.config, limit);
@@ -175,7 +175,7 @@ impl<C: TypeConfig> Engine<C> {
         if self.snapshots.installing.is_some() {
             return self.reply(request, Reply::SnapshotFailed(SnapshotError::Installing));
         }
-        if self.log.dispatched() == 0 {
+        if self.log.dispatched() == 0 || self.has_only_log() {
             return self.reply(request, Reply::SnapshotFailed(SnapshotError::Empty));
         }
         if let Some(building) = &mut self.snapshots.building {

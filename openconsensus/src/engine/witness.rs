@@ -41,6 +41,12 @@ impl<C: TypeConfig> Engine<C> {
         millis(self.config.election_timeout_ms_max() - self.config.election_timeout_ms)
     }
 
+    /// Whether this witness is still the only voter of the cluster that it bootstraps. It must not compact its log then, because it could
+    /// send the first full voter no snapshot.
+    pub(super) fn has_only_log(&self) -> bool {
+        self.is_witness() && self.log.committed_membership().membership.full_voters().next().is_none()
+    }
+
     /// How many entries to retain before the snapshot. A witness has no snapshot to fall back on, and a follower cannot see who lags, so it
     /// retains as many as a leader would for a lagging peer. `log_keep_bytes` still bounds them.
     #[inline]

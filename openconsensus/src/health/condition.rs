@@ -74,7 +74,9 @@ impl PeerCondition {
         Reach::Presumed <= self.reach
     }
 
-    /// Whether it responds, and has the committed entries or is about to. A learner must be current to be promoted.
+    /// Whether it responds, and has the committed entries or is about to: it acknowledges entries within the maximum election timeout, and
+    /// lacks at most [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) of them, and
+    /// [`inflight_bytes_max`](crate::Tuning::inflight_bytes_max). A learner must be current to be promoted.
     pub fn is_current(&self) -> bool {
         self.is_active() && self.has_caught_up()
     }
@@ -112,7 +114,7 @@ impl PeerCondition {
         NodeHealth { fault: self.fault(), ..self.report.unwrap_or_default() }
     }
 
-    pub(crate) fn reported_fault(&self) -> Option<HealthFault> {
+    fn reported_fault(&self) -> Option<HealthFault> {
         self.report?.fault
     }
 
@@ -150,6 +152,10 @@ impl PeerCondition {
     /// Whether it has reported no stalled or slow store.
     pub(crate) fn is_prompt(&self) -> bool {
         !self.reported_fault().is_some_and(HealthFault::delays_clients)
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.reported_fault() == Some(HealthFault::ApplyStalled)
     }
 
     /// Whether it has reported no fault that would keep it from serving clients.

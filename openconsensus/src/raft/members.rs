@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::engine::{Input, Reply};
 use crate::error::{ChangeMembershipError, LeaderHint, ReadError, WaitError, check_member};
-use crate::health::HealthFault;
+use crate::health::PeerCondition;
 use crate::metrics::{PeerMetrics, RaftMetrics, RoleName};
 use crate::runtime::MaybeSend;
 use crate::types::{LogId, MembershipAt, MembershipChange, TypeConfig};
@@ -43,8 +43,8 @@ impl<C: TypeConfig> Raft<C> {
     /// Adds a non-voting member and returns the log id of the membership. Repeating the call with the same address only
     /// waits.
     ///
-    /// With `wait`, it returns once the learner is within
-    /// [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) entries and can be promoted. Only the
+    /// With `wait`, it returns once the learner is
+    /// [current](PeerCondition::is_current) and can be promoted. Only the
     /// leader accepts `wait`.
     ///
     /// # Errors
@@ -86,8 +86,7 @@ impl<C: TypeConfig> Raft<C> {
         Ok(log_id)
     }
 
-    /// Waits on the leader until a learner is within
-    /// [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) entries and can be promoted.
+    /// Waits on the leader until a learner is [current](PeerCondition::is_current) and can be promoted.
     ///
     /// # Errors
     ///
@@ -114,31 +113,25 @@ impl<C: TypeConfig> Raft<C> {
         timeout: Duration,
         progress: impl FnMut(&PeerMetrics) + MaybeSend,
     ) -> Result<(), ChangeMembershipError<C>> {
-        let lag_max = self.shared().config().tuning.promotion_lag_entries_max;
-        // A match index of 0 means that the learner has not responded yet, however short the log is.
-        let has_caught_up = |metrics: &RaftMetrics<C>| {
-            let fault = || self.metrics().health().peer(id).and_then(|health| health.fault);
-            // A promotion also needs a response that proves contact, which that to a probe does not.
-            let is_ready = |peer: &PeerMetrics| {
-                0 < peer.matched && peer.lag_entries <= lag_max && peer.contact_ms.is_some()
-            };
-            metrics.peers.get(&id).is_some_and(is_ready) && fault() != Some(HealthFault::ApplyStalled)
+        let peer_of = move |metrics: &RaftMetrics<C>| {
+            metrics.peers.get(&id).filter(|_| metrics.membership.membership.is_member(id)).cloned()
         };
         check_leads(&self.metrics().latest())?;
         let seen = RefCell::new((progress, None));
         let is_finished = move |metrics: &RaftMetrics<C>| {
-            let is_member = metrics.membership.membership.is_member(id);
-            let Some(peer) = metrics.peers.get(&id).filter(|_| is_member) else { return true };
+            let Some(peer) = peer_of(metrics) else { return true };
             let (progress, last) = &mut *seen.borrow_mut();
             if last.as_ref() != Some(&(peer.progress, peer.matched)) {
                 *last = Some((peer.progress, peer.matched));
-                progress(peer);
+                progress(&peer);
             }
-            has_caught_up(metrics)
+            let is_ready = |learner: PeerCondition| learner.has_caught_up() && !learner.is_stalled();
+            // A promotion also needs a response that proves contact, which that to a probe does not.
+            peer.contact_ms.is_some() && self.metrics().health().condition(id).is_some_and(is_ready)
         };
         let waited = self.wait(timeout).until(&format!("learner {id} to catch up"), is_finished).await;
         let metrics = match waited {
-            Ok(metrics) if has_caught_up(&metrics) => return Ok(()),
+            Ok(metrics) if peer_of(&metrics).is_some() => return Ok(()),
             Ok(metrics) => metrics,
             Err(WaitError::TimedOut { .. }) => self.metrics().latest(),
             Err(WaitError::Fatal(fatal)) => return Err(fatal.into()),

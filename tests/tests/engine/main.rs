@@ -21,6 +21,7 @@ mod paper_replication;
 mod paper_safety;
 mod paper_snapshots;
 mod paper_transfers;
+mod placement;
 mod priority;
 mod quiescence;
 mod reconfigure;

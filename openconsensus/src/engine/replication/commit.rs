@@ -11,7 +11,7 @@ use crate::message::Body;
 use crate::types::{Index, TypeConfig};
 
 impl<C: TypeConfig> Leader<C> {
-    /// The highest index that is durable on a quorum and in enough zones, given each peer's index by `matched`. See [`durable_in_zones`](Self::durable_in_zones) for
+    /// The highest index that is durable on a quorum, on a full voter and in enough zones, given each peer's index by `matched`. See [`durable_in_zones`](Self::durable_in_zones) for
     /// how a pending request lowers the number of zones.
     ///
     /// The leader counts its own durable index like any other voter's, and not at all if it is no voter. So a quorum of
@@ -28,24 +28,13 @@ impl<C: TypeConfig> Leader<C> {
             Some(progress) => matched(progress),
             None => 0,
         };
-        let mut index = cx.log.membership().quorum_value(durable);
-        // Witnesses can form a quorum. A node is deleted once its removal commits, so a remaining full voter must have the log by then.
-        let change = cx.log.membership_at();
-        if cx.log.committed() < change.log_id.index
-            && change
-                .membership
-                .full_voters()
-                .map(durable)
-                .max()
-                .is_some_and(|best| best < change.log_id.index)
-        {
-            index = index.min(change.log_id.index - 1);
+        let membership = cx.log.membership();
+        let mut index = membership.quorum_value(durable);
+        // Witnesses may form a quorum. They would then purge entries that no state has, or commit the removal of the only node that has them.
+        if !membership.full_voters().any(|id| index <= durable(id)) {
+            index = membership.full_voters().map(durable).max().unwrap_or(index);
         }
-        if cx.log.membership().commit_zones() <= 1 {
-            index
-        } else {
-            index.min(self.durable_in_zones(cx, &durable))
-        }
+        if membership.commit_zones() <= 1 { index } else { index.min(self.durable_in_zones(cx, &durable)) }
     }
 
     /// A cheap necessary condition for a commit: with several voters, some peer must be beyond the commit index.

@@ -129,6 +129,7 @@ impl Layer {
                 (TESTS, "--test=engine", "health::"),
                 (TESTS, "--test=engine", "transfer_control::"),
                 (TESTS, "--test=engine", "log_time::"),
+                (TESTS, "--test=engine", "placement::"),
             ],
             Self::KnownBugs => &[
                 (TESTS, "--test=engine", "known_bugs::"),

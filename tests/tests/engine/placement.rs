@@ -1,0 +1,309 @@
+//! Who leads beside witnesses, zones and full disks, and what a leader serves while it cannot commit.
+
+use openconsensus::engine::{Input, Reply, RequestId};
+use openconsensus::{
+    Body, ChangeMembershipError, ClusterId, Config, HardState, HealthFault, MembershipChange, Message,
+    StoreId, Tuning, ZoneLoss,
+};
+use openconsensus_tests::engines::{
+    Cluster, Disk, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Outcome, nodes, sized_command,
+};
+
+const STALL: u64 = 1500;
+
+fn config() -> Config {
+    let tuning = Tuning { write_stall_timeout_ms: STALL, read_timeout_ms: 2 * TIMEOUT, ..Tuning::default() };
+    Config { tuning, ..Config::default() }
+}
+
+fn led_by_1(mut cluster: Cluster) -> Cluster {
+    cluster.sends_advisories = true;
+    cluster.elect(1);
+    cluster.run(4 * TIMEOUT);
+    cluster
+}
+
+fn layout(letters: &str, zones: u32) -> Cluster {
+    led_by_1(Cluster::with_layout(letters, zones, config()))
+}
+
+/// The cluster itself checks that a read index covers every committed entry.
+fn serves_read(cluster: &mut Cluster, id: u64) -> bool {
+    let read = cluster.read(id);
+    cluster.run(3 * TIMEOUT);
+    match cluster.reply(read) {
+        Some(Reply::ReadReady { index }) => *index <= cluster.committed(id),
+        Some(Reply::ReadFailed { .. }) => false,
+        reply => panic!("{reply:?}"),
+    }
+}
+
+fn announces_commit(letter: &Letter) -> bool {
+    matches!(letter.body(), Some(Body::Commit { .. }))
+}
+
+/// Node `leader` commits a write that no other node knows to be committed. Then `last_of_zone` crashes.
+fn commit_just_before_outage(cluster: &mut Cluster, leader: u64, last_of_zone: u64) {
+    let write = cluster.write(leader, 7);
+    cluster.settle_but(announces_commit);
+    assert_eq!(cluster.outcome(write), Outcome::Applied);
+    cluster.crash(last_of_zone);
+}
+
+fn transfer(cluster: &mut Cluster, from: u64, to: u64) {
+    cluster.transfer(from, Some(to));
+    cluster.settle_but(announces_commit);
+    assert!(cluster.is_leader(to), "{}", cluster.describe());
+}
+
+fn rejection(cluster: &Cluster, request: RequestId) -> String {
+    match cluster.reply(request) {
+        Some(Reply::ChangeMembershipFailed(error)) => error.to_string(),
+        reply => panic!("{reply:?}"),
+    }
+}
+
+#[test]
+fn reads_survive_transfers_in_a_zone_outage_and_expose_no_pending_write() {
+    let mut cluster = layout("aab", 2);
+    cluster.crash(3);
+    let pending = cluster.write(1, 8);
+    for (from, to) in [(1, 2), (2, 1), (1, 2)] {
+        transfer(&mut cluster, from, to);
+        assert!(serves_read(&mut cluster, 1) && serves_read(&mut cluster, 2));
+    }
+    assert_eq!(cluster.outcome(pending), Outcome::Open);
+}
+
+#[test]
+fn successor_learns_of_the_last_commit_before_a_zone_outage() {
+    let mut cluster = layout("aab", 2);
+    commit_just_before_outage(&mut cluster, 1, 3);
+    transfer(&mut cluster, 1, 2);
+    assert!(serves_read(&mut cluster, 2));
+    assert_eq!(cluster.commands(2), [7]);
+}
+
+#[test]
+fn leader_that_is_elected_again_in_a_zone_outage_serves_reads() {
+    let mut cluster = layout("aab", 2);
+    cluster.crash(3);
+    cluster.write(1, 8);
+    cluster.isolate(&[1]);
+    cluster.run(3 * TIMEOUT);
+    cluster.heal();
+    assert_eq!(cluster.elect_any(), 1);
+    assert!(serves_read(&mut cluster, 1));
+}
+
+#[test]
+fn reads_survive_a_crash_in_a_zone_outage_only_if_no_entry_is_in_doubt() {
+    for is_in_doubt in [false, true] {
+        let mut cluster = layout("aaaab", 2);
+        commit_just_before_outage(&mut cluster, 1, 5);
+        cluster.run(if is_in_doubt { 0 } else { TIMEOUT });
+        cluster.crash(1);
+        let leader = cluster.elect_any();
+        assert_eq!(serves_read(&mut cluster, leader), !is_in_doubt);
+    }
+}
+
+#[test]
+fn earlier_leader_does_not_vouch_for_the_commits_of_a_later_one() {
+    for next in [1, 3] {
+        let mut cluster = layout("aaaab", 2);
+        transfer(&mut cluster, 1, 2);
+        commit_just_before_outage(&mut cluster, 2, 5);
+        cluster.crash(2);
+        cluster.elect_until(next);
+        assert!(!serves_read(&mut cluster, next));
+    }
+}
+
+#[test]
+fn deposed_leader_does_not_serve_a_read_request_of_its_own_term() {
+    let mut cluster = layout("aab", 2);
+    let term = cluster.term(1);
+    cluster.isolate(&[1]);
+    cluster.run(3 * TIMEOUT);
+    cluster.heal();
+    cluster.receive(1, 2, Message::new(term, Body::ReadRequest { read: 9, by_lease: false }));
+    assert!(
+        cluster.letters().all(|letter| !matches!(letter.body(), Some(Body::ReadResponse { read: 9, .. })))
+    );
+}
+
+#[test]
+fn reads_in_a_zone_outage_wait_for_an_inherited_membership() {
+    let mut cluster = layout("aab", 2);
+    cluster.crash(3);
+    cluster.change(1, MembershipChange::AddLearners(nodes([4])));
+    assert!(cluster.membership(1).is_member(4));
+    transfer(&mut cluster, 1, 2);
+    assert!(!serves_read(&mut cluster, 2));
+}
+
+#[test]
+fn calls_end_while_nothing_commits() {
+    let limits = Config { command_bytes_max: 4096, uncommitted_bytes_max: 4096, ..config() };
+    let mut cluster = led_by_1(Cluster::with_layout("aab", 2, limits));
+    cluster.crash(3);
+    let change = cluster.change(1, MembershipChange::AddLearners(nodes([4])));
+    cluster.write(1, sized_command(7, 4096));
+    cluster.run(STALL - TIMEOUT);
+    assert!(cluster.node(1).engine().holds_writes() && !cluster.node(1).engine().is_commit_blocked());
+    cluster.run(4 * TIMEOUT);
+    assert!(!cluster.node(1).engine().holds_writes() && cluster.node(1).engine().is_commit_blocked());
+    let reply = cluster.reply(change);
+    assert!(
+        matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Unknown { .. }))),
+        "{reply:?}"
+    );
+}
+
+#[test]
+fn leader_gives_way_for_a_zone_only_if_another_voter_reaches_it() {
+    for is_dead in [false, true] {
+        let mut cluster = layout("aab", 2);
+        let term = cluster.term(1);
+        cluster.cut(1, 3);
+        is_dead.then(|| cluster.crash(3));
+        cluster.run(3 * STALL);
+        let expected = if is_dead { (Some(1), term) } else { (Some(2), term + 1) };
+        assert_eq!((cluster.leader(), cluster.term(2)), expected);
+    }
+}
+
+/// Node 3 responds to rehearsals, but to no leader.
+#[test]
+fn invitations_back_off_if_no_claimant_does_better() {
+    let mut cluster = layout("aab", 2);
+    let term = cluster.term(1);
+    let is_lost = |letter: &Letter| letter.from == 3 && !letter.is_vote_response();
+    cluster.run_but(20 * STALL, is_lost);
+    assert!((3..=10).contains(&(cluster.term(1) - term)), "{}", cluster.describe());
+}
+
+#[test]
+fn witness_is_no_bridge_to_a_dead_voter() {
+    let mut cluster = layout("abC", 0);
+    let term = cluster.term(1);
+    cluster.crash(2);
+    cluster.step(1, Input::DiskFull { is_full: true });
+    cluster.run(2 * STALL);
+    assert_eq!((cluster.leader(), cluster.term(1)), (Some(1), term));
+    cluster.cut(1, 2);
+    cluster.restart(2);
+    cluster.run(4 * TIMEOUT);
+    assert_eq!(cluster.leader(), Some(2));
+}
+
+#[test]
+fn leader_with_a_full_disk_hands_over_once_a_voter_has_space() {
+    for cluster in [Cluster::with_config(3, config()), Cluster::of_hosts(3, config())] {
+        let mut cluster = led_by_1(cluster);
+        let term = cluster.term(1);
+        for id in [3, 2, 1] {
+            cluster.step(id, Input::DiskFull { is_full: true });
+            cluster.run(TIMEOUT);
+        }
+        cluster.run(2 * STALL);
+        assert_eq!((cluster.leader(), cluster.term(1)), (Some(1), term));
+        cluster.step(2, Input::DiskFull { is_full: false });
+        cluster.run(TIMEOUT);
+        assert_eq!(cluster.leader(), Some(2));
+        assert_eq!(
+            cluster.node(2).engine().health(cluster.now).peer(1).unwrap().fault,
+            Some(HealthFault::DiskFull)
+        );
+    }
+}
+
+#[test]
+fn removal_beside_witnesses_commits_only_once_a_remaining_full_voter_has_it() {
+    let mut cluster = layout("abCD", 0);
+    let before = cluster.committed(1);
+    cluster.change(1, MembershipChange::Remove([1].into()));
+    cluster.run_but(TIMEOUT, |letter| letter.to == 2 && letter.is_append());
+    assert_eq!((cluster.committed(1), cluster.metrics(3).last.index), (before, before + 1));
+    cluster.run(4 * TIMEOUT);
+    assert_eq!(cluster.leader(), Some(2));
+}
+
+#[test]
+fn witnesses_alone_commit_nothing() {
+    let mut cluster = layout("aBC", 0);
+    cluster.slow_disk(1);
+    let write = cluster.write(1, 7);
+    cluster.run(TIMEOUT);
+    assert_eq!(cluster.outcome(write), Outcome::Open);
+    cluster.speed_up(1);
+    cluster.run(TIMEOUT);
+    assert_eq!(cluster.outcome(write), Outcome::Applied);
+}
+
+#[test]
+fn voter_that_lacks_few_but_large_entries_is_not_current() {
+    let mut cluster = layout("abC", 1);
+    let is_lost = |letter: &Letter| letter.to == 2 && letter.is_append();
+    for command in 0..5 {
+        cluster.write(1, sized_command(command, 4 << 20));
+        cluster.run_but(10, is_lost);
+    }
+    let removal = cluster.change(1, MembershipChange::Remove([1].into()));
+    assert!(rejection(&cluster, removal).contains("up to date"));
+    let raise = cluster.change(1, MembershipChange::SetCommitZones(2));
+    assert!(rejection(&cluster, raise).contains("lagging"));
+}
+
+#[test]
+fn lower_zone_rule_that_cannot_be_met_either_is_rejected_at_once() {
+    let mut cluster = layout("aaabc", 3);
+    [4, 5].into_iter().for_each(|id| cluster.crash(id));
+    let pending = cluster.write(1, 7);
+    cluster.change(1, MembershipChange::AddLearners(nodes([6])));
+    cluster.run(2 * TIMEOUT);
+    let request = cluster.change(1, MembershipChange::SetCommitZones(2));
+    rejection(&cluster, request);
+    cluster.change(1, MembershipChange::SetCommitZones(1));
+    cluster.run(TIMEOUT);
+    assert_eq!((cluster.outcome(pending), cluster.membership(1).commit_zones()), (Outcome::Applied, 1));
+}
+
+#[test]
+fn founding_witness_replaces_a_voter_that_never_caught_up() {
+    let tuning = Tuning { log_keep_bytes: 0, ..config().tuning };
+    let mut cluster = Cluster::empty(Config { snapshot_after_entries: Some(1), tuning, ..config() });
+    for (id, store) in [(1, StoreId::of_witness(1)), (2, StoreId::new(2)), (3, StoreId::new(3))] {
+        cluster.place(id, Disk::new(HardState { store, ..HardState::default() }, Vec::new()));
+        cluster.restart(id);
+    }
+    let request = cluster.request();
+    cluster.step(1, Input::Initialize { request, cluster: ClusterId::new(7), nodes: nodes([1, 2]) });
+    cluster.run_but(2 * STALL, |letter| letter.is_append());
+    cluster.crash(2);
+    let (request, change) =
+        (cluster.request(), MembershipChange::Set { voters: [1, 3].into(), nodes: nodes([1, 3]) });
+    cluster.step(1, Input::ChangeMembership { request, change, expected: None });
+    cluster.run(4 * TIMEOUT);
+    assert_eq!(cluster.leader(), Some(3), "{}", cluster.describe());
+}
+
+#[test]
+fn leader_knows_when_the_witness_no_longer_covers_a_voter() {
+    let tuning = Tuning { log_hold_entries_max: 20, ..config().tuning };
+    let limits = Config { snapshot_after_entries: Some(5), log_keep_entries: 2, tuning, ..config() };
+    let mut cluster = led_by_1(Cluster::with_layout("abC", 1, limits));
+    cluster.crash(2);
+    let mut seen = Vec::new();
+    for _ in 0..3 {
+        cluster.write_many(1, &[7; 9]);
+        cluster.run(2 * TIMEOUT);
+        let health = cluster.node(1).engine().health(cluster.now);
+        seen.push((health.witness_log_used_percent(2).unwrap(), health.loss(|id| id == 1).unwrap()));
+    }
+    assert_eq!(
+        seen,
+        [(45, ZoneLoss::AwaitsMember), (90, ZoneLoss::AwaitsMember), (100, ZoneLoss::MayLoseWrites)]
+    );
+}
