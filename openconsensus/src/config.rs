@@ -155,6 +155,8 @@ pub struct Tuning {
     /// membership change on a deposed leader. 10 to 600,000; default 5000.
     pub read_timeout_ms: u64,
     /// The minimum interval between metrics updates. Histograms use twenty times this. 0 to 60,000; default 5.
+    ///
+    /// On a [`Host`](crate::Host), 0 counts as 1.
     pub metrics_interval_ms: u64,
 }
 

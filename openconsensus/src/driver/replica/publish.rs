@@ -57,7 +57,9 @@ impl<C: TypeConfig> Replica<C> {
 
     pub(super) fn publish(&mut self, round: &mut Round<C>, is_last: bool) {
         let Self { engine, shared, publisher, .. } = self;
-        let interval = Duration::from_millis(engine.config().tuning.metrics_interval_ms);
+        // On a host, a reader's demand causes a visit, which may change the metrics again. Without a pause the two would spin.
+        let interval_ms = engine.config().tuning.metrics_interval_ms.max(shared.is_hosted().into());
+        let interval = Duration::from_millis(interval_ms);
         round.publish_histograms(interval, is_last);
         let mut metrics = engine.metrics(round.now);
         if !shared.is_hosted() {
