@@ -137,8 +137,8 @@ fn deposed_leader_does_not_serve_a_read_request_of_its_own_term() {
 fn reads_in_a_zone_outage_wait_for_an_inherited_membership() {
     let mut cluster = layout("aab", 2);
     cluster.crash(3);
-    cluster.change(1, MembershipChange::AddLearners(nodes([4])));
-    assert!(cluster.membership(1).is_member(4));
+    cluster.change(1, MembershipChange::SetZones([(3, "c".into())].into()));
+    assert_eq!(cluster.membership(1).zone(3), Some("c"));
     transfer(&mut cluster, 1, 2);
     assert!(!serves_read(&mut cluster, 2));
 }
@@ -148,7 +148,7 @@ fn calls_end_while_nothing_commits() {
     let limits = Config { command_bytes_max: 4096, uncommitted_bytes_max: 4096, ..config() };
     let mut cluster = led_by_1(Cluster::with_layout("aab", 2, limits));
     cluster.crash(3);
-    let change = cluster.change(1, MembershipChange::AddLearners(nodes([4])));
+    let change = cluster.change(1, MembershipChange::SetZones([(3, "c".into())].into()));
     cluster.write(1, sized_command(7, 4096));
     cluster.run(STALL - TIMEOUT);
     assert!(cluster.node(1).engine().holds_writes() && !cluster.node(1).engine().is_commit_blocked());
@@ -261,7 +261,7 @@ fn lower_zone_rule_that_cannot_be_met_either_is_rejected_at_once() {
     let mut cluster = layout("aaabc", 3);
     [4, 5].into_iter().for_each(|id| cluster.crash(id));
     let pending = cluster.write(1, 7);
-    cluster.change(1, MembershipChange::AddLearners(nodes([6])));
+    cluster.change(1, MembershipChange::SetZones([(5, "d".into())].into()));
     cluster.run(2 * TIMEOUT);
     let request = cluster.change(1, MembershipChange::SetCommitZones(2));
     rejection(&cluster, request);
