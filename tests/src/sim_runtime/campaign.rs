@@ -73,7 +73,7 @@ pub struct CampaignReport {
     pub operations: Counts,
 }
 
-/// A [`KvCampaign`] whose seed also draws witnesses, zones, priorities, hosts, learners, batching, full disks and lasting faults, each
+/// A [`KvCampaign`] whose seed also draws witnesses, zones, priorities, hosts, learners, batching, full disks, old nodes and lasting faults, each
 /// independently of the others.
 ///
 /// Lasting faults follow the transient ones, or replace them. They heal only at the end, and meanwhile the cluster must keep its
@@ -158,6 +158,7 @@ impl FeatureCampaign {
             ("learners", 0 < features.learners),
             ("batching", features.has_batching),
             ("full disks", features.has_full_disks),
+            ("old nodes", !features.old_nodes.is_empty()),
             ("transient faults", features.faults != Phases::Lasting),
             ("lasting faults", features.faults != Phases::Transient),
         ]
@@ -202,7 +203,11 @@ impl FeatureCampaign {
         // They would keep a group from quiescing between the calls of slow clients.
         let is_quiet = Duration::from_millis(300) <= base.workload.pause_max && self.features.is_hosted;
         let misbehaving = (!is_quiet).then(|| MisbehavingClients::start(group));
-        futures::join!(group.disturb(base.disturbances, base.duration), group.keep_comparing(base.duration));
+        futures::join!(
+            group.disturb(base.disturbances, base.duration),
+            group.keep_comparing(base.duration),
+            self.fill_disks(group)
+        );
         // The misbehaving clients can overload a slow disk, which would delay the timed write below.
         drop(misbehaving);
         group.repair().await;
@@ -228,6 +233,21 @@ impl FeatureCampaign {
         }
         check(&KvModel::new(), &history, &Limits::default()).assert_linearizable();
         history.counts()
+    }
+
+    /// Tells random nodes that their disks are full, or no longer are. In the end none is.
+    async fn fill_disks(&self, group: &Group) {
+        let (world, mut random) = (group.world(), group.world().generator());
+        let end = world.elapsed() + self.base.duration;
+        while self.features.has_full_disks && world.elapsed() < end {
+            let node = if random.bool() { group.some_leader() } else { group.some_node() };
+            if let Some(id) = node.filter(|id| !self.features.old_nodes.contains(id)) {
+                // This fails on a stopped node.
+                drop(group.raft(id).set_disk_full(random.bool()));
+            }
+            world.let_pass(Duration::from_millis(random.u64(1..500))).await;
+        }
+        group.nodes().iter().for_each(|node| drop(node.raft.set_disk_full(false)));
     }
 
     /// Asserts that a write is acknowledged within [`RECOVERY_TIMEOUTS_MAX`] election timeouts. A witness may be elected first, and a

@@ -24,6 +24,8 @@ pub(in crate::sim_runtime) struct Features {
     pub(super) has_batching: bool,
     /// Whether nodes are told that their disks are full.
     pub(in crate::sim_runtime) has_full_disks: bool,
+    /// The nodes whose links lose what release 0.1.3 neither sends nor understands.
+    pub(in crate::sim_runtime) old_nodes: BTreeSet<u64>,
     pub(super) faults: Phases,
 }
 
@@ -57,6 +59,11 @@ impl Features {
                 0 | 1 => Phases::Transient,
                 2 | 3 => Phases::Lasting,
                 _ => Phases::Both,
+            },
+            old_nodes: if random.u8(..5) == 0 {
+                (1..=machines).filter(|_| random.bool()).collect()
+            } else {
+                BTreeSet::new()
             },
         }
     }

@@ -1,13 +1,14 @@
-//! Links that lose messages by their content.
+//! Links that lose messages by their content: faulty ones, and those of nodes that stand for an earlier release.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use openconsensus::{
-    AnyError, Body, BoxFuture, InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message, NetworkError,
-    RaftNetwork, Schema, SnapshotStream,
+    AnyError, Body, BoxFuture, GroupId, HealthFault, InstallSnapshot, InstallSnapshotResponse, MaybeSend,
+    Message, NetworkError, RaftNetwork, Schema, SnapshotStream, Term,
 };
 
+use super::features::Features;
 use super::state::RankedKv;
 use crate::network::MemNetworkNode;
 use crate::sim_runtime::hosts::lock;
@@ -35,10 +36,41 @@ pub(super) struct Filtered {
     pub(super) host: u64,
     pub(super) inner: MemNetworkNode<RankedKv>,
     pub(super) filter: LinkFilter,
+    pub(super) features: Arc<Features>,
+    /// The latest term in which this machine has led each group.
+    pub(super) led: Mutex<BTreeMap<GroupId, Term>>,
+}
+
+impl Filtered {
+    /// Removes what release 0.1.3 lacks: a leader's invitations, its requests for the commit index of its predecessor, a witness's report
+    /// of its log, and reports of a full disk.
+    fn downgrade(&self, messages: &mut Vec<Message<RankedKv>>) {
+        const RETAINED_BITS: u64 = ((1 << 22) - 1) << 40;
+        const FAULT_BITS: u64 = 0xFF << 32;
+        let mut led = lock(&self.led);
+        messages.retain_mut(|message| {
+            let (group, report) = (message.recipient.group, message.body.health_report());
+            match (&mut message.body, report) {
+                (Body::Append { .. } | Body::Heartbeat { .. }, _) => drop(led.insert(group, message.term)),
+                (Body::TransferRequest { .. } | Body::ReadRequest { .. }, _) => {
+                    return led.get(&group) != Some(&message.term);
+                }
+                (Body::ReadResponse { read, .. }, Some(health)) => {
+                    *read &= !(RETAINED_BITS
+                        | if health.fault == Some(HealthFault::DiskFull) { FAULT_BITS } else { 0 });
+                }
+                _ => {}
+            }
+            true
+        });
+    }
 }
 
 impl RaftNetwork<RankedKv> for Filtered {
     fn send(&self, peer: u64, node: Option<&u32>, mut messages: Vec<Message<RankedKv>>) {
+        if [self.host, peer].iter().any(|id| self.features.old_nodes.contains(id)) {
+            self.downgrade(&mut messages);
+        }
         if self.filter.loses_entries(self.host, peer) {
             messages
                 .retain(|sent| !matches!(&sent.body, Body::Append { entries, .. } if !entries.is_empty()));

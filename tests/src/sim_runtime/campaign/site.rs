@@ -75,7 +75,13 @@ impl Program<RankedKv, Stores> for Site {
         let stores = Stores { site: self.clone(), host: id, readers: Arc::default() };
         let watched =
             ObservedGroups { host: id, inner: stores.clone(), disks, groups, runtime: runtime.clone() };
-        let network = Filtered { host: id, inner: network, filter: self.filter.clone() };
+        let network = Filtered {
+            host: id,
+            inner: network,
+            filter: self.filter.clone(),
+            features: self.features.clone(),
+            led: Mutex::default(),
+        };
         let (options, is_hosted) = (self.features.node_options.clone(), self.features.is_hosted);
         let start = async move {
             if is_hosted {

@@ -15,6 +15,8 @@ const DRAWS_MAX: usize = 20;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Fault {
     Down,
+    /// The application reports it, and rejects writes on this node.
+    DiskFull,
     StuckApply,
     /// Each entry takes this long, so that even the few writes that a leader admits wait for the stall timeout.
     SlowApply(Duration),
@@ -76,7 +78,8 @@ impl Faults {
         let mut faults = Self { writes_on_leader: random.bool(), ..Self::default() };
         for _ in 0..DRAWS_MAX {
             faults.sick.clear();
-            for position in 0..[1, 1, 2, 2, 3][random.usize(..5)] {
+            for position in 0..[1, 1, 2, 2, 3][random.usize(..5)] - usize::from(site.features.has_full_disks)
+            {
                 let [any, other] = [(); 2].map(|()| members[random.usize(..members.len())]);
                 let id = if random.u8(..if position == 0 { 2 } else { 4 }) == 0 { leader } else { any };
                 let victims = if random.u8(..4) == 0 { zone_of(id) } else { [id].into() };
@@ -87,6 +90,14 @@ impl Faults {
                 };
                 let fault = Fault::draw(random, &peers - &victims, stall_ms);
                 faults.sick.extend(victims.into_iter().map(|id| (id, fault.clone())));
+            }
+            if site.features.has_full_disks {
+                let id = if random.bool() { leader } else { members[random.usize(..members.len())] };
+                // A restart forgets the report, and an old node gets none.
+                let restarts = faults.has(id, |fault| matches!(fault, Fault::LongInstall(_)));
+                if !restarts && !site.features.old_nodes.contains(&id) {
+                    faults.sick.push((id, Fault::DiskFull));
+                }
             }
             if Some(Owed::Reads) <= owed(&faults) {
                 break;
@@ -120,15 +131,15 @@ impl Faults {
             let (log, machine) = (group.log_faults(id), group.machine_faults(id));
             match fault {
                 Fault::Down => kill(group, id),
+                Fault::DiskFull => set_disk_full(group, id, true),
                 Fault::StuckApply => machine.stall(),
                 Fault::SlowApply(time) => machine.slow_down_entries(*time),
                 Fault::StalledFsync => log.stall(),
                 Fault::SlowFsync(time) | Fault::SluggishFsync(time) => log.slow_down(*time),
                 Fault::LongInstall(time) => {
-                    machine.slow_down_installs(*time);
                     kill(group, id);
                     if !self.has(id, |fault| *fault == Fault::Down) {
-                        group.world().spawn(return_later(group.clone(), id));
+                        group.world().spawn(return_later(group.clone(), id, *time));
                     }
                 }
                 Fault::ThinLinks { peers, bytes_per_second } => {
@@ -223,6 +234,7 @@ impl Fault {
             | Self::LosesEntries { peers, .. }
             | Self::Partition { peers, .. } => Some(peers),
             Self::Down
+            | Self::DiskFull
             | Self::StuckApply
             | Self::SlowApply(_)
             | Self::StalledFsync
@@ -240,10 +252,18 @@ pub(super) fn kill(group: &Group, id: u64) {
     }
 }
 
+pub(super) fn set_disk_full(hosts: &Group, id: u64, is_full: bool) {
+    for node in hosts.groups().iter().filter_map(|group| group.running_node(id)) {
+        node.raft.set_disk_full(is_full).expect("no store fails");
+    }
+}
+
 /// Starts a machine after more writes than any log retains.
-async fn return_later(group: Group, id: u64) {
+async fn return_later(group: Group, id: u64, install_time: Duration) {
     group.world().let_pass(36 * super::TICK).await;
     if group.running_host(id).is_none() && !group.is_starting_or_stopping(id) {
         group.try_start(id).await.expect("no store fails");
+        // Only now, because a start may install the node's own snapshot.
+        group.machine_faults(id).slow_down_installs(install_time);
     }
 }

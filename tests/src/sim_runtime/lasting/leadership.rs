@@ -13,6 +13,8 @@ use crate::sim_runtime::campaign::{Group, Site};
 pub(super) struct Leaders {
     site: Site,
     history: Vec<Leadership>,
+    /// The full voters at the start, whose priorities count.
+    voters: Vec<u64>,
     /// The full nodes that have been in a quorum that owes writes at every tick, and that the operator has left alone.
     pub(super) always_able: BTreeSet<u64>,
 }
@@ -35,7 +37,8 @@ impl Leaders {
             leader.map(|leader| Leadership { id: leader.id, term: leader.term, since, is_late: false });
         let always_able =
             group.hosts().into_iter().filter(|id| !site.features.witnesses.contains(id)).collect();
-        Self { site: site.clone(), history: first.into_iter().collect(), always_able }
+        let voters = group.memberships()[0].full_voters().collect();
+        Self { voters, site: site.clone(), history: first.into_iter().collect(), always_able }
     }
 
     /// Whether a former leader has crashed or is partitioned, so that its successor cannot learn what it has committed.
@@ -45,6 +48,17 @@ impl Leaders {
             faults.has(id, |fault| matches!(fault, Fault::Down | Fault::LongInstall(_)))
                 || view.nodes.keys().any(|peer| faults.is_cut(id, *peer) || faults.is_thin(id, *peer))
         })
+    }
+
+    pub(super) fn has_changed(&self, view: &View<'_>) -> bool {
+        self.history.first().map(|first| first.term) != view.leader.as_ref().map(|leader| leader.term)
+    }
+
+    /// Whether the leader at the start has been able to commit ever since, and has no reason to yield to a priority.
+    pub(super) fn is_first_able(&self, view: &View<'_>) -> bool {
+        let is_able =
+            |first: &Leadership| self.always_able.contains(&first.id) && view.able.contains(&first.id);
+        self.history.first().is_some_and(is_able) && !self.site.features.has_priorities()
     }
 
     /// Returns since when the current leader leads, if writes are owed.
@@ -57,7 +71,7 @@ impl Leaders {
         }
         let (history, features) = (&self.history, &self.site.features);
         let (current, earlier) = history.split_last().filter(|_| view.owed == Owed::Writes)?;
-        let voters = || leader.membership.membership.full_voters();
+        let voters = || self.voters.iter().copied();
         let outranking =
             |id| voters().filter(|voter| features.priority(id) < features.priority(*voter)).count();
         if earlier.iter().any(|old| self.always_able.contains(&old.id) && outranking(old.id) == 0) {
@@ -67,8 +81,9 @@ impl Leaders {
         if 2 * voters().map(outranking).max()? < history.iter().filter(|leader| leader.is_late).count() {
             view.fail("leadership settles", format_args!("{history:?}"));
         }
-        let is_unfit =
-            |fault: &Fault| matches!(fault, Fault::StuckApply | Fault::SlowApply(_) | Fault::StalledFsync);
+        let is_unfit = |fault: &Fault| {
+            matches!(fault, Fault::DiskFull | Fault::StuckApply | Fault::SlowApply(_) | Fault::StalledFsync)
+        };
         if view.is_busy && view.is_due && view.faults.has(id, is_unfit) {
             view.fail("sick leaders yield", format_args!("{history:?}"));
         }

@@ -50,6 +50,7 @@ pub(super) fn has_zones(
 /// The state of a group at one tick.
 pub(super) struct View<'a> {
     pub(super) group: &'a Group,
+    pub(super) site: &'a Site,
     pub(super) faults: &'a Faults,
     pub(super) now: Duration,
     /// The running nodes.
@@ -67,6 +68,7 @@ pub(super) struct View<'a> {
 
 pub(super) struct Promise {
     group: Group,
+    site: Site,
     pub(super) probes: Probes,
     pub(super) recovery_max: Duration,
     /// The zone rule that the operator wants, and has been able to ask for.
@@ -88,6 +90,7 @@ impl Promise {
         let recovery_max = super::recovery_max(config);
         Self {
             group: group.clone(),
+            site: site.clone(),
             probes: Probes::new(group, site, commit_zones),
             recovery_max,
             commit_zones,
@@ -102,9 +105,9 @@ impl Promise {
 
     /// Checks every clause, and makes calls if `is_busy`.
     pub(super) fn tick(&mut self, faults: &Faults, is_busy: bool) {
-        let group = self.group.clone();
-        let mut view = View::new(&group, faults, self.commit_zones, is_busy);
-        if view.owed == Owed::Reads && self.leaders.has_lost_one(&view) {
+        let (group, site) = (self.group.clone(), self.site.clone());
+        let mut view = View::new(&group, &site, faults, self.commit_zones, is_busy);
+        if view.owed == Owed::Reads && self.leaders.has_lost_one(&view) || self.exceeds_old_promise(&view) {
             view.owed = Owed::Nothing;
         }
         if self.owed.is_none_or(|(owed, _)| owed != view.owed) {
@@ -133,6 +136,22 @@ impl Promise {
         events.filter(|(owed, _)| self.checked.contains(owed)).map(|(_, event)| event).collect()
     }
 
+    /// Release 0.1.3 keeps the whole promise only without witnesses and a zone rule. With them, it survives crashes and a leader that can
+    /// commit stays, but a new leader serves no reads in a zone outage. A cluster with such nodes must do as well.
+    fn exceeds_old_promise(&self, view: &View<'_>) -> bool {
+        let features = &self.site.features;
+        let is_plain = self.commit_zones <= 1 && features.witnesses.is_empty();
+        if features.old_nodes.is_empty() || is_plain {
+            return false;
+        }
+        let has_only_crashes = view.faults.sick.iter().all(|(_, fault)| *fault == Fault::Down);
+        match view.owed {
+            Owed::Writes => !has_only_crashes && !self.leaders.is_first_able(view),
+            Owed::Reads => !has_only_crashes || self.leaders.has_changed(view),
+            Owed::Nothing => false,
+        }
+    }
+
     /// Calls a node that should serve, and now and then any node. A leader with a broken link to a healthy node may still have a
     /// quorum. It then stays, and that node cannot serve.
     fn call(&mut self, view: &View<'_>) {
@@ -152,10 +171,11 @@ impl Promise {
         });
         let (healthy, leader) = (random.choice(serving), leader.filter(is_full));
         let target = if faults.writes_on_leader { leader.or(healthy) } else { healthy.or(leader) };
-        target.into_iter().for_each(|id| self.probes.write(id));
+        let has_room = |id: &u64| !faults.has(*id, |fault| *fault == Fault::DiskFull);
+        target.filter(has_room).or(healthy).into_iter().for_each(|id| self.probes.write(id));
         healthy.or(leader).into_iter().for_each(|id| self.probes.read(id));
         match (random.choice(full), random.u8(..8)) {
-            (Some(id), 0) => self.probes.write(id),
+            (Some(id), 0) if has_room(&id) => self.probes.write(id),
             (Some(id), 1 | 2) => self.probes.read(id),
             _ => {}
         }
@@ -198,13 +218,13 @@ impl Promise {
 }
 
 impl<'a> View<'a> {
-    fn new(group: &'a Group, faults: &'a Faults, commit_zones: u32, is_busy: bool) -> Self {
+    fn new(group: &'a Group, site: &'a Site, faults: &'a Faults, commit_zones: u32, is_busy: bool) -> Self {
         let nodes = group.nodes().into_iter().map(|node| (node.host, node.raft.metrics().latest()));
         let nodes: BTreeMap<_, _> = nodes.collect();
         let leaders = nodes.values().filter(|node| node.role == RoleName::Leader);
         let leader = leaders.max_by_key(|node| node.term).cloned();
         let (now, owed, able) = (group.world().elapsed(), Owed::Writes, nodes.keys().copied().collect());
-        let mut view = Self { group, faults, now, nodes, leader, owed, able, is_busy, is_due: false };
+        let mut view = Self { group, site, faults, now, nodes, leader, owed, able, is_busy, is_due: false };
         // Each membership that may still take effect needs its quorum.
         for membership in group.memberships() {
             let mut quorums = faults.healthy_quorums(&membership);

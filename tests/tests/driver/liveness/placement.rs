@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openconsensus::{Body, Config, MembershipChange, Raft, Tuning, WriteError};
+use openconsensus_tests::SnapshotFaults;
 use openconsensus_tests::sim_runtime::for_seeds;
 
 use super::fleet::{Fleet, Mode, TIMEOUT, ms};
@@ -104,7 +105,10 @@ fn only_current_replica_is_not_removed_while_the_other_awaits_a_snapshot() {
     for layout in ["abC", "abCD"] {
         with_layout(layout, 1, async |fleet, leader| {
             leave_behind(fleet, &leader, 2, 300, 1).await;
-            fleet.replica(1, 2).unwrap().apply_faults.slow_down_installs(10 * TIMEOUT);
+            fleet.network.set_snapshot_faults(SnapshotFaults {
+                chunk_delay: 10 * TIMEOUT,
+                ..SnapshotFaults::default()
+            });
             fleet.restart(2).await;
             fleet.world.let_pass(TIMEOUT).await;
             let removing = leader.clone();
