@@ -37,7 +37,6 @@ impl Durable<'_> {
             | Body::Heartbeat { .. }
             | Body::Commit { .. }
             | Body::TimeoutNow
-            | Body::ReadResponse { .. }
             | Body::WriteResponse { .. }
             | Body::ChangeResponse { answer: Ok(_), .. }
             | Body::Rest(Rest::Offered { .. }) => (self.has_vote(term, self.id), "its vote for itself"),
@@ -59,6 +58,8 @@ impl Durable<'_> {
             | Body::AppendResponse { .. }
             | Body::HeartbeatResponse { .. }
             | Body::ReadRequest { .. }
+            // A former leader responds too, with what it has committed.
+            | Body::ReadResponse { .. }
             | Body::WriteRequest { .. }
             | Body::ChangeRequest { .. }
             | Body::ChangeResponse { .. }

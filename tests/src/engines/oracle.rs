@@ -10,7 +10,7 @@
 //! | a committed entry is durable on a quorum | `note_committed`, `check_matched` |
 //! | votes and acknowledgements survive a crash | `saw_message`, `restarted` |
 //! | one membership change at a time, and overlapping quorums | `check_one_change`, `check_intersection` |
-//! | a committed entry is durable in the required zones, and a committed membership on one of its full voters | `check_placement` |
+//! | a committed entry is durable in the required zones, and on a full voter | `check_placement` |
 //! | leadership events match the role | `saw_leadership` |
 //!
 //! The first five are Figure 3 of the Raft paper. Section numbers refer to that paper.

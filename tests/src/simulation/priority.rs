@@ -72,20 +72,17 @@ pub(super) fn priority_in(membership: &Membership<Test>, id: u64) -> u32 {
     if membership.is_witness(id) { 0 } else { Priorities::of(id) }
 }
 
-/// Whether `input` is a voter's own request for leadership.
+/// Whether `input` is a voter's request for leadership by priority. An invited voter names no target.
 pub(super) fn is_priority_request(input: &Input<Test>) -> bool {
     let Input::Receive { message: Message { body, .. }, .. } = input else { return false };
-    matches!(body, Body::TransferRequest { transfer, .. } if transfer >> 63 == 1)
+    matches!(body, Body::TransferRequest { transfer, target: Some(_) } if transfer >> 63 == 1)
 }
 
 impl World {
-    /// Checks and records a transfer that node `id` has started at a voter's request, unless it has invited that request.
+    /// Checks and records a transfer that node `id` has started at a voter's request.
     pub(super) fn on_priority_transfer(&mut self, id: u64) {
         let metrics = self.nodes[&id].metrics(self.clock_of(id));
         let to = metrics.transfer_to.expect("a transfer is in progress");
-        if self.invitations.get(&id) == Some(&metrics.term) {
-            return;
-        }
         let membership = &metrics.membership.membership;
         assert!(
             priority_in(membership, id) < priority_in(membership, to),

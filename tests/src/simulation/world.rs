@@ -435,7 +435,8 @@ impl World {
         let Some(node) = self.nodes.get(&id).filter(|node| node.is_alive()) else { return };
         let applied = node.machine.applied.last_applied.index;
         let engine = node.engine();
-        let leads_in = (engine.role() == RoleName::Leader).then(|| engine.term());
+        // As in the driver, a leader's own writes wait without a deadline only while it commits.
+        let leads_in = engine.leading_term().filter(|_| !engine.is_commit_blocked());
         let now_us = self.envs[id as usize].clock.local_at(self.now_us);
         self.clients.serve_ready(id, applied, &mut self.coverage);
         self.clients.expire(id, now_us, leads_in, &mut self.coverage);
@@ -535,6 +536,7 @@ impl World {
         if self.is_alive(id) && !self.old_nodes.all.contains(id) {
             let is_full = self.envs[id as usize].is_disk_full;
             self.used.add_if(Feature::FullDisk, is_full);
+            self.step(id, Input::DiskFull { is_full }, false);
         }
     }
 

@@ -34,22 +34,23 @@ impl Oracle {
             memberships[0].commit_zones(),
             memberships[0]
         );
+        // Witnesses alone could purge the entry. One that bootstraps a cluster is its only voter until the others have joined.
+        let is_held = |membership: &Membership<Test>| {
+            let is_founding = membership.full_voters().next().is_none() && !membership.goal().is_empty();
+            let has_witness = membership.voters().iter().any(|voter| membership.is_witness(*voter));
+            !has_witness || is_founding || membership.full_voters().any(|voter| has_entry(membership, voter))
+        };
+        assert!(
+            memberships.into_iter().any(is_held),
+            "node {} commits {id}, which no full voter of {} has",
+            leader.id,
+            memberships[0]
+        );
         match self.payload_of(id) {
-            Some(Payload::Membership(next)) if next.full_voters().next().is_some() => {
-                let has_witness = next.voters().iter().any(|voter| next.is_witness(*voter));
-                let last = |voter: u64| Some(nodes.get(&voter)?.disk.last().index);
-                assert!(
-                    !has_witness || next.full_voters().any(|voter| has_entry(next, voter)),
-                    "node {} commits {next} at {id}, but the logs of its full voters end at {:?} at most",
-                    leader.id,
-                    next.full_voters().filter_map(last).max()
-                );
-            }
-            // A witness that bootstraps a cluster is its only voter until the others have joined.
             Some(Payload::Membership(next)) => {
                 assert!(
-                    !next.goal().is_empty(),
-                    "node {} commits {next}, which has no full voter",
+                    is_held(next),
+                    "node {} commits {next} at {id}, which none of its full voters has",
                     leader.id
                 );
             }
