@@ -142,6 +142,8 @@ pub struct Health<C: TypeConfig> {
     pub(crate) peers: Vec<(C::NodeId, PeerCondition)>,
     /// Set on a leader that knows its peers.
     pub(crate) membership: Option<Membership<C>>,
+    /// A change is pending, so acknowledged writes may not satisfy the zone rule of `membership`.
+    pub(crate) is_changing: bool,
 }
 
 impl<C: TypeConfig> Health<C> {
@@ -168,6 +170,6 @@ impl<C: TypeConfig> Health<C> {
 
 impl<C: TypeConfig> Default for Health<C> {
     fn default() -> Self {
-        Self { own: NodeHealth::default(), peers: Vec::new(), membership: None }
+        Self { own: NodeHealth::default(), peers: Vec::new(), membership: None, is_changing: false }
     }
 }

@@ -77,6 +77,8 @@ pub(crate) struct Replica<C: TypeConfig> {
     batching: Batching,
     /// The write queue may hold commands.
     has_writes: bool,
+    /// Since when they have waited for a transfer or a bootstrap.
+    held_since: Option<Instant>,
     /// Cached from `shared`, so that most visits need not touch it.
     is_quiesced: bool,
     is_traced: bool,
@@ -132,6 +134,7 @@ impl<C: TypeConfig> Replica<C> {
             has_deferred: false,
             batching: Batching::new(now),
             has_writes: false,
+            held_since: None,
             is_quiesced: false,
             is_traced: !shared.span.is_disabled(),
             _guard: shared.tasks.begin(),

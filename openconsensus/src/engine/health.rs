@@ -26,7 +26,9 @@ impl<C: TypeConfig> Engine<C> {
         peers.extend(view.leader.peers.iter().filter_map(|(id, _)| Some((*id, view.condition(*id)?))));
         let knows_peers = view.leader.since + millis(self.config.election_timeout_ms_max()) <= now
             || peers.iter().all(|(_, peer)| Holds::Unknown < peer.holds);
-        Health { own, peers, membership: knows_peers.then(|| self.log.membership().clone()) }
+        let is_changing = self.log.committed() < self.log.membership_at().log_id.index
+            || !view.leader.deferred_changes.is_empty();
+        Health { own, peers, membership: knows_peers.then(|| self.log.membership().clone()), is_changing }
     }
 
     /// This node's knowledge of its peers, if it leads.

@@ -63,16 +63,16 @@ impl<C: TypeConfig> Leader<C> {
     /// Checks the rules for witnesses and zones, for the membership `next` and the nodes that are up now.
     fn check_placement(&self, cx: &Context<'_, C>, now: Instant, next: &Membership<C>) -> Result<(), String> {
         next.check_placement()?;
-        // Witnesses can form a quorum that would drop the only current copy of the state.
-        let has_witness_voter = next.voters().iter().any(|id| next.is_witness(*id));
-        let is_current = |id| self.check_caught_up(cx, now, id).is_ok();
-        if has_witness_voter
-            && next.voters() != cx.log.membership().voters()
-            && !next.full_voters().any(is_current)
-        {
+        if next.voters() != cx.log.membership().voters() && !self.keeps_state(cx, now, next) {
             return Err("no remaining full voter is up to date, and witnesses have no state; wait until one has caught up".into());
         }
         self.view(cx, now).check_zones_are_current(next)
+    }
+
+    /// Whether the voters of `next` could do without all other nodes. A quorum with witnesses may have no current state.
+    fn keeps_state(&self, cx: &Context<'_, C>, now: Instant, next: &Membership<C>) -> bool {
+        next.voters().iter().all(|id| !next.is_witness(*id))
+            || next.full_voters().any(|id| self.check_caught_up(cx, now, id).is_ok())
     }
 
     /// Checks the safety rules that apply to every change.
@@ -322,8 +322,12 @@ impl<C: TypeConfig> Leader<C> {
             return;
         }
         if at.membership.is_joint() {
-            let left = at.membership.left();
-            cx.continue_change(left);
+            // The outgoing full voters keep the cluster available until an incoming one has the joint entry.
+            let has_entry = |id| self.peers.get(&id).is_none_or(|peer| at.log_id.index <= peer.matched());
+            if at.membership.full_voters().any(has_entry) {
+                let left = at.membership.left();
+                cx.continue_change(left);
+            }
         } else if !at.membership.goal().is_empty() && self.transfer.is_none() {
             let (goal, membership) = (at.membership.goal(), &at.membership);
             // A voter may have failed while the learners caught up.

@@ -80,12 +80,12 @@ impl<C: TypeConfig> Engine<C> {
             _ => Attempt::None,
         };
         let (voters, predecessor) = (&view.voters(), view.leader.succession.predecessor);
-        let setbacks = self.doublings(now) as usize;
+        let setbacks = self.setbacks(now) as usize;
         match (Situation { troubles, voters, predecessor, claimant, attempt, setbacks }).decide() {
             Decision::Stay => {}
             Decision::Invite(voters) => self.invite(now, voters),
             Decision::HandOver(trouble, voters) => {
-                self.give_up(now, trouble, claimant, voters.first().copied());
+                self.record_departure(now, trouble, claimant, voters.first().copied());
                 self.wake(now, true);
                 if let Some((leader, mut cx)) = self.leading() {
                     leader.begin_transfer(
@@ -98,7 +98,7 @@ impl<C: TypeConfig> Engine<C> {
                 }
             }
             Decision::StepDown(trouble, heir) => {
-                self.give_up(now, trouble, claimant, heir);
+                self.record_departure(now, trouble, claimant, heir);
                 if let (Some(heir), Some((leader, mut cx))) = (heir, self.leading()) {
                     leader.send_timeout_now(&mut cx, heir);
                 }
@@ -111,6 +111,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
+    /// An invitation is a transfer request in the opposite direction. Without a target, it asks for a bridge.
     fn invite(&mut self, now: Instant, voters: Vec<(C::NodeId, Purpose)>) {
         let patience = self.tolerance(now) - self.config.stall_timeout();
         let Some((leader, mut cx)) = self.leading() else { return };
@@ -126,7 +127,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Logs why this leader gives way to `successor`, and records that for the back-off.
-    fn give_up(
+    fn record_departure(
         &mut self,
         now: Instant,
         trouble: Trouble,
@@ -138,9 +139,9 @@ impl<C: TypeConfig> Engine<C> {
             Trouble::ApplyLate { fault, .. } => self.may_be_overload(fault),
             _ => false,
         };
-        let is_bridged = claimant.is_some() && trouble != Trouble::Outranked;
-        if is_slow || is_bridged {
-            self.note_setback(now, matches!(trouble, Trouble::CommitLate { .. }), is_bridged);
+        let was_invited = claimant.is_some() && trouble != Trouble::Outranked;
+        if is_slow || was_invited {
+            self.note_setback(now, matches!(trouble, Trouble::CommitLate { .. }), was_invited);
         }
         let (node, term, target) = (self.id, self.term, successor.map(tracing::field::display));
         let unhealthy = |fault: HealthFault| {

@@ -18,16 +18,10 @@ impl<C: TypeConfig> Engine<C> {
         self.store.is_witness()
     }
 
-    /// Whether this node is a witness that leads. It appends nothing for clients, and does not quiesce.
-    #[inline]
-    fn leads_as_witness(&self) -> bool {
-        self.is_witness() && self.as_leader().is_some()
-    }
-
     /// Whether writes should wait, because the leader that would get them is a witness.
     #[inline]
     pub(super) fn awaits_full_leader(&self) -> bool {
-        self.leads_as_witness()
+        self.is_witness() && self.as_leader().is_some()
             || self.forwarding_target().is_some_and(|leader| self.log.membership().is_witness(leader))
     }
 

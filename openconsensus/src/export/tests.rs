@@ -138,7 +138,10 @@ fn beside_a_witness(voter: &str, witness: &str) -> (RaftMetrics<U64>, Health<U64
     let mut metrics = RaftMetrics { leader: Some(1), peers: [(2, peer()), (3, peer())].into(), ..metrics() };
     metrics.membership.membership = placed("abC", 1);
     let peers = vec![(2, PeerCondition::of(voter)), (3, PeerCondition::of(witness))];
-    (metrics, Health { own: reported(None, 0), peers, membership: Some(placed("abC", 1)) })
+    (
+        metrics,
+        Health { own: reported(None, 0), peers, membership: Some(placed("abC", 1)), is_changing: false },
+    )
 }
 
 #[test]
@@ -287,7 +290,8 @@ fn leader_exports_the_health_of_its_peers_until_it_steps_down() {
     let leading = RaftMetrics { peers: [(2, peer()), (3, peer())].into(), ..metrics() };
     let peers =
         vec![(2, peer_with(reported(Some(HealthFault::ApplyStalled), 7000))), (3, PeerCondition::of("mute"))];
-    let health = Health { own: reported(Some(HealthFault::SnapshotFailing), 250), peers, membership: None };
+    let health =
+        Health { own: reported(Some(HealthFault::SnapshotFailing), 250), peers, ..Health::default() };
     with_local_recorder(&recorder, || exporter.record_with(&leading, Some(&health)));
     assert_eq!(value("fault node=1,fault=snapshot_failing"), 1.0);
     assert_eq!(value("fault node=1,fault=apply_stalled"), 0.0);
@@ -315,7 +319,7 @@ fn host_counts_faults_over_its_groups_and_resets_former_peers() {
             2,
             peer_with(reported((group < 40).then_some(HealthFault::ApplyStalled), 9000 - group)),
         )],
-        membership: None,
+        ..Health::default()
     });
     with_local_recorder(&recorder, || exporter.record(1, groups));
     assert_eq!(value("faults host=1,fault=disk_slow"), 3.0);

@@ -25,7 +25,9 @@ impl<C: TypeConfig> Health<C> {
         };
         let required = membership.commit_zones() as usize;
         // The latest writes may exist only on a quorum, or only in the required number of zones.
-        let is_in_other_zone = 1 < required && membership.counted_zones(|id| !survives(id)).len() < required;
+        let is_in_other_zone = 1 < required
+            && !self.is_changing
+            && membership.counted_zones(|id| !survives(id)).len() < required;
         let has_copy = !membership.is_quorum(|id| !survives(id))
             && membership.nodes().keys().any(|id| self.is_whole(*id, &survives));
         Some(if !has_copy && !is_in_other_zone {
@@ -61,19 +63,19 @@ impl<C: TypeConfig> Health<C> {
         &membership.counted_zones(|_| true) - &membership.counted_zones(is_up)
     }
 
-    /// Whether `id` is present, and has the current state or can get it from the log of a witness that is present.
+    /// Whether `id` is present, and has the current state or can get it from the log of a voting witness that is present.
     fn is_whole(&self, id: C::NodeId, is_present: &dyn Fn(C::NodeId) -> bool) -> bool {
-        let has_log = |peer: &PeerCondition| {
-            peer.reach != Reach::DataLost && (peer.is_current() || Holds::Committed <= peer.holds)
+        let Some(membership) = self.membership.as_ref().filter(|it| is_present(id) && !it.is_witness(id))
+        else {
+            return false;
         };
-        let is_covered = |peer: PeerCondition| {
-            let reaches_back = |witness: &PeerCondition| witness.purged.is_some_and(|at| at <= peer.matched);
-            self.peers
-                .iter()
-                .any(|(id, witness)| is_present(*id) && has_log(witness) && reaches_back(witness))
+        let Some(peer) = self.condition(id) else { return true };
+        let has_log = |peer: &PeerCondition| peer.is_current() || Holds::Committed <= peer.holds;
+        let covers = |(id, witness): &(C::NodeId, PeerCondition)| {
+            let is_usable = is_present(*id) && membership.is_voter(*id) && witness.reach != Reach::DataLost;
+            is_usable && has_log(witness) && witness.purged.is_some_and(|at| at <= peer.matched)
         };
-        let is_full = self.membership.as_ref().is_some_and(|membership| !membership.is_witness(id));
-        is_full && is_present(id) && self.condition(id).is_none_or(|peer| has_log(&peer) || is_covered(peer))
+        peer.reach != Reach::DataLost && (has_log(&peer) || self.peers.iter().any(covers))
     }
 }
 
@@ -111,6 +113,12 @@ mod tests {
             let losses: Vec<_> = membership.zones().into_iter().map(loss).collect();
             assert_eq!(losses, expected, "{letters} with {zones}: {peers:?}");
         }
+    }
+
+    #[test]
+    fn zone_rule_protects_nothing_until_it_is_committed() {
+        let health = Health { is_changing: true, ..health("aab", 2, &["ok", "trailing silent"]) };
+        assert_eq!(health.loss(|id| id != 3), Some(MayLoseWrites));
     }
 
     #[test]

@@ -3,6 +3,9 @@
 //! A transport that converts messages to a format of its own has no case for a new variant, and earlier releases ignore or tolerate these
 //! ids. Only this module knows them. Ordinary ids count up from 63 random bits, so they lack the `TOP` bit, and are not 0.
 //!
+//! Two ordinary requests need no such id, because their direction tells them apart. From a leader to its follower, a `TransferRequest` is an
+//! invitation to rehearse, and a `ReadRequest` asks for the commit index of an earlier leader. Earlier releases ignore both.
+//!
 //! The `index` of a health report is the applied index, and its `read` holds the remainder:
 //!
 //! | bits | content |

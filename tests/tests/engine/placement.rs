@@ -174,6 +174,18 @@ fn leader_gives_way_for_a_zone_only_if_another_voter_reaches_it() {
     }
 }
 
+#[test]
+fn leader_without_a_zone_gives_way_to_a_voter_that_gets_none_of_its_entries() {
+    let mut cluster = Cluster::with_layout("aab", 2, config());
+    let is_lost = |letter: &Letter| letter.from == 1 && letter.is_append();
+    cluster.cut(1, 3);
+    cluster.step(1, Input::Campaign);
+    cluster.settle_but(is_lost);
+    assert!(cluster.is_leader(1));
+    cluster.run_but(STALL + 10 * TIMEOUT, is_lost);
+    assert!(cluster.leader().is_some_and(|leader| 1 < cluster.committed(leader)), "{}", cluster.describe());
+}
+
 /// Node 3 responds to rehearsals, but to no leader.
 #[test]
 fn invitations_back_off_if_no_claimant_does_better() {
@@ -231,6 +243,20 @@ fn removal_beside_witnesses_commits_only_once_a_remaining_full_voter_has_it() {
 }
 
 #[test]
+fn outgoing_full_voter_keeps_serving_while_the_incoming_one_is_down() {
+    let mut cluster = layout("abCDe", 0);
+    cluster.crash(2);
+    cluster.change(1, MembershipChange::Remove([1, 5].into()));
+    cluster.run(4 * TIMEOUT);
+    let write = cluster.write(1, 7);
+    cluster.run(TIMEOUT);
+    assert!(cluster.outcome(write) == Outcome::Applied && cluster.membership(1).is_joint());
+    cluster.restart(2);
+    cluster.run(4 * TIMEOUT);
+    assert_eq!(cluster.leader(), Some(2));
+}
+
+#[test]
 fn witnesses_alone_commit_nothing() {
     let mut cluster = layout("aBC", 0);
     cluster.slow_disk(1);
@@ -268,6 +294,20 @@ fn lower_zone_rule_that_cannot_be_met_either_is_rejected_at_once() {
     cluster.change(1, MembershipChange::SetCommitZones(1));
     cluster.run(TIMEOUT);
     assert_eq!((cluster.outcome(pending), cluster.membership(1).commit_zones()), (Outcome::Applied, 1));
+}
+
+#[test]
+fn lower_zone_rule_that_unblocks_nothing_gets_a_response() {
+    let mut cluster = layout("aab", 2);
+    // Node 2 lacks a committed entry, so it cannot take over.
+    cluster.write(1, 7);
+    cluster.run_but(1, |letter| letter.to == 2);
+    cluster.crash(3);
+    cluster.change(1, MembershipChange::SetZones([(3, "c".into())].into()));
+    let request = cluster.change(1, MembershipChange::SetCommitZones(1));
+    cluster.run_but(STALL + TIMEOUT, Letter::is_append);
+    assert!(cluster.is_leader(1));
+    rejection(&cluster, request);
 }
 
 #[test]

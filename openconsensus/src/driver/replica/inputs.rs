@@ -23,6 +23,9 @@ const COMMANDS_MAX: usize = 4096;
 /// The reads of one visit: ReadIndex reads, then lease reads.
 type Reads<C> = [Option<Readers<C>>; 2];
 
+/// How many maximum election timeouts a change of leader may take after the stall timeout.
+const HOLD_TIMEOUTS: u64 = 10;
+
 impl<C: TypeConfig> Replica<C> {
     #[inline]
     pub(super) fn take_inputs(
@@ -224,6 +227,10 @@ impl<C: TypeConfig> Replica<C> {
             return;
         }
         let hold = self.engine.write_hold();
+        let held_since = self.held_since.take();
+        if let Some(WriteHold::Transfer | WriteHold::Founding) = hold {
+            self.limit_hold(now, held_since.unwrap_or(now));
+        }
         // A forwarded batch must fit into one message.
         let bytes_max = if leads { u64::MAX } else { self.engine.config().tuning.append_bytes_max };
         if hold.is_none()
@@ -247,6 +254,18 @@ impl<C: TypeConfig> Replica<C> {
             });
         }
         self.has_writes = !writes.is_empty();
+    }
+
+    /// Rejects the queued writes once a hold has lasted longer than any change of leader. A bootstrap or a witness may wait for a node that
+    /// never catches up.
+    #[cold]
+    fn limit_hold(&mut self, now: Instant, since: Instant) {
+        let config = self.engine.config();
+        let limit_ms = config.tuning.transfer_timeout_ms + HOLD_TIMEOUTS * config.election_timeout_ms_max();
+        if since + config.stall_timeout() + Duration::from_millis(limit_ms) <= now {
+            self.shared.writes.take_all().for_each(|mut responder| responder.fail(&WriteError::Transferring));
+        }
+        self.held_since = (!self.shared.writes.is_empty()).then_some(since);
     }
 
     fn submit_reads(&mut self, now: Instant, reads: Reads<C>) {

@@ -332,9 +332,14 @@ impl<C: TypeConfig> WriteQueue<C> {
 
     /// Closes the queue and returns the responders of all queued commands.
     pub(crate) fn close(&self) -> impl Iterator<Item = Responder<C>> + use<C> {
+        lock(&self.state).closed = true;
+        self.take_all()
+    }
+
+    /// Removes all queued commands, and returns their responders.
+    pub(crate) fn take_all(&self) -> impl Iterator<Item = Responder<C>> + use<C> {
         let mut state = lock(&self.state);
-        state.closed = true;
-        state.bytes = 0;
+        (state.bytes, state.has_try_writes) = (0, false);
         std::mem::take(&mut state.chunks).into_iter().map(|chunk| chunk.responder)
     }
 

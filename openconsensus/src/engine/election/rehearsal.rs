@@ -18,7 +18,8 @@ pub(in crate::engine) enum Purpose {
     Priority,
     /// The leader has invited it to take over.
     Lead,
-    /// The leader has invited it to show that the other voters, with a full one among them, could do without the leader.
+    /// The leader has invited it to show that the other voters, with a full one among them, could do without the leader. It is a
+    /// witness or lags, so another voter will lead in the end.
     Bridge,
 }
 

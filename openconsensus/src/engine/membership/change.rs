@@ -32,10 +32,11 @@ pub(in crate::engine) struct DeferredChange<C: TypeConfig> {
     requester: Requester<C>,
     change: MembershipChange<C>,
     expected: Option<LogId>,
+    since: Instant,
 }
 
 // The request determines the change.
-fingerprint!(DeferredChange<C> { part: requester; nothing: change, expected });
+fingerprint!(DeferredChange<C> { part: requester; past: since; nothing: change, expected });
 
 impl<C: TypeConfig> DeferredChange<C> {
     /// The number of zones, if this is a valid request to lower it.
@@ -67,7 +68,7 @@ impl<C: TypeConfig> Engine<C> {
         {
             leader.abort_transfer_for(&mut cx, &change);
         }
-        leader.deferred_changes.push(DeferredChange { requester, change, expected });
+        leader.deferred_changes.push(DeferredChange { requester, change, expected, since: now });
         self.resume_changes(now);
     }
 
@@ -83,14 +84,15 @@ impl<C: TypeConfig> Engine<C> {
         }
         let Some((leader, cx)) = self.leading() else { return };
         let is_settled = leader.check_settled(&cx, None).is_ok();
-        // Fewer zones can unblock the log only if that many are up.
+        // Fewer zones can unblock the log only if that many are up, and then do so soon.
         let zones_up = cx.log.membership().counted_zones(|id| leader.view(&cx, now).is_up(id)).len().max(1);
         let unblocks = |change: &DeferredChange<C>| {
             change.relaxed_zones(cx.log).is_some_and(|zones| zones as usize <= zones_up)
+                && now < change.since + cx.config.stall_timeout()
         };
         let due: Vec<_> =
             leader.deferred_changes.extract_if(.., |change| is_settled || !unblocks(change)).collect();
-        for DeferredChange { requester, change, expected } in due {
+        for DeferredChange { requester, change, expected, .. } in due {
             self.validate_change(now, requester, change, expected);
         }
     }

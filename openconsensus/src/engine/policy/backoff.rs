@@ -62,7 +62,8 @@ impl<C: TypeConfig> Succession<C> {
 pub(in crate::engine) struct Setback {
     term: Term,
     at: Instant,
-    doublings: u32,
+    /// How many earlier ones were in vain, in a row.
+    count: u32,
     /// The commit index minus the term. Each term starts with a no-op entry, so this grows only with commands.
     commands: i64,
     is_commit_slow: bool,
@@ -70,16 +71,16 @@ pub(in crate::engine) struct Setback {
     was_invited: bool,
 }
 
-fingerprint!(Setback { value: term, doublings, commands, is_commit_slow, was_invited; past: at });
+fingerprint!(Setback { value: term, count, commands, is_commit_slow, was_invited; past: at });
 
 impl<C: TypeConfig> Engine<C> {
     /// How long this leader may delay its writes.
     pub(super) fn tolerance(&self, now: Instant) -> Duration {
-        self.config.stall_timeout() * (1 << self.doublings(now))
+        self.config.stall_timeout() * (1 << self.setbacks(now).min(DOUBLINGS_MAX))
     }
 
-    /// How often the timeout of this leader has doubled.
-    pub(super) fn doublings(&self, now: Instant) -> u32 {
+    /// How often in a row this leader has given way in vain.
+    pub(super) fn setbacks(&self, now: Instant) -> u32 {
         let Some((last, leader)) =
             self.setback.as_deref().filter(|it| it.term < self.term).zip(self.as_leader())
         else {
@@ -87,12 +88,13 @@ impl<C: TypeConfig> Engine<C> {
         };
         let timeout = self.config.stall_timeout();
         let has_returned = last.was_invited
-            && leader.succession.elected_at < last.at + timeout * (SUSPICION_TIMEOUTS << last.doublings);
+            && leader.succession.elected_at
+                < last.at + timeout * (SUSPICION_TIMEOUTS << last.count.min(DOUBLINGS_MAX));
         let is_remembered = now < last.at + timeout * MEMORY_TIMEOUTS;
         if self.commands() <= last.commands || has_returned && is_remembered {
-            (last.doublings + 1).min(DOUBLINGS_MAX)
+            last.count.saturating_add(1)
         } else if self.suspects_overload(now) && is_remembered {
-            last.doublings
+            last.count
         } else {
             0
         }
@@ -102,7 +104,7 @@ impl<C: TypeConfig> Engine<C> {
     ///
     /// Nothing shows a fault of its outgoing links before it leads. Clients have already waited for the stall timeout by then.
     pub(super) fn trial_timeout(&self, now: Instant) -> Option<Duration> {
-        let view = self.view(now).filter(|_| self.suspects_overload(now) && self.doublings(now) == 0)?;
+        let view = self.view(now).filter(|_| self.suspects_overload(now) && self.setbacks(now) == 0)?;
         let stall_timeout = self.config.stall_timeout();
         (now < view.leader.succession.elected_at + stall_timeout && view.has_quorum_elsewhere())
             .then(|| stall_timeout.min(millis(TRIAL_TIMEOUTS * self.config.election_timeout_ms_max())))
@@ -120,17 +122,17 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Records that this leader gives way. Repeated attempts in one term count once.
     pub(super) fn note_setback(&mut self, now: Instant, is_commit_slow: bool, was_invited: bool) {
-        let doublings = match self.setback.as_deref() {
-            Some(last) if last.term == self.term => last.doublings,
-            last if self.suspects_overload(now) => {
-                let before = last.filter(|_| 0 < self.doublings(now)).map_or(0, |last| last.doublings);
-                (before + 1).min(DOUBLINGS_MAX)
+        let count = match self.setback.as_deref() {
+            Some(last) if last.term == self.term => last.count,
+            // Being slow after a slow predecessor is a failed change of leader too, unless `setbacks` has counted that change.
+            last => {
+                let (count, before) = (self.setbacks(now), last.map_or(0, |last| last.count));
+                count.saturating_add((self.suspects_overload(now) && count <= before).into())
             }
-            Some(_) | None => self.doublings(now),
         };
         let (term, commands) = (self.term, self.commands());
         self.setback =
-            Some(Box::new(Setback { term, at: now, doublings, commands, is_commit_slow, was_invited }));
+            Some(Box::new(Setback { term, at: now, count, commands, is_commit_slow, was_invited }));
     }
 
     pub(in crate::engine) fn has_committed_slowly(&self, now: Instant) -> bool {

@@ -21,7 +21,7 @@ pub(super) enum Trouble {
     CommitLate {
         is_stalled: bool,
     },
-    /// No full voter can catch up from this witness.
+    /// What `CommitLate` means on a witness from which no full voter can catch up.
     WitnessStuck,
     Witness,
     ClockAhead,
@@ -150,10 +150,9 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 self.hand_over(trouble, better)
                     .unwrap_or_else(|| self.bridge(trouble, PeerCondition::is_healthy))
             }
-            Trouble::ZonesCutOff => self.give_way(trouble).unwrap_or_else(|| {
-                let purpose =
-                    |peer: &PeerCondition| if peer.is_witness { Purpose::Bridge } else { Purpose::Lead };
-                self.invite(|peer| peer.is_current().then(|| purpose(peer)))
+            Trouble::ZonesCutOff => self.accept_claim(trouble).unwrap_or_else(|| {
+                let could_lead = |peer: &PeerCondition| !peer.is_witness && peer.is_current();
+                self.invite(|peer| Some(if could_lead(peer) { Purpose::Lead } else { Purpose::Bridge }))
             }),
             Trouble::Outranked => {
                 let is_better = |peer: PeerCondition| peer.is_fit() && peer.is_healthy();
@@ -180,25 +179,24 @@ impl<I: Copy + Ord> Situation<'_, I> {
         match (heir(self.voters, self.setbacks), self.claimant) {
             (Some(heir), _) => Decision::StepDown(trouble, Some(heir)),
             (None, Some(claimant)) => self.step_down_for(trouble, claimant),
-            (None, None) if self.has_hidden_voter(|_| false) => self.invite(|_| Some(Purpose::Bridge)),
+            (None, None) if self.has_silent_voter() => self.invite(|_| Some(Purpose::Bridge)),
             (None, None) => Decision::Stay,
         }
     }
 
     /// Gives way to a witness that reaches a full voter, if one may be `better` than the leader.
     fn bridge(&self, trouble: Trouble, better: impl Fn(&PeerCondition) -> bool) -> Decision<I> {
-        if !self.has_hidden_voter(better) {
+        let is_better = |peer: &PeerCondition| !peer.is_witness && peer.is_active() && better(peer);
+        if !self.has_silent_voter() && !self.voters.iter().any(|(_, peer)| is_better(peer)) {
             return Decision::Stay;
         }
-        self.give_way(trouble)
+        self.accept_claim(trouble)
             .unwrap_or_else(|| self.invite(|peer| peer.is_witness.then_some(Purpose::Bridge)))
     }
 
-    /// Whether a full voter is `better` than the leader, or is out of its sight.
-    fn has_hidden_voter(&self, better: impl Fn(&PeerCondition) -> bool) -> bool {
-        let may_be_better =
-            |peer: &PeerCondition| peer.reach == Reach::Silent || peer.is_active() && better(peer);
-        self.voters.iter().any(|(_, peer)| !peer.is_witness && may_be_better(peer))
+    /// Whether a full voter does not respond to this leader, but might to another.
+    fn has_silent_voter(&self) -> bool {
+        self.voters.iter().any(|(_, peer)| !peer.is_witness && peer.reach == Reach::Silent)
     }
 
     fn invite(&self, purpose: impl Fn(&PeerCondition) -> Option<Purpose>) -> Decision<I> {
@@ -206,7 +204,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
         Decision::Invite(able.filter_map(|(id, peer)| Some((*id, purpose(peer)?))).collect())
     }
 
-    fn give_way(&self, trouble: Trouble) -> Option<Decision<I>> {
+    /// Gives way to the claimant, if there is one: by a transfer, unless that would wait for its log.
+    fn accept_claim(&self, trouble: Trouble) -> Option<Decision<I>> {
         let claimant = self.claimant?;
         Some(match self.condition(claimant)?.lag {
             Lag::None => Decision::HandOver(trouble, vec![claimant]),

@@ -91,7 +91,7 @@ fn leader_without_zones_waits_for_a_voter_to_show_its_reach() {
     check(
         &[Trouble::ZonesCutOff],
         &[
-            ("ok, stalled, far, witness, silent", "invite [(2, Lead), (5, Bridge)]"),
+            ("ok, stalled, far, witness, silent", "invite [(2, Lead), (4, Bridge), (5, Bridge)]"),
             ("claimant, silent", "hand over to [2]"),
             ("claimant committed overdue, silent", "step down for 2"),
         ],
