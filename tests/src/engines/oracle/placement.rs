@@ -38,7 +38,11 @@ impl Oracle {
         let is_held = |membership: &Membership<Test>| {
             let is_founding = membership.full_voters().next().is_none() && !membership.goal().is_empty();
             let has_witness = membership.voters().iter().any(|voter| membership.is_witness(*voter));
-            !has_witness || is_founding || membership.full_voters().any(|voter| has_entry(membership, voter))
+            !has_witness
+                || is_founding
+                || membership
+                    .all_voters()
+                    .any(|voter| !membership.is_witness(voter) && has_entry(membership, voter))
         };
         assert!(
             memberships.into_iter().any(is_held),

@@ -255,3 +255,16 @@ fn idle_group_with_a_witness_survives_the_loss_of_its_leader() {
         fleet.leading(1).unwrap().write(1).await.unwrap();
     });
 }
+
+#[test]
+fn write_ends_although_the_bootstrap_never_completes() {
+    super::fleet::in_both_modes(async |fleet| {
+        lose_entries(fleet, |_, _| true);
+        let (leader, _other) = (fleet.open(1, 1).await, fleet.open(1, 2).await);
+        let founder = leader.clone();
+        fleet.spawn(async move { founder.initialize([(1, 0), (2, 0)].into()).await });
+        fleet.soon("a leader", || fleet.leader(1).is_some()).await;
+        let outcome = fleet.within(fleet.recovery_max() + 2 * TIMEOUT, "a write", leader.write(1)).await;
+        assert!(matches!(outcome, Err(openconsensus::WriteError::Transferring)), "{outcome:?}");
+    });
+}
