@@ -10,7 +10,7 @@ use crate::engine::millis;
 use crate::engine::progress::{Progress, ProgressState};
 use crate::health::condition::{Holds, Lag, Reach};
 use crate::health::{HealthFault, PeerCondition};
-use crate::types::{Index, TypeConfig};
+use crate::types::{Index, Membership, TypeConfig};
 
 /// For how many maximum election timeouts a report explains why its sender does not respond.
 const REPORT_TIMEOUTS: u32 = 4;
@@ -42,15 +42,13 @@ impl<C: TypeConfig> View<'_, C> {
             }
             _ => Holds::Little,
         };
-        let percent = |part: u64, whole: u64| part.saturating_mul(100) / whole.max(1);
         Some(PeerCondition {
             reach: self.reach(peer),
             lag: self.lag(peer),
             holds,
             matched: peer.matched(),
             lag_bytes,
-            retention_percent: percent(lag_entries, tuning.log_hold_entries_max)
-                .max(percent(lag_bytes, tuning.log_keep_bytes)),
+            retention_percent: self.retention_percent(peer.matched()),
             report: report.map(|report| report.health),
             apply_timeouts: report.map_or(0, |it| it.health.apply_delay_ms / self.config.election_timeout_ms),
             priority: priority_in(self.log.membership(), id),
@@ -70,6 +68,13 @@ impl<C: TypeConfig> View<'_, C> {
         self.log.membership().is_quorum(|id| self.condition(id).is_some_and(helps))
     }
 
+    /// Whether each witness that votes in `next` has and keeps the committed entries that member `id` lacks.
+    pub(in crate::engine) fn is_covered_by_witnesses(self, next: &Membership<C>, id: C::NodeId) -> bool {
+        let matched = self.condition(id).map_or_else(|| self.log.stable(), |peer| peer.matched);
+        let mut purged = next.voters().iter().filter_map(|voter| self.condition(*voter)?.purged);
+        self.retention_percent(matched) < 100 && purged.all(|purged| purged <= matched)
+    }
+
     /// How many committed entries a peer has not applied according to its report, and at least 1.
     pub(in crate::engine) fn unapplied(self, peer: PeerCondition) -> u64 {
         self.log.committed().saturating_sub(peer.health().applied.unwrap_or(0)).max(1)
@@ -81,7 +86,8 @@ impl<C: TypeConfig> View<'_, C> {
             return wrong_store.cluster.map_or(Reach::DataLost, |_| Reach::WrongAddress);
         }
         let alive_at = peer.alive_at(now);
-        if alive_at.unwrap_or(self.leader.since) + timeout <= now {
+        // A host gives up on a peer sooner, and its quiesced leader has no later tick at which to publish that.
+        if peer.presence.is_absent() || alive_at.unwrap_or(self.leader.since) + timeout <= now {
             let report = peer.report.filter(|received| now < received.at + timeout * REPORT_TIMEOUTS);
             let fault = report.and_then(|received| received.report.health.fault);
             if fault == Some(HealthFault::DiskStalled) { Reach::DiskStalled } else { Reach::Silent }
@@ -106,6 +112,14 @@ impl<C: TypeConfig> View<'_, C> {
         } else {
             Lag::None
         }
+    }
+
+    /// The committed entries after `matched`, in percent of the log that a witness retains.
+    fn retention_percent(self, matched: Index) -> u64 {
+        let tuning = &self.config.tuning;
+        let percent = |part: u64, whole: u64| part.saturating_mul(100) / whole.max(1);
+        percent(self.log.committed().saturating_sub(matched), tuning.log_hold_entries_max)
+            .max(percent(self.lag_bytes(matched), tuning.log_keep_bytes))
     }
 
     /// The size of the committed entries after `matched`. Purged ones count with the average size of the others.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use openconsensus::{Body, MembershipChange, Recipient, Rest, Standing};
+use openconsensus::{Body, HealthFault, MembershipChange, Recipient, Rest, Standing};
 
 use super::fleet::{TIMEOUT, delay, in_both_modes, ms, on_hosts};
 
@@ -22,6 +22,21 @@ fn late_quiesce_responses_and_a_lost_request_do_not_block_reads() {
         });
         fleet.quiesced(1).await;
         fleet.within(TIMEOUT * 2, "a read", leader.read()).await.unwrap();
+    });
+}
+
+#[test]
+fn quiesced_leader_names_a_dead_host_whenever_it_dies() {
+    on_hosts(async |fleet| {
+        let watch = fleet.bootstrap(1, &[1, 2, 3]).await.metrics();
+        for _ in 0..3 {
+            fleet.quiesced(1).await;
+            fleet.world.let_pass(ms(fleet.world.random() % 100)).await;
+            fleet.network.isolate(3);
+            let is_named = || watch.health().peer(3).unwrap().fault == Some(HealthFault::Unreachable);
+            fleet.soon("node 3 to be unreachable", is_named).await;
+            fleet.network.heal();
+        }
     });
 }
 
