@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
@@ -71,6 +71,8 @@ struct Ready {
     tasks: Mutex<Vec<TaskId>>,
     /// Signals a newly ready task. The executor waits for it only when it has no task or timer left.
     woken: Condvar,
+    /// Whether it is waiting, set under the lock of `tasks`. A signal costs a system call.
+    is_awaited: AtomicBool,
 }
 
 struct TaskWaker {
@@ -93,7 +95,9 @@ impl Ready {
         let mut tasks = lock(&self.tasks);
         if let Err(index) = tasks.binary_search(&task) {
             tasks.insert(index, task);
-            self.woken.notify_one();
+            if self.is_awaited.load(Ordering::Relaxed) {
+                self.woken.notify_one();
+            }
         }
     }
 
@@ -217,7 +221,9 @@ impl Executor {
     fn wait_for_other_threads(&self, deadlock_timeout: Duration) {
         let ready = lock(&self.ready.tasks);
         let is_empty = |ready: &mut Vec<TaskId>| ready.is_empty();
+        self.ready.is_awaited.store(true, Ordering::Relaxed);
         let waited = self.ready.woken.wait_timeout_while(ready, deadlock_timeout, is_empty);
+        self.ready.is_awaited.store(false, Ordering::Relaxed);
         let (_ready, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
         assert!(
             !timeout.timed_out(),

@@ -76,13 +76,14 @@ impl Faults {
             quorums.iter().map(|quorum| owed_by(quorum, membership, membership.commit_zones())).max()
         };
         let mut faults = Self { writes_on_leader: random.bool(), ..Self::default() };
-        for _ in 0..DRAWS_MAX {
+        let wants_outage = 1 < membership.commit_zones() && random.u8(..4) == 0;
+        for draw in 0..DRAWS_MAX {
             faults.sick.clear();
             for position in 0..[1, 1, 2, 2, 3][random.usize(..5)] - usize::from(site.features.has_full_disks)
             {
                 let [any, other] = [(); 2].map(|()| members[random.usize(..members.len())]);
                 let id = if random.u8(..if position == 0 { 2 } else { 4 }) == 0 { leader } else { any };
-                let victims = if random.u8(..4) == 0 { zone_of(id) } else { [id].into() };
+                let victims = if random.u8(..3) == 0 { zone_of(id) } else { [id].into() };
                 let peers = match random.u8(..3) {
                     0 => members.iter().copied().collect(),
                     1 => members.iter().copied().filter(|peer| *peer == other || random.bool()).collect(),
@@ -99,7 +100,10 @@ impl Faults {
                     faults.sick.push((id, Fault::DiskFull));
                 }
             }
-            if Some(Owed::Reads) <= owed(&faults) {
+            // Most draws leave enough zones, so some runs insist on an outage.
+            if owed(&faults).is_some_and(|owed| {
+                owed == Owed::Reads || owed == Owed::Writes && (!wants_outage || DRAWS_MAX / 2 < draw)
+            }) {
                 break;
             }
         }

@@ -56,7 +56,7 @@ impl Intervention {
             {
                 self.delete(id, promise);
                 faults.sick.push((id, Fault::Down));
-                (self.step, promise.changed_at) = (Step::Deleted, now);
+                self.step = Step::Deleted;
             }
             Step::Lowering if is_accepted == Some(true) => promise.commit_zones = 1,
             Step::Waiting

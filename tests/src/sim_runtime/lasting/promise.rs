@@ -75,9 +75,11 @@ pub(super) struct Promise {
     pub(super) commit_zones: u32,
     /// What is owed, and since when.
     owed: Option<(Owed, Duration)>,
-    /// The last change of what is owed, or of the membership.
+    /// The last change of the faults, of what is owed, or of the membership.
     pub(super) changed_at: Duration,
     first_call_at: Option<Duration>,
+    /// The number of faults, which grows when a machine is deleted.
+    faults: usize,
     /// What was owed for a whole recovery time.
     checked: BTreeSet<Owed>,
     pub(super) leaders: Leaders,
@@ -97,6 +99,7 @@ impl Promise {
             owed: None,
             changed_at: Duration::ZERO,
             first_call_at: None,
+            faults: 0,
             checked: BTreeSet::new(),
             leaders: Leaders::new(group, site),
             diagnosis: Diagnosis::new(recovery_max),
@@ -115,6 +118,9 @@ impl Promise {
         }
         if is_busy && self.first_call_at.is_none() {
             (self.first_call_at, self.changed_at) = (Some(view.now), view.now);
+        }
+        if std::mem::replace(&mut self.faults, faults.sick.len()) != faults.sick.len() {
+            self.changed_at = view.now;
         }
         view.is_due = self.changed_at + self.recovery_max < view.now;
         if !group.observed.oracle.violations().is_empty() {

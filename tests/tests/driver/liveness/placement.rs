@@ -56,10 +56,17 @@ enum Call {
     Read,
 }
 
-/// Writes and reads on every node for two recovery times, and asserts that `owed` calls never fail for a whole one.
+/// The stall timeout and three maximum election timeouts. By then a leader has reacted to a fault.
+const REACTION: Duration = ms(5000);
+
 async fn assert_serves(fleet: &Fleet, owed: Call) {
+    assert_serves_after(fleet, owed, REACTION).await;
+}
+
+/// Writes and reads on every node, until an `owed` call succeeds after `time`. Asserts that those never fail for the recovery time.
+async fn assert_serves_after(fleet: &Fleet, owed: Call, time: Duration) {
     let (begin, served_at) = (fleet.world.elapsed(), Arc::new(Mutex::new([fleet.world.elapsed(); 2])));
-    while fleet.world.elapsed() < begin + 2 * fleet.recovery_max() {
+    while served_at.lock().unwrap()[owed as usize] < begin + time {
         let nodes = (1..=5).filter_map(|id| fleet.live(1, id)).filter(|raft| !raft.is_witness());
         for (raft, call) in nodes.flat_map(|raft| [(raft.clone(), Call::Write), (raft, Call::Read)]) {
             let (served_at, world) = (served_at.clone(), fleet.world.clone());
@@ -204,7 +211,8 @@ fn reads_continue_when_a_preferred_voter_appears_in_a_zone_outage() {
         leader.change_membership(MembershipChange::UpdateNodes([(2, 1)].into()), None).await.unwrap();
         fleet.kill(3);
         fleet.world.let_pass(3 * TIMEOUT).await;
-        assert_serves(fleet, Call::Read).await;
+        // Its probation ends meanwhile.
+        assert_serves_after(fleet, Call::Read, fleet.recovery_max() + REACTION).await;
     });
 }
 
