@@ -65,7 +65,10 @@ impl<C: TypeConfig> Leader<C> {
         next.check_placement()?;
         // Witnesses can form a quorum that would drop the only current copy of the state.
         let has_witness_voter = next.voters().iter().any(|id| next.is_witness(*id));
-        let is_current = |id| self.check_caught_up(cx, now, id).is_ok();
+        // If a witness wins an election before the change commits, only its log can catch that voter up.
+        let is_current = |id| {
+            self.check_caught_up(cx, now, id).is_ok() && self.view(cx, now).is_covered_by_witnesses(next, id)
+        };
         if has_witness_voter
             && next.voters() != cx.log.membership().voters()
             && !next.full_voters().any(is_current)

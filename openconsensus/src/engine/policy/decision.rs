@@ -130,7 +130,11 @@ impl<I: Copy + Ord> Situation<'_, I> {
             Trouble::CommitLate { .. } => self.replace_slow_leader(trouble),
             Trouble::Witness => {
                 let mut voters = after_witness(self.voters, self.predecessor);
-                voters.retain(|id| self.condition(*id).is_some_and(|peer| peer.holds == Holds::All));
+                // The first to acknowledge may be the sick leader of the previous term, so a choice needs its report.
+                let has_choice = 1 < voters.len();
+                let is_ready =
+                    |peer: PeerCondition| peer.holds == Holds::All && (peer.report.is_some() || !has_choice);
+                voters.retain(|id| self.condition(*id).is_some_and(is_ready));
                 self.hand_over(trouble, voters).unwrap_or(Decision::Stay)
             }
             Trouble::ClockAhead => {
@@ -141,9 +145,13 @@ impl<I: Copy + Ord> Situation<'_, I> {
                     peer.is_prompt() && millis(2 * peer.health().apply_delay_ms) <= delay
                 };
                 // A voter of release 0.1.2 reports nothing, and may be working on the same long command.
-                let better =
-                    full(&|peer| peer.is_fit() && is_faster(peer) && Some(applied) < peer.health().applied);
-                self.hand_over(trouble, better).unwrap_or_else(|| self.bridge(trouble, is_faster))
+                let is_better =
+                    |peer: &PeerCondition| is_faster(peer) && Some(applied) < peer.health().applied;
+                // A transfer would wait for the links that delay this voter's entries.
+                let overdue = full(&|peer| is_better(peer) && peer.lag == Lag::Overdue && peer.may_win());
+                self.hand_over(trouble, full(&|peer| peer.is_fit() && is_better(peer)))
+                    .or_else(|| Some(Decision::StepDown(trouble, Some(*overdue.first()?))))
+                    .unwrap_or_else(|| self.bridge(trouble, is_faster))
             }
             Trouble::DiskFull => {
                 let better = full(&|peer| peer.is_fit() && peer.is_healthy() && peer.report.is_some());

@@ -42,8 +42,10 @@ impl<C: TypeConfig> Leader<C> {
         if self.inherited == Inherited::Unneeded || self.term_start <= log.committed() {
             return Some(self.term_start);
         }
-        // The quorums of an uncommitted membership may be disjoint from those of a later leader.
-        let is_settled = log.membership_at().log_id.index <= log.committed();
+        // The quorums of an uncommitted change of voters may be disjoint from those of a later leader.
+        let (effective, committed) = (log.membership(), &log.committed_membership().membership);
+        let is_settled = effective.voters() == committed.voters()
+            && effective.outgoing_voters() == committed.outgoing_voters();
         (self.inherited == Inherited::Known && is_settled).then(|| log.committed())
     }
 

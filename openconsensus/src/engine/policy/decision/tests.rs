@@ -62,6 +62,7 @@ fn leader_that_applies_late_hands_over_to_a_faster_voter_or_a_bridge() {
         &[
             ("ok, preferred, stalled, overdue", "hand over to [3, 2]"),
             ("full, witness", "hand over to [2]"),
+            ("trailing overdue, committed overdue", "step down for 3"),
             ("sluggish, stalled, mute, silent", "stay"),
             ("sluggish, witness", "stay"),
             ("wiped, witness", "stay"),
@@ -106,6 +107,8 @@ fn witness_waits_for_a_healthy_voter_as_long_as_one_catches_up() {
         &[
             ("ok, committed", "hand over to [2]"),
             ("deposed, far", "stay"),
+            ("mute, new", "stay"),
+            ("mute, silent", "hand over to [2]"),
             ("predecessor, new", "stay"),
             ("predecessor, ok", "hand over to [3]"),
             ("stalled, snapshot", "hand over to [2]"),
