@@ -357,6 +357,9 @@ impl<C: TypeConfig> Engine<C> {
             Input::SnapshotBuildFailed { id, error } => self.on_snapshot_build_failed(now, id, &error),
             Input::SnapshotUnreadable { id, last } => self.on_snapshot_unreadable(now, id, last),
             Input::SnapshotSent { id, response } => self.on_snapshot_sent(now, id, response),
+            Input::SnapshotDelayed { id, is_delayed } => {
+                self.on_snapshot_delayed(id, is_delayed.then_some(now))
+            }
             Input::PurgeLog { request, upto } => self.on_purge_log(request, upto),
             Input::InstallSnapshot { request, snapshot } => self.on_install_snapshot(now, request, snapshot),
             Input::SnapshotInstalled { id, installed } => self.on_snapshot_installed(now, id, installed),

@@ -52,7 +52,7 @@ where
     let Transfer { id, peer, node, priority, term, recipient, cancel } = transfer;
     let tuning = shared.config().tuning;
     let sending = async {
-        let Some((permit, opened)) = open(C::host(peer), priority, &shared).await else {
+        let Some((permit, opened)) = open(id, C::host(peer), priority, &shared).await else {
             return Input::SnapshotSent { id, response: None };
         };
         let Snapshot { meta, data } = match opened {
@@ -88,6 +88,7 @@ where
 
 /// Acquires a permit to send to `host`, and opens the current snapshot. Returns `None` if the node stops.
 async fn open<C: TypeConfig>(
+    id: SnapshotId,
     host: C::NodeId,
     priority: Priority,
     shared: &Shared<C>,
@@ -104,7 +105,10 @@ async fn open<C: TypeConfig>(
     }
     // The state machine is busy or hung, so release the permit to other groups until it responds.
     drop(permit);
+    let report = |is_delayed| shared.inbox.push(Event::input(Input::SnapshotDelayed { id, is_delayed })).ok();
+    report(true)?;
     let opened = opened.await.ok()?;
+    report(false)?;
     Some((shared.throttle.sending.acquire(host, priority, config.tuning).await, opened))
 }
 

@@ -111,6 +111,7 @@ impl<C: TypeConfig> Engine<C> {
             | Input::SnapshotBuildFailed { .. }
             | Input::SnapshotUnreadable { .. }
             | Input::SnapshotSent { .. }
+            | Input::SnapshotDelayed { .. }
             | Input::SnapshotInstalled { .. } => return,
         };
         self.reply(request, reply);

@@ -246,4 +246,12 @@ pub enum Input<C: TypeConfig> {
         /// Whether it is full.
         is_full: bool,
     },
+    /// A transfer that [`SnapshotEffect::Send`](super::SnapshotEffect::Send) asked for waits for a busy or hung state machine to open the
+    /// snapshot, or no longer does. A leader that needs the transfer for a quorum does not count that wait as progress.
+    SnapshotDelayed {
+        /// The effect id.
+        id: SnapshotId,
+        /// Whether it waits.
+        is_delayed: bool,
+    },
 }

@@ -61,6 +61,8 @@ pub(super) struct Progress {
     pub(super) log_read: Option<LogReadId>,
     /// The end of the back-off after a loss. No entries or snapshots are sent before then.
     pub(super) not_before: Option<Instant>,
+    /// Since when the latest snapshot transfer has waited for the local state machine.
+    pub(super) snapshot_delayed_since: Option<Instant>,
     /// The number of consecutive losses.
     failures: u32,
     /// The peer's election timeout, once it has reported it.
@@ -83,7 +85,7 @@ fingerprint! { Progress {
     value: matched, next, sent, state, inflight, window, oldest, log_read, failures;
     value: acked_round, commit_sent, is_unreachable, election_timeout_ms, wrong_store;
     value: presence, commit_acked, commit_awaited;
-    past: contact, host_alive_until;
+    past: contact, host_alive_until, snapshot_delayed_since;
     deadline: lease_until, not_before, removal_deadline;
     parts: report;
     // These only choose among successors, and postpone membership changes.
@@ -176,7 +178,13 @@ impl Progress {
 
     /// Whether a snapshot is being sent, and the previous attempt did not fail.
     pub(super) fn awaits_snapshot(&self) -> bool {
-        !self.has_failed() && matches!(self.state, ProgressState::Snapshot { .. })
+        !self.has_failed()
+            && self.snapshot_delayed_since.is_none()
+            && matches!(self.state, ProgressState::Snapshot { .. })
+    }
+
+    pub(super) fn is_sent(&self, snapshot: SnapshotId) -> bool {
+        matches!(self.state, ProgressState::Snapshot { id, .. } if id == snapshot)
     }
 
     /// Whether a snapshot or repeated entries were lost, and the peer has acknowledged nothing new since.
@@ -379,6 +387,7 @@ impl Progress {
 
     pub(super) fn snapshot(&mut self, id: SnapshotId, pending: Index) {
         self.state = ProgressState::Snapshot { id, pending };
+        self.snapshot_delayed_since = None;
         self.inflight = Inflight::default();
     }
 }

@@ -82,6 +82,7 @@ fn is_request<C: TypeConfig>(input: &Input<C>) -> bool {
         | Input::SnapshotBuildFailed { .. }
         | Input::SnapshotUnreadable { .. }
         | Input::SnapshotSent { .. }
+        | Input::SnapshotDelayed { .. }
         | Input::SnapshotInstalled { .. } => false,
         _ => true,
     }

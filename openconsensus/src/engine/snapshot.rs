@@ -232,6 +232,15 @@ impl<C: TypeConfig> Engine<C> {
         self.on_snapshot_sent(now, id, None);
     }
 
+    pub(super) fn on_snapshot_delayed(&mut self, id: SnapshotId, since: Option<Instant>) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader
+            .peers
+            .values_mut()
+            .filter(|peer| peer.is_sent(id))
+            .for_each(|peer| peer.snapshot_delayed_since = since);
+    }
+
     pub(super) fn on_snapshot_sent(
         &mut self,
         now: Instant,
@@ -242,8 +251,8 @@ impl<C: TypeConfig> Engine<C> {
         let last = self.log.last().index;
         let retry_ms = self.config.election_timeout_ms;
         let Role::Leader(leader) = &mut self.role else { return };
-        let is_sent = |progress: &Progress| matches!(progress.state(), ProgressState::Snapshot { id: of, .. } if *of == id);
-        let Some((peer, progress)) = leader.peers.iter_mut().find(|(_, progress)| is_sent(progress)) else {
+        let Some((peer, progress)) = leader.peers.iter_mut().find(|(_, progress)| progress.is_sent(id))
+        else {
             return;
         };
         let peer = *peer;

@@ -46,7 +46,7 @@ pub(crate) enum Reach {
 /// How a peer's log keeps up with the leader's, from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lag {
-    /// It needs a snapshot, and the latest attempt to send it anything has failed.
+    /// It needs a snapshot, and the latest attempt to send it anything has failed or is stuck.
     SnapshotFailing,
     Snapshot,
     /// More than `promotion_lag_entries_max` entries have yet to be sent.

@@ -137,8 +137,8 @@ fn deposed_leader_does_not_serve_a_read_request_of_its_own_term() {
 fn reads_in_a_zone_outage_wait_for_an_inherited_membership() {
     let mut cluster = layout("aab", 2);
     cluster.crash(3);
-    cluster.change(1, MembershipChange::SetZones([(3, "c".into())].into()));
-    assert_eq!(cluster.membership(1).zone(3), Some("c"));
+    cluster.change(1, MembershipChange::Demote([3].into()));
+    assert!(!cluster.membership(1).is_voter(3));
     transfer(&mut cluster, 1, 2);
     assert!(!serves_read(&mut cluster, 2));
 }

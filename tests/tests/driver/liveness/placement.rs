@@ -56,10 +56,17 @@ enum Call {
     Read,
 }
 
-/// Writes and reads on every node for two recovery times, and asserts that `owed` calls never fail for a whole one.
+/// The stall timeout and three maximum election timeouts. By then a leader has reacted to a fault.
+const REACTION: Duration = ms(5000);
+
 async fn assert_serves(fleet: &Fleet, owed: Call) {
+    assert_serves_after(fleet, owed, REACTION).await;
+}
+
+/// Writes and reads on every node, until an `owed` call succeeds after `time`. Asserts that those never fail for the recovery time.
+async fn assert_serves_after(fleet: &Fleet, owed: Call, time: Duration) {
     let (begin, served_at) = (fleet.world.elapsed(), Arc::new(Mutex::new([fleet.world.elapsed(); 2])));
-    while fleet.world.elapsed() < begin + 2 * fleet.recovery_max() {
+    while served_at.lock().unwrap()[owed as usize] < begin + time {
         let nodes = (1..=5).filter_map(|id| fleet.live(1, id)).filter(|raft| !raft.is_witness());
         for (raft, call) in nodes.flat_map(|raft| [(raft.clone(), Call::Write), (raft, Call::Read)]) {
             let (served_at, world) = (served_at.clone(), fleet.world.clone());
@@ -204,7 +211,8 @@ fn reads_continue_when_a_preferred_voter_appears_in_a_zone_outage() {
         leader.change_membership(MembershipChange::UpdateNodes([(2, 1)].into()), None).await.unwrap();
         fleet.kill(3);
         fleet.world.let_pass(3 * TIMEOUT).await;
-        assert_serves(fleet, Call::Read).await;
+        // Its probation ends meanwhile.
+        assert_serves_after(fleet, Call::Read, fleet.recovery_max() + REACTION).await;
     });
 }
 
@@ -253,5 +261,18 @@ fn idle_group_with_a_witness_survives_the_loss_of_its_leader() {
         fleet.kill(1);
         fleet.soon("node 2 to lead", || fleet.leader(1).is_some_and(|leader| leader.id == 2)).await;
         fleet.leading(1).unwrap().write(1).await.unwrap();
+    });
+}
+
+#[test]
+fn write_ends_although_the_bootstrap_never_completes() {
+    super::fleet::in_both_modes(async |fleet| {
+        lose_entries(fleet, |_, _| true);
+        let (leader, _other) = (fleet.open(1, 1).await, fleet.open(1, 2).await);
+        let founder = leader.clone();
+        fleet.spawn(async move { founder.initialize([(1, 0), (2, 0)].into()).await });
+        fleet.soon("a leader", || fleet.leader(1).is_some()).await;
+        let outcome = fleet.within(fleet.recovery_max() + 2 * TIMEOUT, "a write", leader.write(1)).await;
+        assert!(matches!(outcome, Err(openconsensus::WriteError::Transferring)), "{outcome:?}");
     });
 }
