@@ -22,7 +22,7 @@ type MakeServices<P> = Box<dyn Fn(&NodeHandle<P>) -> Services + Send + Sync>;
 #[must_use = "a builder starts nothing until `start` is called"]
 pub struct NodeBuilder<P: Service> {
     pub(crate) plan: Plan,
-    pub(super) store: Arc<P::Store>,
+    pub(crate) store: Arc<P::Store>,
     pub(super) services: Vec<MakeServices<P>>,
     pub(super) descriptors: Vec<&'static [u8]>,
     pub(super) leader_tasks: Vec<LeaderTask<P>>,
