@@ -7,6 +7,7 @@ mod decision;
 mod driver;
 mod history;
 mod policy;
+mod tolerance;
 mod view;
 
 use std::time::Duration;

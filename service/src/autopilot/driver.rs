@@ -66,7 +66,8 @@ fn report_dead_voters(autopilot: Autopilot, view: &View, reported: &mut Vec<u64>
         let reason = if view.is_changing || !view.goal.is_empty() {
             "another membership change or a leadership transfer is in progress"
         } else {
-            "that needs a quorum and a stable learner; add a node"
+            "that needs a quorum, the required zones, and a stable learner that keeps the spread over zones and is a witness only in place \
+             of one; add such a node, or use `member replace`"
         };
         tracing::warn!(name: "autopilot.blocked", "autopilot cannot replace the dead voters {dead:?}: {reason}");
     }

@@ -21,6 +21,7 @@ pub(super) fn advance<C: NodeTypes>(
     let track = |id| (id, extend(previous.status(id), sample(id, metrics, health), gap.min(GAP_MAX)));
     // Any change would end a bootstrap, and the founder would then acknowledge writes as the only voter.
     let is_bootstrapping = log_id.index == 1 && !membership.goal().is_empty();
+    let ids = || membership.nodes().keys().copied();
     View {
         voters: membership.all_voters().map(track).collect(),
         learners: membership.learners().map(track).collect(),
@@ -29,6 +30,9 @@ pub(super) fn advance<C: NodeTypes>(
             || membership.is_joint()
             || metrics.committed < log_id.index
             || metrics.transfer_to.is_some(),
+        witnesses: ids().filter(|id| membership.is_witness(*id)).collect(),
+        zones: ids().filter_map(|id| Some((id, membership.zone(id)?.to_owned()))).collect(),
+        commit_zones: membership.commit_zones(),
     }
 }
 
@@ -39,12 +43,9 @@ fn sample<C: NodeTypes>(id: u64, metrics: &RaftMetrics<C>, health: &Health<C>) -
     } else {
         (health.peer(id), metrics.peers.get(&id).is_some_and(|peer| peer.contact_ms.is_some()))
     };
-    let membership = &metrics.membership.membership;
-    // Only an operator may promote a witness: in place of a full voter, it would leave fewer copies of the state.
-    let is_held_back = membership.is_witness(id) && !membership.is_voter(id);
     match health.map(|health| health.fault) {
         // A new leader reports no fault of a silent peer until an election timeout has passed.
-        Some(None) if has_responded && !is_held_back => Status::Healthy(Duration::ZERO),
+        Some(None) if has_responded => Status::Healthy(Duration::ZERO),
         Some(Some(HealthFault::Unreachable | HealthFault::DataLost | HealthFault::WrongAddress)) => {
             Status::Down(Duration::ZERO)
         }

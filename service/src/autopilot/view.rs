@@ -15,6 +15,12 @@ pub struct View {
     pub goal: BTreeSet<u64>,
     /// Whether a bootstrap is in progress, the membership is joint or uncommitted, or leadership is being transferred.
     pub is_changing: bool,
+    /// The members that are [witnesses](openconsensus::Witness).
+    pub witnesses: BTreeSet<u64>,
+    /// The zone of each member that has one.
+    pub zones: BTreeMap<u64, String>,
+    /// In how many zones a write must be durable. 0 and 1 require only a quorum.
+    pub commit_zones: u32,
 }
 
 /// The health of a member, and how long the leader has observed it without interruption.
@@ -48,5 +54,11 @@ impl Status {
 impl View {
     pub(super) fn status(&self, id: u64) -> Option<Status> {
         self.voters.get(&id).or_else(|| self.learners.get(&id)).copied()
+    }
+
+    /// The members whose status satisfies `is_included`.
+    pub(super) fn members(&self, is_included: fn(Status) -> bool) -> BTreeSet<u64> {
+        let all = self.voters.iter().chain(&self.learners);
+        all.filter(|(_, status)| is_included(**status)).map(|(id, _)| *id).collect()
     }
 }

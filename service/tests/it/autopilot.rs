@@ -1,6 +1,7 @@
 //! Autopilot: its flags, and its work on real nodes. The submodules check the policy exhaustively and in simulation.
 
 mod oracle;
+mod placement;
 mod policy;
 mod scenarios;
 mod simulation;

@@ -8,6 +8,8 @@ use openconsensus::{Membership, RaftMetrics, RoleName};
 use openconsensus_memstore::kv::Kv;
 use tokio::time::Instant;
 
+use super::placement::Layout;
+
 pub(super) const STABLE_TIME: Duration = Duration::from_secs(2);
 pub(super) const DEAD_TIME: Duration = Duration::from_secs(5);
 /// A leader notices a link that is up for this long: three heartbeats.
@@ -125,6 +127,9 @@ impl Oracle {
         let (old, new) = (before.voters().len(), after.voters().len());
         require(old.min(self.target) <= new, "lowered the nominal tolerance")?;
         require(new <= old.max(self.target), "exceeded the target")?;
+        if !promoted.is_empty() || !removed.is_empty() {
+            Layout::of(before).check_change(&Layout::of(after), self.target)?;
+        }
 
         let is_older = |at: Option<Instant>, time| at.is_none_or(|at| at + time <= now + SLACK);
         let is_stable = |id: &u64| is_older(link(*id).outage_at, STABLE_TIME);
@@ -143,6 +148,6 @@ impl Oracle {
     }
 }
 
-fn staying(membership: &Membership<Kv>) -> BTreeSet<u64> {
+pub(super) fn staying(membership: &Membership<Kv>) -> BTreeSet<u64> {
     membership.nodes().keys().copied().filter(|id| !membership.retiring().contains(id)).collect()
 }

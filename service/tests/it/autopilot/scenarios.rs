@@ -25,8 +25,14 @@ fn assert_violation(result: Result<(), String>, expected: &str) {
 }
 
 async fn add_learner(world: &mut World) {
-    world.join().await;
-    world.run_for(SECOND / 2).await.unwrap();
+    add_learners(world, "-").await;
+}
+
+async fn add_learners(world: &mut World, places: &str) {
+    for place in places.chars() {
+        world.join_at(place).await;
+        world.run_for(SECOND / 2).await.unwrap();
+    }
 }
 
 /// Three times, partitions node `id` for `down` and then reconnects it for `up`.
@@ -50,6 +56,30 @@ async fn cluster_grows_in_pairs_and_keeps_a_standby() {
     add_learner(&mut world).await;
     world.run_for(2 * STABLE_TIME).await.unwrap();
     assert_members(&world, &[1, 2, 3], &[4]);
+}
+
+/// As after a restore.
+#[tokio::test(start_paused = true)]
+async fn sole_voter_grows_to_two_replicas_and_a_witness_and_survives_its_own_loss() {
+    let mut world = World::new(1, 1, 3).await;
+    add_learners(&mut world, "*-").await;
+    world.run_for(STABLE_TIME + SECOND).await.unwrap();
+    assert_members(&world, &[1, 2, 3], &[]);
+    world.kill(1).await;
+    world.run_for(3 * SECOND).await.unwrap();
+    assert_eq!(world.leader().unwrap().id, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_voter_waits_for_a_standby_that_keeps_the_zones() {
+    let mut world = World::placed(1, "abc", 2, 3).await;
+    add_learners(&mut world, "aC").await;
+    world.kill(3).await;
+    world.run_for(DEAD_TIME + 2 * SECOND).await.unwrap();
+    assert_members(&world, &[1, 2, 3], &[4, 5]);
+    add_learners(&mut world, "c").await;
+    world.run_for(STABLE_TIME + SECOND).await.unwrap();
+    assert_members(&world, &[1, 2, 6], &[4, 5]);
 }
 
 #[tokio::test(start_paused = true)]

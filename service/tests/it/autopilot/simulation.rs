@@ -1,4 +1,4 @@
-//! Seeded runs under partitions, flapping links, crashes, lost disks and leader changes.
+//! Seeded runs under partitions, flapping links, crashes, lost disks and leader changes, with and without witnesses and zones.
 //!
 //! `SEEDS` sets the number of seeds, and `SEED` selects a single one.
 
@@ -37,9 +37,15 @@ struct Nemesis {
     restarts: Vec<(Instant, u64)>,
     /// How many members may be lost at once, so that every membership of the run keeps a quorum.
     losses_max: usize,
+    /// The zones and kinds of new nodes; see [`World::join_at`].
+    places: &'static str,
 }
 
 impl Nemesis {
+    async fn join(&mut self, world: &mut World) {
+        world.join_at(self.rng.choice(self.places.as_bytes()).copied().unwrap().into()).await;
+    }
+
     fn after(&mut self, millis: Range<u64>) -> Instant {
         Instant::now() + Duration::from_millis(self.rng.u64(millis))
     }
@@ -65,22 +71,19 @@ impl Nemesis {
             5 | 6 => cycle = Some((self.rng.u128(200..4000), self.rng.u128(200..1800))),
             7 => {
                 cycle = Some((self.rng.u128(900..2000), self.rng.u128(500..1800)));
-                world.join().await;
+                self.join(world).await;
                 // The links are up at first, so that the node can join.
                 let start = self.after(300..1500);
                 return self.cuts.push(Cut { links: world.links_of(world.nodes), start, end, cycle });
             }
-            8 => {
-                world.join().await;
-                return;
-            }
+            8 => return self.join(world).await,
             9 | 10 if !world.lost.contains(&id) => {
                 let victim = if self.rng.bool() { id } else { leader_id };
                 world.crash(victim).await;
                 return self.restarts.push((end, victim));
             }
             11 if leader.is_some() => {
-                let raft = world.cluster.raft(leader_id);
+                let raft = world.raft(leader_id);
                 return drop(tokio::spawn(async move { raft.transfer_leadership(None).await }));
             }
             _ => return self.lose(world, id).await,
@@ -118,16 +121,25 @@ impl Nemesis {
 }
 
 async fn simulate(seed: u64) -> Result<Changes, String> {
-    let shapes = [(3, 3), (3, 3), (5, 3), (3, 5), (5, 5), (1, 3), (4, 3), (2, 5)];
-    let (voters, target) = shapes[seed as usize % shapes.len()];
     let mut rng = Rng::with_seed(seed);
-    let mut world = World::new(seed, voters, target).await;
-    for _ in 0..rng.u32(0..=2) {
-        world.join().await;
+    let shapes = [(3, 3), (3, 3), (5, 3), (3, 5), (5, 5), (1, 3), (4, 3), (2, 5)];
+    let (voters, target) = rng.choice(shapes).unwrap();
+    // The first voters, the required zones and the places of new nodes.
+    let (layout, commit_zones, places) = match seed % 5 {
+        0 => ("-----", 1, "-"),
+        1 => ("abCaB", 1, "abcABC"),
+        2 => ("abcab", if 3 <= voters { 2 } else { 1 }, "aabcD"),
+        3 => ("--*-*", 1, "-*"),
+        _ => ("abcab", 1, "aabcC-"),
+    };
+    let mut world = World::placed(seed, &layout[..voters], commit_zones, target).await;
+    let losses_max = (target.min(voters) - 1) / 2;
+    let mut nemesis = Nemesis { rng, cuts: Vec::new(), restarts: Vec::new(), losses_max, places };
+    for _ in 0..nemesis.rng.u32(0..=3) {
+        nemesis.join(&mut world).await;
         world.run_for(Duration::from_millis(200)).await?;
     }
-    let losses_max = (target.min(voters as usize) - 1) / 2;
-    Nemesis { rng, cuts: Vec::new(), restarts: Vec::new(), losses_max }.run(&mut world).await?;
+    nemesis.run(&mut world).await?;
     world.converge(target).await?;
     Ok(world.oracle.changes)
 }

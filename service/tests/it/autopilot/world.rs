@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::{Config, LeadershipEvent, Membership, RaftMetrics, RoleName, Tuning};
+use openconsensus::{
+    Config, LeadershipEvent, Membership, MembershipChange, Raft, RaftMetrics, RoleName, Tuning, Witness,
+};
 use openconsensus_memstore::kv::Kv;
+use openconsensus_memstore::{MemLog, MemWitnessStorage};
 use openconsensus_service::Autopilot;
-use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, put};
+use openconsensus_tests::{Cluster, ClusterOptions, CrashRuntime, LinkFaults, put};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
@@ -26,77 +29,147 @@ pub(super) struct World {
     pub(super) nodes: u64,
     /// Nodes that are stopped for good, or wiped.
     pub(super) lost: BTreeSet<u64>,
+    /// The zones that the nodes ask the leader to record.
+    zones: BTreeMap<u64, String>,
+    witnesses: BTreeMap<u64, WitnessNode>,
     autopilot: Autopilot,
-    /// The autopilot task of each running node.
-    pilots: BTreeMap<u64, JoinHandle<()>>,
+    /// Each running node, and its autopilot task.
+    running: BTreeMap<u64, (Raft<Kv>, JoinHandle<()>)>,
     cuts: BTreeSet<(u64, u64)>,
     steps: u64,
     /// Each returns its key if it was acknowledged.
     writes: JoinSet<Option<String>>,
 }
 
+#[derive(Default)]
+struct WitnessNode {
+    log: MemLog<Kv>,
+    storage: MemWitnessStorage<Kv>,
+    runtime: Option<CrashRuntime>,
+}
+
+fn config() -> Config {
+    let tuning = Tuning {
+        heartbeat_interval_ms: Some(100),
+        write_stall_timeout_ms: 1000,
+        metrics_interval_ms: 50,
+        ..Tuning::default()
+    };
+    Config { election_timeout_ms: 300, forward_writes: false, tuning, ..Config::default() }
+}
+
 impl World {
-    /// The oracle expects `target`, `STABLE_TIME` and `DEAD_TIME`, whatever `autopilot` is set to.
-    pub(super) async fn with_policy(seed: u64, voters: u64, target: usize, autopilot: Autopilot) -> Self {
-        let tuning = Tuning {
-            heartbeat_interval_ms: Some(100),
-            write_stall_timeout_ms: 1000,
-            metrics_interval_ms: 50,
-            ..Tuning::default()
-        };
-        let config = Config { election_timeout_ms: 300, forward_writes: false, tuning, ..Config::default() };
-        let cluster =
-            Cluster::of_voters(voters, ClusterOptions { config, seed, ..ClusterOptions::default() }).await;
-        let wait = cluster.raft(1).wait(CONVERGENCE_TIME_MAX);
-        let all_vote =
-            |members: &Membership<Kv>| members.voters().len() as u64 == voters && !members.is_joint();
-        wait.membership("all nodes to vote", all_vote).await.unwrap();
-        cluster.network().set_faults(LinkFaults { delay: Duration::ZERO..STEP / 2, ..LinkFaults::default() });
+    /// One voter for each [place](Self::join_at) in `layout`. The oracle expects `target`, `STABLE_TIME` and `DEAD_TIME`, whatever
+    /// `autopilot` is set to.
+    async fn start_voters(seed: u64, layout: &str, target: usize, autopilot: Autopilot) -> Self {
         let mut world = Self {
-            cluster,
+            cluster: Cluster::new(ClusterOptions { config: config(), seed, ..ClusterOptions::default() }),
             oracle: Oracle::new(target),
-            nodes: voters,
+            nodes: 0,
             lost: BTreeSet::new(),
+            zones: BTreeMap::new(),
+            witnesses: BTreeMap::new(),
             autopilot,
-            pilots: BTreeMap::new(),
+            running: BTreeMap::new(),
             cuts: BTreeSet::new(),
             steps: 0,
             writes: JoinSet::new(),
         };
-        (1..=voters).for_each(|id| world.spawn_autopilot(id));
+        for place in layout.chars() {
+            world.create(place).await;
+        }
+        let founder = world.raft(1);
+        founder.initialize((1..=world.nodes).map(|id| (id, Cluster::address(id))).collect()).await.unwrap();
+        let all_vote =
+            |members: &Membership<Kv>| members.voters().len() == layout.len() && !members.is_joint();
+        founder.wait(CONVERGENCE_TIME_MAX).membership("all nodes to vote", all_vote).await.unwrap();
+        world
+            .cluster
+            .network()
+            .set_faults(LinkFaults { delay: Duration::ZERO..STEP / 2, ..LinkFaults::default() });
         world
     }
 
-    pub(super) async fn new(seed: u64, voters: u64, target: usize) -> Self {
-        Self::with_policy(seed, voters, target, super::autopilot(target, STABLE_TIME, DEAD_TIME)).await
+    pub(super) async fn with_policy(seed: u64, voters: usize, target: usize, autopilot: Autopilot) -> Self {
+        Self::start_voters(seed, &"-".repeat(voters), target, autopilot).await
     }
 
-    fn spawn_autopilot(&mut self, id: u64) {
-        let (raft, autopilot) = (self.cluster.raft(id), self.autopilot);
-        let task = tokio::spawn(async move {
-            let mut events = raft.leadership();
-            while let Some(event) = events.next().await {
-                if matches!(event, LeadershipEvent::Ready { .. }) {
-                    autopilot.run(&raft).await;
-                }
-            }
-        });
-        self.pilots.insert(id, task);
+    pub(super) async fn new(seed: u64, voters: usize, target: usize) -> Self {
+        Self::placed(seed, &"-".repeat(voters), 1, target).await
+    }
+
+    /// One voter for each [place](Self::join_at) in `layout`.
+    pub(super) async fn placed(seed: u64, layout: &str, commit_zones: u32, target: usize) -> Self {
+        let mut world =
+            Self::start_voters(seed, layout, target, super::autopilot(target, STABLE_TIME, DEAD_TIME)).await;
+        if !world.zones.is_empty() {
+            world.run_for(Duration::from_secs(1)).await.unwrap();
+        }
+        if 1 < commit_zones {
+            world
+                .raft(1)
+                .change_membership(MembershipChange::SetCommitZones(commit_zones), None)
+                .await
+                .unwrap();
+        }
+        world
+    }
+
+    pub(super) fn raft(&self, id: u64) -> Raft<Kv> {
+        self.running[&id].0.clone()
+    }
+
+    async fn create(&mut self, place: char) -> u64 {
+        self.nodes += 1;
+        if place.is_alphabetic() {
+            self.zones.insert(self.nodes, place.to_lowercase().collect());
+        }
+        if place.is_uppercase() || place == '*' {
+            self.witnesses.insert(self.nodes, WitnessNode::default());
+        }
+        self.start(self.nodes).await;
+        self.nodes
     }
 
     /// Starts node `id`, unless it runs.
     pub(super) async fn start(&mut self, id: u64) {
-        if !self.pilots.contains_key(&id) {
-            self.cluster.start(id).await;
-            self.spawn_autopilot(id);
+        if self.running.contains_key(&id) {
+            return;
         }
+        let raft = match self.witnesses.get_mut(&id) {
+            None => self.cluster.start(id).await,
+            Some(node) => {
+                let runtime = node.runtime.insert(CrashRuntime::new(self.steps * 1000 + id)).clone();
+                let (network, witness) = (self.cluster.network(), Witness::new(node.storage.clone()));
+                let raft = Raft::start(id, config(), runtime, network.node(id), node.log.clone(), witness)
+                    .await
+                    .unwrap();
+                network.connect(raft.clone());
+                raft
+            }
+        };
+        let (own, autopilot) = (raft.clone(), self.autopilot);
+        let task = tokio::spawn(async move {
+            let mut events = own.leadership();
+            while let Some(event) = events.next().await {
+                if matches!(event, LeadershipEvent::Ready { .. }) {
+                    autopilot.run(&own).await;
+                }
+            }
+        });
+        self.running.insert(id, (raft, task));
     }
 
     /// Crashes node `id`, if it runs.
     pub(super) async fn crash(&mut self, id: u64) {
-        if let Some(task) = self.pilots.remove(&id) {
-            task.abort();
-            self.cluster.crash(id).await;
+        let Some((_, task)) = self.running.remove(&id) else { return };
+        task.abort();
+        match self.witnesses.get_mut(&id).and_then(|node| node.runtime.take()) {
+            None => self.cluster.crash(id).await,
+            Some(runtime) => {
+                self.cluster.network().disconnect(id);
+                runtime.crash().await;
+            }
         }
     }
 
@@ -108,17 +181,20 @@ impl World {
     /// Restarts node `id` with empty stores.
     pub(super) async fn wipe(&mut self, id: u64) {
         self.kill(id).await;
-        self.cluster.wipe(id);
+        match self.witnesses.get_mut(&id) {
+            None => self.cluster.wipe(id),
+            Some(node) => *node = WitnessNode::default(),
+        }
         self.start(id).await;
     }
 
     /// Starts a new node, and asks the leader to add it as a learner. That may fail.
-    pub(super) async fn join(&mut self) -> u64 {
-        self.nodes += 1;
-        let id = self.nodes;
-        self.start(id).await;
+    ///
+    /// A letter for `place` is its zone, and a capital makes it a witness. `-` is a full replica without a zone, and `*` such a witness.
+    pub(super) async fn join_at(&mut self, place: char) -> u64 {
+        let id = self.create(place).await;
         if let Some(leader) = self.leader() {
-            let raft = self.cluster.raft(leader.id);
+            let raft = self.raft(leader.id);
             tokio::spawn(async move { raft.add_learner(id, Cluster::address(id), None).await });
         }
         id
@@ -140,7 +216,7 @@ impl World {
 
     /// The leader with the highest term.
     pub(super) fn leader(&self) -> Option<Arc<RaftMetrics<Kv>>> {
-        let nodes = self.pilots.keys().map(|id| self.cluster.metrics(*id));
+        let nodes = self.running.values().map(|(raft, _)| raft.metrics().latest());
         nodes.filter(|node| node.role == RoleName::Leader).max_by_key(|node| node.term)
     }
 
@@ -151,7 +227,7 @@ impl World {
     pub(super) async fn step(&mut self) -> Result<(), String> {
         tokio::time::sleep(STEP).await; // paces the oracle, in virtual time
         let now = Instant::now();
-        let works = |id| self.pilots.contains_key(&id) && !self.lost.contains(&id);
+        let works = |id| self.running.contains_key(&id) && !self.lost.contains(&id);
         for high in 1..=self.nodes {
             for low in 1..high {
                 let is_cut = self.cuts.contains(&(low, high)) || self.cuts.contains(&(high, low));
@@ -159,10 +235,18 @@ impl World {
             }
         }
         self.steps += 1;
-        for id in self.pilots.keys() {
-            let raft = self.cluster.raft(*id);
+        for (id, (raft, _)) in &self.running {
+            let raft = raft.clone();
             let metrics = raft.metrics().latest();
             if metrics.role == RoleName::Leader && self.steps.is_multiple_of(STEPS_PER_WRITE) {
+                let (members, mut zones) = (&metrics.membership.membership, self.zones.clone());
+                zones.retain(|id, _| members.is_member(*id) && members.zone(*id).is_none());
+                if !zones.is_empty() {
+                    let raft = raft.clone();
+                    tokio::spawn(async move {
+                        raft.change_membership(MembershipChange::SetZones(zones), None).await
+                    });
+                }
                 let key = format!("{}/{id}", self.steps);
                 self.writes.spawn(async move { raft.write(put(&key, "value")).await.ok().map(|_| key) });
             }
@@ -189,7 +273,9 @@ impl World {
             }
         }
         let deadline = Instant::now() + CONVERGENCE_TIME_MAX;
-        loop {
+        let is_placed = !self.zones.is_empty() || !self.witnesses.is_empty();
+        let mut new_zones = ('f'..='z').cycle();
+        for second in 1_u64.. {
             self.run_for(Duration::from_secs(1)).await?;
             if deadline <= Instant::now() {
                 return Err(format!(
@@ -200,11 +286,12 @@ impl World {
             let Some(leader) = self.leader() else { continue };
             let members = &leader.membership.membership;
             let live = members.nodes().keys().filter(|id| !self.lost.contains(id)).count();
-            if live < target {
-                self.join().await;
-            } else if live == members.nodes().len() && target <= members.voters().len() && !members.is_joint()
-            {
+            if live == members.nodes().len() && target <= members.voters().len() && !members.is_joint() {
                 break;
+            }
+            // The standbys may all be witnesses, or in the wrong zones.
+            if live < target || is_placed && second.is_multiple_of(DEAD_TIME.as_secs()) {
+                self.join_at(new_zones.next().filter(|_| !self.zones.is_empty()).unwrap_or('-')).await;
             }
         }
         let changes = self.oracle.changes.total();
@@ -220,7 +307,8 @@ impl World {
         let keys: Vec<String> =
             std::mem::take(&mut self.writes).join_all().await.into_iter().flatten().collect();
         assert!(!keys.is_empty(), "no write was acknowledged");
-        let members: Vec<u64> = self.membership().nodes().keys().copied().collect();
+        let mut members: Vec<u64> = self.membership().nodes().keys().copied().collect();
+        members.retain(|id| !self.witnesses.contains_key(id));
         self.cluster.wait_equal(&members).await;
         let state = self.cluster.reader(members[0]);
         match keys.iter().find(|key| state.get(key).is_none()) {
