@@ -1,9 +1,12 @@
 """A client of any service, on stock grpcio and JSON. See ../docs/clients.md for how to generate the stubs."""
 
+import contextlib
 import json
+import os
+import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Generic, Self, TypeVar
 
 import grpc
@@ -12,70 +15,54 @@ import admin_pb2 as admin
 import data_pb2 as data
 from admin_pb2_grpc import AdminStub
 from data_pb2_grpc import DataStub
+from service_routing import (
+    PROBE_SECONDS,
+    Busy,
+    ClusterChanged,
+    Gap,
+    Link,
+    Metadata,
+    OutcomeUnknown,
+    Rejected,
+    Router,
+    ServiceError,
+    Unavailable,
+    cluster_of,
+)
 
-CLUSTER_ID = "openconsensus-cluster-id"
-FORWARD = ("openconsensus-forward", "leader")
-ATTEMPT_SECONDS = 5.0
-# Keepalives end a subscription whose node has silently gone.
+__all__ = [
+    "Applied",
+    "Busy",
+    "Client",
+    "ClusterChanged",
+    "Gap",
+    "OutcomeUnknown",
+    "Rejected",
+    "ServiceError",
+    "Unavailable",
+]
+
+# A node sends a page at least once a second.
+PAGE_SECONDS = 1.1
 OPTIONS = [
     ("grpc.max_receive_message_length", -1),
     ("grpc.keepalive_time_ms", 5000),
     ("grpc.keepalive_timeout_ms", 5000),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.max_reconnect_backoff_ms", 1000),
+    # Otherwise a new channel reuses the connection of an old one, which may be dead or the parent's.
+    ("grpc.use_local_subchannel_pool", 1),
 ]
-RETRY_KINDS = {
-    admin.Failure.NOT_LEADER,
-    admin.Failure.NOT_READY,
-    admin.Failure.DROPPED,
-    admin.Failure.STOPPED,
-}
-FINAL_KINDS = {
-    admin.Failure.REFUSED,
-    admin.Failure.TOO_LARGE,
-    admin.Failure.FAILED,
-    admin.Failure.SESSION_OVER,
-}
-FINAL_CODES = {
-    grpc.StatusCode.OUT_OF_RANGE,
-    grpc.StatusCode.PERMISSION_DENIED,
-    grpc.StatusCode.INVALID_ARGUMENT,
-}
 
 Command = TypeVar("Command")
 Response = TypeVar("Response")
 Query = TypeVar("Query")
 Output = TypeVar("Output")
-Result = TypeVar("Result")
-Metadata = tuple[tuple[str, str], ...]
 
-
-class ServiceError(Exception):
-    """A call failed. It had no effect, unless the error is an OutcomeUnknown."""
-
-
-class Rejected(ServiceError):
-    """A node responded with a Failure."""
-
-    def __init__(self, failure: admin.Failure) -> None:
-        super().__init__(failure.text)
-        self.failure = failure
-
-
-class Unavailable(ServiceError):
-    """No node could serve the call in time."""
-
-
-class OutcomeUnknown(ServiceError):
-    """The write may have been applied."""
-
-
-class Gap(ServiceError):
-    """The next commands are not available. Query the state, and subscribe after that index."""
-
-
-class ClusterChanged(Gap):
-    """The endpoints belong to another cluster, as after a restore. Create a new client."""
+# A process id alone may be that of a dead ancestor.
+_forks: list[None] = []
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=lambda: _forks.append(None))
 
 
 @dataclass(frozen=True)
@@ -86,8 +73,43 @@ class Applied(Generic[Command, Response]):
     response: Response
 
 
+@dataclass
+class Process:
+    """What a forked child must not use: of two writes with one session and number, a node applies one."""
+
+    router: Router
+    # A write takes a session for itself. Its `oldest_open` is the next number.
+    idle_sessions: list[admin.Session] = field(default_factory=list)
+
+
+class Stream:
+    """A subscription at one node."""
+
+    def __init__(self, router: Router, link: Link, metadata: Metadata, after: int) -> None:
+        self._pages = DataStub(link.channel).Subscribe(data.SubscribeRequest(after=after), metadata=metadata)
+        self.router, self.link = router, router.acquire(link)
+
+    def next_page(self, patience: float, timeout: float) -> data.SubscribeResponse:
+        ended = data.SubscribeResponse(failure=admin.Failure(kind=admin.Failure.STOPPED, text="no response"))
+        timer = threading.Timer(timeout, self._pages.cancel)
+        timer.daemon = True
+        timer.start()
+        try:
+            with self.router.waiting(self.link, patience):
+                return check(next(self._pages, ended))
+        finally:
+            timer.cancel()
+
+    def close(self) -> None:
+        self._pages.cancel()
+        self.router.release(self.link)
+
+
 class Client(Generic[Command, Response, Query, Output]):
-    """The type parameters describe the application's JSON, for example as TypedDicts. Not thread-safe."""
+    """The type parameters describe the application's JSON, for example as TypedDicts.
+
+    Threads may share a client. A forked child may use it too, and gets its own connections and sessions.
+    """
 
     def __init__(
         self,
@@ -102,19 +124,21 @@ class Client(Generic[Command, Response, Query, Output]):
             raise ValueError("endpoints must be a list of at least one HOST:PORT")
         self.cluster_id = cluster_id
         self._endpoints, self._credentials, self._timeout = list(endpoints), credentials, timeout
-        self._options = [*OPTIONS, *options]
-        self._channels: dict[str, grpc.Channel] = {}
-        self._leader: str | None = None
-        self._forward = False
-        self._last_number = 0
-        self._session = self._begin_session()
+        self._options = list(dict([*OPTIONS, *options]).items())
+        self._processes: dict[tuple[int, int], Process] = {}
+        process = self._process()
+        try:
+            process.idle_sessions.append(begin_session(process.router, self._deadline()))
+        except BaseException:
+            process.router.close()
+            raise
+        self.cluster_id = process.router.cluster_id
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for channel in self._channels.values():
-            channel.close()
+        self._process().router.close()
 
     def write(self, command: Command) -> Response:
         """Applies the command exactly once."""
@@ -122,14 +146,17 @@ class Client(Generic[Command, Response, Query, Output]):
 
     def write_many(self, commands: Sequence[Command]) -> list[Response]:
         """Applies each command exactly once, in order. After OutcomeUnknown, some may have been applied."""
-        payloads = [encode(command) for command in commands]
+        payloads, process, deadline = [encode(one) for one in commands], self._process(), self._deadline()
         try:
-            written = self._write(payloads)
+            session = process.idle_sessions.pop()
+        except IndexError:
+            session = begin_session(process.router, deadline)
+        try:
+            written = write(process, session, payloads, deadline)
         except Rejected as error:
             if error.failure.kind != admin.Failure.SESSION_OVER:
                 raise
-            self._session = self._begin_session()
-            written = self._write(payloads)
+            written = write(process, begin_session(process.router, deadline), payloads, deadline)
         try:
             return [decode(response) for response in written.responses]
         except ServiceError as error:
@@ -153,113 +180,104 @@ class Client(Generic[Command, Response, Query, Output]):
         if entry is not None:
             request.entry = entry
 
-        def attempt(channel: grpc.Channel, metadata: Metadata) -> data.QueryResponse:
-            return check(DataStub(channel).Query(request, timeout=ATTEMPT_SECONDS, metadata=metadata))
+        def attempt(link: Link, metadata: Metadata, timeout: float) -> data.QueryResponse:
+            return check(DataStub(link.channel).Query(request, timeout, metadata))
 
-        response = self._call(attempt)
+        response = self._process().router.call(attempt, self._deadline())
         return decode(response.output), response.index
 
     def subscribe(self, after: int) -> Iterator[Applied[Command, Response]]:
         """Yields each command after the index `after` once and in order, across failovers, or raises Gap."""
         while True:
-            page, stream = self._open(after)
+            process = self._process()
+            page, stream = self._open(process.router, after)
             try:
-                while not page.HasField("failure") and not page.HasField("gap"):
+                while not page.HasField("gap"):
                     for one in page.commands:
                         yield Applied(one.index, one.timestamp_ms, decode(one.command), decode(one.response))
                     after = page.upto
-                    page = next(stream)
-            except (grpc.RpcError, StopIteration):
-                pass
+                    if process is not self._process():
+                        break
+                    page = stream.next_page(PAGE_SECONDS, PAGE_SECONDS + self._timeout)
+            except (grpc.RpcError, Rejected):
+                process.router.leave(stream.link)
             finally:
-                stream.cancel()
-            self._rotate()
+                if process is self._process():
+                    stream.close()
 
-    def _open(
-        self, after: int
-    ) -> tuple[data.SubscribeResponse, "grpc._CallIterator[data.SubscribeResponse]"]:
-        def attempt(
-            channel: grpc.Channel, metadata: Metadata
-        ) -> tuple[data.SubscribeResponse, "grpc._CallIterator[data.SubscribeResponse]"]:
-            stream = DataStub(channel).Subscribe(data.SubscribeRequest(after=after), metadata=metadata)
-            ended = data.SubscribeResponse(
-                failure=admin.Failure(kind=admin.Failure.STOPPED, text="no response")
-            )
-            return check(next(stream, ended)), stream
-
-        # One node may have restarted, while others have the commands.
-        for _ in range(len(self._endpoints) + 1):
-            page, stream = self._call(attempt)
-            if not page.HasField("gap"):
-                return page, stream
-            self._rotate()
-        raise Gap(f"cannot continue after index {after}, only after {page.gap.oldest} to {page.gap.last}")
-
-    def _write(self, payloads: list[data.Payload]) -> data.WriteResponse:
-        first = self._session.oldest_open = self._last_number + 1
-        self._last_number += len(payloads)
-        commands = [data.Command(payload=one, number=number) for number, one in enumerate(payloads, first)]
-        request = data.WriteRequest(commands=commands, session=self._session)
-
-        def attempt(channel: grpc.Channel, metadata: Metadata) -> data.WriteResponse:
-            return check(DataStub(channel).Write(request, timeout=ATTEMPT_SECONDS, metadata=metadata))
-
-        return self._call(attempt, is_write=True)
-
-    def _begin_session(self) -> admin.Session:
-        def attempt(channel: grpc.Channel, metadata: Metadata) -> admin.Session:
-            method = AdminStub(channel).BeginSession
-            session, call = method.with_call(admin.BeginSessionRequest(), ATTEMPT_SECONDS, metadata)
-            self.cluster_id = self.cluster_id or cluster_of(call)
-            if not self.cluster_id:
-                raise Rejected(admin.Failure(kind=admin.Failure.NOT_READY, text="the node is in no cluster"))
-            return session
-
-        return self._call(attempt)
-
-    def _call(self, attempt: Callable[[grpc.Channel, Metadata], Result], is_write: bool = False) -> Result:
-        """Retries until the timeout. That is safe for a write, because its session drops duplicates."""
-        deadline, may_be_applied = time.monotonic() + self._timeout, False
-        foreign: set[str] = set()
-        while True:
-            address = self._leader or self._endpoints[0]
-            metadata: Metadata = ((CLUSTER_ID, self.cluster_id),) if self.cluster_id else ()
-            error: ServiceError
+    def _open(self, router: Router, after: int) -> tuple[data.SubscribeResponse, Stream]:
+        def attempt(link: Link, metadata: Metadata, timeout: float) -> tuple[data.SubscribeResponse, Stream]:
+            stream = Stream(router, link, metadata, after)
             try:
-                return attempt(self._channel(address), (*metadata, FORWARD) if self._forward else metadata)
-            except Rejected as rejected:
-                kind = rejected.failure.kind
-                may_be_applied |= is_write and kind not in RETRY_KINDS | FINAL_KINDS
-                error = rejected if kind in FINAL_KINDS else Unavailable(f"{address}: {rejected}")
-                self._rotate()
-                self._leader = rejected.failure.leader_address or (address if kind in FINAL_KINDS else None)
-            except grpc.RpcError as status:
-                text = f"{address}: {status.details()}"
-                error = ServiceError(text) if status.code() in FINAL_CODES else Unavailable(text)
-                if status.code() != grpc.StatusCode.FAILED_PRECONDITION:
-                    may_be_applied |= is_write and status.code() not in FINAL_CODES
-                elif isinstance(status, grpc.Call) and cluster_of(status) not in (None, self.cluster_id):
-                    foreign.add(address)
-                    error = ClusterChanged(text) if foreign.issuperset(self._endpoints) else error
-                # From now on, followers proxy writes to a leader that this client cannot reach.
-                self._forward |= address not in self._endpoints
-                self._rotate()
-            if not isinstance(error, Unavailable) or deadline < time.monotonic():
-                raise OutcomeUnknown(str(error)) if may_be_applied else error
-            time.sleep(0.05)
+                page = stream.next_page(PROBE_SECONDS, timeout)
+                if page.HasField("gap"):
+                    retained = f"{page.gap.oldest} to {page.gap.last}"
+                    raise Gap(f"cannot continue after index {after}, only after {retained}")
+            except BaseException:
+                stream.close()
+                raise
+            return page, stream
 
-    def _rotate(self) -> None:
-        self._leader = None
-        self._endpoints.append(self._endpoints.pop(0))
+        try:
+            return router.call(attempt, self._deadline())
+        except ClusterChanged:
+            raise
+        except Gap:
+            # One node may have restarted, while others have the commands.
+            for address in router.addresses():
+                with contextlib.suppress(ServiceError, grpc.RpcError):
+                    return router.call_at(address, attempt, self._deadline())
+            raise
 
-    def _channel(self, address: str) -> grpc.Channel:
-        if address not in self._channels:
-            self._channels[address] = (
-                grpc.secure_channel(address, self._credentials, self._options)
-                if self._credentials
-                else grpc.insecure_channel(address, self._options)
-            )
-        return self._channels[address]
+    def _process(self) -> Process:
+        """The parent's entry stays, because closing its channels could end the parent's calls."""
+        key = (os.getpid(), len(_forks))
+        if key not in self._processes:
+            self._processes.setdefault(key, Process(Router(self._endpoints, self.cluster_id, self._connect)))
+        return self._processes[key]
+
+    def _deadline(self) -> float:
+        return time.monotonic() + self._timeout
+
+    def _connect(self, address: str) -> grpc.Channel:
+        if self._credentials:
+            return grpc.secure_channel(address, self._credentials, self._options)
+        return grpc.insecure_channel(address, self._options)
+
+
+def begin_session(router: Router, deadline: float) -> admin.Session:
+    def attempt(link: Link, metadata: Metadata, timeout: float) -> admin.Session:
+        method = AdminStub(link.channel).BeginSession
+        session, call = method.with_call(admin.BeginSessionRequest(), timeout, metadata)
+        router.cluster_id = router.cluster_id or cluster_of(call)
+        if not router.cluster_id:
+            raise Rejected(admin.Failure(kind=admin.Failure.NOT_READY, text="the node is in no cluster"))
+        session.oldest_open = 1
+        return session
+
+    return router.call(attempt, deadline)
+
+
+def write(
+    process: Process, session: admin.Session, payloads: list[data.Payload], deadline: float
+) -> data.WriteResponse:
+    """Leaves the session idle afterwards, unless it has expired."""
+    commands = [data.Command(payload=one, number=at) for at, one in enumerate(payloads, session.oldest_open)]
+    request = data.WriteRequest(commands=commands, session=session)
+    session.oldest_open += len(commands)
+    has_expired = False
+
+    def attempt(link: Link, metadata: Metadata, timeout: float) -> data.WriteResponse:
+        nonlocal has_expired
+        response = DataStub(link.channel).Write(request, timeout, metadata)
+        has_expired = response.failure.kind == admin.Failure.SESSION_OVER
+        return check(response)
+
+    try:
+        return process.router.call(attempt, deadline, is_write=True)
+    finally:
+        if not has_expired:
+            process.idle_sessions.append(session)
 
 
 Checked = TypeVar("Checked", data.WriteResponse, data.QueryResponse, data.SubscribeResponse)
@@ -271,13 +289,8 @@ def check(response: Checked) -> Checked:
     return response
 
 
-def cluster_of(call: grpc.Call) -> str | None:
-    found = dict([*(call.initial_metadata() or ()), *(call.trailing_metadata() or ())]).get(CLUSTER_ID)
-    return str(found) if found else None
-
-
 def encode(value: object) -> data.Payload:
-    return data.Payload(data=json.dumps(value, allow_nan=False).encode())
+    return data.Payload(data=json.dumps(value, allow_nan=False, separators=(",", ":")).encode())
 
 
 def decode(payload: data.Payload) -> Any:  # noqa: ANN401

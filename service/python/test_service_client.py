@@ -2,16 +2,21 @@
 
 import contextlib
 import json
+import multiprocessing
 import os
+import signal
 import socket
 import subprocess
 import tempfile
+import time
 import unittest
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import admin_pb2 as admin
-from service_client import Applied, Client, ClusterChanged, Gap, Rejected
+from service_client import Applied, Client, ClusterChanged, Gap, Rejected, ServiceError
 
 TIMEOUT = 60
 
@@ -32,6 +37,17 @@ def without_expiries(client: LeaseClient, after: int) -> Iterator[Applied[Any, A
     return (applied for applied in client.subscribe(after) if applied.command != "Expire")
 
 
+def serve(
+    test: unittest.TestCase, address: str, peers: list[str], directory: str, *flags: str
+) -> "subprocess.Popen[bytes]":
+    command = [os.environ["LEASE"], "--log=error", "serve", f"--listen={address}", *flags]
+    command += [f"--peers={','.join(peers)}", f"--data-dir={directory}/{address[-5:]}"]
+    command += ["--election-timeout-ms=500", "--disk-reserve-bytes=0", "--log-segment-bytes=65536"]
+    node = test.enterContext(subprocess.Popen(command, stdout=subprocess.DEVNULL))
+    test.addCleanup(node.kill)
+    return node
+
+
 class Leases(unittest.TestCase):
     def setUp(self) -> None:
         self.addresses, self.directory = free_addresses(3), self.enterContext(tempfile.TemporaryDirectory())
@@ -40,12 +56,12 @@ class Leases(unittest.TestCase):
         self.client.write(acquire("started"))
 
     def start(self, address: str) -> "subprocess.Popen[bytes]":
-        command = [os.environ["LEASE"], "--log=error", "serve", f"--listen={address}"]
-        command += [f"--peers={','.join(self.addresses)}", f"--data-dir={self.directory}/{address[-5:]}"]
-        command += ["--election-timeout-ms=500", "--disk-reserve-bytes=0", "--log-segment-bytes=65536"]
-        node = self.enterContext(subprocess.Popen(command, stdout=subprocess.DEVNULL))
-        self.addCleanup(node.kill)
-        return node
+        return serve(self, address, self.addresses, self.directory)
+
+    def leader(self) -> str:
+        status = json.loads(self.run_command("status", "--json"))
+        members = json.loads(self.run_command("member", "list", "--json"))["members"]
+        return str(next(member["address"] for member in members if member["id"] == status["leader"]))
 
     def run_command(self, *arguments: str) -> str:
         options = [f"--endpoints={','.join(self.addresses)}", f"--timeout={TIMEOUT}"]
@@ -69,16 +85,42 @@ class Leases(unittest.TestCase):
         self.assertIsNone(self.client.query("n")[0])
         self.assertEqual(self.client.write(acquire("n"))["holder"], "a")
 
-    def test_writes_and_a_subscription_continue_after_the_leader_is_killed(self) -> None:
-        subscription = without_expiries(self.client, self.client.query("n")[1])
-        before = self.client.write(acquire("n"))
+    def check_failover(self, fault: signal.Signals) -> None:
+        leader = self.leader()
+        client: LeaseClient = self.enterContext(Client([leader], timeout=TIMEOUT))
+        watcher: LeaseClient = self.enterContext(Client([leader], timeout=TIMEOUT))
+        subscription = without_expiries(watcher, client.query("n")[1])
+        before = client.write(acquire("n"))
         self.assertEqual(next(subscription).response, before)
-        status = json.loads(self.run_command("status", "--json"))
-        members = json.loads(self.run_command("member", "list", "--json"))["members"]
-        self.nodes[next(member["address"] for member in members if member["id"] == status["leader"])].kill()
-        after = [self.client.write(acquire("n")) for _ in range(3)]
+        self.nodes[leader].send_signal(fault)
+        start = time.monotonic()
+        after = [client.write(acquire("n")) for _ in range(3)]
         self.assertEqual([next(subscription).response for _ in after], after)
         self.assertLess(before["token"][0], after[0]["token"][0])
+        self.assertLess(time.monotonic() - start, TIMEOUT / 2)
+
+    def test_writes_and_a_subscription_continue_after_the_leader_is_killed(self) -> None:
+        self.check_failover(signal.SIGKILL)
+
+    def test_writes_and_a_subscription_continue_while_the_leader_hangs(self) -> None:
+        self.check_failover(signal.SIGSTOP)
+
+    def acquire_and_check(self, name: str) -> None:
+        granted = self.client.write(acquire(name, name))
+        self.assertEqual((granted["holder"], self.client.query(name)[0]), (name, granted))
+
+    def test_every_write_of_forked_children_and_their_parent_is_applied(self) -> None:
+        for name in "abc":
+            child = multiprocessing.get_context("fork").Process(target=self.acquire_and_check, args=[name])
+            child.start()
+            self.addCleanup(child.kill)
+            self.acquire_and_check(f"parent of {name}")
+            child.join(TIMEOUT)
+            self.assertEqual(child.exitcode, 0)
+
+    def test_every_write_of_concurrent_threads_is_applied(self) -> None:
+        with ThreadPoolExecutor(16) as pool:
+            list(pool.map(self.acquire_and_check, map(str, range(200))))
 
     def test_a_subscription_reports_a_gap(self) -> None:
         with self.assertRaises(Gap):
@@ -87,3 +129,35 @@ class Leases(unittest.TestCase):
     def test_another_cluster_id_is_rejected(self) -> None:
         with self.assertRaises(ClusterChanged):
             Client(self.addresses, cluster_id="1" * 32, timeout=TIMEOUT)
+
+
+class Tls(unittest.TestCase):
+    def test_the_manual_connects_and_a_wrong_name_or_certificate_fails_with_its_cause(self) -> None:
+        manual = (Path(__file__).resolve().parent.parent / "docs/python.md").read_text()
+        [address], directory = free_addresses(1), self.enterContext(tempfile.TemporaryDirectory())
+        code = (
+            manual.split("## TLS")[1]
+            .split("```")[1]
+            .removeprefix("python")
+            .replace("127.0.0.1:7001", address)
+        )
+        code = code.replace("Client(", f"Client(timeout={TIMEOUT}, endpoints=")
+        certs = f"{directory}/certs"
+        subprocess.run([os.environ["LEASE"], "certs", certs], check=True, capture_output=True)
+        flags = [
+            f"--tls-cert={certs}/node.pem",
+            f"--tls-key={certs}/node-key.pem",
+            f"--tls-ca={certs}/ca.pem",
+        ]
+        serve(self, address, [address], directory, *flags)
+        names: dict[str, Any] = {}
+        with contextlib.chdir(directory):
+            exec(code, names)
+            with names["client"] as client:
+                self.assertEqual(client.write(acquire("n"))["holder"], "a")
+            with self.assertRaisesRegex(ServiceError, "(?i)verification|peer name") as failed:
+                exec(code.replace("node.lease.", "node.other."), names)
+            self.assertIs(type(failed.exception), ServiceError)
+            subprocess.run([os.environ["LEASE"], "certs", "other"], check=True, capture_output=True)
+            with self.assertRaisesRegex(ServiceError, "rejected this certificate"):
+                exec(code.replace('"client', '"../other/client'), names)

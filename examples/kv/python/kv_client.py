@@ -3,9 +3,12 @@
 Usage: python kv_client.py HOST:PORT KEY [VALUE]
 """
 
+import contextlib
+import os
+import random
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 import grpc
@@ -14,19 +17,25 @@ import kv_pb2 as pb
 from kv_pb2_grpc import KvStub
 
 CLUSTER_ID = "openconsensus-cluster-id"
-ATTEMPT_SECONDS = 5.0
+# While a write waits, the client checks at this interval for a new term.
+PROBE_SECONDS = 0.25
 # Retrying after UNKNOWN or a transport error is safe because the session deduplicates writes.
 RETRY_KINDS = {
     pb.Failure.NOT_LEADER,
     pb.Failure.NOT_READY,
     pb.Failure.DROPPED,
     pb.Failure.STOPPED,
+    pb.Failure.BUSY,
     pb.Failure.UNKNOWN,
 }
 RETRY_CODES = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
 
-Request = TypeVar("Request")
 Response = TypeVar("Response", pb.ApplyResponse, pb.GetResponse)
+
+# A process id alone may be that of a dead ancestor.
+_forks: list[None] = []
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=lambda: _forks.append(None))
 
 
 class KvError(Exception):
@@ -43,30 +52,43 @@ def check(response: pb.ApplyResponse | pb.GetResponse | pb.ScanPage | pb.WatchAn
 
 
 class Client:
-    """Talks to one node, which proxies writes to the leader. Not thread-safe."""
+    """Talks to one node, which proxies writes to the leader.
+
+    Threads may share a client. A forked child must create its own, on a new channel.
+    """
 
     def __init__(self, channel: grpc.Channel, cluster_id: str | None = None, timeout: float = 30) -> None:
-        self._stub = KvStub(channel)
+        self._kv, self._process = KvStub(channel), (os.getpid(), len(_forks))
         self._timeout = timeout
-        self._session, call = self._stub.BeginSession.with_call(pb.BeginSessionRequest(), timeout=timeout)
+        session, call = self._stub.BeginSession.with_call(pb.BeginSessionRequest(), timeout=timeout)
+        # A write takes a session for itself: of two with one session and number, a node applies only one.
+        self._idle_sessions = [session]
         self.cluster_id = cluster_id or self._cluster_of(call)
         if not self.cluster_id:
             raise ConnectionError("the node is not a member of a cluster yet")
         self._metadata = ((CLUSTER_ID, self.cluster_id), ("kv-forward", "leader"))
+        self._term = 0
+        self._probe()
 
     def put(self, key: str, value: bytes) -> None:
         """Writes exactly once. After an exception, an earlier attempt may have been applied."""
-        self._session.oldest_open += 1
-        request = pb.ApplyRequest(
-            commands=[pb.Command(put=pb.Put(key=key, value=value))],
-            session=self._session,
-            numbers=[self._session.oldest_open],
-        )
-        self._call(self._stub.Apply, request)
+        stub, deadline = self._stub, time.monotonic() + self._timeout
+        try:
+            session = self._idle_sessions.pop()
+        except IndexError:
+            begin = pb.BeginSessionRequest()
+            session = stub.BeginSession(begin, self._timeout, self._metadata, wait_for_ready=True)
+        session.oldest_open += 1
+        commands = [pb.Command(put=pb.Put(key=key, value=value))]
+        request = pb.ApplyRequest(commands=commands, session=session, numbers=[session.oldest_open])
+        self._call(lambda timeout: self._apply(request, timeout), deadline)
+        # After an exception, the session may have expired.
+        self._idle_sessions.append(session)
 
     def get(self, key: str) -> bytes | None:
         """A linearizable read."""
-        response = self._call(self._stub.Get, pb.GetRequest(key=key))
+        request, deadline = pb.GetRequest(key=key), time.monotonic() + self._timeout
+        response = self._call(lambda timeout: self._stub.Get(request, timeout, self._metadata), deadline)
         return response.value if response.HasField("value") else None
 
     def scan(self, start: str = "", end: str | None = None) -> Iterator[tuple[str, bytes]]:
@@ -82,17 +104,45 @@ class Client:
             yield from response.entries
         raise ConnectionError("the node has stopped")
 
-    def _call(self, method: "grpc.UnaryUnaryMultiCallable[Request, Response]", request: Request) -> Response:
-        deadline = time.monotonic() + self._timeout
+    @property
+    def _stub(self) -> "KvStub":
+        if self._process != (os.getpid(), len(_forks)):
+            raise RuntimeError("this client belongs to the parent process: create a new channel and client")
+        return self._kv
+
+    def _apply(self, request: pb.ApplyRequest, timeout: float) -> pb.ApplyResponse:
+        """A slow write runs once, unless the leader changes: the node may be proxying it to a hung one."""
+        call, term = self._stub.Apply.future(request, timeout, self._metadata), self._term
+        try:
+            while True:
+                try:
+                    return call.result(PROBE_SECONDS)
+                except grpc.FutureTimeoutError:
+                    self._probe()
+                    if term != self._term and not call.done():
+                        raise KvError(
+                            pb.Failure(kind=pb.Failure.UNKNOWN, text="the leader has changed")
+                        ) from None
+        finally:
+            call.cancel()
+
+    def _probe(self) -> None:
+        with contextlib.suppress(grpc.RpcError):
+            self._term = self._stub.Status(pb.StatusRequest(), PROBE_SECONDS, self._metadata[:1]).status.term
+
+    def _call(self, attempt: Callable[[float], Response], deadline: float) -> Response:
+        backoff = 0.01
         while True:
             try:
-                response = method(request, timeout=ATTEMPT_SECONDS, metadata=self._metadata)
+                response = attempt(max(0, deadline - time.monotonic()))
                 check(response)
                 return response
             except (KvError, grpc.RpcError) as error:
-                if not self._is_transient(error) or deadline < time.monotonic():
+                is_busy = isinstance(error, KvError) and error.kind == pb.Failure.BUSY
+                backoff = min(2 * backoff, 1 if is_busy else 0.1)
+                if not self._is_transient(error) or deadline < time.monotonic() + backoff:
                     raise
-            time.sleep(0.1)
+            time.sleep(backoff * random.uniform(0.5, 1))
 
     def _is_transient(self, error: KvError | grpc.RpcError) -> bool:
         if isinstance(error, KvError):

@@ -1,11 +1,13 @@
 """Runs stock grpcio, with default limits, against a follower. $KV names the binary."""
 
 import itertools
+import multiprocessing
 import os
 import socket
 import subprocess
 import tempfile
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import grpc
@@ -67,6 +69,21 @@ class StockClient(unittest.TestCase):
             Client(self.channel, cluster_id="1" * 32).put("k", b"v")
         self.assertEqual(rejected.exception.code(), grpc.StatusCode.FAILED_PRECONDITION)
         self.assertIsNone(Client(self.channel).get("k"))
+
+    def test_threads_lose_no_write_and_a_forked_child_is_rejected(self) -> None:
+        client, keys = Client(self.channel, timeout=TIMEOUT), [f"k{number:03}" for number in range(200)]
+        with ThreadPoolExecutor(16) as pool:
+            list(pool.map(client.put, keys, itertools.repeat(b"v")))
+        self.assertEqual([key for key, _ in client.scan("k", "l")], keys)
+
+        def put() -> None:
+            self.assertRaisesRegex(RuntimeError, "parent process", client.put, "child", b"v")
+
+        child = multiprocessing.get_context("fork").Process(target=put)
+        child.start()
+        self.addCleanup(child.kill)
+        child.join(TIMEOUT)
+        self.assertEqual(child.exitcode, 0)
 
     def test_health_follows_the_quorum(self) -> None:
         health: Any = HealthStub(self.channel)  # Its type stubs lack the methods.
