@@ -5,21 +5,24 @@
 //! definitely had no effect.
 
 mod admin;
+mod backoff;
 mod backup;
 mod call;
 mod connection;
 mod connections;
 mod control;
 mod data;
+mod errors;
 mod feed;
 mod identity;
+mod lease;
 mod merge;
 mod parts;
+mod routing;
 mod rpc;
 mod session;
 pub mod status;
 mod subscription;
-mod timeouts;
 mod zones;
 
 use std::time::Duration;
@@ -29,12 +32,12 @@ use crate::tls::Tls;
 
 pub use admin::Admin;
 pub use call::{Plan, Safety, Target};
-pub(crate) use call::{describe, is_not_sent, is_untrusted};
 pub use connection::Connection;
 pub(crate) use connections::Connections;
-pub use connections::{Metadata, Stub};
 pub use data::Client;
+pub(crate) use errors::{describe, is_not_sent, is_untrusted};
 pub use feed::{Feed, Page};
+pub use lease::{Metadata, Stub};
 pub use merge::{Merger, Responses, WriteProtocol};
 pub use parts::{BackupParts, Part, Parts};
 pub(crate) use rpc::send_unary;
@@ -47,14 +50,14 @@ pub use subscription::{Applied, Gap, SubscribeError, Subscription};
 pub struct ClientOptions {
     /// The timeout of one call, including its retries. Default 10 s.
     pub timeout: Duration,
-    /// How long to wait for a connection before trying another node. Default 1 s. If all nodes time out, a call doubles
-    /// this and `attempt_timeout`, up to three times.
+    /// How long a new connection may be silent before the client turns to a node that responds. Default 1 s.
     pub connect_timeout: Duration,
-    /// How long to wait for a read or a session write before trying another node. Default 2 s.
+    /// How long a call waits at a node that responds to nothing, before the client turns to one that does. It does not limit a slow call
+    /// on a healthy node. Default 2 s.
     pub attempt_timeout: Duration,
     /// The initial backoff, which doubles with each retry. Jitter shortens each wait by up to half. Default 10 ms.
     pub back_off_min: Duration,
-    /// The maximum backoff. Default 100 ms.
+    /// The maximum backoff, or a tenth of that after a busy response. Default 100 ms.
     pub back_off_max: Duration,
     /// The TLS settings. Default `None`, for plaintext.
     pub tls: Option<Tls>,
@@ -89,7 +92,7 @@ pub enum ClientError {
     /// The operation was attempted and failed. No data is lost.
     #[error("failed: {0}")]
     Failed(String),
-    /// The request had no effect: the node is overloaded, and the request asked not to wait. Back off and retry.
+    /// The request had no effect: the node is overloaded, and the request asked not to wait or has waited until its deadline. Back off and retry.
     #[error("{0}")]
     Busy(String),
     /// No node could serve the request before the deadline. It had no effect, so a retry is safe.

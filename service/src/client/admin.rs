@@ -76,8 +76,6 @@ impl Admin {
     ///
     /// `Refused` if the state machine computes no digest. Divergence is not an error: check the replicas of the response.
     pub async fn compare(&self, wait: Duration) -> Result<proto::CompareResponse, ClientError> {
-        // An attempt may use the whole timeout, so a short call first skips the endpoints that hang.
-        self.status_at(self.plan(Target::Any, Safety::Read)).await?;
         let plan = Plan { work: wait, ..self.plan(Target::Leader, Safety::LongRead) };
         let path = format!("/{}/Compare", proto::ADMIN_SERVICE);
         self.unary(plan, &path, Request::new(proto::CompareRequest { wait_ms: millis(wait) })).await
@@ -148,7 +146,8 @@ impl Admin {
         let mut status = response.status.unwrap_or_default();
         if status.leader.is_none() {
             // It may have lost its data, or have been removed. Others may know more.
-            let all = self.connections.endpoints().iter().map(|endpoint| self.status(endpoint));
+            let addresses = self.addresses();
+            let all = addresses.iter().map(|address| self.status(address));
             let all =
                 join_all(all).await.into_iter().flatten().filter(|other| self.is_ours(other)).chain([status]);
             let latest = |status: &NodeStatus| status.membership.as_ref().map(|membership| membership.index);
@@ -185,16 +184,22 @@ impl Admin {
             self.ask_through_endpoint(member, path).await
         };
         let verified = |found: Option<Diagnosis>| found.filter(|found| self.describes(found, member));
-        tokio::select! {
+        let found = tokio::select! {
             biased;
             Some(found) = direct.clone().map(Result::ok).map(verified) => Ok(found),
             Some(found) = proxied.map(verified) => Ok(found),
             else => direct.clone().await,
+        };
+        if matches!(direct.peek(), Some(Ok(other)) if !self.describes(other, member)) {
+            // The member's name may lead to the right node by the next call.
+            self.connections.disconnect(&member.address);
         }
+        found
     }
 
     async fn ask_through_endpoint(&self, member: &Member, path: &str) -> Option<Diagnosis> {
-        let endpoint = self.address_for(Target::Any).filter(|endpoint| *endpoint != member.address)?;
+        let endpoint =
+            self.address_for(Target::Any).filter(|endpoint| endpoint != for_clients(&member.address))?;
         let mut request = Request::new(proto::StatusRequest {});
         request.metadata_mut().insert(self.profile.forward_key, for_clients(&member.address).parse().ok()?);
         self.unary(self.plan(Target::Once(&endpoint), Safety::Read), path, request).await.ok()
@@ -369,7 +374,7 @@ impl Admin {
                 proto::TransferRequest { target },
             )
             .await?;
-        self.connections.forget_leader();
+        self.connections.update(|router, _| router.forget_leader());
         Ok(response.leader)
     }
 }

@@ -30,8 +30,6 @@ impl Admin {
     ///
     /// `Unavailable` if none can in time.
     pub async fn backup_from_any(&self) -> Result<BackupParts, ClientError> {
-        // A backup attempt may use the whole timeout, so a short call first skips the endpoints that hang.
-        self.status_at(self.plan(Target::Any, Safety::Read)).await?;
         self.backup_at(Target::Any, proto::Consistency::Linearizable).await
     }
 

@@ -1,19 +1,22 @@
-//! One call: choosing a node, interpreting its response, and deciding whether to retry.
+//! One call: making attempts where the router says, interpreting each response, and deciding whether to retry.
 
-use std::collections::BTreeSet;
-use std::error::Error;
-use std::io;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use openconsensus_network_grpc::cluster::id_in;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use super::connections::Stub;
-use super::timeouts::Timeouts;
-use super::{ClientError, Connection, millis};
+use super::backoff::{Backoff, Retry};
+use super::errors::is_broken;
+use super::lease::{Lease, Stub};
+use super::parts::LEASE;
+use super::routing::{Need, Outcome};
+use super::{ClientError, Connection, describe, is_not_sent, is_untrusted, millis};
+use crate::address::for_clients;
 use crate::proto::failure::Kind;
 use crate::proto::{Failure, Fallible};
 
@@ -37,6 +40,17 @@ pub enum Target<'a> {
     Once(&'a str),
 }
 
+impl Target<'_> {
+    fn need(self) -> Need {
+        match self {
+            Self::Leader => Need::Leader,
+            Self::Any => Need::Any,
+            Self::Only(_) => Need::Address,
+            Self::Once(_) => Need::Connection,
+        }
+    }
+}
+
 /// Whether a request may be retried after an attempt with an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -45,9 +59,9 @@ pub enum Safety {
     Write,
     /// A write that is safe to retry, for example because a session deduplicates it.
     IdempotentWrite,
-    /// A read.
+    /// A read. With [`Target::Once`], it fails after the [attempt timeout](super::ClientOptions::attempt_timeout).
     Read,
-    /// A read or an idempotent operation, one attempt of which may use the whole timeout.
+    /// A read or an idempotent operation that may use the whole timeout with any target.
     LongRead,
 }
 
@@ -74,8 +88,10 @@ enum Attempt<R> {
         leader: Option<String>,
         is_unknown: bool,
     },
-    /// The client or the node has rejected the other's certificate. Another node may work.
-    Untrusted(String),
+    /// The node is overloaded. The attempt had no effect.
+    Busy(String),
+    /// The node will never serve the call: one side rejects the other's certificate, or a witness got a read. Another node may work.
+    Unfit(String),
     /// The node belongs to another cluster.
     WrongCluster(String),
     /// The request reached no member.
@@ -86,45 +102,56 @@ enum Attempt<R> {
 /// What the attempts of a call say about whether a retry can help.
 #[derive(Default)]
 struct Rejections {
-    /// The nodes that have rejected the client's certificate or cluster id since the last other outcome.
-    addresses: BTreeSet<String>,
+    /// Since a member last may have got the request: the addresses that were tried, and why those that will never serve it will not.
+    tried: BTreeMap<String, Option<String>>,
     wrong_cluster: Option<String>,
-    /// The addresses where the latest attempt may have reached a member.
-    members: BTreeSet<String>,
+    /// The addresses where the latest attempt may have reached a member, with its error. The most recent is last.
+    members: Vec<(String, String)>,
 }
 
 impl Rejections {
     fn record<R>(&mut self, address: &str, attempt: &Attempt<R>) {
+        let describe = |reason| format!("{address}: {reason}");
+        self.members.retain(|(member, _)| member != address);
+        match attempt {
+            Attempt::Retry { reason, .. } | Attempt::Busy(reason) => {
+                self.members.push((address.to_owned(), describe(reason)));
+                self.tried.clear();
+            }
+            Attempt::Unfit(reason) | Attempt::WrongCluster(reason) => {
+                self.tried.insert(for_clients(address).to_owned(), Some(describe(reason)));
+            }
+            Attempt::NotSent(_) => _ = self.tried.insert(for_clients(address).to_owned(), None),
+            Attempt::Done(_) | Attempt::Failed(_) => {}
+        }
         if let Attempt::WrongCluster(reason) = attempt {
-            self.wrong_cluster = Some(format!("{address}: {reason}"));
-        }
-        if matches!(attempt, Attempt::Retry { .. }) {
-            self.members.insert(address.to_owned());
-        } else {
-            self.members.remove(address);
-        }
-        if matches!(attempt, Attempt::Untrusted(_) | Attempt::WrongCluster(_)) {
-            self.addresses.insert(address.to_owned());
-        } else {
-            self.addresses.clear();
+            self.wrong_cluster = Some(describe(reason));
         }
     }
 
-    /// Whether every node that the call may use has rejected it.
-    fn is_final(&self, target: Target<'_>, endpoints: &[String]) -> bool {
+    /// Why the call is rejected, if every address that the caller has named will never serve it, and no other known member does.
+    fn final_reason(&self, target: Target<'_>, connection: &Connection) -> Option<String> {
+        let reason = |address: &str| self.tried.get(for_clients(address)).cloned().flatten();
         match target {
-            Target::Leader | Target::Any => endpoints.iter().all(|address| self.addresses.contains(address)),
-            Target::Only(address) => self.addresses.contains(address),
+            Target::Leader | Target::Any => {
+                let reasons: Option<Vec<_>> =
+                    connection.endpoints().iter().map(|address| reason(address)).collect();
+                let candidates = || connection.connections.read(|router, _| router.candidates());
+                reasons?.pop().filter(|_| candidates().iter().all(|address| self.tried.contains_key(address)))
+            }
+            Target::Only(address) => reason(address),
             // `status` lists a member that rejects the certificate as unreachable.
-            Target::Once(address) => self.addresses.contains(address) && endpoints.len() <= 1,
+            Target::Once(address) => reason(address).filter(|_| connection.endpoints().len() <= 1),
         }
     }
 
-    fn into_error(self, waited: Duration, last: String) -> ClientError {
-        let last = match self.wrong_cluster {
-            Some(reason) if self.members.is_empty() => return ClientError::Refused(reason),
-            Some(reason) if reason != last => format!("{last}; {reason}"),
-            Some(_) | None => last,
+    /// The error of a member says more than that of an address that is down, which `last` may be.
+    fn into_error(mut self, waited: Duration, last: String) -> ClientError {
+        let last = match (self.members.pop(), self.wrong_cluster) {
+            (None, Some(reason)) => return ClientError::Refused(reason),
+            (None, None) => last,
+            (Some((_, error)), Some(reason)) => format!("{error}; {reason}"),
+            (Some((_, error)), None) => error,
         };
         ClientError::Unavailable { waited_ms: millis(waited), last }
     }
@@ -134,7 +161,9 @@ impl Connection {
     /// The address of a call's first attempt. `None` if there is no endpoint.
     pub fn address_for(&self, target: Target<'_>) -> Option<String> {
         match target {
-            Target::Leader | Target::Any => self.connections.preferred(),
+            Target::Leader | Target::Any => {
+                self.connections.read(|router, _| router.route().map(str::to_owned))
+            }
             Target::Only(address) | Target::Once(address) => Some(address.to_owned()),
         }
     }
@@ -173,121 +202,153 @@ impl Connection {
         F: Fn(Stub) -> Fut,
         Fut: Future<Output = Result<tonic::Response<R>, Status>>,
     {
-        let started = Instant::now();
-        let deadline = started + plan.timeout;
-        let mut timeouts = Timeouts::new(self.options.connect_timeout, self.attempt_timeout());
-        let mut back_off = self.options.back_off_min;
-        // A leader hint is followed without backoff, but not twice in a row, since two nodes may point at each other.
-        let mut may_redirect = true;
+        let (started, once) = (Instant::now(), matches!(plan.target, Target::Once(_)));
+        let limit = if once && plan.safety == Safety::Read { self.attempt_timeout() } else { Duration::MAX };
+        let deadline = started + plan.timeout.min(limit);
+        let mut backoff = Backoff::new(self.options.back_off_min, self.options.back_off_max);
         let mut rejections = Rejections::default();
         self.check_endpoints(plan.target).boxed().await?;
         loop {
             let Some(address) = self.address_for(plan.target) else {
                 return Err(ClientError::Refused("no endpoints: pass at least one host:port".into()));
             };
-            let attempt = self.attempt(&address, plan, (deadline + plan.work, &mut timeouts), &send).await;
+            let lease = Arc::new(self.lease(&address, plan.target));
+            let (attempt, outcome) = self.attempt(&address, &lease, plan, deadline + plan.work, &send).await;
+            let is_redirected = outcome == Outcome::Cancelled;
+            let is_redirected = lease.report(outcome) || is_redirected;
+            drop(lease);
             rejections.record(&address, &attempt);
-            let (reason, leader) = match attempt {
-                Attempt::Done(response) => {
-                    if matches!(plan.target, Target::Leader) {
-                        self.connections.remember_leader(&address);
-                    }
-                    return Ok(response);
+            let (reason, retry) = match attempt {
+                Attempt::Done(response) => return Ok(response),
+                Attempt::Failed(error) => return Err(error),
+                Attempt::Busy(reason) if self.retries_when_busy => (reason, Retry::Busy),
+                Attempt::Busy(reason) => return Err(ClientError::Busy(reason)),
+                Attempt::Retry { reason, is_unknown: true, .. } => {
+                    *unknown = Some(reason.clone());
+                    self.unknown_attempts.fetch_add(1, Ordering::Relaxed);
+                    (reason, Retry::Rejected)
                 }
-                Attempt::Failed(error) => {
-                    if matches!(error, ClientError::Unknown { .. }) {
-                        self.connections.avoid(&address);
-                    }
-                    return Err(error);
-                }
-                Attempt::Untrusted(reason) | Attempt::WrongCluster(reason) | Attempt::NotSent(reason) => {
-                    self.connections.mark_unreachable(&address);
-                    if rejections.is_final(plan.target, self.endpoints()) {
-                        return Err(ClientError::Refused(format!("{address}: {reason}")));
-                    }
-                    (reason, None)
-                }
-                Attempt::Retry { reason, leader, is_unknown } => {
-                    if is_unknown {
-                        *unknown = Some(reason.clone());
-                        self.unknown_attempts.fetch_add(1, Ordering::Relaxed);
-                        timeouts.on_unknown_outcome();
-                    }
-                    (reason, leader)
+                Attempt::Retry { reason, .. }
+                | Attempt::Unfit(reason)
+                | Attempt::WrongCluster(reason)
+                | Attempt::NotSent(reason) => {
+                    (reason, if is_redirected { Retry::Redirected } else { Retry::Rejected })
                 }
             };
-            let pause = !self.choose_next(plan.target, &address, leader)
-                || !std::mem::replace(&mut may_redirect, false);
-            let wait = back_off.mul_f64(0.5 + fastrand::f64() / 2.0);
-            let once = matches!(plan.target, Target::Once(_));
-            if once || (pause && deadline <= Instant::now() + wait + retry_min(plan.timeout)) {
-                return Err(rejections.into_error(started.elapsed(), format!("{address}: {reason}")));
+            if let Some(reason) = rejections.final_reason(plan.target, self) {
+                return Err(ClientError::Refused(reason));
             }
-            if pause {
-                tokio::time::sleep(wait).await;
-                back_off = (back_off * 2).min(self.options.back_off_max);
-                may_redirect = true;
+            let pause = backoff.pause(retry, fastrand::f64());
+            let needed = pause.map_or(Duration::ZERO, |pause| pause.saturating_add(retry_min(plan.timeout)));
+            if once || deadline.saturating_duration_since(Instant::now()) <= needed {
+                return Err(match retry {
+                    Retry::Busy => ClientError::Busy(reason),
+                    Retry::Redirected | Retry::Rejected => {
+                        rejections.into_error(started.elapsed(), format!("{address}: {reason}"))
+                    }
+                });
+            }
+            if let Some(pause) = pause {
+                tokio::time::sleep(pause).await;
             }
         }
     }
 
-    /// Chooses the next node after `address` could not serve the request. Returns whether it follows a hint to another
-    /// leader.
-    fn choose_next(&self, target: Target<'_>, address: &str, leader: Option<String>) -> bool {
-        match (target, leader) {
-            (Target::Leader | Target::Any, Some(leader)) if leader != address => {
-                self.connections.remember_leader(&leader);
-                return true;
-            }
-            (Target::Leader | Target::Any, _) => self.connections.avoid(address),
-            (Target::Only(_) | Target::Once(_), _) => {}
-        }
-        false
-    }
-
+    /// Returns what the attempt means for its call, and for the router.
     async fn attempt<R, F, Fut>(
         &self,
         address: &str,
-        Plan { target, safety, needs_leader, .. }: Plan<'_>,
-        (deadline, timeouts): (Instant, &mut Timeouts),
+        lease: &Arc<Lease>,
+        plan: Plan<'_>,
+        deadline: Instant,
         send: &F,
-    ) -> Attempt<R>
+    ) -> (Attempt<R>, Outcome)
     where
         R: Fallible,
         F: Fn(Stub) -> Fut,
         Fut: Future<Output = Result<tonic::Response<R>, Status>>,
     {
-        timeouts.begin_attempt(address);
-        let until =
-            timeouts.attempt(safety).map_or(deadline, |timeout| deadline.min(Instant::now() + timeout));
-        let pin = self.identity.pin_for(target);
-        let connecting = self.connections.node_within(address, pin.clone(), target, timeouts.connect());
-        let node = match tokio::time::timeout_at(until, connecting).await {
-            Ok(Ok(node)) => node,
-            Ok(Err(status)) if is_untrusted(&status) => return Attempt::Untrusted(describe(&status)),
-            Ok(Err(status)) if !has_connect_timed_out(&status) => return Attempt::NotSent(describe(&status)),
-            Ok(Err(_)) | Err(_) => {
-                timeouts.on_timeout(address);
-                return Attempt::NotSent("no connection in time".into());
+        let (node, forward) = match timeout_at(deadline, self.open(lease, plan).boxed()).await {
+            Ok(Some(Ok(opened))) => opened,
+            Ok(Some(Err(status))) if is_untrusted(&status) => {
+                return (Attempt::Unfit(describe(&status)), Outcome::Broken);
+            }
+            Ok(Some(Err(status))) => return (Attempt::NotSent(describe(&status)), Outcome::Broken),
+            Ok(None) | Err(_) => return (Attempt::NotSent("no response in time".into()), Outcome::Cancelled),
+        };
+        let abandoned = async {
+            lease.abandoned(forward.as_deref(), Instant::now()).await;
+            if plan.safety == Safety::Write {
+                // No other node may get the request, and this one may still respond.
+                std::future::pending::<()>().await;
             }
         };
-        // Such a request is never sent twice, so a node that accepts connections but hangs must not get it.
-        if safety == Safety::Write && matches!(target, Target::Leader | Target::Any) {
-            let wait = timeouts.ping().min(until.saturating_duration_since(Instant::now()));
-            if tokio::time::timeout(wait, self.ping(node.clone())).await.is_err() {
-                timeouts.on_timeout(address);
-                return Attempt::NotSent("no response in time".into());
-            }
-        }
-        let Ok(response) = tokio::time::timeout_at(until, send(node)).await else {
-            timeouts.on_timeout(address);
-            let hint = needs_leader
+        let response = tokio::select! {
+            biased;
+            response = LEASE.scope(lease.clone(), timeout_at(deadline, send(node))) => response.ok(),
+            () = abandoned => None,
+        };
+        let Some(response) = response else {
+            let hint = plan
+                .needs_leader
                 .then(|| format!("; `{} status` shows whether it has a leader", self.profile.name));
-            let hint = hint.unwrap_or_default();
-            return unknown(safety, format!("no response from {address} in time{hint}"));
+            let reason = format!("no response from {address} in time{}", hint.unwrap_or_default());
+            return (unknown(plan.safety, reason), Outcome::Cancelled);
         };
+        let has_broken = response.as_ref().is_err_and(is_broken);
+        let attempt = self.classify(address, lease, plan, response);
+        let outcome = match &attempt {
+            _ if has_broken => Outcome::Broken,
+            Attempt::Done(_) => Outcome::Served,
+            Attempt::Retry { leader, .. } => Outcome::Rejected(leader.clone()),
+            Attempt::Unfit(_)
+            | Attempt::WrongCluster(_)
+            | Attempt::NotSent(_)
+            | Attempt::Failed(ClientError::Unknown { .. }) => Outcome::Rejected(None),
+            Attempt::Busy(_) | Attempt::Failed(_) => Outcome::Responded,
+        };
+        (attempt, outcome)
+    }
+
+    /// Waits until the request of `plan` may be sent. `None` if the router prefers another node by then.
+    pub(super) async fn open(
+        &self,
+        lease: &Lease,
+        plan: Plan<'_>,
+    ) -> Option<Result<(Stub, Option<String>), Status>> {
+        let open = async {
+            let (node, forward) = lease.open(self.identity.pin_for(plan.target)).await?;
+            // Such a request is never sent twice, so a node that has hung since its last response must not get it.
+            if plan.safety == Safety::Write && matches!(plan.target, Target::Leader | Target::Any) {
+                drop(self.ping(node.clone()).await);
+            }
+            Ok((node, forward))
+        };
+        let need = match plan.target {
+            // A node that is not the leader still serves the call with a hint.
+            Target::Leader => Need::Any,
+            Target::Any | Target::Only(_) | Target::Once(_) => plan.target.need(),
+        };
+        tokio::select! {
+            biased;
+            opened = open => Some(opened),
+            () = lease.abandoned_as(need, None, Instant::now()) => None,
+        }
+    }
+
+    pub(super) fn lease(&self, address: &str, target: Target<'_>) -> Lease {
+        self.connections.lease(address, target.need(), matches!(target, Target::Only(_) | Target::Once(_)))
+    }
+
+    fn classify<R: Fallible>(
+        &self,
+        address: &str,
+        lease: &Lease,
+        Plan { target, safety, .. }: Plan<'_>,
+        response: Result<tonic::Response<R>, Status>,
+    ) -> Attempt<R> {
         let metadata = response.as_ref().map_or_else(Status::metadata, tonic::Response::metadata);
-        if let Some(Err(wrong)) = id_in(metadata).map(|id| pin.observe(id)) {
+        if let Some(Err(wrong)) = id_in(metadata).map(|id| self.identity.pin_for(target).observe(id)) {
             // The node has served the request if that was sent before a concurrent call pinned the cluster.
             let is_rejected = response.is_err_and(|status| status.code() == Code::FailedPrecondition);
             return if is_rejected {
@@ -296,19 +357,18 @@ impl Connection {
                 unknown(safety, wrong.to_string())
             };
         }
-        match response {
-            Err(status) => {
-                self.connections.mark_unreachable(address);
-                classify_status(address, safety, &status)
+        let mut response = match response {
+            Ok(response) => response.into_inner(),
+            Err(status) => return classify_status(address, safety, &status),
+        };
+        let is_read = matches!(safety, Safety::Read | Safety::LongRead)
+            && matches!(target, Target::Any | Target::Only(_));
+        match response.failure().map(Failure::kind) {
+            None | Some(Kind::SessionOver) => Attempt::Done(response),
+            Some(Kind::NotReady) if is_read && lease.is_witness() => {
+                Attempt::Unfit(response.take_failure().unwrap_or_default().text)
             }
-            Ok(response) => {
-                timeouts.on_response();
-                let mut response = response.into_inner();
-                match response.failure().map(Failure::kind) {
-                    None | Some(Kind::SessionOver) => Attempt::Done(response),
-                    Some(_) => classify_failure(safety, response.take_failure().unwrap_or_default()),
-                }
-            }
+            Some(_) => classify_failure(safety, response.take_failure().unwrap_or_default()),
         }
     }
 }
@@ -331,7 +391,7 @@ fn retry<R>(reason: String, leader: Option<String>) -> Attempt<R> {
 fn classify_status<R>(address: &str, safety: Safety, status: &Status) -> Attempt<R> {
     let reason = describe(status);
     if is_untrusted(status) {
-        return Attempt::Untrusted(reason);
+        return Attempt::Unfit(reason);
     }
     if is_not_sent(status) || matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) {
         return Attempt::NotSent(reason);
@@ -355,58 +415,7 @@ fn classify_failure<R>(safety: Safety, failure: Failure) -> Attempt<R> {
         Kind::Dropped | Kind::Stopped => retry(text, None),
         Kind::TooLarge | Kind::Refused => Attempt::Failed(ClientError::Refused(text)),
         Kind::Failed => Attempt::Failed(ClientError::Failed(text)),
-        Kind::Busy => Attempt::Failed(ClientError::Busy(text)),
+        Kind::Busy => Attempt::Busy(text),
         Kind::Unknown | Kind::SessionOver | Kind::Unspecified => unknown(safety, text),
     }
-}
-
-/// Whether either side has rejected the other's certificate, or its lack of one.
-pub(crate) fn is_untrusted(status: &Status) -> bool {
-    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
-    status.code() == Code::Unauthenticated
-        || causes(status).any(|error| error.downcast_ref().is_some_and(is_denied))
-}
-
-/// Whether the request cannot have reached a node.
-pub(crate) fn is_not_sent(status: &Status) -> bool {
-    causes(status).any(|error| {
-        // Connecting failed.
-        error.is::<tonic::ConnectError>() || is_connect_timeout(error)
-            // The connection closed while the request was still queued.
-            || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
-    })
-}
-
-pub(super) fn has_connect_timed_out(status: &Status) -> bool {
-    causes(status).any(is_connect_timeout)
-}
-
-/// tonic has no error type for a connect timeout, but none of its other errors wraps `Elapsed` in an `io::Error`.
-fn is_connect_timeout(error: &(dyn Error + 'static)) -> bool {
-    let inner = error.downcast_ref().and_then(io::Error::get_ref);
-    inner.is_some_and(|inner| inner.is::<tokio::time::error::Elapsed>())
-}
-
-/// The message of `status`, followed by the causes that it omits.
-pub(crate) fn describe(status: &Status) -> String {
-    let mut text = if status.message().is_empty() {
-        status.code().description().to_owned()
-    } else {
-        status.message().to_owned()
-    };
-    for cause in causes(status).map(ToString::to_string) {
-        if !text.contains(&cause) && cause != "transport error" {
-            text = format!("{text}: {cause}");
-        }
-    }
-    text
-}
-
-fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
-    let mut next = status.source();
-    std::iter::from_fn(move || {
-        let error = next?;
-        next = error.source();
-        Some(error)
-    })
 }

@@ -6,28 +6,34 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tonic::Status;
+use tonic::codegen::InterceptedService;
 
 use super::ClientOptions;
 use super::call::{Plan, Safety, Target};
-use super::connections::{Connections, Stub};
+use super::connections::Connections;
 use super::identity::Identity;
+use super::lease::Stub;
+use super::routing::Need;
 use super::session::CurrentSession;
 use crate::Profile;
+use crate::address::for_clients;
 
 /// A longer timeout, such as `Duration::MAX`, would overflow its deadline.
-const TIMEOUT_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// The link to one cluster, on which all clients are built. It finds the leader, retries, and numbers the writes of a session.
 ///
-/// Clones share connections, the session and the leader hint. Calls run concurrently.
+/// Clones share connections, the session and the judgement of nodes. Calls run concurrently.
 #[derive(Clone, Debug)]
 pub struct Connection {
-    pub(super) connections: Arc<Connections>,
+    pub(super) connections: Connections,
     pub(super) identity: Arc<Identity>,
     pub(super) session: Arc<CurrentSession>,
     pub(super) unknown_attempts: Arc<AtomicU64>,
     pub(super) options: ClientOptions,
     pub(super) profile: Profile,
+    /// False for calls whose request may have asked not to wait.
+    pub(super) retries_when_busy: bool,
 }
 
 impl Connection {
@@ -35,9 +41,19 @@ impl Connection {
     /// names the leader, and proxies calls if the client cannot connect there. The first call connects, and is `Refused`
     /// if the endpoints belong to different clusters.
     pub fn new(profile: Profile, endpoints: Vec<String>, options: ClientOptions) -> Self {
+        Self::with_identity(profile, endpoints, options, Identity::default())
+    }
+
+    pub(super) fn with_identity(
+        profile: Profile,
+        endpoints: Vec<String>,
+        options: ClientOptions,
+        identity: Identity,
+    ) -> Self {
         Self {
-            connections: Arc::new(Connections::new(endpoints, &options, profile.forward_key)),
-            identity: Arc::default(),
+            connections: Connections::new(profile, endpoints, &options, identity.pin_for(Target::Any)),
+            identity: identity.into(),
+            retries_when_busy: false,
             session: Arc::default(),
             unknown_attempts: Arc::default(),
             options,
@@ -57,6 +73,11 @@ impl Connection {
         self
     }
 
+    /// A clone whose calls back off and retry while the node is busy.
+    pub(super) fn retrying_when_busy(&self) -> Self {
+        Self { retries_when_busy: true, ..self.clone() }
+    }
+
     /// The timeout of one call, including its retries.
     pub fn timeout(&self) -> Duration {
         self.options.timeout.min(TIMEOUT_MAX)
@@ -72,7 +93,7 @@ impl Connection {
         self.unknown_attempts.load(Ordering::Relaxed)
     }
 
-    /// How long to wait for one node's response.
+    /// How long a call waits at a silent node.
     pub fn attempt_timeout(&self) -> Duration {
         self.options.attempt_timeout.min(self.timeout())
     }
@@ -80,6 +101,15 @@ impl Connection {
     /// The configured endpoints.
     pub fn endpoints(&self) -> &[String] {
         self.connections.endpoints()
+    }
+
+    /// The endpoints, and also the known members if the client has left its endpoints.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.connections.read(|router, _| {
+            let is_at_endpoint =
+                self.endpoints().iter().any(|endpoint| router.route() == Some(for_clients(endpoint)));
+            if is_at_endpoint { self.endpoints().to_vec() } else { router.candidates() }
+        })
     }
 
     /// The program that the client belongs to.
@@ -98,22 +128,31 @@ impl Connection {
     ///
     /// The connection failed, so nothing was sent.
     pub async fn stub(&self, address: &str, target: Target<'_>) -> Result<Stub, Status> {
-        self.connections.node(address, self.identity.pin_for(target), target).await
+        let lease = self.connections.lease(address, Need::Connection, true);
+        let timeout = if matches!(target, Target::Once(_)) {
+            self.timeout()
+        } else {
+            self.connections.timing().connect
+        };
+        let channel = lease.detach(timeout).await?;
+        let forward = matches!(target, Target::Leader).then(|| lease.forward()).flatten();
+        let metadata = self.connections.metadata(self.identity.pin_for(target), forward.as_deref());
+        Ok(InterceptedService::new(channel, metadata))
     }
 
     /// Records `address` as the leader, after a response or a leader hint.
     pub fn remember_leader(&self, address: &str) {
-        self.connections.remember_leader(address);
+        self.connections.update(|router, _| router.follow(for_clients(address)));
     }
 
     /// Records that `address` could not serve a request, so that the next call tries another node.
     pub fn avoid(&self, address: &str) {
-        self.connections.avoid(address);
+        self.connections.update(|router, _| router.avoid(for_clients(address)));
     }
 
     /// Whether to reopen a stream that was opened at `since`, so that certificates are verified again.
     pub fn is_old(&self, since: Instant) -> bool {
-        self.connections.is_old(since)
+        self.connections.timing().link_age_max <= since.elapsed()
     }
 
     /// The plan for a call with the client's timeout.

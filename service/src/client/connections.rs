@@ -1,223 +1,258 @@
-//! A client's connection pool and leader hint.
+//! A client's connections. They drive the [`Router`]: they tell it what happens, and send its probes.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
 use openconsensus_network_grpc::Dialer;
-use openconsensus_network_grpc::cluster::ClusterPin;
-use tokio::sync::OnceCell;
+use openconsensus_network_grpc::cluster::{ClusterPin, id_in};
+use tokio::runtime::Handle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 use tonic::codegen::InterceptedService;
-use tonic::metadata::AsciiMetadataValue;
-use tonic::service::Interceptor;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
-use super::ClientOptions;
-use super::call::{Target, has_connect_timed_out};
+use super::connection::TIMEOUT_MAX;
+use super::errors::is_broken;
+use super::lease::{Lease, Metadata, Wire};
+use super::routing::{Action, LinkId, Need, Router, Time, Timing, View};
+use super::{ClientOptions, send_unary};
+use crate::Profile;
 use crate::address::for_clients;
-use crate::proto::FORWARD_KEY;
+use crate::grpc::raw::decode;
+use crate::proto::{NodeStatus, StatusResponse};
 use crate::tls::{self, Tls};
 
-/// How long calls for an unreachable leader are proxied before the client tries it again.
-const FORWARD_PERIOD: Duration = Duration::from_secs(60);
+/// A stream that its caller does not read holds up to this much.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// The largest window of HTTP/2, so that unread streams leave room for the responses to other calls.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
-/// A connection to one node that adds the client's metadata to each request. Pass it to a generated gRPC client.
-pub type Stub = InterceptedService<Channel, Metadata>;
+/// The connections and the routing state of a client. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Connections(Arc<Pool>);
 
-/// Adds the cluster id to requests, and asks for proxying while the leader is unreachable.
-#[derive(Clone, Debug)]
-pub struct Metadata {
-    forward_key: &'static str,
-    pin: ClusterPin,
-    forward: Option<AsciiMetadataValue>,
-}
-
-impl Interceptor for Metadata {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(leader) = &self.forward {
-            request.metadata_mut().insert(self.forward_key, leader.clone());
-        }
-        self.pin.call(request)
-    }
-}
-
-/// One connection per address. Each is opened on first use, and reconnects after a failure.
-#[derive(Debug)]
-pub(crate) struct Connections {
+struct Pool {
     endpoints: Vec<String>,
-    connect_timeout: Duration,
-    tls: Option<Tls>,
+    profile: Profile,
+    /// Only the nodes of this cluster have a view.
+    pin: ClusterPin,
+    timing: Timing,
     dialer: Dialer,
-    forward_key: &'static str,
+    /// When a connection attempt fails. Calls turn to another node much earlier, if there is one.
+    dial_timeout: Duration,
+    epoch: Instant,
     state: Mutex<State>,
 }
 
-#[derive(Debug, Default)]
 struct State {
-    nodes: BTreeMap<String, Arc<Node>>,
-    /// The address of the last known leader.
-    leader: Option<String>,
-    /// Selects the endpoint to use while no leader is known, modulo the number of endpoints.
-    next: usize,
-    /// The last leader that the client could not reach, and when.
-    unreachable: Option<(AsciiMetadataValue, Instant)>,
-}
-
-/// A lazily opened connection, and a lower bound on the time when it was opened.
-#[derive(Debug)]
-struct Node {
-    channel: OnceCell<Channel>,
-    since: Instant,
+    router: Router,
+    /// The connection of each link, and its probe.
+    wires: BTreeMap<LinkId, (Wire, JoinSet<()>)>,
+    /// The task that polls the router next, and when. With it, a judgement needs no call in flight.
+    timer: Option<(JoinHandle<()>, Time)>,
 }
 
 impl Connections {
-    pub(super) fn new(endpoints: Vec<String>, options: &ClientOptions, forward_key: &'static str) -> Self {
-        let ClientOptions { connect_timeout, tls, .. } = options;
-        let mut dialer = Dialer::default();
-        if let Some(tls) = tls {
-            dialer = tls::secure_dialer(dialer, tls);
-        }
-        Self {
+    pub(super) fn new(
+        profile: Profile,
+        endpoints: Vec<String>,
+        options: &ClientOptions,
+        pin: ClusterPin,
+    ) -> Self {
+        let tls = options.tls.as_ref();
+        let timing = Timing {
+            connect: options.connect_timeout.min(TIMEOUT_MAX),
+            attempt: options.attempt_timeout.min(TIMEOUT_MAX),
+            link_age_max: tls.map_or(Duration::MAX, |tls| tls::connection_age_max(tls) / 2),
+        };
+        let addresses = endpoints.iter().map(|endpoint| for_clients(endpoint).to_owned()).collect();
+        let state = State { router: Router::new(addresses, timing), wires: BTreeMap::new(), timer: None };
+        Self(Arc::new(Pool {
             endpoints,
-            connect_timeout: *connect_timeout,
-            tls: tls.clone(),
-            dialer,
-            forward_key,
-            state: Mutex::default(),
-        }
+            profile,
+            pin,
+            timing,
+            dialer: tls.into_iter().fold(Dialer::default(), tls::secure_dialer),
+            dial_timeout: options.timeout.clamp(timing.connect, TIMEOUT_MAX),
+            epoch: Instant::now(),
+            state: Mutex::new(state),
+        }))
     }
 
     /// For a node that calls the client ports of other nodes.
     pub(crate) fn between_nodes(tls: Option<Tls>) -> Self {
-        Self::new(Vec::new(), &ClientOptions { tls, ..ClientOptions::default() }, FORWARD_KEY)
-    }
-
-    /// Whether to replace a connection that was opened at `since`, so that certificates are verified again.
-    pub(super) fn is_old(&self, since: Instant) -> bool {
-        self.tls.as_ref().is_some_and(|tls| tls::connection_age_max(tls) / 2 <= since.elapsed())
-    }
-
-    pub(super) fn endpoints(&self) -> &[String] {
-        &self.endpoints
-    }
-
-    /// The known leader, or else the current endpoint. `None` if there is neither.
-    pub(super) fn preferred(&self) -> Option<String> {
-        let state = self.state();
-        state.leader.clone().or_else(|| self.endpoints.get(state.next % self.endpoints.len().max(1)).cloned())
-    }
-
-    /// While no leader is known, calls start at the first of the endpoints that are `responsive`.
-    pub(super) fn prefer(&self, responsive: &[&str]) {
-        if let Some(first) =
-            self.endpoints.iter().position(|endpoint| responsive.contains(&endpoint.as_str()))
-        {
-            self.state().next = first;
-        }
-    }
-
-    /// Records `address` as the leader.
-    pub(super) fn remember_leader(&self, address: &str) {
-        let mut state = self.state();
-        if state.leader.as_deref() != Some(address) {
-            state.leader = Some(address.to_owned());
-        }
-    }
-
-    pub(super) fn forget_leader(&self) {
-        self.state().leader = None;
-    }
-
-    /// Records that `address` could not serve a request. Moves on to the next endpoint, unless another leader is known
-    /// by now.
-    pub(super) fn avoid(&self, address: &str) {
-        let mut state = self.state();
-        if state.leader.as_deref() == Some(address) {
-            state.leader = None;
-        }
-        if state.leader.is_none() {
-            state.next = state.next.wrapping_add(1);
-        }
-    }
-
-    /// Records a failed connection or call. If `address` is the leader, other nodes are then asked to proxy.
-    pub(super) fn mark_unreachable(&self, address: &str) {
-        let mut state = self.state();
-        if state.leader.as_deref() == Some(address) {
-            state.unreachable = for_clients(address).parse().ok().map(|leader| (leader, Instant::now()));
-        }
-    }
-
-    /// A stub on the [`channel`](Self::channel) to `address`.
-    pub(super) async fn node(
-        &self,
-        address: &str,
-        pin: ClusterPin,
-        target: Target<'_>,
-    ) -> Result<Stub, Status> {
-        self.node_within(address, pin, target, self.connect_timeout).await
-    }
-
-    /// As [`node`](Self::node), with another connect timeout. With [`Target::Once`], only the caller's deadline limits the wait.
-    pub(super) async fn node_within(
-        &self,
-        address: &str,
-        pin: ClusterPin,
-        target: Target<'_>,
-        timeout: Duration,
-    ) -> Result<Stub, Status> {
-        let channel = match self.channel_within(address, timeout).await {
-            // No other attempt follows. This connection is not shared, because its reconnects have no timeout.
-            Err(status) if matches!(target, Target::Once(_)) && has_connect_timed_out(&status) => {
-                self.connect(address, None).boxed().await?
-            }
-            channel => channel?,
-        };
-        let unreachable =
-            self.state().unreachable.clone().filter(|(_, since)| since.elapsed() < FORWARD_PERIOD);
-        let forward = unreachable.filter(|_| matches!(target, Target::Leader)).map(|(leader, _)| leader);
-        Ok(InterceptedService::new(channel, Metadata { forward_key: self.forward_key, pin, forward }))
-    }
-
-    /// Makes the next call to `address` reconnect. Calls in flight continue.
-    pub(crate) fn disconnect(&self, address: &str) {
-        self.state().nodes.remove(address);
+        // Its channels reconnect without a caller that limits the wait.
+        let options = ClientOptions { tls, timeout: Duration::ZERO, ..ClientOptions::default() };
+        Self::new(Profile::default(), Vec::new(), &options, ClusterPin::default())
     }
 
     /// The connection to `address`. It is opened before any request, so after an error nothing was sent.
     pub(crate) async fn channel(&self, address: &str) -> Result<Channel, Status> {
-        self.channel_within(address, self.connect_timeout).await
+        self.lease(address, Need::Connection, true).detach(self.0.timing.connect).await
     }
 
-    async fn channel_within(&self, address: &str, timeout: Duration) -> Result<Channel, Status> {
-        let node = {
-            let mut state = self.state();
-            let known = state.nodes.get(address).filter(|node| !self.is_old(node.since)).cloned();
-            known.unwrap_or_else(|| {
-                let node = Arc::new(Node { channel: OnceCell::new(), since: Instant::now() });
-                state.nodes.insert(address.to_owned(), node.clone());
-                node
-            })
-        };
-        node.channel.get_or_try_init(|| self.connect(address, Some(timeout))).await.cloned()
+    /// Makes the next call to `address` reconnect. Calls in flight continue.
+    pub(crate) fn disconnect(&self, address: &str) {
+        self.update(|router, _| router.disconnect(for_clients(address)));
     }
 
-    async fn connect(&self, address: &str, timeout: Option<Duration>) -> Result<Channel, Status> {
-        let mut endpoint = Endpoint::from_shared(format!("http://{}", for_clients(address)))
-            .map_err(|error| Status::invalid_argument(format!("{address} is not host:port: {error}")))?
-            .initial_stream_window_size(1 << 20)
-            .initial_connection_window_size(8 << 20);
-        if let Some(timeout) = timeout {
-            endpoint = endpoint.connect_timeout(timeout);
+    pub(super) fn endpoints(&self) -> &[String] {
+        &self.0.endpoints
+    }
+
+    pub(super) fn timing(&self) -> Timing {
+        self.0.timing
+    }
+
+    pub(super) fn metadata(&self, pin: ClusterPin, forward: Option<&str>) -> Metadata {
+        Metadata::new(pin, self.0.profile.forward_key, forward)
+    }
+
+    pub(super) fn time(&self, instant: Instant) -> Time {
+        instant.saturating_duration_since(self.0.epoch)
+    }
+
+    /// The link for an attempt at `address`. `is_named` if the caller has chosen the address.
+    pub(super) fn lease(&self, address: &str, need: Need, is_named: bool) -> Lease {
+        let (mut state, address) = (self.state(), for_clients(address));
+        let now = self.time(Instant::now());
+        let link = state.router.acquire(address, need, now);
+        let wire = self.wire(&mut state, link, address).0.clone();
+        if need != Need::Connection && !state.router.is_open(link) {
+            self.poll(&mut state, now);
         }
-        self.dialer.connect(endpoint).await.map_err(|error| Status::from_error(Box::new(error)))
+        self.set_timer(&mut state, now);
+        Lease::new(self.clone(), link, need, is_named, wire)
+    }
+
+    /// Passes the router and the time to `change`.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Router, Time) -> T) -> T {
+        let (mut state, now) = (self.state(), self.time(Instant::now()));
+        let result = change(&mut state.router, now);
+        self.set_timer(&mut state, now);
+        result
+    }
+
+    /// Passes the router and the time to `read`.
+    pub(super) fn read<T>(&self, read: impl FnOnce(&Router, Time) -> T) -> T {
+        read(&self.state().router, self.time(Instant::now()))
+    }
+
+    pub(super) fn poll_now(&self) {
+        let (mut state, now) = (self.state(), self.time(Instant::now()));
+        self.poll(&mut state, now);
+        self.set_timer(&mut state, now);
+    }
+
+    fn set_timer(&self, state: &mut State, now: Time) {
+        let Some(due) = state.router.next_poll(now) else { return };
+        // A timer is also finished if its runtime has shut down.
+        if state.timer.as_ref().is_some_and(|(task, set)| *set <= due && !task.is_finished()) {
+            return;
+        }
+        let Ok(runtime) = Handle::try_current() else { return };
+        let (pool, instant) = (Arc::downgrade(&self.0), self.0.epoch + due);
+        let task = runtime.spawn(async move {
+            tokio::time::sleep_until(instant).await;
+            if let Some(connections) = pool.upgrade().map(Self) {
+                connections.state().timer.take_if(|(_, set)| *set == due);
+                connections.poll_now();
+            }
+        });
+        if let Some((later, _)) = state.timer.replace((task, due)) {
+            later.abort();
+        }
+    }
+
+    fn poll(&self, state: &mut State, now: Time) {
+        for action in state.router.poll(now) {
+            match action {
+                Action::Probe(link, address) => {
+                    let (wire, probes) = self.wire(state, link, &address);
+                    while probes.try_join_next().is_some() {}
+                    probes.spawn(self.probe(link, wire.clone()));
+                }
+                Action::Close(link) => drop(state.wires.remove(&link)),
+            }
+        }
+    }
+
+    fn wire<'a>(&self, state: &'a mut State, link: LinkId, address: &str) -> &'a mut (Wire, JoinSet<()>) {
+        state.wires.entry(link).or_insert_with(|| (Wire::new(self.dial(address)), JoinSet::new()))
+    }
+
+    fn dial(&self, address: &str) -> Shared<BoxFuture<'static, Result<Channel, Status>>> {
+        let (dialer, timeout, address) = (self.0.dialer.clone(), self.0.dial_timeout, address.to_owned());
+        let dial = async move {
+            let endpoint = Endpoint::from_shared(format!("http://{address}"))
+                .map_err(|error| Status::invalid_argument(format!("{address} is not host:port: {error}")))?
+                .initial_stream_window_size(STREAM_WINDOW_BYTES)
+                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+                .connect_timeout(timeout);
+            dialer.connect(endpoint).await.map_err(|error| Status::from_error(Box::new(error)))
+        };
+        dial.boxed().shared()
+    }
+
+    /// Calls `Status`, which every release serves without a leader.
+    fn probe(&self, link: LinkId, wire: Wire) -> BoxFuture<'static, ()> {
+        let (pool, metadata) = (Arc::downgrade(&self.0), self.metadata(ClusterPin::default(), None));
+        let (path, pin) = (format!("/{}/Status", self.0.profile.admin_service), self.0.pin.clone());
+        Box::pin(async move {
+            let call = async {
+                let node = InterceptedService::new(wire.channel().await?, metadata);
+                match send_unary(node, &path, Request::new(Bytes::new())).await {
+                    Ok(response) => Ok(view_in(response, &pin)),
+                    Err(status) if is_broken(&status) => Err(status),
+                    Err(_) => Ok(None),
+                }
+            };
+            let result = call.await;
+            let Some(connections) = pool.upgrade().map(Self) else { return };
+            let opened = connections.update(|router, now| {
+                result
+                    .map(|view| router.on_probe(link, view, now))
+                    .inspect_err(|_| router.on_probe_failed(link))
+            });
+            wire.set_opened(opened);
+        })
     }
 
     /// Ignores poisoning, because no holder of the lock can leave the state inconsistent.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+impl fmt::Debug for Connections {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connections").field("endpoints", &self.0.endpoints).finish_non_exhaustive()
+    }
+}
+
+fn view_in(response: Response<Bytes>, pin: &ClusterPin) -> Option<View> {
+    if id_in(response.metadata()).zip(pin.id()).is_some_and(|(theirs, ours)| theirs != ours) {
+        return None;
+    }
+    let status = decode::<StatusResponse>(response.into_inner()).ok()?.status?;
+    let NodeStatus { id, address, uptime_ms, leader, membership, standing, fatal, .. } = status;
+    // A joining node may be replaying the memberships of a cluster from before a recovery.
+    let membership = membership.filter(|_| standing != "outsider").unwrap_or_default();
+    let member = |id| membership.members.iter().find(|member| member.id == id);
+    let leader = leader.filter(|_| fatal.is_none() && member(id).is_some()).and_then(member);
+    let addresses = membership.members.iter().map(|member| for_clients(&member.address).to_owned());
+    Some(View {
+        id,
+        address: for_clients(&address).to_owned(),
+        uptime: Duration::from_millis(uptime_ms),
+        is_witness: member(id).is_some_and(|member| member.kind.starts_with("witness")),
+        leader: leader.map(|leader| (leader.id, for_clients(&leader.address).to_owned())),
+        members: (membership.index, addresses.collect()),
+    })
 }

@@ -23,7 +23,7 @@ impl Admin {
                 proto::CampaignRequest { wait_ms: millis(wait) },
             )
             .await?;
-        self.connections.forget_leader();
+        self.connections.update(|router, _| router.forget_leader());
         Ok(response.term)
     }
 

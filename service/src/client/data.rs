@@ -209,7 +209,7 @@ impl Connection {
                 let request = Write::request(session, numbers, commands.clone());
                 Write::unary(node, WriteRequest { encoding: encoding.into(), ..request })
             };
-            let written = self.write_once(count, send).await?;
+            let written = self.retrying_when_busy().write_once(count, send).await?;
             match written.responses.len() {
                 responses if responses == count.get() => Ok(written),
                 responses => Err(ClientError::unreadable_response(format!(

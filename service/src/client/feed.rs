@@ -9,10 +9,14 @@ use openconsensus::Index;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::routing::{Need, Outcome};
 use super::{ClientError, Connection, Parts, Target};
 use crate::proto::Fallible;
 
-/// A node responds at least once a second. After this long, the client resumes elsewhere.
+/// A node responds at least once a second. After this long, the router judges it.
+const PAGE_INTERVAL: Duration = Duration::from_millis(1100);
+
+/// After this long, the client opens another stream even if the node is healthy.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// A response of a stream that a [`History`](crate::server::history::History) sends.
@@ -39,7 +43,7 @@ pub struct Feed<P: Page, E = ClientError> {
     entries: VecDeque<P::Entry>,
     /// The call that opens the next stream, if one is in flight.
     opening: JoinSet<Result<Parts<P>, E>>,
-    /// The stream, and the deadline of its next response.
+    /// The stream, and the time of its last response.
     stream: Option<(Parts<P>, Instant)>,
 }
 
@@ -87,7 +91,7 @@ impl<P: Page, E: From<ClientError> + Send + 'static> Feed<P, E> {
 
     /// Receives one response, or returns false if the stream broke.
     async fn receive(&mut self) -> Result<bool, E> {
-        let (stream, deadline) = match &mut self.stream {
+        let (stream, last) = match &mut self.stream {
             Some(stream) => stream,
             None => {
                 if self.opening.is_empty() {
@@ -95,21 +99,36 @@ impl<P: Page, E: From<ClientError> + Send + 'static> Feed<P, E> {
                 }
                 let opened = self.opening.join_next().await.expect("a call is in flight");
                 let stream = opened.map_err(|error| ClientError::Failed(error.to_string()))??;
-                self.stream.insert((stream, Instant::now() + SILENCE_MAX))
+                self.stream.insert((stream, Instant::now()))
             }
         };
-        let page = tokio::time::timeout_at(*deadline, stream.next_part()).await;
+        let (lease, since) = (stream.lease.clone(), *last);
+        let abandoned = async {
+            let Some(lease) = &lease else { return std::future::pending().await };
+            if since.elapsed() < PAGE_INTERVAL {
+                tokio::time::sleep_until(since + PAGE_INTERVAL).await;
+            }
+            lease.abandoned_as(Need::Any, None, since).await;
+        };
+        let page = tokio::select! {
+            biased;
+            page = tokio::time::timeout_at(since + SILENCE_MAX, stream.next_part()) => page.ok(),
+            () = abandoned => None,
+        };
+        let outcome = if page.is_some() { Outcome::Rejected(None) } else { Outcome::Cancelled };
         // A stream that ends before its first response yields an empty one, without an index.
-        if let Ok(Ok(Some(page))) = page
+        if let Some(Ok(Some(page))) = page
             && let (entries, upto @ 1..) = page.into_entries()
         {
-            *deadline = Instant::now() + SILENCE_MAX;
+            *last = Instant::now();
             self.received = Some(upto);
             self.entries.extend(entries);
             return Ok(true);
         }
         self.stream = None;
-        if let Some(address) = self.connection.address_for(Target::Any) {
+        if let Some(lease) = lease {
+            lease.report(outcome);
+        } else if let Some(address) = self.connection.address_for(Target::Any) {
             self.connection.avoid(&address);
         }
         Ok(false)

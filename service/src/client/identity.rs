@@ -9,7 +9,9 @@ use openconsensus_network_grpc::cluster::{ClusterPin, format_id, id_in};
 use tokio::time::{Instant, timeout_at};
 
 use super::call::Target;
+use super::routing::{Need, Outcome};
 use super::{ClientError, Connection};
+use crate::address::for_clients;
 
 /// How long the endpoint check waits after the first response, in addition to that response's latency.
 const GRACE: Duration = Duration::from_millis(250);
@@ -41,10 +43,7 @@ impl Connection {
     #[must_use]
     pub fn with_cluster_id(&self, id: ClusterId) -> Self {
         let identity = Identity { pin: ClusterPin::new(id), is_explicit: true, is_checked: true.into() };
-        Self {
-            identity: identity.into(),
-            ..Self::new(self.profile, self.endpoints().to_vec(), self.options.clone())
-        }
+        Self::with_identity(self.profile, self.endpoints().to_vec(), self.options.clone(), identity)
     }
 
     /// The cluster id, once it is known.
@@ -68,6 +67,13 @@ impl Connection {
         if has_one_node || self.identity.is_checked.load(Ordering::Acquire) {
             return Ok(());
         }
+        // A task completes the check even if every caller gives up earlier.
+        let connection = self.clone();
+        let check = tokio::spawn(async move { connection.check_prompt_endpoints().await });
+        check.await.unwrap_or_else(|error| Err(ClientError::Failed(error.to_string())))
+    }
+
+    async fn check_prompt_endpoints(&self) -> Result<(), ClientError> {
         let started = Instant::now();
         let mut deadline = started + self.attempt_timeout().min(self.timeout() / 4);
         let mut probes: FuturesUnordered<_> =
@@ -86,7 +92,10 @@ impl Connection {
                 .observe(*id)
                 .map_err(|wrong| ClientError::Refused(format!("{address}: {wrong}")))?;
         }
-        self.connections.prefer(&responsive);
+        if let Some(first) = self.endpoints().iter().find(|endpoint| responsive.contains(&endpoint.as_str()))
+        {
+            self.connections.update(|router, _| router.prefer(for_clients(first)));
+        }
         self.identity.is_checked.fetch_or(!responsive.is_empty(), Ordering::Release);
         Ok(())
     }
@@ -105,9 +114,10 @@ impl Connection {
     }
 
     pub(super) async fn probe<'a>(&self, address: &'a str) -> Option<(&'a str, Option<ClusterId>)> {
-        let node = self.connections.node(address, ClusterPin::default(), Target::Any).await.ok()?;
-        let response = self.ping(node).await.ok()?;
-        Some((address, id_in(response.metadata())))
+        let lease = self.connections.lease(address, Need::Connection, false);
+        let response = async { self.ping(lease.open(ClusterPin::default()).await?.0).await }.await;
+        lease.report(if response.is_ok() { Outcome::Responded } else { Outcome::Broken });
+        Some((address, id_in(response.ok()?.metadata())))
     }
 }
 

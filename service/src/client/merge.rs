@@ -116,24 +116,29 @@ impl<P: WriteProtocol> Merger<P> {
         let deadline = started + connection.timeout();
         let session = connection.session().await?;
         let write = session.begin();
-        let timeout = connection.attempt_timeout().min(deadline.saturating_duration_since(Instant::now()));
         let ((responder, result), is_taken) = (oneshot::channel(), Arc::<AtomicBool>::default());
         let queued =
             Queued { command: command.clone(), write: write.name(), responder, is_taken: is_taken.clone() };
         let attempt = async {
             match self.queue(connection).send(queued).await {
                 Ok(()) => result.await,
-                Err(_) => Ok(Err(NotApplied)),
+                Err(_) => Ok(Err(NotApplied::Rejected)),
             }
         };
-        let is_in_doubt = match tokio::time::timeout(timeout, attempt).await {
+        let is_in_doubt = match tokio::time::timeout_at(deadline, attempt).await {
             Ok(Ok(Ok(output))) => return Ok(output),
-            Ok(Ok(Err(NotApplied))) => false,
+            Ok(Ok(Err(NotApplied::Rejected))) => false,
+            Ok(Ok(Err(NotApplied::Busy))) => {
+                // All commands of the request are retried, each in a call of its own.
+                let pause = connection.options().back_off_max.min(connection.until(deadline).timeout() / 2);
+                tokio::time::sleep(pause.mul_f64(fastrand::f64())).await;
+                false
+            }
             Ok(Err(_)) | Err(_) => is_taken.swap(true, Ordering::Relaxed),
         };
         connection.unknown_attempts.fetch_add(is_in_doubt.into(), Ordering::Relaxed);
         // A unary call finds the leader, retries until the deadline, and returns an error that is specific to this command.
-        let unary = connection.until(deadline);
+        let unary = connection.until(deadline).retrying_when_busy();
         let retried = if unary.timeout() <= retry_min(connection.timeout()) {
             Err(ClientError::Unavailable {
                 waited_ms: millis(started.elapsed()),
@@ -166,7 +171,7 @@ async fn write_alone<P: WriteProtocol>(
     command: &P::Command,
 ) -> Result<P::Output, ClientError> {
     let send = |node, session, numbers| send_one::<P>(node, session, numbers, command);
-    only_output::<P>(connection.write_once(NonZero::<usize>::MIN, send).await?)
+    only_output::<P>(connection.retrying_when_busy().write_once(NonZero::<usize>::MIN, send).await?)
 }
 
 fn send_one<P: WriteProtocol>(

@@ -1,6 +1,7 @@
 //! `Parts`: the responses of a streaming call.
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -8,13 +9,21 @@ use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 use tonic::{Response, Status, Streaming};
 
+use super::lease::Lease;
 use super::{ClientError, describe};
 use crate::grpc::raw::decode;
 use crate::proto::{BackupPart, Failure, Fallible};
 
+tokio::task_local! {
+    /// The lease of the running attempt. A generated client does not say on which connection it has opened a stream.
+    pub(super) static LEASE: Arc<Lease>;
+}
+
 /// A stream whose first response has arrived, so that the node is known to have accepted the call.
 pub struct Parts<P> {
     first: Option<P>,
+    /// `None` if it was opened outside a call.
+    pub(super) lease: Option<Arc<Lease>>,
     // The mutex is never locked. It keeps the type `Sync`.
     rest: std::sync::Mutex<BoxStream<'static, Result<P, Status>>>,
 }
@@ -62,7 +71,8 @@ impl<P: Fallible + Default + Send + 'static> Parts<P> {
     ) -> Result<Response<Self>, Status> {
         let (metadata, mut rest, extensions) = stream.into_parts();
         let first = rest.try_next().await?.unwrap_or_default();
-        Ok(Response::from_parts(metadata, Self { first: Some(first), rest: rest.into() }, extensions))
+        let lease = LEASE.try_with(Arc::clone).ok();
+        Ok(Response::from_parts(metadata, Self { first: Some(first), lease, rest: rest.into() }, extensions))
     }
 
     /// The first response, until it is taken.

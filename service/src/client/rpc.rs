@@ -69,7 +69,7 @@ impl Connection {
                 Ok(response.map(|bytes| Encoded { bytes, failure }))
             }
         };
-        self.call(plan, attempt).boxed()
+        async move { self.retrying_when_busy().call(plan, attempt).await }.boxed()
     }
 
     /// Calls the streaming method at `path`, and retries until its first response is no failure.
@@ -80,10 +80,10 @@ impl Connection {
         request: &impl Message,
     ) -> Result<Parts<P>, ClientError> {
         let request = &Bytes::from(request.encode_to_vec());
-        self.call(plan, |node| async move {
+        let attempt = |node| async move {
             Parts::begin_encoded(send(node, path, Request::new(request.clone())).await?).await
-        })
-        .await
+        };
+        self.retrying_when_busy().call(plan, attempt).await
     }
 
     /// Calls `BeginSession`, the cheapest method: it needs no leader or disk, and stores nothing.

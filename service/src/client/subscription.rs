@@ -198,8 +198,9 @@ async fn open(connection: Connection, request: SubscribeRequest) -> Result<Strea
     }
     // That node may have restarted, while others have the commands.
     let brief = connection.with_timeout(connection.attempt_timeout());
+    let addresses = connection.addresses();
     let mut attempts = FuturesUnordered::new();
-    for address in connection.endpoints() {
+    for address in &addresses {
         attempts.push(open_at(&brief, Target::Only(address), request));
     }
     while let Some(attempt) = attempts.next().await {

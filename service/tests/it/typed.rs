@@ -1,5 +1,6 @@
 //! The typed client and its protocol.
 
+mod failover;
 mod merging;
 mod payloads;
 mod status;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use kv::client::{Client, ClientError, ClientOptions, Command, Response};
 use kv::proto::failure::Kind;
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::script::{self, Reply, server};
 
@@ -16,15 +16,24 @@ async fn server_that_hangs_up_after(needle: &'static str) -> (String, Arc<Mutex<
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let seen = Arc::new(Mutex::new(0));
-    let counter = seen.clone();
+    let (counter, (node, _)) = (seen.clone(), server(vec![]).await);
     tokio::spawn(async move {
         while let Ok((mut connection, _)) = listener.accept().await {
-            let mut bytes = Vec::new();
-            while connection.read_buf(&mut bytes).await.is_ok_and(|count| 0 < count) {
-                if bytes.windows(needle.len()).any(|window| window == needle.as_bytes()) {
-                    *counter.lock().unwrap() += 1;
-                    break;
+            let mut upstream = TcpStream::connect(&node).await.unwrap();
+            let ((mut from_client, mut to_client), (mut from_node, mut to_node)) =
+                (connection.split(), upstream.split());
+            let requests = async {
+                let mut bytes = Vec::new();
+                while let Ok(count @ 1..) = from_client.read_buf(&mut bytes).await {
+                    if bytes.windows(needle.len()).any(|window| window == needle.as_bytes()) {
+                        return *counter.lock().unwrap() += 1;
+                    }
+                    to_node.write_all(&bytes[bytes.len() - count..]).await.unwrap();
                 }
+            };
+            tokio::select! {
+                () = requests => {}
+                _ = tokio::io::copy(&mut from_node, &mut to_client) => {}
             }
         }
     });
@@ -89,7 +98,8 @@ async fn unknown_outcome_is_retried_with_same_sequence_number() {
 #[tokio::test]
 async fn rejected_retry_leaves_outcome_unknown() {
     for kind in [Kind::Refused, Kind::Busy, Kind::Failed] {
-        for through_writer in [false, true] {
+        // The writer retries when the node is busy.
+        for through_writer in [false, kind != Kind::Busy] {
             let replies = vec![Reply::Fails(Kind::Unknown, None), Reply::Fails(kind, None)];
             let (node, _) = server(replies).await;
             let client = client(&[&node]);
@@ -100,15 +110,31 @@ async fn rejected_retry_leaves_outcome_unknown() {
     }
 }
 
-/// With a fixed attempt timeout, a cluster that is slower than that timeout could never complete a write.
 #[tokio::test]
-async fn attempt_timeout_grows_for_slow_cluster() {
-    let (node, script) = server(vec![Reply::Delayed(250); 100]).await;
-    let options = ClientOptions { attempt_timeout: Duration::from_millis(100), ..ClientOptions::default() };
-    let client = Client::new(vec![node], options);
-    assert_eq!(client.apply(put()).await, Ok(Response::Previous(None)));
-    assert_eq!(client.writer().apply(put()).await, Ok(Response::Previous(None)));
-    assert!(script.calls() < 20, "{} requests for two writes", script.calls());
+async fn slow_call_on_a_responsive_node_runs_once() {
+    let ((node, script), (other, at_other)) =
+        (server(vec![Reply::Delayed(400); 3]).await, server(vec![]).await);
+    let options = ClientOptions { attempt_timeout: Duration::from_millis(200), ..ClientOptions::default() };
+    let client = Client::new(vec![node, other], options);
+    let writer = client.writer();
+    let (alone, merged, read) = tokio::join!(client.apply(put()), writer.apply(put()), client.get("k"));
+    assert_eq!([alone, merged], [Ok(Response::Previous(None)), Ok(Response::Previous(None))]);
+    assert_eq!(read, Ok(Some(b"value".to_vec())));
+    assert_eq!((script.calls(), at_other.calls()), (3, 0));
+}
+
+#[tokio::test]
+async fn busy_node_is_retried_until_the_deadline() {
+    let busy = |count| vec![Reply::Fails(Kind::Busy, None); count];
+    let ((node, script), (other, at_other)) = (server(busy(3)).await, server(vec![]).await);
+    assert_eq!(client(&[&node, &other]).writer().apply(put()).await, Ok(Response::Previous(None)));
+    assert_eq!((script.numbers(), at_other.calls()), (vec![1; 4], 0));
+
+    let (node, script) = server(busy(1000)).await;
+    let result = client(&[&node]).with_timeout(Duration::from_millis(600)).member_remove(&[1]).await;
+    assert!(matches!(result, Err(ClientError::Busy(_))), "{result:?}");
+    // The pauses are at least 5, 10, 20, 40, 80 and 160 ms.
+    assert!((2..=7).contains(&script.calls()), "{} attempts", script.calls());
 }
 
 #[tokio::test]
@@ -137,8 +163,8 @@ async fn write_without_response_is_unknown_at_deadline() {
 }
 
 #[tokio::test]
-async fn read_without_response_fails_over() {
-    let (silent, at_silent) = server(vec![Reply::Never]).await;
+async fn read_at_a_hung_node_fails_over() {
+    let (silent, at_silent) = server(vec![Reply::Hangs]).await;
     let (node, _) = server(vec![]).await;
     let options = ClientOptions {
         timeout: Duration::from_secs(20),
@@ -301,16 +327,21 @@ async fn writer_retries_unknown_outcome_with_same_sequence_number() {
     assert_eq!(script.numbers(), [1, 1]);
 }
 
+/// The judgement of the node must outlive the calls, none of which waits for the attempt timeout.
 #[tokio::test]
-async fn writer_fails_over_from_unresponsive_node() {
-    let (silent, script) = server(vec![Reply::Never; 1000]).await;
-    let (node, at_node) = server(vec![]).await;
-    let writer = client(&[&silent, &node]).with_timeout(Duration::from_millis(300)).writer();
-    let outcome = writer.apply(put()).await;
-    assert!(matches!(outcome, Err(ClientError::Unknown { .. })), "{outcome:?}");
-    assert_eq!(script.calls(), 1);
-    // The writer may abandon the stream before or after the next command. Either way, a later write succeeds.
-    let wait = async { while writer.apply(put()).await.is_err() {} };
-    tokio::time::timeout(Duration::from_secs(20), wait).await.unwrap();
-    assert!(1 <= at_node.calls());
+async fn cancelled_writes_move_the_client_off_a_hung_node() {
+    for through_writer in [false, true] {
+        let (hung, _) = server([vec![Reply::Done, Reply::Hangs], vec![Reply::Never; 10_000]].concat()).await;
+        let (node, at_node) = server(vec![]).await;
+        let options =
+            ClientOptions { attempt_timeout: Duration::from_millis(400), ..ClientOptions::default() };
+        let client = Client::new(vec![hung, node], options);
+        let writer = client.writer();
+        let write =
+            async || if through_writer { writer.apply(put()).await } else { client.apply(put()).await };
+        write().await.unwrap();
+        let wait = async { while tokio::time::timeout(Duration::from_millis(50), write()).await.is_err() {} };
+        tokio::time::timeout(Duration::from_secs(20), wait).await.unwrap();
+        assert!(1 <= at_node.calls());
+    }
 }

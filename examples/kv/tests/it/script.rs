@@ -1,6 +1,7 @@
 //! A mock server for the client protocol, which replies as a test has scripted.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,7 +19,10 @@ use tonic::{Request, Status, Streaming};
 pub(crate) enum Reply {
     Done,
     Fails(Kind, Option<String>),
+    /// Never responds to this request, but still to others.
     Never,
+    /// Responds to no request any more, not even for its status.
+    Hangs,
     /// Succeeds after this many milliseconds.
     Delayed(u64),
     /// Succeeds once the server has received this many requests. The other requests succeed immediately.
@@ -33,6 +37,7 @@ pub(crate) struct Script {
     /// The keys of the requests in flight.
     keys: Arc<Mutex<BTreeSet<String>>>,
     overlaps: Arc<Mutex<Vec<String>>>,
+    is_hung: Arc<AtomicBool>,
     /// The number of commands applied for each streamed request.
     batches: Arc<Mutex<Vec<usize>>>,
     /// The session sequence numbers of all commands received.
@@ -46,6 +51,10 @@ impl Script {
         match reply {
             Reply::Done => None,
             Reply::Never => std::future::pending().await,
+            Reply::Hangs => {
+                self.is_hung.store(true, Ordering::Relaxed);
+                std::future::pending().await
+            }
             Reply::Delayed(ms) => {
                 tokio::time::sleep(Duration::from_millis(ms)).await; // paces the responses
                 None
@@ -183,8 +192,11 @@ impl Kv for Script {
         Ok(tonic::Response::new(tokio_stream::iter(vec![Ok(BackupPart { failure, data: Vec::new() })])))
     }
 
+    /// Clients probe with it, so it consumes no scripted reply and is not recorded.
     async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
-        self.next("status").await;
+        if self.is_hung.load(Ordering::Relaxed) {
+            std::future::pending::<()>().await;
+        }
         Ok(tonic::Response::new(StatusResponse { status: Some(NodeStatus::default()) }))
     }
 

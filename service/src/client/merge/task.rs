@@ -10,9 +10,13 @@ use openconsensus::SessionWrite;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 
 use super::{Responses, WriteProtocol};
-use crate::client::{Connection, Target};
+use crate::client::errors::is_broken;
+use crate::client::lease::Lease;
+use crate::client::routing::Outcome;
+use crate::client::{Connection, Safety, Target};
 use crate::proto::failure::Kind;
 use crate::proto::{Fallible, Session};
 
@@ -25,7 +29,7 @@ const COMMANDS_MAX: usize = 1024;
 /// Maximum queued commands, including those of cancelled calls. Further callers wait.
 const QUEUED_MAX: usize = 16 * COMMANDS_MAX;
 
-/// The stream is closed after this long without a write.
+/// The stream is closed after this long without a write, or without a response that a caller waits for.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A command that waits to be sent.
@@ -42,7 +46,10 @@ type Responder<P> = oneshot::Sender<Result<<P as WriteProtocol>::Output, NotAppl
 
 /// The command was not applied, possibly because of another command in its request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NotApplied;
+pub(super) enum NotApplied {
+    Rejected,
+    Busy,
+}
 
 /// Starts a task that sends the commands of the returned queue.
 pub(super) fn spawn<P: WriteProtocol>(connection: Connection) -> mpsc::Sender<Queued<P>> {
@@ -60,7 +67,9 @@ struct Task<P: WriteProtocol> {
 
 /// Each request gets one response, in order.
 struct OpenStream<P: WriteProtocol> {
-    address: String,
+    lease: Lease,
+    /// The leader to which the stream asks to be proxied.
+    forward: Option<String>,
     since: Instant,
     requests: mpsc::Sender<P::Request>,
     responses: Responses<P::Response>,
@@ -76,24 +85,39 @@ impl<P: WriteProtocol> Task<P> {
         }
         self.commands.close();
         while 0 < self.commands.recv_many(&mut self.next, COMMANDS_MAX).await {}
-        report_not_applied::<P>(self.next.into_iter().map(|queued| queued.responder));
+        report_not_applied::<P>(self.next.into_iter().map(|queued| queued.responder), NotApplied::Rejected);
     }
 
     async fn open(&self) -> Option<OpenStream<P>> {
         let address = self.connection.address_for(Target::Leader)?;
         let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
+        let lease = self.connection.lease(&address, Target::Leader);
         let opening = async {
-            let node = self.connection.stub(&address, Target::Leader).await?;
-            P::stream(node, ReceiverStream::new(outgoing)).await
+            let plan = self.connection.plan(Target::Leader, Safety::IdempotentWrite);
+            let (node, forward) = match self.connection.open(&lease, plan).await? {
+                Ok(opened) => opened,
+                Err(status) => return Some(Err(status)),
+            };
+            let responses = tokio::select! {
+                responses = P::stream(node, ReceiverStream::new(outgoing)) => responses,
+                () = lease.abandoned(forward.as_deref(), Instant::now()) => return None,
+            };
+            Some(responses.map(|responses| (responses, forward)))
         };
-        let Ok(Ok(responses)) = timeout(self.connection.options().connect_timeout, opening).await else {
-            self.connection.avoid(&address);
-            return None;
-        };
-        Some(OpenStream { address, since: Instant::now(), requests, responses, in_flight: VecDeque::new() })
+        // The callers wait on in calls of their own, which end with them.
+        match timeout(self.connection.options().attempt_timeout, opening).await.ok()?? {
+            Ok((responses, forward)) => {
+                let (since, in_flight) = (Instant::now(), VecDeque::new());
+                Some(OpenStream { lease, forward, since, requests, responses, in_flight })
+            }
+            Err(status) => {
+                lease.report(failed(&status));
+                None
+            }
+        }
     }
 
-    /// Sends requests until the stream is idle or old, breaks, or leads to a node that is not the leader.
+    /// Sends requests until the stream is idle or old, breaks, or leads to a node that the router leaves.
     async fn drive(&mut self, mut open: OpenStream<P>) {
         let mut is_usable = true;
         loop {
@@ -103,24 +127,29 @@ impl<P: WriteProtocol> Task<P> {
                 self.send_next(&mut open);
                 continue;
             }
-            let wait = match open.in_flight.front() {
-                Some((since, _)) => self.connection.options().attempt_timeout.saturating_sub(since.elapsed()),
-                None if is_usable => IDLE_TIMEOUT,
-                None => return,
-            };
+            let oldest = open.in_flight.front().map(|(since, _)| *since);
+            if oldest.is_none() && !is_usable {
+                return;
+            }
             tokio::select! {
                 biased;
                 // Polled even with nothing in flight, to detect a closed stream at once.
                 response = open.responses.next() => match response {
-                    Some(Ok(response)) => is_usable &= self.deliver(&mut open, response),
-                    Some(Err(_)) | None => break,
+                    Some(Ok(response)) => is_usable &= Self::deliver(&mut open, response),
+                    Some(Err(status)) => {
+                        open.lease.report(failed(&status));
+                        return;
+                    }
+                    None => return,
                 },
                 count = self.commands.recv_many(&mut self.next, COMMANDS_MAX), if may_send => is_usable = 0 < count,
-                () = sleep(wait) => break,
+                () = open.lease.abandoned(open.forward.as_deref(), oldest.unwrap_or(open.since)), if oldest.is_some() => return,
+                () = sleep(IDLE_TIMEOUT) => {
+                    if open.in_flight.iter().flat_map(|(_, callers)| callers).all(Responder::<P>::is_closed) {
+                        return;
+                    }
+                }
             }
-        }
-        if !open.in_flight.is_empty() {
-            self.connection.avoid(&open.address);
         }
     }
 
@@ -151,28 +180,30 @@ impl<P: WriteProtocol> Task<P> {
         // The channel has capacity for all requests in flight, so this fails only if the stream is closed.
         match open.requests.try_send(P::request(session, numbers, commands)) {
             Ok(()) => open.in_flight.push_back((Instant::now(), responders)),
-            Err(_) => report_not_applied::<P>(responders),
+            Err(_) => report_not_applied::<P>(responders, NotApplied::Rejected),
         }
     }
 
     /// Delivers the response to the oldest request. Returns whether the stream is still usable.
-    fn deliver(&self, open: &mut OpenStream<P>, mut response: P::Response) -> bool {
+    fn deliver(open: &mut OpenStream<P>, mut response: P::Response) -> bool {
         let Some((_, waiting)) = open.in_flight.pop_front() else { return false };
         if let Some(failure) = response.take_failure() {
             let kind = failure.kind();
             if !matches!(kind, Kind::Unknown | Kind::Unspecified) {
-                report_not_applied::<P>(waiting);
+                report_not_applied::<P>(
+                    waiting,
+                    if kind == Kind::Busy { NotApplied::Busy } else { NotApplied::Rejected },
+                );
             }
-            if matches!(kind, Kind::Refused | Kind::TooLarge | Kind::SessionOver) {
-                return true;
-            }
-            match failure.leader_address {
-                Some(leader) if leader != open.address => self.connection.remember_leader(&leader),
-                Some(_) | None => self.connection.avoid(&open.address),
-            }
-            return false;
+            let is_usable = matches!(kind, Kind::Refused | Kind::TooLarge | Kind::SessionOver | Kind::Busy);
+            open.lease.report(if is_usable {
+                Outcome::Responded
+            } else {
+                Outcome::Rejected(failure.leader_address)
+            });
+            return is_usable;
         }
-        self.connection.remember_leader(&open.address);
+        open.lease.report(Outcome::Served);
         let outputs = P::outputs(response);
         if outputs.len() != waiting.len() {
             return false;
@@ -185,8 +216,12 @@ impl<P: WriteProtocol> Task<P> {
     }
 }
 
-fn report_not_applied<P: WriteProtocol>(waiting: impl IntoIterator<Item = Responder<P>>) {
+fn failed(status: &Status) -> Outcome {
+    if is_broken(status) { Outcome::Broken } else { Outcome::Rejected(None) }
+}
+
+fn report_not_applied<P: WriteProtocol>(waiting: impl IntoIterator<Item = Responder<P>>, why: NotApplied) {
     for responder in waiting {
-        let _ = responder.send(Err(NotApplied));
+        let _ = responder.send(Err(why));
     }
 }

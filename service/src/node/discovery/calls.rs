@@ -79,7 +79,13 @@ impl Caller {
     }
 
     async fn report(&self, address: &str, request: ProbeRequest) -> Result<Report, Status> {
-        decode(self.call(address, "Probe", request.encode_to_vec().into(), PROBE_TIMEOUT).await?)
+        let response = self.call(address, "Probe", request.encode_to_vec().into(), PROBE_TIMEOUT).await?;
+        let report: Report = decode(response)?;
+        if for_clients(&report.address) != for_clients(address) {
+            // The name may be stale, and a new connection resolves it again.
+            self.connections().remove(address);
+        }
+        Ok(report)
     }
 
     pub(super) async fn join(&self, leader: &str, request: JoinRequest) -> Result<JoinResponse, Status> {

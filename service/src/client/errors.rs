@@ -1,0 +1,58 @@
+//! What a gRPC error says about its request.
+
+use std::error::Error;
+use std::io;
+
+use tonic::{Code, Status};
+
+/// Whether either side has rejected the other's certificate, or its lack of one.
+pub(crate) fn is_untrusted(status: &Status) -> bool {
+    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+    status.code() == Code::Unauthenticated
+        || causes(status).any(|error| error.downcast_ref().is_some_and(is_denied))
+}
+
+/// Whether the connection has failed. If not, the node has sent the status.
+pub(super) fn is_broken(status: &Status) -> bool {
+    status.source().is_some()
+}
+
+/// Whether the request cannot have reached a node.
+pub(crate) fn is_not_sent(status: &Status) -> bool {
+    causes(status).any(|error| {
+        // Connecting failed.
+        error.is::<tonic::ConnectError>() || is_connect_timeout(error)
+            // The connection closed while the request was still queued.
+            || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
+    })
+}
+
+/// tonic has no error type for a connect timeout, but none of its other errors wraps `Elapsed` in an `io::Error`.
+fn is_connect_timeout(error: &(dyn Error + 'static)) -> bool {
+    let inner = error.downcast_ref().and_then(io::Error::get_ref);
+    inner.is_some_and(|inner| inner.is::<tokio::time::error::Elapsed>())
+}
+
+/// The message of `status`, followed by the causes that it omits.
+pub(crate) fn describe(status: &Status) -> String {
+    let mut text = if status.message().is_empty() {
+        status.code().description().to_owned()
+    } else {
+        status.message().to_owned()
+    };
+    for cause in causes(status).map(ToString::to_string) {
+        if !text.contains(&cause) && cause != "transport error" {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    let mut next = status.source();
+    std::iter::from_fn(move || {
+        let error = next?;
+        next = error.source();
+        Some(error)
+    })
+}

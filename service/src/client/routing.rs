@@ -1,0 +1,517 @@
+//! The routing policy: which node gets a call, and when the client leaves a node. It has no I/O and no clock.
+//!
+//! The client judges a node by its connection and by its view of a leader, never by the duration of a call. A call that waits, is
+//! rejected or is cancelled only causes a *probe*, which asks the node for that view. While a node is suspect, a *survey* probes all
+//! others. The client leaves a node only for one that has responded better, so a slow cluster gets no extra load from retries.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The time since the client was created.
+pub(super) type Time = Duration;
+pub(super) type LinkId = u64;
+
+/// How long calls for an unreachable leader are proxied before the client tries it again.
+const FORWARD_PERIOD: Duration = Duration::from_secs(60);
+/// A link in use is probed this often, so that the client learns of new members.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// How long an unused link stays open, unless it is that of the route.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a link whose address a caller has named. Such callers often poll.
+const NAMED_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const LINGER_MAX: Duration = Duration::from_secs(10);
+
+/// The timeouts of the policy.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timing {
+    /// How long a new link may be silent.
+    pub(super) connect: Duration,
+    /// How long a call may wait at a silent node, including the delay of the probe.
+    pub(super) attempt: Duration,
+    /// An older link gets no new calls.
+    pub(super) link_age_max: Duration,
+}
+
+impl Timing {
+    /// How long a call waits before its node is probed, and the least time between two probes of a link.
+    fn probe_interval(self) -> Duration {
+        (self.attempt / 8).clamp(Duration::from_millis(10), Duration::from_millis(250))
+    }
+
+    /// How often a link in use is judged.
+    pub(super) fn tick(self) -> Duration {
+        self.probe_interval() / 4
+    }
+
+    /// How long the client keeps judging a link after its last call.
+    fn linger(self) -> Duration {
+        (2 * self.attempt.max(self.connect)).min(LINGER_MAX)
+    }
+}
+
+/// What a node of the client's cluster reports about itself.
+#[derive(Clone, Debug, Default)]
+pub(super) struct View {
+    pub(super) id: u64,
+    /// The address that it advertises to clients.
+    pub(super) address: String,
+    pub(super) uptime: Duration,
+    pub(super) is_witness: bool,
+    /// The id and address of its leader.
+    pub(super) leader: Option<(u64, String)>,
+    /// The log index of its membership, and the addresses in it.
+    pub(super) members: (u64, Vec<String>),
+}
+
+/// Which node a call needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    Leader,
+    Any,
+    /// The node at one address.
+    Address,
+    /// A connection to one address, whose node is not judged.
+    Connection,
+}
+
+/// How an attempt ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Served,
+    /// The node has responded, and another would respond alike.
+    Responded,
+    /// The node cannot serve the call. It may name a leader.
+    Rejected(Option<String>),
+    /// The connection has failed.
+    Broken,
+    /// The attempt has ended without a response, on a connection that may work.
+    Cancelled,
+}
+
+/// An attempt that waits for its response.
+#[derive(Clone, Debug)]
+pub(super) struct Waiting {
+    pub(super) link: LinkId,
+    pub(super) need: Need,
+    /// The leader to which its request asks to be proxied.
+    pub(super) forward: Option<String>,
+    pub(super) since: Time,
+}
+
+/// What the driver must do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Connect the link if it is new, ask for the node's view, and report the result.
+    Probe(LinkId, String),
+    Close(LinkId),
+}
+
+/// One connection, and the judgement of the node that it leads to.
+#[derive(Debug, Default)]
+struct Link {
+    address: String,
+    created: Time,
+    /// The attempts and streams that use it.
+    users: usize,
+    keep_until: Time,
+    /// Until then, a suspicion causes surveys.
+    wanted_until: Time,
+    /// It gets no new calls.
+    is_retired: bool,
+    needs_probe: bool,
+    is_probing: bool,
+    probed: Option<Time>,
+    /// When the node last responded to anything.
+    heard: Time,
+    /// When it last responded to a probe.
+    viewed: Option<Time>,
+    /// `None` if it reports none, or is in another cluster.
+    view: Option<View>,
+    /// Since when its views have the same leader, or none.
+    leader_since: Time,
+}
+
+impl Link {
+    fn leader(&self) -> Option<&(u64, String)> {
+        self.view.as_ref()?.leader.as_ref()
+    }
+
+    /// Whether it leads to the node that advertises its address. If not, a new connection may reach another node.
+    fn is_direct(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.address == self.address)
+    }
+
+    /// Since when a probe is unanswered, without any other response.
+    fn silent_since(&self) -> Option<Time> {
+        self.probed.filter(|_| self.is_probing).map(|probed| probed.max(self.heard))
+    }
+
+    /// How long it may be silent before the client leaves it.
+    fn patience(&self, timing: Timing) -> Duration {
+        if self.viewed.is_some() { timing.attempt * 3 / 4 } else { timing.connect }
+    }
+
+    /// Whether it has been silent for long enough to look for another node.
+    fn is_silent(&self, timing: Timing, now: Time) -> bool {
+        self.silent_since().is_some_and(|since| since + self.patience(timing) / 3 <= now)
+    }
+
+    fn is_responsive(&self, timing: Timing, now: Time) -> bool {
+        self.viewed.is_some() && !self.is_silent(timing, now)
+    }
+
+    fn is_suspect(&self, timing: Timing, now: Time) -> bool {
+        self.is_silent(timing, now) || self.viewed.is_some() && self.leader().is_none()
+    }
+}
+
+/// The routing state that all calls of a client share.
+#[derive(Debug)]
+pub(super) struct Router {
+    timing: Timing,
+    endpoints: Vec<String>,
+    members: (u64, Vec<String>),
+    /// Until then the client keeps to its endpoints, so that it reports a wrong one.
+    has_been_served: bool,
+    /// The address of the next call.
+    route: Option<String>,
+    is_route_leader: bool,
+    /// The last leader that the client could not reach, and when.
+    unreachable: Option<(String, Time)>,
+    links: BTreeMap<LinkId, Link>,
+    next_link: LinkId,
+    next_survey: Time,
+}
+
+impl Router {
+    pub(super) fn new(endpoints: Vec<String>, timing: Timing) -> Self {
+        Self {
+            timing,
+            route: endpoints.first().cloned(),
+            endpoints,
+            members: (0, Vec::new()),
+            has_been_served: false,
+            is_route_leader: false,
+            unreachable: None,
+            links: BTreeMap::new(),
+            next_link: 0,
+            next_survey: Time::ZERO,
+        }
+    }
+
+    /// Where calls for the leader or any node go.
+    pub(super) fn route(&self) -> Option<&str> {
+        self.route.as_deref()
+    }
+
+    /// The addresses that such calls try in turn.
+    pub(super) fn candidates(&self) -> Vec<String> {
+        let members = self.members.1.iter().filter(|_| self.has_been_served);
+        let mut candidates: Vec<String> = Vec::new();
+        for address in self.endpoints.iter().chain(members) {
+            if !candidates.contains(address) {
+                candidates.push(address.clone());
+            }
+        }
+        candidates
+    }
+
+    /// Starts at `address`, unless a leader is known.
+    pub(super) fn prefer(&mut self, address: &str) {
+        if !self.is_route_leader {
+            self.route = Some(address.to_owned());
+        }
+    }
+
+    pub(super) fn follow(&mut self, leader: &str) {
+        if self.route() != Some(leader) {
+            self.route = Some(leader.to_owned());
+        }
+        self.is_route_leader = true;
+    }
+
+    pub(super) fn forget_leader(&mut self) {
+        self.is_route_leader = false;
+    }
+
+    /// Moves on to the next candidate, unless another call has already left `address`.
+    pub(super) fn avoid(&mut self, address: &str) {
+        if self.route() == Some(address) {
+            let candidates = self.candidates();
+            let next = candidates.iter().position(|candidate| candidate == address).map_or(0, |at| at + 1);
+            self.route = candidates.get(next).or(candidates.first()).cloned();
+            self.is_route_leader = false;
+        }
+    }
+
+    /// Makes the next call to `address` reconnect.
+    pub(super) fn disconnect(&mut self, address: &str) {
+        self.links.values_mut().for_each(|link| link.is_retired |= link.address == address);
+    }
+
+    /// The link for an attempt at `address`. It stays open until [`release`](Self::release).
+    pub(super) fn acquire(&mut self, address: &str, need: Need, now: Time) -> LinkId {
+        let id = self.link_to(address, now).unwrap_or_else(|| self.open(address, now));
+        let linger = self.timing.linger();
+        let link = self.link_mut(id);
+        link.users += 1;
+        if need != Need::Connection {
+            link.wanted_until = now + linger;
+            link.needs_probe |= link.viewed.is_none_or(|viewed| viewed + REFRESH_INTERVAL <= now);
+        }
+        id
+    }
+
+    /// `is_named` if the caller has chosen the address.
+    pub(super) fn release(&mut self, id: LinkId, is_named: bool, now: Time) {
+        let link = self.link_mut(id);
+        link.users -= 1;
+        link.keep_until = link.keep_until.max(now + if is_named { NAMED_IDLE_TIMEOUT } else { IDLE_TIMEOUT });
+    }
+
+    /// Whether the node has responded to a probe. Until then, only a [`Need::Connection`] may send a request.
+    pub(super) fn is_open(&self, id: LinkId) -> bool {
+        self.links[&id].viewed.is_some()
+    }
+
+    pub(super) fn is_witness(&self, id: LinkId) -> bool {
+        self.links[&id].view.as_ref().is_some_and(|view| view.is_witness)
+    }
+
+    /// The leader to which a request for the leader asks to be proxied.
+    pub(super) fn forward(&self, id: LinkId, now: Time) -> Option<String> {
+        let (address, since) =
+            self.unreachable.as_ref().filter(|(_, since)| now < *since + FORWARD_PERIOD)?;
+        let link = &self.links[&id];
+        let is_deposed = Some(*since) <= link.viewed && link.leader().is_some_and(|(_, new)| new != address);
+        (!is_deposed).then(|| address.clone())
+    }
+
+    /// Records how an attempt ended. Returns whether the route follows a leader hint.
+    pub(super) fn report(&mut self, id: LinkId, need: Need, outcome: Outcome, now: Time) -> bool {
+        let (is_routed, interval) = (matches!(need, Need::Leader | Need::Any), self.timing.probe_interval());
+        let address = self.links[&id].address.clone();
+        let is_route = self.route() == Some(&address);
+        let link = self.link_mut(id);
+        match outcome {
+            Outcome::Responded => link.heard = now,
+            Outcome::Served => {
+                link.heard = now;
+                self.has_been_served |= is_routed;
+                // A witness that proxies writes must not draw reads back to itself.
+                if need == Need::Leader && !self.is_witness(id) {
+                    self.follow(&address);
+                }
+            }
+            Outcome::Cancelled if need == Need::Connection => link.is_retired |= !is_route,
+            Outcome::Cancelled => link.needs_probe = true,
+            Outcome::Broken => {
+                link.is_retired = true;
+                if is_route && self.is_route_leader {
+                    self.unreachable = Some((address.clone(), now));
+                }
+                if is_routed {
+                    self.avoid(&address);
+                }
+            }
+            Outcome::Rejected(hint) => {
+                link.heard = now;
+                link.needs_probe |= need != Need::Connection;
+                if let Some(leader) = hint.as_ref().filter(|leader| is_routed && **leader != address) {
+                    self.unreachable.take_if(|(unreachable, _)| unreachable != leader);
+                    self.follow(leader);
+                    return true;
+                }
+                let is_direct = link.is_direct();
+                link.is_retired |= !is_direct && link.created + interval <= now;
+                if hint.is_some() && need == Need::Leader && !is_direct {
+                    // The leader's name leads to another node.
+                    self.unreachable = Some((address.clone(), now));
+                }
+                if is_routed {
+                    self.avoid(&address);
+                }
+            }
+        }
+        false
+    }
+
+    /// Whether a request that is safe to repeat should be sent elsewhere. Call it once a tick while the attempt waits.
+    pub(super) fn should_leave(&mut self, waiting: &Waiting, now: Time) -> bool {
+        let (timing, overdue) = (self.timing, waiting.since + self.timing.probe_interval());
+        let link = self.link_mut(waiting.link);
+        link.wanted_until = now + timing.linger();
+        link.needs_probe |= overdue <= now;
+        let link = &self.links[&waiting.link];
+        // A large message delays the probes of its own connection.
+        let link = self.twin(link, now).unwrap_or(link);
+        let has_other_leader = link.view.as_ref().zip(link.leader()).is_some_and(|(view, (id, address))| {
+            waiting.forward.as_ref().map_or(*id != view.id, |forward| forward != address)
+        });
+        waiting.need == Need::Leader && Some(overdue) <= link.viewed && has_other_leader
+            || self.better(link, waiting.need, now).is_some()
+    }
+
+    /// Records the response to a probe.
+    pub(super) fn on_probe(&mut self, id: LinkId, view: Option<View>, now: Time) {
+        if let Some(view) = view.as_ref().filter(|view| self.members.0 <= view.members.0) {
+            self.members.clone_from(&view.members);
+        }
+        let Some(link) = self.links.get_mut(&id) else { return };
+        if link.viewed.is_none() || link.leader() != view.as_ref().and_then(|view| view.leader.as_ref()) {
+            link.leader_since = now;
+        }
+        (link.view, link.viewed, link.heard) = (view, Some(now), now);
+        (link.is_probing, link.needs_probe) = (false, false);
+    }
+
+    /// Records that the connection of a probe has failed. The link stays silent.
+    pub(super) fn on_probe_failed(&mut self, id: LinkId) {
+        if let Some(link) = self.links.get_mut(&id) {
+            link.is_retired = true;
+        }
+    }
+
+    /// Moves the route, and returns the probes to send and the links to close.
+    pub(super) fn poll(&mut self, now: Time) -> Vec<Action> {
+        self.reroute(now);
+        let timing = self.timing;
+        if self.next_survey <= now {
+            self.survey(now);
+        }
+        let (route, mut actions) = (self.route_link(now), Vec::new());
+        self.links.retain(|id, link| {
+            let is_unused = link.is_retired || route != Some(*id) && link.keep_until <= now;
+            if link.users == 0 && is_unused {
+                actions.push(Action::Close(*id));
+                return false;
+            }
+            let is_due = link.probed.is_none_or(|probed| probed + timing.probe_interval() <= now);
+            if link.needs_probe && !link.is_probing && is_due {
+                (link.is_probing, link.probed) = (true, Some(now));
+                actions.push(Action::Probe(*id, link.address.clone()));
+            }
+            true
+        });
+        actions
+    }
+
+    /// When to [`poll`](Self::poll) next, unless another method is called first.
+    pub(super) fn next_poll(&self, now: Time) -> Option<Time> {
+        let route = self.route_link(now);
+        let due = |(id, link): (&LinkId, &Link)| {
+            if now < link.wanted_until || link.is_retired && link.users == 0 {
+                return Some(now);
+            }
+            (link.users == 0 && route != Some(*id)).then_some(link.keep_until)
+        };
+        self.links.iter().filter_map(due).min().map(|due| due.max(now + self.timing.tick()))
+    }
+
+    fn reroute(&mut self, now: Time) {
+        let Some(link) = self.route_link(now).map(|id| &self.links[&id]) else { return };
+        let Some(better) = self.better(link, Need::Any, now) else { return };
+        let is_left = |(id, address): &&(u64, String)| {
+            *address == link.address || link.view.as_ref().is_some_and(|view| view.id == *id)
+        };
+        let unreachable = better.leader().filter(is_left).map(|(_, leader)| (leader.clone(), now));
+        (self.route, self.is_route_leader) = (Some(better.address.clone()), false);
+        self.unreachable = unreachable.or(self.unreachable.take());
+    }
+
+    /// Probes every known address if a link in use is suspect.
+    fn survey(&mut self, now: Time) {
+        let timing = self.timing;
+        let suspects =
+            self.links.values().filter(|link| now < link.wanted_until && link.is_suspect(timing, now));
+        let mut addresses: Vec<_> = suspects.map(|link| link.address.clone()).collect();
+        if addresses.is_empty() {
+            return;
+        }
+        self.next_survey = now + 2 * timing.probe_interval();
+        addresses.extend(self.candidates());
+        addresses.sort();
+        addresses.dedup();
+        for address in addresses {
+            let best = self.link_to(&address, now);
+            let is_enough = best.map(|id| &self.links[&id]).is_some_and(|link| {
+                !link.is_suspect(timing, now) || link.is_direct() && link.is_responsive(timing, now)
+            });
+            if !is_enough {
+                // The best link stays, since it may only be slow.
+                let others =
+                    self.links.iter_mut().filter(|(id, link)| link.address == address && Some(**id) != best);
+                others.for_each(|(_, link)| link.is_retired = true);
+            }
+            for id in best.into_iter().chain((!is_enough).then(|| self.open(&address, now))) {
+                let link = self.link_mut(id);
+                (link.needs_probe, link.keep_until) = (true, link.keep_until.max(now + IDLE_TIMEOUT));
+            }
+        }
+    }
+
+    /// The link to leave `link` for, if there is a reason to leave it.
+    fn better(&self, link: &Link, need: Need, now: Time) -> Option<&Link> {
+        let timing = self.timing;
+        let silent_since = link.silent_since().filter(|since| *since + link.patience(timing) <= now);
+        let is_better = |other: &&Link| match silent_since {
+            // A request in flight is not given up for a node of another cluster.
+            Some(since) => Some(since) <= other.viewed && (other.view.is_some() || link.viewed.is_none()),
+            // Nodes learn of a new leader at slightly different times.
+            None => {
+                link.leader().is_none()
+                    && other.leader().is_some()
+                    && Some(link.leader_since) <= other.viewed
+                    && Some(other.leader_since + timing.probe_interval() / 2) <= link.viewed
+            }
+        };
+        let allowed =
+            self.responsive(now).filter(|other| need != Need::Address || other.address == link.address);
+        allowed.filter(is_better).max_by_key(|other| {
+            let is_leader =
+                other.view.as_ref().zip(other.leader()).is_some_and(|(view, (id, _))| view.id == *id);
+            (other.leader().is_some(), other.view.as_ref().map(|view| !view.is_witness), is_leader)
+        })
+    }
+
+    /// Another link, on which the process of the silent `link` responds.
+    fn twin(&self, link: &Link, now: Time) -> Option<&Link> {
+        let (since, id) = (link.silent_since()?, link.view.as_ref()?.id);
+        self.responsive(now).find(|other| {
+            other.view.as_ref().zip(other.viewed).is_some_and(|(view, viewed)| {
+                view.id == id && since < viewed && viewed <= link.heard + view.uptime
+            })
+        })
+    }
+
+    fn responsive(&self, now: Time) -> impl Iterator<Item = &Link> {
+        self.links.values().filter(move |link| !link.is_retired && link.is_responsive(self.timing, now))
+    }
+
+    fn route_link(&self, now: Time) -> Option<LinkId> {
+        self.link_to(self.route()?, now)
+    }
+
+    /// The best link to `address` that takes new calls.
+    fn link_to(&self, address: &str, now: Time) -> Option<LinkId> {
+        let is_young = |link: &Link| now.saturating_sub(link.created) < self.timing.link_age_max;
+        let links = self
+            .links
+            .iter()
+            .filter(|(_, link)| link.address == address && !link.is_retired && is_young(link));
+        let rank = |link: &Link| link.is_responsive(self.timing, now).then(|| link.leader().is_some());
+        links.max_by_key(|(id, link)| (rank(link), Reverse(**id))).map(|(id, _)| *id)
+    }
+
+    fn open(&mut self, address: &str, now: Time) -> LinkId {
+        self.next_link += 1;
+        self.links
+            .insert(self.next_link, Link { address: address.to_owned(), created: now, ..Link::default() });
+        self.next_link
+    }
+
+    fn link_mut(&mut self, id: LinkId) -> &mut Link {
+        self.links.get_mut(&id).expect("a link stays until its users have released it")
+    }
+}

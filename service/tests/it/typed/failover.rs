@@ -1,0 +1,139 @@
+//! What a client does with real connections when nodes hang, leave or cannot serve it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::io::copy_bidirectional;
+use tokio::time::timeout;
+
+use super::*;
+use crate::common::builder;
+
+/// Relays each connection to the address that was the target when it was opened.
+struct Relay {
+    address: String,
+    target: watch::Sender<String>,
+    is_hung: watch::Sender<bool>,
+    open: Arc<AtomicUsize>,
+    accepted: Arc<AtomicUsize>,
+}
+
+impl Relay {
+    async fn to(target: &str) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let relay = Self {
+            address: listener.local_addr().unwrap().to_string(),
+            target: watch::Sender::new(target.into()),
+            is_hung: watch::Sender::new(false),
+            open: Arc::default(),
+            accepted: Arc::default(),
+        };
+        let (target, is_hung, open) = (relay.target.clone(), relay.is_hung.clone(), relay.open.clone());
+        let accepted = relay.accepted.clone();
+        tokio::spawn(async move {
+            while let Ok((mut client, _)) = listener.accept().await {
+                let (target, mut is_hung, open) =
+                    (target.borrow().clone(), is_hung.subscribe(), open.clone());
+                accepted.fetch_add(1, Ordering::Relaxed);
+                tokio::spawn(async move {
+                    let Ok(mut node) = TcpStream::connect(target).await else { return };
+                    open.fetch_add(1, Ordering::Relaxed);
+                    tokio::select! {
+                        biased;
+                        () = async { drop(is_hung.wait_for(|is_hung| *is_hung).await) } => std::future::pending().await,
+                        _ = copy_bidirectional(&mut client, &mut node) => {}
+                    }
+                    open.fetch_sub(1, Ordering::Relaxed);
+                });
+            }
+        });
+        relay
+    }
+}
+
+#[tokio::test]
+async fn client_outlives_its_only_endpoint() {
+    let mut cluster = Cluster::start(2, |builder| builder).await;
+    let leader = cluster.admin().any_status().await.unwrap().id;
+    let follower = cluster.nodes.remove(usize::from(leader == 1));
+    let client = client::<Counters>([follower.address()]);
+    cluster.nodes[0].raft().write(add("a", 1)).await.unwrap();
+    assert_eq!(client.query(&"a".into()).await, Ok(1));
+    cluster.admin().member_remove(&[follower.id()]).await.unwrap();
+    follower.shutdown().await;
+    assert_eq!(client.write(&add("a", 1)).await, Ok(2));
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn subscription_leaves_a_hung_connection_and_spare_connections_close() {
+    let cluster = Cluster::start(2, |builder| builder).await;
+    let (first, second) = (Relay::to(&cluster.addresses[0]).await, Relay::to(&cluster.addresses[1]).await);
+    let client = Client::<Counters>::with_options([&first.address, &second.address], options());
+    let mut subscription = client.subscribe(None).await.unwrap();
+    let count = || [&first, &second].map(|relay| relay.open.load(Ordering::Relaxed));
+    let used = async || match count() {
+        [1, 0] => Ok(&first),
+        [0, 1] => Ok(&second),
+        open => Err(open),
+    };
+    poll(TIMEOUT, INTERVAL, used).await.unwrap().is_hung.send_replace(true);
+    super::client::<Counters>(&cluster.addresses).write(&add("a", 1)).await.unwrap();
+    assert_eq!(timeout(TIMEOUT, subscription.next()).await.unwrap().unwrap().response, 1);
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn unread_subscriptions_do_not_block_writes() {
+    let (_dir, node) = single::<Counters>().await;
+    let (client, other) = (client::<Counters>([node.address()]), client::<Counters>([node.address()]));
+    let mut unread = Vec::new();
+    for _ in 0..12 {
+        unread.push(client.subscribe(None).await.unwrap());
+    }
+    let mut read = other.subscribe(None).await.unwrap();
+    for _ in 0..8 {
+        other.write(&add(&"a".repeat(200_000), 1)).await.unwrap();
+        read.next().await.unwrap();
+    }
+    // The node ends an unread stream after 10 s.
+    assert_eq!(client.with_timeout(Duration::from_secs(8)).write(&add("b", 1)).await, Ok(1));
+    drop(unread);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn read_at_a_witness_alone_fails_at_once() {
+    let (dir, leader) = single::<Counters>().await;
+    let witness = builder(&dir.path().join("2"), &addresses(1)[0]).id(2).witness().wait_to_be_added();
+    let (witness, admin) = (witness.start().await.unwrap(), client::<Counters>([leader.address()]));
+    admin.write(&add("a", 1)).await.unwrap();
+    admin.member_add(2, witness.address(), Some(TIMEOUT)).await.unwrap();
+    let alone = || client::<Counters>([witness.address()]);
+    for error in [
+        alone().query(&"a".into()).await.unwrap_err().to_string(),
+        alone().subscribe(None).await.unwrap_err().to_string(),
+        admin.backup(witness.address()).await.unwrap_err().to_string(),
+    ] {
+        assert!(error.starts_with("refused") && error.contains("is a witness"), "{error}");
+    }
+    assert_eq!(client::<Counters>([witness.address(), leader.address()]).query(&"a".into()).await, Ok(1));
+    witness.shutdown().await;
+    leader.shutdown().await;
+}
+
+#[tokio::test]
+async fn discovery_reconnects_to_a_name_that_led_to_another_node() {
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), addresses(2));
+    let name = Relay::to(&addresses[0]).await;
+    let peers = [addresses[0].clone(), name.address.clone()];
+    let first = builder(&dir.path().join("1"), &addresses[0]).peers(peers.clone()).start().await.unwrap();
+    let is_probed = async || if 0 < name.accepted.load(Ordering::Relaxed) { Ok(()) } else { Err("no probe") };
+    poll(TIMEOUT, INTERVAL, is_probed).await.unwrap();
+    name.target.send_replace(addresses[1].clone());
+    let second = builder(&dir.path().join("2"), &addresses[1]).advertise(&name.address).peers(peers);
+    let second = second.start().await.unwrap();
+    assert_eq!(client::<Counters>([first.address()]).write(&add("a", 1)).await, Ok(1));
+    first.shutdown().await;
+    second.shutdown().await;
+}
