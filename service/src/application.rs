@@ -1,5 +1,6 @@
 //! `Application`: the state, commands and queries from which the crate builds a service.
 
+mod prelude;
 mod recorded;
 
 use std::io;
@@ -14,6 +15,7 @@ use crate::server::DataService;
 use crate::store::{Queryable, Store};
 use crate::{BoxError, NodeHandle, Profile, Program, Service, Services};
 
+pub(crate) use prelude::after_prelude;
 pub(crate) use recorded::AppliedBatch;
 pub use recorded::{Recorded, RecordedMachine, RecordedReader};
 
@@ -24,6 +26,13 @@ pub trait Application: Sized + 'static {
 
     /// The version in `status`, `--version` and the metrics.
     const VERSION: &'static str = "unversioned";
+
+    /// A command that the leader appends ahead of each request of a client, such as one that expires old data. It changes what
+    /// clients see without changing `apply`, so earlier releases still replay the log. The request does not depend on its outcome.
+    ///
+    /// It costs a log entry per request, and the commands of one request, or of concurrent ones, may follow each other without it.
+    /// So a new application should not use it for expiry, but compare with the time of its [`Stamp`](crate::Stamp) in `apply`.
+    const PRELUDE: Option<CommandOf<Self>> = None;
 
     /// The store, such as `InMemory<Self>`.
     type Store: Queryable<Types: StoredConfig>;

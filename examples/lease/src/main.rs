@@ -1,20 +1,18 @@
 //! A lease service: each name has at most one holder, until the lease is released or expires.
-
 use openconsensus_service::{Application, BoxError, InMemory, Leader, Stamp, State};
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, process::ExitCode, time::Duration};
+use std::{collections::BTreeMap, process::ExitCode, time::Duration, time::UNIX_EPOCH};
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Leases(BTreeMap<String, Lease>);
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Lease {
     holder: String,
     token: (u64, u64), // The fencing token: the term and log index of the grant.
     expires_ms: u64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
 enum Command {
     Acquire { name: String, holder: String, seconds: u64 }, // Also renews.
     Release { name: String, holder: String },
@@ -40,11 +38,13 @@ impl State for Leases {
 
 impl Application for Leases {
     const NAME: &str = "lease";
+    const PRELUDE: Option<Command> = Some(Command::Expire); // Precedes each write, so expired leases are free.
     type Store = InMemory<Self>;
     type Query = String;
     type Output = Option<Lease>;
     fn query(leases: &Self, name: String) -> Result<Option<Lease>, BoxError> {
-        Ok(leases.0.get(&name).cloned())
+        let now_ms = UNIX_EPOCH.elapsed()?.as_millis(); // A query may read the clock, unlike `apply`.
+        Ok(leases.0.get(&name).filter(|lease| now_ms < lease.expires_ms.into()).cloned())
     }
 }
 

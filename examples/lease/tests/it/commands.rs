@@ -7,7 +7,7 @@ use openconsensus_harness::{Child, eventually_blocking};
 use serde_json::json;
 
 use crate::nodes::Nodes;
-use crate::{LEASE, TIMEOUT, acquire, output, parse, token};
+use crate::{LEASE, TIMEOUT, acquire, output, parse, run, token};
 
 fn one_node() -> Nodes {
     let mut nodes = Nodes::new(1);
@@ -30,6 +30,48 @@ fn only_the_holder_renews_or_releases_and_the_leader_expires() {
     assert_eq!(cli.query("kept"), kept);
     assert!(token(&renewed) < token(&cli.write(&acquire("n", "b", 3600))));
     assert!(cli.write(&release("b")).is_null() && cli.query("n").is_null());
+}
+
+#[test]
+fn an_expired_lease_is_free_at_once() {
+    let nodes = one_node();
+    let (cli, release) = (&nodes.cli, json!({ "Release": { "name": "n", "holder": "other" } }).to_string());
+    // The leader's timer may hide one failure.
+    for _ in 0..2 {
+        for holder in ["a", "b"] {
+            assert_eq!(cli.write(&acquire("n", holder, 0))["holder"], holder);
+        }
+        assert!(cli.write(&release).is_null());
+        cli.write(&acquire("n", "a", 0));
+        assert!(cli.query("n").is_null());
+    }
+}
+
+/// A regression would take 70 times the input.
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "needs a long run"]
+fn oversize_json_is_rejected_under_a_memory_cap() {
+    let (nodes, capped) = (Nodes::new(1), "ulimit -d 131072; exec \"$0\" \"$@\"");
+    let (address, data_dir, input) = (nodes.address(0), nodes.data_dir(0), nodes.path("input"));
+    let lease = |args: &[&str]| {
+        let mut command = Command::new("sh");
+        command.args(["-c", capped, LEASE]).args(args).env("TOKIO_WORKER_THREADS", "2");
+        command
+    };
+    let mut serve = lease(&["serve", "--listen", &address, "--peers", &address, "--data-dir", &data_dir]);
+    let _node = Child::spawn(
+        serve.args(["--disk-reserve-bytes=0", "--threads=2", "--log=error"]).stdout(Stdio::null()),
+    )
+    .unwrap();
+    let write = |value: &str| lease(&["write", value, "--endpoints", &address, "--timeout=60"]);
+    // The command line rejects the first as no command, and the node the second as too large.
+    for (record, count, code) in [(r#"{"id": 1}, "#, 760_000, 2), (r#"{"name":1},"#, 800_000, 5)] {
+        std::fs::write(&input, format!("[{}0]", record.repeat(count))).unwrap();
+        let rejected = output(write("-").stdin(std::fs::File::open(&input).unwrap()));
+        assert_eq!(rejected.status.code(), Some(code), "{rejected:?}");
+    }
+    assert_eq!(parse(&run(&mut write(&acquire("n", "a", 60))))["holder"], "a");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The workload of `lease`, and its specification.
 //!
-//! The model needs no clock, because each grant reveals its log time. A short lease may vanish at any moment, but no later grant may
-//! then be older than its expiry. A long lease outlasts the run.
+//! The model needs no clock, because each grant reveals its log time. A short lease may vanish at any moment, but no other holder's grant
+//! may then be older than its expiry. A long lease outlasts the run. A query uses its node's clock, so it says nothing about log time.
 
 use openconsensus_tests::linearizability::{Marks, Model};
 use serde::{Deserialize, Serialize};
@@ -48,9 +48,9 @@ pub(crate) struct Slot {
 
 impl Slot {
     /// The state after a response has shown that no client other than `caller` holds the lease.
-    fn vacate(&self, caller: Option<&String>) -> Option<Self> {
+    fn vacate(&self, caller: &str) -> Option<Self> {
         let time_ms = match &self.lease {
-            Some(lease) if Some(&lease.holder) != caller => self.is_short.then_some(lease.expires_ms)?,
+            Some(lease) if lease.holder != caller => self.is_short.then_some(lease.expires_ms)?,
             Some(_) | None => 0,
         };
         Some(Self { lease: None, is_short: false, time_ms: self.time_ms.max(time_ms), ..*self })
@@ -95,12 +95,12 @@ impl Model for LeaseModel {
         };
         match (request, response) {
             (Write(Acquire { holder, seconds, .. }), Some(lease)) if lease.holder == *holder => {
-                slot.vacate(Some(holder))?.grant(lease, *seconds)
+                slot.vacate(holder)?.grant(lease, *seconds)
             }
             (Write(Acquire { .. }), None) => None,
             (Write(Release { holder, .. }), Some(lease)) if lease.holder == *holder => None,
-            (Write(Release { holder, .. }), None) => slot.vacate(Some(holder)),
-            (Query(_), None) => slot.vacate(None),
+            (Write(Release { holder, .. }), None) => slot.vacate(holder),
+            (Query(_), None) => (slot.lease.is_none() || slot.is_short).then(|| slot.clone()),
             (_, Some(_)) => (*response == slot.lease).then(|| slot.clone()),
         }
     }
@@ -113,7 +113,7 @@ impl Model for LeaseModel {
             {
                 Marks::Any
             }
-            (_, Some(Some(_))) | (Request::Query(_), None) => Marks::none(),
+            (_, Some(Some(_))) | (Request::Query(_), _) => Marks::none(),
             _ => Marks::Any,
         }
     }
@@ -181,6 +181,11 @@ mod tests {
         assert!(passes(&[grant("a", 1, 0, 1), grant("b", 3, 1000, 1)]));
         assert!(!passes(&[grant("a", 1, 0, 1), grant("b", 3, 999, 1)]));
         assert!(!passes(&[grant("a", 1, 0, 1), query(None), grant("b", 3, 999, 1)]));
+    }
+
+    #[test]
+    fn a_query_may_miss_a_short_lease_whose_renewal_is_in_flight() {
+        assert!(passes(&[grant("a", 1, 0, 1), query(None), grant("a", 3, 999, 1)]));
     }
 
     #[test]
