@@ -1,13 +1,18 @@
 //! Encodes and decodes the payloads of the data protocol.
 
+mod json;
+mod size;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use openconsensus::{MessagePackCodec, MessagePackOptions, UnknownFields};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
-use serde_json::Value;
 
-use crate::proto::data::{Encoding, Payload};
+use self::size::LeastBytes;
+use crate::proto::Failure;
+use crate::proto::data::{Command, Encoding, Payload};
+use crate::proto::failure::Kind;
 
 impl Payload {
     /// Encodes `value`. A failure becomes the payload's `error`.
@@ -37,13 +42,22 @@ impl Payload {
         let bytes = self.bytes()?;
         let strict = MessagePackOptions::default();
         let parsed = catch_panic(|| match encoding {
-            Encoding::Json => {
-                strict.decode(&transcode(bytes)?).map(|ViaJson(value)| value).map_err(|error| error.0)
-            }
+            Encoding::Json => json::decode(bytes),
             Encoding::MessagePack => strict.decode_exact(bytes, &self.supplement).map_err(|error| error.0),
         });
         // The codec's advice is for the author of the type, not for a caller.
         parsed.map_err(|text| text.split("; a renamed field needs").next().unwrap_or_default().to_owned())
+    }
+
+    /// Checks JSON before it is sent. Beyond the default command limit, it checks only the syntax: the node knows its own limit.
+    #[cfg(feature = "cli")]
+    pub(crate) fn check_json<T: Serialize + DeserializeOwned>(&self) -> Result<(), String> {
+        if crate::settings::ConfigArgs::default().config().command_bytes_max
+            < json::least_bytes(self.bytes()?)?
+        {
+            return Ok(());
+        }
+        self.parse::<T>(Encoding::Json).map(drop)
     }
 
     /// Decodes a MessagePack response or output. It ignores unknown fields, so that a client works with newer nodes.
@@ -55,6 +69,27 @@ impl Payload {
     }
 }
 
+/// Rejects a command that exceeds `limit` even at its most compact, before decoding takes many times its size in memory.
+pub(crate) fn check_sizes(commands: &[Command], encoding: Encoding, limit: u64) -> Result<(), Failure> {
+    let failure = |kind: Kind, text| Failure { kind: kind.into(), text, ..Failure::default() };
+    let payloads = commands.iter().filter_map(|command| command.payload.as_ref());
+    for Payload { data, .. } in payloads.filter(|payload| limit < payload.data.len() as u64) {
+        let bytes = match encoding {
+            Encoding::Json => json::least_bytes(data),
+            Encoding::MessagePack => {
+                MessagePackCodec::decode(data).map(|LeastBytes(bytes)| bytes).map_err(|error| error.0)
+            }
+        };
+        let bytes = bytes.map_err(|error| failure(Kind::Refused, format!("invalid command: {error}")))?;
+        if limit < bytes {
+            let text =
+                format!("the command has at least {bytes} bytes, the limit command_bytes_max is {limit}");
+            return Err(failure(Kind::TooLarge, text));
+        }
+    }
+    Ok(())
+}
+
 /// Runs application code, and returns its panic as an error.
 pub(crate) fn catch_panic<T>(run: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
@@ -62,54 +97,4 @@ pub(crate) fn catch_panic<T>(run: impl FnOnce() -> Result<T, String>) -> Result<
             panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
         Err(format!("the application panicked: {}", text.unwrap_or("no message")))
     })
-}
-
-/// Converts JSON to MessagePack, whose decoder detects dropped fields.
-fn transcode(json: &[u8]) -> Result<Vec<u8>, String> {
-    let value: Value = serde_json::from_slice(json).map_err(|error| {
-        error.to_string().replace("recursion limit exceeded", "values are nested too deep")
-    })?;
-    if count_keys(&value) != count_colons(json) {
-        return Err("an object has a duplicate key".into());
-    }
-    let mut bytes = Vec::with_capacity(json.len());
-    MessagePackCodec::encode(&value, &mut bytes).map_err(|error| error.0)?;
-    Ok(bytes)
-}
-
-fn count_keys(value: &Value) -> usize {
-    match value {
-        Value::Array(elements) => elements.iter().map(count_keys).sum(),
-        Value::Object(fields) => fields.len() + fields.values().map(count_keys).sum::<usize>(),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
-    }
-}
-
-/// Valid JSON has one colon outside strings for each key.
-fn count_colons(json: &[u8]) -> usize {
-    let (mut bytes, mut is_in_string, mut colons) = (json.iter(), false, 0);
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'\\' => _ = bytes.next(),
-            b'"' => is_in_string = !is_in_string,
-            b':' if !is_in_string => colons += 1,
-            _ => {}
-        }
-    }
-    colons
-}
-
-/// Gives `T` its JSON representation in any format: integer keys are strings, for example.
-struct ViaJson<T>(T);
-
-impl<T: Serialize> Serialize for ViaJson<T> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serde_json::to_value(&self.0).map_err(ser::Error::custom)?.serialize(serializer)
-    }
-}
-
-impl<'de, T: DeserializeOwned> Deserialize<'de> for ViaJson<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        T::deserialize(Value::deserialize(deserializer)?).map(Self).map_err(de::Error::custom)
-    }
 }

@@ -140,7 +140,7 @@ impl Input {
         }
         let payload = Payload { data: data.into(), ..Payload::default() };
         payload
-            .parse::<T>(Encoding::Json)
+            .check_json::<T>()
             .map_err(|error| Failure::usage(format!("invalid {what}: {error}")))?;
         Ok(payload)
     }

@@ -12,7 +12,7 @@ use tonic::Status;
 use super::failures::{IntoFailure, failed, not_ready, refused};
 use super::history::Format;
 use super::{ConcurrencyLimit, RequestPermits, ensure_disk_space, serve_stream};
-use crate::application::{AppliedBatch, CommandOf, TypesOf};
+use crate::application::{AppliedBatch, CommandOf, TypesOf, after_prelude};
 use crate::grpc::raw::{
     Methods, RawServer, Responses, StreamHandler, decode, streaming, unary, unknown_method,
 };
@@ -64,14 +64,20 @@ impl<A: Application> DataService<A> {
         let request = decode_write(request)?;
         let (encoding, session) = (encoding(request.encoding)?, request.session);
         let numbers: Vec<_> = request.commands.iter().map(|command| command.number).collect();
-        let parse = move || parse_commands::<A>(request.commands, encoding);
+        let limit = self.node.raft().config().command_bytes_max;
+        let parse = move || {
+            crate::payload::check_sizes(&request.commands, encoding, limit)?;
+            parse_commands::<A>(request.commands, encoding)
+        };
         let commands = if is_small { parse()? } else { run_blocking(&self.decoders, parse).await? };
         ensure_disk_space(&self.node.admin().info().reserve, || commands.iter().all(A::only_deletes))?;
         let commands = match session {
             Some(session) => in_session(session, &numbers, commands).map_err(refused)?,
             None => commands.into(),
         };
-        let responses = self.node.raft().write_many(commands).await.map_err(IntoFailure::into_failure)?;
+        let write = self.node.raft().write_many(commands);
+        let responses =
+            after_prelude::<A, _>(self.node.raft(), write).await.map_err(IntoFailure::into_failure)?;
         Ok(WriteResponse {
             failure: None,
             responses: responses.iter().map(|response| Payload::of(response, encoding)).collect(),

@@ -1,5 +1,7 @@
 //! Invalid and unusual payloads, in both encodings and on the command line.
 
+use std::collections::BTreeMap;
+
 use clap::Parser;
 use openconsensus::MessagePackCodec;
 use openconsensus_service::proto::Failure;
@@ -7,7 +9,8 @@ use openconsensus_service::proto::data::{
     COMMANDS_MAX, Command, Encoding, Payload, QueryRequest, QueryResponse, WriteRequest, WriteResponse,
 };
 use openconsensus_service::proto::failure::Kind;
-use openconsensus_service::{ClientError, Exit, SubscribeError, cli};
+use openconsensus_service::{Application, BoxError, ClientError, Exit, InMemory, SubscribeError, cli};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Echo, Mismatched, Probe, Query, call, client, single};
@@ -55,7 +58,7 @@ async fn invalid_command_rejects_its_request_before_anything_is_written() {
         (Encoding::MessagePack, [&bytes, &b"\x01"[..]].concat(), "bytes are left over"),
         (Encoding::Json, vec![b'['; 100_000], "nested too deep"),
         (Encoding::MessagePack, [&b"\x81\xa1x"[..], &[0x91; 100_000]].concat(), "nested too deep"),
-        (Encoding::Json, br#"{"name":"a","amount":1,"amount":2}"#.into(), "duplicate key"),
+        (Encoding::Json, br#"{"name":"a","amount":1,"amount":2}"#.into(), "duplicate field `amount`"),
         (Encoding::Json, br#"{"name":"a"}"#.into(), "missing field `amount`"),
         (Encoding::Json, br#"{"name":"","amount":1}"#.into(), "command 2 of 2: the name is empty"),
     ] {
@@ -98,6 +101,80 @@ async fn serde_attributes_neither_hide_an_unknown_field_nor_look_like_one() {
 
     let exact = || Echo { maybe: Some(None), by_pair: [((1, 2), true)].into(), ..Echo::default() };
     assert_eq!(client::<Probe>([node.address()]).query(&Query::Echo(exact())).await, Ok(exact()));
+    node.shutdown().await;
+}
+
+/// Returns its query. The store of `Counters` needs no second driver.
+struct Mirror;
+
+#[derive(Serialize, Deserialize)]
+enum Numbers {
+    Double(Vec<f64>),
+    Single(Vec<f32>),
+    Wide(u128, i128),
+    Any(Value),
+    Map(BTreeMap<String, u8>),
+}
+
+impl Application for Mirror {
+    const NAME: &str = "mirror";
+    type Store = InMemory<Counters>;
+    type Query = Numbers;
+    type Output = Numbers;
+
+    fn query(_: &Counters, query: Numbers) -> Result<Numbers, BoxError> {
+        Ok(query)
+    }
+}
+
+#[tokio::test]
+async fn json_round_trips_exactly_or_is_rejected() {
+    let (_dir, node) = single::<Mirror>().await;
+    let mirror = async |text: &str| query(node.address(), Encoding::Json, text.as_bytes()).await;
+    let mut random = fastrand::Rng::with_seed(1);
+    let doubles = (0..1000).map(|_| f64::from_bits(random.u64(..))).filter(|float| float.is_finite());
+    for value in [
+        Numbers::Double(doubles.chain([-0.0, 5e-324, f64::MAX]).collect()),
+        // Parsed as an `f64` first, this one would be rounded twice.
+        Numbers::Single(vec![7.038531e-26, 0.1, f32::MAX]),
+        Numbers::Wide(u128::MAX, i128::MIN),
+        Numbers::Any(
+            json!([u64::MAX, i64::MIN, [], {}, [[null]], { "\\\":,": "]}ü\n", "": [true, false, ""] }]),
+        ),
+    ] {
+        let expected = serde_json::to_string(&value).unwrap();
+        for text in [&expected, &serde_json::to_string_pretty(&value).unwrap()] {
+            let response = mirror(text).await;
+            assert_eq!(response.failure, None);
+            assert!(response.output.unwrap().data == expected, "{expected:.100}");
+        }
+    }
+    assert_eq!(mirror(r#"{"Double":[123456789012345680000]}"#).await.failure, None);
+    for (text, problem) in [
+        (r#"{"Any":123456789012345678901}"#, "would round the integer"),
+        (r#"{"Single":[1e39]}"#, "out of range"),
+        (r#"{"Map":{"a":1,"\u0061":2}}"#, "duplicate key"),
+    ] {
+        assert_fails(mirror(text).await.failure, Kind::Refused, problem);
+    }
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn oversize_command_is_rejected_before_it_is_decoded() {
+    let (_dir, node) = single::<Counters>().await;
+    let limited = openconsensus_service::Config { command_bytes_max: 1000, ..node.raft().config() };
+    node.raft().reconfigure(limited).unwrap();
+    // Decoding would find that this is no command.
+    let list = json!(vec![0; 1001]);
+    for (encoding, bytes) in
+        [(Encoding::Json, list.to_string().into_bytes()), (Encoding::MessagePack, packed(&list))]
+    {
+        let failure = write(node.address(), encoding.into(), &[&bytes]).await.failure;
+        assert_fails(failure, Kind::TooLarge, "at least 1002 bytes");
+    }
+    let escaped = format!(r#"{{"name":"{}","amount":1}}"#, r"\u0061".repeat(500));
+    assert_eq!(write(node.address(), Encoding::Json.into(), &[escaped.as_bytes()]).await.failure, None);
     node.shutdown().await;
 }
 
