@@ -28,6 +28,7 @@ pub mod repair;
 pub mod server;
 pub mod settings;
 pub mod store;
+pub mod testing;
 mod tls;
 
 pub use application::{Application, CommandOf, Recorded, RecordedMachine, RecordedReader, ResponseOf};
@@ -36,7 +37,9 @@ pub use autopilot::Autopilot;
 pub use cli::{main, main_with, main_with_store};
 pub use client::{Admin, Applied, Client, ClientError, ClientOptions, Gap, SubscribeError, Subscription};
 pub use node::{Leader, Node, NodeBuilder, NodeHandle, Service};
-pub use openconsensus::{Freshness, Stamp};
+pub use openconsensus::{
+    Config, Freshness, LogId, LogTime, NodeOptions, RemovedField, Schema, Stamp, Tuning, WriteError,
+};
 pub use openconsensus_network_grpc::Services;
 #[cfg(feature = "tls")]
 pub use openconsensus_network_grpc::{Tls, TlsConfig};

@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fmt, io};
 
 use openconsensus::{
@@ -11,33 +12,43 @@ use openconsensus::{
 };
 use openconsensus_store_state::StoredConfig;
 
-use crate::Error;
 use crate::repair::Inspection;
 use crate::server::history::{HISTORY_BYTES, History};
 use crate::store::{Identity, OpenError, Opened, Store, StoreOptions};
+use crate::{Application, Error, NodeBuilder};
 
 /// The memory that a batch takes besides its entries and responses, roughly.
 const BATCH_OVERHEAD_BYTES: u64 = 256;
 
 /// The store `S`, with a history of the latest applied commands in memory. The node of every
-/// [`Application`](crate::Application) has one. It dereferences to `S`.
+/// [`Application`] has one. It dereferences to `S`.
 #[derive(Debug)]
 pub struct Recorded<S> {
     store: S,
-    history_bytes_max: usize,
+    /// Atomic because a builder shares its store with the nodes that it has started.
+    history_bytes_max: AtomicUsize,
 }
 
 impl<S> Recorded<S> {
-    /// Limits the commands and responses that the node retains for subscribers that lag or reconnect. The default is 32 MiB.
+    /// As [`NodeBuilder::history_bytes_max`].
     #[must_use]
     pub fn history_bytes_max(self, bytes: usize) -> Self {
-        Self { history_bytes_max: bytes, ..self }
+        Self { history_bytes_max: bytes.into(), ..self }
+    }
+}
+
+impl<A: Application> NodeBuilder<A> {
+    /// Limits the commands and responses that the node retains for subscribers that lag or reconnect. The default is 32 MiB.
+    /// They take up to twice as much memory, because entries also cache their encoding.
+    pub fn history_bytes_max(self, bytes: usize) -> Self {
+        self.store.history_bytes_max.store(bytes, Ordering::Relaxed);
+        self
     }
 }
 
 impl<S> From<S> for Recorded<S> {
     fn from(store: S) -> Self {
-        Self { store, history_bytes_max: HISTORY_BYTES }
+        Self { store, history_bytes_max: HISTORY_BYTES.into() }
     }
 }
 
@@ -96,7 +107,7 @@ impl<S: Store<Types: StoredConfig>> Store for Recorded<S> {
 
 impl<S: Store<Types: StoredConfig>> Recorded<S> {
     fn wrap(&self, (log, machine, reader): Opened<S>) -> Opened<Self> {
-        let history = Arc::new(History::new(self.history_bytes_max));
+        let history = Arc::new(History::new(self.history_bytes_max.load(Ordering::Relaxed)));
         (log, RecordedMachine { machine, history: history.clone() }, RecordedReader { reader, history })
     }
 }
@@ -215,8 +226,7 @@ fn record<C: StoredConfig>(
     if batch.entries().is_empty() || responses.len() != batch.commands_len() {
         return;
     }
-    // Entries also cache their encoding.
-    let mut bytes = BATCH_OVERHEAD_BYTES + 2 * batch.entries().size_bytes();
+    let mut bytes = BATCH_OVERHEAD_BYTES + batch.entries().size_bytes();
     for response in responses {
         let content = MessagePackOptions::default().encoded_bytes(response).unwrap_or(0);
         bytes += size_of::<(Index, C::Response)>() as u64 + content;
