@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Write};
+use std::io;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::time::SystemTime;
@@ -142,14 +142,8 @@ fn read(path: &Path) -> Result<Content> {
 
 /// The lock makes one temporary name enough, so a crash leaves no unknown file.
 pub(crate) fn write(dir: &Path, id: u64) -> Result<u64> {
-    let (temporary, path) = (dir.join(TEMPORARY), dir.join(FILE));
-    let write = || {
-        let mut file = files::private().create(true).truncate(true).open(&temporary)?;
-        file.write_all(encode(id).as_bytes())?;
-        file.sync_all()?;
-        files::rename(&temporary, &path)
-    };
-    write().map(|()| id).map_err(unusable(&path))
+    let path = dir.join(FILE);
+    files::replace(&path, &dir.join(TEMPORARY), encode(id).as_bytes()).map(|()| id).map_err(unusable(&path))
 }
 
 fn unusable(path: &Path) -> impl Fn(io::Error) -> Failure {

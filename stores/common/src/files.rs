@@ -4,7 +4,7 @@
 //! what it finds before it relies on it. The `sync_` functions do nothing outside Unix, where a directory cannot be opened as a file.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io;
+use std::io::{self, Write};
 use std::path::Path;
 
 use crate::error::{About, OpenError};
@@ -66,6 +66,14 @@ pub fn create_parent(path: &Path) -> Result<(), OpenError> {
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     sync_dir(parent(to))
+}
+
+/// Atomically and durably replaces the content of `path`, or creates it, by way of the file `temporary` in the same directory.
+pub fn replace(path: &Path, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = private().create(true).truncate(true).open(temporary)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    rename(temporary, path)
 }
 
 /// Fsyncs a directory, which makes the creations, renames and removals in it durable.

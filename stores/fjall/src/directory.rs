@@ -1,7 +1,7 @@
 //! The directory of a state: its lock, its header, and its generations of databases.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 pub(crate) use openconsensus_store_common::files::sync_dir as sync_directory;
@@ -127,11 +127,7 @@ impl Directory {
             encode(out, &(codec.name, &header.identity, header.generation))?;
             header.current.as_ref().map_or(Ok(()), |current| current.encode(out, codec))
         })?;
-        let new = self.path.join("header.new");
-        let mut file = files::private().create(true).truncate(true).open(&new)?;
-        file.write_all(&record)?;
-        file.sync_all()?;
-        files::rename(&new, &self.path.join(HEADER))
+        files::replace(&self.path.join(HEADER), &self.path.join("header.new"), &record)
     }
 
     /// Removes all databases but `generation`.

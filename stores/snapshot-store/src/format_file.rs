@@ -1,7 +1,7 @@
 //! The file that marks a directory as a snapshot store, gives its version, and locks it.
 
 use std::fs::{File, TryLockError};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::Path;
 
 use openconsensus_store_common::watch::Anchor;
@@ -19,15 +19,9 @@ pub(crate) struct FormatFile {
 impl FormatFile {
     /// Creates the file atomically and durably.
     pub(crate) fn create(path: &Path) -> Result<Self, OpenError> {
-        let write = || -> io::Result<()> {
-            let body = [MAGIC, &VERSION.to_le_bytes()].concat();
-            let temporary = path.with_extension("new");
-            let mut file = files::private().create(true).truncate(true).open(&temporary)?;
-            file.write_all(&[&body[..], &crc32fast::hash(&body).to_le_bytes()].concat())?;
-            file.sync_all()?;
-            files::rename(&temporary, path)
-        };
-        write().map_err(|error| About(path).io(error))?;
+        let body = [MAGIC, &VERSION.to_le_bytes()].concat();
+        let bytes = [&body[..], &crc32fast::hash(&body).to_le_bytes()].concat();
+        files::replace(path, &path.with_extension("new"), &bytes).map_err(|error| About(path).io(error))?;
         Self::open(path)
     }
 

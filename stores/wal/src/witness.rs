@@ -1,11 +1,10 @@
 //! `WitnessFiles`: the records of witnesses, one small file for each group.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fmt, fs};
+use std::{fmt, fs, io};
 
 use bytes::{Buf, BufMut, Bytes};
 use openconsensus::{
@@ -108,11 +107,7 @@ impl Directory {
 
     /// A failure leaves the old record or the new one, so it need not fail later calls.
     fn replace(&mut self, group: GroupId, bytes: &[u8]) -> io::Result<()> {
-        let temporary = self.path.join("witness.new");
-        let mut file = files::private().create(true).truncate(true).open(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        files::rename(&temporary, &self.path(group))?;
+        files::replace(&self.path(group), &self.path.join("witness.new"), bytes)?;
         self.groups.insert(group);
         Ok(())
     }
