@@ -10,10 +10,13 @@ mod backup;
 mod copy;
 mod envelope;
 mod survey;
+mod witnesses;
 
 use std::path::PathBuf;
 
-use openconsensus::{ClusterId, RepairOptions, TokioRuntime, recover_cluster_with, restore_cluster_with};
+use openconsensus::{
+    ClusterId, RepairOptions, TokioRuntime, WitnessReplay, recover_cluster_with, restore_cluster_with,
+};
 
 use crate::Store;
 use crate::address::parse_reachable;
@@ -132,8 +135,8 @@ pub async fn restore_with<S: Store>(
     Ok(NewCluster { cluster, cluster_id, id })
 }
 
-/// Creates a cluster from a copy of `survivor`, whose id its node keeps. **Acknowledged writes that the survivor lacks are lost**, so
-/// pick it with [`Survey::choose`].
+/// Creates a cluster from a copy of `survivor`, whose id its node keeps. It replays the logs of the witnesses that the survey has
+/// found to continue the survivor's. **Acknowledged writes that all of them lack are lost**, so pick it with [`Survey::choose`].
 ///
 /// # Errors
 ///
@@ -144,21 +147,23 @@ pub async fn recover<S: Store>(
     old_nodes: OldNodes,
     target: &Target,
 ) -> Result<NewCluster> {
-    let Survivor { dir, cluster, id, log_lost, .. } = survivor;
-    check_outside(&target.data_dir, std::slice::from_ref(dir))?;
-    let (identity, settings) = (Identity::new(cluster, id), &target.store_options);
+    let Survivor { dir, cluster, id, replays, .. } = survivor;
+    let witnesses = replays.iter().map(|(dir, _)| dir);
+    check_outside(&target.data_dir, &Vec::from_iter(witnesses.clone().chain([dir]).cloned()))?;
     let new = target.claim()?;
-    let mut source = copy::Source::open(dir, S::FILES)?;
-    if log_lost.is_some() {
-        source.omit_log();
+    let mut opened = copy::open(store, survivor, &new, target)?;
+    for witness in witnesses {
+        if witnesses::replay::<S>(*id, opened, witness, &new, target).await? != WitnessReplay::Replayed {
+            let (witness, dir) = (witness.display(), dir.display());
+            return Err(Failure::refused(format!(
+                "{witness} or {dir} has changed: stop its node, and start over"
+            )));
+        }
+        opened = copy::reopen(store, survivor, &new, target)?;
     }
-    source.copy_to(&new, &target.progress)?;
 
     target.progress.describe("creating the new cluster");
-    let (log, state, _) = match log_lost {
-        None => store.open(new.path(), &identity, settings)?,
-        Some(_) => store.open_without_log(new.path(), &identity, settings).map_err(Failure::refused)?,
-    };
+    let (log, state, _) = opened;
     let (address, options) = (target.address.clone(), target.options.clone());
     let recovered = recover_cluster_with(*id, address, TokioRuntime, log, state, options).await;
     let cluster_id = recovered.map_err(Failure::refused)?;
@@ -166,7 +171,7 @@ pub async fn recover<S: Store>(
     if old_nodes == OldNodes::Fence {
         // The survivor may itself be fencing an even older cluster.
         let mut targets = Targets::load(dir)?;
-        let (_, memberships) = survey::read::<S>(store.open(new.path(), &identity, settings)?).await?;
+        let (_, memberships) = survey::read::<S>(copy::reopen(store, survivor, &new, target)?).await?;
         for old in memberships.iter().filter(|old| old.cluster() != cluster_id && !old.cluster().is_none()) {
             targets.nodes.extend(old.nodes().values().map(|address| (old.cluster(), address.clone())));
         }

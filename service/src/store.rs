@@ -174,7 +174,7 @@ pub fn has_supplied_store(dir: &Path) -> Result<bool, Error> {
     inspect::exists(&log).map_err(|error| Error::refused(format!("cannot read {}: {error}", log.display())))
 }
 
-fn verify_wal(log: &Path) -> Result<Identity, OpenError> {
+pub(crate) fn verify_wal(log: &Path) -> Result<Identity, OpenError> {
     let exists = inspect::exists(log).map_err(|error| About(log).io(error))?;
     let verified = if exists { inspect::verify(&ReadOnly::new(log))? } else { None };
     Ok(verified.ok_or_else(|| About(log).damaged("the log is missing"))?.header.identity)

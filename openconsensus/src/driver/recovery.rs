@@ -4,3 +4,4 @@ pub(super) mod log_sizes;
 pub(super) mod lost_ids;
 pub(super) mod recover;
 pub(crate) mod repair;
+mod replay;

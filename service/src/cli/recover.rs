@@ -17,7 +17,7 @@ use crate::{NodeTypes, Profile, Store};
 /// `recover`.
 #[derive(Clone, Debug, Args)]
 pub struct RecoverArgs {
-    /// The data directories of all surviving nodes, which must be stopped
+    /// The data directories of all surviving nodes, including witnesses. The nodes must be stopped
     #[arg(required = true, value_name = "DIR")]
     dirs: Vec<PathBuf>,
     /// The data directory of the new cluster. The old ones stay unchanged
@@ -51,24 +51,14 @@ pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) 
     });
     let survey = survey.await?;
     survey.inspections().iter().try_for_each(|inspection| args.print(&describe(inspection)))?;
-    let Some(Choice { survivor, complete_upto, .. }) = survey.choose()? else {
+    let Some(choice) = survey.choose()? else {
         return Err(Failure::refused(format!(
             "none of these directories has an intact state: pass a backup, or a file of their snapshots/, to `{} restore`",
             program.name()
         )));
     };
-    let (id, last) = (survivor.id, survivor.log.last);
-    args.print(&format!(
-        "Node {id} is the most up-to-date. The new cluster has everything up to its entry {last}, and up to entry {complete_upto} \
-         nothing is missing. Writes are lost that were acknowledged and are on lost nodes only. If a majority of the old cluster can \
-         still be started, start it instead: nothing is lost then."
-    ))?;
-    if survivor.log_lost.is_some() {
-        args.print(&format!(
-            "This is a last resort: the log of node {id} is lost, and no other directory is as recent as its state. The writes \
-             that its log had after entry {last} are lost too, acknowledged or not."
-        ))?;
-    }
+    explain(&choice).iter().try_for_each(|line| args.print(line))?;
+    let Choice { survivor, last, beyond_gap, complete_upto, .. } = choice;
     args.confirm(&survivor.dir)?;
     let old_nodes = if args.no_fence { OldNodes::Ignore } else { OldNodes::Fence };
     let recovered = Progress::during("recovering", async |progress| {
@@ -79,6 +69,9 @@ pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) 
         let mut output = to_json(&new, &target);
         output["source"] = survivor_json(survivor);
         output["complete_upto"] = complete_upto.into();
+        output["last_index"] = last.index.into();
+        output["replayed"] = survivor.replays.iter().map(|(dir, _)| dir.to_string_lossy()).collect();
+        output["beyond_gap"] = beyond_gap.map(survivor_json).into();
         output["fencing"] = (!args.no_fence).into();
         output["survivors"] = survey.inspections().iter().map(inspection_json).collect();
         say!("{output}")?;
@@ -117,6 +110,45 @@ impl RecoverArgs {
     }
 }
 
+/// What the new cluster will have, and what is lost.
+fn explain<C: NodeTypes>(choice: &Choice<'_, C>) -> Vec<String> {
+    let Choice { survivor, last, beyond_gap, complete_upto, .. } = choice;
+    let id = survivor.id;
+    let mut lines = Vec::from_iter(survivor.is_witness.then(|| {
+        format!("No full replica has data, but the witness {id} has the whole log. It becomes a full replica: start it without --witness.")
+    }));
+    lines.extend(survivor.replays.iter().map(|(dir, log)| {
+        format!(
+            "The log of the witness in {} is replayed on node {id}, up to entry {}.",
+            dir.display(),
+            log.last
+        )
+    }));
+    lines.push(format!(
+        "Node {id} is the most up-to-date. The new cluster has everything up to its entry {last}, and up to entry {complete_upto} \
+         nothing is missing. Writes are lost that were acknowledged and are on lost nodes only. If a majority of the old cluster can \
+         still be started, start it instead: nothing is lost then."
+    ));
+    lines.extend((survivor.log_lost.is_some() && survivor.replays.is_empty()).then(|| {
+        format!(
+            "This is a last resort: the log of node {id} is lost, and no other directory is as recent as its state. The writes \
+             that its log had after entry {last} are lost too, acknowledged or not."
+        )
+    }));
+    lines.extend(beyond_gap.map(|Survivor { dir, log, .. }| {
+        format!(
+            "ACKNOWLEDGED WRITES WILL BE LOST: the old cluster committed entries up to at least {}. The witness in {} has entries up \
+             to {}, but cannot be replayed: it has purged those up to {}, and no survivor has all of them. Look for a more recent \
+             replica or backup, and keep that directory.",
+            log.hard_state.commit.max(log.purged.index),
+            dir.display(),
+            log.last,
+            log.purged
+        )
+    }));
+    lines
+}
+
 fn describe<C: NodeTypes>(inspection: &Inspection<C>) -> String {
     match inspection {
         Inspection::Usable(Survivor { dir, id, log, log_lost: None, .. }) => format!(
@@ -132,13 +164,20 @@ fn describe<C: NodeTypes>(inspection: &Inspection<C>) -> String {
                 log.last
             )
         }
+        Inspection::Witness(Survivor { dir, id, log, .. }) => format!(
+            "{}: node {id}, a witness with the entries after {} up to {}, committed up to {} as far as it knows",
+            dir.display(),
+            log.purged,
+            log.last,
+            log.hard_state.commit
+        ),
         Inspection::Unusable { dir, reason } => format!("{}: cannot be used: {reason}", dir.display()),
     }
 }
 
 fn inspection_json<C: NodeTypes>(inspection: &Inspection<C>) -> Value {
     match inspection {
-        Inspection::Usable(survivor) => survivor_json(survivor),
+        Inspection::Usable(survivor) | Inspection::Witness(survivor) => survivor_json(survivor),
         Inspection::Unusable { dir, reason } => json!({ "data_dir": dir.to_string_lossy(), "error": reason }),
     }
 }
@@ -151,5 +190,7 @@ fn survivor_json<C: NodeTypes>(survivor: &Survivor<C>) -> Value {
         "term": survivor.log.last.term,
         "committed_index": survivor.log.hard_state.commit,
         "log_lost": survivor.log_lost,
+        "purged_index": survivor.log.purged.index,
+        "is_witness": survivor.is_witness,
     })
 }

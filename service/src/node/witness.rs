@@ -13,10 +13,10 @@ use crate::Store;
 use crate::process::outcome::{Failure, Result};
 use crate::store::{Identity, StoreOptions};
 
-pub(super) const DIRECTORY: &str = "witness";
+pub(crate) const DIRECTORY: &str = "witness";
 /// What the directory has besides the log.
 pub(super) const FILES: &[&str] = &[RECORD, "witness.new", EMPTY_STORE];
-const RECORD: &str = "0.witness";
+pub(crate) const RECORD: &str = "0.witness";
 const EMPTY_STORE: &str = "empty";
 
 /// Smaller than the default, because a witness should need little disk.
@@ -80,6 +80,10 @@ pub(super) fn has_stores(store: &impl Store, is_witness: bool, dir: &Path) -> Re
     )))
 }
 
+pub(crate) fn wal_options(options: &StoreOptions) -> WalOptions {
+    options.wal(WalOptions { segment_bytes: SEGMENT_BYTES, ..WalOptions::default() })
+}
+
 /// Opens or creates the stores. The services of a node need a reader, so it also takes one from an empty `store`, which it deletes.
 pub(super) fn open<S: Store>(
     store: &S,
@@ -89,8 +93,7 @@ pub(super) fn open<S: Store>(
 ) -> Result<(Stores<S>, S::Reader)> {
     let options =
         StoreOptions { segment_bytes: options.segment_bytes.or(Some(SEGMENT_BYTES)), ..options.clone() };
-    let log =
-        WalLog::open(log(dir), identity, &options.wal(WalOptions::default())).map_err(Failure::refused)?;
+    let log = WalLog::open(log(dir), identity, &wal_options(&options)).map_err(Failure::refused)?;
     let files = WitnessFiles::open(dir.join(DIRECTORY)).map_err(Failure::refused)?;
 
     let empty = dir.join(DIRECTORY).join(EMPTY_STORE);

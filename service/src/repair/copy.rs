@@ -8,11 +8,13 @@ use std::time::SystemTime;
 
 use openconsensus_wal::{accept_lost_segments, inspect};
 
+use super::{Survivor, Target};
+use crate::Store;
 use crate::node::{fencing, id_file, plan, retired};
 use crate::process::new_directory::{LOST_AND_FOUND, NewDirectory};
 use crate::process::outcome::{Failure, Result};
 use crate::process::progress::Progress;
-use crate::store::OpenError;
+use crate::store::{Identity, OpenError, Opened};
 
 /// The entries of a data directory that belong to the node, not to its store.
 const NODE_FILES: &[&str] = &[
@@ -30,6 +32,38 @@ const LOG_FILES: &[&str] = &["log", "log.redb"];
 
 /// The size and modification time of each file.
 type Listing = BTreeMap<PathBuf, (u64, Option<SystemTime>)>;
+
+/// Copies the store of `survivor` to `new`, and opens it. For a witness, it creates an empty store.
+pub(super) fn open<S: Store>(
+    store: &S,
+    survivor: &Survivor<S::Types>,
+    new: &NewDirectory,
+    target: &Target,
+) -> Result<Opened<S>> {
+    if survivor.is_witness {
+        return reopen(store, survivor, new, target);
+    }
+    let mut source = Source::open(&survivor.dir, S::FILES)?;
+    if survivor.log_lost.is_some() {
+        source.omit_log();
+    }
+    source.copy_to(new, &target.progress)?;
+    if survivor.log_lost.is_none() {
+        return reopen(store, survivor, new, target);
+    }
+    let identity = Identity::new(&survivor.cluster, survivor.id);
+    store.open_without_log(new.path(), &identity, &target.store_options).map_err(Failure::refused)
+}
+
+/// Opens the copy that [`open`] has made.
+pub(super) fn reopen<S: Store>(
+    store: &S,
+    survivor: &Survivor<S::Types>,
+    new: &NewDirectory,
+    target: &Target,
+) -> Result<Opened<S>> {
+    store.open(new.path(), &Identity::new(&survivor.cluster, survivor.id), &target.store_options)
+}
 
 /// The store of a stopped node.
 pub(super) struct Source<'a> {

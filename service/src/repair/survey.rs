@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use openconsensus::{
-    ClusterId, Index, LogId, LogState, Membership, RaftLogReader, RaftLogStorage, RaftStateMachine,
+    ClusterId, Index, LatestLog, LogId, LogState, Membership, RaftLogReader, RaftLogStorage, RaftStateMachine,
 };
 use openconsensus_store_common::About;
 use openconsensus_store_state::survivors::{self, Candidate};
 use openconsensus_wal::inspect;
 
-use super::Target;
 use super::copy::Source;
+use super::{Target, witnesses};
 use crate::node::{id_file, witness};
 use crate::process::outcome::{Failure, Result};
 use crate::process::{data_dir, new_directory};
@@ -31,6 +31,8 @@ pub struct Survey<C: NodeTypes> {
 pub enum Inspection<C: NodeTypes> {
     /// An intact state.
     Usable(Survivor<C>),
+    /// The log of a witness, which may continue that of a full replica.
+    Witness(Survivor<C>),
     /// Nothing that can be recovered.
     Unusable {
         /// The data directory.
@@ -40,7 +42,7 @@ pub enum Inspection<C: NodeTypes> {
     },
 }
 
-/// A stopped node with an intact state.
+/// A stopped node with an intact state, or a stopped witness.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Survivor<C: NodeTypes> {
@@ -56,21 +58,32 @@ pub struct Survivor<C: NodeTypes> {
     pub log: LogState<C>,
     /// Why its log is lost, if it is. A log that has only lost its newest segments is used as far as it goes, if that is beyond the state.
     pub log_lost: Option<String>,
+    pub(crate) is_witness: bool,
+    /// The directories and logs of the witnesses that continue its log, in the order of their replay.
+    pub(crate) replays: Vec<(PathBuf, LogState<C>)>,
+    /// The directory of the most up-to-date witness that has purged entries which this node still lacks then.
+    pub(super) beyond_gap: Option<PathBuf>,
 }
 
 /// The survivor to [`recover`](super::recover) from.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Choice<'a, C: NodeTypes> {
-    /// The most up-to-date survivor.
+    /// The survivor that is the most up-to-date once the witnesses are replayed. If no full replica has data, it is a witness that has
+    /// purged nothing.
     pub survivor: &'a Survivor<C>,
+    /// The last entry that recovery keeps, from the survivor or a witness.
+    pub last: LogId,
+    /// A witness with later entries, which recovery cannot use, because the witness has purged earlier ones that no survivor has.
+    /// **Acknowledged writes are then lost.**
+    pub beyond_gap: Option<&'a Survivor<C>>,
     /// No acknowledged write up to this index is missing. Later ones may be.
     pub complete_upto: Index,
 }
 
 impl<C: NodeTypes> Survey<C> {
     /// Inspects `dirs` without changing them. A store that cannot be [inspected in place](Store::inspect) is copied into the target's
-    /// directory, one at a time, and the copy is removed.
+    /// directory, one at a time, and the copy is removed. So is a witness, and each store on which it tries that witness's log.
     ///
     /// # Errors
     ///
@@ -87,10 +100,7 @@ impl<C: NodeTypes> Survey<C> {
             }
             target.progress.describe(format_args!("inspecting {}", dir.display()));
             if witness::exists(dir)? {
-                inspections.push(Inspection::Unusable {
-                    dir: dir.clone(),
-                    reason: "it is a witness, which has no state".into(),
-                });
+                inspections.push(witnesses::inspect::<S>(dir, target).await?);
                 continue;
             }
             let in_place = store.inspect(dir)?;
@@ -100,7 +110,12 @@ impl<C: NodeTypes> Survey<C> {
             };
             inspections.push(with_remaining_log(store, dir, target, inspection).await?);
         }
-        Ok(Self { inspections })
+        let mut survey = Self { inspections };
+        // `choose` reports a mix of clusters.
+        if survey.choose().is_ok() {
+            witnesses::plan(store, &mut survey.inspections, target).await?;
+        }
+        Ok(survey)
     }
 
     /// The result for each directory, in order.
@@ -115,15 +130,33 @@ impl<C: NodeTypes> Survey<C> {
     ///
     /// The survivors belong to different clusters.
     pub fn choose(&self) -> Result<Option<Choice<'_, C>>> {
-        let usable = self.inspections.iter().filter_map(|inspection| match inspection {
-            Inspection::Usable(survivor) => Some(survivor),
-            Inspection::Unusable { .. } => None,
-        });
-        let survivors: Vec<&Survivor<C>> = usable.collect();
-        let candidates: Vec<_> = survivors.iter().map(|survivor| survivor.candidate()).collect();
+        let witnesses = || self.inspections.iter().filter_map(Inspection::witness);
+        let survivors: Vec<_> =
+            self.inspections.iter().filter_map(Inspection::replica).chain(witnesses()).collect();
+        let logs: Vec<_> = survivors.iter().map(|survivor| survivor.replayed_log()).collect();
+        let candidates: Vec<_> = survivors.iter().zip(&logs).map(|(one, log)| one.candidate(log)).collect();
         let latest = survivors::latest(&candidates).map_err(Failure::refused)?;
-        Ok(latest
-            .map(|latest| Choice { survivor: survivors[latest.place], complete_upto: latest.complete_upto }))
+        Ok(latest.map(|LatestLog { place, last, complete_upto }| {
+            let survivor = survivors[place];
+            let beyond_gap = witnesses().find(|witness| Some(&witness.dir) == survivor.beyond_gap.as_ref());
+            Choice { survivor, last, beyond_gap, complete_upto }
+        }))
+    }
+}
+
+impl<C: NodeTypes> Inspection<C> {
+    pub(super) fn replica(&self) -> Option<&Survivor<C>> {
+        match self {
+            Self::Usable(survivor) => Some(survivor),
+            Self::Witness(_) | Self::Unusable { .. } => None,
+        }
+    }
+
+    pub(super) fn witness(&self) -> Option<&Survivor<C>> {
+        match self {
+            Self::Witness(witness) => Some(witness),
+            Self::Usable(_) | Self::Unusable { .. } => None,
+        }
     }
 }
 
@@ -142,11 +175,21 @@ impl<C: NodeTypes> Survivor<C> {
     ) -> Result<Self, OpenError> {
         let foreign = |_| About(dir).foreign(format!("it belongs to {identity}, whose id is not a number"));
         let id = identity.node.parse().map_err(foreign)?;
-        Ok(Self { dir: dir.into(), cluster: identity.cluster, cluster_id, id, log, log_lost })
+        Ok(Self {
+            dir: dir.into(),
+            cluster: identity.cluster,
+            cluster_id,
+            id,
+            is_witness: log.hard_state.store.is_witness(),
+            log,
+            log_lost,
+            replays: Vec::new(),
+            beyond_gap: None,
+        })
     }
 
-    fn candidate(&self) -> Candidate<'_, C> {
-        Candidate::new(&self.dir, (&self.cluster, self.cluster_id), &self.log, self.log_lost.is_some())
+    fn candidate<'a>(&'a self, log: &'a LogState<C>) -> Candidate<'a, C> {
+        Candidate::new(&self.dir, (&self.cluster, self.cluster_id), log, self.log_lost.is_some())
     }
 }
 
@@ -160,7 +203,7 @@ async fn with_remaining_log<S: Store>(
     let state = match &found {
         Ok(Inspection::Usable(Survivor { log_lost: None, .. })) => return found,
         Ok(Inspection::Usable(survivor)) => survivor.log.last,
-        Ok(Inspection::Unusable { .. }) | Err(_) => LogId::ZERO,
+        Ok(Inspection::Witness(_) | Inspection::Unusable { .. }) | Err(_) => LogId::ZERO,
     };
     let has_log = inspect::exists(&dir.join("log")).unwrap_or(false);
     if !has_log || !matches!(store.verify_log(dir), Err(OpenError::Damaged { .. })) {
@@ -235,9 +278,19 @@ async fn inspect_copy<S: Store>(store: &S, dir: &Path, target: &Target) -> Resul
 
 /// Returns [`Survivor::log`], and the applied membership followed by all later ones, committed or not. Closes the store.
 pub(super) async fn read<S: Store>(
-    (mut log, mut state, _): Opened<S>,
+    (mut log, state, _): Opened<S>,
 ) -> Result<(LogState<S::Types>, Vec<Membership<S::Types>>)> {
-    let (stored, mut applied) = (log.load().await?, state.applied_state().await?);
+    let stored = log.load().await?;
+    read_loaded(log.reader(), stored, state).await
+}
+
+/// As [`read`], for a log that has been loaded.
+pub(super) async fn read_loaded<C: NodeTypes>(
+    mut reader: impl RaftLogReader<C>,
+    stored: LogState<C>,
+    mut state: impl RaftStateMachine<C>,
+) -> Result<(LogState<C>, Vec<Membership<C>>)> {
+    let mut applied = state.applied_state().await?;
     // A volatile state starts empty. An unreadable snapshot matters only if recovery needs it, which then reports it.
     if let Ok(Some(snapshot)) = state.current_snapshot().await
         && applied.last_applied.index < snapshot.meta.last.index
@@ -246,7 +299,7 @@ pub(super) async fn read<S: Store>(
     }
     let stored = survivors::covering(stored, applied.last_applied);
     let mut memberships = vec![applied.membership.membership];
-    let (mut reader, mut next) = (log.reader(), applied.last_applied.index.max(stored.purged.index) + 1);
+    let mut next = applied.last_applied.index.max(stored.purged.index) + 1;
     while next <= stored.last.index {
         let entries = reader.read(next..stored.last.index + 1, READ_BYTES_MAX).await?;
         if entries.is_empty() {

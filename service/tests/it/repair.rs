@@ -1,6 +1,7 @@
 //! The admin commands: backup, restore, recovery, comparison, and members by address.
 
 mod stores;
+mod witness;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -320,7 +320,7 @@ where
 }
 
 /// The memberships in the entries of `range`.
-async fn memberships_in<C, D>(
+pub(super) async fn memberships_in<C, D>(
     reader: &mut D,
     range: Range<Index>,
     read_bytes_max: u64,
@@ -356,7 +356,7 @@ where
 }
 
 /// The log id of the entry at `index`, which must exist.
-async fn entry_at<C, D>(reader: &mut D, index: Index) -> Result<LogId, StartError>
+pub(super) async fn entry_at<C, D>(reader: &mut D, index: Index) -> Result<LogId, StartError>
 where
     C: TypeConfig,
     D: RaftLogReader<C>,
@@ -366,7 +366,11 @@ where
 }
 
 /// Reads a non-empty prefix of `range`, whose first entry must exist.
-async fn read<C, D>(reader: &mut D, range: Range<Index>, bytes_max: u64) -> Result<Entries<C>, StartError>
+pub(super) async fn read<C, D>(
+    reader: &mut D,
+    range: Range<Index>,
+    bytes_max: u64,
+) -> Result<Entries<C>, StartError>
 where
     C: TypeConfig,
     D: RaftLogReader<C>,

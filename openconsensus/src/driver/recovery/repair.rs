@@ -13,9 +13,10 @@ use crate::types::{
 };
 
 use super::recover::{load, log_error, recover, recover_state_machine, state_machine_error};
+pub use super::replay::{WitnessReplay, replay_witness_log};
 
 /// The limit for each read of the log.
-const READ_BYTES_MAX: u64 = 1 << 20;
+pub(super) const READ_BYTES_MAX: u64 = 1 << 20;
 
 /// The most up-to-date log, from [`latest_log`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,8 +31,8 @@ pub struct LatestLog {
 }
 
 /// Picks the most up-to-date survivor for [`recover_cluster`], given each one's result of
-/// [`load`](RaftLogStorage::load). Returns `None` if all logs are empty. Omit witnesses, from which no cluster can be
-/// recovered.
+/// [`load`](RaftLogStorage::load). Returns `None` if all logs are empty. Omit witnesses, and first
+/// [replay](replay_witness_log) their logs on each survivor.
 ///
 /// As in an election, it compares the last entries by term, then by index. All logs must belong to the same cluster.
 pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
@@ -46,7 +47,8 @@ pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
 /// Reopen its stores, start it, and add nodes with [`Raft::change_membership`](crate::Raft::change_membership).
 ///
 /// Its whole log becomes committed, and **acknowledged writes that it lacks are lost**, so choose it with
-/// [`latest_log`]. If its log is lost too, pass an empty one to recover only the state, as a last resort.
+/// [`latest_log`]. If a witness survives, call [`replay_witness_log`] first. If the survivor's log is lost too, pass an
+/// empty one to recover only the state, as a last resort.
 ///
 /// The new cluster rejects the old nodes and may reuse their ids. Keep them down: an old quorum would still serve
 /// clients.
@@ -98,19 +100,8 @@ where
     let mut state = load(&mut log).await?;
     check_full(&state, &state_machine)?;
     check_codec(id, &node, &log)?;
-    if state.last == LogId::ZERO {
-        let (applied, snapshot) =
-            recover_state_machine(&mut state_machine, &mut log.reader(), &state).await?;
-        let last = applied.last_applied;
-        if last == LogId::ZERO {
-            return Err(RepairError::Empty);
-        }
-        // Recovery resets a log only to a snapshot, so the state needs one at its last entry.
-        if snapshot != last {
-            let built = state_machine.build_snapshot().await;
-            built.map_err(state_machine_error("building a snapshot of the state"))?;
-        }
-        save_term(last.term, &runtime, &mut state, &mut log).await?;
+    if cover_state(&runtime, &mut state, &mut log, &mut state_machine).await? == LogId::ZERO {
+        return Err(RepairError::Empty);
     }
     bootstrap_new_cluster(id, node, runtime, term_min, state, log, state_machine).await
 }
@@ -178,13 +169,13 @@ where
     bootstrap_new_cluster(id, node, runtime, term_min, state, log, state_machine).await
 }
 
-fn check_full<C: TypeConfig>(
+pub(super) fn check_full<C: TypeConfig>(
     log: &LogState<C>,
     state_machine: &impl RaftStateMachine<C>,
 ) -> Result<(), StartError> {
     if log.hard_state.store.is_witness() || state_machine.is_witness() {
         return Err(StartError::Incompatible(
-            "a witness has no state, so a new cluster must start from a full replica".into(),
+            "a witness has no state, so a new cluster must start from a full replica; replay the witness's log on that".into(),
         ));
     }
     Ok(())
@@ -199,6 +190,30 @@ fn check_codec<C: TypeConfig>(
     let (nodes, stores) = ([(id, node.clone())], [(id, StoreId::new(u128::MAX))]);
     let membership = Membership::founded(ClusterId::new(u128::MAX), id, nodes.into(), stores.into());
     MembershipGuard::new(&log.command_guard()).check(&membership).map_err(StartError::Incompatible)
+}
+
+/// Prepares an empty log to continue from the state. Returns the last entry of the log, or of the state if the log is empty.
+pub(super) async fn cover_state<C: TypeConfig>(
+    runtime: &impl AsyncRuntime,
+    state: &mut LogState<C>,
+    log: &mut impl RaftLogStorage<C>,
+    state_machine: &mut impl RaftStateMachine<C>,
+) -> Result<LogId, StartError> {
+    if state.last != LogId::ZERO {
+        return Ok(state.last);
+    }
+    let (applied, snapshot) = recover_state_machine(state_machine, &mut log.reader(), state).await?;
+    let last = applied.last_applied;
+    if last == LogId::ZERO {
+        return Ok(last);
+    }
+    // Recovery resets a log only to a snapshot, so the state needs one at its last entry.
+    if snapshot != last {
+        let built = state_machine.build_snapshot().await;
+        built.map_err(state_machine_error("building a snapshot of the state"))?;
+    }
+    save_term(last.term, runtime, state, log).await?;
+    Ok(last)
 }
 
 /// Saves the term of the restored state in an empty log. Recovery would otherwise see a state from a term that the log

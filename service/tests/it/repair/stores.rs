@@ -23,7 +23,7 @@ use openconsensus_wal::WalLog;
 use super::{assert_refused, image};
 use crate::common::{Counters, add};
 
-type Types = openconsensus_snapshot_store::Types<Counters>;
+pub(super) type Types = openconsensus_snapshot_store::Types<Counters>;
 
 const PROFILE: Profile = <Counters as Program>::PROFILE;
 const ADDRESS: &str = "127.0.0.1:7001";
@@ -92,13 +92,13 @@ impl openconsensus_fjall::Application<Types> for Amounts {
     }
 }
 
-fn target(dir: &Path) -> Target {
+pub(super) fn target(dir: &Path) -> Target {
     let mut target = Target::new(dir, ADDRESS);
     target.store_options.segment_bytes = Some(1 << 20);
     target
 }
 
-fn open<S: Store>(store: &S, dir: &Path, id: u64) -> Opened<S> {
+pub(super) fn open<S: Store>(store: &S, dir: &Path, id: u64) -> Opened<S> {
     store.open(dir, &Identity::new("test", id), &target(dir).store_options).unwrap()
 }
 
