@@ -3,6 +3,7 @@
 mod builder;
 mod compare;
 pub(crate) mod discovery;
+mod disk_full;
 mod exposition;
 pub mod fencing;
 mod gate;

@@ -22,8 +22,8 @@ use super::proxy::Upstream;
 use super::readiness::Health;
 use super::usage::Usage;
 use super::{
-    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, compare, fencing, initialize, leader,
-    moved, retired, stores, witness, zone,
+    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, compare, disk_full, fencing,
+    initialize, leader, moved, retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::grpc::raw::RawServer;
@@ -184,6 +184,7 @@ fn spawn_tasks<P: Service>(
         let (recorded, discovery) = (zone::record(raft.clone(), name.clone(), plan), discovery.clone());
         tasks.spawn(recorded.map(move |()| discovery.on_zone_recorded()).map(Ok));
     }
+    tasks.spawn(disk_full::report(raft.clone(), node.admin().info().reserve.clone()).map(Ok));
     tasks.spawn(compare::every(plan.compare_interval, raft).map(|never| match never {}));
     for task in &builder.leader_tasks {
         tasks.spawn(leader::run(node.clone(), task.clone()).map(Ok));

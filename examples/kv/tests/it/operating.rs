@@ -300,7 +300,11 @@ fn a_cluster_whose_disks_are_all_full_can_be_read_and_deleted_from_and_recovers(
     cluster.nodes.iter().for_each(fill);
     until("all disks to be nearly full", || all_say(&cluster, NEARLY_FULL));
     reads(&cluster, "k0");
+    let term = || cluster.status_of(1)["status"]["term"].clone();
+    let before = term();
+    std::thread::sleep(std::time::Duration::from_secs(3)); // paces the delete, so that a transfer would come first
     deletes(&cluster, "k0");
+    assert_eq!(term(), before, "leadership moves between full disks");
     restart(&mut cluster);
     reads(&cluster, "k1");
     deletes(&cluster, "k1");
@@ -324,7 +328,36 @@ fn a_cluster_whose_disks_are_all_full_can_be_read_and_deleted_from_and_recovers(
     });
 }
 
-/// Its leader has more room, and knows nothing of it.
+#[test]
+#[ignore = "needs permission to mount"]
+fn a_leader_whose_disk_alone_is_full_hands_over() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster { nodes: (1..=3).map(|id| Node::new(folder.path(), id)).collect(), folder };
+    cluster.nodes[0].mount_small_disk(64);
+    let list = cluster.list();
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.start(&["--init", &list, "--disk-reserve-bytes", "16777216"]));
+    cluster.elect_first();
+    cluster.transfer(&["1"]);
+    let until_health = |expected: &str| {
+        until(expected, || {
+            Some(cluster.status_of(1)).filter(|one| one["health"] == expected).ok_or_else(String::new)
+        });
+    };
+
+    // It leaves 2 MiB, less than a quarter of the reserve.
+    let free = openconsensus_store_common::room::free_bytes(&cluster.nodes[0].dir).unwrap();
+    others(&cluster.nodes[0], (free >> 20) as usize - 2);
+    until_health("disk_full");
+    until("another leader", || if cluster.leader() == 0 { Err(String::new()) } else { Ok(()) });
+    cluster.kv(&["put", "new", "1"]).ok();
+    others(&cluster.nodes[0], 0);
+    until_health("ok");
+}
+
+/// Its leader has more room, and keeps accepting writes.
 #[test]
 #[ignore = "needs permission to mount"]
 fn a_follower_whose_disk_gets_full_is_shown_and_goes_on_when_it_has_room() {
