@@ -47,6 +47,52 @@ tests:
         eval_time: 30s
         exp_samples:
           - { labels: '{alertname="KvMemberReplaced", severity="critical", node="1"}', value: 1 }
+  - name: KvWitnessLogRunsOut
+    interval: 30s
+    input_series:
+      - *node1
+      - *node2
+      - *node3
+      - { series: 'openconsensus_peer_witness_log_used_ratio{node="1", peer="3"}', values: 0.25x2 }
+      - { series: 'openconsensus_peer_witness_log_used_ratio{node="2", peer="3"}', values: 0.24x2 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="KvWitnessLogRunsOut", severity="warning", node="1"}', value: 1 }
+  # Node 2 has no peer.
+  - name: KvNodeHasOnlyCopy
+    interval: 30s
+    input_series:
+      - *node1
+      - *node2
+      - *node3
+      - { series: 'openconsensus_node_loss{node="1", member="1", outcome="may_lose_writes"}', values: 1x2 }
+      - { series: 'openconsensus_peer_active{node="1", peer="3"}', values: 1x2 }
+      - { series: 'openconsensus_node_loss{node="2", member="2", outcome="may_lose_writes"}', values: 1x2 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="KvNodeHasOnlyCopy", severity="critical", node="1"}', value: 1 }
+  # The cluster of node 2 has one zone.
+  - name: KvZoneHasOnlyCopy
+    interval: 30s
+    input_series:
+      - *node1
+      - *node2
+      - *node3
+      - { series: 'openconsensus_zone_loss{node="1", zone="a", outcome="may_lose_writes"}', values: 1x10 }
+      - { series: 'openconsensus_zone_loss{node="1", zone="b", outcome="may_lose_writes"}', values: 0x10 }
+      - { series: 'openconsensus_zone_loss{node="2", zone="a", outcome="may_lose_writes"}', values: 1x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m30s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="KvZoneHasOnlyCopy", severity="warning", node="1"}', value: 1 }
   - name: KvReplicaDiverged
     interval: 30s
     input_series:

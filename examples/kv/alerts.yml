@@ -48,6 +48,33 @@ groups:
         annotations:
           summary: Node {{ $labels.peer }} has lost some or all of its data
           description: It was started with an empty directory, or from an old copy of it. It counts toward no quorum. Restart it on the right volume if that still exists. Otherwise replace it under a new id with `kv member replace`.
+      - alert: KvWitnessLogRunsOut
+        # A share of the log that a witness retains. The rest is the time that an operator has to respond.
+        expr: openconsensus_peer_witness_log_used_ratio >= 0.25 and on (job, instance, node) kv_build_info
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.peer }} lacks {{ $value | humanizePercentage }} of the log that a witness retains
+          description: At 100% the witness purges entries that it needs, and losing the other replica then loses acknowledged writes. Bring it back, replace it, or pause the writers.
+      - alert: KvNodeHasOnlyCopy
+        # It does not fire for a cluster of one node.
+        expr: openconsensus_node_loss{outcome="may_lose_writes"} == 1 and on (job, instance, node) openconsensus_peer_active >= 0 and on (job, instance, node) kv_build_info
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The loss of node {{ $labels.member }} could now lose acknowledged writes
+          description: Keep its disk, and take a backup. `kv status` shows which members are down or lag. Bring them back, or add a full voter.
+      - alert: KvZoneHasOnlyCopy
+        # It does not fire for a cluster in one zone.
+        expr: openconsensus_zone_loss{outcome="may_lose_writes"} == 1 and on (job, instance, node) count by (job, instance, node) (openconsensus_zone_loss{outcome="may_lose_writes"} >= 0) > 1 and on (job, instance, node) kv_build_info
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The loss of zone {{ $labels.zone }} could now lose acknowledged writes
+          description: Bring back the members in other zones that are down or lag. If a quorum lies in that zone, move a voter, or run `kv zones require 2`.
       - alert: KvReplicaDiverged
         expr: openconsensus_replica_diverged == 1 and on (job, instance, node) kv_build_info
         for: 0s
@@ -80,7 +107,7 @@ groups:
           severity: critical
         annotations:
           summary: The disk of node {{ $labels.node }} is full
-          description: The node is using its disk reserve. If it leads, it rejects puts and accepts deletes. Enlarge the disk, or remove other files from it.
+          description: The node is using its disk reserve. If it leads, it hands over to a voter that has space; without one it rejects puts and accepts deletes. Enlarge the disk, or remove other files from it.
       - alert: KvApplyLags
         # The range keeps the timer running while a node alternates between slow and stalled.
         expr: max_over_time(kv:node_fault{fault=~"apply_.*"}[1m])
@@ -101,7 +128,7 @@ groups:
           description: 'The cluster may not survive the loss of another node. Remedy: {{ $labels.remedy }}.'
       - alert: KvNodeUnhealthy
         # A stalled or slow disk, failing snapshots, slow commits, a wrong address, and any other fault that has no rule of its own.
-        expr: max_over_time(kv:node_fault{fault!~"apply_.*|log_lagging|unreachable|data_lost"}[1m])
+        expr: max_over_time(kv:node_fault{fault!~"apply_.*|log_lagging|unreachable|data_lost|disk_full"}[1m])
         for: 2m
         labels:
           severity: warning

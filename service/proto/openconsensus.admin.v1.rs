@@ -247,6 +247,29 @@ pub struct Diagnosis {
     /// Its wall clock, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "7")]
     pub clock_ms: u64,
+    /// Set on a leader, once it knows its peers.
+    #[prost(message, optional, tag = "8")]
+    pub losses: ::core::option::Option<Losses>,
+}
+/// What the permanent loss of each node or zone would do now, given the members that are down or lag.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Losses {
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeLoss>,
+    #[prost(message, optional, tag = "2")]
+    pub zones: ::core::option::Option<ZonesResponse>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeLoss {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// As in Zone.
+    #[prost(string, tag = "2")]
+    pub loss: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -677,7 +700,8 @@ pub struct Zone {
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<u64>,
-    /// What its loss would do: `survives`, `blocks_writes`, `needs_recovery` or `may_lose_writes`.
+    /// What its loss would do: `survives`, `blocks_writes`, `needs_recovery` or `may_lose_writes`. In Losses also
+    /// `awaits_member`: writes would fail until a member that is down returns.
     #[prost(string, tag = "3")]
     pub loss: ::prost::alloc::string::String,
     /// The same, human-readable.

@@ -1,5 +1,6 @@
 //! `status`: prints the status of every member.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
@@ -7,10 +8,15 @@ use comfy_table::{LineStyle, Table, TableStyle};
 use openconsensus_network_grpc::cluster::format_id;
 
 use super::ClientArgs;
+use super::member::list;
+use super::zones::Zones;
 use crate::Program;
 use crate::client::status::{ClusterStatus, MemberReport, Report};
 use crate::process::outcome::{Exit, Result, say};
-use crate::proto::NodeStatus;
+use crate::proto::{Losses, NodeStatus};
+
+/// How long each member may take to respond.
+pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `status`.
 #[derive(Clone, Debug, Args)]
@@ -22,23 +28,28 @@ pub struct StatusArgs<P: Program> {
     json: bool,
 }
 
-/// Prints the status of every member. The result is negative if no leader responds, or another cluster keeps a member from serving.
+/// Prints the status of every member. The result is negative if no leader responds, a witness is stuck, or another cluster keeps a
+/// member from serving.
 ///
 /// # Errors
 ///
 /// No endpoint responds, or the endpoints belong to different clusters.
 pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
     let client = args.client.admin()?;
-    let timeout = client.timeout().min(Duration::from_secs(2));
+    let timeout = client.timeout().min(MEMBER_TIMEOUT);
     let cluster = Report::collect(&client, timeout).await?;
     let cluster_id = client.cluster_id().map(format_id);
-    // An earlier release does not know the call.
-    let zones = client.with_timeout(timeout).try_zones().await.filter(|zones| !zones.zones.is_empty());
+    let zones = match Zones::now(&cluster) {
+        // An earlier release does not know the call.
+        None => client.with_timeout(timeout).try_zones().await.map(Zones::if_healthy),
+        now => now,
+    };
+    let zones = zones.filter(|zones| !zones.response.zones.is_empty());
     if args.json {
         let mut json = P::amend_status(cluster.to_json());
         json["cluster_id"] = cluster_id.into();
         if let Some(zones) = zones {
-            json["zones"] = serde_json::json!(zones);
+            json["zones"] = zones.to_json();
         }
         say!("{json}")?;
     } else {
@@ -46,8 +57,11 @@ pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
         if let Some(id) = cluster_id {
             say!("\ncluster id: {id}")?;
         }
+        if let Some(losses) = cluster.losses() {
+            say!("\n{}", loss_lines(losses))?;
+        }
         if let Some(zones) = &zones {
-            say!("\n{}", super::zones::describe(zones))?;
+            say!("\n{}", zones.describe())?;
         }
         if let Some(status) = cluster.leader_status() {
             if !status.latencies.is_empty() {
@@ -125,6 +139,17 @@ fn member_table(cluster: &Report) -> Table {
         table.add_row(start.into_iter().chain(rest).chain([health.to_owned()]));
     }
     table
+}
+
+/// One line for each outcome that the loss of a node would have.
+fn loss_lines(losses: &Losses) -> String {
+    let mut outcomes = BTreeMap::<_, Vec<u64>>::new();
+    losses.nodes.iter().for_each(|node| outcomes.entry(&node.description).or_default().push(node.id));
+    let lines = outcomes.iter().map(|(outcome, ids)| match &ids[..] {
+        [id] => format!("if node {id} is lost, {outcome}"),
+        _ => format!("if one of the nodes {} is lost, {outcome}", list(ids)),
+    });
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// The leader's latency by stage, which shows where writes are slow.
@@ -251,6 +276,25 @@ mod tests {
         let fault = Some(Fault { name: "other_cluster".into(), ..Fault::default() });
         leader.status.as_mut().unwrap().health = Some(NodeHealth { fault, ..NodeHealth::default() });
         assert!(!report(&leader).is_serving());
+    }
+
+    #[test]
+    fn witness_that_no_full_voter_can_follow_is_named() {
+        for (role, committed, is_stuck) in [("follower", 5, true), ("leader", 5, true), ("leader", 20, false)]
+        {
+            let (mut full, mut witness) =
+                (member(2, "follower", 2, committed, committed), member(3, role, 2, 50, 50));
+            full.status.as_mut().unwrap().committed_index = committed;
+            (witness.member.kind, witness.status.as_mut().unwrap().purged_index) = ("witness".into(), 20);
+            let cluster =
+                ClusterStatus { leader: (role == "leader").then_some(3), members: vec![full, witness] };
+            assert_eq!(
+                cluster.remarks().concat().contains("the witness 3 is stuck"),
+                is_stuck,
+                "{cluster:?}"
+            );
+            assert_eq!(Report::from(cluster).is_serving(), !is_stuck);
+        }
     }
 
     #[test]

@@ -2,10 +2,13 @@
 
 use clap::{Args, Subcommand};
 use openconsensus::check_zone_name;
+use serde_json::{Value, json};
 
 use super::ClientArgs;
 use super::member::{ChangeArgs, MemberRef, list, resolve_all};
+use super::status::MEMBER_TIMEOUT;
 use crate::Program;
+use crate::client::status::Report;
 use crate::process::outcome::{Exit, Result, say};
 use crate::proto::ZonesResponse;
 
@@ -18,7 +21,7 @@ pub struct ZonesArgs<P: Program> {
 
 #[derive(Clone, Debug, Subcommand)]
 enum ZonesCommand<P: Program> {
-    /// Show the zones, and what the loss of each would do
+    /// Show the zones, and what the loss of each would do now
     Show {
         #[command(flatten)]
         client: ClientArgs<P>,
@@ -68,8 +71,11 @@ pub(super) fn parse_zone(name: &str) -> Result<String, String> {
 pub async fn zones<P: Program>(args: ZonesArgs<P>) -> Result<Exit> {
     match args.command {
         ZonesCommand::Show { client, json } => {
-            let zones = client.admin()?.zones().await?;
-            say!("{}", if json { serde_json::json!(zones).to_string() } else { describe(&zones) })?;
+            let admin = client.admin()?;
+            let if_healthy = admin.zones().await?;
+            let cluster = Report::collect(&admin, admin.timeout().min(MEMBER_TIMEOUT)).await.ok();
+            let zones = cluster.as_ref().and_then(Zones::now).unwrap_or(Zones::if_healthy(if_healthy));
+            say!("{}", if json { zones.to_json().to_string() } else { zones.describe() })?;
         }
         ZonesCommand::Set { change, zone, members } => assign(&change, &zone, &members).await?,
         ZonesCommand::Unset { change, members } => assign(&change, "", &members).await?,
@@ -95,14 +101,48 @@ fn rule(commit_zones: u32) -> String {
     }
 }
 
-/// The rule, and one line for each zone.
-pub(super) fn describe(ZonesResponse { commit_zones, zones, unassigned }: &ZonesResponse) -> String {
-    let mut lines = vec![rule(*commit_zones)];
-    lines.extend(zones.iter().map(|zone| {
-        format!("zone {} (nodes {}): if it is lost, {}", zone.name, list(&zone.members), zone.description)
-    }));
-    if !unassigned.is_empty() {
-        lines.push(format!("in no zone, and assumed to survive: nodes {}", list(unassigned)));
+/// The zones, and what the loss of each would do.
+pub(super) struct Zones {
+    pub(super) response: ZonesResponse,
+    /// Whether that counts the members which are down or lag.
+    is_current: bool,
+}
+
+impl Zones {
+    pub(super) fn now(cluster: &Report) -> Option<Self> {
+        Some(Self { response: cluster.losses()?.zones.clone()?, is_current: true })
     }
-    lines.join("\n")
+
+    pub(super) fn if_healthy(response: ZonesResponse) -> Self {
+        Self { response, is_current: false }
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let mut json = json!(self.response);
+        json["is_current"] = self.is_current.into();
+        json
+    }
+
+    /// The rule, and one line for each zone.
+    pub(super) fn describe(&self) -> String {
+        let ZonesResponse { commit_zones, zones, unassigned } = &self.response;
+        let caveat = if self.is_current {
+            ""
+        } else {
+            " (if all other members are healthy, which no leader confirms)"
+        };
+        let mut lines = vec![rule(*commit_zones)];
+        lines.extend(zones.iter().map(|zone| {
+            format!(
+                "zone {} (nodes {}): if it is lost, {}{caveat}",
+                zone.name,
+                list(&zone.members),
+                zone.description
+            )
+        }));
+        if !unassigned.is_empty() {
+            lines.push(format!("in no zone, and assumed to survive: nodes {}", list(unassigned)));
+        }
+        lines.join("\n")
+    }
 }

@@ -10,7 +10,8 @@ use super::{Admin, ClientError, MemberChange};
 use crate::proto::{self, ADMIN_SERVICE, MemberResponse, ZonesResponse};
 
 impl Admin {
-    /// The zones and what the loss of each would do, as the first node that responds sees them.
+    /// The zones as the first node that responds sees them, and what the loss of each would do if all other members were healthy.
+    /// The leader's [`Diagnosis`](proto::Diagnosis) has what it would do now.
     ///
     /// # Errors
     ///

@@ -260,7 +260,8 @@ impl<C: NodeTypes> AdminService<C> {
 
     /// Serves `Zones`.
     pub fn zones(&self) -> proto::ZonesResponse {
-        status::zones(&self.raft.metrics().latest().membership.membership)
+        let membership = &self.raft.metrics().latest().membership.membership;
+        status::zones(membership, |zone| membership.zone_loss(zone))
     }
 
     /// Serves `SetZones`.

@@ -3,6 +3,7 @@
 mod conditions;
 mod disk;
 mod faults;
+mod losses;
 
 use openconsensus::{Histograms, MetricsWatch, PeerMetrics, RaftMetrics, Standing};
 use openconsensus_store_state::StoreKind;
@@ -11,8 +12,7 @@ use super::health::HealthTracker;
 use super::{NetworkStatus, NodeInfo};
 use crate::metrics::clock;
 use crate::proto::{
-    Counters, Diagnosis, Latency, Member, Membership, NodeStatus, PeerError, PeerStatus, Queues, Zone,
-    ZonesResponse,
+    Counters, Diagnosis, Latency, Member, Membership, NodeStatus, PeerError, PeerStatus, Queues,
 };
 use crate::tls::Tls;
 use crate::{NodeTypes, Profile};
@@ -20,6 +20,7 @@ use conditions::{conditions, tls_conditions};
 pub use disk::DiskBytes;
 pub(super) use disk::Layout;
 use disk::Unmeasured;
+pub(super) use losses::zones;
 
 /// The file or directory that marks each supplied store.
 pub(crate) const STATE_MARKERS: [&str; 3] =
@@ -42,7 +43,11 @@ pub(super) async fn diagnose<C: NodeTypes>(sources: Sources<'_, C>) -> Diagnosis
     let Sources { watch, health, info, layout, profile, network, tls, other_cluster } = sources;
     let (disk, of_tls) = tokio::join!(layout.measure(info), tls_conditions(tls));
     let (metrics, has_diverged) = (watch.latest(), watch.has_diverged());
-    let conditions = [conditions(&metrics, &info.reserve, network), of_tls].concat();
+    let (membership, of_peers) = (&metrics.membership.membership, watch.health());
+    let conditions =
+        [conditions(&metrics, &info.reserve, network), losses::conditions(membership, &of_peers), of_tls]
+            .concat();
+    let losses = losses::losses(membership, &of_peers);
     let mut status = node_status(&metrics, info, profile, network);
     status.conditions = conditions.iter().map(|condition| condition.text.clone()).collect();
     health.add_to(&mut status);
@@ -66,7 +71,16 @@ pub(super) async fn diagnose<C: NodeTypes>(sources: Sources<'_, C>) -> Diagnosis
     own.fault = faults.first().cloned();
 
     let (disk_bytes, clock_ms) = (disk.ok().map(|disk| disk.total()), clock::now_ms());
-    Diagnosis { status: Some(status), faults, conditions, has_diverged, clock_skew_ms, disk_bytes, clock_ms }
+    Diagnosis {
+        status: Some(status),
+        faults,
+        conditions,
+        has_diverged,
+        clock_skew_ms,
+        disk_bytes,
+        clock_ms,
+        losses,
+    }
 }
 
 /// Everything but the sizes of the files, the conditions and the health.
@@ -139,25 +153,6 @@ fn membership<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Membership {
             .iter()
             .map(|(id, address)| Member { id: *id, address: address.clone(), kind: kind(*id).into() })
             .collect(),
-    }
-}
-
-pub(super) fn zones<C: NodeTypes>(membership: &openconsensus::Membership<C>) -> ZonesResponse {
-    let members =
-        |zone| membership.nodes().keys().copied().filter(|id| membership.zone(*id) == zone).collect();
-    let zones = membership.zones().into_iter().map(|name| {
-        let loss = membership.zone_loss(name);
-        Zone {
-            name: name.into(),
-            members: members(Some(name)),
-            loss: loss.name().into(),
-            description: loss.to_string(),
-        }
-    });
-    ZonesResponse {
-        commit_zones: membership.commit_zones(),
-        zones: zones.collect(),
-        unassigned: members(None),
     }
 }
 

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::nodes::scrape::{Scrape, http_request, metrics_address};
 use crate::nodes::{Cluster, Node, TIMEOUT, kv, shared_library, until};
+use crate::witness;
 
 /// An alert rule in `alerts.yml`.
 struct Rule {
@@ -219,6 +220,9 @@ rules_fire! {
         cluster.nodes[one].start(&[]);
         watch.until_it_fires();
     };
+    fires_before_a_witness_purges: "KvWitnessLogRunsOut" => |rule| fires_when_a_replica_lacks(rule, 6);
+    fires_on_only_copy_on_a_node: "KvNodeHasOnlyCopy" => |rule| fires_when_a_replica_lacks(rule, 56);
+    fires_on_only_copy_in_a_zone: "KvZoneHasOnlyCopy" => |rule| fires_when_a_replica_lacks(rule, 56);
     fires_on_diverged_replica: "KvReplicaDiverged" => |rule| {
         let mut cluster = cluster(&["--compare-interval-seconds", "1"]);
         let (leader, [one, other]) = cluster.roles();
@@ -321,6 +325,16 @@ rules_fire! {
         std::fs::write(cluster.folder.path().join("ca.pem"), "-----BEGIN X509 CRL-----").unwrap();
         until_health("503", "tls_error");
     };
+}
+
+/// Stops one of two replicas beside a witness, and then makes this many [writes](witness::write).
+fn fires_when_a_replica_lacks(rule: &str, writes: usize) {
+    let mut cluster = witness::cluster();
+    cluster.nodes[1].kill();
+    witness::write(&cluster, 1);
+    let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
+    witness::write(&cluster, writes);
+    watch.until_it_fires();
 }
 
 /// Returns a single-node cluster whose clock has jumped by an hour.

@@ -22,3 +22,4 @@ mod script;
 mod steer;
 mod tls;
 mod watch;
+mod witness;

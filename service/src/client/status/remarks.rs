@@ -3,8 +3,8 @@
 use openconsensus::HealthFault;
 
 use super::report::{Cause, MemberReport, Report};
-use crate::proto::Fault;
 use crate::proto::condition::Kind;
+use crate::proto::{Fault, NodeStatus};
 
 const MAJORITY_LOST: &str = "a majority of the voters is replaced by empty nodes: bring their data back, or run `recover` on a node \
                              that has data";
@@ -84,9 +84,10 @@ impl Report {
 
     /// The faults of a member that no other remark covers.
     fn faults<'a>(&'a self, one: &'a MemberReport) -> impl Iterator<Item = Remark> + 'a {
-        // The leader's conditions explain the first two in more detail.
+        // The leader's conditions explain the first two in more detail, and the member's own a full disk.
         let cut_off = self.is_cut_off(one).then_some(HealthFault::Unreachable);
-        let covered = [Some(HealthFault::DataLost), Some(HealthFault::WrongAddress), cut_off];
+        let disk_full = one.status.as_ref().map(|_| HealthFault::DiskFull);
+        let covered = [Some(HealthFault::DataLost), Some(HealthFault::WrongAddress), cut_off, disk_full];
         let is_new = move |fault: &&Fault| covered.iter().flatten().all(|known| known.name() != fault.name);
         self.faults_of(one).into_iter().filter(is_new).map(|Fault { cause, remedy, .. }| Remark {
             topic: Topic::Other,
@@ -102,6 +103,13 @@ impl Report {
     }
 
     fn leadership(&self) -> Option<Remark> {
+        if let Some(NodeStatus { id, purged_index, .. }) = self.stuck_witness() {
+            let text = format!(
+                "the witness {id} is stuck: it has the latest entries, but has purged those up to {purged_index}, which every full voter \
+                 that responds lacks. Writes fail until a more up-to-date full voter returns; `recover` would lose acknowledged writes"
+            );
+            return Some(Remark { topic: Topic::Other, text });
+        }
         let (topic, text) = match self.leader_status() {
             None if self.has_lost_majority() => {
                 (Topic::NoLeader, format!("no leader has responded, and {MAJORITY_LOST}"))
@@ -141,7 +149,7 @@ fn conditions(one: &MemberReport) -> Vec<Remark> {
 mod tests {
     use super::super::report::Problem;
     use super::*;
-    use crate::proto::{Member, NodeStatus};
+    use crate::proto::Member;
 
     /// Node 1 is a follower. Nodes 2 and 3 have a problem with this cause and text.
     fn last_remark(cause: Cause, text: &str) -> String {

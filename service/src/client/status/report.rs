@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::proto::{Diagnosis, Fault, Member, NodeStatus, PeerStatus};
+use crate::proto::{Diagnosis, Fault, Losses, Member, NodeStatus, PeerStatus};
 
 /// A [`ClusterStatus`](super::ClusterStatus) with the facts for which that released type has no fields.
 #[derive(Debug)]
@@ -58,10 +58,43 @@ impl Report {
         self.members.iter().find(|one| Some(one.member.id) == self.leader)?.status.as_ref()
     }
 
-    /// Whether a leader has responded, and no member rejects clients because of another cluster.
+    /// What each loss would do now. Only a leader knows, and none of release 0.1.3 or earlier.
+    pub(crate) fn losses(&self) -> Option<&Losses> {
+        self.members
+            .iter()
+            .find(|one| Some(one.member.id) == self.leader)?
+            .diagnosis
+            .as_ref()?
+            .losses
+            .as_ref()
+    }
+
+    /// A witness that no responding full voter can catch up from or win against, unless a full voter leads.
+    pub(super) fn stuck_witness(&self) -> Option<&NodeStatus> {
+        let of_kind = |kind| {
+            self.members
+                .iter()
+                .filter(move |one| one.member.kind == kind)
+                .filter_map(|one| one.status.as_ref())
+        };
+        let last = |status: &NodeStatus| (status.last_term, status.last_index);
+        let witness = of_kind("witness").max_by_key(|witness| last(witness))?;
+        let is_cut_off = |full: &NodeStatus| {
+            let can_use =
+                |other: &NodeStatus| last(full) < last(other) && other.purged_index <= full.committed_index;
+            Some(full.id) != self.leader && last(full) < last(witness) && !of_kind("witness").any(can_use)
+        };
+        let has_leader_elsewhere = witness.leader.is_some_and(|leader| leader != witness.id);
+        (!has_leader_elsewhere && of_kind("voter").next().is_some() && of_kind("voter").all(is_cut_off))
+            .then_some(witness)
+    }
+
+    /// Whether a leader other than a stuck witness has responded, and no member rejects clients because of another cluster.
     pub(crate) fn is_serving(&self) -> bool {
         let mut faults = self.members.iter().flat_map(|one| self.faults_of(one));
-        self.leader.is_some() && faults.all(|fault| fault.name != Fault::OTHER_CLUSTER)
+        self.leader.is_some()
+            && self.stuck_witness().is_none()
+            && faults.all(|fault| fault.name != Fault::OTHER_CLUSTER)
     }
 
     /// The leader's view of member `id`.
@@ -111,8 +144,10 @@ impl Report {
                 status[key] = Value::Null;
             }
         }
+        let loss = self.losses().and_then(|losses| losses.nodes.iter().find(|node| node.id == one.member.id));
         json!({
             "member": one.member,
+            "loss": loss.map(|node| &node.loss),
             "status": status,
             "error": problem.map(|problem| &problem.text),
             "error_cause": problem.map(|problem| problem.cause),

@@ -12,7 +12,7 @@ use crate::proto::condition::Kind;
 use crate::server::NetworkStatus;
 use crate::tls::Tls;
 
-/// All but those of [`tls_conditions`].
+/// All but those of [`tls_conditions`], and those about witnesses and zones.
 pub(super) fn conditions<C: NodeTypes>(
     metrics: &RaftMetrics<C>,
     reserve: &Reserve,
@@ -40,7 +40,6 @@ pub(super) fn conditions<C: NodeTypes>(
     holds
         .chain(transfer.map(|text| condition(Kind::InProgress, text)))
         .chain(low_space.map(|text| condition(Kind::DiskFull, text)))
-        .chain(unreachable_zones(metrics).filter(|_| leads).map(other))
         .chain(wrong_peers(metrics))
         .chain(rejected_messages(metrics).map(other))
         .chain(refused_calls(network).map(other))
@@ -63,15 +62,6 @@ fn condition(kind: Kind, text: impl Into<String>) -> Condition {
 
 fn other(text: String) -> Condition {
     condition(Kind::Other, text)
-}
-
-/// The zones in which no member responds to this leader, if writes need several.
-fn unreachable_zones<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Option<String> {
-    let membership = &metrics.membership.membership;
-    let responsive = members(metrics).filter(|(_, peer)| peer.active).map(|(id, _)| *id).chain([metrics.id]);
-    let down = &membership.zones() - &responsive.filter_map(|id| membership.zone(id)).collect();
-    let (required, down) = (membership.commit_zones(), Vec::from_iter(down).join(", "));
-    (1 < required && !down.is_empty()).then(|| format!("no member responds in zone {down}, and a write needs {required} zones: if writes fail, lower that with `zones require`"))
 }
 
 /// The last call that the transport has rejected, and the count of such calls.

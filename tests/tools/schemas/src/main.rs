@@ -91,7 +91,7 @@ fn generate() -> Result<Files, Box<dyn Error>> {
         admin = admin.message_attribute(format!(".openconsensus.admin.v1.{message}"), derive);
     }
     // These may grow. The released types are exhaustive.
-    for name in ["Diagnosis", "Condition"] {
+    for name in ["Diagnosis", "Condition", "Losses", "NodeLoss"] {
         admin = admin.type_attribute(format!(".openconsensus.admin.v1.{name}"), "#[non_exhaustive]");
     }
     let data = messages().bytes(".").extern_path(".openconsensus.admin.v1", "crate::proto");
