@@ -38,15 +38,10 @@ pub(super) fn advance<C: NodeTypes>(
 
 /// The status of member `id` at this instant.
 fn sample<C: NodeTypes>(id: u64, metrics: &RaftMetrics<C>, health: &Health<C>) -> Status {
-    let (health, has_responded) = if id == metrics.id {
-        (Some(health.own()), true)
-    } else {
-        (health.peer(id), metrics.peers.get(&id).is_some_and(|peer| peer.contact_ms.is_some()))
-    };
-    match health.map(|health| health.fault) {
-        // A new leader reports no fault of a silent peer until an election timeout has passed.
-        Some(None) if has_responded => Status::Healthy(Duration::ZERO),
-        Some(Some(HealthFault::Unreachable | HealthFault::DataLost | HealthFault::WrongAddress)) => {
+    let own = (id == metrics.id).then(|| (health.own().fault, true));
+    match own.or_else(|| health.condition(id).map(|peer| (peer.fault(), peer.is_current()))) {
+        Some((None, true)) => Status::Healthy(Duration::ZERO),
+        Some((Some(HealthFault::Unreachable | HealthFault::DataLost | HealthFault::WrongAddress), _)) => {
             Status::Down(Duration::ZERO)
         }
         Some(_) | None => Status::Sick,

@@ -27,7 +27,7 @@ pub struct View {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Status {
-    /// It has responded to this leader, is caught up, and has no [fault](openconsensus::HealthFault).
+    /// It is [current](openconsensus::PeerCondition::is_current), and has no [fault](openconsensus::HealthFault).
     Healthy(Duration),
     /// Neither healthy nor down: for example it lags, or its disk is stalled.
     Sick,

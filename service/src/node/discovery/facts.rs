@@ -56,13 +56,16 @@ impl<C: NodeTypes> Discovery<C> {
         Ok(())
     }
 
-    /// Asks the transport, because followers exchange no messages, and would find a broken link only in an election.
+    /// Asks the transport, because followers exchange no messages, and would find a broken link only in an election. A leader also knows
+    /// which peers accept connections but do not respond.
     pub(super) async fn links(&self) -> Links {
-        let metrics = self.raft.metrics().latest();
+        let (metrics, health) = (self.raft.metrics().latest(), self.raft.metrics().health());
         let links = metrics.membership.membership.nodes().iter().map(async |(id, address)| {
             let is_reached = *id == metrics.id
-                || tokio::time::timeout(LINK_TIMEOUT, self.transport.connects(*id, address.clone())).await
-                    == Ok(true);
+                || health.condition(*id).is_none_or(|peer| peer.is_reachable())
+                    && tokio::time::timeout(LINK_TIMEOUT, self.transport.connects(*id, address.clone()))
+                        .await
+                        == Ok(true);
             is_reached.then_some(*id)
         });
         Links { reached: join_all(links).await.into_iter().flatten().collect() }
