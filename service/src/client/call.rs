@@ -14,7 +14,7 @@ use super::backoff::{Backoff, Retry};
 use super::errors::is_broken;
 use super::lease::{Lease, Stub};
 use super::parts::LEASE;
-use super::routing::{Need, Outcome};
+use super::routing::{Need, Outcome, Waiting};
 use super::{ClientError, Connection, describe, is_not_sent, is_untrusted, millis};
 use crate::address::for_clients;
 use crate::proto::failure::Kind;
@@ -277,7 +277,7 @@ impl Connection {
             Ok(None) | Err(_) => return (Attempt::NotSent("no response in time".into()), Outcome::Cancelled),
         };
         let abandoned = async {
-            lease.abandoned(forward.as_deref(), Instant::now()).await;
+            lease.abandoned(lease.waiting(forward, Instant::now())).await;
             if plan.safety == Safety::Write {
                 // No other node may get the request, and this one may still respond.
                 std::future::pending::<()>().await;
@@ -329,10 +329,11 @@ impl Connection {
             Target::Leader => Need::Any,
             Target::Any | Target::Only(_) | Target::Once(_) => plan.target.need(),
         };
+        let waiting = Waiting { need, is_small: true, ..lease.waiting(None, Instant::now()) };
         tokio::select! {
             biased;
             opened = open => Some(opened),
-            () = lease.abandoned_as(need, None, Instant::now()) => None,
+            () = lease.abandoned(waiting) => None,
         }
     }
 

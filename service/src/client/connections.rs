@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use openconsensus::HealthFault;
 use openconsensus_network_grpc::Dialer;
 use openconsensus_network_grpc::cluster::{ClusterPin, id_in};
 use tokio::runtime::Handle;
@@ -241,17 +242,21 @@ fn view_in(response: Response<Bytes>, pin: &ClusterPin) -> Option<View> {
         return None;
     }
     let status = decode::<StatusResponse>(response.into_inner()).ok()?.status?;
-    let NodeStatus { id, address, uptime_ms, leader, membership, standing, fatal, .. } = status;
+    let NodeStatus { id, address, uptime_ms, leader, membership, standing, fatal, health, .. } = status;
     // A joining node may be replaying the memberships of a cluster from before a recovery.
     let membership = membership.filter(|_| standing != "outsider").unwrap_or_default();
     let member = |id| membership.members.iter().find(|member| member.id == id);
     let leader = leader.filter(|_| fatal.is_none() && member(id).is_some()).and_then(member);
     let addresses = membership.members.iter().map(|member| for_clients(&member.address).to_owned());
+    let fault = health.and_then(|health| health.fault).unwrap_or_default().name;
     Some(View {
         id,
         address: for_clients(&address).to_owned(),
         uptime: Duration::from_millis(uptime_ms),
         is_witness: member(id).is_some_and(|member| member.kind.starts_with("witness")),
+        is_stalled: [HealthFault::DiskStalled, HealthFault::ApplyStalled]
+            .iter()
+            .any(|stall| stall.name() == fault),
         leader: leader.map(|leader| (leader.id, for_clients(&leader.address).to_owned())),
         members: (membership.index, addresses.collect()),
     })

@@ -9,7 +9,7 @@ use openconsensus::Index;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::routing::{Need, Outcome};
+use super::routing::{Need, Outcome, Waiting};
 use super::{ClientError, Connection, Parts, Target};
 use crate::proto::Fallible;
 
@@ -108,7 +108,8 @@ impl<P: Page, E: From<ClientError> + Send + 'static> Feed<P, E> {
             if since.elapsed() < PAGE_INTERVAL {
                 tokio::time::sleep_until(since + PAGE_INTERVAL).await;
             }
-            lease.abandoned_as(Need::Any, None, since).await;
+            // A large page may be in flight, but the call that opens the next stream waits for it.
+            lease.abandoned(Waiting { need: Need::Any, is_small: true, ..lease.waiting(None, since) }).await;
         };
         let page = tokio::select! {
             biased;

@@ -126,22 +126,26 @@ impl Lease {
         self.connections.update(|router, now| router.report(self.link, self.need, outcome, now))
     }
 
-    /// Resolves when a request that has waited `since` then should be sent elsewhere. The node is judged while this is polled.
-    pub(super) async fn abandoned(&self, forward: Option<&str>, since: Instant) {
-        self.abandoned_as(self.need, forward, since).await;
+    /// Describes a request that has waited `since` then.
+    pub(super) fn waiting(&self, forward: Option<String>, since: Instant) -> Waiting {
+        Waiting {
+            link: self.link,
+            need: self.need,
+            forward,
+            since: self.connections.time(since),
+            is_small: false,
+        }
     }
 
-    /// As [`abandoned`](Self::abandoned), for a request with another `need` than that of the lease.
-    pub(super) async fn abandoned_as(&self, need: Need, forward: Option<&str>, since: Instant) {
-        if need == Need::Connection {
+    /// Resolves when the request should be sent elsewhere. The node is judged while this is polled.
+    pub(super) async fn abandoned(&self, waiting: Waiting) {
+        if waiting.need == Need::Connection {
             return std::future::pending().await;
         }
         let tick = self.connections.timing().tick();
-        if since.elapsed() < tick {
+        if self.connections.time(Instant::now()) < waiting.since + tick {
             tokio::time::sleep(tick).await;
         }
-        let (forward, since) = (forward.map(str::to_owned), self.connections.time(since));
-        let waiting = Waiting { link: self.link, need, forward, since };
         while !self.connections.update(|router, now| router.should_leave(&waiting, now)) {
             tokio::time::sleep(tick).await;
         }

@@ -58,6 +58,8 @@ pub(super) struct View {
     pub(super) address: String,
     pub(super) uptime: Duration,
     pub(super) is_witness: bool,
+    /// Its disk or its state machine makes no progress.
+    pub(super) is_stalled: bool,
     /// The id and address of its leader.
     pub(super) leader: Option<(u64, String)>,
     /// The log index of its membership, and the addresses in it.
@@ -97,6 +99,8 @@ pub(super) struct Waiting {
     /// The leader to which its request asks to be proxied.
     pub(super) forward: Option<String>,
     pub(super) since: Time,
+    /// Whether to repeat it even if its node responds on another connection, which a large message would explain.
+    pub(super) is_small: bool,
 }
 
 /// What the driver must do.
@@ -137,6 +141,19 @@ impl Link {
         self.view.as_ref()?.leader.as_ref()
     }
 
+    /// Whether its node can be expected to serve new calls.
+    fn is_fit(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.leader.is_some() && !view.is_stalled)
+    }
+
+    /// Among links that respond, the highest is the best for a call of any kind.
+    fn rank(&self) -> impl Ord + use<> {
+        self.view.as_ref().map(|view| {
+            let is_leader = view.leader.as_ref().is_some_and(|(id, _)| *id == view.id);
+            (view.leader.is_some(), !view.is_stalled, !view.is_witness, is_leader)
+        })
+    }
+
     /// Whether it leads to the node that advertises its address. If not, a new connection may reach another node.
     fn is_direct(&self) -> bool {
         self.view.as_ref().is_some_and(|view| view.address == self.address)
@@ -162,7 +179,7 @@ impl Link {
     }
 
     fn is_suspect(&self, timing: Timing, now: Time) -> bool {
-        self.is_silent(timing, now) || self.viewed.is_some() && self.leader().is_none()
+        self.is_silent(timing, now) || self.viewed.is_some() && !self.is_fit()
     }
 }
 
@@ -345,7 +362,7 @@ impl Router {
         link.needs_probe |= overdue <= now;
         let link = &self.links[&waiting.link];
         // A large message delays the probes of its own connection.
-        let link = self.twin(link, now).unwrap_or(link);
+        let link = self.twin(link, now).filter(|_| !waiting.is_small).unwrap_or(link);
         let has_other_leader = link.view.as_ref().zip(link.leader()).is_some_and(|(view, (id, address))| {
             waiting.forward.as_ref().map_or(*id != view.id, |forward| forward != address)
         });
@@ -411,11 +428,20 @@ impl Router {
 
     fn reroute(&mut self, now: Time) {
         let Some(link) = self.route_link(now).map(|id| &self.links[&id]) else { return };
-        let Some(better) = self.better(link, Need::Any, now) else { return };
+        // Only new calls leave a stalled node, because a call in flight may be the cause.
+        let is_stalled = link.view.as_ref().is_some_and(|view| view.is_stalled);
+        let unstalled = || {
+            self.responsive(now).filter(|other| is_stalled && other.is_fit()).max_by_key(|other| other.rank())
+        };
+        let Some(better) = self.better(link, Need::Any, now).or_else(unstalled) else { return };
         let is_left = |(id, address): &&(u64, String)| {
             *address == link.address || link.view.as_ref().is_some_and(|view| view.id == *id)
         };
-        let unreachable = better.leader().filter(is_left).map(|(_, leader)| (leader.clone(), now));
+        let unreachable = better
+            .leader()
+            .filter(|_| link.is_silent(self.timing, now))
+            .filter(is_left)
+            .map(|(_, leader)| (leader.clone(), now));
         (self.route, self.is_route_leader) = (Some(better.address.clone()), false);
         self.unreachable = unreachable.or(self.unreachable.take());
     }
@@ -468,11 +494,7 @@ impl Router {
         };
         let allowed =
             self.responsive(now).filter(|other| need != Need::Address || other.address == link.address);
-        allowed.filter(is_better).max_by_key(|other| {
-            let is_leader =
-                other.view.as_ref().zip(other.leader()).is_some_and(|(view, (id, _))| view.id == *id);
-            (other.leader().is_some(), other.view.as_ref().map(|view| !view.is_witness), is_leader)
-        })
+        allowed.filter(is_better).max_by_key(|other| other.rank())
     }
 
     /// Another link, on which the process of the silent `link` responds.
@@ -500,7 +522,9 @@ impl Router {
             .links
             .iter()
             .filter(|(_, link)| link.address == address && !link.is_retired && is_young(link));
-        let rank = |link: &Link| link.is_responsive(self.timing, now).then(|| link.leader().is_some());
+        let rank = |link: &Link| {
+            link.is_responsive(self.timing, now).then(|| (link.is_fit(), link.leader().is_some()))
+        };
         links.max_by_key(|(id, link)| (rank(link), Reverse(**id))).map(|(id, _)| *id)
     }
 

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -28,6 +29,9 @@ const PAGE_BYTES: usize = 256 << 10;
 
 /// The interval of progress responses, and of the check that the node is current.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long that check waits on a node without a leader. Progress responses hide a partition from the subscriber meanwhile.
+const LEADERLESS_MAX: Duration = Duration::from_millis(500);
 
 /// The latest applied batches of one node, in memory. The state machine adds them, and never waits for a subscriber.
 pub struct History<B> {
@@ -251,8 +255,16 @@ impl<B> History<B> {
     async fn stale<C: NodeTypes>(&self, raft: &Raft<C>) -> Failure {
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
-            if let Err(failure) = self.confirm(raft, Freshness::Within(PROGRESS_INTERVAL)).await {
-                return failure;
+            let mut confirmed = pin!(self.confirm(raft, Freshness::Within(PROGRESS_INTERVAL)));
+            loop {
+                match tokio::time::timeout(LEADERLESS_MAX, &mut confirmed).await {
+                    Ok(Ok(_)) => break,
+                    Ok(Err(failure)) => return failure,
+                    Err(_) if raft.metrics().latest().leader.is_none() => {
+                        return not_ready("this node has no leader");
+                    }
+                    Err(_) => {}
+                }
             }
         }
     }

@@ -11,9 +11,9 @@ mod world;
 use std::time::Duration;
 
 use backoff::{Backoff, Retry};
-use client::{Caller, Client};
+use client::{Caller, Client, TIMING};
 use fastrand::Rng;
-use policy::Need;
+use policy::{Need, Outcome, Router, View};
 use world::{Access, Fault, World};
 
 const STEP: Duration = ms(20);
@@ -41,7 +41,13 @@ fn start(random: &mut Rng) -> (World, Client) {
     let access = random.choice([Access::All, Access::One, Access::Balancer, Access::BalancerOnly]).unwrap();
     let mut world = World::new(random.fork(), access);
     let mut client = Client::new(world.endpoints(), random.fork());
-    run(&mut world, &mut client, &mut [Caller::new(Need::Leader)], ms(4000));
+    // A client that has only read may be at a follower.
+    let need = random.choice([Need::Leader, Need::Any]).unwrap();
+    run(&mut world, &mut client, &mut [Caller::new(need)], ms(4000));
+    if access == Access::One && client.node().is_none() {
+        // That endpoint is a witness.
+        run(&mut world, &mut client, &mut [Caller::new(Need::Leader)], ms(1000));
+    }
     (world, client)
 }
 
@@ -63,14 +69,15 @@ fn recovers(random: &mut Rng, fault: Fault, mut callers: Vec<Caller>) -> Result<
             run(&mut world, &mut client, &mut [Caller::new(Need::Leader)], ms(6000));
         }
     }
-    let works = world.inject(fault, client.node().unwrap_or_default());
+    let works = world.inject(fault, client.node().expect("the cluster has served the client"));
     let due = works + RECOVERY_MAX;
     let time = due - world.now + ms(3000);
     run(&mut world, &mut client, &mut callers, time);
     for caller in &callers {
-        let is_late = |call: &&client::Call| {
-            !call.is_served && due < call.started
-                || call.started < due && due < call.ended && call.started + ms(500) < call.ended
+        // A call that its caller cancels soon may begin shortly before the time is up.
+        let is_late = |call: &&client::Call| match (due < call.started, due < call.ended) {
+            (true, _) => !call.is_served,
+            (false, ends_late) => ends_late && call.started + ms(500) < call.ended,
         };
         if let Some(call) = caller.calls.iter().find(is_late) {
             return Err(format!(
@@ -116,11 +123,19 @@ fn calls_in_flight_complete_soon_after_the_cluster_works() {
 #[test]
 fn judgement_outlives_cancelled_calls() {
     for_seeds(|random| {
-        FAULTS.into_iter().try_for_each(|fault| {
+        // After these two faults, only the node or the keepalive ends a call in flight.
+        FAULTS.into_iter().chain([Fault::StalledFollower, Fault::DeadConnections]).try_for_each(|fault| {
             let (patience, gap) = (ms(random.u64(200..500)), ms(random.u64(..200)));
             let callers = needs(random).iter().map(|need| Caller { patience, gap, ..Caller::new(*need) });
             recovers(random, fault, callers.collect())
         })
+    });
+}
+
+#[test]
+fn small_write_in_flight_leaves_a_dead_connection() {
+    for_seeds(|random| {
+        recovers(random, Fault::DeadConnections, vec![Caller { is_small: true, ..Caller::new(Need::Leader) }])
     });
 }
 
@@ -140,9 +155,9 @@ fn one_cancelled_call_moves_an_idle_client_off_a_hung_leader() {
 fn slow_call_on_a_healthy_node_runs_once() {
     for_seeds(|random| {
         let (mut world, mut client) = start(random);
-        // A large message delays all others on its connection.
-        if random.bool() {
-            world.clog_connections(ms(random.u64(2000..8000)));
+        // A large message delays all others on its connection. Only another connection to the node tells that from a hang.
+        if world.access != Access::BalancerOnly && random.bool() {
+            world.clog_connections(ms(1500), ms(random.u64(2000..8000)));
         }
         let work = ms(random.u64(2000..17_000));
         let mut callers =
@@ -163,13 +178,23 @@ fn client_keeps_one_connection_once_the_cluster_works() {
     for_seeds(|random| {
         let (mut world, mut client) = start(random);
         let fault = random.choice(FAULTS).unwrap();
-        world.inject(fault, client.node().unwrap_or_default());
+        world.inject(fault, client.node().expect("the cluster has served the client"));
         run(&mut world, &mut client, &mut [Caller::new(Need::Leader)], ms(16_000));
         match client.connections() {
             1 => Ok(()),
             count => Err(format!("{fault:?}, {:?}: {count} connections", world.access)),
         }
     });
+}
+
+#[test]
+fn write_that_a_witness_has_proxied_does_not_draw_reads_back() {
+    let mut router = Router::new(vec!["witness".into(), "voter".into()], TIMING);
+    let link = router.acquire("witness", Need::Leader, ms(0));
+    router.on_probe(link, Some(View { is_witness: true, ..View::default() }), ms(0));
+    router.report(link, Need::Any, Outcome::Rejected(None), ms(1));
+    router.report(link, Need::Leader, Outcome::Served, ms(2));
+    assert_eq!(router.route(), Some("voter"));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use tonic::Status;
 use super::{Responses, WriteProtocol};
 use crate::client::errors::is_broken;
 use crate::client::lease::Lease;
-use crate::client::routing::Outcome;
+use crate::client::routing::{Outcome, Waiting};
 use crate::client::{Connection, Safety, Target};
 use crate::proto::failure::Kind;
 use crate::proto::{Fallible, Session};
@@ -100,11 +100,11 @@ impl<P: WriteProtocol> Task<P> {
             };
             let responses = tokio::select! {
                 responses = P::stream(node, ReceiverStream::new(outgoing)) => responses,
-                () = lease.abandoned(forward.as_deref(), Instant::now()) => return None,
+                () = abandoned(&lease, forward.as_deref(), Instant::now()) => return None,
             };
             Some(responses.map(|responses| (responses, forward)))
         };
-        // The callers wait on in calls of their own, which end with them.
+        // After this timeout, the callers make calls of their own.
         match timeout(self.connection.options().attempt_timeout, opening).await.ok()?? {
             Ok((responses, forward)) => {
                 let (since, in_flight) = (Instant::now(), VecDeque::new());
@@ -143,7 +143,7 @@ impl<P: WriteProtocol> Task<P> {
                     None => return,
                 },
                 count = self.commands.recv_many(&mut self.next, COMMANDS_MAX), if may_send => is_usable = 0 < count,
-                () = open.lease.abandoned(open.forward.as_deref(), oldest.unwrap_or(open.since)), if oldest.is_some() => return,
+                () = abandoned(&open.lease, open.forward.as_deref(), oldest.unwrap_or(open.since)), if oldest.is_some() => return,
                 () = sleep(IDLE_TIMEOUT) => {
                     if open.in_flight.iter().flat_map(|(_, callers)| callers).all(Responder::<P>::is_closed) {
                         return;
@@ -214,6 +214,10 @@ impl<P: WriteProtocol> Task<P> {
         }
         true
     }
+}
+
+async fn abandoned(lease: &Lease, forward: Option<&str>, since: Instant) {
+    lease.abandoned(Waiting { is_small: true, ..lease.waiting(forward.map(str::to_owned), since) }).await;
 }
 
 fn failed(status: &Status) -> Outcome {

@@ -10,7 +10,8 @@ use super::ms;
 use super::policy::{Action, LinkId, Need, Outcome, Router, Time, Timing, Waiting};
 use super::world::{Handling, Socket, World};
 
-const TIMING: Timing = Timing { connect: ms(1000), attempt: ms(2000), link_age_max: Duration::MAX };
+pub(super) const TIMING: Timing =
+    Timing { connect: ms(1000), attempt: ms(2000), link_age_max: Duration::MAX };
 
 /// Makes one call after another.
 pub(super) struct Caller {
@@ -21,6 +22,7 @@ pub(super) struct Caller {
     pub(super) patience: Duration,
     /// The pause after it.
     pub(super) gap: Duration,
+    pub(super) is_small: bool,
     /// Those that it has completed or given up on.
     pub(super) calls: Vec<Call>,
     pub(super) running: Option<(Call, Backoff)>,
@@ -53,6 +55,7 @@ impl Caller {
             work,
             patience,
             gap,
+            is_small: false,
             calls: Vec::new(),
             running: None,
             attempt: None,
@@ -149,8 +152,10 @@ impl Client {
             if !self.router.is_open(link) {
                 self.poll(world);
             }
-            caller.attempt =
-                Some((Waiting { link, need: Need::Any, forward: None, since: now }, Stage::Opening));
+            caller.attempt = Some((
+                Waiting { link, need: Need::Any, forward: None, since: now, is_small: caller.is_small },
+                Stage::Opening,
+            ));
         }
         let Some(outcome) = self.outcome(world, caller) else { return };
         let is_redirected = self.end_attempt(caller, outcome.clone(), now) || outcome == Outcome::Cancelled;
@@ -172,8 +177,16 @@ impl Client {
         match *stage {
             Stage::Opening if self.router.is_open(waiting.link) => {
                 let forward = self.router.forward(waiting.link, now).filter(|_| caller.need == Need::Leader);
-                (*waiting, *stage) =
-                    (Waiting { link: waiting.link, need: caller.need, forward, since: now }, Stage::Sent);
+                (*waiting, *stage) = (
+                    Waiting {
+                        link: waiting.link,
+                        need: caller.need,
+                        forward,
+                        since: now,
+                        is_small: caller.is_small,
+                    },
+                    Stage::Sent,
+                );
             }
             Stage::Sent => match world.handle(socket, caller.need, waiting.forward.as_deref()) {
                 Handling::Run(worker) => {

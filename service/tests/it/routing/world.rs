@@ -31,6 +31,10 @@ pub(super) enum Fault {
     /// The node that the client uses, if that is a follower.
     HungFollower,
     CutOffFollower,
+    /// It keeps its leader, but applies nothing.
+    StalledFollower,
+    /// The open connections drop all packets.
+    DeadConnections,
     /// The leader is killed, and the name of its successor leads to a follower for a while.
     StaleName,
     /// The leader is killed once no first member is left.
@@ -48,6 +52,7 @@ enum Health {
 struct Node {
     health: Health,
     is_witness: bool,
+    is_stalled: bool,
     leader: Option<u64>,
     /// When its leader changes, and to which.
     changes: Vec<(Time, Option<u64>)>,
@@ -78,7 +83,7 @@ pub(super) struct World {
     leader: u64,
     /// A name, the wrong node that it leads to, and until when.
     stale: Option<(String, u64, Time)>,
-    /// The connections that were opened before the first time deliver nothing until the second.
+    /// The connections that were opened before the first time deliver nothing from then until the second.
     clog: (Time, Time),
     balanced: usize,
 }
@@ -94,6 +99,7 @@ impl World {
         let node = |id| Node {
             health: Health::Up,
             is_witness: id == witness,
+            is_stalled: false,
             leader: Some(leader),
             changes: Vec::new(),
         };
@@ -135,14 +141,22 @@ impl World {
 
     /// Returns when the cluster works again. The client uses the node `used`.
     pub(super) fn inject(&mut self, fault: Fault, used: u64) -> Time {
+        let follower = if used == self.leader { self.follower() } else { used };
         let health = match fault {
+            Fault::StalledFollower => {
+                self.nodes.get_mut(&follower).unwrap().is_stalled = true;
+                return self.now;
+            }
+            Fault::DeadConnections => {
+                self.clog_connections(ms(0), ms(60_000));
+                return self.now;
+            }
             Fault::HungLeader | Fault::HungFollower => Health::Hung,
             Fault::CutOffLeader | Fault::CutOffFollower => Health::CutOff,
             Fault::KilledLeader | Fault::StaleName | Fault::ReplacedMembers => Health::Down,
         };
         let timeout = ms(self.random.u64(200..2000));
         if matches!(fault, Fault::HungFollower | Fault::CutOffFollower) {
-            let follower = if used == self.leader { self.follower() } else { used };
             let node = self.nodes.get_mut(&follower).unwrap();
             (node.health, node.changes) = (health, vec![(self.now + timeout, None)]);
             // No node can tell earlier that it is cut off.
@@ -172,14 +186,22 @@ impl World {
         self.members.0 += 1;
         self.members.1.push(new);
         self.nodes.get_mut(&old).unwrap().health = Health::Down;
-        self.nodes
-            .insert(new, Node { health: Health::Up, is_witness: false, leader: None, changes: Vec::new() });
+        self.nodes.insert(
+            new,
+            Node {
+                health: Health::Up,
+                is_witness: false,
+                is_stalled: false,
+                leader: None,
+                changes: Vec::new(),
+            },
+        );
         self.leader = if self.leader == old { new } else { self.leader };
         self.nodes.values_mut().for_each(|node| node.leader = Some(self.leader));
     }
 
-    pub(super) fn clog_connections(&mut self, time: Duration) {
-        self.clog = (self.now, self.now + time);
+    pub(super) fn clog_connections(&mut self, delay: Duration, time: Duration) {
+        self.clog = (self.now + delay, self.now + delay + time);
     }
 
     fn follower(&mut self) -> u64 {
@@ -220,7 +242,7 @@ impl World {
 
     /// The node, if it responds on `socket` now.
     fn responder(&self, socket: Socket) -> Option<(u64, &Node)> {
-        let is_clogged = socket.opened <= self.clog.0 && self.now < self.clog.1;
+        let is_clogged = socket.opened <= self.clog.0 && (self.clog.0..self.clog.1).contains(&self.now);
         let id = socket.node.filter(|_| !is_clogged)?;
         Some((id, &self.nodes[&id])).filter(|(_, node)| matches!(node.health, Health::Up | Health::CutOff))
     }
@@ -232,6 +254,7 @@ impl World {
             address: address(id),
             uptime: self.now,
             is_witness: node.is_witness,
+            is_stalled: node.is_stalled,
             leader: node.leader.map(|leader| (leader, address(leader))),
             members: (self.members.0, self.members.1.iter().copied().map(address).collect()),
         })
@@ -252,7 +275,7 @@ impl World {
             }
             (Need::Leader, None) => rejected,
             _ if node.is_witness => Handling::Respond(Outcome::Rejected(None)),
-            _ if self.is_current(id) => Handling::Run(id),
+            _ if self.is_current(id) && !node.is_stalled => Handling::Run(id),
             _ => Handling::Wait,
         }
     }

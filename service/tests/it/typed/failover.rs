@@ -69,7 +69,8 @@ async fn client_outlives_its_only_endpoint() {
 async fn subscription_leaves_a_hung_connection_and_spare_connections_close() {
     let cluster = Cluster::start(2, |builder| builder).await;
     let (first, second) = (Relay::to(&cluster.addresses[0]).await, Relay::to(&cluster.addresses[1]).await);
-    let client = Client::<Counters>::with_options([&first.address, &second.address], options());
+    let options = ClientOptions { attempt_timeout: Duration::from_millis(400), ..options() };
+    let client = Client::<Counters>::with_options([&first.address, &second.address], options);
     let mut subscription = client.subscribe(None).await.unwrap();
     let count = || [&first, &second].map(|relay| relay.open.load(Ordering::Relaxed));
     let used = async || match count() {
@@ -77,9 +78,26 @@ async fn subscription_leaves_a_hung_connection_and_spare_connections_close() {
         [0, 1] => Ok(&second),
         open => Err(open),
     };
-    poll(TIMEOUT, INTERVAL, used).await.unwrap().is_hung.send_replace(true);
-    super::client::<Counters>(&cluster.addresses).write(&add("a", 1)).await.unwrap();
-    assert_eq!(timeout(TIMEOUT, subscription.next()).await.unwrap().unwrap().response, 1);
+    let used = poll(TIMEOUT, INTERVAL, used).await.unwrap();
+    let direct = super::client::<Counters>(&cluster.addresses);
+    direct.write(&add("a", 1)).await.unwrap();
+    subscription.next().await.unwrap();
+    used.is_hung.send_replace(true);
+    direct.write(&add("a", 1)).await.unwrap();
+    // After 5 s without a response, a feed opens another stream whatever the node's state.
+    assert_eq!(timeout(Duration::from_secs(4), subscription.next()).await.unwrap().unwrap().response, 2);
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a long run"]
+async fn subscription_ends_soon_on_a_node_without_a_leader() {
+    let mut cluster = Cluster::start(2, |builder| builder).await;
+    let client = client::<Counters>([&cluster.addresses[1]]).with_timeout(Duration::from_secs(1));
+    let mut subscription = client.subscribe(None).await.unwrap();
+    cluster.nodes.remove(0).shutdown().await;
+    // The node waits 5 s for the confirmation of a read.
+    timeout(Duration::from_secs(5), subscription.next()).await.unwrap().unwrap_err();
     cluster.shutdown().await;
 }
 
