@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use openconsensus::{Health, Membership, ZoneLoss};
+use openconsensus::{Health, HealthFault, Membership, PeerCondition, ZoneLoss};
 
 use crate::NodeTypes;
 use crate::proto::condition::Kind;
@@ -83,9 +83,9 @@ fn pending_goal<C: NodeTypes>(membership: &Membership<C>, health: &Health<C>) ->
     if goal.is_empty() || health.peers().next().is_none() {
         return None;
     }
+    let lags = |peer: PeerCondition| !peer.is_current() || peer.fault() == Some(HealthFault::ApplyStalled);
     let staying = || membership.nodes().keys().copied().filter(|id| !membership.retiring().contains(id));
-    let lagging: BTreeSet<u64> =
-        staying().filter(|id| health.condition(*id).is_some_and(|peer| !peer.is_current())).collect();
+    let lagging: BTreeSet<u64> = staying().filter(|id| health.condition(*id).is_some_and(lags)).collect();
     let learners = &(goal - membership.voters()) & &lagging;
     if !learners.is_empty() {
         let text = format!("the change to the voters {goal:?} waits for nodes {learners:?} to catch up");
@@ -143,7 +143,11 @@ mod tests {
         };
 
         cluster.stop(4).await;
-        leader.wait(wait).until("node 4 to be silent", |metrics| !metrics.peers[&4].active).await.unwrap();
+        leader
+            .wait(wait)
+            .until("node 4 to be silent", |metrics| Some(30_000) < metrics.peers[&4].contact_ms)
+            .await
+            .unwrap();
         leader.replace(3, 4, Cluster::address(4), Duration::from_secs(1)).await.unwrap_err();
         says("waits for nodes {4} to catch up").await;
         cluster.stop(2).await;
