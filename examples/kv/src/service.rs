@@ -112,9 +112,11 @@ async fn apply_all(
     let mut commands = commands.map_err(refused)?;
     commands.iter().try_for_each(check_command)?;
     if let Err(failure) = free_space::check(reserve, &commands) {
-        // A follower redirects the client below: the leader may have space.
-        if raft.metrics().latest().leader.is_none_or(|leader| leader == raft.id()) {
-            return Err(failure);
+        // Another leader may have space. A follower redirects the client below.
+        match raft.metrics().latest().leader {
+            Some(leader) if leader == raft.id() => return Err(failure),
+            Some(_) => {}
+            None => return Err(not_ready(failure.text)),
         }
     }
     let written = match (session, no_wait) {
