@@ -16,7 +16,12 @@ import data_pb2 as data
 from admin_pb2_grpc import AdminStub
 from data_pb2_grpc import DataStub
 from service_routing import (
+    CLUSTER_ID,
+    FINAL_CODES,
+    FINAL_KINDS,
+    FORWARD_KEY,
     PROBE_SECONDS,
+    RETRY_KINDS,
     Busy,
     ClusterChanged,
     Gap,
@@ -31,6 +36,10 @@ from service_routing import (
 )
 
 __all__ = [
+    "CLUSTER_ID",
+    "FINAL_CODES",
+    "FINAL_KINDS",
+    "RETRY_KINDS",
     "Applied",
     "Busy",
     "Client",
@@ -41,6 +50,10 @@ __all__ = [
     "ServiceError",
     "Unavailable",
 ]
+
+# Deprecated: the client no longer reads these two.
+ATTEMPT_SECONDS = 5.0
+FORWARD = (FORWARD_KEY, "leader")
 
 # A node sends a page at least once a second.
 PAGE_SECONDS = 1.1

@@ -25,7 +25,11 @@ const RECOVERY: &[(&str, &str, &str)] = &[
     (REPAIR, ".applied_state(", "a backup is restored into empty stores only"),
     (REPAIR, ".build_snapshot(", "a new log begins after a snapshot of the state, and no node runs"),
     (REPAIR, ".install_snapshot(", "a backup is restored, and no node runs"),
+    (REPLAY, ".save_hard_state(", "a survivor's term must cover a witness's entries, and no node runs"),
+    (REPLAY, ".truncate(", "a witness's entries replace conflicting ones, and no node runs"),
+    (REPLAY, ".append(", "a witness's entries continue a survivor's log, and no node runs"),
 ];
+const REPLAY: &str = "openconsensus/src/driver/recovery/replay.rs";
 const RECOVER: &str = "openconsensus/src/driver/recovery/recover.rs";
 const REPAIR: &str = "openconsensus/src/driver/recovery/repair.rs";
 

@@ -17,6 +17,8 @@ import kv_pb2 as pb
 from kv_pb2_grpc import KvStub
 
 CLUSTER_ID = "openconsensus-cluster-id"
+# Deprecated: an attempt now lasts until the deadline of its call.
+ATTEMPT_SECONDS = 5.0
 # While a write waits, the client checks at this interval for a new term.
 PROBE_SECONDS = 0.25
 # Retrying after UNKNOWN or a transport error is safe because the session deduplicates writes.

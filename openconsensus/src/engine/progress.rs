@@ -315,7 +315,8 @@ impl Progress {
             && let Some(sent) = self.inflight.appends.pop_front()
         {
             self.inflight.bytes -= sent.bytes;
-            self.window = self.window.saturating_add(1);
+            // A peer that drops entries still acknowledges probes.
+            self.window = self.window.saturating_add((0 < sent.bytes).into());
             result.acked_in_round = result.acked_in_round.max(sent.first_sent_in);
         }
         match self.state {
@@ -488,6 +489,7 @@ mod tests {
                 progress.on_sent(7, 10, 1);
                 assert!(progress.on_conflict(at(ms), 7, RETRY_MS));
                 progress.probe();
+                progress.on_sent(0, 0, 1);
                 progress.on_matched(0, 0);
             }
         }

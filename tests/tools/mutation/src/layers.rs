@@ -53,6 +53,8 @@ pub(crate) enum Layer {
     Grpc,
     /// The models and nodes of the service's discovery.
     Discovery,
+    /// The service's autopilot, and its recovery with witnesses.
+    Placement,
 }
 
 /// The result of running a layer on a mutant.
@@ -105,6 +107,7 @@ impl fmt::Display for Layer {
             Self::Wal => "wal",
             Self::Grpc => "grpc",
             Self::Discovery => "discovery",
+            Self::Placement => "placement",
         })
     }
 }
@@ -154,6 +157,10 @@ impl Layer {
                 ("openconsensus-service", "--test=it", "discovery::clusters::"),
                 ("openconsensus-service", "--test=it", "discovery::mistakes::"),
                 ("openconsensus-service", "--test=it", "discovery::model::"),
+            ],
+            Self::Placement => &[
+                ("openconsensus-service", "--test=it", "autopilot::"),
+                ("openconsensus-service", "--test=it", "repair::witness::"),
             ],
         }
     }
