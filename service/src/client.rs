@@ -16,6 +16,7 @@ mod errors;
 mod feed;
 mod identity;
 mod lease;
+mod link;
 mod merge;
 mod parts;
 mod routing;

@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The time since the client was created.
-pub(super) type Time = Duration;
+use super::link::{Link, Time, Timing, View};
+
 pub(super) type LinkId = u64;
 
 /// How long calls for an unreachable leader are proxied before the client tries it again.
@@ -20,51 +20,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for a link whose address a caller has named. Such callers often poll.
 const NAMED_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-const LINGER_MAX: Duration = Duration::from_secs(10);
-
-/// The timeouts of the policy.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Timing {
-    /// How long a new link may be silent.
-    pub(super) connect: Duration,
-    /// How long a call may wait at a silent node, including the delay of the probe.
-    pub(super) attempt: Duration,
-    /// An older link gets no new calls.
-    pub(super) link_age_max: Duration,
-}
-
-impl Timing {
-    /// How long a call waits before its node is probed, and the least time between two probes of a link.
-    fn probe_interval(self) -> Duration {
-        (self.attempt / 8).clamp(Duration::from_millis(10), Duration::from_millis(250))
-    }
-
-    /// How often a link in use is judged.
-    pub(super) fn tick(self) -> Duration {
-        self.probe_interval() / 4
-    }
-
-    /// How long the client keeps judging a link after its last call.
-    fn linger(self) -> Duration {
-        (2 * self.attempt.max(self.connect)).min(LINGER_MAX)
-    }
-}
-
-/// What a node of the client's cluster reports about itself.
-#[derive(Clone, Debug, Default)]
-pub(super) struct View {
-    pub(super) id: u64,
-    /// The address that it advertises to clients.
-    pub(super) address: String,
-    pub(super) uptime: Duration,
-    pub(super) is_witness: bool,
-    /// Its disk or its state machine makes no progress.
-    pub(super) is_stalled: bool,
-    /// The id and address of its leader.
-    pub(super) leader: Option<(u64, String)>,
-    /// The log index of its membership, and the addresses in it.
-    pub(super) members: (u64, Vec<String>),
-}
 
 /// Which node a call needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,78 +64,6 @@ pub(super) enum Action {
     /// Connect the link if it is new, ask for the node's view, and report the result.
     Probe(LinkId, String),
     Close(LinkId),
-}
-
-/// One connection, and the judgement of the node that it leads to.
-#[derive(Debug, Default)]
-struct Link {
-    address: String,
-    created: Time,
-    /// The attempts and streams that use it.
-    users: usize,
-    keep_until: Time,
-    /// Until then, a suspicion causes surveys.
-    wanted_until: Time,
-    /// It gets no new calls.
-    is_retired: bool,
-    needs_probe: bool,
-    is_probing: bool,
-    probed: Option<Time>,
-    /// When the node last responded to anything.
-    heard: Time,
-    /// When it last responded to a probe.
-    viewed: Option<Time>,
-    /// `None` if it reports none, or is in another cluster.
-    view: Option<View>,
-    /// Since when its views have the same leader, or none.
-    leader_since: Time,
-}
-
-impl Link {
-    fn leader(&self) -> Option<&(u64, String)> {
-        self.view.as_ref()?.leader.as_ref()
-    }
-
-    /// Whether its node can be expected to serve new calls.
-    fn is_fit(&self) -> bool {
-        self.view.as_ref().is_some_and(|view| view.leader.is_some() && !view.is_stalled)
-    }
-
-    /// Among links that respond, the highest is the best for a call of any kind.
-    fn rank(&self) -> impl Ord + use<> {
-        self.view.as_ref().map(|view| {
-            let is_leader = view.leader.as_ref().is_some_and(|(id, _)| *id == view.id);
-            (view.leader.is_some(), !view.is_stalled, !view.is_witness, is_leader)
-        })
-    }
-
-    /// Whether it leads to the node that advertises its address. If not, a new connection may reach another node.
-    fn is_direct(&self) -> bool {
-        self.view.as_ref().is_some_and(|view| view.address == self.address)
-    }
-
-    /// Since when a probe is unanswered, without any other response.
-    fn silent_since(&self) -> Option<Time> {
-        self.probed.filter(|_| self.is_probing).map(|probed| probed.max(self.heard))
-    }
-
-    /// How long it may be silent before the client leaves it.
-    fn patience(&self, timing: Timing) -> Duration {
-        if self.viewed.is_some() { timing.attempt * 3 / 4 } else { timing.connect }
-    }
-
-    /// Whether it has been silent for long enough to look for another node.
-    fn is_silent(&self, timing: Timing, now: Time) -> bool {
-        self.silent_since().is_some_and(|since| since + self.patience(timing) / 3 <= now)
-    }
-
-    fn is_responsive(&self, timing: Timing, now: Time) -> bool {
-        self.viewed.is_some() && !self.is_silent(timing, now)
-    }
-
-    fn is_suspect(&self, timing: Timing, now: Time) -> bool {
-        self.is_silent(timing, now) || self.viewed.is_some() && !self.is_fit()
-    }
 }
 
 /// The routing state that all calls of a client share.

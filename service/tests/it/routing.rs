@@ -3,6 +3,8 @@
 #[path = "../../src/client/backoff.rs"]
 mod backoff;
 mod client;
+#[path = "../../src/client/link.rs"]
+mod link;
 #[allow(dead_code)]
 #[path = "../../src/client/routing.rs"]
 mod policy;
@@ -13,7 +15,8 @@ use std::time::Duration;
 use backoff::{Backoff, Retry};
 use client::{Caller, Client, TIMING};
 use fastrand::Rng;
-use policy::{Need, Outcome, Router, View};
+use link::View;
+use policy::{Need, Outcome, Router};
 use world::{Access, Fault, World};
 
 const STEP: Duration = ms(20);

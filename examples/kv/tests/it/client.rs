@@ -341,7 +341,8 @@ async fn cancelled_writes_move_the_client_off_a_hung_node() {
             async || if through_writer { writer.apply(put()).await } else { client.apply(put()).await };
         write().await.unwrap();
         let wait = async { while tokio::time::timeout(Duration::from_millis(50), write()).await.is_err() {} };
-        tokio::time::timeout(Duration::from_secs(20), wait).await.unwrap();
+        // After 5 s, the client probes a node in any case.
+        tokio::time::timeout(Duration::from_secs(4), wait).await.unwrap();
         assert!(1 <= at_node.calls());
     }
 }

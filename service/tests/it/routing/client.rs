@@ -6,8 +6,9 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::backoff::{Backoff, Retry};
+use super::link::{Time, Timing};
 use super::ms;
-use super::policy::{Action, LinkId, Need, Outcome, Router, Time, Timing, Waiting};
+use super::policy::{Action, LinkId, Need, Outcome, Router, Waiting};
 use super::world::{Handling, Socket, World};
 
 pub(super) const TIMING: Timing =

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::policy::{Need, Outcome, Time, View};
+use super::link::{Time, View};
+use super::policy::{Need, Outcome};
 use super::{STEP, ms};
 
 const BALANCER: &str = "balancer";
