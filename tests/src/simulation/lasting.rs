@@ -249,7 +249,7 @@ impl Planner {
     pub(super) fn draw_faults(&mut self, membership: &Membership<Test>, leader: u64) -> Faults {
         let mut faults = Faults::default();
         let mut causes = one_of(&mut self.rng, &[1, 1, 2, 2, 3]);
-        let (needs_quorum, needs_zones) = (self.percent(95), self.percent(65));
+        let (needs_quorum, needs_zones) = (self.percent(95), self.percent(50));
         for _ in 0..20 {
             let node = self.draw_victim(membership, leader);
             let more = match self.rng.u64(0..100) {

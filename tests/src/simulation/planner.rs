@@ -259,6 +259,7 @@ impl Planner {
             Due::HiddenElection => self.hidden_election(world),
             Due::StoreLoss => self.lose_store(world),
             Due::Replacement => self.replace_members(world),
+            Due::Bootstrap if self.is_calm && !world.seen_membership.is_empty() => None,
             // Retry later, because the nodes may be down or unreachable.
             Due::Bootstrap => (!world.is_bootstrapped()).then(|| {
                 self.push(2 * self.plan.election_us, Due::Bootstrap);

@@ -6,7 +6,7 @@
 //! - Leadership settles within the bound, and not on a node that is stalled or has a full disk.
 //! - A leader in such a quorum is not deposed, and yields to a higher priority only if that voter is fit to lead.
 //! - Logs and memory stay within their [limits](super::limits).
-//! - A request for more zones is rejected, or commits within the bound.
+//! - A request for a zone that lags is rejected, or commits within the bound.
 //!
 //! With too few zones, reads still resume, unless a leader with uncommitted entries has crashed or is cut off from its successor. With
 //! or without a quorum, [every call gets a response](super::calls).
@@ -41,7 +41,7 @@ const RESUME: u64 = 10;
 const OBSERVATION: u64 = 20;
 /// How long a transfer between two healthy nodes may take.
 const TRANSFER: u64 = 2;
-/// A request for leadership may rest on a probation that ended before its sender could notice a new fault.
+/// How long a node may take to notice a fault. A request for leadership may rest on a probation that ended before then.
 const NOTICE: u64 = 4;
 
 /// Lets the cluster converge, starts the lasting faults, and checks the promise twice per maximum election timeout.
@@ -311,13 +311,21 @@ impl<'a> Promise<'a> {
         }
     }
 
-    /// Requires one more zone. The leader must reject that if the zone lags so far that the change would stop the cluster.
+    /// Requires one more zone while that zone lacks an entry that has long been committed. The leader must reject that, unless the zone
+    /// catches up soon enough not to stop the cluster.
     fn check_more_zones(&mut self, planner: &mut Planner, world: &mut World) {
-        let required = self.membership.commit_zones() + 1;
-        let Some(leader) = world.leader().filter(|id| self.is_in_quorum(*id)) else { return };
+        let (required, committed) = (self.membership.commit_zones() + 1, world.oracle.committed());
         if zones_of(&self.membership, |_| true) < required {
             return;
         }
+        let noticed_us = world.now_us + NOTICE * self.plan.election_us;
+        while world.now_us < noticed_us {
+            self.calls.submit(planner, world);
+            advance(planner, world, world.now_us + self.calls.period_us);
+        }
+        let lags =
+            zones_of(&self.membership, |id| committed <= world.nodes[&id].disk.last().index) < required;
+        let Some(leader) = world.leader().filter(|id| lags && self.is_in_quorum(*id)) else { return };
         let until_us = world.now_us + self.bound_us;
         self.calls.change(planner, world, leader, Change::SetCommitZones(required), Ids::default());
         let is_accepted = world.nodes[&leader].engine().membership().commit_zones() == required;
@@ -358,9 +366,9 @@ impl<'a> Promise<'a> {
             return;
         }
         let current = world.leader().map(|id| (id, world.nodes[&id].engine().term()));
-        let Some((leader, term)) = self.settled.or(current) else {
-            panic!("there is no leader{}", self.context(world));
-        };
+        // A late hand-over may be in progress just now.
+        let latest = world.seen_leader.map(|(term, id)| (id, term));
+        let (leader, term) = self.settled.or(current).or(latest).expect("there was a leader at the onset");
         self.settled = Some((leader, term));
         if current == self.settled {
             let is_stalled = 2 * self.plan.stall_us() <= self.faults.write_delay_us(leader)

@@ -84,7 +84,7 @@ pub(super) struct NodeEnv {
     /// Catch-up reads in flight.
     pub(super) to_read: VecDeque<LogRead>,
     /// Snapshots that wait to be sent.
-    pub(super) to_send: VecDeque<(SnapshotId, u64, Term, Recipient)>,
+    pub(super) to_send: VecDeque<Transfer>,
     /// Whether there are inputs whose effects have not been taken.
     pub(super) has_effects: bool,
     /// For [`Sabotage::AckBeforeFlush`]: writes that were acknowledged but are not on disk.
@@ -98,6 +98,17 @@ pub(super) struct NodeEnv {
     pub(super) is_disk_full: bool,
     /// When the node last lost its store.
     pub(super) lost_us: Option<u64>,
+}
+
+/// A snapshot transfer that waits for the state machine to open the snapshot.
+#[derive(Debug)]
+pub(super) struct Transfer {
+    id: SnapshotId,
+    peer: u64,
+    term: Term,
+    recipient: Recipient,
+    /// When the driver reports the wait. `None` once it has.
+    delayed_us: Option<u64>,
 }
 
 impl World {
@@ -182,6 +193,7 @@ impl World {
         match event.kind {
             EventKind::Timeout { node } => {
                 self.tick_host(node);
+                self.report_delayed_snapshots(node);
                 self.step(node, Input::Timeout, defers_effects);
             }
             EventKind::Deliver { message, keep } => self.deliver(message, keep, defers_effects),
@@ -421,7 +433,8 @@ impl World {
                 self.count_build(id);
             }
             SnapshotEffect::Send { id: snapshot, peer, term, recipient } => {
-                env.to_send.push_back((snapshot, peer, term, recipient));
+                let delayed_us = Some(self.now_us + 1000 * self.config.election_timeout_ms);
+                env.to_send.push_back(Transfer { id: snapshot, peer, term, recipient, delayed_us });
             }
             SnapshotEffect::Install { id: snapshot, request, snapshot: announced } => {
                 node.to_do.push_back(Work::Install(Installation { id: snapshot, request, announced }));
@@ -713,7 +726,7 @@ impl World {
         let env = &mut self.envs[id as usize];
         let node = self.nodes.get_mut(&id).expect("the node is running");
         let before = (env.to_send.len(), node.to_do.len());
-        env.to_send.retain(|(sent, ..)| *sent != snapshot);
+        env.to_send.retain(|transfer| transfer.id != snapshot);
         node.to_do.retain(|work| !matches!(work, Work::Install(installation) if installation.id == snapshot));
         if env.to_send.len() < before.0 {
             self.step(id, Input::SnapshotSent { id: snapshot, response: None }, true);
@@ -870,10 +883,12 @@ impl World {
 
     /// Like a driver, opens the snapshot only when sending starts. By then it may be a newer one, or corrupt.
     fn send_snapshot(&mut self, id: u64) {
-        let Some(node) = self.nodes.get(&id).filter(|node| node.is_alive()) else { return };
-        let Some((snapshot, peer, term, recipient)) = self.envs[id as usize].to_send.pop_front() else {
-            return;
-        };
+        let Some(transfer) = self.envs[id as usize].to_send.pop_front() else { return };
+        let Transfer { id: snapshot, peer, term, recipient, delayed_us } = transfer;
+        if delayed_us.is_none() {
+            self.step(id, Input::SnapshotDelayed { id: snapshot, is_delayed: false }, true);
+        }
+        let node = &self.nodes[&id];
         let image = node.snapshot_for(recipient);
         if node.is_snapshot_damaged {
             let last = Some(image.applied.last_applied);
@@ -882,6 +897,18 @@ impl World {
         let request =
             InstallSnapshot { recipient, term, leader: id, meta: image.meta(), part: Default::default() };
         self.messages.push(id, peer, What::Snapshot { id: snapshot, request, image }, self.now_us);
+    }
+
+    /// Like a driver, reports the snapshots that have taken the minimum election timeout to open.
+    fn report_delayed_snapshots(&mut self, id: u64) {
+        let now_us = self.now_us;
+        let due = |transfer: &mut Transfer| {
+            transfer.delayed_us.take_if(|at_us| *at_us <= now_us).map(|_| transfer.id)
+        };
+        let delayed: Vec<SnapshotId> = self.envs[id as usize].to_send.iter_mut().filter_map(due).collect();
+        for snapshot in delayed {
+            self.step(id, Input::SnapshotDelayed { id: snapshot, is_delayed: true }, true);
+        }
     }
 
     /// Corrupts or repairs the node's stored snapshot.

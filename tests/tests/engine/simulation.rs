@@ -3,6 +3,8 @@
 //! A seed determines the whole run. A failing run prints its seed, its trace and the command that reproduces it.
 //! `SEEDS=n` runs the first `n` seeds and `SEED=n` only that one; the `simulate` binary runs many more.
 
+mod found;
+
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
