@@ -76,6 +76,7 @@ impl<C: TypeConfig> Engine<C> {
         let Some(view) = self.view(now) else { return };
         let attempt = match view.leader {
             leader if leader.transfer.is_some() => Attempt::Running,
+            _ if view.awaits_inherited() => Attempt::Running,
             leader if leader.hand_over_not_before.is_some_and(|at| now < at) => Attempt::Failed,
             _ => Attempt::None,
         };

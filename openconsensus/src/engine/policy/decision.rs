@@ -42,6 +42,7 @@ pub(super) enum Trouble {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Attempt {
     None,
+    /// One is in progress, or the leader is too new to begin one.
     Running,
     /// One has just failed, and the writes that it held get a turn.
     Failed,

@@ -10,9 +10,10 @@
 //!
 //! If that node has crashed, no other can tell whether it acknowledged its last entries, and reads wait for the zones.
 
+use crate::engine::health::condition::View;
 use crate::engine::leader::{Context, Leader};
 use crate::engine::log::Log;
-use crate::engine::{Engine, fingerprint};
+use crate::engine::{Engine, fingerprint, millis};
 use crate::message::Body;
 use crate::types::{Index, Term, TypeConfig};
 
@@ -72,6 +73,15 @@ impl<C: TypeConfig> Leader<C> {
         let is_known = self.inherited == Inherited::Known || self.term_start <= log.committed();
         (is_known && 1 < log.membership().commit_zones())
             .then(|| Box::new(FinalCommit { term, index: log.committed() }))
+    }
+}
+
+impl<C: TypeConfig> View<'_, C> {
+    /// Whether a response may still arrive. A leader that handed over now would leave an entry, and no node that could vouch for its term.
+    pub(in crate::engine) fn awaits_inherited(self) -> bool {
+        matches!(self.leader.inherited, Inherited::Asking(_))
+            && self.log.committed() < self.leader.term_start
+            && self.now < self.leader.since + millis(self.config.election_timeout_ms)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Sick nodes and links in clusters with witnesses or zones.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -156,6 +157,20 @@ fn stuck_leader_yields_to_a_voter_that_only_the_witness_can_catch_up() {
     });
 }
 
+/// Its quorum needs nodes 3 and 4, which need a snapshot. Node 2 could send one.
+#[test]
+fn leader_that_cannot_open_its_snapshot_yields() {
+    with_layout("aabbc", 1, async |fleet, leader| {
+        fleet.kill(3);
+        leave_behind(fleet, &leader, 4, 200, 1).await;
+        fleet.world.let_pass(TIMEOUT).await;
+        fleet.kill(5);
+        fleet.replica(1, 1).unwrap().count.hangs_on_open.store(true, Ordering::SeqCst);
+        futures::join!(fleet.restart(3), fleet.restart(4));
+        assert_serves(fleet, Call::Write).await;
+    });
+}
+
 #[test]
 fn stuck_leader_that_reaches_only_the_witness_yields() {
     with_layout("abC", 1, async |fleet, _| {
@@ -203,6 +218,17 @@ fn reads_continue_while_a_required_zone_is_sick() {
             assert_serves(fleet, Call::Read).await;
         });
     }
+}
+
+/// The witness must learn the commit index before it hands back, or no node knows it any more.
+#[test]
+fn reads_continue_after_a_witness_has_led_in_a_zone_outage() {
+    with_layout("abA", 2, async |fleet, _| {
+        lose_entries(fleet, |_, to| to == 2);
+        assert_serves(fleet, Call::Read).await;
+        fleet.live(1, 3).unwrap().force_campaign().unwrap();
+        assert_serves(fleet, Call::Read).await;
+    });
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -46,6 +47,8 @@ pub(super) struct Count {
     state: Arc<Mutex<State>>,
     snapshot: Arc<Mutex<Option<State>>>,
     may_block: bool,
+    /// Whether `current_snapshot` hangs.
+    pub(super) hangs_on_open: Arc<AtomicBool>,
     pub(super) panics_at_start: bool,
 }
 
@@ -87,6 +90,9 @@ impl RaftStateMachine<Counter> for Count {
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Counter>>> {
+        if self.hangs_on_open.load(Ordering::SeqCst) {
+            std::future::pending::<()>().await;
+        }
         Ok(self.snapshot.lock().unwrap().as_ref().map(|state| Snapshot {
             meta: SnapshotMeta::of(&state.0, None),
             data: snapshot_stream(stream::iter([Ok(postcard::to_stdvec(state).unwrap().into())])),
