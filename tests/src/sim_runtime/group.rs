@@ -195,10 +195,11 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             }
             let before = self.leader_priority();
             self.world().let_pass(STABLE_FOR).await;
-            if self.metrics(found.0[0]).term == found.1 {
+            if found.0.iter().all(|id| self.metrics(*id).term == found.1) {
                 break found;
             }
             // A voter with a higher priority may take over at any time.
+            self.world().let_pass(METRICS_LATENESS_MAX).await;
             self.leader().await;
             if self.leader_priority() <= before {
                 break found;

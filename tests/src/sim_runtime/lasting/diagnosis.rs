@@ -31,6 +31,8 @@ impl Diagnosis {
         let Some(leader) = view.leader.as_ref().map(|leader| leader.id) else { return };
         // Reading it also keeps a host's copy fresh.
         let health = view.group.raft(leader).metrics().health();
+        self.named_at
+            .extend(health.peers().filter(|(_, peer)| peer.fault.is_some()).map(|(id, _)| (id, view.now)));
         let judged_at = since + Duration::from_millis(DIAGNOSIS_TIMEOUTS * config.election_timeout_ms_max());
         // A sick leader makes its peers lag.
         if view.now < judged_at || !view.is_due && !view.able.contains(&leader) {
@@ -38,9 +40,7 @@ impl Diagnosis {
         }
         for (id, node) in health.peers().chain([(leader, health.own())]) {
             let mut expected = expected_faults(view, leader, id);
-            if node.fault.is_some() {
-                self.named_at.insert(id, view.now);
-            }
+
             // Without load, only a cut link shows. A leader that stays is not sick enough to notice.
             let shows = id != leader && (view.group.id() == BUSY || faults.is_cut(leader, id));
             let must_show =

@@ -207,11 +207,19 @@ impl Promise {
         }
     }
 
-    /// A node whose own stores hang cannot respond.
+    /// A write may be held for a change of leader, and then fail to commit. A node whose own stores hang or cannot keep up makes its
+    /// callers wait, which is its backpressure.
     fn check_responses(&self, view: &View<'_>) {
         let tuning = &self.group.shared.options.config.tuning;
-        let limit = self.recovery_max + Duration::from_millis(tuning.write_outcome_timeout_ms);
-        let hangs = |fault: &Fault| matches!(fault, Fault::StuckApply | Fault::StalledFsync);
+        let more_ms =
+            tuning.transfer_timeout_ms + tuning.write_stall_timeout_ms + tuning.write_outcome_timeout_ms;
+        let limit = self.recovery_max + Duration::from_millis(more_ms);
+        let hangs = |fault: &Fault| {
+            matches!(
+                fault,
+                Fault::StuckApply | Fault::SlowApply(_) | Fault::StalledFsync | Fault::SlowFsync(_)
+            )
+        };
         let oldest =
             lock(&self.probes.seen).pending.values().find(|call| !view.faults.has(call.node, hangs)).copied();
         if let Some(Pending { what, node, since }) = oldest.filter(|call| call.since + limit < view.now) {
