@@ -298,10 +298,8 @@ impl<C: TypeConfig> Engine<C> {
         if self.snapshots.installing.is_some() {
             return;
         }
-        let snapshot = self.snapshots.last.index;
         let purged = self.log.purged().index;
-        let kept = snapshot.saturating_sub(self.kept_entries());
-        let wanted = kept.max(self.log.sizes().start_of(self.config.tuning.log_keep_bytes, snapshot));
+        let wanted = self.unretained();
         if wanted <= purged {
             return;
         }
@@ -319,6 +317,13 @@ impl<C: TypeConfig> Engine<C> {
             self.report_purge(now);
         }
         self.snapshots.hold.for_peers_bytes = self.log.sizes().between(self.log.purged().index, wanted);
+    }
+
+    /// The last entry that the settings do not retain.
+    fn unretained(&self) -> Index {
+        let snapshot = self.snapshots.last.index;
+        let by_entries = snapshot.saturating_sub(self.kept_entries());
+        by_entries.max(self.log.sizes().start_of(self.config.tuning.log_keep_bytes, snapshot))
     }
 
     fn purge_to(&mut self, upto: LogId) {
@@ -354,6 +359,8 @@ impl<C: TypeConfig> Engine<C> {
     /// Purges up to `upto` on an operator's request, even if lagging peers need the entries. Returns the last purged
     /// entry.
     fn purge_manually(&mut self, upto: Index) -> Result<LogId, PurgeError> {
+        // A witness has no snapshot that could replace the entries for a lagging voter.
+        let upto = if self.is_witness() { upto.min(self.unretained()) } else { upto };
         if upto <= self.log.purged().index {
             return Ok(self.log.purged());
         }

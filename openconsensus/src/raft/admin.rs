@@ -168,7 +168,7 @@ impl<C: TypeConfig> Raft<C> {
     /// It overrides [`log_keep_entries`](crate::Config::log_keep_entries),
     /// [`log_keep_bytes`](crate::Tuning::log_keep_bytes) and
     /// [`log_hold_entries_max`](crate::Tuning::log_hold_entries_max), so lagging peers may need a snapshot. It never
-    /// purges beyond the latest snapshot or one that is being sent.
+    /// purges beyond the latest snapshot or one that is being sent. A witness keeps what those settings retain, and so may purge less.
     ///
     /// # Errors
     ///

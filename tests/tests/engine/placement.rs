@@ -330,6 +330,18 @@ fn founding_witness_replaces_a_voter_that_never_caught_up() {
 }
 
 #[test]
+fn witness_keeps_its_retained_log_despite_a_request_to_purge() {
+    let mut cluster = layout("abC", 0);
+    cluster.write(1, 7);
+    cluster.run(TIMEOUT);
+    for id in [2, 3] {
+        cluster.build_snapshot(id);
+        cluster.purge_log(id, cluster.committed(id));
+    }
+    assert_eq!([2, 3].map(|id| cluster.metrics(id).purged.index), [cluster.committed(2), 0]);
+}
+
+#[test]
 fn leader_knows_when_the_witness_no_longer_covers_a_voter() {
     let tuning = Tuning { log_hold_entries_max: 20, ..config().tuning };
     let limits = Config { snapshot_after_entries: Some(5), log_keep_entries: 2, tuning, ..config() };
