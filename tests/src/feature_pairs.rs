@@ -28,7 +28,7 @@ impl FeaturePairs {
     }
 
     /// Adds the runs that `other` has counted.
-    pub fn add(&mut self, other: &FeaturePairs) {
+    pub fn add(&mut self, other: &Self) {
         self.known.extend(&other.known);
         for (pair, runs) in &other.runs {
             *self.runs.entry(*pair).or_default() += runs;

@@ -230,7 +230,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
     }
 
     fn hand_over(&self, trouble: Trouble, voters: Vec<I>) -> Option<Decision<I>> {
-        (self.attempt == Attempt::None && !voters.is_empty()).then(|| Decision::HandOver(trouble, voters))
+        (self.attempt == Attempt::None && !voters.is_empty()).then_some(Decision::HandOver(trouble, voters))
     }
 
     fn condition(&self, id: I) -> Option<PeerCondition> {
