@@ -292,6 +292,14 @@ impl System {
                 let (_, floor) = state.history.reads[&request];
                 Arc::make_mut(&mut state.history).reads.remove(&request);
                 state.note(Event::ReadConfirmed);
+                let node = state.node(id);
+                if node
+                    .engine
+                    .leading_term()
+                    .is_some_and(|term| node.view.id_at(index).is_some_and(|at| at.term < term))
+                {
+                    state.note(Event::ReadInherited);
+                }
                 if index < floor {
                     state.violate(Rule::FreshReads, || {
                         format!("node {id} reads at {index}, but {floor} was committed before the request")

@@ -18,8 +18,6 @@
 //! Otherwise the exploration stops after a fixed number of steps, which limits its time and memory. The search is
 //! breadth-first, so a truncated one is complete for all depths below the one that it prints.
 //!
-//! Three models always have a step limit: a witness with snapshots, with a lease and with quiescence.
-//!
 //! `MODEL_STEPS` and `MODEL_SECONDS` set other limits. `MODEL_THREADS` parallelizes one large exploration; the default
 //! of one thread finds the shortest counterexample.
 //!
@@ -135,6 +133,7 @@ explore! {
     a_quiesced_group_with_a_witness_responds_in_time: witness_and_quiescence;
     commits_are_durable_in_two_zones: zones;
     relaxing_the_zones_is_safe: relaxed_zones;
+    reads_of_a_leader_without_zones_are_never_stale: reads_without_zones;
 }
 
 // ---- the checker finds injected faults

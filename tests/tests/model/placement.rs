@@ -9,6 +9,9 @@ use crate::state::{Budget, Rule, State};
 use crate::system::{System, permute_none};
 use crate::systems::{self, Bound, of};
 
+/// Without these links, the witness is in every quorum.
+const BETWEEN_FULL_VOTERS: &[(u64, u64)] = &[(1, 3), (3, 1)];
+
 impl System {
     pub(crate) fn has_placement(&self) -> bool {
         self.witness.is_some() || !self.zones.is_empty()
@@ -60,10 +63,9 @@ fn with_witness(name: &'static str, budget: Budget, system: System) -> System {
     System { name, budget, witness: Some(2), slow_disks: false, permutations: permute_none(), ..system }
 }
 
-/// Limits a model whose small bound has too many states, because a second election follows that of the witness.
-fn truncated(bound: Bound, system: System) -> System {
-    const SMALL_STEPS_MAX: u64 = 100_000;
-    System { steps_max: if bound == Bound::Small { SMALL_STEPS_MAX } else { u64::MAX }, ..system }
+/// A second election follows that of a witness, so a complete search needs fewer links.
+fn cut_if_small(bound: Bound, links: &'static [(u64, u64)]) -> &'static [(u64, u64)] {
+    if bound == Bound::Small { links } else { &[] }
 }
 
 /// Only the leader and the witness have a committed command, so the witness may have to lead and hand over.
@@ -75,10 +77,13 @@ pub(crate) fn witness_ahead(bound: Bound) -> System {
 /// As [`witness_ahead`], but the witness may have purged the command. It must not send its snapshot instead.
 pub(crate) fn witness_snapshot(bound: Bound) -> System {
     let budget = bound.pick([of(1, 0), of(1, 1), of(2, 1)].map(|budget| Budget { snapshots: 1, ..budget }));
-    truncated(
-        bound,
-        System { name: "a witness and snapshots", budget, installs: false, ..witness_ahead(bound) },
-    )
+    System {
+        name: "a witness and snapshots",
+        budget,
+        installs: false,
+        cut: cut_if_small(bound, BETWEEN_FULL_VOTERS),
+        ..witness_ahead(bound)
+    }
 }
 
 /// The full voter that has the command beside the leader restarts with an empty disk.
@@ -91,7 +96,10 @@ pub(crate) fn witness_and_lease(bound: Bound) -> System {
     let small = Budget { reads: 1, ..of(1, 0) };
     let budget =
         bound.pick([small, Budget { crashes: 1, ..small }, Budget { crashes: 1, timeouts: 2, ..small }]);
-    truncated(bound, with_witness("a witness and a lease", budget, systems::lease_reads(bound)))
+    System {
+        cut: cut_if_small(bound, BETWEEN_FULL_VOTERS),
+        ..with_witness("a witness and a lease", budget, systems::lease_reads(bound))
+    }
 }
 
 /// The leader and the witness are removed at once, by joint consensus.
@@ -101,9 +109,13 @@ pub(crate) fn witness_and_joint_consensus(bound: Bound) -> System {
     System { change, ..with_witness("a witness and joint consensus", budget, System::new("")) }
 }
 
+/// In the small bound, the leader falls silent. The check of liveness after each step still uses every link.
 pub(crate) fn witness_and_quiescence(bound: Bound) -> System {
     let system = systems::quiesce(bound);
-    truncated(bound, with_witness("a witness and quiescence", system.budget, system))
+    System {
+        cut: cut_if_small(bound, &[(1, 2), (1, 3), (3, 1)]),
+        ..with_witness("a witness and quiescence", system.budget, system)
+    }
 }
 
 /// A quorum lies in one zone, and a commit requires two.
@@ -124,6 +136,18 @@ pub(crate) fn relaxed_zones(bound: Bound) -> System {
     System {
         name: "relaxed zones",
         change: Some(MembershipChange::SetCommitZones(1)),
+        budget,
+        ..zones(bound)
+    }
+}
+
+/// Node 2 cannot reach the other zone, so it commits nothing once it leads. Its reads must still cover what node 1 has committed.
+pub(crate) fn reads_without_zones(bound: Bound) -> System {
+    let budget = bound.pick([of(1, 1), of(1, 2), of(2, 1)].map(|budget| Budget { reads: 1, ..budget }));
+    System {
+        name: "reads without zones",
+        cut: &[(2, 3), (3, 2)],
+        first_heartbeats: true,
         budget,
         ..zones(bound)
     }

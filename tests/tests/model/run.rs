@@ -11,7 +11,7 @@ use crate::system::System;
 use crate::systems::Bound;
 
 /// The names of the events, in the order of `Event`.
-const EVENTS: [&str; 13] = [
+const EVENTS: [&str; 14] = [
     "elections",
     "commits",
     "truncations",
@@ -25,6 +25,7 @@ const EVENTS: [&str; 13] = [
     "transfers by priority",
     "repeated additions",
     "rejected additions",
+    "reads at an inherited index",
 ];
 
 /// The result of an exploration.
@@ -52,7 +53,7 @@ pub(crate) fn explore(system: System, steps_max: u64) -> Explored {
     let started = Instant::now();
     let threads = number("MODEL_THREADS").unwrap_or(1) as usize;
     let until = number("MODEL_SECONDS").map(|seconds| started + Duration::from_secs(seconds));
-    let steps_max = number("MODEL_STEPS").unwrap_or(steps_max.min(system.steps_max));
+    let steps_max = number("MODEL_STEPS").unwrap_or(steps_max);
     let checker = System { until, steps_max, ..system }
         .checker()
         .threads(threads)
@@ -125,18 +126,17 @@ fn describe(model: &System, path: stateright::Path<crate::state::State, crate::s
 pub(crate) fn check_all(system: System) {
     let name = system.name;
     let steps_max = Bound::from_environment().steps_max();
-    let own_steps_max = system.steps_max;
+
     let explored = explore(system, steps_max);
     if let Some((rule, path)) = explored.violations.first_key_value() {
         panic!("{name}: {rule} is violated:\n{path}\nTo repeat: {}", command());
     }
     let is_run_limited = steps_max < u64::MAX || number("MODEL_SECONDS").or(number("MODEL_STEPS")).is_some();
-    // A model's own limit must be high enough for every event.
-    if explored.is_complete || !is_run_limited {
+    if explored.is_complete {
         assert!(explored.missing.is_empty(), "{name}: never seen: {:?}", explored.missing);
     }
     assert!(
-        explored.is_complete || is_run_limited || own_steps_max < u64::MAX,
+        explored.is_complete || is_run_limited,
         "{name}: the exploration stopped early, after {} states",
         explored.states
     );

@@ -47,6 +47,8 @@ pub(crate) enum Event {
     Yielded,
     Rejoined,
     JoinRejected,
+    /// A leader has confirmed a read before it has committed an entry of its term.
+    ReadInherited,
 }
 
 /// How many more actions of each kind may occur. This bounds the exploration.

@@ -92,6 +92,9 @@ pub(crate) struct System {
     pub has_lagging_voter: bool,
     /// If not empty, the zone of each node. A commit requires two of them.
     pub zones: &'static [&'static str],
+    /// The directed links that lose every message after the initial state.
+    pub cut: &'static [(u64, u64)],
+
     pub change: Option<MembershipChange<Test>>,
     pub budget: Budget,
     pub fault: Fault,
@@ -101,7 +104,7 @@ pub(crate) struct System {
     pub permutations: Vec<Permutation>,
     /// The time limit.
     pub until: Option<Instant>,
-    /// The step limit, which bounds memory.
+    /// The step limit of the run, which bounds memory.
     pub steps_max: u64,
     pub steps: AtomicU64,
     /// Whether a limit has ended the exploration.
@@ -109,7 +112,7 @@ pub(crate) struct System {
     /// Set after the exploration. It lifts the limits, so that the checker can reconstruct whole paths.
     pub is_explored: AtomicBool,
     /// How often each event occurred.
-    pub counts: [AtomicU64; 13],
+    pub counts: [AtomicU64; 14],
 }
 
 /// All permutations of three nodes.
@@ -211,6 +214,8 @@ impl System {
             witness: None,
             has_lagging_voter: false,
             zones: &[],
+            cut: &[],
+
             change: None,
             budget: Budget::default(),
             fault: Fault::Nothing,
@@ -471,6 +476,7 @@ impl System {
             }
         }
         let membership = node.engine.membership();
+
         if 0 < left.timeouts
             && (!is_leader && membership.is_voter(id) || is_leader && self.config.tuning.check_quorum)
         {
@@ -559,6 +565,9 @@ impl Model for System {
         }
         if state.is_over {
             return None;
+        }
+        if !self.cut.is_empty() {
+            state.in_flight.retain(|_, envelope| !self.cut.contains(&(envelope.from, envelope.to)));
         }
         self.check_liveness(&mut state);
         if self.shared_clock {
@@ -672,6 +681,12 @@ impl Model for System {
         may(
             !self.priorities.is_empty() || self.witness.is_some() && self.has_lagging_voter,
             Property::sometimes("a leader yields", |_, s: &State| s.saw(Event::Yielded)),
+        );
+        may(
+            !self.zones.is_empty() && 0 < budget.reads,
+            Property::sometimes("a leader that cannot commit reads", |_, s: &State| {
+                s.saw(Event::ReadInherited)
+            }),
         );
         properties.extend(self.newcomer.map(Newcomer::expected_outcome));
         properties

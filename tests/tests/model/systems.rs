@@ -7,8 +7,8 @@ use openconsensus_tests::engines::{Test, nodes};
 
 use crate::join::Newcomer;
 pub(crate) use crate::placement::{
-    relaxed_zones, witness_ahead, witness_and_joint_consensus, witness_and_lease, witness_and_lost_disk,
-    witness_and_quiescence, witness_snapshot, zones,
+    reads_without_zones, relaxed_zones, witness_ahead, witness_and_joint_consensus, witness_and_lease,
+    witness_and_lost_disk, witness_and_quiescence, witness_snapshot, zones,
 };
 use crate::state::{Budget, Rule};
 use crate::system::{Fault, System, config, permute_all, permute_followers, permute_none};
