@@ -258,9 +258,12 @@ impl<C: TypeConfig> Engine<C> {
         let peer = *peer;
         match response.filter(|response| response.is_possible(self.term)) {
             Some(response) if self.term < response.term => {
-                progress.probe();
                 if self.log.membership().is_member(peer) {
+                    progress.probe();
                     self.become_follower(now, response.term);
+                } else {
+                    // A removed node deposes no leader, and would reject the next attempt too.
+                    progress.snapshot_failed(now, retry_ms);
                 }
             }
             Some(InstallSnapshotResponse { installed: Some(installed), .. }) if installed <= last => {
