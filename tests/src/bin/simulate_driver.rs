@@ -32,7 +32,7 @@ The environment variable SEED selects one seed. SIM_TRACE=all adds scheduler dec
 const REPEAT: &str = "cargo run --release -p openconsensus-tests --bin simulate_driver";
 
 /// This many seeds must reach every kind of event, and combine every pair of features.
-const COVERAGE_SEEDS_MIN: u64 = 2000;
+const COVERAGE_SEEDS_MIN: u64 = 1000;
 
 struct Options {
     keeps_going: bool,

@@ -11,7 +11,7 @@ mod promise;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openconsensus::{Config, GroupId, Tuning};
+use openconsensus::{Config, GroupId, HealthFault, Tuning};
 
 use super::campaign::{Group, LARGE_BYTES, Site, form};
 use super::program::ONLY_GROUP;
@@ -89,6 +89,12 @@ pub(super) async fn run(busy: &Group, site: &Site) -> BTreeSet<&'static str> {
     } else {
         None
     };
+    for node in busy.nodes() {
+        // Transient faults may have left this, and it lasts until the next build.
+        if node.raft.metrics().health().own().fault == Some(HealthFault::SnapshotFailing) {
+            node.raft.snapshot().await.expect("the disks are repaired");
+        }
+    }
     // Priorities take effect, groups quiesce, and the start of the faults varies relative to the timers.
     world.let_pass(Duration::from_millis(random.u64(300..600))).await;
 

@@ -48,8 +48,8 @@ impl Diagnosis {
             if faults.lagging == Some(id) && !view.is_due {
                 expected.extend([LogLagging, Unreachable]);
             }
-            if view.nodes.keys().any(|peer| !faults.is_connected(id, *peer)) {
-                // It may have tried to lead.
+            if !view.is_due || view.nodes.keys().any(|peer| !faults.is_connected(id, *peer)) {
+                // It may have tried to lead over its faulty links, or before the last change.
                 expected.push(CommitSlow);
             }
             let clause = match node.fault {

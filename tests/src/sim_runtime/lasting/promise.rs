@@ -4,7 +4,7 @@
 //!   span the required zones;
 //! - otherwise reads do, unless a leader was lost.
 //!
-//! Whatever the faults, every call gets a response, and every node's log and memory stay bounded.
+//! Every node's log and memory stay bounded. Even without such a quorum, every call gets a response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -80,6 +80,8 @@ pub(super) struct Promise {
     first_call_at: Option<Duration>,
     /// The number of faults, which grows when a machine is deleted.
     faults: usize,
+    /// The nodes that have led with a late apply while no quorum could replace them. The promise does not bound their logs.
+    irreplaceable: BTreeSet<u64>,
     /// What was owed for a whole recovery time.
     checked: BTreeSet<Owed>,
     pub(super) leaders: Leaders,
@@ -100,6 +102,7 @@ impl Promise {
             changed_at: Duration::ZERO,
             first_call_at: None,
             faults: 0,
+            irreplaceable: BTreeSet::new(),
             checked: BTreeSet::new(),
             leaders: Leaders::new(group, site),
             diagnosis: Diagnosis::new(recovery_max),
@@ -128,7 +131,11 @@ impl Promise {
         }
         self.check_service(&view);
         self.check_responses(&view);
-        view.check_log_sizes();
+        let is_late =
+            |id: &u64| faults.has(*id, |fault| matches!(fault, Fault::StuckApply | Fault::SlowApply(_)));
+        let leader = view.leader.as_ref().map(|leader| leader.id);
+        self.irreplaceable.extend(leader.filter(|id| view.owed == Owed::Nothing && is_late(id)));
+        view.check_log_sizes(&self.irreplaceable);
         if let Some(since) = self.leaders.check(&view) {
             self.diagnosis.check(&view, since);
         }
@@ -262,9 +269,9 @@ impl<'a> View<'a> {
     }
 
     /// The bound is the held log, the entries that are kept anyway, those until the next snapshot, and those in flight.
-    fn check_log_sizes(&self) {
+    fn check_log_sizes(&self, exempt: &BTreeSet<u64>) {
         let config = &self.group.shared.options.config;
-        for node in self.nodes.values() {
+        for node in self.nodes.values().filter(|node| !exempt.contains(&node.id)) {
             let kept = if node.store.is_witness() {
                 config.tuning.log_hold_entries_max
             } else {

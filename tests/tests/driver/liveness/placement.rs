@@ -299,6 +299,6 @@ fn write_ends_although_the_bootstrap_never_completes() {
         fleet.spawn(async move { founder.initialize([(1, 0), (2, 0)].into()).await });
         fleet.soon("a leader", || fleet.leader(1).is_some()).await;
         let outcome = fleet.within(fleet.recovery_max() + 2 * TIMEOUT, "a write", leader.write(1)).await;
-        assert!(matches!(outcome, Err(openconsensus::WriteError::Transferring)), "{outcome:?}");
+        assert!(matches!(outcome, Err(WriteError::Transferring)), "{outcome:?}");
     });
 }
