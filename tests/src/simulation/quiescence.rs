@@ -1,7 +1,5 @@
 //! Simulated host heartbeats, and the oracle for quiescence.
 
-use openconsensus::RoleName;
-
 use super::coverage::Count;
 use super::event::EventKind;
 use super::features::Feature;
@@ -68,12 +66,10 @@ pub(super) fn check_quiescence(plan: &Plan, planner: &mut Planner, world: &mut W
     if membership.full_voters().count() < 2 {
         return;
     }
+    let before = world.seen_leader;
     planner.immediate.push_back(EventKind::Crash { node: leader, writes: 0, parts: 0, loses_state: false });
     advance(planner, world, world.now_us + 2 * plan.election_us + plan.election_us / 2);
-    let leads = |node: &crate::engines::node::Node| {
-        node.engine.as_ref().is_some_and(|engine| engine.role() == RoleName::Leader)
-    };
-    assert!(world.nodes.values().any(leads), "no leader after two election timeouts:\n{}", world.describe());
+    assert!(before < world.seen_leader, "no leader after two election timeouts:\n{}", world.describe());
     planner.run_now(world, EventKind::Restart { node: leader });
 }
 

@@ -128,11 +128,17 @@ impl World {
         membership.nodes().keys().copied().filter(is_lost).collect()
     }
 
-    /// Whether an operator who knows about the lost stores would make this request.
+    /// Whether an operator who knows about the lost stores and the lagging voters would make this request.
     pub(super) fn is_safe_request(&self, kind: EventKind) -> bool {
         match kind {
             EventKind::Initialize { node, voters } => self.may_initialize(node, voters),
             EventKind::Change { change, ids, .. } => self.may_change(change, ids),
+            // A manual purge overrides what a witness retains, and a witness has no snapshot to send instead.
+            EventKind::PurgeLog { node, upto } if self.nodes[&node].is_witness() => self.nodes[&node]
+                .engine()
+                .membership()
+                .full_voters()
+                .all(|id| upto <= self.nodes[&id].disk.last().index),
             _ => true,
         }
     }
