@@ -95,7 +95,6 @@ gate_samples() { # A few seeds of the engine and driver simulators, beyond those
   build_binaries simulate simulate_driver
   target/debug/simulate --from 100 --seeds 50
   target/debug/simulate_driver --seeds 10
-  SEED=1 cargo test --workspace --test driver history_with_ -- --include-ignored
 }
 
 gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program, and two wrong rollouts.

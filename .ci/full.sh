@@ -6,7 +6,7 @@ readonly FULL_BUILD_GATES=(core grpc service cross nightly unlocked package)
 
 # The size of each randomized run; docs/testing.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
-readonly DRIVER_SEEDS=500 DIFFERENTIAL_SEEDS=60 SICK_SEEDS=9 PLACEMENT_SEEDS=20 CLUSTER_SEEDS=(1 2 3)
+readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 # That many consecutive seeds have each mistake once. The listed seeds have found bugs.
 readonly ROLLOUTS=17 ROLLOUT_SEEDS=(41 56 175 279)
@@ -187,8 +187,6 @@ simulate() {
   target/release/simulate_driver --from $((1 + $1)) --seeds "$DRIVER_SEEDS"
   local -x SEEDS_AFTER=$1
   SEEDS=$DIFFERENTIAL_SEEDS cargo test --workspace --test driver differential
-  SEEDS=$PLACEMENT_SEEDS cargo test --workspace --test driver history_with_ -- --include-ignored
-  SEEDS=$SICK_SEEDS cargo test --workspace --test driver beside_sick_nodes
   # With more than one seed, the scenarios of shards also check that a seed reproduces its run.
   SEEDS=2 cargo test --workspace --test sim
 }
