@@ -210,6 +210,19 @@ fn witness_is_no_bridge_to_a_dead_voter() {
     assert_eq!(cluster.leader(), Some(2));
 }
 
+/// Node 2 lacks a committed entry that only the witness can send it.
+#[test]
+fn leader_that_cannot_commit_gives_way_to_a_witness_that_it_does_not_reach() {
+    let mut cluster = layout("abC", 0);
+    let is_lost = |letter: &Letter| (letter.from, letter.to) == (1, 2) && letter.is_append();
+    cluster.write(1, 7);
+    cluster.settle_but(is_lost);
+    cluster.cut(1, 3);
+    cluster.write(1, 8);
+    cluster.run_but(STALL + 10 * TIMEOUT, is_lost);
+    assert_eq!((cluster.leader(), cluster.commands(2)), (Some(2), vec![7]));
+}
+
 #[test]
 fn leader_with_a_full_disk_hands_over_once_a_voter_has_space() {
     for cluster in [Cluster::with_config(3, config()), Cluster::of_hosts(3, config())] {

@@ -19,7 +19,7 @@ pub(in crate::engine) enum Purpose {
     /// The leader has invited it to take over.
     Lead,
     /// The leader has invited it to show that the other voters, with a full one among them, could do without the leader. It is a
-    /// witness or lags, so another voter will lead in the end.
+    /// witness or lags, so it cannot simply take over.
     Bridge,
 }
 
@@ -77,9 +77,8 @@ impl<C: TypeConfig> Engine<C> {
         let purpose = rehearsal.purpose;
         rehearsal.responders.extend((purpose != Purpose::Bridge || from != leader).then_some(from));
         let responds = |id| rehearsal.responders.contains(&id);
-        let has_successor =
-            purpose != Purpose::Bridge || membership.full_voters().any(|id| id != self.id && responds(id));
-        if membership.is_quorum(responds) && membership.spans_commit_zones(responds) && has_successor {
+        let has_state = membership.full_voters().any(responds);
+        if membership.is_quorum(responds) && membership.spans_commit_zones(responds) && has_state {
             self.rehearsal = None;
             self.send(
                 leader,

@@ -188,24 +188,23 @@ impl<I: Copy + Ord> Situation<'_, I> {
         match (heir(self.voters, self.setbacks), self.claimant) {
             (Some(heir), _) => Decision::StepDown(trouble, Some(heir)),
             (None, Some(claimant)) => self.step_down_for(trouble, claimant),
-            (None, None) if self.has_silent_voter() => self.invite(|_| Some(Purpose::Bridge)),
+            (None, None) if self.voters.iter().any(|(_, peer)| peer.reach == Reach::Silent) => {
+                self.invite(|_| Some(Purpose::Bridge))
+            }
             (None, None) => Decision::Stay,
         }
     }
 
     /// Gives way to a witness that reaches a full voter, if one may be `better` than the leader.
     fn bridge(&self, trouble: Trouble, better: impl Fn(&PeerCondition) -> bool) -> Decision<I> {
-        let is_better = |peer: &PeerCondition| !peer.is_witness && peer.is_active() && better(peer);
-        if !self.has_silent_voter() && !self.voters.iter().any(|(_, peer)| is_better(peer)) {
+        // A silent voter might respond to another leader.
+        let may_be_better =
+            |peer: &PeerCondition| peer.reach == Reach::Silent || peer.is_active() && better(peer);
+        if !self.voters.iter().any(|(_, peer)| !peer.is_witness && may_be_better(peer)) {
             return Decision::Stay;
         }
         self.accept_claim(trouble)
             .unwrap_or_else(|| self.invite(|peer| peer.is_witness.then_some(Purpose::Bridge)))
-    }
-
-    /// Whether a full voter does not respond to this leader, but might to another.
-    fn has_silent_voter(&self) -> bool {
-        self.voters.iter().any(|(_, peer)| !peer.is_witness && peer.reach == Reach::Silent)
     }
 
     fn invite(&self, purpose: impl Fn(&PeerCondition) -> Option<Purpose>) -> Decision<I> {

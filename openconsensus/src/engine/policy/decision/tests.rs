@@ -48,6 +48,7 @@ fn leader_that_cannot_commit_steps_down_only_for_a_voter_that_may_win() {
             ("silent, witness", "invite [(3, Bridge)]"),
             ("silent, witness claimant", "step down for 3"),
             ("silent, far", "invite [(3, Bridge)]"),
+            ("snapshot, witness silent", "invite [(2, Bridge)]"),
             ("silent, far claimant", "step down"),
         ],
     );
