@@ -279,7 +279,7 @@ impl<C: TypeConfig> Entries<C> {
     }
 
     /// Whether any entry is a membership.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn has_memberships(&self) -> bool {
         self.notable().any(|entry| matches!(entry.payload, Payload::Membership(_)))
     }

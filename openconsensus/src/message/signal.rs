@@ -87,11 +87,18 @@ pub(crate) struct Report {
 
 impl<C: TypeConfig> Signal<C> {
     /// The signal that `body` carries, if any.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn of(body: &Body<C>) -> Option<Self> {
+        let is_replication =
+            matches!(body, Body::Append { .. } | Body::AppendResponse { .. } | Body::Commit { .. });
+        if is_replication { None } else { Self::decode(body) }
+    }
+
+    #[inline(never)]
+    fn decode(body: &Body<C>) -> Option<Self> {
         Some(match *body {
             Body::ReadResponse { read: u64::MAX, .. } => Self::ComparisonPoll,
-            Body::ReadResponse { read, index } if read >> 62 == TOP >> 62 => {
+            Body::ReadResponse { read, index } if Report::is_in(read) => {
                 Self::Report(Report::decode(read, index))
             }
             Body::TransferResponse { transfer: 0, ref answer } => Self::TransferNotice(answer.clone()),
@@ -138,6 +145,11 @@ impl<C: TypeConfig> From<Signal<C>> for Body<C> {
 }
 
 impl Report {
+    #[inline]
+    fn is_in(read: u64) -> bool {
+        read >> 62 == TOP >> 62
+    }
+
     fn applied(self) -> Index {
         self.health.applied.unwrap_or(0)
     }
@@ -168,18 +180,18 @@ impl<C: TypeConfig> Body<C> {
     /// [`ReadResponse`](Self::ReadResponse), so transports need not know of them.
     #[inline]
     pub fn health_report(&self) -> Option<NodeHealth> {
-        let Self::ReadResponse { .. } = self else { return None };
-        let Signal::Report(report) = Signal::of(self)? else { return None };
-        Some(report.health)
+        match *self {
+            Self::ReadResponse { read, index } if Report::is_in(read) => {
+                Some(Report::decode(read, index).health)
+            }
+            _ => None,
+        }
     }
 
     /// Whether it belongs to a replica comparison, which the driver handles.
     #[inline]
     pub(crate) fn is_comparison(&self) -> bool {
-        match self {
-            Self::ReadResponse { .. } => matches!(Signal::of(self), Some(Signal::ComparisonPoll)),
-            _ => matches!(self, Self::Compare(_)),
-        }
+        matches!(self, Self::Compare(_) | Self::ReadResponse { read: u64::MAX, .. })
     }
 }
 

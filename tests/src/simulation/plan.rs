@@ -293,7 +293,6 @@ fn config(rng: &mut Rng, features: Features) -> Config {
             ..Tuning::default()
         },
         forward_writes: rng.u64(0..4) > 0,
-        ..defaults
     }
 }
 

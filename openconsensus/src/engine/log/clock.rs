@@ -83,7 +83,7 @@ impl LogClock {
     #[inline]
     pub(in crate::engine) fn follow(&mut self, time: LogTime) {
         self.log = Reading { time, at: self.now };
-        self.is_ahead = self.is_ahead && self.exceeds_log_time();
+        self.is_ahead = self.is_ahead && self.lags(self.wall.time_at(self.now));
     }
 
     /// Records that the entry which has just arrived was still uncommitted when its own leader sent it, and so is probably new.
@@ -98,8 +98,10 @@ impl LogClock {
         }
     }
 
-    fn exceeds_log_time(&self) -> bool {
-        self.time() + AHEAD_MAX < self.wall.time_at(self.now)
+    /// Whether log time lags the current wall-clock time `wall`.
+    #[inline]
+    fn lags(&self, wall: LogTime) -> bool {
+        self.time() + AHEAD_MAX < wall
     }
 }
 
@@ -122,7 +124,7 @@ impl<C: TypeConfig> Engine<C> {
         let clock = &mut self.clock;
         let was_ahead = clock.is_ahead;
         clock.wall = Reading { time, at: clock.now };
-        clock.is_ahead = (timestamps_commands || was_ahead) && clock.exceeds_log_time();
+        clock.is_ahead = (timestamps_commands || was_ahead) && clock.lags(time);
         if clock.is_ahead && !was_ahead {
             tracing::warn!(
                 name: "raft.clock_ahead", node = %self.id, term = self.term,
