@@ -262,12 +262,8 @@ impl Clients {
             }
             (Request::Transfer { .. }, Reply::TransferFailed(_)) => coverage.add(Count::TransfersFailed),
             (Request::Snapshot, Reply::SnapshotBuilt(meta)) => {
-                let last = meta.last;
-                assert_eq!(
-                    oracle.committed_at(last.index),
-                    Some(last),
-                    "a snapshot ends at uncommitted {last}"
-                );
+                let (last, committed) = (meta.last, oracle.committed_at(meta.last.index));
+                assert_eq!(committed, Some(last), "a snapshot ends at uncommitted {last}");
             }
             (Request::Purge, Reply::LogPurged { .. } | Reply::PurgeFailed(_))
             | (Request::Snapshot, Reply::SnapshotFailed(_))

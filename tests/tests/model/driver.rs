@@ -60,6 +60,15 @@ impl System {
                     crate::priority::unmark(&mut message);
                 }
                 self.weaken_identity_guard(state, to, &mut message);
+                // The model drops health reports, but a witness waits for one. So each acknowledgement brings a healthy one along.
+                if self.witness == Some(to) && matches!(message.body, Body::AppendResponse { .. }) {
+                    let body = Body::ReadResponse { read: 1 << 63, index: 0 };
+                    self.step(
+                        state,
+                        to,
+                        Input::Receive { from, message: Message { body, ..message.clone() } },
+                    );
+                }
                 let input = Input::Receive { from, message };
                 if late {
                     self.step_late(state, to, input);

@@ -21,21 +21,15 @@ impl System {
             matches!(envelope.packet, Packet::Message(Message { body: Body::TransferRequest { .. }, .. }))
         };
         self.pass_time(state);
+        self.settle(state);
+        let mut requests = Vec::new();
         for _ in 0..3 {
-            if state.in_flight.values().any(|envelope| is_request(envelope)) {
-                break;
-            }
-            self.settle(state);
-            self.heartbeat(state, leader);
-            for heartbeat in std::mem::take(&mut state.in_flight).into_values() {
-                self.deliver(state, &heartbeat, false);
+            if requests.is_empty() {
+                self.heartbeat(state, leader);
+                requests = self.settle_except(state, is_request);
             }
         }
-        let (requests, responses) =
-            std::mem::take(&mut state.in_flight).into_iter().partition(|(_, envelope)| is_request(envelope));
-        state.in_flight = responses;
-        self.settle(state);
-        state.in_flight = requests;
+        state.in_flight.extend(requests);
     }
 
     /// No operator transfers leadership in a model. So a leader that remains a voter yields only to a higher priority, outside any

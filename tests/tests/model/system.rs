@@ -346,13 +346,27 @@ impl System {
 
     /// Delivers all messages and completes all writes.
     pub(crate) fn settle(&self, state: &mut State) {
+        self.settle_except(state, |_| false);
+    }
+
+    /// Like [`settle`](Self::settle), but takes out and returns the messages that `is_held` selects.
+    pub(crate) fn settle_except(
+        &self,
+        state: &mut State,
+        is_held: impl Fn(&Envelope) -> bool,
+    ) -> Vec<(u64, Arc<Envelope>)> {
+        let mut held = Vec::new();
         loop {
-            if let Some((_, envelope)) = state.in_flight.pop_first() {
-                self.deliver(state, &envelope, false);
+            if let Some((key, envelope)) = state.in_flight.pop_first() {
+                if is_held(&envelope) {
+                    held.push((key, envelope));
+                } else {
+                    self.deliver(state, &envelope, false);
+                }
             } else if let Some(id) = (1..=self.size).find(|id| !state.node(*id).writes.is_empty()) {
                 self.persist(state, id);
             } else {
-                return;
+                return held;
             }
         }
     }

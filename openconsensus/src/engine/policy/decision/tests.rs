@@ -1,3 +1,5 @@
+//! Tables of situations and their decisions.
+
 use super::*;
 
 const LATE: Trouble = Trouble::CommitLate { is_stalled: true };
