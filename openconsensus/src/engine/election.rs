@@ -260,6 +260,7 @@ impl<C: TypeConfig> Engine<C> {
         last: LogId,
     ) {
         self.notify_if_removed(from, campaign);
+        self.note_rival(from);
         let rejection = Body::VoteResponse { kind, campaign, granted: false };
         // An empty store never votes: it may replace a wiped one that had voted and acknowledged entries.
         if self.log.membership().is_empty() {

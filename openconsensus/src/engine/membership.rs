@@ -72,8 +72,11 @@ impl<C: TypeConfig> Leader<C> {
     /// Whether the voters of `next` could do without all other nodes. A quorum with witnesses may have no current state.
     fn keeps_state(&self, cx: &Context<'_, C>, now: Instant, next: &Membership<C>) -> bool {
         // If a witness wins an election before the change commits, only its log can catch that voter up.
+        let view = self.view(cx, now);
         let is_current = |id| {
-            self.check_caught_up(cx, now, id).is_ok() && self.view(cx, now).is_covered_by_witnesses(next, id)
+            view.condition(id).is_none_or(|peer| peer.is_current())
+                && self.check_caught_up(cx, now, id).is_ok()
+                && view.is_covered_by_witnesses(next, id)
         };
         next.voters().iter().all(|id| !next.is_witness(*id)) || next.full_voters().any(is_current)
     }

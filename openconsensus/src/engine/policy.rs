@@ -39,11 +39,19 @@ impl<C: TypeConfig> Engine<C> {
     /// Handles a heartbeat response after this node has stepped down. Its messages are still arriving, as over congested links, and
     /// restart the followers' election timers. It lets those expire first, or it would win every election and fail again.
     pub(super) fn on_late_heartbeat_response(&mut self, now: Instant, from: C::NodeId) {
-        let Role::Follower(None) = self.role else { return };
+        let (Role::Follower(None) | Role::PreCandidate(_)) = self.role else { return };
         self.late_responders.insert(from);
         // Otherwise this node may be the only one that can win.
         if self.log.membership().is_quorum(|id| self.late_responders.contains(&id)) {
+            self.step_down(now);
             self.defer_campaign(now);
+        }
+    }
+
+    /// A voter that campaigns is alive too, although no heartbeat of this former leader may have reached it.
+    pub(super) fn note_rival(&mut self, from: C::NodeId) {
+        if self.voted_for == Some(self.id) && self.log.membership().is_voter(from) {
+            self.late_responders.insert(from);
         }
     }
 

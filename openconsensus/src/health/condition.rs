@@ -78,7 +78,7 @@ impl PeerCondition {
     /// lacks at most [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) of them, and
     /// [`inflight_bytes_max`](crate::Tuning::inflight_bytes_max). A learner must be current to be promoted.
     pub fn is_current(&self) -> bool {
-        self.is_active() && self.has_caught_up()
+        self.is_reachable() && self.has_caught_up()
     }
 
     /// Whether the leader has purged entries that it lacks.
@@ -255,7 +255,7 @@ mod tests {
             ("stalled", "acks current target wins", "apply_stalled"),
             ("stalled far", "acks", "apply_stalled"),
             ("full", "acks current target wins fit", "disk_full"),
-            ("failing", "acks current target wins", "unreachable"),
+            ("failing", "acks target wins", "unreachable"),
             ("silent", "cut", "unreachable"),
             ("hung", "", "disk_stalled"),
             ("wiped", "", "data_lost"),

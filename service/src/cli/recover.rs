@@ -126,7 +126,8 @@ fn explain<C: NodeTypes>(choice: &Choice<'_, C>) -> Vec<String> {
     }));
     lines.push(format!(
         "Node {id} is the most up-to-date. The new cluster has everything up to its entry {last}, and up to entry {complete_upto} \
-         nothing is missing. Writes are lost that were acknowledged and are on lost nodes only. If a majority of the old cluster can \
+         nothing is missing. Writes are lost that were acknowledged and are on lost nodes only. Name every directory that \
+         survives, also that of a witness. If a majority of the old cluster can \
          still be started, start it instead: nothing is lost then."
     ));
     lines.extend((survivor.log_lost.is_some() && survivor.replays.is_empty()).then(|| {

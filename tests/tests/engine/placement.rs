@@ -197,6 +197,20 @@ fn invitations_back_off_if_no_claimant_does_better() {
 }
 
 #[test]
+fn invited_voter_claims_only_with_a_quorum_and_a_working_disk() {
+    for (letters, has_slow_disk) in [("aaaab", false), ("aab", true)] {
+        let mut cluster = layout(letters, 2);
+        let last = letters.len() as u64;
+        // Only node 2 reaches the last zone, and it reaches no other follower.
+        (1..last).filter(|id| *id != 2).for_each(|id| cluster.cut(id, last));
+        (3..last).for_each(|id| cluster.cut(2, id));
+        has_slow_disk.then(|| cluster.slow_disk(2));
+        cluster.run_but(STALL - TIMEOUT, |letter| letter.from == 1 && letter.is_vote_response());
+        assert_eq!((cluster.leader(), cluster.metrics(1).counters.transfers_begun), (Some(1), 0));
+    }
+}
+
+#[test]
 fn witness_is_no_bridge_to_a_dead_voter() {
     let mut cluster = layout("abC", 0);
     let term = cluster.term(1);
@@ -221,6 +235,30 @@ fn leader_that_cannot_commit_gives_way_to_a_witness_that_it_does_not_reach() {
     cluster.write(1, 8);
     cluster.run_but(STALL + 10 * TIMEOUT, is_lost);
     assert_eq!((cluster.leader(), cluster.commands(2)), (Some(2), vec![7]));
+}
+
+/// The leader's messages wait in a long queue, and none reaches node 2, which lacks an entry. Only the witness can catch it up, and
+/// campaigns later than the leader would.
+#[test]
+fn leader_with_congested_links_lets_the_witness_win() {
+    let mut cluster = layout("abC", 0);
+    cluster.cut_one_way(1, 2);
+    cluster.write(1, 7);
+    cluster.settle();
+    let queue = std::cell::RefCell::new(std::collections::VecDeque::new());
+    let enqueue = |letter: &Letter| {
+        queue.borrow_mut().extend(((letter.from, letter.to) == (1, 3)).then(|| letter.clone()));
+        letter.from == 1
+    };
+    let mut since_step_down = 0;
+    while since_step_down <= TIMEOUT {
+        cluster.run_but(90, enqueue);
+        queue.borrow_mut().drain(..1).for_each(|letter| cluster.deliver(letter));
+        since_step_down += if cluster.is_leader(1) { 0 } else { 90 };
+    }
+    queue.take().into_iter().for_each(|letter| cluster.deliver(letter));
+    cluster.run(4 * TIMEOUT);
+    assert_eq!(cluster.leader(), Some(2), "{}", cluster.describe());
 }
 
 #[test]
@@ -293,6 +331,17 @@ fn voter_that_lacks_few_but_large_entries_is_not_current() {
     assert!(rejection(&cluster, removal).contains("up to date"));
     let raise = cluster.change(1, MembershipChange::SetCommitZones(2));
     assert!(rejection(&cluster, raise).contains("lagging"));
+}
+
+#[test]
+fn voter_is_not_current_once_the_network_has_reported_it() {
+    let mut cluster = layout("abC", 1);
+    cluster.crash(2);
+    cluster.step(1, Input::Unreachable { peer: 2 });
+    let removal = cluster.change(1, MembershipChange::Remove([1].into()));
+    assert!(rejection(&cluster, removal).contains("up to date"));
+    let raise = cluster.change(1, MembershipChange::SetCommitZones(2));
+    assert!(rejection(&cluster, raise).contains("down"));
 }
 
 #[test]
@@ -371,4 +420,13 @@ fn leader_knows_when_the_witness_no_longer_covers_a_voter() {
         seen,
         [(45, ZoneLoss::AwaitsMember), (90, ZoneLoss::AwaitsMember), (100, ZoneLoss::MayLoseWrites)]
     );
+
+    // The witness wins the elections, and has nothing to send to node 2.
+    cluster.crash(1);
+    cluster.restart(2);
+    cluster.run(2 * STALL);
+    assert!(0 < cluster.metrics(3).counters.elections_won && cluster.commands(2).is_empty());
+    cluster.restart(1);
+    cluster.run(2 * STALL);
+    assert_eq!(cluster.commands(2).len(), 27);
 }

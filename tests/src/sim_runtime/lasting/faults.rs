@@ -92,6 +92,13 @@ impl Faults {
                 let fault = Fault::draw(random, &peers - &victims, stall_ms);
                 faults.sick.extend(victims.into_iter().map(|id| (id, fault.clone())));
             }
+            // A disk has one speed.
+            let slow: Vec<u64> = members
+                .iter()
+                .copied()
+                .filter(|id| faults.has(*id, |it| matches!(it, Fault::SlowFsync(_))))
+                .collect();
+            faults.sick.retain(|(id, fault)| !slow.contains(id) || !matches!(fault, Fault::SluggishFsync(_)));
             if site.features.has_full_disks {
                 let id = if random.bool() { leader } else { members[random.usize(..members.len())] };
                 // A restart forgets the report, and an old node gets none.
@@ -161,6 +168,15 @@ impl Faults {
                 }
             }
         }
+    }
+
+    /// How long a store call that began before the repair may still take.
+    pub(super) fn longest_call(&self) -> Duration {
+        let time = |(_, fault): &(u64, Fault)| match fault {
+            Fault::SlowApply(time) | Fault::SlowFsync(time) | Fault::LongInstall(time) => *time,
+            _ => Duration::ZERO,
+        };
+        self.sick.iter().map(time).max().unwrap_or_default()
     }
 
     pub(super) fn of(&self, id: u64) -> impl Iterator<Item = &Fault> {

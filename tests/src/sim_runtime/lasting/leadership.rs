@@ -78,7 +78,13 @@ impl Leaders {
             view.fail("healthy leaders stay", format_args!("{history:?}"));
         }
         // Each voter with a higher priority may try once, and lose leadership again. Its back-off outlasts the run.
-        if 2 * voters().map(outranking).max()? < history.iter().filter(|leader| leader.is_late).count() {
+        // A leader with faulty links may serve until its backlog has grown, and then hand over once.
+        let is_late_hand_over = |pair: &[Leadership]| {
+            pair[1].is_late && pair[0].id != pair[1].id && !view.able.contains(&pair[0].id)
+        };
+        let late_max =
+            2 * voters().map(outranking).max()? + usize::from(history.windows(2).any(is_late_hand_over));
+        if late_max < history.iter().filter(|leader| leader.is_late).count() {
             view.fail("leadership settles", format_args!("{history:?}"));
         }
         let is_unfit = |fault: &Fault| {

@@ -227,8 +227,19 @@ impl Promise {
                 Fault::StuckApply | Fault::SlowApply(_) | Fault::StalledFsync | Fault::SlowFsync(_)
             )
         };
-        let oldest =
-            lock(&self.probes.seen).pending.values().find(|call| !view.faults.has(call.node, hangs)).copied();
+        let oldest = {
+            let seen = lock(&self.probes.seen);
+            // A slow quorum admits writes in order, but more slowly than the probes arrive.
+            let is_in_line = |call: &Pending| {
+                call.what == "write"
+                    && seen.written_at.is_some_and(|at| view.now < at + limit)
+                    && view.nodes.get(&call.node).is_some_and(|node| 0 < node.queues.writers_waiting)
+            };
+            seen.pending
+                .values()
+                .find(|call| !view.faults.has(call.node, hangs) && !is_in_line(call))
+                .copied()
+        };
         if let Some(Pending { what, node, since }) = oldest.filter(|call| call.since + limit < view.now) {
             view.fail(
                 "every call gets a response",

@@ -302,3 +302,14 @@ fn write_ends_although_the_bootstrap_never_completes() {
         assert!(matches!(outcome, Err(WriteError::Transferring)), "{outcome:?}");
     });
 }
+
+#[test]
+fn write_wakes_an_idle_leader_that_is_cut_off_from_a_zone() {
+    with_layout("aab", 2, async |fleet, leader| {
+        fleet.world.let_pass(4 * TIMEOUT).await;
+        fleet.set_filter(|from, to, _| ![(1, 3), (3, 1)].contains(&(from, to)));
+        fleet.world.let_pass(8 * TIMEOUT).await;
+        drop(leader.write(1).await);
+        fleet.soon("node 2 to lead", || fleet.leader(1).is_some_and(|leader| leader.id == 2)).await;
+    });
+}
