@@ -69,8 +69,10 @@ impl<C: TypeConfig> Engine<C> {
     /// Measures the apply delay. Call it whenever the commit, durable or applied index may have advanced.
     #[inline]
     pub(super) fn observe_apply(&mut self, now: Instant) {
-        let (applied, committed, stable) =
-            (self.log.applied().index, self.log.committed(), self.log.stable());
+        let (applied, committed) = (self.log.applied().index, self.log.committed());
+        // An installation keeps further entries from the state machine, which is no stall of its own.
+        let stable =
+            if self.snapshots.installing.is_some() { self.log.dispatched() } else { self.log.stable() };
         let sample = self.apply_delay.observe(now, self.config.stall_timeout(), applied, committed, stable);
         if let Some(sample) = sample
             && self.priorities.is_some()

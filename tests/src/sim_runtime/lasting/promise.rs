@@ -233,7 +233,7 @@ impl Promise {
             let is_in_line = |call: &Pending| {
                 call.what == "write"
                     && seen.written_at.is_some_and(|at| view.now < at + limit)
-                    && view.nodes.get(&call.node).is_some_and(|node| 0 < node.queues.writers_waiting)
+                    && view.leader.as_ref().is_some_and(|leader| leader.id == call.node)
             };
             seen.pending
                 .values()
