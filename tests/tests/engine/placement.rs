@@ -258,7 +258,7 @@ fn leader_with_congested_links_lets_the_witness_win() {
     }
     queue.take().into_iter().for_each(|letter| cluster.deliver(letter));
     cluster.run(4 * TIMEOUT);
-    assert_eq!(cluster.leader(), Some(2), "{}", cluster.describe());
+    assert_eq!(cluster.commands(2), [7], "{}", cluster.describe());
 }
 
 #[test]
