@@ -125,7 +125,7 @@ pub(super) async fn run(busy: &Group, site: &Site) -> BTreeSet<&'static str> {
     site.filter.clear();
     busy.hosts().into_iter().for_each(|id| faults::set_disk_full(busy, id, false));
     busy.repair().await;
-    busy.world().let_pass(faults.longest_call()).await;
+    busy.world().let_pass(faults.longest_delay()).await;
     let lagged = faults.lagging.map(|_| EVENTS[2]);
     promise.events().into_iter().chain(operator.event()).chain(lagged).collect()
 }

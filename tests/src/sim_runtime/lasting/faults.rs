@@ -170,10 +170,11 @@ impl Faults {
         }
     }
 
-    /// How long a store call that began before the repair may still take.
-    pub(super) fn longest_call(&self) -> Duration {
+    /// How long a store call or a message that began before the repair may still take.
+    pub(super) fn longest_delay(&self) -> Duration {
         let time = |(_, fault): &(u64, Fault)| match fault {
             Fault::SlowApply(time) | Fault::SlowFsync(time) | Fault::LongInstall(time) => *time,
+            Fault::ThinLinks { .. } => Duration::from_secs(10),
             _ => Duration::ZERO,
         };
         self.sick.iter().map(time).max().unwrap_or_default()
