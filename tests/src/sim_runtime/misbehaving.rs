@@ -44,8 +44,12 @@ async fn run(cluster: &Group, is_stopped: &AtomicBool) {
     let mut random = cluster.world().generator();
     let mut kept: VecDeque<BoxFuture<'static, ()>> = VecDeque::new();
     let mut written = 0;
-    while !is_stopped.load(Ordering::SeqCst) {
+    loop {
         cluster.world().let_pass(Duration::from_millis(random.u64(1..100))).await;
+        // A call that began after the stop could write while the group is expected to be stable.
+        if is_stopped.load(Ordering::SeqCst) {
+            return;
+        }
         let Some(id) = cluster.some_leader() else { continue };
         if let Some(any) = cluster.some_node().filter(|_| random.u8(0..3) == 0) {
             written += 1;
