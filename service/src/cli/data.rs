@@ -139,9 +139,7 @@ impl Input {
             }
         }
         let payload = Payload { data: data.into(), ..Payload::default() };
-        payload
-            .check_json::<T>()
-            .map_err(|error| Failure::usage(format!("invalid {what}: {error}")))?;
+        payload.check_json::<T>().map_err(|error| Failure::usage(format!("invalid {what}: {error}")))?;
         Ok(payload)
     }
 }
