@@ -1,5 +1,10 @@
-// Links to items, such as `crate::Raft::write`, lead to the documentation that `cargo doc` puts beside the book.
-for (const link of document.querySelectorAll('a[href^="crate::"]')) {
-  const item = encodeURIComponent(link.getAttribute("href").slice("crate::".length));
-  link.href = `../doc/openconsensus/index.html?search=${item}&go_to_first=true`;
+// The chapters' links name files of the repository. This adapts them to the book in target/book.
+for (const link of document.querySelectorAll('main a[href^="../"]')) {
+  const href = link.getAttribute("href");
+  const item = href.match(/^\.\.\/src\/.*#(.+)/);
+  link.href = item
+    ? // An item leads to the documentation that `cargo doc` puts beside the book.
+      `../doc/openconsensus/index.html?search=${encodeURIComponent(item[1])}&go_to_first=true`
+    : // mdbook also renames the Markdown files that it does not render.
+      href.replace(/\.html(#|$)/, ".md$1");
 }

@@ -8,10 +8,22 @@ macro_rules! chapters {
     )*};
 }
 
+/// The complete programs that the chapters link to.
+macro_rules! listings {
+    ($($listing:ident)*) => {$(
+        #[doc = concat!("```\n", include_str!(concat!("../listings/", stringify!($listing), ".rs")), "```")]
+        mod $listing {}
+    )*};
+}
+
+listings! { idempotency locks own_parts stock visits }
+
 chapters! {
     choosing getting_started openraft
-    state_machine large_state serialization writes reads time groups
-    limits membership zones upgrades failures health operating observing comparing
-    log_storage network testing embedding
-    faq errors names glossary
+    service clients python service_testing changing state_machine large_state serialization writes reads time
+    groups log_storage network testing embedding
+    deploying operating membership autopilot zones tls stores disk upgrades failures recovery health observing
+    comparing
+    commands settings limits errors names faq glossary
+    engine driver durability identity sessions multi_raft discovery compatibility verification benchmarks
 }

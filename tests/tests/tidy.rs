@@ -48,6 +48,8 @@ const CORE_REQUIRED: &[&str] = &[
 /// Dependencies that a feature may add.
 const CORE_OPTIONAL: &[&str] = &["metrics-facade", "postcard", "rmp-serde", "serde", "smol", "tokio"];
 
+const BOOK: &str = "openconsensus/guide/";
+
 const README_COMMANDS: &[&str] = &["cargo run --release -p kv -- demo", "cargo test --workspace"];
 
 // ---- architecture ------------------------------------------------------------------------------------------------
@@ -804,7 +806,17 @@ fn the_readme_program_is_the_lease_example() {
 fn every_markdown_link_resolves() {
     /// Whether a target is a URL, or an item path that rustdoc checks.
     fn is_external(target: &str) -> bool {
-        target.contains("::") || target.starts_with("https://") || target.starts_with("http://")
+        let is_item = target.split('#').next().is_some_and(|path| path.contains("::"));
+        is_item || target.starts_with("https://") || target.starts_with("http://")
+    }
+    /// Whether a source file is the module `item`, or has the item and its type. Rustdoc checks the whole path.
+    fn has_item(file: &str, text: &str, item: &str) -> bool {
+        let (_, code) = blanked(text);
+        let has = |name: &str| identifiers(&code).any(|(_, word)| word == name);
+        let mut names = item.rsplit("::");
+        file.ends_with(&format!("/{}.rs", item.replace("::", "/")))
+            || names.next().is_some_and(has)
+                && names.filter(|name| name.starts_with(char::is_uppercase)).all(has)
     }
     fn rule(source: &Source, found: &mut Findings) {
         if !source.path.ends_with(".md") {
@@ -819,6 +831,9 @@ fn every_markdown_link_resolves() {
                 _ if is_external(target) => true,
                 ("", _) => headings(&source.text).contains(heading),
                 (_, "") => path.exists(),
+                _ if file.ends_with(".rs") => {
+                    fs::read_to_string(path).is_ok_and(|text| has_item(file, &text, heading))
+                }
                 _ => fs::read_to_string(path).is_ok_and(|text| headings(&text).contains(heading)),
             };
             if !leads {
@@ -840,6 +855,8 @@ fn every_markdown_link_resolves() {
             ("README.md", "[a]\n\n[a]: NOWHERE.md\n"),
             ("README.md", "[a][b]\n"),
             ("stores/wal/README.md", "[a](CHANGELOG.md)\n"),
+            ("README.md", "[a](openconsensus/src/raft/write.rs#Raft::nothing)\n"),
+            ("README.md", "[a](openconsensus/src/raft/write.rs#Host::write)\n"),
         ],
         &[
             (
@@ -851,8 +868,92 @@ fn every_markdown_link_resolves() {
                 "[`a`](crate::A), [b](https://example.org), `a[0](b)`\n\n```rust\na[0][b](c)\n```\n",
             ),
             ("stores/wal/README.md", "[a](../../CHANGELOG.md)\n"),
+            (
+                "README.md",
+                "[a](openconsensus/src/raft/write.rs#Raft::write), [b](openconsensus/src/engine.rs#engine)\n",
+            ),
         ],
     );
+}
+
+/// Only these forms work in the repository, in rustdoc and in mdbook alike.
+#[test]
+fn the_book_uses_portable_links_and_names_no_page_without_one() {
+    fn is_portable(target: &str) -> bool {
+        let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+        match file.strip_prefix("../../") {
+            Some(path) => root().join(path).is_file() && !(path.starts_with(BOOK) && path.ends_with(".md")),
+            None if file.starts_with("../src/") => file.ends_with(".rs") && !anchor.is_empty(),
+            None => file.starts_with("https://") || !file.contains(['/', ':']),
+        }
+    }
+    fn rule(source: &Source, found: &mut Findings) {
+        if !source.is_under(BOOK) || !source.path.ends_with(".md") {
+            return;
+        }
+        let links = links(&source.text);
+        for (line, target) in links.targets.iter().filter(|(_, target)| !is_portable(target)) {
+            found.add(source, *line, format!("`{target}` is not one of the forms in CONTRIBUTING.md"));
+        }
+        for (line, name) in &links.names {
+            found.add(source, *line, format!("[{name}] is a reference; write the link inline"));
+        }
+        for (line, text) in prose(&source.text) {
+            // A piece that begins at a `[` may begin with a link.
+            let unlinked = text.split('[').map(|piece| {
+                piece
+                    .split_once("](")
+                    .and_then(|(_, rest)| rest.split_once(')'))
+                    .map_or(piece, |(_, rest)| rest)
+            });
+            if unlinked.collect::<String>().contains(".md") {
+                found.add(source, line, "names a page without a link");
+            }
+        }
+    }
+    let path = "openconsensus/guide/time.md";
+    check(
+        rule,
+        &[
+            (path, "[a](crate::Raft)\n"),
+            (path, "[a](../src/raft.rs)\n"),
+            (path, "[a](../../stores)\n"),
+            (path, "[a](../../openconsensus/guide/reads.md)\n"),
+            (path, "[a][reads]\n"),
+            (path, "[a](reads.md), and `writes.md`\n"),
+        ],
+        &[
+            (
+                path,
+                "[a](reads.md#b), [c](#d), [e](../src/raft.rs#Raft::start), [`README.md`](../../README.md)\n",
+            ),
+            ("README.md", "`writes.md`, [a](stores)\n"),
+        ],
+    );
+}
+
+/// Rustdoc checks the module in a link such as `guide::reads#lease-reads`, but not the heading.
+#[test]
+fn code_names_only_chapters_and_headings_that_exist() {
+    fn rule(source: &Source, found: &mut Findings) {
+        let is_part = |c: char| c.is_alphanumeric() || "_-#.".contains(c);
+        for (line, text) in source.lines(&source.text).filter(|_| !source.path.ends_with(".md")) {
+            for rest in ["guide::", "guide/"].iter().flat_map(|prefix| text.split(prefix).skip(1)) {
+                let name = rest.split(|c| !is_part(c)).next().unwrap_or("").trim_end_matches('.');
+                let (chapter, heading) = name.split_once('#').unwrap_or((name, ""));
+                let page = fs::read_to_string(root().join(BOOK).join(chapter).with_extension("md"));
+                let exists = page.is_ok_and(|page| heading.is_empty() || headings(&page).contains(heading));
+                if !exists && (chapter.ends_with(".md") || !heading.is_empty()) {
+                    found.add(source, line, format!("the book has no `{name}`"));
+                }
+            }
+        }
+    }
+    // The samples are assembled, so that this file does not match them.
+    let [heading, chapter, right] =
+        ["::reads#nowhere", "/nowhere.md", "::reads#lease-reads"].map(|end| format!("//! guide{end}.\n"));
+    let path = "memstore/src/a.rs";
+    check(rule, &[(path, &heading), (path, &chapter)], &[(path, &right)]);
 }
 
 /// The links of a document, each with its line.
