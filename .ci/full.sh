@@ -4,7 +4,7 @@ readonly FULL_TEST_GATES=(ignored slow_targets upgrade kubernetes clusters proce
 # These run beside the others, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(core grpc service cross nightly unlocked package)
 
-# The size of each randomized run; docs/testing.md describes longer ones. A failure prints the command that reproduces it.
+# The size of each randomized run; openconsensus/guide/verification.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
 readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20

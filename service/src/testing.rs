@@ -1,6 +1,6 @@
 //! For the tests of a service: a cluster in one process, and checks of its types.
 //!
-//! The pages `docs/testing.md` and `docs/changing.md` in this crate's directory have examples.
+//! The guide has examples of [testing](openconsensus::guide::service_testing) and [changing](openconsensus::guide::changing) a service.
 
 mod cluster;
 mod upgrade;

@@ -141,8 +141,12 @@ fn upgrade_check_names_each_change_that_would_stop_a_node() {
 fn the_pages_show_this_code() {
     let squeeze = |text: &str| text.replace("pub(super)", "").split_whitespace().collect::<String>();
     let source = squeeze(include_str!("manual.rs"));
-    for page in [include_str!("../../docs/testing.md"), include_str!("../../docs/changing.md")] {
-        let blocks: Vec<_> = page.split("```").filter_map(|block| block.strip_prefix("rust\n")).collect();
+    for page in [
+        include_str!("../../../openconsensus/guide/service_testing.md"),
+        include_str!("../../../openconsensus/guide/changing.md"),
+    ] {
+        let blocks: Vec<_> =
+            page.split("```").filter_map(|block| block.strip_prefix("rust,ignore\n")).collect();
         assert!(!blocks.is_empty());
         for block in blocks {
             assert!(source.contains(&squeeze(block)), "this is not tested:\n{block}");

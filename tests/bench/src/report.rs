@@ -305,7 +305,8 @@ impl Measured {
 
 /// The commit of the checkout that holds `directory`. Files that a benchmark run writes do not count as changes.
 fn commit(directory: &Path) -> String {
-    const OUTPUTS: [&str; 3] = [":!/tests/bench/results", ":!/docs/benchmarks.md", ":!/README.md"];
+    const OUTPUTS: [&str; 3] =
+        [":!/tests/bench/results", ":!/openconsensus/guide/benchmarks.md", ":!/README.md"];
     let git = |arguments: &[&str]| {
         let output = std::process::Command::new("git").args(arguments).current_dir(directory).output();
         let output = output.ok().filter(|output| output.status.success())?;

@@ -4,7 +4,7 @@
 //! check its schema. Only after that is the membership appended, with the store ids in it.
 //!
 //! A leader change can discard that entry after the new node has received entries. The addition can then be repeated:
-//! `docs/design/identity.md` explains why that is safe.
+//! `openconsensus/guide/identity.md` explains why that is safe.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

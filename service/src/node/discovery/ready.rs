@@ -1,4 +1,4 @@
-//! The rule of readiness, as pure functions. `docs/design/service.md` gives the reasons.
+//! The rule of readiness, as pure functions. `openconsensus/guide/discovery.md` gives the reasons.
 //!
 //! The models in `tests/it/discovery` compile this file too, so it imports only its siblings.
 

@@ -1,4 +1,4 @@
-//! Decides which of several clusters at the expected addresses serves clients. `docs/design/service.md` gives the reasons.
+//! Decides which of several clusters at the expected addresses serves clients. `openconsensus/guide/discovery.md` gives the reasons.
 //!
 //! The models in `tests/it/discovery` compile this file too, so it imports only its siblings.
 

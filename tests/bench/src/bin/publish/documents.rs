@@ -35,7 +35,7 @@ mod tests {
 
     #[test]
     fn every_figure_has_a_block() {
-        let document = include_str!("../../../../../docs/benchmarks.md");
+        let document = include_str!("../../../../../openconsensus/guide/benchmarks.md");
         for figure in crate::figures::all() {
             assert!(document.contains(&format!("{BEGIN}{} -->", figure.benchmark)), "{}", figure.benchmark);
         }
