@@ -1,4 +1,4 @@
-//! Checks the guide's chapter list, links and reference tables. Its examples run as doctests of this crate.
+//! Checks the guide's chapter list and reference tables. Its examples run as doctests of this crate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -58,17 +58,11 @@ fn section<'a>(text: &'a str, heading: &str) -> &'a str {
     rest.split("\n#").next().unwrap()
 }
 
-/// The Markdown link definitions (`[name]: target`) in a text.
-fn definitions(text: &str) -> BTreeSet<(&str, &str)> {
-    let lines = text.lines().filter_map(|line| line.strip_prefix('['));
-    lines.filter_map(|line| line.split_once("]: ")).collect()
-}
-
 #[test]
 fn every_chapter_is_in_summary_rustdoc_and_doctests() {
     let list = chapter("SUMMARY");
     let listed =
-        list.lines().filter_map(|line| line.strip_prefix("- [")?.split_once("][")?.1.split_once("]: "));
+        list.lines().filter_map(|line| line.strip_prefix("- [")?.split_once("](")?.1.split_once(".md)"));
     let listed: Vec<&str> = listed.map(|(name, _)| name).collect();
     let mut files: Vec<String> = files(&root().join("openconsensus/guide"))
         .iter()
@@ -87,34 +81,22 @@ fn every_chapter_is_in_summary_rustdoc_and_doctests() {
     }
 }
 
-/// Links between chapters target files, so that they work in a repository browser and in a book. `links.txt` maps each
-/// to its rustdoc path.
 #[test]
-fn chapter_links_agree_in_markdown_and_rustdoc() {
-    let mut expected = BTreeSet::new();
-    let files = files(&root().join("openconsensus/guide"));
-    for path in files.iter().filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
-        let text = fs::read_to_string(path).unwrap();
-        assert!(
-            !text.contains("](crate::guide::"),
-            "{}: link to the chapter by name, as in `[Errors][errors]`",
-            path.display()
-        );
-        for (name, target) in definitions(&text) {
-            let (chapter, heading) = name.split_once('#').map_or((name, None), |(a, b)| (a, Some(b)));
-            let file = heading.map_or(format!("{chapter}.md"), |heading| format!("{chapter}.md#{heading}"));
-            assert_eq!(target, file, "{}: where [{name}] leads", path.display());
-            expected.insert((name.to_owned(), format!("crate::guide::{name}")));
-        }
-    }
-    let links = read("openconsensus/guide/links.txt");
-    let links: BTreeSet<_> =
-        definitions(&links).into_iter().map(|(a, b)| (a.to_owned(), b.to_owned())).collect();
-    let differ: Vec<_> = links.symmetric_difference(&expected).collect();
-    assert!(
-        differ.is_empty(),
-        "links that are missing from openconsensus/guide/links.txt, or unused: {differ:?}"
-    );
+fn every_listing_is_a_doctest() {
+    let source = read("tests/src/guide.rs");
+    let (_, listed) = source.split_once("\nlistings! {").expect("the file invokes `listings!`");
+    let listed = listed.split_whitespace().take_while(|name| *name != "}");
+    let listed: BTreeSet<_> = listed.map(|name| root().join(format!("tests/listings/{name}.rs"))).collect();
+    assert_eq!(listed, files(&root().join("tests/listings")).into_iter().collect());
+}
+
+/// The service crate's doc test compiles the program.
+#[test]
+fn the_tutorial_has_the_program_of_the_service_readme() {
+    let readme = read("service/README.md");
+    let block = readme.split("```").find(|block| block.starts_with("rust")).expect("a program");
+    let (_, program) = block.split_once('\n').unwrap();
+    assert!(chapter("getting_started").contains(&format!("```rust,ignore\n{program}```")));
 }
 
 #[test]
