@@ -1,7 +1,7 @@
 //! Moves an application from [`InMemory`] to a store on disk, keeping its cluster, log and sessions.
 //!
 //! Implement `ToRedb` or `ToFjall` for the old state, and declare the store as [`Outgrown`]. Each node then converts its data directory
-//! at its next start. `docs/stores.md` in this crate has the procedure.
+//! at its next start. [The guide](openconsensus::guide::stores#outgrowing-the-snapshot-store) has the procedure.
 
 #[cfg(feature = "fjall")]
 mod fjall;

@@ -26,7 +26,7 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
-    /// Limits the [log that slow nodes keep on this disk](crate::guide::limits#disk), for a node or for all nodes of a
+    /// Limits the [log that slow nodes keep on this disk](crate::guide::disk#the-held-log), for a node or for all nodes of a
     /// [`Host`](crate::Host) together. Any number; [`u64::MAX`] means no limit.
     ///
     /// A leader retains at most this much for lagging peers, in addition to

@@ -35,7 +35,9 @@ OBSERVE_SECONDS = 8
 
 def procedure(heading: str) -> str:
     """The commands under a heading of the manual."""
-    sections = re.split(r"^#+ (.*)\n", (SERVICE / "docs/deploying.md").read_text(), flags=re.MULTILINE)
+    guide = SERVICE.parent / "openconsensus/guide"
+    pages = "".join((guide / page).read_text() for page in ("deploying.md", "upgrades.md"))
+    sections = re.split(r"^#+ (.*)\n", pages, flags=re.MULTILINE)
     (commands,) = re.findall(r"```sh\n(.*?)```", sections[sections.index(heading) + 1], flags=re.DOTALL)
     return str(commands)
 

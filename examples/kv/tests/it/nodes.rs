@@ -2,6 +2,7 @@
 
 pub(crate) mod scrape;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -170,6 +171,17 @@ impl Node {
     pub(crate) fn start(&mut self, extra: &[&str]) {
         let args = self.args(extra);
         let command = kv_command(&args.iter().map(String::as_str).collect::<Vec<_>>());
+        self.spawn(command);
+    }
+
+    /// Like [`start`](Self::start), with environment variables, and with an id only if `extra` has one.
+    #[track_caller]
+    pub(crate) fn start_without_id(&mut self, variables: &BTreeMap<String, String>, extra: &[&str]) {
+        let mut args = self.args(extra);
+        let place = args.iter().position(|arg| arg == "--id").expect("an id");
+        args.drain(place..place + 2);
+        let mut command = kv_command(&args.iter().map(String::as_str).collect::<Vec<_>>());
+        command.envs(variables);
         self.spawn(command);
     }
 

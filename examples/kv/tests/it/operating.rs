@@ -1,7 +1,7 @@
-//! The chapter of the guide for operators: its commands do what it says, and its errors are those of the programs.
+//! The runbook: its commands do what it says, and its messages are those of the programs.
 //!
 //! A block marked `console` has commands, which begin with `$ `, and what they print. `…` stands for anything there, and one
-//! space for any white space. Each section begins with the cluster that the first one has started.
+//! space for any white space. Each section of the runbook begins with the cluster that the first one has started.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,11 +14,19 @@ use tempfile::TempDir;
 
 use crate::nodes::{Cluster, Node, free_address, until};
 
-const PAGE: &str = include_str!("../../../../openconsensus/guide/operating.md");
+const RUNBOOK: &str = include_str!("../../../../openconsensus/guide/operating.md");
+/// The pages with `console` blocks or tables of messages.
+const PAGES: [&str; 4] = [
+    RUNBOOK,
+    include_str!("../../../../openconsensus/guide/membership.md"),
+    include_str!("../../../../openconsensus/guide/recovery.md"),
+    include_str!("../../../../openconsensus/guide/tls.md"),
+];
 
-/// The heading of each section with its text.
+/// The heading and text of each section that has commands.
 fn sections() -> Vec<(&'static str, &'static str)> {
-    let parts = PAGE.split("\n## ").skip(1);
+    let parts = PAGES.iter().flat_map(|page| page.split("\n## ").skip(1));
+    let parts = parts.filter(|part| part.contains("```console\n"));
     parts.map(|part| part.split_once('\n').expect("a section has a text")).collect()
 }
 
@@ -49,12 +57,25 @@ fn fits(pattern: &str, text: &str) -> bool {
     found.flatten().is_some_and(|text| text.ends_with(end))
 }
 
+/// As [`fits`], for lines in any order.
+fn fits_in_any_order(pattern: &str, text: &str) -> bool {
+    pattern.lines().count() == text.lines().count()
+        && pattern.lines().all(|pattern| text.lines().any(|line| fits(pattern, line)))
+}
+
+/// The node id in a `ready` line, unless the line omits it.
+fn id_of(ready: &str) -> Option<&str> {
+    ready.strip_prefix("ready: node ")?.split(' ').next().filter(|id| id.parse::<u64>().is_ok())
+}
+
 /// The machines that the page speaks of.
 struct Machines {
-    /// By the names of their nodes on the page: `node1` is the first.
+    /// By the number in their names: `node1` and `new1` are the first.
     nodes: BTreeMap<u64, Node>,
-    /// What the page calls addresses and folders, and what they are here.
+    /// The addresses, directories and generated ids of the page, and what they are here.
     names: Vec<(String, String)>,
+    /// What the page has exported.
+    variables: BTreeMap<String, String>,
     folder: TempDir,
 }
 
@@ -68,7 +89,12 @@ impl Machines {
             fs::create_dir(path(here)).unwrap();
             names.push((page.into(), path(here)));
         }
-        Self { nodes: BTreeMap::new(), names, folder }
+        let mut machines = Self { nodes: BTreeMap::new(), names, variables: BTreeMap::new(), folder };
+        let (introduction, _) = RUNBOOK.split_once("\n## ").unwrap();
+        for line in introduction.lines().filter_map(|line| line.strip_prefix("export ")) {
+            machines.export(&machines.here(line));
+        }
+        machines
     }
 
     /// Where the page's `name` is here.
@@ -76,66 +102,87 @@ impl Machines {
         self.names.iter().fold(name.to_owned(), |text, (page, here)| text.replace(page, here))
     }
 
-    /// The options for the node with the certificate `id`.
-    fn tls(&self, id: &str) -> Vec<String> {
-        let certs = self.here("/etc/kv");
-        let files = [("cert", format!("node-{id}")), ("key", format!("node-{id}-key")), ("ca", "ca".into())];
-        files
-            .iter()
-            .flat_map(|(name, file)| [format!("--tls-{name}"), format!("{certs}/{file}.pem")])
-            .collect()
+    fn export(&mut self, assignments: &str) {
+        let pairs = assignments.split(' ').map(|assignment| assignment.split_once('=').unwrap());
+        self.variables.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
 
-    /// Runs a command as a shell on the first machine does, and returns what it prints.
+    /// The page's variables, with the certificate `name` in place of `node`.
+    fn variables_with(&self, name: &str) -> BTreeMap<String, String> {
+        let mut variables = self.variables.clone();
+        variables.insert("KV_TLS_CERT".into(), self.here(&format!("/etc/kv/{name}.pem")));
+        variables.insert("KV_TLS_KEY".into(), self.here(&format!("/etc/kv/{name}-key.pem")));
+        variables
+    }
+
+    /// Runs a command in an operator's shell, and returns what it prints.
     fn shell(&self, line: &str) -> String {
         let program = Path::new(env!("CARGO_BIN_EXE_kv")).parent().unwrap();
         let path = format!("{}:{}", program.display(), std::env::var("PATH").unwrap());
         let mut command = Command::new("/bin/sh");
         command.args(["-c", &format!("exec 2>&1; {line}")]).env("PATH", path).env("KV_TIMEOUT", "60");
-        command.env("KV_ENDPOINTS", self.here("node1:7001,node2:7001,node3:7001,node4:7001"));
-        for option in self.tls("1").chunks(2) {
-            command.env(option[0].replace("--", "KV_").replace('-', "_").to_uppercase(), &option[1]);
-        }
-        let output = command.stdin(Stdio::null()).output().unwrap();
+        let output = command.envs(self.variables_with("admin")).stdin(Stdio::null()).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Starts a node by the arguments of `kv serve`, and returns what it prints.
+    /// Starts a node with the page's arguments of `kv serve`, and returns what it prints.
     fn serve(&mut self, line: &str) -> String {
+        let expand = |line: String, (name, value): (_, &String)| line.replace(&format!("${name}"), value);
+        let line = self.variables.iter().fold(line.to_owned(), expand);
         let mut args: Vec<&str> = line.split_whitespace().collect();
         let mut take = |name: &str| {
-            let place =
-                args.iter().position(|arg| *arg == name).unwrap_or_else(|| panic!("no {name}: {line}"));
-            args.drain(place..place + 2).nth(1).unwrap()
+            let place = args.iter().position(|arg| *arg == name)?;
+            args.drain(place..place + 2).nth(1)
         };
-        let (id, address, dir) = (take("--id"), take("--listen"), take("--data-dir"));
-        let tls = self.tls(id);
-        args.extend(tls.iter().map(String::as_str));
-        let number = id.parse().unwrap();
+        let (address, dir) =
+            (take("--listen").expect("an address"), take("--data-dir").expect("a directory"));
+        let machine = address.trim_start_matches(char::is_alphabetic).strip_suffix(":7001").unwrap();
+        let variables = if args.contains(&"--id") {
+            let mut variables = self.variables_with(&format!("node-{machine}"));
+            variables.remove("KV_PEERS");
+            variables
+        } else {
+            self.variables.clone()
+        };
+        let args: Vec<String> = args.iter().map(|arg| self.here(arg)).collect();
+        let (address, dir, number) = (self.here(address), self.here(dir), machine.parse().unwrap());
         let node = self.nodes.entry(number).or_insert_with(|| Node::new(self.folder.path(), number));
-        (node.address, node.dir) = (address.into(), dir.into());
-        node.start(&args);
+        (node.address, node.dir) = (address, dir.into());
+        node.start_without_id(&variables, &args.iter().map(String::as_str).collect::<Vec<_>>());
         node.ready.clone()
     }
 
     fn run(&mut self, heading: &str) {
         for (line, prints) in commands(heading) {
-            let (command, expected) = (self.here(&line), self.here(&prints));
-            let stopped = line.strip_prefix("ssh node").and_then(|rest| rest.strip_suffix(" pkill -x kv"));
-            let printed = if let Some(args) = command.strip_prefix("kv serve ") {
-                self.serve(args)
-            } else if let Some(id) = stopped {
-                assert!(self.node(id.parse().unwrap()).terminate().success());
+            let command = self.here(&line);
+            let stopped = line.strip_prefix("ssh node").and_then(|rest| rest.split_once(" systemctl "));
+            let printed = if let Some(args) = line.strip_prefix("kv serve ") {
+                let ready = self.serve(args);
+                // An id that the page has shown before must not change.
+                let is_new = |id: &&str| !args.contains("--id") && self.here(id) == *id;
+                if let Some(id) = id_of(&prints).filter(is_new) {
+                    self.names.push((id.to_owned(), id_of(&ready).expect("an id").to_owned()));
+                }
+                ready
+            } else if let Some(assignments) = command.strip_prefix("export ") {
+                self.export(assignments);
                 String::new()
-            } else if ["kv status", "kv transfer"].contains(&&*line) {
-                // An operator tries again, too.
+            } else if let Some((machine, _)) = stopped {
+                assert!(self.node(machine.parse().unwrap()).terminate().success());
+                String::new()
+            } else if ["kv status", "kv transfer", "kv member list"].contains(&&*line) {
+                // An operator tries again, too. Members are listed in the order of their random ids.
+                let fits = if line == "kv member list" { fits_in_any_order } else { fits };
+                let expected = self.here(&prints);
                 until(&format!("{line:?} of {heading:?} to print {expected}"), || {
                     let printed = self.shell(&command);
-                    if fits(&expected, &printed) { Ok(printed) } else { Err(printed) }
-                })
+                    if fits(&expected, &printed) { Ok(()) } else { Err(printed) }
+                });
+                continue;
             } else {
                 self.shell(&command)
             };
+            let expected = self.here(&prints);
             assert!(fits(&expected, &printed), "{heading}: {line}\nprints\n{printed}\nand not\n{expected}");
         }
     }
@@ -152,11 +199,12 @@ impl Machines {
 }
 
 const FIRST: &str = "Start a cluster";
+const BY_HAND: &str = "Assigning ids by hand";
 
 /// Makes a test of each section, which gets the machines as the section expects to find them.
 macro_rules! sections {
     ($($(#[$attribute:meta])* $test:ident: $heading:literal $(, |$prepared:ident| $prepare:block)?;)*) => {
-        const RUN: &[&str] = &[FIRST, $($heading),*];
+        const RUN: &[&str] = &[FIRST, $($heading,)* BY_HAND];
         $(#[test]
         $(#[$attribute])*
         fn $test() {
@@ -197,11 +245,8 @@ sections! {
     a_full_disk_gets_room: "A disk is full", |machines| {
         (1..=3).for_each(|id| machines.lose(id));
         machines.node(1).mount_small_disk(160);
-        let init = machines.here("1=node1:7001");
-        let tls = machines.tls("1");
-        let mut args = vec!["--init", &init, "--disk-reserve-bytes", "41943040"];
-        args.extend(tls.iter().map(String::as_str));
-        machines.node(1).start(&args);
+        machines.export(&machines.here("KV_PEERS=node1:7001 KV_NO_BOOTSTRAP=false"));
+        machines.serve("--listen node1:7001 --data-dir /var/lib/kv/1 --disk-reserve-bytes 41943040");
         let value = "x".repeat(1 << 18);
         fs::write(machines.here("/backup/values"), format!("key\t{value}\n").repeat(16)).unwrap();
         until("the disk to be full", || {
@@ -223,12 +268,14 @@ sections! {
 }
 
 #[test]
+fn ids_are_assigned_by_hand() {
+    Machines::new().run(BY_HAND);
+}
+
+#[test]
 fn every_section_is_run() {
     let headings: Vec<&str> = sections().into_iter().map(|(heading, _)| heading).collect();
     assert_eq!(headings, RUN);
-    for heading in headings {
-        assert!(!commands(heading).is_empty(), "{heading:?} has no commands");
-    }
 }
 
 const NEARLY_FULL: &str = "writes that add data are rejected";
@@ -416,10 +463,13 @@ fn the_errors_that_are_explained_are_those_of_the_programs() {
         "examples/kv",
     ];
     let sources: String = crates.iter().map(|name| sources(&root.join(name).join("src"))).collect();
-    let rows: Vec<&str> =
-        PAGE.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
-    assert!(12 < rows.len());
-    for part in rows.iter().flat_map(|row| row.split('…')).map(str::trim) {
+    let tables = PAGES.iter().flat_map(|page| page.split("\n\n"));
+    let tables =
+        tables.filter(|table| table.starts_with("| message |") || table.starts_with("| slow stage |"));
+    let cells = tables.flat_map(|table| table.lines().skip(2)).filter_map(|row| row.split('|').nth(1));
+    let messages: Vec<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
+    assert!(12 < messages.len());
+    for part in messages.iter().flat_map(|message| message.split('…')).map(str::trim) {
         assert!(sources.contains(part), "no program says {part:?}");
     }
 }
