@@ -12,7 +12,7 @@ pub use options::NodeOptions;
 
 /// A node's timeouts and limits. Advanced settings are in [`tuning`](Self::tuning) and [`NodeOptions`].
 ///
-/// The defaults suit one data centre. Use the same values on all nodes; [the guide](crate::guide::limits) explains how
+/// The defaults suit one data centre. Use the same values on all nodes; [the guide](crate::guide::settings) explains how
 /// to choose them. [`Raft::reconfigure`](crate::Raft::reconfigure) changes them at run time.
 ///
 /// ```

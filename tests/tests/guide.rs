@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use openconsensus::Config;
-
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
@@ -113,51 +111,4 @@ fn error_tables_match_error_variants() {
         let rows: BTreeSet<String> = rows(section(&guide, &heading)).into_keys().collect();
         assert_eq!(rows, variants(source, name), "errors.md, {heading}");
     }
-}
-
-/// Parses a number such as "1,000" or "4 MiB".
-fn number(text: &str) -> Option<u64> {
-    let (digits, unit) = text.split_once(' ').unwrap_or((text, ""));
-    let shift = match unit {
-        "" => 0,
-        "KiB" => 10,
-        "MiB" => 20,
-        "GiB" => 30,
-        "TiB" => 40,
-        _ => return None,
-    };
-    let number: u64 = digits.replace(',', "").parse().ok()?;
-    Some(number << shift)
-}
-
-/// Converts a default value from the chapter's notation to its `Debug` form.
-fn default_of(cell: &str) -> String {
-    let inner = cell.strip_prefix("Some(").and_then(|rest| rest.strip_suffix(')'));
-    match (number(cell), inner.and_then(number)) {
-        (Some(number), _) => number.to_string(),
-        (None, Some(number)) => format!("Some({number})"),
-        (None, None) => cell.to_owned(),
-    }
-}
-
-/// Parses the `Debug` output of a flat struct into fields and values.
-fn fields_of(debug: &str) -> BTreeMap<String, String> {
-    let (_, fields) = debug.split_once(" { ").unwrap();
-    let fields = fields.trim_end_matches(" }").split(", ").map(|field| field.split_once(": ").unwrap());
-    fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-}
-
-/// The defaults of the top-level fields of `Config`, excluding `tuning`.
-fn defaults_of_config() -> BTreeMap<String, String> {
-    let debug = format!("{:?}", Config::default());
-    let (top, _) = debug.split_once(", tuning: ").expect("`tuning` is the last field");
-    fields_of(top)
-}
-
-#[test]
-fn settings_table_matches_config_defaults() {
-    let guide = chapter("limits");
-    let documented: BTreeMap<String, String> =
-        rows(&guide).into_iter().map(|(name, cells)| (name, default_of(&cells[0]))).collect();
-    assert_eq!(documented, defaults_of_config());
 }

@@ -247,7 +247,7 @@ impl<C: TypeConfig> Raft<C> {
     /// Replaces this node's whole configuration at run time. Not persisted, so also update what you pass to
     /// [`start`](Self::start).
     ///
-    /// Operations in flight keep their deadlines. [The guide](crate::guide::limits) gives the order for changing
+    /// Operations in flight keep their deadlines. [The guide](crate::guide::settings) gives the order for changing
     /// timeouts across nodes.
     ///
     /// # Errors

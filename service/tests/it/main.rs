@@ -9,5 +9,6 @@ mod node;
 mod outgrow;
 mod repair;
 mod routing;
+mod settings;
 mod typed;
 mod zones;

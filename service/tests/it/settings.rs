@@ -1,0 +1,107 @@
+//! The guide's reference of settings has every setting and flag, with its default.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+
+use clap::Args;
+use openconsensus::{Config, DeploymentId, HostOptions, NodeOptions, StoreId};
+use openconsensus_service::cli::ServeArgs;
+use openconsensus_service::settings::ConfigArgs;
+use openconsensus_service::{Application, Autopilot};
+
+use crate::common::Counters;
+
+const PAGE: &str = include_str!("../../../openconsensus/guide/settings.md");
+
+/// Defaults by name, in their `Debug` form without `Some`. An empty one is not set.
+type Defaults = BTreeMap<String, String>;
+
+/// The cells of all rows in the tables whose first column has the heading `head`.
+fn rows(head: &str) -> Vec<Vec<&'static str>> {
+    let tables = PAGE.split("\n\n").filter(|table| table.starts_with(&format!("| {head} |")));
+    let rows = tables.flat_map(|table| table.lines().skip(2));
+    rows.map(|row| row.split('|').skip(1).map(str::trim).collect()).collect()
+}
+
+/// The code spans of a cell.
+fn names(cell: &str) -> impl Iterator<Item = String> {
+    cell.split('`').skip(1).step_by(2).map(str::to_owned)
+}
+
+/// Converts a cell such as "1,000" or "4 MiB" to the form of [`Defaults`].
+fn default_of(cell: &str) -> String {
+    match (cell, cell.strip_suffix(" MiB")) {
+        (_, Some(mib)) => (mib.parse::<u64>().unwrap() << 20).to_string(),
+        ("none", _) => String::new(),
+        ("the program's name", _) => Counters::NAME.to_owned(),
+        _ => cell.replace(',', ""),
+    }
+}
+
+/// The settings that have a value in a column.
+fn column(index: usize) -> Defaults {
+    let rows = rows("setting").into_iter().filter(|row| !row[index].is_empty());
+    rows.map(|row| (names(row[0]).collect(), default_of(row[index]))).collect()
+}
+
+/// The fields of a struct and of the structs within it. `Debug` also shows the private ones.
+fn fields(value: &impl Debug) -> Defaults {
+    let no_ids = [format!("{:?}", DeploymentId::default()), format!("{:?}", StoreId::default())];
+    let debug = format!("{value:?}").replace(" {", ",").replace(" }", "");
+    let fields = debug.split(", ").filter_map(|field| field.split_once(": "));
+    let defaults = fields.filter(|(name, _)| *name != "tuning").map(|(name, value)| {
+        let is_unset = ["None", "NodeOptions"].contains(&value) || no_ids.iter().any(|id| id == value);
+        let value = if is_unset { "" } else { value.trim_start_matches("Some(").trim_end_matches(')') };
+        (name.to_owned(), value.to_owned())
+    });
+    defaults.collect()
+}
+
+/// Names the entries that differ, which `assert_eq!` would hide among the others.
+#[track_caller]
+fn assert_documented(page: &Defaults, code: &Defaults) {
+    let names: BTreeSet<_> = page.keys().chain(code.keys()).collect();
+    let differing = names.into_iter().filter(|name| page.get(*name) != code.get(*name));
+    let differences: Vec<_> = differing
+        .map(|name| format!("{name}: {:?} in settings.md, {:?} in the code", page.get(name), code.get(name)))
+        .collect();
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+fn the_library_has_the_documented_settings() {
+    let mut code = fields(&Config::default());
+    code.extend(fields(&NodeOptions::default()));
+    code.extend(fields(&HostOptions::default()));
+    assert_documented(&column(1), &code);
+}
+
+#[test]
+fn a_service_has_the_documented_settings() {
+    let mut code = fields(&ConfigArgs::default().config());
+    code.extend(fields(&NodeOptions::default()));
+    assert_documented(&column(2), &code);
+}
+
+#[test]
+fn serve_has_the_documented_flags_and_variables() {
+    let mut code = Defaults::new();
+    for flag in ServeArgs::<Counters>::augment_args(clap::Command::new("serve")).get_arguments() {
+        let default = flag.get_default_values().first().map_or("", |value| value.to_str().unwrap());
+        let variable = flag.get_env().map(|name| name.to_str().unwrap().replace("COUNTERS_", "KV_"));
+        let names = variable.into_iter().chain(flag.get_long().map(|name| format!("--{name}")));
+        code.extend(names.map(|name| (name, default.to_owned())));
+    }
+    // The policy has these defaults, and the flags have none.
+    let autopilot = fields(&Autopilot::new(3).unwrap());
+    for time in ["stable", "dead"] {
+        let seconds = autopilot[&format!("{time}_time")].trim_end_matches('s');
+        seconds.clone_into(code.get_mut(&format!("--autopilot-{time}-seconds")).expect("the flag exists"));
+    }
+
+    let settings = rows("setting").into_iter().map(|row| (row[3], row[2]));
+    let others = rows("flag").into_iter().map(|row| (row[0], row[1]));
+    let flags = settings.chain(others);
+    let page = flags.flat_map(|(cell, default)| names(cell).map(move |name| (name, default_of(default))));
+    assert_documented(&page.collect(), &code);
+}
