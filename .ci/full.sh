@@ -2,7 +2,7 @@
 
 readonly FULL_TEST_GATES=(ignored slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
 # These run beside the others, so they must not build in target/debug.
-readonly FULL_BUILD_GATES=(core grpc service cross nightly unlocked package)
+readonly FULL_BUILD_GATES=(core grpc service cross nightly unlocked package licences)
 
 # The size of each randomized run; docs/testing.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
@@ -173,6 +173,11 @@ gate_package() { # Each library builds from its package, which includes the READ
     fi
   done
   rm -rf "$target"
+}
+
+gate_licences() { # Every dependency of the workspace, on every platform, has a licence that .ci/deny.toml allows.
+  need_cargo_deny
+  cargo deny --workspace --locked check --config .ci/deny.toml licenses
 }
 
 gate_model() { # Model checking within the small bounds.

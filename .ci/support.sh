@@ -24,6 +24,15 @@ need_kubernetes() {
   micromamba create -qy -p "$prefix" -c conda-forge etcd kubernetes-{server,client}="$version"
 }
 
+# Installs cargo-deny from conda-forge, unless it is in PATH.
+need_cargo_deny() {
+  local version=0.19
+  local prefix=$TOOLS/cargo-deny-$version
+  export PATH=$PATH:$prefix/bin
+  if command -v cargo-deny >/dev/null; then return; fi
+  micromamba create -qy -p "$prefix" -c conda-forge cargo-deny="$version"
+}
+
 need_python_packages() {
   [ -x "$TOOLS/venv/bin/pip" ] || python3 -m venv "$TOOLS/venv"
   export PATH=$TOOLS/venv/bin:$PATH
