@@ -131,6 +131,17 @@ fn priority_request_does_not_redirect_operator_transfer() {
 }
 
 #[test]
+fn priority_request_does_not_disturb_membership_change() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(config());
+    let request = next_message(&mut cluster, is_request);
+    cluster.change(1, MembershipChange::Demote([2].into()));
+    cluster.deliver(request);
+    cluster.settle();
+    assert_eq!((cluster.leader(), cluster.metrics(1).counters.transfers_begun), (Some(1), 0));
+}
+
+#[test]
 fn stale_request_is_ignored_and_keeps_lease() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(Config { lease_clock_drift_ppm_max: Some(1_000), ..config() });
