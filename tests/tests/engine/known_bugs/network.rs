@@ -1,4 +1,4 @@
-//! Message delivery modes: once, twice, or with every response replayed in the next term.
+//! Message delivery modes: duplicates, responses from an earlier term, and writes that complete after a truncation.
 
 use std::time::Duration;
 
@@ -9,33 +9,43 @@ use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, What};
 /// Delivers a cluster's in-flight messages according to a [`Mode`].
 #[derive(Debug)]
 pub(super) struct Network {
-    mode: Mode,
-    /// Responses to replay after the next term change.
+    pub(super) mode: Mode,
+    /// The number of responses so far.
+    pub(super) responses: usize,
+    /// Responses to deliver in a later term.
     saved: Vec<Letter>,
     /// The highest term of any node at the last replay.
     term: Term,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mode {
+pub(super) enum Mode {
     Once,
     /// Each message is delivered twice.
     Twice,
     /// Each response is replayed once the term has advanced.
     Replay,
+    /// The response with this zero-based number is delayed until its receiver is in a later term.
+    DelayResponse(usize),
+    /// This node's writes stall until a truncation is queued after them.
+    StallDiskUntilTruncation(u64),
 }
 
-/// Runs `script` in every delivery mode. Its assertions must hold in all of them.
+/// Runs `script` in every mode that withholds nothing. Its assertions must hold in all of them.
 pub(super) fn in_all_delivery_modes(script: impl Fn(&mut Network)) {
     for mode in [Mode::Once, Mode::Twice, Mode::Replay] {
-        script(&mut Network { mode, saved: Vec::new(), term: 0 });
+        script(&mut Network::new(mode));
     }
 }
 
 impl Network {
+    pub(super) fn new(mode: Mode) -> Self {
+        Self { mode, responses: 0, saved: Vec::new(), term: 0 }
+    }
+
     /// Each message arrives once.
     pub(super) fn once() -> Self {
-        Self { mode: Mode::Once, saved: Vec::new(), term: 0 }
+        Self::new(Mode::Once)
     }
 
     /// Delivers messages until none is in flight. No time passes.
@@ -45,6 +55,16 @@ impl Network {
 
     /// Like [`settle`](Self::settle), but drops the messages that match `is_lost`.
     pub(super) fn settle_but(&mut self, cluster: &mut Cluster, is_lost: impl Fn(&Letter) -> bool) {
+        self.settle_as(cluster, is_lost, |msg| msg);
+    }
+
+    /// Like [`settle_but`](Self::settle_but), but passes each delivered message through `change` first.
+    pub(super) fn settle_as(
+        &mut self,
+        cluster: &mut Cluster,
+        is_lost: impl Fn(&Letter) -> bool,
+        change: impl Fn(Letter) -> Letter,
+    ) {
         for _ in 0..10_000 {
             let letters = cluster.intercept(|_| true);
             if letters.is_empty() && !self.replay_responses(cluster) {
@@ -54,34 +74,56 @@ impl Network {
                 if is_lost(&msg) {
                     cluster.lose(msg);
                 } else {
-                    self.deliver(cluster, msg);
+                    self.deliver(cluster, change(msg));
                 }
             }
         }
         panic!("the cluster does not settle:\n{}", cluster.describe());
     }
 
-    fn deliver(&mut self, cluster: &mut Cluster, msg: Letter) {
-        if self.mode == Mode::Replay && is_response(&msg) {
-            self.saved.push(msg.clone());
-        }
-        if self.mode == Mode::Twice {
-            cluster.deliver(msg.clone());
+    pub(super) fn deliver(&mut self, cluster: &mut Cluster, msg: Letter) {
+        let response = is_response(&msg).then_some(self.responses);
+        self.responses += usize::from(response.is_some());
+        match self.mode {
+            Mode::Twice => cluster.deliver(msg.clone()),
+            Mode::Replay if response.is_some() => self.saved.push(msg.clone()),
+            Mode::DelayResponse(number) if response == Some(number) => return self.saved.push(msg),
+            _ => {}
         }
         cluster.deliver(msg);
+        match self.mode {
+            Mode::DelayResponse(_) => {
+                let is_stale =
+                    |msg: &Letter| cluster.node(msg.to).is_alive() && msg.term() < Some(cluster.term(msg.to));
+                if self.saved.iter().all(is_stale) {
+                    self.deliver_saved(cluster);
+                }
+            }
+            Mode::StallDiskUntilTruncation(id)
+                if cluster.node(id).writes.iter().any(|write| write.truncate.is_some()) =>
+            {
+                while cluster.has_writes(id) {
+                    cluster.complete_write(id);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn deliver_saved(&mut self, cluster: &mut Cluster) {
+        self.saved.drain(..).for_each(|msg| cluster.deliver(msg));
     }
 
     /// Replays the saved responses if the term has advanced. Returns whether any were delivered.
     fn replay_responses(&mut self, cluster: &mut Cluster) -> bool {
         let terms: Vec<Term> = cluster.alive().map(|id| cluster.term(id)).collect();
         let term = terms.into_iter().max().unwrap_or_default();
-        if term <= self.term {
+        if self.mode != Mode::Replay || term <= self.term {
             return false;
         }
         self.term = term;
-        let late = std::mem::take(&mut self.saved);
-        let any = !late.is_empty();
-        late.into_iter().for_each(|msg| cluster.deliver(msg));
+        let any = !self.saved.is_empty();
+        self.deliver_saved(cluster);
         any
     }
 
