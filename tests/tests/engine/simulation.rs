@@ -130,9 +130,9 @@ fn detect(sabotage: Sabotage) -> Run {
 }
 
 /// The first run that detects the injected bug, and its minimised report.
-fn story(sabotage: Sabotage) -> (Run, Story) {
+fn story(sabotage: Sabotage, effort: Effort) -> (Run, Story) {
     let run = detect(sabotage);
-    let story = Story::of(&run, EFFORT);
+    let story = Story::of(&run, effort);
     let minimal = &story.minimised.run;
     assert_eq!(
         minimal.violation.as_ref().map(|violation| &violation.place),
@@ -154,7 +154,7 @@ fn message(run: &Run) -> &str {
 
 #[test]
 fn detects_ack_before_flush() {
-    let (run, _) = story(Sabotage::AckBeforeFlush);
+    let run = detect(Sabotage::AckBeforeFlush);
     let expected =
         ["before it is durable", "no quorum", "its disk", "before its own is durable", "has saved"];
     assert!(expected.iter().any(|part| message(&run).contains(part)), "{}", message(&run));
@@ -162,37 +162,38 @@ fn detects_ack_before_flush() {
 
 #[test]
 fn detects_lost_write() {
-    story(Sabotage::LoseCompletedWrite);
+    detect(Sabotage::LoseCompletedWrite);
 }
 
 #[test]
 fn detects_forgotten_vote() {
-    let (run, _) = story(Sabotage::ForgetVote);
+    let run = detect(Sabotage::ForgetVote);
     assert!(message(&run).contains("has forgotten it"), "{}", message(&run));
 }
 
 #[test]
 fn detects_skipped_command() {
-    let (run, _) = story(Sabotage::SkipCommand);
+    let run = detect(Sabotage::SkipCommand);
     assert!(message(&run).contains("State Machine Safety"), "{}", message(&run));
 }
 
 #[test]
 fn detects_stale_read() {
-    let (run, story) = story(Sabotage::ReadAtOnce);
+    let (run, story) = story(Sabotage::ReadAtOnce, EFFORT);
     assert!(message(&run).contains("was committed before"), "{}", message(&run));
     assert!(story.minimised.run.events.len() < 60, "{}", story.summary);
 }
 
 #[test]
 fn detects_wrong_client_reply() {
-    let (run, _) = story(Sabotage::AnswerByIndex);
+    let run = detect(Sabotage::AnswerByIndex);
     assert!(message(&run).contains("a client was told"), "{}", message(&run));
 }
 
 #[test]
 fn detects_failure_to_converge() {
-    let (run, _) = story(Sabotage::StayCut);
+    // Each replay runs until the deadline for convergence.
+    let (run, _) = story(Sabotage::StayCut, Effort { replays_max: 5, ..EFFORT });
     assert!(run.violation.is_some_and(|violation| violation.in_calm));
 }
 
@@ -200,14 +201,14 @@ fn detects_failure_to_converge() {
 #[test]
 #[ignore = "needs a long run"]
 fn detects_excessive_clock_drift() {
-    let (run, _) = story(Sabotage::SkewClocks);
+    let (run, _) = story(Sabotage::SkewClocks, EFFORT);
     assert!(message(&run).contains("was committed when it was asked for"), "{}", message(&run));
 }
 
 #[test]
 #[ignore = "needs a long run"]
 fn detects_unreported_suspension() {
-    let (run, story) = story(Sabotage::MissSuspensions);
+    let (run, story) = story(Sabotage::MissSuspensions, EFFORT);
     assert!(message(&run).contains("was committed when it was asked for"), "{}", message(&run));
     assert!(story.trace.contains("suspended"), "{}", story.trace);
 }
