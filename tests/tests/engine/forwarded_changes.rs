@@ -6,6 +6,8 @@ use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::{Body, ChangeMembershipError, Config, JoinError, LogId, MembershipChange, Message};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Test, nodes};
 
+use super::known_bugs::common::change_error;
+
 fn is_request(msg: &Letter) -> bool {
     matches!(msg.body(), Some(Body::ChangeRequest { .. }))
 }
@@ -22,13 +24,6 @@ fn changed(cluster: &Cluster, request: RequestId) -> LogId {
     match cluster.reply(request) {
         Some(Reply::MembershipChanged { log_id }) => *log_id,
         other => panic!("the change did not complete: {other:?}"),
-    }
-}
-
-fn rejection(cluster: &Cluster, request: RequestId) -> &ChangeMembershipError<Test> {
-    match cluster.reply(request) {
-        Some(Reply::ChangeMembershipFailed(error)) => error,
-        other => panic!("the change was not rejected: {other:?}"),
     }
 }
 
@@ -73,7 +68,7 @@ fn leader_verifies_identity_of_new_members() {
     });
     changed(&cluster, added);
     let silent = JoinError::Silent { nodes: [9].into(), reason: None };
-    assert_eq!(rejection(&cluster, rejected), &ChangeMembershipError::Join(silent));
+    assert_eq!(change_error(&cluster, rejected), &ChangeMembershipError::Join(silent));
 }
 
 #[test]
@@ -87,13 +82,13 @@ fn follower_relays_leader_rejections() {
     for (change, error) in asked {
         let request = cluster.change(3, change);
         cluster.settle();
-        assert_eq!(rejection(&cluster, request), &error);
+        assert_eq!(change_error(&cluster, request), &error);
     }
     let (expected, request) = (LogId::new(1, 7), cluster.request());
     cluster.step(3, Input::ChangeMembership { request, change: remove(2), expected: Some(expected) });
     cluster.settle();
     assert_eq!(
-        rejection(&cluster, request),
+        change_error(&cluster, request),
         &ChangeMembershipError::Mismatch { expected, actual: LogId::new(1, 1) }
     );
 }
@@ -102,7 +97,7 @@ fn follower_relays_leader_rejections() {
 fn follower_returns_leader_hint_if_forwarding_is_off() {
     let mut cluster = led_by_node_1(Config { forward_writes: false, ..Config::default() });
     let request = cluster.change(2, remove(3));
-    let rejected = rejection(&cluster, request);
+    let rejected = change_error(&cluster, request);
     assert!(
         matches!(rejected, ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == 1),
         "{rejected}"
@@ -132,7 +127,7 @@ fn duplicate_or_stale_change_is_ignored() {
     cluster.deliver(msg);
     cluster.settle();
     assert!(cluster.membership(1).is_voter(3));
-    assert_eq!(rejection(&cluster, request), &ChangeMembershipError::Unknown { log_id: LogId::ZERO });
+    assert_eq!(change_error(&cluster, request), &ChangeMembershipError::Unknown { log_id: LogId::ZERO });
 }
 
 #[test]
@@ -172,7 +167,7 @@ fn deposed_leader_waits_for_outcome_of_change() {
         if has_arrived {
             changed(&cluster, request);
         } else {
-            assert_eq!(rejection(&cluster, request), &ChangeMembershipError::Dropped);
+            assert_eq!(change_error(&cluster, request), &ChangeMembershipError::Dropped);
         }
         assert_eq!(cluster.membership(2).is_member(5), !has_arrived);
     }
@@ -188,7 +183,10 @@ fn change_times_out() {
     cluster.run(timeout - 100);
     assert!(cluster.reply(response_lost).is_none());
     cluster.run(200);
-    assert_eq!(rejection(&cluster, response_lost), &ChangeMembershipError::Unknown { log_id: LogId::ZERO });
+    assert_eq!(
+        change_error(&cluster, response_lost),
+        &ChangeMembershipError::Unknown { log_id: LogId::ZERO }
+    );
     // The change is appended, but the leader is partitioned.
     let mut cluster = led_by_node_1(Config::default());
     cluster.isolate(&[1]);
@@ -197,7 +195,7 @@ fn change_times_out() {
     cluster.run(timeout);
     assert!(cluster.reply(appended).is_none());
     cluster.run(3 * ELECTION_TIMEOUT_MS);
-    assert_eq!(rejection(&cluster, appended), &ChangeMembershipError::Unknown { log_id });
+    assert_eq!(change_error(&cluster, appended), &ChangeMembershipError::Unknown { log_id });
 }
 
 #[test]

@@ -1,22 +1,15 @@
 //! Log time: the timestamps that leaders put on entries when clocks differ, jump or stop.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{Config, LogTime, TransferError, Tuning};
+use openconsensus::{Config, LogTime, TransferError};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS};
+
+use super::known_bugs::common::purging;
 
 const NOON: LogTime = LogTime::from_millis(43_200_000);
 
 /// An upper bound on the duration of an election.
 const ELECTION_MS: i64 = 10 * ELECTION_TIMEOUT_MS as i64;
-
-/// Purges the whole log up to the snapshot, which is then the only source of the log time.
-fn purging() -> Config {
-    Config {
-        log_keep_entries: 0,
-        tuning: Tuning { log_hold_entries_max: 0, ..Tuning::default() },
-        ..Config::default()
-    }
-}
 
 /// Three voters whose clocks start `ms` milliseconds before noon. Node 1 leads.
 fn with_clock_lag(config: Config, ms: [u64; 3]) -> Cluster {

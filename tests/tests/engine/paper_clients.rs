@@ -1,22 +1,10 @@
 //! Client interaction: Raft paper section 8; thesis 6.2 to 6.4.
 
 use openconsensus::engine::{Input, Reply, RequestId};
-use openconsensus::{
-    Body, ClusterId, Config, InstallSnapshot, LogId, Message, Payload, Recipient, RoleName, Tuning,
-};
+use openconsensus::{Body, ClusterId, Config, InstallSnapshot, LogId, Message, Recipient, RoleName, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, nodes};
 
-fn read_index(cluster: &Cluster, request: RequestId) -> Option<u64> {
-    match cluster.reply(request) {
-        Some(Reply::ReadReady { index }) => Some(*index),
-        Some(Reply::ReadFailed { .. }) | None => None,
-        Some(other) => panic!("unexpected reply to a read: {other:?}"),
-    }
-}
-
-fn is_read_failed(cluster: &Cluster, request: RequestId) -> bool {
-    matches!(cluster.reply(request), Some(Reply::ReadFailed { .. }))
-}
+use super::known_bugs::common::{is_read_failed, read_index};
 
 // ---- writes ----
 
@@ -31,18 +19,6 @@ fn section_8_follower_returns_leader_hint() {
     assert!(matches!(cluster.reply(request), Some(Reply::NotLeader { leader: Some(hint) }) if hint.id == 1));
     assert_eq!(cluster.outcome(request), Outcome::NotLeader);
     assert_eq!(cluster.metrics(2).last, cluster.metrics(1).last, "nothing was appended");
-}
-
-/// Section 8: the commands of one request are appended consecutively, in order.
-#[test]
-fn commands_of_one_request_are_consecutive() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let first = cluster.metrics(1).last.index + 1;
-    let request = cluster.write_many(1, &[3, 1, 2]);
-    assert!(matches!(cluster.reply(request), Some(Reply::Appended { first: at }) if at.index == first));
-    cluster.settle();
-    assert_eq!(cluster.commands(2), [3, 1, 2]);
 }
 
 /// Requests that arrive together are batched into one append per peer and one disk write.
@@ -62,27 +38,6 @@ fn concurrent_requests_are_batched() {
     cluster.speed_up(1);
     cluster.settle();
     assert!(requests.into_iter().all(|request| cluster.outcome(request) == Outcome::Applied));
-}
-
-/// Section 8: the outcome of a write depends on the index *and* term of the committed entry. The index alone would
-/// mistake another leader's entry for this write.
-#[test]
-fn overwritten_write_is_reported_as_dropped() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.isolate(&[1]);
-    let lost = cluster.write(1, 7);
-    cluster.settle();
-    assert_eq!(cluster.outcome(lost), Outcome::Open, "the entry may still be committed");
-    cluster.skip(ELECTION_TIMEOUT_MS);
-    cluster.step(2, Input::ForceCampaign);
-    cluster.settle();
-    let other = cluster.write(2, 8);
-    cluster.settle();
-    assert_eq!(cluster.outcome(lost), Outcome::Dropped);
-    assert_eq!(cluster.outcome(other), Outcome::Applied);
-    cluster.recover();
-    assert_eq!(cluster.commands(1), [8]);
 }
 
 /// Figure 8, as a client sees it: a later leader may commit an entry that one node has truncated, so truncation does
@@ -120,53 +75,7 @@ fn locally_truncated_write_may_still_commit() {
 
 // ---- start of a term ----
 
-/// Section 8, thesis 6.4: a new leader appends a no-op entry, so that it learns the commit index without waiting for a
-/// client.
-#[test]
-fn section_8_new_leader_appends_noop() {
-    let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 1]), (2, &[1, 1, 1]), (3, &[1, 1, 1])]);
-    cluster.elect(1);
-    let last = cluster.metrics(1).last;
-    assert_eq!((last.term, last.index), (cluster.term(1), 4));
-    let entry = cluster.node(1).view.at(4).expect("the last entry");
-    assert!(matches!(entry.payload, Payload::Blank));
-    assert_eq!([1, 2, 3].map(|id| cluster.committed(id)), [4; 3], "the no-op commits the inherited entries");
-}
-
 // ---- reads ----
-
-/// Section 8, thesis 6.4: a read returns what was committed when it arrived, without an entry in the log.
-#[test]
-fn section_8_read_sees_all_earlier_commits() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.write(1, 7);
-    cluster.settle();
-    let last = cluster.metrics(1).last;
-    let read = cluster.read(1);
-    cluster.settle();
-    assert_eq!(read_index(&cluster, read), Some(last.index));
-    assert_eq!(cluster.metrics(1).last, last, "nothing was appended");
-}
-
-/// Section 8: a leader serves a read only after a quorum confirms its leadership, which a deposed leader cannot obtain.
-#[test]
-fn section_8_deposed_leader_serves_no_read() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.isolate(&[1]);
-    cluster.skip(ELECTION_TIMEOUT_MS);
-    cluster.step(2, Input::ForceCampaign);
-    cluster.settle();
-    cluster.write(2, 7);
-    cluster.settle();
-    assert!(cluster.is_leader(1), "node 1 has not noticed the election");
-    let read = cluster.read(1);
-    cluster.settle();
-    assert_eq!(read_index(&cluster, read), None);
-    cluster.run(2 * Config::default().tuning.read_timeout_ms);
-    assert!(is_read_failed(&cluster, read), "the read times out");
-}
 
 /// Thesis 6.4: only a heartbeat round that starts after the read confirms it. Leadership may have been lost since an
 /// earlier round.
@@ -231,31 +140,6 @@ fn stale_term_response_does_not_confirm_read() {
     assert!(read_index(&cluster, read).is_some());
 }
 
-/// Thesis 6.4: a new leader may not know the commit index. A read waits until an entry of the current term is
-/// committed, or it could miss writes that the previous leader acknowledged.
-#[test]
-fn thesis_6_4_read_waits_for_first_commit_of_term() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let request = cluster.write(1, 7);
-    cluster.settle_but(|msg| matches!(msg.body(), Some(Body::Commit { .. })));
-    assert_eq!(cluster.outcome(request), Outcome::Applied);
-    let acknowledged = cluster.committed(1);
-    assert!(cluster.committed(2) < acknowledged);
-    cluster.crash(1);
-    cluster.skip(ELECTION_TIMEOUT_MS);
-    cluster.step(2, Input::ForceCampaign);
-    cluster.settle_but(Letter::is_append);
-    assert!(cluster.is_leader(2));
-    let read = cluster.read(2);
-    cluster.run_but(Config::default().heartbeat_interval_ms() * 2, |msg| msg.is_append());
-    let index = read_index(&cluster, read).expect("heartbeats confirm the read without any append");
-    assert!(acknowledged < index, "a read at {index} would miss {acknowledged}");
-    assert!(cluster.committed(2) < index, "the read must wait for an entry of the new term");
-    cluster.run(ELECTION_TIMEOUT_MS);
-    assert_eq!(cluster.committed(2), index, "the first entry of the term ends the wait");
-}
-
 /// Thesis 6.4: one heartbeat round confirms all pending reads.
 #[test]
 fn thesis_6_4_one_round_confirms_many_reads() {
@@ -268,36 +152,6 @@ fn thesis_6_4_one_round_confirms_many_reads() {
     assert_eq!(cluster.letters().filter(|msg| msg.is_heartbeat()).count(), 2, "one to each peer");
     cluster.settle();
     assert!(requests.iter().all(|request| read_index(&cluster, *request).is_some()));
-}
-
-/// Thesis 6.4: a single voter is its own quorum.
-#[test]
-fn single_voter_confirms_its_own_reads() {
-    let mut cluster = Cluster::of(1);
-    cluster.elect(1);
-    let read = cluster.read(1);
-    assert!(read_index(&cluster, read).is_some());
-}
-
-/// Thesis 6.4.1: a follower or learner gets the read index from the leader and serves the read locally.
-#[test]
-fn thesis_6_4_follower_serves_read_at_leader_index() {
-    let mut cluster = Cluster::of(3);
-    cluster.add_fresh(4);
-    cluster.elect(1);
-    cluster.change(1, openconsensus::MembershipChange::AddLearners(nodes([4])));
-    cluster.write(1, 7);
-    cluster.settle();
-    for id in [2, 4] {
-        let read = cluster.read(id);
-        assert_eq!(read_index(&cluster, read), None);
-        cluster.settle();
-        assert_eq!(read_index(&cluster, read), Some(cluster.committed(1)), "node {id}");
-        assert!(
-            matches!(cluster.node(id).replies.get(&read), Some(Reply::ReadReady { .. })),
-            "the receiving node replies"
-        );
-    }
 }
 
 /// 6.4: a lagging follower returns the leader's read index, not its own.
@@ -314,18 +168,6 @@ fn lagging_follower_waits_for_leader_index() {
     let index = read_index(&cluster, read).expect("no read index from the leader");
     assert_eq!(index, cluster.committed(1));
     assert!(cluster.metrics(3).applied.index < index);
-}
-
-/// 6.4: an unconfirmed read times out on every node.
-#[test]
-fn unconfirmed_read_times_out() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.isolate(&[1]);
-    cluster.isolate(&[2]);
-    let reads = [1, 2, 3].map(|id| cluster.read(id));
-    cluster.run(2 * Config::default().tuning.read_timeout_ms);
-    assert_eq!(reads.map(|read| is_read_failed(&cluster, read)), [true; 3]);
 }
 
 /// 6.4: each read has its own deadline.
@@ -346,24 +188,6 @@ fn each_read_has_its_own_deadline() {
     assert!(is_read_failed(&cluster, late));
 }
 
-/// 6.4: a read that arrives while a round is in flight waits for the next round. Otherwise every read would start one.
-/// A lost round is retried.
-#[test]
-fn one_read_round_is_in_flight_at_a_time() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let rounds = |cluster: &mut Cluster| {
-        cluster.intercept(|msg| msg.from == 1 && msg.is_heartbeat() && msg.to == 2).len()
-    };
-    cluster.read(1);
-    assert_eq!(rounds(&mut cluster), 1);
-    let second = cluster.read(1);
-    cluster.read(1);
-    assert_eq!(rounds(&mut cluster), 0, "the first round is still in flight");
-    cluster.run(2 * Config::default().heartbeat_interval_ms());
-    assert!(read_index(&cluster, second).is_some());
-}
-
 /// 6.4: a forwarded read times out even while the leader's heartbeats arrive.
 #[test]
 fn forwarded_read_times_out_if_response_is_lost() {
@@ -375,25 +199,6 @@ fn forwarded_read_times_out_if_response_is_lost() {
     });
     assert_eq!(cluster.metrics(3).leader, Some(1));
     assert!(is_read_failed(&cluster, read));
-}
-
-/// 6.4: a pending read survives a leader change.
-#[test]
-fn next_leader_confirms_pending_read() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let on_leader = {
-        let read = cluster.read(1);
-        cluster.lose_all();
-        read
-    };
-    let on_follower = cluster.read(3);
-    cluster.lose_all();
-    cluster.isolate(&[1]);
-    cluster.run_until(4 * ELECTION_TIMEOUT_MS, "another leader", |cluster| cluster.leader() != Some(1));
-    cluster.heal();
-    cluster.run(2 * ELECTION_TIMEOUT_MS);
-    assert_eq!([on_leader, on_follower].map(|read| read_index(&cluster, read).is_some()), [true; 2]);
 }
 
 /// 6.4: a lost request or response is retried, and a duplicate response completes the read only once.

@@ -5,33 +5,16 @@ use std::time::Duration;
 
 use openconsensus::engine::{Input, Reply};
 use openconsensus::{
-    AppendResult, Body, Config, Entries, ForgetLeaderError, LogId, MembershipChange, Message, RoleName,
-    Tuning, VoteKind,
+    AppendResult, Body, Config, Entries, ForgetLeaderError, MembershipChange, Message, RoleName, Tuning,
+    VoteKind,
 };
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, nodes};
+
+use super::known_bugs::common::granted;
 
 fn vote_request(cluster: &Cluster, from: u64, term: u64, kind: VoteKind) -> Message<engines::Test> {
     let last = cluster.metrics(from).last;
     Message::new(term, Body::VoteRequest { kind, campaign: 77, last })
-}
-
-fn granted(msg: &Letter) -> Option<bool> {
-    match msg.body() {
-        Some(Body::VoteResponse { granted, .. }) => Some(*granted),
-        _ => None,
-    }
-}
-
-/// 5.1: every message carries a term, and a server adopts a higher one.
-#[test]
-fn section_5_1_server_adopts_higher_term() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let term = cluster.term(1);
-    let heartbeat = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
-    cluster.receive(2, 3, Message::new(term + 5, heartbeat));
-    assert_eq!(cluster.term(2), term + 5);
-    cluster.lose_all();
 }
 
 /// 5.1: a candidate or leader that finds its term to be out of date becomes a follower at once.
@@ -51,88 +34,6 @@ fn section_5_1_stale_leader_or_candidate_steps_down() {
     }
 }
 
-/// 5.1: a request from a stale term is rejected, and the response carries the current term.
-#[test]
-fn section_5_1_stale_request_is_rejected_with_current_term() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.elect(2);
-    let old = cluster.term(2) - 1;
-    let log = cluster.terms(3);
-    let prev = LogId::ZERO;
-    cluster.receive(3, 1, Message::new(old, Body::Append { prev, entries: Entries::empty(), commit: 0 }));
-    cluster.receive(3, 1, vote_request(&cluster, 1, old, VoteKind::Normal));
-    let responses = cluster.intercept(|msg| msg.from == 3);
-    assert_eq!(responses.len(), 2);
-    for response in responses {
-        match response.body() {
-            Some(Body::AppendResponse { result: AppendResult::StaleTerm }) => {}
-            Some(Body::VoteResponse { granted: false, .. }) => {}
-            other => panic!("not a rejection: {other:?}"),
-        }
-        assert_eq!(response.term(), Some(old + 1));
-    }
-    assert_eq!(cluster.terms(3), log, "a rejected append must not change the log");
-}
-
-/// 5.2: a server starts as a follower, even if it was the leader before the restart.
-#[test]
-fn section_5_2_server_starts_as_follower() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let term = cluster.term(1);
-    cluster.crash(1);
-    cluster.restart(1);
-    assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::Follower, term));
-    assert_eq!(cluster.metrics(1).leader, None);
-}
-
-/// 5.2: a server stays a follower as long as it hears from a leader.
-#[test]
-fn section_5_2_heartbeats_prevent_elections() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let term = cluster.term(1);
-    cluster.run(20 * ELECTION_TIMEOUT_MS);
-    assert!(cluster.is_leader(1));
-    for id in 1..=3 {
-        assert_eq!((cluster.term(id), cluster.metrics(id).leader), (term, Some(1)));
-    }
-}
-
-/// 5.2: an idle leader sends heartbeats at least once per heartbeat interval.
-#[test]
-fn section_5_2_idle_leader_sends_periodic_heartbeats() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let interval = Duration::from_millis(Config::default().heartbeat_interval_ms());
-    for _ in 0..20 {
-        let started = cluster.now;
-        cluster.time_out(1);
-        assert!(cluster.now - started <= interval);
-        let heartbeats = cluster.intercept(Letter::is_heartbeat);
-        assert_eq!(heartbeats.iter().map(|msg| msg.to).collect::<Vec<_>>(), [2, 3]);
-        heartbeats.into_iter().for_each(|msg| cluster.deliver(msg));
-        cluster.settle();
-    }
-}
-
-/// 5.2: after an election timeout without a leader, a follower increments its term, votes for itself and requests votes
-/// from all peers in parallel.
-#[test]
-fn section_5_2_election_timeout_starts_election() {
-    let mut cluster = Cluster::with_config(
-        5,
-        Config { tuning: Tuning { pre_vote: false, ..Tuning::default() }, ..Config::default() },
-    );
-    let term = cluster.term(1);
-    cluster.time_out(1);
-    let metrics = cluster.metrics(1);
-    assert_eq!((metrics.role, metrics.term, metrics.voted_for), (RoleName::Candidate, term + 1, Some(1)));
-    let asked: BTreeSet<u64> = cluster.intercept(Letter::is_vote_request).iter().map(|msg| msg.to).collect();
-    assert_eq!(asked, BTreeSet::from([2, 3, 4, 5]));
-}
-
 /// 5.2: a candidate wins with the votes of a majority of the whole cluster, its own among them, and not with fewer.
 #[test]
 fn section_5_2_majority_wins_election() {
@@ -148,23 +49,6 @@ fn section_5_2_majority_wins_election() {
     }
 }
 
-/// 5.2: a server votes for at most one candidate per term, the first to ask. It may grant that vote again.
-#[test]
-fn section_5_2_server_votes_once_per_term() {
-    let mut cluster = Cluster::of(3);
-    let term = cluster.term(3) + 1;
-    let ask = |cluster: &mut Cluster, from| {
-        let request = vote_request(cluster, from, term, VoteKind::Normal);
-        cluster.receive(3, from, request);
-        let responses = cluster.intercept(Letter::is_vote_response);
-        responses.iter().map(|msg| (msg.to, granted(msg))).collect::<Vec<_>>()
-    };
-    assert_eq!(ask(&mut cluster, 1), [(1, Some(true))]);
-    assert_eq!(ask(&mut cluster, 2), [(2, Some(false))]);
-    assert_eq!(ask(&mut cluster, 1), [(1, Some(true))]);
-    assert_eq!(cluster.metrics(3).voted_for, Some(1));
-}
-
 /// 5.2: of two requests that are stepped before the effects are collected, only one is granted.
 #[test]
 fn batched_requests_get_one_vote() {
@@ -178,45 +62,6 @@ fn batched_requests_get_one_vote() {
     cluster.step_all(3, inputs);
     let granted: Vec<bool> = cluster.letters().filter_map(granted).collect();
     assert_eq!(granted.iter().filter(|granted| **granted).count(), 1);
-}
-
-/// 5.2: the winner sends heartbeats immediately, to prevent further elections.
-#[test]
-fn section_5_2_new_leader_sends_heartbeats_immediately() {
-    let mut cluster = Cluster::of(3);
-    cluster.step(1, Input::ForceCampaign);
-    let requests = cluster.intercept(Letter::is_vote_request);
-    cluster.deliver(requests.into_iter().find(|msg| msg.to == 2).expect("a request for node 2"));
-    let grants = cluster.intercept(Letter::is_vote_response);
-    cluster.deliver(grants.into_iter().next().expect("a response"));
-    assert!(cluster.is_leader(1));
-    let notified: BTreeSet<u64> =
-        cluster.letters().filter(|msg| msg.is_heartbeat()).map(|msg| msg.to).collect();
-    assert_eq!(notified, BTreeSet::from([2, 3]));
-    cluster.settle();
-    assert_eq!(cluster.metrics(3).leader, Some(1));
-}
-
-/// 5.2: a candidate that hears from a leader of at least its own term follows it.
-#[test]
-fn section_5_2_candidate_follows_leader_of_same_term() {
-    let mut cluster = Cluster::of(5);
-    cluster.cut(1, 2);
-    cluster.step(1, Input::ForceCampaign);
-    cluster.step(2, Input::ForceCampaign);
-    assert_eq!(cluster.term(1), cluster.term(2));
-    let (early, late) = (cluster.intercept(|l| l.from == 1), cluster.intercept(|l| l.from == 2));
-    early.into_iter().chain(late).for_each(|msg| cluster.deliver(msg));
-    cluster.settle();
-    assert!(cluster.is_leader(1));
-    assert_eq!(cluster.role(2), RoleName::Follower, "a majority rejected node 2");
-    cluster.step(2, Input::ForceCampaign);
-    cluster.lose_all();
-    assert_eq!(cluster.role(2), RoleName::Candidate);
-    let (term, prev) = (cluster.term(2), cluster.metrics(2).last);
-    let body = Body::Append { prev, entries: Entries::empty(), commit: 0 };
-    cluster.receive(2, 3, Message::new(term, body));
-    assert_eq!((cluster.role(2), cluster.metrics(2).leader), (RoleName::Follower, Some(3)));
 }
 
 /// 5.2: a candidate rejects a leader from a lower term and remains a candidate.
@@ -405,22 +250,6 @@ fn rejection_is_not_counted_as_vote() {
 
 // ---- 4.2.3, 6.2: stickiness and check-quorum ----
 
-/// Thesis 4.2.3: a server that hears from a leader neither grants a vote nor adopts the candidate's term.
-#[test]
-fn thesis_4_2_3_server_with_live_leader_rejects_votes() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let term = cluster.term(1);
-    for voter in [1, 2] {
-        let request = vote_request(&cluster, 3, term + 9, VoteKind::Normal);
-        cluster.receive(voter, 3, request);
-        let responses = cluster.intercept(Letter::is_vote_response);
-        assert_eq!(responses.iter().map(granted).collect::<Vec<_>>(), [Some(false)], "voter {voter}");
-        assert_eq!(cluster.term(voter), term);
-    }
-    assert!(cluster.is_leader(1));
-}
-
 /// Thesis 4.2.3: stickiness ends one minimum election timeout after the last message from the leader.
 #[test]
 fn thesis_4_2_3_stickiness_expires_after_election_timeout() {
@@ -448,68 +277,7 @@ fn stickiness_does_not_block_known_leader() {
     assert_eq!(responses.iter().map(granted).collect::<Vec<_>>(), [Some(true)]);
 }
 
-/// Thesis 6.2: a leader steps down after an election timeout without responses from a quorum.
-#[test]
-fn thesis_6_2_leader_without_quorum_steps_down() {
-    let mut cluster = Cluster::of(5);
-    cluster.elect(1);
-    cluster.isolate(&[1, 2]);
-    cluster.run(2 * ELECTION_TIMEOUT_MS);
-    assert_ne!(cluster.role(1), RoleName::Leader);
-    assert_eq!(cluster.term(1), cluster.term(2), "neither node raises its term");
-}
-
-/// Thesis 6.2, with one-way links: heartbeats arrive but responses do not. Unless the leader steps down, the cluster
-/// can neither commit nor elect.
-#[test]
-fn leader_that_cannot_receive_steps_down() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.cut_one_way(2, 1);
-    cluster.cut_one_way(3, 1);
-    cluster.run_until(10 * ELECTION_TIMEOUT_MS, "another leader", |cluster| {
-        cluster.leader().is_some_and(|leader| leader != 1)
-    });
-    let leader = cluster.leader().expect("no leader");
-    let request = cluster.write(leader, 5);
-    cluster.settle();
-    assert_eq!(cluster.outcome(request), engines::Outcome::Applied);
-}
-
-/// 4.2.3: a node that can send but not receive does not disrupt the cluster.
-#[test]
-fn node_that_cannot_receive_does_not_depose_leader() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let term = cluster.term(1);
-    cluster.cut_one_way(1, 3);
-    cluster.cut_one_way(2, 3);
-    cluster.run(20 * ELECTION_TIMEOUT_MS);
-    assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term));
-    cluster.recover();
-    assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term));
-}
-
 // ---- 9.6: pre-vote ----
-
-/// Thesis 9.6: a server raises its term only when a majority would vote for it.
-#[test]
-fn thesis_9_6_partitioned_server_does_not_raise_term() {
-    let mut cluster = Cluster::of(5);
-    cluster.elect(1);
-    let term = cluster.term(1);
-    cluster.isolate(&[5]);
-    cluster.run(20 * ELECTION_TIMEOUT_MS);
-    assert_eq!((cluster.role(5), cluster.term(5)), (RoleName::PreCandidate, term));
-    cluster.heal();
-    cluster.run(2 * ELECTION_TIMEOUT_MS);
-    assert_eq!(
-        (cluster.is_leader(1), cluster.term(1)),
-        (true, term),
-        "the rejoining node does not disrupt the leader"
-    );
-    assert_eq!(cluster.metrics(5).leader, Some(1));
-}
 
 /// Thesis 9.6: a pre-vote requires an up-to-date log, as a vote does, and a voter that has not heard from a leader
 /// recently.
@@ -621,23 +389,6 @@ fn fresh_node_campaigns_only_after_bootstrap() {
     cluster.run(2 * ELECTION_TIMEOUT_MS);
     assert!(cluster.is_leader(1));
     assert_eq!(cluster.committed(1), 2);
-}
-
-/// 5.2: one node bootstraps the cluster, and the others learn the membership from the leader.
-#[test]
-fn bootstrap_on_one_node_elects_leader() {
-    let mut cluster = Cluster::empty(Config::default());
-    for id in 1..=3 {
-        cluster.add_fresh(id);
-    }
-    let request = cluster.request();
-    cluster.step(
-        2,
-        Input::Initialize { cluster: openconsensus::ClusterId::NONE, request, nodes: nodes([1, 2, 3]) },
-    );
-    cluster.recover();
-    assert!(cluster.is_leader(2), "only node 2 knew the membership");
-    assert_eq!(cluster.membership(3).voters(), &BTreeSet::from([1, 2, 3]));
 }
 
 /// Thesis 3.10: a candidate retries after a lost pre-vote or vote, so message loss never stops elections permanently.

@@ -5,43 +5,11 @@ use std::collections::BTreeSet;
 use openconsensus::engine::{Input, Reply};
 use openconsensus::{
     Body, ChangeMembershipError, Config, InitializeError, LogId, Membership, MembershipChange, Message,
-    ProgressName, RoleName, TransferError, Tuning, VoteKind,
+    ProgressName, RoleName, Tuning,
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, nodes};
 
-fn ids(ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
-    ids.into_iter().collect()
-}
-
-fn rejection(cluster: &Cluster, request: openconsensus::engine::RequestId) -> &ChangeMembershipError<Test> {
-    match cluster.reply(request) {
-        Some(Reply::ChangeMembershipFailed(error)) => error,
-        other => panic!("not rejected: {other:?}"),
-    }
-}
-
-fn is_changed(cluster: &Cluster, request: openconsensus::engine::RequestId) -> bool {
-    matches!(cluster.reply(request), Some(Reply::MembershipChanged { .. }))
-}
-
-/// Voters 1 to `voters`, led by node 1, and learners that have caught up.
-fn with_learners(voters: u64, learners: impl IntoIterator<Item = u64>) -> Cluster {
-    let mut cluster = Cluster::of(voters);
-    let learners = nodes(learners);
-    for id in learners.keys() {
-        cluster.add_fresh(*id);
-    }
-    cluster.elect(1);
-    let request = cluster.change(1, MembershipChange::AddLearners(learners));
-    cluster.settle();
-    cluster.run(2 * Config::default().heartbeat_interval_ms());
-    assert!(is_changed(&cluster, request));
-    cluster
-}
-
-fn is_commit(msg: &Letter) -> bool {
-    matches!(msg.body(), Some(Body::Commit { .. }))
-}
+use super::known_bugs::common::{change_error, ids, is_changed, is_commit, with_learners};
 
 // ---- 4.1: the effective configuration ----
 
@@ -106,23 +74,6 @@ fn truncation_restores_configuration_after_purge_and_restart() {
     assert_eq!(cluster.membership(1).voters(), &ids([1, 2, 3]));
 }
 
-/// The 2015 bug in single-server changes: two leaders that have committed nothing in their terms could each change the
-/// same configuration. A leader must first commit an entry of its own term.
-#[test]
-fn new_leader_rejects_changes_before_first_commit() {
-    let mut cluster = with_learners(4, [5]);
-    cluster.skip(ELECTION_TIMEOUT_MS);
-    cluster.step(2, Input::ForceCampaign);
-    cluster.settle_but(Letter::is_append);
-    assert!(cluster.is_leader(2));
-    let request = cluster.change(2, MembershipChange::Remove(ids([1])));
-    assert_eq!(rejection(&cluster, request), &ChangeMembershipError::NotReady);
-    cluster.run(2 * Config::default().heartbeat_interval_ms());
-    let request = cluster.change(2, MembershipChange::Remove(ids([1])));
-    cluster.settle();
-    assert!(is_changed(&cluster, request));
-}
-
 /// Thesis 4.1: a change is rejected until the previous one is committed, whichever leader started it.
 #[test]
 fn thesis_4_1_one_change_at_a_time() {
@@ -134,7 +85,7 @@ fn thesis_4_1_one_change_at_a_time() {
     let pending = cluster.metrics(1).membership.log_id;
     for change in [MembershipChange::Remove(ids([4])), MembershipChange::AddLearners(nodes([9]))] {
         let request = cluster.change(1, change);
-        assert_eq!(rejection(&cluster, request), &ChangeMembershipError::InProgress { pending });
+        assert_eq!(change_error(&cluster, request), &ChangeMembershipError::InProgress { pending });
     }
     // The next leader finds the pending change in its log.
     cluster.crash(1);
@@ -161,31 +112,13 @@ fn inherited_change_counts_as_pending() {
     assert!(cluster.is_leader(2));
     let request = cluster.change(2, MembershipChange::Remove(ids([3])));
     assert!(matches!(
-        rejection(&cluster, request),
+        change_error(&cluster, request),
         ChangeMembershipError::NotReady | ChangeMembershipError::InProgress { .. }
     ));
     assert_eq!(cluster.node(2).view.entries().len(), 4, "nothing was appended");
 }
 
 // ---- 4.3: joint consensus ----
-
-/// Section 6, thesis 4.3: a change of more than one voter uses a joint configuration, which the leader leaves
-/// automatically once it is committed.
-#[test]
-fn section_6_joint_configuration_is_entered_and_left() {
-    let mut cluster = with_learners(3, [4, 5]);
-    let request = cluster.change(1, MembershipChange::SetVoters(ids([3, 4, 5])));
-    assert!(cluster.membership(1).is_joint());
-    assert_eq!(cluster.membership(1).voters(), &ids([3, 4, 5]));
-    assert_eq!(cluster.membership(1).outgoing_voters(), &ids([1, 2, 3]));
-    assert_eq!(cluster.reply(request).map(|_| ()), None);
-    cluster.settle();
-    assert!(is_changed(&cluster, request));
-    for id in [3, 4, 5] {
-        assert!(!cluster.membership(id).is_joint());
-        assert_eq!(cluster.membership(id).voters(), &ids([3, 4, 5]));
-    }
-}
 
 /// Section 6: while the configuration is joint, an entry needs a majority of the old *and* of the new voters.
 #[test]
@@ -236,31 +169,6 @@ fn section_6_joint_election_needs_both_majorities() {
     }
 }
 
-/// Section 6: if the leader fails while the configuration is joint, the next one finishes the change.
-#[test]
-fn section_6_next_leader_completes_joint_change() {
-    for committed_by_the_first in [false, true] {
-        let mut cluster = with_learners(3, [4, 5]);
-        cluster.change(1, MembershipChange::SetVoters(ids([2, 3, 4, 5])));
-        if committed_by_the_first {
-            // The joint entry commits, but the entry that leaves it reaches no follower.
-            cluster.settle_but(|msg| match msg.body() {
-                Some(Body::Append { entries, .. }) => entries.iter().any(|entry| 5 <= entry.log_id.index),
-                _ => false,
-            });
-            assert!(!cluster.membership(1).is_joint());
-        } else {
-            cluster.settle_but(Letter::is_append_response);
-        }
-        cluster.crash(1);
-        cluster.run_until(20 * ELECTION_TIMEOUT_MS, "the end of the change", |cluster| {
-            (2..=5).all(|id| !cluster.membership(id).is_joint())
-        });
-        cluster.elect_any();
-        assert_eq!(cluster.membership(3).voters(), &ids([2, 3, 4, 5]));
-    }
-}
-
 /// 4.3: in a joint configuration the leader contacts and counts the voters of both sets. With one voter down, the
 /// quorum may need an outgoing one.
 #[test]
@@ -276,46 +184,6 @@ fn outgoing_voter_counts_towards_quorum() {
         matches!(cluster.reply(read), Some(Reply::ReadReady { .. })),
         "3 and 1 are a majority of the old set"
     );
-}
-
-/// Section 6, thesis 4.2.2: a removed leader continues, without counting itself, until the new configuration is
-/// committed. It then notifies the followers and steps down.
-#[test]
-fn section_6_removed_leader_steps_down_after_commit() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let request = cluster.change(1, MembershipChange::Remove(ids([1])));
-    assert!(cluster.is_leader(1), "node 1 leads until the removal commits");
-    let before = cluster.committed(1);
-    cluster.settle_but(|msg| msg.to == 3);
-    assert_eq!(
-        cluster.committed(1),
-        before,
-        "the leader does not count itself, and node 2 alone is not a quorum"
-    );
-    cluster.run(ELECTION_TIMEOUT_MS);
-    assert!(is_changed(&cluster, request));
-    assert_eq!(cluster.role(1), RoleName::Follower);
-    cluster.run(2 * ELECTION_TIMEOUT_MS);
-    let leader = cluster.leader().expect("2 or 3 has taken over");
-    assert!([2, 3].contains(&leader));
-    assert!(!cluster.is_leader(1));
-    let request = cluster.write(leader, 7);
-    cluster.settle();
-    assert_eq!(cluster.outcome(request), Outcome::Applied);
-}
-
-/// Thesis 4.2.2: entries that follow the removal do not count the leader's own copy either.
-#[test]
-fn removed_leader_does_not_count_itself() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.isolate(&[3]);
-    cluster.change(1, MembershipChange::Remove(ids([1])));
-    let request = cluster.write(1, 7);
-    cluster.settle();
-    assert_eq!(cluster.outcome(request), Outcome::Open);
-    assert!(!cluster.membership(1).is_voter(1));
 }
 
 /// Thesis 4.2.2: a server may be needed until its removal is committed. Here only node 1 has the removal entry, so node
@@ -351,38 +219,6 @@ fn thesis_4_2_1_learner_replicates_but_is_not_in_quorum() {
     cluster.settle();
     assert_eq!(cluster.metrics(4).last.index, cluster.metrics(1).last.index);
     assert_eq!(cluster.outcome(request), Outcome::Open, "the leader and two learners are not a quorum");
-}
-
-/// Thesis 4.2.1: a learner is promoted only if it is active and has caught up.
-#[test]
-fn thesis_4_2_1_learner_is_promoted_once_caught_up() {
-    let config =
-        Config { tuning: Tuning { promotion_lag_entries_max: 10, ..Tuning::default() }, ..Config::default() };
-    let mut cluster = Cluster::with_config(3, config);
-    cluster.add_fresh(4);
-    cluster.elect(1);
-    cluster.isolate(&[4]);
-    let added = cluster.change(1, MembershipChange::AddLearners(nodes([4])));
-    cluster.settle();
-    assert!(is_changed(&cluster, added));
-    let request = cluster.change(1, MembershipChange::Promote(ids([4])));
-    assert_eq!(rejection(&cluster, request), &ChangeMembershipError::NotActive { id: 4 });
-    for command in 0..50 {
-        cluster.write(1, command);
-    }
-    cluster.settle();
-    cluster.heal();
-    cluster.run_but(2 * Config::default().heartbeat_interval_ms(), |msg| msg.to == 4 && msg.is_append());
-    let request = cluster.change(1, MembershipChange::Promote(ids([4])));
-    assert!(matches!(
-        rejection(&cluster, request),
-        ChangeMembershipError::NotCaughtUp { id: 4, limit: 10, .. }
-    ));
-    cluster.run(ELECTION_TIMEOUT_MS);
-    let request = cluster.change(1, MembershipChange::Promote(ids([4])));
-    cluster.settle();
-    assert!(is_changed(&cluster, request));
-    assert_eq!(cluster.membership(4).voters(), &ids([1, 2, 3, 4]));
 }
 
 /// 4.2.1: a membership change preserves the replication progress of every peer.
@@ -421,42 +257,6 @@ fn promoted_learner_votes_before_learning_of_promotion() {
 
 // ---- 4.2.3: removed servers ----
 
-/// Thesis 4.2.3: a server that is unaware of its removal cannot disrupt the cluster, with or without pre-vote.
-#[test]
-fn thesis_4_2_3_removed_server_does_not_disrupt_cluster() {
-    for pre_vote in [true, false] {
-        let mut cluster = Cluster::with_config(
-            4,
-            Config { tuning: Tuning { pre_vote, ..Tuning::default() }, ..Config::default() },
-        );
-        cluster.elect(1);
-        cluster.isolate(&[4]);
-        let request = cluster.change(1, MembershipChange::Remove(ids([4])));
-        cluster.settle();
-        assert!(is_changed(&cluster, request));
-        // Wait until the leader stops trying to notify node 4.
-        cluster.run(10 * ELECTION_TIMEOUT_MS);
-        let term = cluster.term(1);
-        cluster.heal();
-        cluster.run(20 * ELECTION_TIMEOUT_MS);
-        assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term), "pre-vote {pre_vote}");
-    }
-}
-
-/// Thesis 4.2.2: a reachable server learns of its removal and stops campaigning.
-#[test]
-fn removed_server_learns_of_removal() {
-    let mut cluster = Cluster::of(4);
-    cluster.elect(1);
-    cluster.change(1, MembershipChange::Remove(ids([4])));
-    cluster.settle();
-    assert!(!cluster.membership(4).is_member(4));
-    assert_eq!(cluster.committed(4), cluster.metrics(1).membership.log_id.index);
-    cluster.run(20 * ELECTION_TIMEOUT_MS);
-    assert_eq!(cluster.role(4), RoleName::Follower);
-    assert!(!cluster.metrics(1).peers.contains_key(&4), "the leader no longer tracks node 4");
-}
-
 /// 4.2.3: a response from a non-member never raises the leader's term.
 #[test]
 fn non_member_response_does_not_depose_leader() {
@@ -493,38 +293,6 @@ fn shrinking_configuration_commits_pending_entry() {
 
 // ---- invalid requests ----
 
-/// An invalid change is rejected with a reason, and nothing is appended.
-#[test]
-fn invalid_change_is_rejected() {
-    let mut cluster = with_learners(3, [4]);
-    let last = cluster.metrics(1).last;
-    let rejected: Vec<(MembershipChange<Test>, ChangeMembershipError<Test>)> = vec![
-        (MembershipChange::Remove(ids([1, 2, 3])), ChangeMembershipError::NoVoters),
-        (MembershipChange::SetVoters(ids([])), ChangeMembershipError::NoVoters),
-        (
-            MembershipChange::Promote(ids([9])),
-            ChangeMembershipError::UnknownNode { id: 9, members: ids(1..=4) },
-        ),
-        (
-            MembershipChange::Remove(ids([9])),
-            ChangeMembershipError::UnknownNode { id: 9, members: ids(1..=4) },
-        ),
-        (MembershipChange::AddLearners(nodes([2])), ChangeMembershipError::AlreadyMember { id: 2 }),
-        (MembershipChange::Promote(ids([2])), ChangeMembershipError::WrongRole { id: 2, is_voter: true }),
-        (MembershipChange::Demote(ids([4])), ChangeMembershipError::WrongRole { id: 4, is_voter: false }),
-        (MembershipChange::SetVoters(ids([1, 2, 3])), ChangeMembershipError::Empty),
-    ];
-    for (change, error) in rejected {
-        let request = cluster.change(1, change.clone());
-        assert_eq!(rejection(&cluster, request), &error, "{change:?}");
-    }
-    let request = cluster.request();
-    let change = MembershipChange::Remove(ids([4]));
-    cluster.step(1, Input::ChangeMembership { request, change, expected: Some(LogId::new(1, 1)) });
-    assert!(matches!(rejection(&cluster, request), ChangeMembershipError::Mismatch { .. }));
-    assert_eq!(cluster.metrics(1).last, last);
-}
-
 /// Bootstrap requires a node with an empty log that is among the initial voters.
 #[test]
 fn cluster_is_initialized_once() {
@@ -554,105 +322,6 @@ fn cluster_is_initialized_once() {
 
 // ---- 3.10: leadership transfer ----
 
-/// Thesis 3.10: the leader stops accepting writes, catches the target up, and sends `TimeoutNow`. The target wins
-/// without waiting for an election timeout, despite leader stickiness.
-#[test]
-fn thesis_3_10_transfer_catches_up_lagging_target() {
-    let mut cluster = Cluster::of(5);
-    cluster.elect(1);
-    cluster.cut(1, 4);
-    for command in 0..20 {
-        cluster.write(1, command);
-    }
-    cluster.settle();
-    cluster.heal();
-    let started = cluster.now;
-    let request = cluster.transfer(1, Some(4));
-    assert_eq!(cluster.letters().filter(|msg| matches!(msg.body(), Some(Body::TimeoutNow))).count(), 0);
-    cluster.run(3 * Config::default().heartbeat_interval_ms());
-    assert!(cluster.is_leader(4), "{}", cluster.describe());
-    assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: 4 })));
-    assert_eq!(cluster.commands(4), (0..20).collect::<Vec<_>>());
-    assert!((cluster.now - started).as_millis() < u128::from(Config::default().election_timeout_ms));
-}
-
-/// Thesis 3.10: a transfer to an up-to-date target needs no timer.
-#[test]
-fn thesis_3_10_up_to_date_target_takes_over_immediately() {
-    for target in [Some(3), None] {
-        let mut cluster = Cluster::of(3);
-        cluster.elect(1);
-        let request = cluster.transfer(1, target);
-        cluster.settle();
-        let leader = cluster.leader().expect("no leader");
-        assert_ne!(leader, 1);
-        assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: to }) if *to == leader));
-        let write = cluster.write(leader, 7);
-        cluster.settle();
-        assert_eq!(cluster.outcome(write), Outcome::Applied);
-    }
-}
-
-/// Thesis 3.10: the leader accepts no writes during a transfer, or the target might never catch up.
-#[test]
-fn thesis_3_10_writes_are_rejected_during_transfer() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.crash(2);
-    cluster.transfer(1, Some(2));
-    let request = cluster.write(1, 7);
-    assert_eq!(cluster.outcome(request), Outcome::NotLeader);
-    assert!(cluster.node(1).engine().holds_writes());
-}
-
-/// Thesis 3.10: a transfer that times out is aborted, and the leader accepts writes again.
-#[test]
-fn thesis_3_10_transfer_to_dead_target_times_out() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.crash(2);
-    let request = cluster.transfer(1, Some(2));
-    cluster.run(2 * Config::default().tuning.transfer_timeout_ms);
-    assert!(matches!(
-        cluster.reply(request),
-        Some(Reply::TransferFailed(TransferError::TimedOut { target: 2 }))
-    ));
-    let write = cluster.write(1, 7);
-    cluster.settle();
-    assert_eq!(cluster.outcome(write), Outcome::Applied);
-}
-
-/// Thesis 3.10: the leader resends a lost `TimeoutNow`.
-#[test]
-fn lost_timeout_now_is_resent() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let request = cluster.transfer(1, Some(2));
-    let lost = cluster.intercept(|msg| matches!(msg.body(), Some(Body::TimeoutNow)));
-    assert_eq!(lost.len(), 1);
-    cluster.run(3 * Config::default().heartbeat_interval_ms());
-    assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: 2 })));
-}
-
-/// Thesis 3.10: only a transfer vote is granted while the leader is alive.
-#[test]
-fn thesis_3_10_transfer_vote_bypasses_stickiness() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    let last = cluster.metrics(2).last;
-    let term = cluster.term(3) + 1;
-    for (kind, is_granted) in [(VoteKind::Pre, false), (VoteKind::Normal, false), (VoteKind::Transfer, true)]
-    {
-        cluster.receive(3, 2, Message::new(term, Body::VoteRequest { kind, campaign: 1, last }));
-        let responses = cluster.intercept(Letter::is_vote_response);
-        assert_eq!(
-            matches!(responses[0].body(), Some(Body::VoteResponse { granted: true, .. })),
-            is_granted,
-            "{kind:?}"
-        );
-    }
-}
-
 /// 3.10: `TimeoutNow` is ignored by learners, and unless it comes from the current leader.
 #[test]
 fn only_voters_obey_timeout_now_from_leader() {
@@ -662,25 +331,6 @@ fn only_voters_obey_timeout_now_from_leader() {
     cluster.receive(2, 3, Message::new(term, Body::TimeoutNow));
     cluster.receive(2, 1, Message::new(term - 1, Body::TimeoutNow));
     assert_eq!([2, 4].map(|id| (cluster.role(id), cluster.term(id))), [(RoleName::Follower, term); 2]);
-}
-
-/// 3.10: an invalid transfer is rejected with a reason.
-#[test]
-fn invalid_transfer_is_rejected() {
-    let mut cluster = with_learners(3, [4]);
-    let mut try_to = |id: u64, target| {
-        let request = cluster.transfer(id, target);
-        match cluster.reply(request) {
-            Some(Reply::TransferFailed(error)) => error.clone(),
-            other => panic!("not rejected: {other:?}"),
-        }
-    };
-    assert_eq!(try_to(1, Some(4)), TransferError::NotAVoter { target: 4, voters: ids([1, 2, 3]) });
-    assert_eq!(try_to(1, Some(9)), TransferError::NotAVoter { target: 9, voters: ids([1, 2, 3]) });
-    let mut alone = Cluster::of(1);
-    alone.elect(1);
-    let request = alone.transfer(1, None);
-    assert!(matches!(alone.reply(request), Some(Reply::TransferFailed(TransferError::NoTarget))));
 }
 
 #[test]

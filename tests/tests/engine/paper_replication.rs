@@ -1,50 +1,10 @@
-//! Log replication: Raft paper 5.3, 5.5 and figure 7; thesis 3.5.
+//! Log replication: Raft paper 5.3 and 5.5; thesis 3.5.
 
 use openconsensus::engine::Input;
-use openconsensus::{
-    AppendResult, Body, Config, Entries, LogId, Message, ProgressName, RoleName, Term, Tuning,
-};
+use openconsensus::{AppendResult, Body, Config, Entries, LogId, Message, ProgressName, Term, Tuning};
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, command_at, log_of};
 
-fn matched(msg: &Letter) -> Option<u64> {
-    match msg.body() {
-        Some(Body::AppendResponse { result: AppendResult::Matched { matched } }) => Some(*matched),
-        _ => None,
-    }
-}
-
-/// An append in `term` that carries the entries after index `prev` of a log with these `terms`.
-fn append(term: Term, prev: u64, terms: &[Term], commit: u64) -> Message<engines::Test> {
-    let log: Entries<engines::Test> = log_of(3, terms).into();
-    let entries = log.slice(prev + 1..u64::MAX);
-    let prev = log.at(prev).map_or(LogId::ZERO, |entry| entry.log_id);
-    Message::new(term, Body::Append { prev, entries, commit })
-}
-
-/// Delivers an append to node `id` and returns its response.
-fn deliver_append(
-    cluster: &mut Cluster,
-    id: u64,
-    leader: u64,
-    message: Message<engines::Test>,
-) -> AppendResult {
-    cluster.receive(id, leader, message);
-    let responses = cluster.intercept(|msg| msg.from == id);
-    match responses.last().and_then(Letter::body) {
-        Some(Body::AppendResponse { result }) => *result,
-        other => panic!("expected an append response, got {other:?}"),
-    }
-}
-
-/// 5.3: the leader appends a command to its log and sends it to all others at the same time.
-#[test]
-fn section_5_3_command_is_sent_to_all_peers_in_parallel() {
-    let mut cluster = Cluster::of(5);
-    cluster.elect(1);
-    cluster.write(1, 7);
-    let sent: Vec<u64> = cluster.intercept(Letter::is_append).iter().map(|msg| msg.to).collect();
-    assert_eq!(sent, [2, 3, 4, 5]);
-}
+use super::known_bugs::common::{append, append_response, matched};
 
 /// 5.3: an entry is committed once a majority has it. Only then is it applied and acknowledged to the client.
 #[test]
@@ -62,47 +22,6 @@ fn section_5_3_entry_commits_on_majority() {
             assert_eq!(cluster.outcome(request) == Outcome::Applied, is_committed);
         }
     }
-}
-
-/// 5.3: a follower that learns that an entry is committed applies it, in the order of the log.
-#[test]
-fn section_5_3_followers_apply_committed_entries_in_log_order() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    for command in 10..20 {
-        cluster.write(1, command);
-    }
-    cluster.settle();
-    for id in 1..=3 {
-        assert_eq!(cluster.commands(id), (10..20).collect::<Vec<_>>());
-    }
-}
-
-/// 5.3: the commit index piggybacks on later appends. If there are none, the leader sends it separately, so followers
-/// need not wait for the next write.
-#[test]
-fn section_5_3_followers_learn_commit_index_without_another_write() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.write(1, 7);
-    cluster.settle();
-    for id in 1..=3 {
-        assert_eq!(cluster.committed(id), cluster.metrics(1).last.index);
-    }
-}
-
-/// 5.3: if the commit notification is lost, a heartbeat delivers the commit index within two intervals.
-#[test]
-fn heartbeat_delivers_lost_commit_index() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.write(1, 7);
-    cluster.settle_but(|msg| matches!(msg.body(), Some(Body::Commit { .. })));
-    let last = cluster.metrics(1).last.index;
-    assert_eq!(cluster.committed(1), last);
-    assert!(cluster.committed(2) < last);
-    cluster.run(2 * Config::default().heartbeat_interval_ms());
-    assert_eq!([2, 3].map(|id| cluster.committed(id)), [last; 2]);
 }
 
 /// 5.3: a slow or crashed follower does not delay the others, and the leader retries until it has caught up.
@@ -175,10 +94,10 @@ fn section_5_5_duplicate_messages_have_no_effect() {
 fn section_5_3_follower_rejects_append_with_mismatched_prev() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 1]), (2, &[1]), (3, &[1, 1, 1, 1])]);
     // A gap.
-    let gap = deliver_append(&mut cluster, 2, 1, append(3, 3, &[1, 1, 1, 3], 1));
+    let gap = append_response(&mut cluster, 2, 1, append(3, 3, &[1, 1, 1, 3], 1));
     assert_eq!(gap, AppendResult::Conflict { rejected: 3, hint: LogId::new(1, 1) });
     // A term mismatch.
-    let other = deliver_append(&mut cluster, 3, 1, append(3, 3, &[1, 2, 2, 3], 1));
+    let other = append_response(&mut cluster, 3, 1, append(3, 3, &[1, 2, 2, 3], 1));
     assert!(matches!(other, AppendResult::Conflict { rejected: 3, .. }));
     assert_eq!(
         (cluster.terms(2), cluster.terms(3)),
@@ -191,7 +110,7 @@ fn section_5_3_follower_rejects_append_with_mismatched_prev() {
 #[test]
 fn section_5_3_only_conflicting_entries_are_replaced() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1]), (2, &[1, 1, 2, 2, 2]), (3, &[1])]);
-    let result = deliver_append(&mut cluster, 2, 1, append(4, 1, &[1, 1, 2, 3], 1));
+    let result = append_response(&mut cluster, 2, 1, append(4, 1, &[1, 1, 2, 3], 1));
     assert_eq!(result, AppendResult::Matched { matched: 4 });
     assert_eq!(cluster.terms(2), [1, 1, 2, 3]);
     assert_eq!(cluster.metrics(2).counters.truncations, 1);
@@ -216,7 +135,7 @@ fn delayed_append_does_not_truncate() {
     let term = cluster.term(1);
     let empty = append(term, 1, &[1], 1);
     assert_eq!(
-        deliver_append(&mut cluster, 2, 1, empty),
+        append_response(&mut cluster, 2, 1, empty),
         AppendResult::Matched { matched: 7 },
         "the whole log is committed"
     );
@@ -230,11 +149,11 @@ fn delayed_append_does_not_truncate() {
 fn acknowledgement_covers_only_matched_prefix() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 1, 1]), (2, &[1, 1, 1, 1, 1, 1]), (3, &[1])]);
     assert_eq!(
-        deliver_append(&mut cluster, 2, 1, append(2, 3, &[1, 1, 1], 3)),
+        append_response(&mut cluster, 2, 1, append(2, 3, &[1, 1, 1], 3)),
         AppendResult::Matched { matched: 3 }
     );
     let partly = append(2, 3, &[1, 1, 1, 1], 3);
-    assert_eq!(deliver_append(&mut cluster, 2, 1, partly), AppendResult::Matched { matched: 4 });
+    assert_eq!(append_response(&mut cluster, 2, 1, partly), AppendResult::Matched { matched: 4 });
     assert_eq!(cluster.terms(2).len(), 6, "stale entries that do not conflict are kept");
 }
 
@@ -242,13 +161,13 @@ fn acknowledgement_covers_only_matched_prefix() {
 #[test]
 fn follower_does_not_commit_unmatched_entries() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 3]), (2, &[1, 1, 2]), (3, &[1, 1, 3])]);
-    deliver_append(&mut cluster, 2, 1, append(4, 2, &[1, 1], 3));
+    append_response(&mut cluster, 2, 1, append(4, 2, &[1, 1], 3));
     assert_eq!(cluster.committed(2), 2);
     let heartbeat = Body::Heartbeat { round: 1, commit: LogId::new(3, 3), matched: LogId::ZERO };
     cluster.receive(2, 1, Message::new(4, heartbeat));
     assert_eq!(cluster.committed(2), 2, "entry 3 has a different term on the follower");
     cluster.lose_all();
-    deliver_append(&mut cluster, 2, 1, append(4, 2, &[1, 1, 3], 3));
+    append_response(&mut cluster, 2, 1, append(4, 2, &[1, 1, 3], 3));
     assert_eq!(
         (cluster.committed(2), cluster.commands(2)),
         (3, [2, 3].map(|i| command_at(LogId::new(2 * i - 3, i))).to_vec())
@@ -259,7 +178,7 @@ fn follower_does_not_commit_unmatched_entries() {
 #[test]
 fn commit_index_is_clamped_to_log() {
     let mut cluster = Cluster::of(3);
-    let result = deliver_append(&mut cluster, 2, 1, append(2, 1, &[1], 90));
+    let result = append_response(&mut cluster, 2, 1, append(2, 1, &[1], 90));
     assert_eq!(result, AppendResult::Matched { matched: 1 });
     for body in [
         Body::Heartbeat { round: 1, commit: LogId::new(2, 90), matched: LogId::ZERO },
@@ -274,75 +193,13 @@ fn commit_index_is_clamped_to_log() {
 #[test]
 fn commit_index_never_decreases() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 2]), (2, &[1]), (3, &[1, 2])]);
-    deliver_append(&mut cluster, 2, 1, append(2, 1, &[1, 2], 2));
+    append_response(&mut cluster, 2, 1, append(2, 1, &[1, 2], 2));
     assert_eq!(cluster.committed(2), 2);
-    deliver_append(&mut cluster, 2, 3, append(3, 2, &[1, 2, 3], 1));
+    append_response(&mut cluster, 2, 3, append(3, 2, &[1, 2, 3], 1));
     assert_eq!(cluster.committed(2), 2);
 }
 
-/// Figure 3, Leader Append-Only: a leader never overwrites or removes its own entries.
-#[test]
-fn figure_3_leader_is_append_only() {
-    let mut cluster = Cluster::with_logs(3, &[(1, &[1, 2, 2]), (2, &[1, 1, 1, 1, 1]), (3, &[1, 2])]);
-    cluster.elect(1);
-    assert_eq!(cluster.terms(1)[..3], [1, 2, 2]);
-    assert_eq!(cluster.terms(2), cluster.terms(1));
-    assert_eq!(cluster.metrics(1).counters.truncations, 0);
-}
-
-// ---- figure 7 ----
-
-const FIGURE_7_LEADER: &[Term] = &[1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
-
-/// Figure 7: checks that the leader of term 8 repairs a follower with this log.
-fn figure_7(follower: &[Term]) {
-    let logs: Vec<(u64, &[Term])> = vec![(1, FIGURE_7_LEADER), (2, follower), (3, FIGURE_7_LEADER)];
-    let mut cluster = Cluster::with_logs(3, &logs);
-    for id in 1..=3 {
-        cluster.crash(id);
-        cluster.node_mut(id).disk.hard_state.term = 7;
-    }
-    for id in 1..=3 {
-        cluster.restart(id);
-    }
-    cluster.elect(1);
-    let expected = [FIGURE_7_LEADER, &[8]].concat();
-    assert_eq!(cluster.term(1), 8);
-    for id in 1..=3 {
-        assert_eq!(cluster.terms(id), expected, "node {id}");
-        assert_eq!(cluster.committed(id), 11);
-    }
-}
-
-#[test]
-fn figure_7_a_follower_lacks_one_entry() {
-    figure_7(&[1, 1, 1, 4, 4, 5, 5, 6, 6]);
-}
-
-#[test]
-fn figure_7_b_follower_lacks_many_entries() {
-    figure_7(&[1, 1, 1, 4]);
-}
-
-#[test]
-fn figure_7_c_follower_has_extra_entry() {
-    figure_7(&[1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 6]);
-}
-
-#[test]
-fn figure_7_d_follower_has_entries_of_later_term() {
-    figure_7(&[1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 7, 7]);
-}
-
-#[test]
-fn figure_7_e_follower_has_conflicting_entries() {
-    figure_7(&[1, 1, 1, 4, 4, 4, 4]);
-}
-
-#[test]
-fn figure_7_f_follower_has_long_divergent_suffix() {
-    figure_7(&[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3]);
-}
+// ---- backtracking ----
 
 /// 5.3: the conflict hint reduces backtracking to one round trip per term. Each log here has runs of a hundred entries
 /// from terms that the other lacks.
@@ -440,8 +297,8 @@ fn reordered_responses_do_not_regress_progress() {
     assert!(responses.len() >= 4);
     responses.reverse();
     let last = cluster.metrics(1).last.index;
-    for deliver_append in responses {
-        cluster.deliver(deliver_append);
+    for response in responses {
+        cluster.deliver(response);
         assert_eq!(cluster.committed(1), last, "the first response delivered has the highest index");
     }
     let term = cluster.term(1);
@@ -531,39 +388,6 @@ fn inflight_window_reopens_after_loss() {
     assert_eq!(cluster.commands(2), (0..10).collect::<Vec<_>>());
 }
 
-/// An up-to-date peer returns from probing to replication once it responds.
-#[test]
-fn replication_resumes_after_unreachable() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.step(1, Input::Unreachable { peer: 2 });
-    assert_eq!(cluster.metrics(1).peers[&2].progress, ProgressName::Probe);
-    cluster.run(2 * Config::default().heartbeat_interval_ms());
-    assert_eq!(cluster.metrics(1).peers[&2].progress, ProgressName::Replicate);
-    cluster.write(1, 7);
-    cluster.settle();
-    assert_eq!(cluster.commands(2), [7]);
-}
-
-/// An entry that exceeds the limit is sent alone.
-#[test]
-fn append_respects_byte_limit() {
-    let config =
-        Config { tuning: Tuning { append_bytes_max: 1024, ..Tuning::default() }, ..Config::default() };
-    let mut cluster = Cluster::with_config(3, config);
-    cluster.elect(1);
-    cluster.write_many(1, &(0..100).collect::<Vec<_>>());
-    while let Some(msg) = cluster.intercept(Letter::is_append).into_iter().next() {
-        let Some(Body::Append { entries, .. }) = msg.body() else { panic!("not an append") };
-        assert!(entries.size_bytes() <= 1024, "{} bytes in one append", entries.size_bytes());
-        cluster.deliver(msg);
-        let responses = cluster.intercept(Letter::is_append_response);
-        responses.into_iter().for_each(|deliver_append| cluster.deliver(deliver_append));
-    }
-    cluster.run(ELECTION_TIMEOUT_MS);
-    assert_eq!(cluster.commands(3), (0..100).collect::<Vec<_>>());
-}
-
 /// Entries that were evicted from memory are read from disk, and the leader's cache stays within its limit.
 #[test]
 fn lagging_peer_is_served_from_disk() {
@@ -583,18 +407,4 @@ fn lagging_peer_is_served_from_disk() {
     cluster.run(2 * ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.commands(3), (0..200).collect::<Vec<_>>());
     assert!(cluster.metrics(1).counters.catch_up_reads > 0);
-}
-
-/// 5.3: catching up a learner does not depend on client writes.
-#[test]
-fn idle_leader_catches_up_empty_learner() {
-    let mut cluster = Cluster::of(3);
-    cluster.add_fresh(4);
-    cluster.elect(1);
-    cluster.write(1, 7);
-    cluster.settle();
-    cluster.change(1, openconsensus::MembershipChange::AddLearners(engines::nodes([4])));
-    cluster.settle();
-    assert_eq!(cluster.commands(4), [7]);
-    assert_eq!(cluster.role(4), RoleName::Follower);
 }

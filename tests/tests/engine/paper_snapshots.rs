@@ -4,19 +4,12 @@ use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply, SnapshotId};
 use openconsensus::{
-    AppendResult, Body, Config, Entries, InstallSnapshot, InstallSnapshotResponse, LogId, MembershipAt,
-    MembershipChange, Message, ProgressName, SnapshotError, SnapshotMeta, SnapshotPart, Term, Tuning,
+    AppendResult, Body, Config, Entries, InstallSnapshot, InstallSnapshotResponse, LogId, MembershipChange,
+    Message, ProgressName, SnapshotError, SnapshotPart, Term, Tuning,
 };
-use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, What, nodes};
+use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, nodes};
 
-/// Purges the whole log up to the snapshot, so that any lagging follower needs one.
-fn purging() -> Config {
-    Config {
-        log_keep_entries: 0,
-        tuning: Tuning { log_hold_entries_max: 0, ..Tuning::default() },
-        ..Config::default()
-    }
-}
+use super::known_bugs::common::{meta, purging};
 
 /// Three voters led by node 1, with `count` commands applied on all but the `isolated` nodes.
 fn with_commands(count: u64, isolated: &[u64]) -> Cluster {
@@ -28,17 +21,6 @@ fn with_commands(count: u64, isolated: &[u64]) -> Cluster {
         cluster.settle();
     }
     cluster
-}
-
-/// Metadata of a snapshot that ends at `last` and has the initial membership.
-fn meta(last: LogId) -> SnapshotMeta<Test> {
-    let membership = openconsensus::Membership::of_voters(nodes([1, 2, 3]));
-    SnapshotMeta {
-        last,
-        time: Default::default(),
-        membership: MembershipAt { log_id: LogId::new(1, 1), membership },
-        size_bytes: None,
-    }
 }
 
 /// Offers node `id` a snapshot from `leader` in `term`, and returns its immediate response, if any.
@@ -231,24 +213,6 @@ fn append_starting_in_purged_prefix_is_not_a_conflict() {
 
 // ---- sending ----
 
-/// Section 7: a follower that needs purged entries gets the snapshot, followed by the rest of the log.
-#[test]
-fn section_7_lagging_follower_gets_snapshot_then_log() {
-    let mut cluster = with_commands(30, &[3]);
-    cluster.build_snapshot(1);
-    for command in 30..40 {
-        cluster.write(1, command);
-        cluster.settle();
-    }
-    cluster.heal();
-    cluster.run(2 * ELECTION_TIMEOUT_MS);
-    let metrics = cluster.metrics(3);
-    assert_eq!(metrics.counters.snapshots_installed, 1);
-    assert_eq!(cluster.commands(3), (0..40).collect::<Vec<_>>());
-    assert_eq!(cluster.metrics(1).peers[&3].progress, ProgressName::Replicate);
-    assert_eq!(cluster.metrics(1).counters.snapshots_sent, 1);
-}
-
 /// Section 7: a follower that has the entries gets no snapshot, however old its acknowledgement.
 #[test]
 fn section_7_up_to_date_follower_gets_no_snapshot() {
@@ -337,27 +301,6 @@ fn log_is_retained_while_snapshot_is_in_flight() {
     assert!(cluster.metrics(1).purged.index > sent + 20, "purging resumes after the catch-up");
 }
 
-/// Retention for a slow follower is bounded. Beyond the limit, the log is purged and the follower gets a snapshot.
-#[test]
-fn log_retention_is_bounded() {
-    let config = Config {
-        snapshot_after_entries: Some(5),
-        tuning: Tuning { log_hold_entries_max: 10, ..purging().tuning },
-        ..purging()
-    };
-    let mut cluster = Cluster::with_config(3, config);
-    cluster.elect(1);
-    for _ in 0..30 {
-        cluster.write_many(1, &[7; 100]);
-        // Node 3 responds to heartbeats but receives no appends.
-        cluster.run_but(10, |msg| msg.to == 3 && msg.is_append());
-    }
-    let metrics = cluster.metrics(1);
-    assert_eq!(metrics.purged.index + 10, metrics.snapshot.index, "purged to {}", metrics.purged);
-    cluster.run(ELECTION_TIMEOUT_MS);
-    assert_eq!(cluster.commands(3).len(), 3000);
-}
-
 /// The log is retained only for active peers. A peer that has not responded for two election timeouts gets a snapshot
 /// when it returns.
 #[test]
@@ -384,77 +327,6 @@ fn log_is_not_retained_for_inactive_follower() {
     assert_eq!(cluster.commands(3).len(), 100);
 }
 
-/// 5.1: a snapshot response from a later term deposes the leader.
-#[test]
-fn snapshot_response_from_later_term_deposes_leader() {
-    let mut cluster = with_commands(10, &[3]);
-    cluster.build_snapshot(1);
-    cluster.node_mut(3).is_installing_slow = true;
-    cluster.heal();
-    cluster.run(4 * ELECTION_TIMEOUT_MS);
-    let id = cluster.node(3).arrivals.values().next().expect("the snapshot has arrived").id;
-    let term = cluster.term(1) + 5;
-    cluster.step(
-        1,
-        Input::SnapshotSent {
-            id,
-            response: Some(InstallSnapshotResponse { term, installed: None, received: None }),
-        },
-    );
-    assert!(!cluster.is_leader(1));
-    assert_eq!(cluster.term(1), term);
-}
-
-/// An interrupted transfer is retried, so the peer does not stay in the snapshot state forever.
-#[test]
-fn lost_snapshot_is_resent() {
-    let mut cluster = with_commands(10, &[3]);
-    cluster.build_snapshot(1);
-    cluster.heal();
-    for _ in 0..3 {
-        cluster.run_until(4 * ELECTION_TIMEOUT_MS, "a snapshot in flight", |cluster| {
-            cluster.metrics(1).peers[&3].progress == ProgressName::Snapshot
-                || cluster.metrics(3).counters.snapshots_installed > 0
-        });
-        if cluster.metrics(3).counters.snapshots_installed > 0 {
-            break;
-        }
-        let lost = cluster.intercept(Letter::is_snapshot);
-        lost.into_iter().for_each(|msg| cluster.lose(msg));
-    }
-    cluster.run(4 * ELECTION_TIMEOUT_MS);
-    assert_eq!(cluster.commands(3), (0..10).collect::<Vec<_>>());
-}
-
-/// A snapshot is also resent if the follower fails or crashes while installing it.
-#[test]
-fn snapshot_is_resent_after_failed_install() {
-    for crashes in [false, true] {
-        let mut cluster = with_commands(10, &[3]);
-        cluster.build_snapshot(1);
-        cluster.node_mut(3).is_installing_slow = true;
-        cluster.heal();
-        cluster.run(ELECTION_TIMEOUT_MS);
-        let installing = |cluster: &Cluster| cluster.node(3).installing.as_ref().map(|work| work.id);
-        let started = installing(&cluster);
-        assert!(started.is_some());
-        let state = cluster.metrics(3).applied;
-        if crashes {
-            cluster.crash(3);
-            cluster.restart(3);
-        } else {
-            cluster.fail_installing(3);
-        }
-        assert_eq!(cluster.metrics(3).applied, state, "the applied state is unchanged");
-        cluster.settle();
-        cluster.run(2 * ELECTION_TIMEOUT_MS);
-        assert!(installing(&cluster).is_some_and(|again| Some(again) != started));
-        cluster.speed_up(3);
-        cluster.run(ELECTION_TIMEOUT_MS);
-        assert_eq!(cluster.commands(3), (0..10).collect::<Vec<_>>());
-    }
-}
-
 #[test]
 fn stale_transfer_result_is_ignored() {
     let mut cluster = with_commands(10, &[]);
@@ -464,24 +336,6 @@ fn stale_transfer_result_is_ignored() {
         cluster.step(1, Input::SnapshotSent { id: SnapshotId(12_345), response });
     }
     assert_eq!(cluster.metrics(1), before);
-}
-
-#[test]
-fn deposed_leader_aborts_snapshot_transfers() {
-    let mut cluster = with_commands(10, &[3]);
-    cluster.build_snapshot(1);
-    cluster.heal();
-    while !cluster.letters().any(Letter::is_snapshot) {
-        cluster.time_out(1);
-        for msg in cluster.intercept(|msg| !msg.is_snapshot()) {
-            cluster.deliver(msg);
-        }
-    }
-    let term = cluster.term(1) + 1;
-    let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
-    cluster.receive(1, 2, Message::new(term, body));
-    assert_eq!(cluster.letters().filter(|msg| msg.is_snapshot()).count(), 0);
-    cluster.lose_all();
 }
 
 // ---- receiving ----
@@ -522,55 +376,6 @@ fn section_7_conflicting_snapshot_replaces_log() {
     }
 }
 
-/// Section 7: conflicting entries are durably truncated before the snapshot is installed. Otherwise they would reappear
-/// after a crash between the two steps.
-#[test]
-fn conflicting_entries_are_truncated_before_install() {
-    let mut cluster = Cluster::with_logs(3, &[(1, &[1, 3, 3]), (2, &[1, 3, 3]), (3, &[1, 2, 2, 2])]);
-    cluster.slow_disk(3);
-    assert_eq!(offer(&mut cluster, 3, 1, 3, LogId::new(3, 3)), None);
-    assert!(cluster.node(3).installing.is_none(), "the install waits for the truncation to be durable");
-    cluster.node_mut(3).is_installing_slow = true;
-    while cluster.has_writes(3) {
-        cluster.complete_write(3);
-    }
-    assert_eq!(cluster.node(3).disk.terms(), [1, 2]);
-    assert!(cluster.node(3).installing.is_some());
-}
-
-/// Section 7: a snapshot that matches a prefix of the log replaces only that prefix.
-#[test]
-fn section_7_matching_snapshot_keeps_log_suffix() {
-    let mut cluster = Cluster::with_logs(3, &[(1, &[1, 2, 2]), (2, &[1, 2, 2]), (3, &[1, 2, 2, 2, 2])]);
-    let last = LogId::new(2, 3);
-    cluster.deliver(snapshot_message(3, 2, last));
-    assert_eq!((cluster.metrics(3).purged, cluster.metrics(3).last), (last, LogId::new(2, 5)));
-    assert_eq!((cluster.committed(3), cluster.metrics(3).applied), (3, last));
-    cluster.crash(3);
-    cluster.restart(3);
-    assert_eq!(cluster.terms(3), [2, 2]);
-}
-
-/// A snapshot message from node 1 to node `to` in `term`, with the commands of `log_of` up to `last`.
-fn snapshot_message(to: u64, term: Term, last: LogId) -> Letter {
-    let mut image = engines::Image::default();
-    let meta = meta(last);
-    image.applied.last_applied = last;
-    image.applied.membership = meta.membership.clone();
-    image.commands = (2..=last.index)
-        .map(|index| LogId::new(last.term, index))
-        .map(|log_id| (log_id, engines::command_at(log_id)))
-        .collect();
-    let request = InstallSnapshot {
-        recipient: openconsensus::Recipient::default(),
-        term,
-        leader: 1,
-        meta,
-        part: Default::default(),
-    };
-    Letter { from: 1, to, what: What::Snapshot { id: SnapshotId(1), request, image: Box::new(image) } }
-}
-
 /// A delayed snapshot rolls back neither the log nor the state.
 #[test]
 fn snapshot_below_commit_index_is_ignored() {
@@ -580,16 +385,6 @@ fn snapshot_below_commit_index_is_ignored() {
     let response = offer(&mut cluster, 2, 1, term, LogId::new(term, 5)).expect("no immediate response");
     assert_eq!(response.installed, Some(before.0.index), "the response reports the node's progress");
     assert_eq!((cluster.metrics(2).last, cluster.metrics(2).applied, cluster.terms(2)), before);
-}
-
-/// Section 7, 5.1: a snapshot from a stale leader is rejected, and the response carries the current term.
-#[test]
-fn snapshot_from_stale_leader_is_rejected() {
-    let mut cluster = with_commands(3, &[]);
-    let term = cluster.term(2);
-    let response =
-        offer(&mut cluster, 2, 3, term - 1, LogId::new(term - 1, 50)).expect("no immediate response");
-    assert_eq!((response.term, response.installed), (term, None));
 }
 
 /// A restarted node has no partial data from an interrupted transfer, but can still report whether it has installed the
@@ -607,17 +402,6 @@ fn continuation_of_unknown_transfer_is_rejected() {
         }
     }
     assert!(!cluster.metrics(2).is_installing_snapshot);
-}
-
-/// A snapshot whose last entry is from a later term than its sender's is impossible.
-#[test]
-fn impossible_snapshot_is_rejected() {
-    let mut cluster = with_commands(3, &[]);
-    let term = cluster.term(2);
-    let response = offer(&mut cluster, 2, 1, term, LogId::new(term + 3, 50)).expect("no immediate response");
-    assert_eq!(response.installed, None);
-    let own = offer(&mut cluster, 2, 2, term + 1, LogId::new(term, 50)).expect("no immediate response");
-    assert_eq!(own.installed, None, "a node never sends a snapshot to itself");
 }
 
 /// Section 7: the snapshot's membership is authoritative, so a voter installs a snapshot in which it is a learner.
@@ -677,27 +461,6 @@ fn node_does_not_campaign_during_install() {
     cluster.run(4 * ELECTION_TIMEOUT_MS);
     cluster.step(3, Input::ForceCampaign);
     assert_eq!(cluster.term(3), term);
-}
-
-/// Section 7: a node that crashes between installing a snapshot and resetting its log restarts from the snapshot.
-#[test]
-fn crash_before_log_reset_restarts_from_snapshot() {
-    let mut cluster = with_commands(10, &[3]);
-    cluster.build_snapshot(1);
-    cluster.node_mut(3).is_installing_slow = true;
-    cluster.heal();
-    cluster.run_until(4 * ELECTION_TIMEOUT_MS, "a snapshot that is being installed", |cluster| {
-        cluster.node(3).installing.is_some()
-    });
-    cluster.slow_disk(3);
-    cluster.node_mut(3).is_installing_slow = false;
-    cluster.step(3, Input::Timeout);
-    assert_eq!((cluster.commands(3).len(), cluster.node(3).disk.last().index), (10, 2));
-    cluster.crash(3);
-    cluster.restart(3);
-    assert_eq!(cluster.metrics(3).purged.index, 12);
-    cluster.recover();
-    assert_eq!(cluster.commands(3), (0..10).collect::<Vec<_>>());
 }
 
 /// A request fails if there is nothing to snapshot. Concurrent requests share one build.

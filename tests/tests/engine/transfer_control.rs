@@ -1,8 +1,10 @@
 //! A leadership transfer in progress: cancelling or redirecting it, and the writes that followers forward meanwhile.
 
 use openconsensus::engine::{Input, Reply, RequestId};
-use openconsensus::{Body, Config, MembershipChange, TransferError};
+use openconsensus::{Config, MembershipChange, TransferError};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Outcome, is_advisory};
+
+use super::known_bugs::common::is_timeout_now;
 
 fn led_by_1(config: Config) -> Cluster {
     let mut cluster = Cluster::with_config(3, config);
@@ -10,10 +12,6 @@ fn led_by_1(config: Config) -> Cluster {
     cluster.elect(1);
     cluster.run(2 * TIMEOUT);
     cluster
-}
-
-fn is_timeout_now(letter: &Letter) -> bool {
-    matches!(letter.body(), Some(Body::TimeoutNow))
 }
 
 fn holds_writes(cluster: &Cluster, id: u64) -> bool {

@@ -1,11 +1,11 @@
-//! Shared helpers that inject leader and candidate messages and inspect the responses.
+//! Helpers of the engine tests, which inject messages and inspect responses and replies.
 
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Reply, RequestId};
 use openconsensus::{
-    AppendResult, Body, ChangeMembershipError, Config, Entries, LogId, MembershipChange, Message, Term,
-    Tuning, VoteKind,
+    AppendResult, Body, ChangeMembershipError, Config, Entries, LogId, Membership, MembershipAt,
+    MembershipChange, Message, SnapshotMeta, Term, Tuning, VoteKind,
 };
 use openconsensus_tests::engines::{Cluster, Letter, Test, log_of, nodes};
 
@@ -119,4 +119,31 @@ pub(crate) fn with_learners(voters: u64, learners: impl IntoIterator<Item = u64>
     cluster.run(heartbeats());
     assert!(is_changed(&cluster, request));
     cluster
+}
+
+pub(crate) fn read_index(cluster: &Cluster, request: RequestId) -> Option<u64> {
+    match cluster.reply(request) {
+        Some(Reply::ReadReady { index }) => Some(*index),
+        Some(Reply::ReadFailed { .. }) | None => None,
+        Some(other) => panic!("unexpected reply to a read: {other:?}"),
+    }
+}
+
+pub(crate) fn is_read_failed(cluster: &Cluster, request: RequestId) -> bool {
+    matches!(cluster.reply(request), Some(Reply::ReadFailed { .. }))
+}
+
+/// Metadata of a snapshot that ends at `last` and has the initial membership.
+pub(crate) fn meta(last: LogId) -> SnapshotMeta<Test> {
+    let membership = Membership::of_voters(nodes([1, 2, 3]));
+    SnapshotMeta {
+        last,
+        time: Default::default(),
+        membership: MembershipAt { log_id: LogId::new(1, 1), membership },
+        size_bytes: None,
+    }
+}
+
+pub(crate) fn is_timeout_now(msg: &Letter) -> bool {
+    matches!(msg.body(), Some(Body::TimeoutNow))
 }

@@ -1,22 +1,11 @@
 //! Known bugs in linearizable reads, including lease bugs. Leases are off here, so every read needs a heartbeat round.
 
-use openconsensus::engine::{Input, Reply, RequestId};
-use openconsensus::{Body, Config, Index, LogId, MembershipChange, Message, VoteKind};
+use openconsensus::engine::{Input, Reply};
+use openconsensus::{Body, Config, LogId, MembershipChange, Message, VoteKind};
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
+use super::common::{is_read_failed, read_index};
 use super::network::{Network, in_all_delivery_modes};
-
-fn read_index(cluster: &Cluster, request: RequestId) -> Option<Index> {
-    match cluster.reply(request) {
-        Some(Reply::ReadReady { index }) => Some(*index),
-        Some(Reply::ReadFailed { .. }) | None => None,
-        Some(other) => panic!("unexpected reply to a read: {other:?}"),
-    }
-}
-
-fn is_read_failed(cluster: &Cluster, request: RequestId) -> bool {
-    matches!(cluster.reply(request), Some(Reply::ReadFailed { .. }))
-}
 
 /// Node 1 leads three voters and has committed one command.
 fn led_by_node_1(network: &mut Network) -> Cluster {

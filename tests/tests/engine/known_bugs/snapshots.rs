@@ -5,23 +5,15 @@ use std::collections::BTreeSet;
 use openconsensus::engine::{Input, Reply, SnapshotEffect, SnapshotId};
 use openconsensus::{
     AppendResult, Body, Config, Entries, HardState, Index, InstallSnapshot, InstallSnapshotResponse, LogId,
-    Membership, MembershipAt, MembershipChange, Message, Payload, ProgressName, SnapshotMeta, Term, Tuning,
+    MembershipAt, MembershipChange, Message, Payload, ProgressName, SnapshotMeta, Term, Tuning,
 };
 use openconsensus_tests::engines::{
     Cluster, Disk, ELECTION_TIMEOUT_MS, Image, Letter, Outcome, Test, What, command_at, log_of, nodes,
 };
 
+use super::common::{meta, purging};
 use super::network::{Network, in_all_delivery_modes};
 use super::standalone::Standalone;
-
-/// Purges the log all the way up to each snapshot, so that any lagging peer needs one.
-fn purging() -> Config {
-    Config {
-        log_keep_entries: 0,
-        tuning: Tuning { log_hold_entries_max: 0, ..Tuning::default() },
-        ..Config::default()
-    }
-}
 
 /// A cluster led by node 1, with `count` commands applied on all but the `isolated` nodes.
 fn with_commands(
@@ -39,16 +31,6 @@ fn with_commands(
         network.settle(&mut cluster);
     }
     cluster
-}
-
-fn meta(last: LogId) -> SnapshotMeta<Test> {
-    let membership = Membership::of_voters(nodes([1, 2, 3]));
-    SnapshotMeta {
-        last,
-        time: Default::default(),
-        membership: MembershipAt { log_id: LogId::new(1, 1), membership },
-        size_bytes: None,
-    }
 }
 
 /// A snapshot message from node 1 for a `log_of` log whose entries from index 2 on have the term of `last`.

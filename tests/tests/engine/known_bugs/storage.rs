@@ -7,15 +7,9 @@ use openconsensus::{
 };
 use openconsensus_tests::engines::{Cluster, Disk, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, log_of};
 
+use super::common::matched;
 use super::network::{Network, in_all_delivery_modes};
 use super::standalone::Standalone;
-
-fn matched(msg: &Letter) -> Option<Index> {
-    match msg.body() {
-        Some(Body::AppendResponse { result: AppendResult::Matched { matched } }) => Some(*matched),
-        _ => None,
-    }
-}
 
 /// An append from the leader of `term`, with entries of these `terms` from index 2 on.
 fn append(term: Term, terms: &[Term]) -> Message<Test> {

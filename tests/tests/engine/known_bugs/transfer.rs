@@ -4,11 +4,8 @@ use openconsensus::engine::{Input, Reply};
 use openconsensus::{Body, Config, Message, TransferError, Tuning, VoteKind};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome};
 
+use super::common::is_timeout_now;
 use super::network::in_all_delivery_modes;
-
-fn is_timeout_now(msg: &Letter) -> bool {
-    matches!(msg.body(), Some(Body::TimeoutNow))
-}
 
 /// databendlabs/openraft#1747 and #2088, hashicorp/raft#581, canonical/raft#477, tikv/tikv#19922, baidu/braft#262.
 ///
