@@ -4,16 +4,16 @@
 //! failure may take several runs to reproduce.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openconsensus::{Config, MembershipChange, Tuning};
 use openconsensus_memstore::kv::Kv;
-use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, Load, Register, StateKind};
+use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, Load, StateKind};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::register_load::RegisterLoad;
 use crate::run_clock;
 
 /// The number of nodes. The first three are the initial voters.
@@ -109,7 +109,7 @@ async fn churn_with(state: StateKind, report: Report) {
         cluster.start(id).await;
     }
     let load = Load::start(&cluster, "load", 4);
-    let readers = Readers::start(&cluster);
+    let readers = RegisterLoad::start(&cluster);
     let mut churn = Churn {
         cluster: cluster.clone(),
         random: fastrand::Rng::with_seed(seed),
@@ -126,7 +126,7 @@ async fn churn_with(state: StateKind, report: Report) {
     load.acknowledged(20).await;
     let history = load.stop().await;
     report.step("writers stopped");
-    readers.stop(&cluster).await;
+    readers.stop().await;
     report.step("readers stopped");
 
     let leader = cluster.leader().await;
@@ -134,51 +134,6 @@ async fn churn_with(state: StateKind, report: Report) {
     cluster.wait_equal(&members).await;
     for id in members {
         history.check(&cluster.reader(id).view());
-    }
-}
-
-/// A register with one writer, and a reader on every node.
-struct Readers {
-    register: Arc<Register>,
-    is_stopping: Arc<AtomicBool>,
-    tasks: JoinSet<()>,
-}
-
-impl Readers {
-    fn start(cluster: &Cluster) -> Self {
-        let mut readers = Self {
-            register: Arc::new(Register::new("register")),
-            is_stopping: Arc::default(),
-            tasks: JoinSet::new(),
-        };
-        let (mut client, register, is_stopping) =
-            (cluster.client(), readers.register.clone(), readers.is_stopping.clone());
-        readers.tasks.spawn(async move {
-            while !is_stopping.load(Ordering::Relaxed) {
-                register.write(&mut client).await;
-            }
-        });
-        for id in 1..=NODES {
-            let (client, register, is_stopping) =
-                (cluster.client(), readers.register.clone(), readers.is_stopping.clone());
-            readers.tasks.spawn(async move {
-                while !is_stopping.load(Ordering::Relaxed) {
-                    if !register.read_at(&client, id).await {
-                        sleep(Duration::from_millis(5)).await; // paces the attempts
-                    }
-                }
-            });
-        }
-        readers
-    }
-
-    async fn stop(mut self, cluster: &Cluster) {
-        self.is_stopping.store(true, Ordering::Relaxed);
-        while let Some(ended) = self.tasks.join_next().await {
-            ended.expect("a client panicked");
-        }
-        self.register.read(&mut cluster.client()).await;
-        self.register.check();
     }
 }
 

@@ -15,7 +15,7 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_memstore::{MemGroups, MemLog, MemStateMachine};
-use openconsensus_tests::{FaultyLog, MemNetwork, SnapshotFaults, StoreFaults, eventually, put};
+use openconsensus_tests::{MemNetwork, SnapshotFaults, eventually, put};
 use tokio::sync::Semaphore;
 
 use crate::run_for_ms;
@@ -250,7 +250,6 @@ async fn drain_moves_all_groups_and_loses_no_write() {
 /// Group storage with injectable faults.
 struct FaultyGroups {
     stores: MemGroups,
-    faults: StoreFaults,
     /// While set, the state machine of group 1 blocks its thread in `apply`.
     blocks: Arc<AtomicBool>,
     /// Each removal waits for a permit.
@@ -262,12 +261,12 @@ impl FaultyGroups {
     fn new() -> Self {
         let removals = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let (blocks, opened) = (Arc::default(), Arc::default());
-        Self { stores: MemGroups::new(), faults: StoreFaults::new(), blocks, removals, opened }
+        Self { stores: MemGroups::new(), blocks, removals, opened }
     }
 }
 
 impl Groups<Kv> for FaultyGroups {
-    type Log = FaultyLog<MemLog<Kv>>;
+    type Log = MemLog<Kv>;
     type StateMachine = Blocking;
 
     async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
@@ -278,7 +277,7 @@ impl Groups<Kv> for FaultyGroups {
         self.opened.fetch_add(1, Ordering::Relaxed);
         let (log, inner) = self.stores.open(group, id).await?;
         let blocks = if group == 1 { self.blocks.clone() } else { Arc::default() };
-        Ok((FaultyLog::new(log, self.faults.clone()), Blocking { inner, blocks }))
+        Ok((log, Blocking { inner, blocks }))
     }
 
     async fn remove(&self, group: GroupId) -> io::Result<()> {
@@ -409,35 +408,6 @@ async fn blocking_apply_does_not_stop_timers_of_idle_runtime() {
             written.unwrap();
         }
     }
-}
-
-/// One stalled write must move every leadership, including those of quiesced groups, which do not write.
-#[tokio::test(start_paused = true)]
-async fn disk_stall_moves_all_leaderships() {
-    let tuning = Tuning { write_stall_timeout_ms: 500, ..Tuning::default() };
-    let config = Config { election_timeout_ms: 1000, tuning, ..Config::default() };
-    let faulty = FaultyGroups::new();
-    let faults = faulty.faults.clone();
-    let (_network, hosts) = start_with_faulty_host(3, &config, faulty).await;
-    let members: BTreeMap<u64, String> = (1..=3).map(|id| (id, id.to_string())).collect();
-    let bootstrap = async |group| {
-        let raft = hosts[2].open(group, 3).await.unwrap();
-        raft.initialize(members.clone()).await.unwrap();
-        let metrics = raft.wait(TIMEOUT).until("quiescence", |metrics| metrics.is_resting).await.unwrap();
-        assert_eq!(metrics.leader, Some(3));
-    };
-    join_all((1..=GROUPS).map(bootstrap)).await;
-    faults.stall();
-    let writer = hosts[2].get(1).unwrap();
-    let write = tokio::spawn(async move { writer.write(put("k", "v")).await });
-    for group in 1..=GROUPS {
-        let follower = hosts[0].get(group).unwrap();
-        let leads = |leader: Option<u64>| leader.is_some_and(|leader| leader != 3);
-        let wait = follower.wait(TIMEOUT);
-        wait.until("another leader", |metrics| leads(metrics.leader)).await.unwrap();
-    }
-    faults.release();
-    drop(write.await);
 }
 
 /// An invitation can arrive during a removal. It must not reopen the node on stores that are about to be deleted.

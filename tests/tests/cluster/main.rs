@@ -20,6 +20,7 @@ mod membership_rejected;
 mod names;
 mod partition;
 mod reads;
+mod register_load;
 mod repair;
 mod replace;
 mod replication;

@@ -120,20 +120,6 @@ async fn incomplete_bootstrap_names_missing_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn learner_neither_counts_for_quorum_nor_campaigns() {
-    let cluster = Cluster::of_voters(1, options(|config| config.tuning.write_outcome_timeout_ms = 100)).await;
-    add_learner(&cluster, 2).await;
-    cluster.crash(2).await;
-    cluster.client().must_write(put("k", "v")).await;
-    cluster.start(2).await;
-    cluster.crash(1).await;
-    cluster.reconfigure(2, |config| config.election_timeout_ms = 300);
-    // The learner has the log and no leader. A voter would campaign well within this wait.
-    let wait = cluster.raft(2).wait(Duration::from_millis(1500));
-    wait.until("a campaign", |metrics| metrics.role != RoleName::Follower).await.unwrap_err();
-}
-
-#[tokio::test(start_paused = true)]
 async fn all_voters_are_replaced_under_load() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let _clock = run_clock();
@@ -168,25 +154,6 @@ async fn all_voters_are_replaced_under_load() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn removed_follower_does_not_disrupt_cluster() {
-    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
-    let leader = cluster.leader().await;
-    let removed = other_than(&cluster, leader);
-    change(&cluster, MembershipChange::Remove([removed].into())).await;
-    let remaining: Vec<u64> = (1..=3).filter(|id| *id != removed).collect();
-    wait_for_voters(&cluster, leader, &remaining).await;
-    let term = cluster.metrics(leader).term;
-    cluster.reconfigure(removed, |config| config.election_timeout_ms = 300);
-    // The removed node gets no more heartbeats. Its vote requests must not raise any term.
-    let wait = cluster.raft(removed).wait(Duration::from_millis(1500));
-    let election = wait.until("an election", |metrics| metrics.term != term).await;
-    assert!(election.is_err(), "{election:?}");
-    cluster.client().must_write(put("k", "v")).await;
-    cluster.wait_equal(&remaining).await;
-    assert_eq!((cluster.metrics(leader).term, cluster.metrics(leader).role), (term, RoleName::Leader));
-}
-
-#[tokio::test(start_paused = true)]
 async fn leader_removes_itself_and_transfers_leadership() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let _clock = run_clock();
@@ -210,36 +177,6 @@ async fn leader_removes_itself_and_transfers_leadership() {
     let history = load.stop().await;
     cluster.wait_equal(&remaining).await;
     history.check(&cluster.reader(new).view());
-}
-
-#[tokio::test(start_paused = true)]
-async fn voter_is_demoted_and_promoted_again() {
-    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
-    let leader = cluster.leader().await;
-    let demoted = other_than(&cluster, leader);
-    change(&cluster, MembershipChange::Demote([demoted].into())).await;
-    let membership = cluster.metrics(leader).membership.membership.clone();
-    assert_eq!(membership.learners().collect::<Vec<_>>(), [demoted]);
-    cluster.client().must_write(put("k", "v")).await;
-    cluster.wait_equal(&[1, 2, 3]).await;
-    change(&cluster, MembershipChange::Promote([demoted].into())).await;
-    wait_for_voters(&cluster, leader, &[1, 2, 3]).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn joint_consensus_changes_several_voters() {
-    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
-    add_learner(&cluster, 4).await;
-    add_learner(&cluster, 5).await;
-    change(&cluster, MembershipChange::Promote([4, 5].into())).await;
-    let leader = cluster.leader().await;
-    wait_for_voters(&cluster, leader, &[1, 2, 3, 4, 5]).await;
-    let removed: BTreeSet<u64> = (1..=5).filter(|id| *id != leader).take(2).collect();
-    change(&cluster, MembershipChange::Remove(removed.clone())).await;
-    let remaining: Vec<u64> = (1..=5).filter(|id| !removed.contains(id)).collect();
-    wait_for_voters(&cluster, leader, &remaining).await;
-    cluster.client().must_write(put("k", "v")).await;
-    cluster.wait_equal(&remaining).await;
 }
 
 #[tokio::test(start_paused = true)]

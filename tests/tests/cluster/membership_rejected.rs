@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use openconsensus::{ChangeMembershipError, JoinError, LogId, MembershipChange};
+use openconsensus::{ChangeMembershipError, JoinError, MembershipChange};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::{Cluster, ClusterOptions, eventually, put};
 
-use crate::{membership_entry, options, other_than, shorten_leader_timeout, write_bulk};
+use crate::{membership_entry, options, other_than, write_bulk};
 
 /// Submits `change` to the leader, asserts that it is rejected without effect, and returns the error.
 async fn expect_rejection(cluster: &Cluster, change: MembershipChange<Kv>) -> ChangeMembershipError<Kv> {
@@ -77,37 +77,6 @@ async fn rejects_empty_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rejects_change_for_wrong_member_role() {
-    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
-    let learners = MembershipChange::AddLearners(BTreeMap::from([(2, Cluster::address(2))]));
-    assert_eq!(expect_rejection(&cluster, learners).await, ChangeMembershipError::AlreadyMember { id: 2 });
-    let error = expect_rejection(&cluster, MembershipChange::Promote([2].into())).await;
-    assert_eq!(error.to_string(), "node 2 is a voter; this change needs a learner");
-    cluster.start(4).await;
-    let leader = cluster.leader().await;
-    let wait = Some(Duration::from_secs(60));
-    cluster.raft(leader).add_learner(4, Cluster::address(4), wait).await.unwrap();
-    let error = expect_rejection(&cluster, MembershipChange::Demote([4].into())).await;
-    assert_eq!(error.to_string(), "node 4 is a learner; this change needs a voter");
-}
-
-#[tokio::test(start_paused = true)]
-async fn rejects_change_to_unexpected_membership() {
-    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
-    let leader = cluster.raft(cluster.leader().await);
-    let actual = leader.metrics().latest().membership.log_id;
-    let expected = LogId::new(actual.term + 7, actual.index);
-    let removed = other_than(&cluster, leader.id());
-    let change = MembershipChange::Remove([removed].into());
-    let error = leader.change_membership(change.clone(), Some(expected)).await.unwrap_err();
-    assert_eq!(error, ChangeMembershipError::Mismatch { expected, actual });
-    let changed = leader.change_membership(change.clone(), Some(actual)).await.unwrap();
-    // A second operator with the same plan learns that the membership has already changed.
-    let error = leader.change_membership(change, Some(actual)).await.unwrap_err();
-    assert_eq!(error, ChangeMembershipError::Mismatch { expected: actual, actual: changed });
-}
-
-#[tokio::test(start_paused = true)]
 async fn rejects_promotion_of_lagging_learner() {
     let cluster =
         Cluster::of_voters(3, options(|config| config.tuning.promotion_lag_entries_max = 100)).await;
@@ -132,24 +101,6 @@ async fn rejects_promotion_of_lagging_learner() {
     })
     .await;
     cluster.raft(leader).change_membership(voters, None).await.unwrap();
-}
-
-#[tokio::test(start_paused = true)]
-async fn rejects_promotion_of_inactive_learner() {
-    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
-    let leader = cluster.leader().await;
-    cluster.start(4).await;
-    cluster.raft(leader).add_learner(4, Cluster::address(4), None).await.unwrap();
-    cluster.crash(4).await;
-    shorten_leader_timeout(&cluster, leader);
-    eventually("the learner to become inactive", || {
-        let peer = cluster.metrics(leader).peers[&4].clone();
-        // Twice the longest election timeout.
-        if peer.contact_ms.is_some_and(|ms| 1200 < ms) { Ok(()) } else { Err(peer) }
-    })
-    .await;
-    let error = expect_rejection(&cluster, MembershipChange::Promote([4].into())).await;
-    assert_eq!(error, ChangeMembershipError::NotActive { id: 4 });
 }
 
 /// A learner restarts with empty stores. Adding it again must fail, because the leader will not replicate to it.

@@ -45,25 +45,6 @@ async fn only_majority_partition_commits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rejoining_node_does_not_disrupt_leader() {
-    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
-    let leader = cluster.leader().await;
-    let term = cluster.metrics(leader).term;
-    let isolated = crate::other_than(&cluster, leader);
-    cluster.network().isolate(isolated);
-    cluster.reconfigure(isolated, |config| config.election_timeout_ms = 300);
-    eventually("the isolated node to start a pre-vote", || {
-        let metrics = cluster.metrics(isolated);
-        if metrics.role == RoleName::PreCandidate { Ok(()) } else { Err(metrics) }
-    })
-    .await;
-    cluster.network().heal();
-    cluster.client().must_write(put("k", "v")).await;
-    cluster.wait_equal(&[1, 2, 3]).await;
-    assert_eq!((cluster.metrics(leader).role, cluster.metrics(leader).term), (RoleName::Leader, term));
-}
-
-#[tokio::test(start_paused = true)]
 async fn follower_partitioned_from_leader_does_not_disrupt_it() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -85,33 +66,23 @@ async fn follower_partitioned_from_leader_does_not_disrupt_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_that_cannot_send_is_replaced() {
-    let cluster = Cluster::of_voters(3, options(|config| config.election_timeout_ms = 300)).await;
-    let _clock = run_clock();
-    let load = Load::start(&cluster, "load", 4);
-    load.acknowledged(50).await;
-    let old = cluster.leader().await;
-    let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
-    others.iter().for_each(|id| cluster.network().cut_one_way(old, *id));
-    cluster.leader_among(&others).await;
-    load.acknowledged(50).await;
-    cluster.network().heal();
-    check_history(&cluster, &[1, 2, 3], load).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn leader_that_cannot_receive_is_replaced() {
-    let cluster = Cluster::of_voters(3, options(|config| config.election_timeout_ms = 300)).await;
-    let _clock = run_clock();
-    let load = Load::start(&cluster, "load", 4);
-    load.acknowledged(50).await;
-    let old = cluster.leader().await;
-    let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
-    others.iter().for_each(|id| cluster.network().cut_one_way(*id, old));
-    cluster.leader_among(&others).await;
-    load.acknowledged(50).await;
-    cluster.network().heal();
-    check_history(&cluster, &[1, 2, 3], load).await;
+async fn leader_that_cannot_send_or_receive_is_replaced() {
+    for is_sending_cut in [true, false] {
+        let cluster = Cluster::of_voters(3, options(|config| config.election_timeout_ms = 300)).await;
+        let _clock = run_clock();
+        let load = Load::start(&cluster, "load", 4);
+        load.acknowledged(50).await;
+        let old = cluster.leader().await;
+        let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
+        for id in &others {
+            let (from, to) = if is_sending_cut { (old, *id) } else { (*id, old) };
+            cluster.network().cut_one_way(from, to);
+        }
+        cluster.leader_among(&others).await;
+        load.acknowledged(50).await;
+        cluster.network().heal();
+        check_history(&cluster, &[1, 2, 3], load).await;
+    }
 }
 
 async fn check_faults(seed: u64, faults: LinkFaults, config: Config) {

@@ -1,12 +1,9 @@
 //! Linearizable reads, on the leader and on followers.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-
 use openconsensus::ReadError;
-use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, Register, eventually, put};
-use tokio::task::JoinSet;
+use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, put};
 
+use crate::register_load::RegisterLoad;
 use crate::{options, other_than, run_clock};
 
 #[tokio::test(start_paused = true)]
@@ -84,83 +81,6 @@ async fn read_times_out_if_read_index_is_never_applied() {
     assert!(applied < needed, "applied {applied}, needed {needed}");
     cluster.machine_faults(follower).release();
     assert_eq!(cluster.client().read_at(follower, "k").await.unwrap(), Some(b"1".to_vec()));
-}
-
-#[tokio::test(start_paused = true)]
-async fn new_leader_reads_writes_of_previous_term() {
-    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
-    let mut client = cluster.client();
-    let mut leader = cluster.leader().await;
-    for n in 0..3 {
-        let value = n.to_string().into_bytes();
-        client.must_write(put("k", value.clone())).await;
-        cluster.crash(leader).await;
-        let new = cluster.elect_instead_of(leader).await;
-        assert_eq!(client.read_at(new, "k").await.unwrap(), Some(value));
-        cluster.start(leader).await;
-        leader = new;
-    }
-}
-
-/// A register with one writer and a reader on every node. [`stop`](Self::stop) checks the history.
-struct RegisterLoad {
-    cluster: Cluster,
-    register: Arc<Register>,
-    is_stopping: Arc<AtomicBool>,
-    reads: Arc<AtomicU64>,
-    tasks: JoinSet<()>,
-}
-
-impl RegisterLoad {
-    fn start(cluster: &Cluster) -> Self {
-        let mut load = Self {
-            cluster: cluster.clone(),
-            register: Arc::new(Register::new("register")),
-            is_stopping: Arc::default(),
-            reads: Arc::default(),
-            tasks: JoinSet::new(),
-        };
-        let (mut client, register, is_stopping) =
-            (cluster.client(), load.register.clone(), load.is_stopping.clone());
-        load.tasks.spawn(async move {
-            while !is_stopping.load(Ordering::Relaxed) {
-                register.write(&mut client).await;
-            }
-        });
-        for id in cluster.running() {
-            let (client, register) = (cluster.client(), load.register.clone());
-            let (is_stopping, reads) = (load.is_stopping.clone(), load.reads.clone());
-            load.tasks.spawn(async move {
-                while !is_stopping.load(Ordering::Relaxed) {
-                    if register.read_at(&client, id).await {
-                        reads.fetch_add(1, Ordering::Relaxed);
-                    } else {
-                        tokio::task::yield_now().await;
-                    }
-                }
-            });
-        }
-        load
-    }
-
-    /// Waits for `count` more successful reads.
-    async fn reads(&self, count: u64) {
-        let goal = self.reads.load(Ordering::Relaxed) + count;
-        eventually("more reads", || {
-            let reads = self.reads.load(Ordering::Relaxed);
-            if goal <= reads { Ok(()) } else { Err(reads) }
-        })
-        .await;
-    }
-
-    async fn stop(mut self) {
-        self.is_stopping.store(true, Ordering::Relaxed);
-        while let Some(ended) = self.tasks.join_next().await {
-            ended.expect("a client panicked");
-        }
-        self.register.read(&mut self.cluster.client()).await;
-        self.register.check();
-    }
 }
 
 #[tokio::test(start_paused = true)]

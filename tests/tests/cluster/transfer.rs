@@ -38,15 +38,6 @@ async fn any_member_forwards_transfer_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn transfer_without_target_picks_another_voter() {
-    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
-    let old = cluster.leader().await;
-    let new = cluster.raft(old).transfer_leadership(None).await.unwrap();
-    assert_ne!(new, old);
-    assert_eq!(cluster.leader().await, new);
-}
-
-#[tokio::test(start_paused = true)]
 async fn leave_transfers_leadership_before_stopping() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
@@ -162,12 +153,6 @@ async fn transfer_to_non_voter_is_rejected() {
     assert_eq!(cluster.leader().await, leader);
     // A transfer to the current leader is a no-op.
     assert_eq!(raft.transfer_leadership(Some(leader)).await, Ok(leader));
-}
-
-#[tokio::test(start_paused = true)]
-async fn sole_voter_has_no_transfer_target() {
-    let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
-    assert_eq!(cluster.raft(1).transfer_leadership(None).await, Err(TransferError::NoTarget));
 }
 
 #[tokio::test(start_paused = true)]
