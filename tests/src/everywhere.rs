@@ -5,7 +5,7 @@
 
 mod nodes;
 mod outcomes;
-mod process;
+pub(crate) mod process;
 mod shared;
 mod steps;
 mod stores;

@@ -10,7 +10,7 @@ use openconsensus::{AsyncRuntime, MaybeSend};
 
 /// A runtime that can drop all its tasks at their current await points, like a killed process.
 #[derive(Clone)]
-pub(super) struct Process<R> {
+pub(crate) struct Process<R> {
     inner: R,
     tasks: Arc<Mutex<Tasks>>,
 }
@@ -24,14 +24,14 @@ struct Tasks {
 }
 
 impl<R: AsyncRuntime> Process<R> {
-    pub(super) fn new(inner: R) -> Self {
+    pub(crate) fn new(inner: R) -> Self {
         let (alive, gone) = mpsc::channel(0);
         let tasks = Tasks { handles: Vec::new(), alive: Some(alive), gone: Some(gone) };
         Self { inner, tasks: Arc::new(Mutex::new(tasks)) }
     }
 
     /// Aborts every task and waits until all are dropped.
-    pub(super) async fn kill(&self) {
+    pub(crate) async fn kill(&self) {
         let gone = {
             let mut tasks = self.lock();
             tasks.alive = None;

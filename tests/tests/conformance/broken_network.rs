@@ -270,16 +270,9 @@ pub(crate) async fn run_suite() -> Report {
     check_network(&Nodes { fault: Fault::Planted, network: MemNetwork::new(1) }).await
 }
 
-/// Asserts that `check` catches `fault`, and that some other check still passes. Returns the report.
 async fn assert_caught(fault: Fault, check: &str) -> String {
     let report = check_network(&Nodes { fault, network: MemNetwork::new(1) }).await;
-    let failed = report.failed();
-    assert!(failed.contains(&check), "{fault:?} is not caught by {check}, but by {failed:?}\n{report}");
-    assert!(failed.len() < report.outcomes().len(), "{fault:?} fails everything\n{report}");
-    let caught = report.outcomes().iter().find(|outcome| outcome.check == check).unwrap();
-    let text = report.to_string();
-    assert!(text.contains(&format!("FAILED  {check}")) && text.contains(caught.contract[0]), "{text}");
-    text
+    crate::assert_report_blames(&report, fault, check)
 }
 
 #[tokio::test(start_paused = true)]

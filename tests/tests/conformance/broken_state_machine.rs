@@ -492,16 +492,9 @@ pub(crate) async fn run_suite() -> Report {
     check_state_machine(&Machines { fault: Fault::None, instances: AtomicU64::new(0) }).await
 }
 
-/// Asserts that `check` catches `fault`, and that some other check still passes. Returns the report.
 fn assert_caught(fault: Fault, check: &str) -> String {
     let report = block_on(check_state_machine(&Machines { fault, instances: AtomicU64::new(0) }));
-    let failed = report.failed();
-    assert!(failed.contains(&check), "{fault:?} is not caught by {check}, but by {failed:?}\n{report}");
-    assert!(failed.len() < report.outcomes().len(), "{fault:?} fails everything\n{report}");
-    let caught = report.outcomes().iter().find(|outcome| outcome.check == check).unwrap();
-    let text = report.to_string();
-    assert!(text.contains(&format!("FAILED  {check}")) && text.contains(caught.contract[0]), "{text}");
-    text
+    crate::assert_report_blames(&report, fault, check)
 }
 
 #[test]

@@ -14,6 +14,19 @@ mod requests;
 mod witness;
 mod wrappers;
 
+use openconsensus_tests::conformance::Report;
+
+/// Asserts that `check` has caught `fault`, and that some other check has passed. Returns the text of the report.
+fn assert_report_blames(report: &Report, fault: impl std::fmt::Debug, check: &str) -> String {
+    let failed = report.failed();
+    assert!(failed.contains(&check), "{fault:?} is not caught by {check}, but by {failed:?}\n{report}");
+    assert!(failed.len() < report.outcomes().len(), "{fault:?} fails everything\n{report}");
+    let caught = report.outcomes().iter().find(|outcome| outcome.check == check).unwrap();
+    let text = report.to_string();
+    assert!(text.contains(&format!("FAILED  {check}")) && text.contains(caught.contract[0]), "{text}");
+    text
+}
+
 /// Yields once, so that the other futures of this task are polled.
 async fn yield_now() {
     let mut has_yielded = false;

@@ -1,9 +1,7 @@
 //! Whole nodes on a runtime.
 
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use futures::future::{AbortHandle, Abortable};
 use openconsensus::{AsyncRuntime, Config, Fatal, MaybeSend, Raft, WriteError};
 use openconsensus_memstore::kv::{Command, Kv, Response};
 use openconsensus_memstore::{KvDisk, KvReader, MemLog, MemStateMachine};
@@ -11,6 +9,7 @@ use openconsensus_memstore::{KvDisk, KvReader, MemLog, MemStateMachine};
 use super::super::verdict::{CheckError, ensure_eq, fail};
 use super::{Subject, within};
 use crate::any_runtime::AnyRuntime;
+use crate::everywhere::process::Process;
 use crate::network::MemNetwork;
 
 /// The timeout for an election, by the runtime's clock.
@@ -196,64 +195,23 @@ where
     within(subject, "three nodes do the same with timers that are early", scenario).await?
 }
 
-/// Wraps a runtime so that all its tasks can be dropped.
-#[derive(Clone)]
-struct DroppingRuntime<R> {
-    inner: R,
-    tasks: Arc<Mutex<Vec<AbortHandle>>>,
-}
-
-#[deny(clippy::missing_trait_methods)]
-impl<R: AsyncRuntime> AsyncRuntime for DroppingRuntime<R> {
-    fn spawn(&self, task: impl Future<Output = ()> + MaybeSend + 'static) {
-        let (handle, registration) = AbortHandle::new_pair();
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(handle);
-        let task = Abortable::new(task, registration);
-        self.inner.spawn(async move {
-            // The node itself detects an aborted task.
-            let _ = task.await;
-        });
-    }
-
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + MaybeSend + 'static {
-        self.inner.sleep_until(deadline)
-    }
-
-    fn seed(&self) -> u64 {
-        self.inner.seed()
-    }
-
-    fn wall_clock(&self) -> SystemTime {
-        self.inner.wall_clock()
-    }
-
-    fn threads(&self) -> usize {
-        self.inner.threads()
-    }
-}
-
 pub(super) async fn a_node_whose_tasks_are_dropped_stops<R, S>(subject: &S) -> Result<(), CheckError>
 where
     R: AsyncRuntime,
     S: Subject<R>,
 {
     let scenario = async {
-        let tasks = Arc::new(Mutex::new(Vec::new()));
-        let factory = || DroppingRuntime { inner: subject.runtime(), tasks: tasks.clone() };
+        let process = Process::new(subject.runtime());
+        let factory = || process.clone();
         let mut nodes = Nodes::new(&factory);
-        // The tasks spawned so far belong to the network, and must keep running.
-        tasks.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        // The tasks of the network must keep running.
+        nodes.network = MemNetwork::on(AnyRuntime::new(subject.runtime()), 1);
         let raft = nodes.start(0).await?;
         if let Err(error) = raft.initialize([(1, "node-1".to_string())].into()).await {
             return fail(error, "a fresh node can be initialized");
         }
         nodes.write(1).await?;
-        let running = std::mem::take(&mut *tasks.lock().unwrap_or_else(PoisonError::into_inner));
-        running.iter().for_each(AbortHandle::abort);
+        process.kill().await;
         let mut metrics = raft.metrics();
         while metrics.latest().fatal.is_none() {
             metrics.changed().await;
