@@ -12,7 +12,7 @@ use futures::StreamExt;
 use openconsensus::{
     Config, PostcardCodec, Raft, RaftLogStorage, RaftMetrics, RoleName, TokioRuntime, WriteError,
 };
-use openconsensus_bench::resident_bytes;
+use openconsensus_bench::{Pace, Paced, resident_bytes};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::{Identity, RedbLog};
 use openconsensus_wal::{WalLog, WalOptions};
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Failure;
 use super::limits::{self, Limits};
-use super::stores::{Command, Load, Pace, Paced, SparseLog, Sum};
+use super::stores::{Command, Load, SparseLog, Sum};
 
 /// The log store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

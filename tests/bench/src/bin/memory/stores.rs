@@ -5,14 +5,14 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, CommandGuard, Entries, Entry, FreeSpace, HardState, Index, LogId,
-    LogState, Membership, Owner, Payload, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot,
-    SnapshotMeta, TypeConfig, snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, Entries, Entry, HardState, Index, LogId, LogState, Membership,
+    Payload, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta, TypeConfig,
+    snapshot_stream,
 };
+use openconsensus_bench::Pace;
 use serde::{Deserialize, Serialize};
 
 /// The type configuration: commands are opaque bytes.
@@ -61,75 +61,6 @@ enum SparsePayload {
     Blank,
     Command { fill: u8, bytes: u32 },
     Membership(Box<Membership<Load>>),
-}
-
-/// An artificial delay for store calls.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Pace {
-    /// The fixed delay per call.
-    pub(crate) call: Duration,
-    /// The throughput limit, if any.
-    pub(crate) bytes_per_second: Option<u64>,
-}
-
-impl Pace {
-    async fn delay(self, bytes: u64) {
-        let transfer = self
-            .bytes_per_second
-            .map_or(Duration::ZERO, |rate| Duration::from_secs_f64(bytes as f64 / rate as f64));
-        let pause = self.call + transfer;
-        if !pause.is_zero() {
-            tokio::time::sleep(pause).await;
-        }
-    }
-}
-
-/// A log whose appends are delayed by `pace`.
-pub(crate) struct Paced<L> {
-    pub(crate) log: L,
-    pub(crate) pace: Pace,
-}
-
-#[deny(clippy::missing_trait_methods)]
-impl<L: RaftLogStorage<Load> + Send> RaftLogStorage<Load> for Paced<L> {
-    type Reader = L::Reader;
-
-    fn reader(&self) -> L::Reader {
-        self.log.reader()
-    }
-
-    async fn load(&mut self) -> io::Result<LogState<Load>> {
-        self.log.load().await
-    }
-
-    async fn save_hard_state(&mut self, state: HardState<Load>) -> io::Result<()> {
-        self.log.save_hard_state(state).await
-    }
-
-    async fn append(&mut self, entries: Entries<Load>, commit: Index) -> io::Result<()> {
-        self.pace.delay(entries.size_bytes()).await;
-        self.log.append(entries, commit).await
-    }
-
-    async fn truncate(&mut self, from: Index) -> io::Result<()> {
-        self.log.truncate(from).await
-    }
-
-    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.log.purge(upto).await
-    }
-
-    fn owner(&self) -> Option<Owner> {
-        self.log.owner()
-    }
-
-    fn command_guard(&self) -> Option<CommandGuard<Load>> {
-        self.log.command_guard()
-    }
-
-    fn free_space(&self) -> Option<FreeSpace> {
-        self.log.free_space()
-    }
 }
 
 impl SparseLog {

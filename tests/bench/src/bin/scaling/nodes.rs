@@ -1,16 +1,12 @@
 //! A cluster in one process, whose nodes can be stopped and restarted.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use openconsensus::{
-    CommandGuard, Config, Entries, FreeSpace, HardState, Index, LogId, LogState, Owner, PostcardCodec, Raft,
-    RaftLogStorage, RoleName, TokioRuntime, Tuning,
-};
-use openconsensus_bench::Failure;
+use openconsensus::{Config, Index, PostcardCodec, Raft, RaftLogStorage, RoleName, TokioRuntime, Tuning};
+use openconsensus_bench::{Failure, Pace, Paced};
 use openconsensus_memstore::MemLog;
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Serving};
 use openconsensus_redb::{Identity, RedbLog};
@@ -71,56 +67,6 @@ impl NetKind {
             Self::Call => "call",
             Self::Grpc => "grpc",
         }
-    }
-}
-
-/// A log storage that waits before each append: a slow disk.
-pub(crate) struct Paced<L> {
-    inner: L,
-    pause: Duration,
-}
-
-#[deny(clippy::missing_trait_methods)]
-impl<L: RaftLogStorage<Blob> + Send> RaftLogStorage<Blob> for Paced<L> {
-    type Reader = L::Reader;
-
-    fn command_guard(&self) -> Option<CommandGuard<Blob>> {
-        self.inner.command_guard()
-    }
-
-    fn reader(&self) -> L::Reader {
-        self.inner.reader()
-    }
-
-    async fn load(&mut self) -> io::Result<LogState<Blob>> {
-        self.inner.load().await
-    }
-
-    async fn save_hard_state(&mut self, state: HardState<Blob>) -> io::Result<()> {
-        self.inner.save_hard_state(state).await
-    }
-
-    async fn append(&mut self, entries: Entries<Blob>, commit: Index) -> io::Result<()> {
-        if !self.pause.is_zero() {
-            tokio::time::sleep(self.pause).await;
-        }
-        self.inner.append(entries, commit).await
-    }
-
-    async fn truncate(&mut self, from: Index) -> io::Result<()> {
-        self.inner.truncate(from).await
-    }
-
-    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.inner.purge(upto).await
-    }
-
-    fn owner(&self) -> Option<Owner> {
-        self.inner.owner()
-    }
-
-    fn free_space(&self) -> Option<FreeSpace> {
-        self.inner.free_space()
     }
 }
 
@@ -212,19 +158,20 @@ impl Cluster {
         std::fs::create_dir_all(&directory)?;
         let snapshots = self.plan.snapshots_on_disk.then_some(directory.as_path());
         let machine = Table::new(self.plan.slots, snapshots);
-        let pause = if id == of { self.plan.last_pause } else { Duration::ZERO };
+        let call = if id == of { self.plan.last_pause } else { Duration::ZERO };
+        let pace = Pace { call, ..Pace::default() };
         let raft = match self.plan.log {
             LogKind::Memory => {
-                let log = Paced { inner: self.memory[&id].clone(), pause };
+                let log = Paced { log: self.memory[&id].clone(), pace };
                 start(id, &self.plan.config, network.clone(), log, machine).await?
             }
             LogKind::Redb => {
                 let log = RedbLog::open(directory.join("log.redb"), &Identity::new("scaling", id))?;
-                start(id, &self.plan.config, network.clone(), Paced { inner: log, pause }, machine).await?
+                start(id, &self.plan.config, network.clone(), Paced { log, pace }, machine).await?
             }
             LogKind::Wal => {
                 let log = open_wal(&directory.join("log"), id)?;
-                start(id, &self.plan.config, network.clone(), Paced { inner: log, pause }, machine).await?
+                start(id, &self.plan.config, network.clone(), Paced { log, pace }, machine).await?
             }
         };
         let serving = match (server, network) {
