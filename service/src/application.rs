@@ -43,7 +43,7 @@ pub trait Application: Sized + 'static {
     /// The result of a query.
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Evaluates a query, on a blocking thread. With a state in memory, the node applies no command until it returns.
+    /// Evaluates a query, on a blocking thread. With a state in memory, a slow one makes the node continue on a clone of the state.
     ///
     /// # Errors
     ///
@@ -109,7 +109,8 @@ impl<A: Application> NodeHandle<A> {
     /// No leader confirms the read, the state is unreadable, or the query fails or panics.
     pub async fn query(&self, query: A::Query) -> Result<A::Output, BoxError> {
         self.raft().read().await?;
-        let node = self.clone();
-        tokio::task::spawn_blocking(move || node.read(|state| A::query(state, query))).await??
+        let reader = self.reader().clone();
+        let evaluate = move || A::Store::read_slowly(&reader, |state| A::query(state, query));
+        tokio::task::spawn_blocking(evaluate).await??.0
     }
 }

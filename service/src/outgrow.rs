@@ -111,6 +111,10 @@ impl<S: State, T: Target<S> + Queryable> Queryable for Outgrown<S, T> {
     fn read<R>(reader: &T::Reader, read: impl FnOnce(&T::View) -> R) -> io::Result<(R, Index)> {
         T::read(reader, read)
     }
+
+    fn read_slowly<R>(reader: &T::Reader, read: impl FnOnce(&T::View) -> R) -> io::Result<(R, Index)> {
+        T::read_slowly(reader, read)
+    }
 }
 
 fn convert<S: State, T: Target<S>>(

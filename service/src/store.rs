@@ -140,6 +140,16 @@ pub trait Queryable: Store {
     ///
     /// The state is closed or unreadable.
     fn read<T>(reader: &Self::Reader, read: impl FnOnce(&Self::View) -> T) -> io::Result<(T, Index)>;
+
+    /// As [`read`](Self::read), for a query, which runs on a blocking thread and may take long. Override it if `read` would delay
+    /// writes or other reads meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// As for `read`.
+    fn read_slowly<T>(reader: &Self::Reader, read: impl FnOnce(&Self::View) -> T) -> io::Result<(T, Index)> {
+        Self::read(reader, read)
+    }
 }
 
 /// The operator's settings that concern a store.

@@ -93,7 +93,7 @@ impl<A: Application> DataService<A> {
         let evaluate = move || {
             let query = request.query.unwrap_or_default().parse(encoding);
             let query = query.map_err(|error| refused(format!("invalid query: {error}")))?;
-            let (output, index) = <A as Application>::Store::read(&reader, |state| {
+            let (output, index) = <A as Application>::Store::read_slowly(&reader, |state| {
                 catch_panic(|| A::query(state, query).map_err(|error| error.to_string()))
             })
             .map_err(not_ready)?;

@@ -65,6 +65,10 @@ impl<S: State> Queryable for InMemory<S> {
     fn read<T>(reader: &StateReader<S>, read: impl FnOnce(&S) -> T) -> io::Result<(T, Index)> {
         reader.read_with_log_id(|state, last| (read(state), last.index))
     }
+
+    fn read_slowly<T>(reader: &StateReader<S>, read: impl FnOnce(&S) -> T) -> io::Result<(T, Index)> {
+        reader.read_slowly(|state, last| (read(state), last.index))
+    }
 }
 
 fn options(settings: &StoreOptions) -> Options {

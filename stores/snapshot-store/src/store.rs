@@ -1,6 +1,8 @@
 //! `Store`: the state and its snapshot files, as the store's thread changes them.
 
+use std::cell::Cell;
 use std::io::{self, Read};
+use std::time::{Duration, Instant};
 
 use openconsensus::{AppliedState, ApplyBatch, Index, SessionRow, Sessions};
 use openconsensus_store_common::worker::Work;
@@ -14,7 +16,7 @@ use crate::contents::{Contents, SessionRows, load_sessions};
 use crate::deep::Deep;
 use crate::encoding::does_not_survive;
 use crate::format_file::FormatFile;
-use crate::reader::{Applied, StateReader};
+use crate::reader::StateReader;
 use crate::state::State;
 
 /// What opening found in the snapshot directory.
@@ -38,6 +40,8 @@ pub(crate) struct Store<S, C: SendConfig> {
     snapshots: SnapshotDir<C>,
     codec: &'static Codec<C>,
     format: FormatFile,
+    /// How long the last clone of the state took.
+    clone_time: Cell<Duration>,
 }
 
 impl<S: State, C: SendConfig> Work for Store<S, C> {}
@@ -51,7 +55,18 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Stor
     ) -> Self {
         let Recovered { contents: Contents { state, sessions }, applied, number, current } = recovered;
         let (reader, covered) = (StateReader::new(state, applied.last_applied), applied.last_applied.index);
-        Self { reader, applied, sessions, number, current, covered, snapshots, codec, format }
+        Self {
+            reader,
+            applied,
+            sessions,
+            number,
+            current,
+            covered,
+            snapshots,
+            codec,
+            format,
+            clone_time: Cell::default(),
+        }
     }
 
     pub(crate) fn sessions(&self) -> io::Result<Sessions<C>> {
@@ -93,10 +108,11 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Stor
         }
         // The guard is inside, so that a panic poisons the lock.
         let applied = catch_panic(|| -> io::Result<Vec<S::Response>> {
-            let mut applied = self.reader.lock()?;
+            let mut applied = self.reader.lock(self.clone_time.get(), || self.clone_state().ok())?;
+            let state = applied.state_mut();
             let responses = batch.commands().map(|(stamp, command)| {
                 entry = stamp.log_id;
-                applied.state.apply(command, stamp)
+                state.apply(command, stamp)
             });
             let responses = responses.collect();
             applied.last = batch.applied_state().last_applied;
@@ -116,7 +132,10 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Stor
 
     pub(crate) fn clone_state(&self) -> io::Result<Deep<S>> {
         let entries = self.applied.last_applied.index.saturating_sub(self.covered);
-        catch_panic(|| self.reader.read(|state| Deep::clone_of(state, entries)))
+        let began = Instant::now();
+        let cloned = catch_panic(|| self.reader.read(|state| Deep::clone_of(state, entries)));
+        self.clone_time.set(began.elapsed());
+        cloned
             .map_err(|panic| io::Error::other(format!("cannot clone the state: {panic}")))??
             .map_err(|cause| does_not_survive::<S>(&cause))
     }
@@ -152,10 +171,7 @@ impl<S: State, C: SendConfig> Backend<C> for Store<S, C> {
         (self.number, self.covered) = (current.number, current.last().index);
         if let Some(Contents { state, sessions }) = staged {
             (self.applied, self.sessions) = (current.applied.clone(), sessions);
-            let installed = Applied { state, last: current.last() };
-            let replaced = std::mem::replace(&mut *self.reader.lock().map_err(Failure::Fatal)?, installed);
-            // Freeing a large state takes long, so it happens outside the lock.
-            drop(replaced);
+            self.reader.replace(state, current.last()).map_err(Failure::Fatal)?;
         }
         self.current = Some(current);
         Ok(())

@@ -1,14 +1,16 @@
-//! Running nodes: slow snapshots and panics.
+//! Running nodes: slow snapshots, slow reads and panics.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, mpsc};
+use std::time::Duration;
 
 use openconsensus::{RoleName, Stamp};
 use openconsensus_snapshot_store::State;
 use openconsensus_tests::{MemNetwork, eventually, eventually_blocking};
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 
-use crate::helpers::{Node, TIMEOUT, address, assert_mentions, open};
+use crate::helpers::{Map, Node, TIMEOUT, address, assert_mentions, open, put};
 
 /// Blocks the threads that pass it while a test holds it closed.
 struct Gate {
@@ -98,6 +100,39 @@ async fn slow_snapshot_blocks_only_writes_and_only_while_cloning() {
     let id = follower.raft.id();
     let (_log, state) = open::<Slow>(dirs[id as usize - 1].path(), id).unwrap();
     assert_eq!(state.reader().read(|sum| sum.0).unwrap(), 1, "the snapshot has a later write");
+}
+
+/// The runtime has one thread, so the test cannot proceed if a slow read blocks it.
+#[tokio::test]
+async fn slow_read_blocks_neither_writes_nor_reads_and_keeps_one_old_state() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::<Map>::alone(dir.path()).await;
+    let begin_slow_read = async || {
+        let ((began, has_begun), (release, released)) = (oneshot::channel(), mpsc::channel::<()>());
+        let reader = node.reader.clone();
+        let read = move |state: &Map, _| {
+            began.send(()).unwrap();
+            assert_eq!(released.recv_timeout(TIMEOUT), Err(mpsc::RecvTimeoutError::Disconnected));
+            state.0.len()
+        };
+        let read = tokio::task::spawn_blocking(move || reader.read_slowly(read).unwrap());
+        has_begun.await.unwrap();
+        (read, release)
+    };
+    let len = || node.reader.read(|state| state.0.len()).unwrap();
+
+    let (first, release_first) = begin_slow_read().await;
+    node.raft.write(put("a", "1")).await.unwrap();
+    let (second, release_second) = begin_slow_read().await;
+    let mut write = std::pin::pin!(node.raft.write(put("b", "2")));
+    let waited = tokio::time::timeout(Duration::from_millis(500), &mut write).await;
+    assert!(waited.is_err(), "the store has made a third state");
+    assert_eq!(len(), 1);
+
+    drop(release_first);
+    write.await.unwrap();
+    drop(release_second);
+    assert_eq!((first.await.unwrap(), second.await.unwrap(), len()), (0, 1, 2));
 }
 
 /// Panics after half of a transfer, unless `FIXED`.
