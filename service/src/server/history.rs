@@ -1,5 +1,7 @@
 //! `History`: what a node has applied recently, and the streams that send it to subscribers.
 
+mod waiters;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
@@ -7,12 +9,17 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared, WeakShared};
 use openconsensus::{Freshness, Index, Raft, Standing};
 use prost::Message;
+use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::Status;
 
+use self::waiters::{KeyRange, Waiters};
 use super::failures::{IntoFailure, not_ready};
 use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
 use crate::NodeTypes;
@@ -20,6 +27,12 @@ use crate::proto::Failure;
 use crate::proto::data::Gap;
 
 type Batches<B> = Vec<Arc<Stored<B>>>;
+
+/// Calls its second argument with each key that a batch changes.
+pub type VisitKeys<B> = fn(&B, &mut dyn FnMut(&[u8]));
+
+/// Resolves when the streams of a node must end: to the failure if it is stale, and to `None` if it has stopped.
+type End = BoxFuture<'static, Option<Failure>>;
 
 /// The default size of a history.
 pub const HISTORY_BYTES: usize = 32 << 20;
@@ -39,6 +52,9 @@ pub struct History<B> {
     retained: Mutex<Retained<B>>,
     /// The last applied entry. It changes only under the lock, so a reader sees it together with the matching batches.
     last: watch::Sender<Index>,
+    visit_keys: Option<VisitKeys<B>>,
+    /// Shared by the open streams, so that one task watches the node.
+    end: Mutex<Option<WeakShared<End>>>,
 }
 
 struct Retained<B> {
@@ -46,6 +62,22 @@ struct Retained<B> {
     after: Index,
     batches: VecDeque<Arc<Stored<B>>>,
     bytes: usize,
+    waiters: Waiters,
+}
+
+impl<B> Retained<B> {
+    fn empty(after: Index) -> Self {
+        Self { after, batches: VecDeque::new(), bytes: 0, waiters: Waiters::default() }
+    }
+}
+
+/// Removes a waiter when it is dropped.
+struct Waiting<'a, B>(&'a History<B>, &'a Arc<KeyRange>);
+
+impl<B> Drop for Waiting<'_, B> {
+    fn drop(&mut self) {
+        self.0.lock().waiters.remove(self.1);
+    }
 }
 
 struct Stored<B> {
@@ -66,6 +98,12 @@ pub trait Format: Send + Sync + 'static {
     /// The entries of `batch` after the index `after` that the subscriber wants, in order, with their indexes.
     fn entries(&self, batch: &Self::Batch, after: Index) -> impl Iterator<Item = (Index, Self::Entry)>;
 
+    /// The keys from the first up to, but excluding, the second, if the subscriber wants no entry that changes none of them. In a
+    /// history [with keys](History::with_keys), other entries then cost it nothing.
+    fn key_range(&self) -> Option<(&[u8], Option<&[u8]>)> {
+        None
+    }
+
     /// A response with all remaining `entries` up to the index `upto`.
     fn page(entries: Vec<Self::Entry>, upto: Index) -> Self::Response;
 
@@ -79,8 +117,19 @@ pub trait Format: Send + Sync + 'static {
 impl<B> History<B> {
     /// An empty history that evicts the oldest batches beyond `bytes_max`.
     pub fn new(bytes_max: usize) -> Self {
-        let retained = Retained { after: 0, batches: VecDeque::new(), bytes: 0 };
-        Self { bytes_max, retained: retained.into(), last: watch::Sender::new(0) }
+        Self {
+            bytes_max,
+            retained: Retained::empty(0).into(),
+            last: watch::Sender::new(0),
+            visit_keys: None,
+            end: Mutex::default(),
+        }
+    }
+
+    /// Lets the history find the subscriptions whose [range](Format::key_range) a batch concerns.
+    #[must_use]
+    pub fn with_keys(self, visit_keys: VisitKeys<B>) -> Self {
+        Self { visit_keys: Some(visit_keys), ..self }
     }
 
     /// The index after which the history is complete.
@@ -114,6 +163,9 @@ impl<B> History<B> {
             self.reset_locked(&mut retained, entries.start - 1);
         }
         if let Some(last) = last {
+            if let Some(visit_keys) = self.visit_keys.filter(|_| !retained.waiters.is_empty()) {
+                visit_keys(&batch, &mut |key| retained.waiters.wake(key, entries.start - 1));
+            }
             retained.bytes += bytes;
             retained.batches.push_back(Arc::new(Stored { batch, last, bytes }));
             while self.bytes_max < retained.bytes
@@ -201,20 +253,41 @@ impl<B> History<B> {
         B: Send + Sync + 'static,
     {
         let (outgoing, responses) = Outgoing::new(1);
-        let history = self.clone();
+        let (history, ended) = (self.clone(), self.end(raft));
         tokio::spawn(async move {
             let end = tokio::select! {
                 // The first response precedes any end of the stream.
                 biased;
                 end = history.send_all(&format, after, &outgoing) => end,
-                failure = history.stale(&raft) => Some(Ok(F::failure(failure))),
-                _ = raft.stopped() => None,
+                failure = ended => failure.map(|failure| Ok(F::failure(failure))),
             };
             if let Some(last) = end {
                 outgoing.end_with(last);
             }
         });
         responses
+    }
+
+    fn end<C: NodeTypes>(self: &Arc<Self>, raft: Raft<C>) -> Shared<End>
+    where
+        B: Send + Sync + 'static,
+    {
+        let mut current = self.end.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(end) = current.as_ref().and_then(WeakShared::upgrade).filter(|end| end.peek().is_none()) {
+            return end;
+        }
+        // In a task, because each write wakes `stopped`, and would otherwise wake all streams. The last stream aborts it.
+        let (history, mut task) = (self.clone(), JoinSet::new());
+        task.spawn(async move {
+            tokio::select! {
+                biased;
+                failure = history.stale(&raft) => Some(failure),
+                _ = raft.stopped() => None,
+            }
+        });
+        let end = async move { task.join_next().await?.ok()? }.boxed().shared();
+        *current = end.downgrade();
+        end
     }
 
     /// Returns the last response, unless the client has left.
@@ -225,6 +298,7 @@ impl<B> History<B> {
         outgoing: &Outgoing<F::Response>,
     ) -> Option<Result<F::Response, Status>> {
         let mut last = self.last.subscribe();
+        let range = self.visit_keys.and(format.key_range()).map(KeyRange::new);
         // When the next response is due, even without entries.
         let mut due = Instant::now();
         loop {
@@ -234,7 +308,10 @@ impl<B> History<B> {
                 Err(gap) => return Some(Ok(F::gap(gap))),
             };
             if entries.is_empty() && Instant::now() < due {
-                let _ = tokio::time::timeout_at(due, last.wait_for(|last| after < *last)).await;
+                match &range {
+                    Some(range) => after = self.skip_other_keys(range, after, due).await,
+                    None => drop(tokio::time::timeout_at(due, last.wait_for(|last| after < *last)).await),
+                }
                 continue;
             }
             match outgoing.send(Ok(F::page(entries, after))).await {
@@ -251,7 +328,29 @@ impl<B> History<B> {
         }
     }
 
-    /// Resolves when the node is partitioned or lags. Subscriptions share confirmations.
+    /// Waits until an entry after `after` may change a key in `range`, or until `due`. Returns the index up to which none does.
+    async fn skip_other_keys(&self, range: &Arc<KeyRange>, after: Index, due: Instant) -> Index {
+        let mut woken = {
+            let mut retained = self.lock();
+            if after < self.last() {
+                return after;
+            }
+            retained.waiters.add(range)
+        };
+        let _waiting = Waiting(self, range);
+        // A reset drops the sender.
+        if let Ok(upto) = tokio::time::timeout_at(due, &mut woken).await {
+            return after.max(upto.unwrap_or(after));
+        }
+        let _retained = self.lock();
+        after.max(match woken.try_recv() {
+            Ok(upto) => upto,
+            Err(TryRecvError::Empty) => self.last(),
+            Err(TryRecvError::Closed) => after,
+        })
+    }
+
+    /// Resolves when the node is partitioned or lags.
     async fn stale<C: NodeTypes>(&self, raft: &Raft<C>) -> Failure {
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
@@ -277,7 +376,7 @@ impl<B> History<B> {
     }
 
     fn reset_locked(&self, retained: &mut Retained<B>, last: Index) {
-        *retained = Retained { after: last, batches: VecDeque::new(), bytes: 0 };
+        *retained = Retained::empty(last);
         self.last.send_replace(last);
     }
 

@@ -15,8 +15,19 @@ use openconsensus_service::server::outgoing::ResponseStream;
 use crate::proto::{ChangedEntry, ChangedKey, Failure, WatchAnswer, WatchRequest};
 
 /// The key changes of the most recent entries. Each node records its own history, from the time it starts.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Changes(Arc<History<KeyChanges>>);
+
+impl Default for Changes {
+    fn default() -> Self {
+        let history = History::<KeyChanges>::default();
+        Self(
+            history
+                .with_keys(|batch, visit| batch.iter().for_each(|(_, key, _)| visit(key.as_bytes())))
+                .into(),
+        )
+    }
+}
 
 impl Changes {
     /// Starts the history after `last`, which the state machine has already applied.
@@ -71,6 +82,10 @@ impl Format for Watched {
                 .map(|(_, key, value)| ChangedKey { key: key.to_owned(), value: value.map(<[u8]>::to_vec) });
             Some((index, ChangedEntry { index, keys: keys.collect() }))
         })
+    }
+
+    fn key_range(&self) -> Option<(&[u8], Option<&[u8]>)> {
+        Some((self.0.start.as_bytes(), self.0.end.as_deref().map(str::as_bytes)))
     }
 
     fn page(entries: Vec<ChangedEntry>, upto: Index) -> WatchAnswer {
