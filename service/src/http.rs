@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::JoinHandle;
 
 use crate::process::outcome::{Exit, Failure, Result};
@@ -22,6 +23,11 @@ use crate::process::outcome::{Exit, Failure, Result};
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit on concurrent connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 16;
+/// While another connection waits for a slot, the time limit of one that has sent no request. It clears a full backlog within a
+/// probe's 5 s.
+const CROWDED_REQUEST_TIMEOUT: Duration = Duration::from_millis(50);
+/// The same for one that has.
+const CROWDED_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long [`Latest`] caches a value.
 const CACHE_TTL: Duration = Duration::from_millis(900);
@@ -114,16 +120,22 @@ impl Drop for Telling {
 }
 
 async fn accept(listener: TcpListener, pages: AnyPages) {
-    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let (connections, is_crowded) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), watch::Sender::new(false));
     loop {
-        let Ok(permit) = connections.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
-                let pages = pages.clone();
+                is_crowded.send_replace(connections.available_permits() == 0);
+                let Ok(permit) = connections.clone().acquire_owned().await else { return };
+                is_crowded.send_replace(false);
+                let (pages, is_crowded) = (pages.clone(), is_crowded.subscribe());
                 tokio::spawn(async move {
-                    let serving = tokio::time::timeout(CONNECTION_TIMEOUT, serve_connection(stream, pages));
-                    if let Ok(Err(error)) = serving.await {
-                        tracing::debug!(%error, "an HTTP connection failed");
+                    let has_request = AtomicBool::new(false);
+                    tokio::select! {
+                        biased;
+                        served = serve_connection(stream, pages, &has_request) => if let Err(error) = served {
+                            tracing::debug!(%error, "an HTTP connection failed");
+                        },
+                        _ = tokio::time::timeout(CONNECTION_TIMEOUT, displaced(is_crowded, &has_request)) => {}
                     }
                     drop(permit);
                 });
@@ -137,8 +149,23 @@ async fn accept(listener: TcpListener, pages: AnyPages) {
     }
 }
 
-async fn serve_connection(stream: TcpStream, pages: AnyPages) -> hyper::Result<()> {
+/// Resolves when a connection must give its slot to one that waits.
+async fn displaced(mut is_crowded: watch::Receiver<bool>, has_request: &AtomicBool) {
+    let opened = tokio::time::Instant::now();
+    for timeout in [CROWDED_REQUEST_TIMEOUT, CROWDED_RESPONSE_TIMEOUT] {
+        tokio::time::sleep_until(opened + timeout).await;
+        if is_crowded.wait_for(|is_crowded| *is_crowded).await.is_err() {
+            return std::future::pending().await;
+        }
+        if !has_request.load(Ordering::Relaxed) {
+            return;
+        }
+    }
+}
+
+async fn serve_connection(stream: TcpStream, pages: AnyPages, has_request: &AtomicBool) -> hyper::Result<()> {
     let service = service_fn(move |request| {
+        has_request.store(true, Ordering::Relaxed);
         let pages = pages.clone();
         async move { Ok::<_, Infallible>(respond(&pages, &request).await) }
     });
