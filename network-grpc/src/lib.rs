@@ -66,8 +66,8 @@
 //! retransmits. An append that exceeds a request is split.
 //!
 //! An application may serve its clients on the same port. Client connections are limited and peers do not count towards that limit, so
-//! peers can always connect. A connection that makes no call is closed. [`Services`] holds the application's services, and can wrap them in
-//! middleware.
+//! peers can always connect. Neither do [exempt calls](GrpcServer::with_exempt_calls). A connection that makes no call is closed.
+//! [`Services`] holds the application's services, and can wrap them in middleware.
 //!
 //! # Compression
 //!

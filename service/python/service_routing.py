@@ -21,6 +21,7 @@ from admin_pb2_grpc import AdminStub
 
 CLUSTER_ID = "openconsensus-cluster-id"
 FORWARD_KEY = "openconsensus-forward"
+CONNECTION_LIMIT_KEY = "openconsensus-connection-limit"
 # A link is probed once a call has waited this long, and again at this interval.
 PROBE_SECONDS = 0.25
 # After this long without a response to a probe, the client probes all nodes for SURVEY_SECONDS.
@@ -256,7 +257,7 @@ class Router:
                 return attempt(link, metadata, call.remaining())
             except grpc.RpcError as status:
                 had_no_effect = status.code() in FINAL_CODES | {grpc.StatusCode.FAILED_PRECONDITION}
-                call.may_be_applied |= call.is_write and not had_no_effect
+                call.may_be_applied |= call.is_write and not (had_no_effect or is_over_limit(status))
                 raise
 
     def _after_rejection(
@@ -446,6 +447,10 @@ def rank(link: Link) -> tuple[bool, bool, bool]:
 
 def client_address(member: admin.Member) -> str:
     return member.address.split("/")[-1]
+
+
+def is_over_limit(status: grpc.RpcError) -> bool:
+    return isinstance(status, grpc.Call) and CONNECTION_LIMIT_KEY in dict(status.trailing_metadata() or ())
 
 
 def cluster_of(call: grpc.Call) -> str | None:

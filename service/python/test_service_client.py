@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import admin_pb2 as admin
-from service_client import Applied, Client, ClusterChanged, Gap, Rejected, ServiceError
+from service_client import Applied, Client, ClusterChanged, Gap, Rejected, ServiceError, Unavailable
 
 TIMEOUT = 60
 
@@ -129,6 +129,17 @@ class Leases(unittest.TestCase):
     def test_another_cluster_id_is_rejected(self) -> None:
         with self.assertRaises(ClusterChanged):
             Client(self.addresses, cluster_id="1" * 32, timeout=TIMEOUT)
+
+
+class Limits(unittest.TestCase):
+    def test_a_write_beyond_the_connection_limit_has_no_effect(self) -> None:
+        [address], directory = free_addresses(1), self.enterContext(tempfile.TemporaryDirectory())
+        serve(self, address, [address], directory, "--client-connections=1")
+        holder: LeaseClient = self.enterContext(Client([address], timeout=TIMEOUT))
+        holder.write(acquire("first"))
+        late: LeaseClient = self.enterContext(Client([address], timeout=2))
+        with self.assertRaises(Unavailable):
+            late.write(acquire("second"))
 
 
 class Tls(unittest.TestCase):

@@ -7,6 +7,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::connection::connector::ByteStream;
 use crate::connection::dns::TcpConnector;
+use crate::connection::guarded::ByteCounts;
 use crate::connection::keepalive::Keepalive;
 #[cfg(feature = "tls")]
 use crate::tls::{Subject, Tls};
@@ -21,6 +22,7 @@ pub struct Dialer {
     #[cfg(feature = "tls")]
     tls: Option<Tls>,
     keepalive: Keepalive,
+    counts: Option<ByteCounts>,
 }
 
 impl Default for Dialer {
@@ -30,6 +32,7 @@ impl Default for Dialer {
             #[cfg(feature = "tls")]
             tls: None,
             keepalive: Keepalive::new(Duration::from_secs(5), Duration::from_secs(5)),
+            counts: None,
         }
     }
 }
@@ -49,6 +52,12 @@ impl Dialer {
         Self { keepalive: Keepalive::new(interval, timeout), ..self }
     }
 
+    /// Adds the bytes of its connections to `counts`.
+    #[must_use]
+    pub fn with_byte_counts(self, counts: ByteCounts) -> Self {
+        Self { counts: Some(counts), ..self }
+    }
+
     /// Connects to `endpoint`, whose scheme must be `http`. Its TCP and keepalive settings are ignored. The channel reconnects
     /// automatically.
     ///
@@ -59,7 +68,9 @@ impl Dialer {
         let (dialer, uri) = (self.clone(), endpoint.uri());
         let address = format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80));
         let is_http = uri.scheme_str() == Some("http");
-        self.keepalive.connect(endpoint, move || dialer.clone().open(is_http, address.clone())).await
+        self.keepalive
+            .connect(endpoint, self.counts.clone(), move || dialer.clone().open(is_http, address.clone()))
+            .await
     }
 
     async fn open(self, is_http: bool, address: String) -> io::Result<Box<dyn ByteStream>> {

@@ -74,7 +74,7 @@ pub(crate) async fn connect(
         let (connector, id, address) = (connector.clone(), id.clone(), address.clone());
         async move { connector.connect(&id, &address).await }
     };
-    Ok(Keepalive::to_peer(config).connect(endpoint, dial).await?)
+    Ok(Keepalive::to_peer(config).connect(endpoint, None, dial).await?)
 }
 
 /// Why a connection attempt failed.

@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
@@ -16,10 +16,34 @@ pub(crate) struct Traffic {
     pub(crate) written: AtomicUsize,
 }
 
+/// Counts the bytes of a channel's connections, which tells a dead connection from one that carries a large message. Clones share the
+/// counts. See [`Dialer::with_byte_counts`](crate::Dialer::with_byte_counts).
+#[derive(Clone, Debug, Default)]
+pub struct ByteCounts(Arc<Counts>);
+
+#[derive(Debug, Default)]
+struct Counts {
+    received: AtomicU64,
+    sent: AtomicU64,
+}
+
+impl ByteCounts {
+    /// The bytes that were received.
+    pub fn received(&self) -> u64 {
+        self.0.received.load(Ordering::Relaxed)
+    }
+
+    /// The bytes that were sent. They may not have arrived yet.
+    pub fn sent(&self) -> u64 {
+        self.0.sent.load(Ordering::Relaxed)
+    }
+}
+
 /// Fails all reads and writes once its guard has resolved with a reason.
 pub(crate) struct Guarded<S, T = ()> {
     stream: S,
     traffic: Arc<Traffic>,
+    counts: Option<ByteCounts>,
     guard: BoxFuture<'static, String>,
     lingers: bool,
     is_shut_down: bool,
@@ -37,6 +61,7 @@ impl<S: Unpin, T> Guarded<S, T> {
             stream,
             guard: Box::pin(guard(traffic.clone())),
             traffic,
+            counts: None,
             lingers: false,
             is_shut_down: false,
             attachment,
@@ -49,6 +74,10 @@ impl<S: Unpin, T> Guarded<S, T> {
         Self { lingers: true, ..self }
     }
 
+    pub(crate) fn counted(self, counts: Option<ByteCounts>) -> Self {
+        Self { counts, ..self }
+    }
+
     fn stream(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
         if let Poll::Ready(reason) = self.guard.as_mut().poll(context) {
             self.guard = Box::pin(std::future::ready(reason.clone()));
@@ -59,6 +88,9 @@ impl<S: Unpin, T> Guarded<S, T> {
 
     fn wrote(&self, bytes: usize) -> usize {
         self.traffic.written.fetch_add(bytes, Ordering::Relaxed);
+        if let Some(counts) = &self.counts {
+            counts.0.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
         bytes
     }
 }
@@ -69,7 +101,11 @@ impl<S: AsyncRead + Unpin, T: Unpin> AsyncRead for Guarded<S, T> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
         ready!(self.stream(context)?.poll_read(context, buffer))?;
+        if let Some(counts) = &self.counts {
+            counts.0.received.fetch_add((buffer.filled().len() - before) as u64, Ordering::Relaxed);
+        }
         self.traffic.has_read.store(true, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }

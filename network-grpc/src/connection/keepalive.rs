@@ -16,7 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::config::GrpcConfig;
 use crate::connection::connector::{ByteStream, open_channel};
-use crate::connection::guarded::{Guarded, Traffic};
+use crate::connection::guarded::{ByteCounts, Guarded, Traffic};
 
 /// Disables the ping timeout of the HTTP/2 library.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -55,15 +55,16 @@ impl Keepalive {
     pub(crate) async fn connect<F>(
         self,
         endpoint: Endpoint,
+        counts: Option<ByteCounts>,
         dial: impl Fn() -> F + Send + Sync + 'static,
     ) -> Result<Channel, tonic::transport::Error>
     where
         F: Future<Output = std::io::Result<Box<dyn ByteStream>>> + Send + 'static,
     {
         let guarded = move || {
-            let dialled = dial();
+            let (dialled, counts) = (dial(), counts.clone());
             async move {
-                let stream = Guarded::new(dialled.await?, (), |traffic| self.dead(traffic));
+                let stream = Guarded::new(dialled.await?, (), |traffic| self.dead(traffic)).counted(counts);
                 Ok(Box::new(stream) as Box<dyn ByteStream>)
             }
             .boxed()

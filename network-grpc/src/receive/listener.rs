@@ -33,6 +33,7 @@ pub struct GrpcServer {
     local_addr: SocketAddr,
     tls: Option<Tls>,
     calls_max: NonZeroU32,
+    is_exempt: fn(&str) -> bool,
 }
 
 /// An error from [`GrpcServer::bind`].
@@ -87,7 +88,7 @@ impl GrpcServer {
         };
         let listener = TcpListener::bind(address).compat().await.map_err(failed)?;
         let local_addr = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, local_addr, tls: None, calls_max: CALLS_MAX })
+        Ok(Self { listener, local_addr, tls: None, calls_max: CALLS_MAX, is_exempt: |_| false })
     }
 
     /// Requires mutual TLS from both peers and clients.
@@ -101,6 +102,16 @@ impl GrpcServer {
     #[must_use]
     pub fn with_calls_per_connection_max(self, calls_max: NonZeroU32) -> Self {
         Self { calls_max, ..self }
+    }
+
+    /// Exempts calls from [`client_connections_max`](GrpcConfig::client_connections_max), so that probes and admin calls work at the
+    /// limit. `is_exempt` gets a path, such as `/shop.v1.Admin/Status`.
+    ///
+    /// A connection that makes only such calls takes no client slot, and may be closed between them when the port is full. Beyond 16 of
+    /// them in flight, a call counts like any other.
+    #[must_use]
+    pub fn with_exempt_calls(self, is_exempt: fn(&str) -> bool) -> Self {
+        Self { is_exempt, ..self }
     }
 
     /// The bound address.
@@ -120,14 +131,16 @@ impl GrpcServer {
         if for_clients.is_none() {
             config.client_connections_max = 0;
         }
-        let router = Router { peers: Services::default().with(service.into_server()), clients: for_clients };
+        let peers = Services::default().with(service.into_server());
+        let router = Router { peers, clients: for_clients, is_exempt: self.is_exempt };
         self.start(&config, router, rejections, Box::new(move || closing.close()))
     }
 
     /// Serves only the application's services, with the limits of `config`, in a task on the current tokio runtime. Use
     /// it to give clients a separate port.
     pub fn serve_clients(self, config: &GrpcConfig, services: Services) -> Serving {
-        let router = Router { peers: Services::default(), clients: Some(services) };
+        let router =
+            Router { peers: Services::default(), clients: Some(services), is_exempt: self.is_exempt };
         self.start(config, router, Arc::default(), Box::new(|| {}))
     }
 

@@ -7,12 +7,13 @@ use std::future::{poll_fn, ready};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use http_body_util::BodyExt as _;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 
-use crate::receive::admission::{Caller, ON_BEHALF_OF_CLIENT_KEY, OnBehalfOfClient};
+use crate::receive::admission::{Caller, ExemptCall, ON_BEHALF_OF_CLIENT_KEY, OnBehalfOfClient};
 
 type Request = http::Request<Body>;
 type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
@@ -141,6 +142,8 @@ pub(crate) struct Router {
     pub(crate) peers: Services,
     /// The services for connections that are admitted as clients. `None` on a port for peers only.
     pub(crate) clients: Option<Services>,
+    /// Whether the call at a path takes no client slot.
+    pub(crate) is_exempt: fn(&str) -> bool,
 }
 
 impl Router {
@@ -151,15 +154,20 @@ impl Router {
         let Some(clients) = &self.clients else {
             return reject(Status::unimplemented("only peers are served on this port"));
         };
-        if let Err(status) = Caller::admit_client(request.extensions_mut()) {
-            return reject(status);
-        }
+        let is_exempt = (self.is_exempt)(request.uri().path());
+        let exempt = match Caller::admit_client(request.extensions_mut(), is_exempt) {
+            Ok(exempt) => exempt,
+            Err(status) => return reject(status),
+        };
         if request.headers().contains_key(ON_BEHALF_OF_CLIENT_KEY) {
             request.extensions_mut().insert(OnBehalfOfClient);
         }
-        match clients.find_handler(&request) {
-            Some(call) => call(request),
-            None => reject(Status::unimplemented("there is no such service on this port")),
+        let Some(call) = clients.find_handler(&request) else {
+            return reject(Status::unimplemented("there is no such service on this port"));
+        };
+        match exempt {
+            Some(exempt) => hold_until_sent(exempt, call(request)),
+            None => call(request),
         }
     }
 }
@@ -176,6 +184,16 @@ impl Service<Request> for Router {
     fn call(&mut self, request: Request) -> ResponseFuture {
         self.dispatch(request)
     }
+}
+
+fn hold_until_sent(call: ExemptCall, response: ResponseFuture) -> ResponseFuture {
+    Box::pin(async move {
+        let hold = move |error| {
+            let _held = &call;
+            error
+        };
+        Ok(response.await?.map(|body| Body::new(body.map_err(hold))))
+    })
 }
 
 fn reject(status: Status) -> ResponseFuture {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use openconsensus_network_grpc::proto::raft_client::RaftClient;
-use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
+use openconsensus_network_grpc::{CONNECTION_LIMIT_KEY, GrpcConfig, GrpcNetwork, GrpcServer, Services};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::{Channel, Endpoint};
@@ -26,10 +26,14 @@ async fn until_closed(stream: &mut TcpStream) {
 
 /// Calls an application service that does not exist, and returns the status.
 async fn client_call(channel: &Channel) -> Status {
+    call_at(channel, "/shop.v1.Shop/Buy").await
+}
+
+async fn call_at(channel: &Channel, path: &'static str) -> Status {
     let mut client = tonic::client::Grpc::new(channel.clone());
     client.ready().await.unwrap();
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
-    let path = tonic::codegen::http::uri::PathAndQuery::from_static("/shop.v1.Shop/Buy");
+    let path = tonic::codegen::http::uri::PathAndQuery::from_static(path);
     client.unary(tonic::Request::new(()), path, codec).await.unwrap_err()
 }
 
@@ -141,6 +145,7 @@ async fn client_limit_does_not_apply_to_peers() {
     let rejected = client_call(&connect().await.unwrap()).await;
     assert_eq!(rejected.code(), Code::ResourceExhausted);
     assert!(rejected.message().contains("limit of 2 client connections"), "{rejected}");
+    assert!(rejected.metadata().contains_key(CONNECTION_LIMIT_KEY), "{rejected:?}");
     let peer = Node::start(1).await;
     let received = || node.recorder.received().urgent.contains_key(&1);
     peer.heartbeat_until(2, &node.address, "a heartbeat from the peer", received).await;
@@ -150,4 +155,30 @@ async fn client_limit_does_not_apply_to_peers() {
     while client_call(&connect().await.unwrap()).await.code() == Code::ResourceExhausted {
         assert!(tokio::time::Instant::now() < deadline, "the slot of a closed connection was not freed");
     }
+}
+
+/// Every client probes, so those that are rejected make exempt calls too. They must not keep the slots that others need for theirs.
+#[tokio::test(flavor = "multi_thread")]
+async fn exempt_calls_take_no_client_slot_and_work_at_the_limit() {
+    const PROBE: &str = "/shop.v1.Shop/Probe";
+    let config = GrpcConfig { client_connections_max: 1, keepalive_timeout_ms: 3_600_000, ..config() };
+    let server = GrpcServer::bind("127.0.0.1:0").await.unwrap().with_exempt_calls(|path| path == PROBE);
+    let endpoint = Endpoint::from_shared(format!("http://{}", server.local_addr())).unwrap();
+    let mut silent = TcpStream::connect(server.local_addr()).await.unwrap();
+    let _serving = server.serve_clients(&config, Services::default());
+    let (prober, client) = (endpoint.connect().await.unwrap(), endpoint.connect().await.unwrap());
+    assert_eq!(call_at(&prober, PROBE).await.code(), Code::Unimplemented);
+    assert_eq!(client_call(&client).await.code(), Code::Unimplemented);
+    let mut rejected = Vec::new();
+    for _ in 0..100 {
+        let channel = endpoint.connect().await.unwrap();
+        assert_eq!(call_at(&channel, PROBE).await.code(), Code::Unimplemented);
+        assert_eq!(client_call(&channel).await.code(), Code::ResourceExhausted);
+        rejected.push(channel);
+    }
+    assert_eq!(client_call(&client).await.code(), Code::Unimplemented);
+    // The oldest connection is still open, so the rejected ones were evicted first.
+    let mut received = Vec::new();
+    let read = tokio::time::timeout(Duration::from_millis(50), silent.read_to_end(&mut received));
+    assert!(read.await.is_err(), "the connection was closed");
 }

@@ -19,7 +19,7 @@ use crate::{Profile, Program, Store};
 pub struct BackupArgs<P: Program> {
     #[command(flatten)]
     client: ClientArgs<P>,
-    /// The node to back up; default: the first available endpoint, or with --local the first endpoint
+    /// The node to back up; default: the first available endpoint or member, or with --local the first endpoint
     #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_address))]
     node: Option<String>,
     /// Back up the node's local state, which may lack acknowledged writes. Works without a quorum

@@ -104,7 +104,7 @@ pub struct ServeArgs<P: Service> {
     json: bool,
     #[command(flatten, next_help_heading = "Timeouts and limits")]
     config: ConfigArgs,
-    /// Maximum client connections, lowered to fit the open-file limit. Peers do not count
+    /// Maximum client connections, lowered to fit the open-file limit. Peers, probes and admin calls do not count
     #[arg(
         long,
         help_heading = "Limits for clients",

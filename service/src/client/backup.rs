@@ -24,12 +24,14 @@ impl Admin {
         self.backup_at(Target::Only(endpoint), proto::Consistency::Local).await
     }
 
-    /// As [`backup`](Self::backup), from the first endpoint that can serve it.
+    /// As [`backup`](Self::backup), from the first endpoint that can serve it, or else from another member.
     ///
     /// # Errors
     ///
     /// `Unavailable` if none can in time.
     pub async fn backup_from_any(&self) -> Result<BackupParts, ClientError> {
+        // A node may be busy with other backups for longer than the timeout.
+        self.connections.update(|router, _| router.allow_members());
         self.backup_at(Target::Any, proto::Consistency::Linearizable).await
     }
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use super::backoff::{Backoff, Retry};
-use super::errors::is_broken;
+use super::errors::{is_broken, is_over_limit};
 use super::lease::{Lease, Stub};
 use super::parts::LEASE;
 use super::routing::{Need, Outcome, Waiting};
@@ -276,8 +276,9 @@ impl Connection {
             Ok(Some(Err(status))) => return (Attempt::NotSent(describe(&status)), Outcome::Broken),
             Ok(None) | Err(_) => return (Attempt::NotSent("no response in time".into()), Outcome::Cancelled),
         };
+        let abandoned = lease.abandoned(lease.waiting(forward, Instant::now()));
         let abandoned = async {
-            lease.abandoned(lease.waiting(forward, Instant::now())).await;
+            abandoned.await;
             if plan.safety == Safety::Write {
                 // No other node may get the request, and this one may still respond.
                 std::future::pending::<()>().await;
@@ -396,6 +397,9 @@ fn classify_status<R>(address: &str, safety: Safety, status: &Status) -> Attempt
     }
     if is_not_sent(status) || matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) {
         return Attempt::NotSent(reason);
+    }
+    if is_over_limit(status) {
+        return retry(reason, None);
     }
     if status.code() == Code::PermissionDenied {
         return Attempt::Failed(ClientError::Refused(reason));

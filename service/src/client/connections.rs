@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, Shared};
+use futures::future::BoxFuture;
 use openconsensus::HealthFault;
-use openconsensus_network_grpc::Dialer;
 use openconsensus_network_grpc::cluster::{ClusterPin, id_in};
+use openconsensus_network_grpc::{ByteCounts, Dialer};
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ use super::connection::TIMEOUT_MAX;
 use super::errors::is_broken;
 use super::lease::{Lease, Metadata, Wire};
 use super::link::{Time, Timing, View};
-use super::routing::{Action, LinkId, Need, Router};
+use super::routing::{Action, LinkId, Need, Outcome, Router};
 use super::{ClientOptions, send_unary};
 use crate::Profile;
 use crate::address::for_clients;
@@ -88,15 +88,26 @@ impl Connections {
     }
 
     /// For a node that calls the client ports of other nodes.
-    pub(crate) fn between_nodes(tls: Option<Tls>) -> Self {
+    pub(crate) fn between_nodes(profile: Profile, tls: Option<Tls>) -> Self {
         // Its channels reconnect without a caller that limits the wait.
         let options = ClientOptions { tls, timeout: Duration::ZERO, ..ClientOptions::default() };
-        Self::new(Profile::default(), Vec::new(), &options, ClusterPin::default())
+        Self::new(profile, Vec::new(), &options, ClusterPin::default())
     }
 
     /// The connection to `address`. It is opened before any request, so after an error nothing was sent.
     pub(crate) async fn channel(&self, address: &str) -> Result<Channel, Status> {
         self.lease(address, Need::Connection, true).detach(self.0.timing.connect).await
+    }
+
+    /// As [`channel`](Self::channel), if the connection leads to the member `id`. The name in `address` may be stale.
+    pub(crate) async fn channel_to_member(&self, id: u64, address: &str) -> Option<Channel> {
+        let (lease, timeout) = (self.lease(address, Need::Address, true), self.0.timing.connect);
+        let opened = tokio::time::timeout(timeout, lease.open(ClusterPin::default())).await.ok()?;
+        if opened.is_err() || lease.node().is_some_and(|node| node != id) {
+            lease.report(Outcome::Broken);
+            return None;
+        }
+        lease.detach(timeout).await.ok()
     }
 
     /// Makes the next call to `address` reconnect. Calls in flight continue.
@@ -186,11 +197,12 @@ impl Connections {
     }
 
     fn wire<'a>(&self, state: &'a mut State, link: LinkId, address: &str) -> &'a mut (Wire, JoinSet<()>) {
-        state.wires.entry(link).or_insert_with(|| (Wire::new(self.dial(address)), JoinSet::new()))
+        state.wires.entry(link).or_insert_with(|| (self.dial(address), JoinSet::new()))
     }
 
-    fn dial(&self, address: &str) -> Shared<BoxFuture<'static, Result<Channel, Status>>> {
-        let (dialer, timeout, address) = (self.0.dialer.clone(), self.0.dial_timeout, address.to_owned());
+    fn dial(&self, address: &str) -> Wire {
+        let (counts, timeout, address) = (ByteCounts::default(), self.0.dial_timeout, address.to_owned());
+        let dialer = self.0.dialer.clone().with_byte_counts(counts.clone());
         let dial = async move {
             let endpoint = Endpoint::from_shared(format!("http://{address}"))
                 .map_err(|error| Status::invalid_argument(format!("{address} is not host:port: {error}")))?
@@ -199,7 +211,7 @@ impl Connections {
                 .connect_timeout(timeout);
             dialer.connect(endpoint).await.map_err(|error| Status::from_error(Box::new(error)))
         };
-        dial.boxed().shared()
+        Wire::new(dial.boxed().shared(), counts)
     }
 
     /// Calls `Status`, which every release serves without a leader.

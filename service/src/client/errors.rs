@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 
+use openconsensus_network_grpc::CONNECTION_LIMIT_KEY;
 use tonic::{Code, Status};
 
 /// Whether either side has rejected the other's certificate, or its lack of one.
@@ -15,6 +16,11 @@ pub(crate) fn is_untrusted(status: &Status) -> bool {
 /// Whether the connection has failed. If not, the node has sent the status.
 pub(super) fn is_broken(status: &Status) -> bool {
     status.source().is_some()
+}
+
+/// Whether the node has rejected the call because it has no slot for the connection.
+pub(super) fn is_over_limit(status: &Status) -> bool {
+    status.metadata().contains_key(CONNECTION_LIMIT_KEY)
 }
 
 /// Whether the request cannot have reached a node.

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, Shared};
+use openconsensus_network_grpc::ByteCounts;
 use openconsensus_network_grpc::cluster::ClusterPin;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -14,6 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::Connections;
+use super::link::Transfer;
 use super::routing::{LinkId, Need, Outcome, Waiting};
 
 /// A connection to one node that adds the client's metadata to each request. Pass it to a generated gRPC client.
@@ -46,13 +48,17 @@ impl Interceptor for Metadata {
 #[derive(Clone)]
 pub(super) struct Wire {
     channel: Shared<BoxFuture<'static, Result<Channel, Status>>>,
+    counts: ByteCounts,
     /// The result of the first probe.
     opened: watch::Sender<Option<Result<(), Status>>>,
 }
 
 impl Wire {
-    pub(super) fn new(channel: Shared<BoxFuture<'static, Result<Channel, Status>>>) -> Self {
-        Self { channel, opened: watch::Sender::new(None) }
+    pub(super) fn new(
+        channel: Shared<BoxFuture<'static, Result<Channel, Status>>>,
+        counts: ByteCounts,
+    ) -> Self {
+        Self { channel, counts, opened: watch::Sender::new(None) }
     }
 
     pub(super) async fn channel(&self) -> Result<Channel, Status> {
@@ -120,6 +126,11 @@ impl Lease {
         self.connections.read(|router, _| router.is_witness(self.link))
     }
 
+    /// The id of the node that the link leads to, if it has reported one.
+    pub(super) fn node(&self) -> Option<u64> {
+        self.connections.read(|router, _| router.node(self.link))
+    }
+
     /// Returns whether the route follows a leader hint.
     pub(super) fn report(&self, outcome: Outcome) -> bool {
         self.has_outcome.store(true, Ordering::Relaxed);
@@ -138,19 +149,28 @@ impl Lease {
     }
 
     /// Resolves when the request should be sent elsewhere. The node is judged while this is polled.
-    pub(super) async fn abandoned(&self, waiting: Waiting) {
-        if waiting.need == Need::Connection {
-            return std::future::pending().await;
+    ///
+    /// Call it before the request is sent, unless that is known to be small.
+    pub(super) fn abandoned(&self, mut waiting: Waiting) -> impl Future<Output = ()> {
+        let (counts, timing, is_small) = (&self.wire.counts, self.connections.timing(), waiting.is_small);
+        let mut transfer = Transfer::new(counts.sent(), counts.received(), waiting.since);
+        async move {
+            if waiting.need == Need::Connection {
+                return std::future::pending().await;
+            }
+            if self.connections.time(Instant::now()) < waiting.since + timing.tick() {
+                tokio::time::sleep(timing.tick()).await;
+            }
+            while !self.connections.update(|router, now| {
+                waiting.is_small =
+                    is_small || transfer.is_over(counts.sent(), counts.received(), timing, now);
+                router.should_leave(&waiting, now)
+            }) {
+                tokio::time::sleep(timing.tick()).await;
+            }
+            // The retry must find the route moved.
+            self.connections.poll_now();
         }
-        let tick = self.connections.timing().tick();
-        if self.connections.time(Instant::now()) < waiting.since + tick {
-            tokio::time::sleep(tick).await;
-        }
-        while !self.connections.update(|router, now| router.should_leave(&waiting, now)) {
-            tokio::time::sleep(tick).await;
-        }
-        // The retry must find the route moved.
-        self.connections.poll_now();
     }
 }
 

@@ -7,6 +7,9 @@ pub(super) type Time = Duration;
 
 const LINGER_MAX: Duration = Duration::from_secs(10);
 
+/// How long a sent byte may take on a link of 250 kbit/s, as the transport's keepalive assumes too.
+const TIME_PER_BYTE: Duration = Duration::from_micros(32);
+
 /// The timeouts of the policy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
@@ -120,5 +123,30 @@ impl Link {
 
     pub(super) fn is_suspect(&self, timing: Timing, now: Time) -> bool {
         self.is_silent(timing, now) || self.viewed.is_some() && !self.is_fit()
+    }
+}
+
+/// The bytes that a connection has carried since an attempt began.
+#[derive(Debug)]
+pub(super) struct Transfer {
+    began: Time,
+    sent_before: u64,
+    received: u64,
+    last_received: Time,
+}
+
+impl Transfer {
+    /// Takes the connection's totals.
+    pub(super) fn new(sent: u64, received: u64, now: Time) -> Self {
+        Self { began: now, sent_before: sent, received, last_received: now }
+    }
+
+    /// Whether no large message can explain the connection's silence: nothing arrives, and what was sent has had the time to.
+    pub(super) fn is_over(&mut self, sent: u64, received: u64, timing: Timing, now: Time) -> bool {
+        if self.received < received {
+            (self.received, self.last_received) = (received, now);
+        }
+        let sending = TIME_PER_BYTE * u32::try_from(sent - self.sent_before).unwrap_or(u32::MAX);
+        self.last_received.max(self.began + sending) + timing.attempt * 3 / 4 <= now
     }
 }

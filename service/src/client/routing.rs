@@ -72,8 +72,8 @@ pub(super) struct Router {
     timing: Timing,
     endpoints: Vec<String>,
     members: (u64, Vec<String>),
-    /// Until then the client keeps to its endpoints, so that it reports a wrong one.
-    has_been_served: bool,
+    /// Set by the first served call. Until then the client keeps to its endpoints, so that it reports a wrong one.
+    allows_members: bool,
     /// The address of the next call.
     route: Option<String>,
     is_route_leader: bool,
@@ -91,7 +91,7 @@ impl Router {
             route: endpoints.first().cloned(),
             endpoints,
             members: (0, Vec::new()),
-            has_been_served: false,
+            allows_members: false,
             is_route_leader: false,
             unreachable: None,
             links: BTreeMap::new(),
@@ -107,7 +107,7 @@ impl Router {
 
     /// The addresses that such calls try in turn.
     pub(super) fn candidates(&self) -> Vec<String> {
-        let members = self.members.1.iter().filter(|_| self.has_been_served);
+        let members = self.members.1.iter().filter(|_| self.allows_members);
         let mut candidates: Vec<String> = Vec::new();
         for address in self.endpoints.iter().chain(members) {
             if !candidates.contains(address) {
@@ -115,6 +115,11 @@ impl Router {
             }
         }
         candidates
+    }
+
+    /// Lets calls turn to the members that the endpoints name, even before one was served.
+    pub(super) fn allow_members(&mut self) {
+        self.allows_members = true;
     }
 
     /// Starts at `address`, unless a leader is known.
@@ -175,6 +180,10 @@ impl Router {
         self.links[&id].viewed.is_some()
     }
 
+    pub(super) fn node(&self, id: LinkId) -> Option<u64> {
+        self.links[&id].view.as_ref().map(|view| view.id)
+    }
+
     pub(super) fn is_witness(&self, id: LinkId) -> bool {
         self.links[&id].view.as_ref().is_some_and(|view| view.is_witness)
     }
@@ -198,7 +207,7 @@ impl Router {
             Outcome::Responded => link.heard = now,
             Outcome::Served => {
                 link.heard = now;
-                self.has_been_served |= is_routed;
+                self.allows_members |= is_routed;
                 // A witness that proxies writes must not draw reads back to itself.
                 if need == Need::Leader && !self.is_witness(id) {
                     self.follow(&address);

@@ -147,7 +147,7 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
-    /// Limits the connections of clients. The default is 1000.
+    /// Limits the connections of clients. Peers, probes and admin calls do not count. The default is 1000.
     pub fn client_connections_max(mut self, connections: u64) -> Self {
         self.plan.client_connections = connections;
         self

@@ -83,7 +83,7 @@ pub(super) fn run<C: NodeTypes>(
         expected,
         own: address.to_owned(),
         guard: ClusterGuard::for_node(&raft),
-        connections: Connections::between_nodes(plan.tls.clone()),
+        connections: Connections::between_nodes(plan.profile, plan.tls.clone()),
     };
     let (dir, inherits) = (plan.data_dir.clone(), matches!(plan.origin, Origin::Peers(_) | Origin::Joins));
     async move {

@@ -30,13 +30,13 @@ pub(super) struct Serving {
 }
 
 impl Ports {
-    /// Binds the node's listen address.
-    pub(super) async fn bind(plan: &Plan) -> Result<Self> {
+    /// Binds the node's listen address. The calls for which `is_exempt` holds take no client slot.
+    pub(super) async fn bind(plan: &Plan, is_exempt: fn(&str) -> bool) -> Result<Self> {
         let (peers, clients) = address::split(&plan.listen);
-        let peers = bind(peers, plan).await?;
+        let peers = bind(peers, plan).await?.with_exempt_calls(is_exempt);
         let mut address = peers.local_addr().to_string();
         let clients = match clients {
-            Some(clients) => Some(bind(clients, plan).await?),
+            Some(clients) => Some(bind(clients, plan).await?.with_exempt_calls(is_exempt)),
             None => None,
         };
         if let Some(clients) = &clients {

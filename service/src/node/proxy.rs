@@ -65,16 +65,27 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let Some(address) = self.upstream.route(&mut request, self.leader_only) else {
+        let Some((id, address)) = self.upstream.route(&mut request, self.leader_only) else {
             return Box::pin(self.local.call(request));
         };
         let Self { mut local, upstream, .. } = self.clone();
         Box::pin(async move {
-            let Ok(channel) = upstream.connections.channel(&address).await else {
+            let Some(channel) = upstream.connections.channel_to_member(id, &address).await else {
                 poll_fn(|context| local.poll_ready(context)).await?;
                 return local.call(request).await;
             };
-            Ok(forward(channel, request).await.unwrap_or_else(|error| {
+            let cluster = request.headers().get(CLUSTER_ID_KEY).cloned();
+            let response = forward(channel, request).await.inspect(|response| {
+                // A node of another cluster may have the member's id.
+                if response
+                    .headers()
+                    .get(CLUSTER_ID_KEY)
+                    .is_some_and(|theirs| Some(theirs) != cluster.as_ref())
+                {
+                    upstream.connections.disconnect(&address);
+                }
+            });
+            Ok(response.unwrap_or_else(|error| {
                 upstream.connections.disconnect(&address);
                 let status = Status::from_error(error.into());
                 let text = format!("forwarding to {address} failed: {}", describe(&status));
@@ -91,12 +102,12 @@ where
 
 impl<C: NodeTypes> Upstream<C> {
     pub(super) fn new(raft: Raft<C>, plan: &Plan) -> Arc<Self> {
-        let connections = Connections::between_nodes(plan.tls.clone());
+        let connections = Connections::between_nodes(plan.profile, plan.tls.clone());
         Arc::new(Self { raft, profile: plan.profile, overrides: plan.peer_via.clone(), connections })
     }
 
     /// The member to forward `request` to, if any. Removes the forwarding metadata, so a request takes one hop at most.
-    fn route(&self, request: &mut http::Request<Body>, leader_only: &[&str]) -> Option<String> {
+    fn route(&self, request: &mut http::Request<Body>, leader_only: &[&str]) -> Option<(u64, String)> {
         let [standard, own] =
             [FORWARD_KEY, self.profile.forward_key].map(|key| request.headers_mut().remove(key));
         let wanted = standard.or(own)?;
@@ -120,7 +131,7 @@ impl<C: NodeTypes> Upstream<C> {
         request.headers_mut().insert(CLUSTER_ID_KEY, format_id(membership.cluster()).parse().ok()?);
         // An override of only the peer port says nothing about a separate client port.
         let covers_clients = |via: &&String| split(via).1.is_some() || split(address).1.is_none();
-        Some(self.overrides.0.get(id).filter(covers_clients).unwrap_or(address).clone())
+        Some((*id, self.overrides.0.get(id).filter(covers_clients).unwrap_or(address).clone()))
     }
 }
 

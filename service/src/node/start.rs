@@ -39,7 +39,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     fencing::check_not_fenced(&plan.data_dir)?;
     let targets = fencing::Targets::load(&plan.data_dir)?;
     // The ports come first, so that a second start of the same node does not touch its files.
-    let ports = Ports::bind(plan).await?;
+    let ports = Ports::bind(plan, |path| access::is_exempt_from_limit(&P::PROFILE, path)).await?;
     let metrics = Port::bind(plan.metrics.as_deref(), "metrics", plan.insecure).await?;
     let dashboard = Port::bind(plan.dashboard.as_deref(), "the dashboard", plan.insecure).await?;
     let address = advertise.unwrap_or_else(|| ports.address().to_owned());

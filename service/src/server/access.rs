@@ -27,6 +27,15 @@ pub(crate) fn is_for_operators(profile: &Profile, path: &str) -> bool {
         || is_restricted(profile, path)
 }
 
+/// Whether the call at `path` must work when clients hold all connection slots: probes, and the calls of operators and other nodes.
+pub(crate) fn is_exempt_from_limit(profile: &Profile, path: &str) -> bool {
+    let (service, method) = split(path);
+    is_for_operators(profile, path)
+        || service == discovery::SERVICE
+        || service == profile.admin_service && matches!(method, "Diagnose" | "Zones")
+        || (service, method) == (tonic_health::pb::health_server::SERVICE_NAME, "Check")
+}
+
 /// Routers take the service from the first segment of the path, and the method from the last.
 fn split(path: &str) -> (&str, &str) {
     (path.split('/').nth(1).unwrap_or_default(), path.rsplit('/').next().unwrap_or_default())

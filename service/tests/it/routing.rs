@@ -15,7 +15,7 @@ use std::time::Duration;
 use backoff::{Backoff, Retry};
 use client::{Caller, Client, TIMING};
 use fastrand::Rng;
-use link::View;
+use link::{Transfer, View};
 use policy::{Need, Outcome, Router};
 use world::{Access, Fault, World};
 
@@ -126,7 +126,7 @@ fn calls_in_flight_complete_soon_after_the_cluster_works() {
 #[test]
 fn judgement_outlives_cancelled_calls() {
     for_seeds(|random| {
-        // After these two faults, only the node or the keepalive ends a call in flight.
+        // After these two faults, only the node or the keepalive ends a large call in flight.
         FAULTS.into_iter().chain([Fault::StalledFollower, Fault::DeadConnections]).try_for_each(|fault| {
             let (patience, gap) = (ms(random.u64(200..500)), ms(random.u64(..200)));
             let callers = needs(random).iter().map(|need| Caller { patience, gap, ..Caller::new(*need) });
@@ -140,6 +140,19 @@ fn small_write_in_flight_leaves_a_dead_connection() {
     for_seeds(|random| {
         recovers(random, Fault::DeadConnections, vec![Caller { is_small: true, ..Caller::new(Need::Leader) }])
     });
+}
+
+#[test]
+fn only_bytes_in_flight_explain_a_silent_connection() {
+    let over_after = |sent: u64, receives_until| {
+        let mut transfer = Transfer::new(5000, 5000, ms(0));
+        (0..)
+            .step_by(100)
+            .find(|now| transfer.is_over(5000 + sent, 5000 + *now.min(&receives_until), TIMING, ms(*now)))
+    };
+    assert_eq!(over_after(0, 0), Some(1500));
+    assert_eq!(over_after(100, 20_000), Some(21_500), "a large response");
+    assert_eq!(over_after(1_000_000, 0), Some(33_500), "a large request");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The typed client and its protocol.
 
+mod crowds;
 mod failover;
 mod merging;
 mod payloads;
@@ -280,6 +281,9 @@ async fn queries_that_panic_or_block_leave_the_node_running() {
         let rejected = async || if 0 < requests("not_ready") { Ok(()) } else { Err("no query was rejected") };
         poll(TIMEOUT, INTERVAL, rejected).await.unwrap();
         assert_eq!(BLOCKED.available_permits(), 0);
+        // Neither a write nor a read on that thread, as of a leader task, waits for them.
+        assert_eq!(client.write(&add("a", 1)).await, Ok(2));
+        assert_eq!(node.read(|state| state.0["a"]).unwrap(), 2);
         *RELEASED.0.lock().unwrap() = true;
         RELEASED.1.notify_all();
     });

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use openconsensus_service::proto::{ADMIN_SERVICE, FORWARD_KEY, StatusResponse};
 use tokio::io::copy_bidirectional;
 use tokio::time::timeout;
 
@@ -13,7 +14,8 @@ use crate::common::builder;
 struct Relay {
     address: String,
     target: watch::Sender<String>,
-    is_hung: watch::Sender<bool>,
+    /// How many of the first connections drop all data.
+    hung: watch::Sender<usize>,
     open: Arc<AtomicUsize>,
     accepted: Arc<AtomicUsize>,
 }
@@ -24,23 +26,22 @@ impl Relay {
         let relay = Self {
             address: listener.local_addr().unwrap().to_string(),
             target: watch::Sender::new(target.into()),
-            is_hung: watch::Sender::new(false),
+            hung: watch::Sender::new(0),
             open: Arc::default(),
             accepted: Arc::default(),
         };
-        let (target, is_hung, open) = (relay.target.clone(), relay.is_hung.clone(), relay.open.clone());
+        let (target, hung, open) = (relay.target.clone(), relay.hung.clone(), relay.open.clone());
         let accepted = relay.accepted.clone();
         tokio::spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
-                let (target, mut is_hung, open) =
-                    (target.borrow().clone(), is_hung.subscribe(), open.clone());
-                accepted.fetch_add(1, Ordering::Relaxed);
+                let (target, mut hung, open) = (target.borrow().clone(), hung.subscribe(), open.clone());
+                let number = accepted.fetch_add(1, Ordering::Relaxed);
                 tokio::spawn(async move {
                     let Ok(mut node) = TcpStream::connect(target).await else { return };
                     open.fetch_add(1, Ordering::Relaxed);
                     tokio::select! {
                         biased;
-                        () = async { drop(is_hung.wait_for(|is_hung| *is_hung).await) } => std::future::pending().await,
+                        () = async { drop(hung.wait_for(|hung| number < *hung).await) } => std::future::pending().await,
                         _ = copy_bidirectional(&mut client, &mut node) => {}
                     }
                     open.fetch_sub(1, Ordering::Relaxed);
@@ -48,6 +49,10 @@ impl Relay {
             }
         });
         relay
+    }
+
+    fn hang_open_connections(&self) {
+        self.hung.send_replace(self.accepted.load(Ordering::Relaxed));
     }
 }
 
@@ -82,11 +87,61 @@ async fn subscription_leaves_a_hung_connection_and_spare_connections_close() {
     let direct = super::client::<Counters>(&cluster.addresses);
     direct.write(&add("a", 1)).await.unwrap();
     subscription.next().await.unwrap();
-    used.is_hung.send_replace(true);
+    used.hung.send_replace(usize::MAX);
     direct.write(&add("a", 1)).await.unwrap();
     // After 5 s without a response, a feed opens another stream whatever the node's state.
     assert_eq!(timeout(Duration::from_secs(4), subscription.next()).await.unwrap().unwrap().response, 2);
     cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn lone_call_leaves_a_dead_connection_before_the_keepalive() {
+    let (_dir, node) = single::<Counters>().await;
+    let relay = Relay::to(node.address()).await;
+    let options = ClientOptions { attempt_timeout: Duration::from_millis(400), ..options() };
+    let client = Client::<Counters>::with_options([&relay.address], options);
+    client.write(&add("a", 1)).await.unwrap();
+    // The keepalive takes 10 s.
+    let client = client.with_timeout(Duration::from_secs(8));
+    relay.hang_open_connections();
+    assert_eq!(client.query(&"a".into()).await, Ok(1));
+    relay.hang_open_connections();
+    assert_eq!(client.write(&add("a", 1)).await, Ok(2));
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn proxy_reconnects_to_a_name_that_led_to_another_node() {
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), addresses(3));
+    let name = Relay::to(&addresses[1]).await;
+    // The first node's port for clients has a name that only proxies and clients use.
+    let first = format!("{}/{}", addresses[0], addresses[2]);
+    let advertised = format!("{}/{}", addresses[0], name.address);
+    let members = [(1, advertised.clone()), (2, addresses[1].clone())];
+    let node = |id: u64, address| {
+        builder(&dir.path().join(id.to_string()), address).id(id).initial_members(members.clone())
+    };
+    let first = node(1, &first).advertise(&advertised).start().await.unwrap();
+    let second = node(2, &addresses[1]).start().await.unwrap();
+    second.raft().wait(TIMEOUT).membership("both nodes", |members| members.is_member(2)).await.unwrap();
+
+    let channel = Endpoint::from_shared(format!("http://{}", addresses[1])).unwrap().connect().await.unwrap();
+    let responder = async || {
+        let (mut client, mut request) = (tonic::client::Grpc::new(channel.clone()), Request::new(()));
+        request.metadata_mut().insert(FORWARD_KEY, name.address.parse().unwrap());
+        client.ready().await.unwrap();
+        let path = format!("/{ADMIN_SERVICE}/Status").try_into().unwrap();
+        let response: Response<StatusResponse> =
+            client.unary(request, path, ProstCodec::default()).await.unwrap();
+        response.into_inner().status.unwrap().id
+    };
+    assert_eq!(responder().await, 2);
+    name.target.send_replace(addresses[2].clone());
+    poll(TIMEOUT, INTERVAL, async || if responder().await == 1 { Ok(()) } else { Err("not proxied") })
+        .await
+        .unwrap();
+    first.shutdown().await;
+    second.shutdown().await;
 }
 
 #[tokio::test]

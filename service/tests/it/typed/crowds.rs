@@ -1,0 +1,131 @@
+//! Callers that hold a node's connections or slots must not starve others.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use openconsensus_service::proto::Failure;
+use openconsensus_service::proto::data::Gap;
+use openconsensus_service::server::history::{Format, History};
+use tokio::io::AsyncWriteExt;
+use tokio_stream::StreamExt;
+
+use super::*;
+use crate::common::builder;
+
+async fn get(node: &Node<Counters>, path: &str) -> String {
+    let mut stream = TcpStream::connect(node.metrics_address().unwrap()).await.unwrap();
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: node\r\n\r\n").as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
+}
+
+#[tokio::test]
+async fn full_client_slots_leave_admin_calls_joins_and_readiness_working() {
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), addresses(2));
+    let node = |name, address| {
+        builder(&dir.path().join(name), address)
+            .peers([&addresses[0]])
+            .client_connections_max(1)
+            .metrics("127.0.0.1:0")
+    };
+    let first = node("first", &addresses[0]).start().await.unwrap();
+    // Its connection stays open, and takes no slot.
+    let admin = client::<Counters>([first.address()]);
+    admin.status(first.address()).await.unwrap();
+    let holder = client::<Counters>([first.address()]);
+    assert_eq!(holder.write(&add("a", 1)).await, Ok(1));
+
+    let late = client::<Counters>([first.address()]);
+    let error = late.with_timeout(Duration::from_millis(500)).write(&add("a", 1)).await.unwrap_err();
+    assert!(matches!(error, ClientError::Unavailable { .. }), "the write had no effect, but: {error}");
+
+    let second = node("second", &addresses[1]).start().await.unwrap();
+    let is_ready = async || {
+        Some(get(&second, "/readyz").await).filter(|text| !text.contains("200 OK")).map_or(Ok(()), Err)
+    };
+    poll(TIMEOUT, INTERVAL, is_ready).await.unwrap();
+    assert_eq!(late.compare(TIMEOUT).await.unwrap().replicas.len(), 2);
+    assert!(late.backup(first.address()).await.unwrap().next().await.unwrap().is_some());
+    assert_eq!(holder.write(&add("a", 1)).await, Ok(2));
+    first.shutdown().await;
+    second.shutdown().await;
+}
+
+#[tokio::test]
+async fn idle_http_connections_do_not_delay_probes() {
+    let cluster = Cluster::start(1, |builder| builder.metrics("127.0.0.1:0")).await;
+    let node = &cluster.nodes[0];
+    let mut idle = Vec::new();
+    for _ in 0..64 {
+        idle.push(TcpStream::connect(node.metrics_address().unwrap()).await.unwrap());
+    }
+    // They time out after 10 s.
+    let response = tokio::time::timeout(Duration::from_secs(8), get(node, "/live")).await.unwrap();
+    assert!(response.contains("200 OK"), "{response}");
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a long run"]
+async fn backup_leaves_a_node_whose_scan_slots_are_full() {
+    let cluster = Cluster::start(2, |builder| builder).await;
+    let mut permits = Vec::new();
+    while let Ok(permit) = cluster.nodes[0].admin().scan_limit().acquire().await {
+        permits.push(permit);
+    }
+    for endpoints in [&cluster.addresses[..], &cluster.addresses[..1]] {
+        let admin = client::<Counters>(endpoints).with_timeout(Duration::from_secs(10));
+        assert!(admin.backup_from_any().await.unwrap().next().await.unwrap().is_some());
+    }
+    cluster.shutdown().await;
+}
+
+/// A watch of the key `b`, which counts the batches that it looks at. A batch is one key and its index.
+struct Watch(Arc<AtomicUsize>);
+
+impl Format for Watch {
+    type Batch = (&'static str, u64);
+    type Entry = u64;
+    type Response = Option<Vec<u64>>;
+
+    fn entries(&self, (key, index): &Self::Batch, _: u64) -> impl Iterator<Item = (u64, u64)> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        (*key == "b").then_some((*index, *index)).into_iter()
+    }
+
+    fn key_range(&self) -> Option<(&[u8], Option<&[u8]>)> {
+        Some((b"b", Some(b"b\0")))
+    }
+
+    fn page(entries: Vec<u64>, _: u64) -> Self::Response {
+        Some(entries)
+    }
+
+    fn gap(_: Gap) -> Self::Response {
+        None
+    }
+
+    fn failure(failure: Failure) -> Self::Response {
+        panic!("{failure:?}")
+    }
+}
+
+#[tokio::test]
+async fn idle_watch_neither_looks_at_other_keys_nor_falls_behind() {
+    let (_dir, node) = single::<Counters>().await;
+    let history = History::<(&str, u64)>::new(10).with_keys(|(key, _), visit| visit(key.as_bytes()));
+    let (history, seen) = (Arc::new(history), Arc::<AtomicUsize>::default());
+    // Beyond the node's own log, whose index would look like that of a snapshot.
+    history.reset(1000);
+    let mut responses = history.stream(node.raft().clone(), Watch(seen.clone()), 1000);
+    let mut next = async || responses.next().await.unwrap().unwrap();
+    assert_eq!(next().await, Some(vec![]));
+    for index in 1001..=1100 {
+        history.add(&(index..index + 1), (if index == 1100 { "b" } else { "a" }, index), Some(index), 1);
+    }
+    assert_eq!((next().await, seen.load(Ordering::Relaxed)), (Some(vec![1100]), 1));
+    history.observe_applied(2000);
+    assert_eq!(next().await, None, "a snapshot may have changed the key");
+    node.shutdown().await;
+}
