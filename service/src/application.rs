@@ -1,27 +1,16 @@
 //! `Application`: the state, commands and queries from which the crate builds a service.
 
-mod prelude;
-mod recorded;
-
-use std::io;
-
 use openconsensus::TypeConfig;
 use openconsensus_store_state::StoredConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::proto::data;
-use crate::server::DataService;
+use crate::BoxError;
 use crate::store::{Queryable, Store};
-use crate::{BoxError, NodeHandle, Profile, Program, Service, Services};
-
-pub(crate) use prelude::after_prelude;
-pub(crate) use recorded::AppliedBatch;
-pub use recorded::{Recorded, RecordedMachine, RecordedReader};
 
 /// A replicated service. Its store defines the state and the commands, and this trait adds the queries.
 pub trait Application: Sized + 'static {
-    /// The name of the program: lowercase letters, digits and hyphens. See [`Profile::new`].
+    /// The name of the program: lowercase letters, digits and hyphens. See [`Profile::new`](crate::Profile::new).
     const NAME: &'static str;
 
     /// The version in `status`, `--version` and the metrics.
@@ -74,43 +63,3 @@ pub type CommandOf<A> = <<<A as Application>::Store as Store>::Types as TypeConf
 
 /// The response type of an [`Application`].
 pub type ResponseOf<A> = <<<A as Application>::Store as Store>::Types as TypeConfig>::Response;
-
-impl<A: Application> Program for A {
-    const PROFILE: Profile = Profile::new(A::NAME, A::VERSION);
-
-    type Client = crate::Client<A>;
-}
-
-impl<A: Application> Service for A {
-    type Store = Recorded<A::Store>;
-
-    const DESCRIPTORS: &'static [&'static [u8]] = &[data::DESCRIPTORS];
-
-    fn services(node: &NodeHandle<Self>) -> Services {
-        DataService::services(node)
-    }
-}
-
-impl<A: Application> NodeHandle<A> {
-    /// Calls `read` with the local state, on this thread, so keep it short. The state may be stale unless
-    /// [`Raft::read`](openconsensus::Raft::read) was called first.
-    ///
-    /// # Errors
-    ///
-    /// The state is closed or unreadable.
-    pub fn read<T>(&self, read: impl FnOnce(&<A::Store as Queryable>::View) -> T) -> io::Result<T> {
-        A::Store::read(self.reader(), read).map(|(result, _)| result)
-    }
-
-    /// Evaluates a linearizable query on this node, on a blocking thread.
-    ///
-    /// # Errors
-    ///
-    /// No leader confirms the read, the state is unreadable, or the query fails or panics.
-    pub async fn query(&self, query: A::Query) -> Result<A::Output, BoxError> {
-        self.raft().read().await?;
-        let reader = self.reader().clone();
-        let evaluate = move || A::Store::read_slowly(&reader, |state| A::query(state, query));
-        tokio::task::spawn_blocking(evaluate).await??.0
-    }
-}

@@ -19,6 +19,7 @@ mod lease;
 mod link;
 mod merge;
 mod parts;
+mod program;
 mod routing;
 mod rpc;
 mod session;
@@ -41,6 +42,7 @@ pub use feed::{Feed, Page};
 pub use lease::{Metadata, Stub};
 pub use merge::{Merger, Responses, WriteProtocol};
 pub use parts::{BackupParts, Part, Parts};
+pub use program::Program;
 pub(crate) use rpc::send_unary;
 #[cfg(feature = "cli")]
 pub(crate) use subscription::EncodedSubscription;
@@ -136,8 +138,4 @@ impl From<ClientError> for Failure {
         };
         Self { exit, text: error.to_string() }
     }
-}
-
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -30,12 +30,15 @@ pub mod settings;
 pub mod store;
 pub mod testing;
 mod tls;
+mod typed;
 
-pub use application::{Application, CommandOf, Recorded, RecordedMachine, RecordedReader, ResponseOf};
+pub use application::{Application, CommandOf, ResponseOf};
 pub use autopilot::Autopilot;
 #[cfg(feature = "cli")]
 pub use cli::{main, main_with, main_with_store};
-pub use client::{Admin, Applied, Client, ClientError, ClientOptions, Gap, SubscribeError, Subscription};
+pub use client::{
+    Admin, Applied, Client, ClientError, ClientOptions, Gap, Program, SubscribeError, Subscription,
+};
 pub use node::{Leader, Node, NodeBuilder, NodeHandle, Service};
 pub use openconsensus::{
     Config, Freshness, LogId, LogTime, NodeOptions, RemovedField, Schema, Stamp, Tuning, WriteError,
@@ -47,7 +50,8 @@ pub use openconsensus_network_grpc::{Tls, TlsConfig};
 pub use openconsensus_snapshot_store::State;
 pub use openconsensus_store_state::BoxError;
 pub use process::outcome::{Exit, Failure as Error};
-pub use profile::{Profile, Program};
+pub use profile::Profile;
 #[cfg(feature = "snapshot-store")]
 pub use store::InMemory;
 pub use store::{NodeTypes, Store};
+pub use typed::{Recorded, RecordedMachine, RecordedReader};

@@ -1,8 +1,9 @@
 //! One node of a service: its stores, ports and background tasks.
 
+mod access;
 mod builder;
 mod compare;
-pub(crate) mod discovery;
+mod discovery;
 mod disk_full;
 mod exposition;
 pub mod fencing;

@@ -2,20 +2,6 @@
 
 use crate::proto::{ADMIN_SERVICE, FORWARD_KEY};
 
-/// A program that runs or administers nodes. Every [`Application`](crate::Application) is one.
-pub trait Program: 'static {
-    /// Its names.
-    const PROFILE: Profile;
-
-    /// Its client.
-    type Client: From<crate::client::Connection>;
-
-    /// Changes the output of `status --json`, for example to keep keys that scripts depend on.
-    fn amend_status(status: serde_json::Value) -> serde_json::Value {
-        status
-    }
-}
-
 /// The name and version of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Profile {

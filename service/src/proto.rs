@@ -2,6 +2,8 @@
 
 pub mod data;
 
+use std::time::Duration;
+
 use openconsensus::{Commands, Freshness, SessionId, SessionWrite, TypeConfig};
 
 #[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
@@ -126,4 +128,9 @@ pub fn in_session<C: TypeConfig>(
             .push(command, Some(SessionWrite { session: session.into(), number: *number, oldest_open }));
     }
     Ok(in_session)
+}
+
+/// A duration as the protocols carry it.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

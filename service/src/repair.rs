@@ -8,7 +8,6 @@
 
 mod backup;
 mod copy;
-mod envelope;
 mod survey;
 mod witnesses;
 
@@ -28,9 +27,10 @@ use crate::process::outcome::{Failure, Result};
 use crate::process::progress::Progress;
 use crate::store::{Identity, StoreOptions};
 
+pub use crate::store::envelope::backup_stream;
+pub use crate::store::inspection::{Inspection, Survivor};
 pub use backup::{BackupFile, BackupInfo};
-pub use envelope::backup_stream;
-pub use survey::{Choice, Inspection, Survey, Survivor};
+pub use survey::{Choice, Survey};
 
 /// The first node of a new cluster.
 #[derive(Clone, Debug)]

@@ -1,11 +1,9 @@
 //! The administration service, and the parts from which a program builds a gRPC service of its own.
 
-pub(crate) mod access;
 mod admin;
 mod backup;
 mod concurrency;
 mod control;
-mod data;
 mod disk_space;
 pub mod failures;
 mod health;
@@ -23,14 +21,12 @@ use std::time::Instant;
 use openconsensus_store_common::reserve::Reserve;
 
 pub use admin::AdminService;
-pub(crate) use admin::{LEADER_ONLY, NetworkStatus};
+pub(crate) use admin::{LEADER_ONLY, NetworkStatus, RESTRICTED};
 pub use concurrency::ConcurrencyLimit;
-pub(crate) use data::DataService;
 pub use disk_space::ensure_disk_space;
 pub use intake::{Guarded, Intake, RequestPermits};
 pub use outcomes::Outcomes;
 pub use status::DiskBytes;
-pub(crate) use status::STATE_MARKERS;
 pub use streams::serve_stream;
 
 /// The facts about a node that its status reports in addition to its metrics.

@@ -1,7 +1,9 @@
 //! `Store`: how a node opens its log and state machine, and the supplied implementations.
 
+pub(crate) mod envelope;
 #[cfg(feature = "fjall")]
 mod fjall;
+pub(crate) mod inspection;
 #[cfg(feature = "snapshot-store")]
 mod memory;
 #[cfg(feature = "redb")]
@@ -17,12 +19,12 @@ use openconsensus_wal::disk::ReadOnly;
 use openconsensus_wal::{WalOptions, inspect};
 
 use crate::Error;
-use crate::repair::Inspection;
 
 #[cfg(feature = "fjall")]
 pub use self::fjall::Fjall;
 #[cfg(feature = "redb")]
 pub use self::redb::Redb;
+pub(crate) use inspection::{Inspection, Survivor};
 #[cfg(feature = "snapshot-store")]
 pub use memory::InMemory;
 pub use openconsensus_store_common::{Identity, OpenError};
@@ -36,6 +38,10 @@ pub const SUPPLIED_FILES: &[&str] = &[
     StoreKind::Redb.marker(),
     StoreKind::Snapshot.marker(),
 ];
+
+/// The file or directory that marks each supplied store.
+const STATE_MARKERS: [&str; 3] =
+    [StoreKind::Redb.marker(), StoreKind::Fjall.marker(), StoreKind::Snapshot.marker()];
 
 /// A [`TypeConfig`] with numeric ids and `host:port` addresses. Implemented automatically.
 pub trait NodeTypes: SendConfig + TypeConfig<NodeId = u64, Node = String> {}
@@ -175,7 +181,7 @@ impl StoreOptions {
 ///
 /// The directory is unreadable.
 pub fn has_supplied_store(dir: &Path) -> Result<bool, Error> {
-    for marker in crate::server::STATE_MARKERS {
+    for marker in STATE_MARKERS {
         if files::len(&dir.join(marker)).map_err(Error::refused)?.is_some() {
             return Ok(true);
         }

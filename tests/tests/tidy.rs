@@ -170,6 +170,72 @@ fn layers_import_only_from_lower_layers() {
 }
 
 #[test]
+fn service_layers_import_only_from_lower_layers() {
+    const LAYERS: &str = "process address tls proto grpc http profile metrics alerts \
+        store settings payload outgrow application client server dashboard node autopilot repair typed testing cli";
+    /// The first segment of each path that `text` begins with: `a::b` or `{a::{b, c}, D}`.
+    fn heads(text: &str) -> Vec<&str> {
+        fn head(text: &str) -> &str {
+            text.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
+        }
+        let (mut heads, mut depth) = (vec![head(text)], 0);
+        for (at, c) in text.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            match (depth, c) {
+                (..=0, _) => break,
+                (1, '{' | ',') => heads.push(head(&text[at + 1..])),
+                _ => {}
+            }
+        }
+        heads.retain(|head| !head.is_empty());
+        heads
+    }
+    /// The module that defines `name`, which the crate's root may re-export.
+    fn module_of(name: &str) -> &str {
+        static ROOT: LazyLock<String> = LazyLock::new(|| read("service/src/lib.rs"));
+        let mut exports =
+            ROOT.split("pub use ").skip(1).filter_map(|export| export.split(';').next()?.split_once("::"));
+        let has_name =
+            |names: &str| names.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == name);
+        exports.find(|(_, names)| has_name(names)).map_or(name, |(module, _)| module)
+    }
+    fn rule(source: &Source, found: &mut Findings) {
+        let Some(file) = source.path.strip_prefix("service/src/") else { return };
+        if !source.is_rust() || file == "lib.rs" || file.ends_with("/tests.rs") {
+            return;
+        }
+        let level = |module: &str| LAYERS.split_whitespace().position(|layer| layer == module);
+        let own = file.split(['.', '/']).next().unwrap_or_default();
+        if level(own).is_none() {
+            return found.add(source, 1, format!("`{own}` is in no layer"));
+        }
+        for root in ["crate::".to_owned(), "super::".repeat(file.split('/').count())] {
+            for (at, _) in source.code.match_indices(&root) {
+                let line = source.line_at(at);
+                for module in heads(&source.code[at + root.len()..]).into_iter().map(module_of) {
+                    if level(own) < level(module) && !source.is_test(line) {
+                        found.add(source, line, format!("`{own}` imports the higher layer `{module}`"));
+                    }
+                }
+            }
+        }
+    }
+    check(
+        rule,
+        &[
+            ("service/src/store.rs", "use crate::repair::Inspection;\n"),
+            (
+                "service/src/store/redb.rs",
+                "use crate::{\n    process::{outcome, stderr},\n    NodeHandle,\n};\n",
+            ),
+            ("service/src/store/redb.rs", "fn f() { super::super::server::f(); }\n"),
+            ("service/src/unlisted.rs", "fn f() {}\n"),
+        ],
+        &[("service/src/node/start.rs", "use crate::{Store, grpc::{node, cli}};\nuse super::cli;\n")],
+    );
+}
+
+#[test]
 fn base_types_import_only_modules_declared_before_them() {
     fn rule(source: &Source, found: &mut Findings) {
         let Some(file) = source.path.strip_prefix("openconsensus/src/types/") else { return };

@@ -76,7 +76,7 @@ impl<P: Program> TlsArgs<P> {
 
 #[cfg(feature = "tls")]
 fn load([cert, key, ca]: [&PathBuf; 3], cluster: &str, optional: bool, age: Duration) -> Result<Tls> {
-    let connection_age_ms_max = crate::client::millis(age);
+    let connection_age_ms_max = crate::proto::millis(age);
     let config = crate::TlsConfig::new(cluster, cert, key, ca);
     Tls::new(crate::TlsConfig { optional, connection_age_ms_max, ..config }).map_err(Failure::usage)
 }

@@ -10,10 +10,10 @@ use prost::Message;
 use tonic::Request;
 
 use super::call::{Plan, Safety, Target};
-use super::{ClientError, ClientOptions, Connection, MemberChange, SnapshotTaken, millis};
+use super::{ClientError, ClientOptions, Connection, MemberChange, SnapshotTaken};
 use crate::Profile;
 use crate::address::for_clients;
-use crate::proto::{self, Diagnosis, Fallible, Member, Membership, NodeStatus};
+use crate::proto::{self, Diagnosis, Fallible, Member, Membership, NodeStatus, millis};
 
 /// How long a member may take to send its status before the client also asks through an endpoint.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);

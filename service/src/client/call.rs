@@ -15,10 +15,10 @@ use super::errors::{is_broken, is_over_limit};
 use super::lease::{Lease, Stub};
 use super::parts::LEASE;
 use super::routing::{Need, Outcome, Waiting};
-use super::{ClientError, Connection, describe, is_not_sent, is_untrusted, millis};
+use super::{ClientError, Connection, describe, is_not_sent, is_untrusted};
 use crate::address::for_clients;
 use crate::proto::failure::Kind;
-use crate::proto::{Failure, Fallible};
+use crate::proto::{Failure, Fallible, millis};
 
 /// The least time that a retry needs before the deadline, capped at a quarter of the timeout. A retry with less would
 /// likely time out, and turn a write that definitely had no effect into one with an unknown outcome.

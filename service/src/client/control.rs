@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::call::{Safety, Target};
-use super::{Admin, ClientError, millis};
-use crate::proto;
+use super::{Admin, ClientError};
+use crate::proto::{self, millis};
 
 impl Admin {
     /// Forces the node at `endpoint` to start an election, and returns the term that it wins.

@@ -15,8 +15,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
 use super::call::retry_min;
-use super::{ClientError, Connection, Stub, millis};
-use crate::proto::{Fallible, Session};
+use super::{ClientError, Connection, Stub};
+use crate::proto::{Fallible, Session, millis};
 use task::{NotApplied, Queued};
 
 /// A larger command gains nothing from sharing a request, and would delay the others.

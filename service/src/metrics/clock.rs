@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use crate::client::millis;
+use crate::proto::millis;
 
 /// The largest difference between two clocks that is no fault. `alerts.yml` has the same threshold.
 pub(crate) const SKEW_MS_MAX: u64 = 3000;

@@ -46,7 +46,7 @@ pub(super) const REQUEST_BYTES_MAX: usize = 4096;
 const CALL_INTERVAL_MAX: Duration = Duration::from_millis(1250);
 
 /// The name of the gRPC service.
-pub(crate) const SERVICE: &str = "openconsensus.discovery.v1.Discovery";
+pub(super) const SERVICE: &str = "openconsensus.discovery.v1.Discovery";
 
 /// The part of a node that other nodes discover. Every node has one, so that no node bootstraps over its cluster.
 pub(super) struct Discovery<C: NodeTypes> {

@@ -22,14 +22,14 @@ use super::proxy::Upstream;
 use super::readiness::Health;
 use super::usage::Usage;
 use super::{
-    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, compare, disk_full, fencing,
+    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, access, compare, disk_full, fencing,
     initialize, leader, moved, retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::grpc::raw::RawServer;
 use crate::http::{Port, Telling};
 use crate::process::outcome::{Failure, Result};
-use crate::server::{AdminService, NodeInfo, access};
+use crate::server::{AdminService, NodeInfo};
 use crate::{Store, proto};
 
 pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {

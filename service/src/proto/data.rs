@@ -5,7 +5,7 @@ use std::time::Duration;
 use openconsensus::Freshness;
 
 use super::Consistency;
-use crate::client::millis;
+use super::millis;
 
 #[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
 mod generated {

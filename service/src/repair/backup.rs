@@ -9,12 +9,12 @@ use openconsensus::{ClusterId, LogId, Snapshot, SnapshotMeta, snapshot_stream};
 use openconsensus_network_grpc::cluster::format_id;
 use openconsensus_store_state::Backup;
 
-use super::envelope::{Envelope, read_header};
 use crate::client::BackupParts;
 use crate::process::atomic_file::AtomicFile;
 use crate::process::compressed;
 use crate::process::outcome::{Failure, Result};
 use crate::process::progress::Progress;
+use crate::store::envelope::{Envelope, read_header};
 use crate::{NodeTypes, Profile, Store};
 
 /// A verified backup of a cluster on the store `S`.

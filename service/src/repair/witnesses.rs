@@ -8,9 +8,8 @@ use openconsensus::{
 };
 use openconsensus_wal::{WalLog, WitnessFiles};
 
-use super::Target;
 use super::copy::{self, Source};
-use super::survey::{self, Inspection, Survivor};
+use super::{Inspection, Survivor, Target, survey};
 use crate::node::witness;
 use crate::process::new_directory::NewDirectory;
 use crate::process::outcome::{Failure, Result};

@@ -35,7 +35,7 @@ pub(crate) const LEADER_ONLY: &[&str] = &[
 ];
 
 /// The methods that may need an admin certificate: all but `BeginSession`, `Status`, `Diagnose` and `Zones`.
-pub(super) const RESTRICTED: &[&str] = &[
+pub(crate) const RESTRICTED: &[&str] = &[
     "Backup",
     "Compare",
     "AddMember",

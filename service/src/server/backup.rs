@@ -7,7 +7,7 @@ use super::ConcurrencyLimit;
 use super::failures::{IntoFailure, failed};
 use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
 use crate::proto::{BackupPart, Failure};
-use crate::repair::backup_stream;
+use crate::store::envelope::backup_stream;
 use crate::{NodeTypes, Profile};
 
 /// Streams a snapshot that is as fresh as requested. It counts towards `limit`, because it keeps files open.

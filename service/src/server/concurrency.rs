@@ -30,7 +30,7 @@ impl Default for ConcurrencyLimit {
 
 impl ConcurrencyLimit {
     /// A separate limit of `count` operations, which errors call `what`.
-    pub(super) fn new(count: usize, what: &'static str) -> Self {
+    pub(crate) fn new(count: usize, what: &'static str) -> Self {
         Self { free: Arc::new(Semaphore::new(count)), count, what }
     }
 

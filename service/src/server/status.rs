@@ -6,7 +6,6 @@ mod faults;
 mod losses;
 
 use openconsensus::{Histograms, MetricsWatch, PeerMetrics, RaftMetrics, Standing};
-use openconsensus_store_state::StoreKind;
 
 use super::health::HealthTracker;
 use super::{NetworkStatus, NodeInfo};
@@ -21,10 +20,6 @@ pub use disk::DiskBytes;
 pub(super) use disk::Layout;
 use disk::Unmeasured;
 pub(super) use losses::zones;
-
-/// The file or directory that marks each supplied store.
-pub(crate) const STATE_MARKERS: [&str; 3] =
-    [StoreKind::Redb.marker(), StoreKind::Fjall.marker(), StoreKind::Snapshot.marker()];
 
 /// The parts of a node that its status describes.
 pub(super) struct Sources<'a, C: NodeTypes> {

@@ -10,11 +10,10 @@ use openconsensus_store_state::{StoreKind, StoredConfig};
 use openconsensus_wal::{WalLog, WalOptions};
 
 use super::{
-    Identity, NodeTypes, OpenError, Opened, Queryable, SUPPLIED_FILES, Store, StoreOptions,
-    has_supplied_store,
+    Identity, Inspection, NodeTypes, OpenError, Opened, Queryable, SUPPLIED_FILES, Store, StoreOptions,
+    Survivor, has_supplied_store,
 };
 use crate::Error;
-use crate::repair::{Inspection, Survivor};
 
 /// Keeps the tables of the redb [`Application`] `A` on disk. `C` has its commands and responses.
 #[derive(Debug, Default)]

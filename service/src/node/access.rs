@@ -6,13 +6,13 @@ use tonic::Status;
 use tonic::codegen::http::Request;
 use tonic::server::NamedService;
 
-use super::admin::RESTRICTED;
+use super::discovery;
 use crate::Profile;
-use crate::node::discovery;
 use crate::proto::ADMIN_SERVICE;
+use crate::server::RESTRICTED;
 
 /// Rejects a restricted call from a client without an admin certificate.
-pub(crate) fn check<B>(profile: &Profile, request: &Request<B>) -> Result<(), Status> {
+pub(super) fn check<B>(profile: &Profile, request: &Request<B>) -> Result<(), Status> {
     if is_restricted(profile, request.uri().path()) && !is_admin(request.extensions()) {
         return Err(Status::permission_denied("this call needs an admin certificate"));
     }
@@ -20,7 +20,7 @@ pub(crate) fn check<B>(profile: &Profile, request: &Request<B>) -> Result<(), St
 }
 
 /// Whether `path` is that of a call with which an operator inspects or repairs the cluster.
-pub(crate) fn is_for_operators(profile: &Profile, path: &str) -> bool {
+pub(super) fn is_for_operators(profile: &Profile, path: &str) -> bool {
     let (service, method) = split(path);
     service == ADMIN_SERVICE
         || service == profile.admin_service && matches!(method, "Status" | "BeginSession")
@@ -28,7 +28,7 @@ pub(crate) fn is_for_operators(profile: &Profile, path: &str) -> bool {
 }
 
 /// Whether the call at `path` must work when clients hold all connection slots: probes, and the calls of operators and other nodes.
-pub(crate) fn is_exempt_from_limit(profile: &Profile, path: &str) -> bool {
+pub(super) fn is_exempt_from_limit(profile: &Profile, path: &str) -> bool {
     let (service, method) = split(path);
     is_for_operators(profile, path)
         || service == discovery::SERVICE

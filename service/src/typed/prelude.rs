@@ -4,10 +4,10 @@ use std::future::pending;
 
 use openconsensus::Raft;
 
-use super::{Application, TypesOf};
+use crate::application::{Application, TypesOf};
 
 /// Runs `write`. The prelude is queued first but not awaited, so both can share one fsync, and a rejection is not delayed.
-pub(crate) async fn after_prelude<A: Application, T>(
+pub(super) async fn after_prelude<A: Application, T>(
     raft: &Raft<TypesOf<A>>,
     write: impl Future<Output = T>,
 ) -> T {

@@ -12,9 +12,8 @@ use openconsensus::{
 };
 use openconsensus_store_state::StoredConfig;
 
-use crate::repair::Inspection;
 use crate::server::history::{HISTORY_BYTES, History};
-use crate::store::{Identity, OpenError, Opened, Store, StoreOptions};
+use crate::store::{Identity, Inspection, OpenError, Opened, Store, StoreOptions};
 use crate::{Application, Error, NodeBuilder};
 
 /// The memory that a batch takes besides its entries and responses, roughly.
@@ -116,7 +115,7 @@ impl<S: Store<Types: StoredConfig>> Recorded<S> {
 #[derive(Clone, Debug)]
 pub struct RecordedReader<C: TypeConfig, R> {
     reader: R,
-    pub(crate) history: Arc<History<AppliedBatch<C>>>,
+    pub(super) history: Arc<History<AppliedBatch<C>>>,
 }
 
 impl<C: TypeConfig, R> Deref for RecordedReader<C, R> {
@@ -128,14 +127,14 @@ impl<C: TypeConfig, R> Deref for RecordedReader<C, R> {
 }
 
 /// The applied commands of one batch. It shares the entries with the log's cache, so recording copies no command.
-pub(crate) struct AppliedBatch<C: TypeConfig> {
+pub(super) struct AppliedBatch<C: TypeConfig> {
     entries: Entries<C>,
     responses: Vec<(Index, C::Response)>,
 }
 
 impl<C: TypeConfig> AppliedBatch<C> {
     /// The commands after the index `after`.
-    pub(crate) fn after(&self, after: Index) -> impl Iterator<Item = (Stamp, &C::Command, &C::Response)> {
+    pub(super) fn after(&self, after: Index) -> impl Iterator<Item = (Stamp, &C::Command, &C::Response)> {
         let first = self.responses.partition_point(|(index, _)| *index <= after);
         self.responses[first..].iter().map(|(index, response)| {
             let entry = self.entries.at(*index).expect("a response belongs to an entry of its batch");

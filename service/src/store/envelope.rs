@@ -42,7 +42,7 @@ struct Header<C: NodeTypes> {
     meta: SnapshotMeta<C>,
 }
 
-/// The bytes of a [`BackupFile`](super::BackupFile), for a snapshot from [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot).
+/// The bytes of a [`BackupFile`](crate::repair::BackupFile), for a snapshot from [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot).
 ///
 /// # Errors
 ///
@@ -84,7 +84,7 @@ fn with_checksum(start: Bytes, data: SnapshotStream) -> SnapshotStream {
 
 /// A verified file in this format.
 #[derive(Debug)]
-pub(super) struct Envelope<C: NodeTypes> {
+pub(crate) struct Envelope<C: NodeTypes> {
     path: PathBuf,
     header: Header<C>,
     /// The position of the snapshot.
@@ -93,7 +93,7 @@ pub(super) struct Envelope<C: NodeTypes> {
 
 impl<C: NodeTypes> Envelope<C> {
     /// `None` if the file has another format.
-    pub(super) fn open(path: &Path, program: &Profile) -> io::Result<Option<Self>> {
+    pub(crate) fn open(path: &Path, program: &Profile) -> io::Result<Option<Self>> {
         let Some((header, data)) = verify(&mut File::open(path)?)? else { return Ok(None) };
         let header: Header<C> = serde_json::from_slice(&header)?;
         // Its state machine may not notice that the bytes are another's.
@@ -103,15 +103,15 @@ impl<C: NodeTypes> Envelope<C> {
         Ok(Some(Self { path: path.into(), header, data }))
     }
 
-    pub(super) fn cluster(&self) -> &str {
+    pub(crate) fn cluster(&self) -> &str {
         &self.header.cluster
     }
 
-    pub(super) fn meta(&self) -> SnapshotMeta<C> {
+    pub(crate) fn meta(&self) -> SnapshotMeta<C> {
         self.header.meta.clone()
     }
 
-    pub(super) fn snapshot(&self) -> io::Result<Snapshot<C>> {
+    pub(crate) fn snapshot(&self) -> io::Result<Snapshot<C>> {
         let mut file = File::open(&self.path)?;
         file.seek(SeekFrom::Start(self.data.start))?;
         let parts = parts(file, self.data.end - self.data.start);
@@ -120,7 +120,7 @@ impl<C: NodeTypes> Envelope<C> {
 }
 
 /// The cluster name and the metadata at the start of a backup in either format. The rest is not verified.
-pub(super) fn read_header<S: Store>(mut input: impl Read) -> io::Result<(String, SnapshotMeta<S::Types>)> {
+pub(crate) fn read_header<S: Store>(mut input: impl Read) -> io::Result<(String, SnapshotMeta<S::Types>)> {
     let magic = read_array::<8>(&mut input)?;
     if magic != *MAGIC {
         let (header, ..) = snapshot::FrameReader::begin(magic.chain(input), Codec::of::<S::Codec>())?;

@@ -9,10 +9,9 @@ use openconsensus_store_state::StoredConfig;
 use prost::Message;
 use tonic::Status;
 
-use super::failures::{IntoFailure, failed, not_ready, refused};
-use super::history::Format;
-use super::{ConcurrencyLimit, RequestPermits, ensure_disk_space, serve_stream};
-use crate::application::{AppliedBatch, CommandOf, TypesOf, after_prelude};
+use super::prelude::after_prelude;
+use super::recorded::AppliedBatch;
+use crate::application::{CommandOf, TypesOf};
 use crate::grpc::raw::{
     Methods, RawServer, Responses, StreamHandler, decode, streaming, unary, unknown_method,
 };
@@ -22,6 +21,9 @@ use crate::proto::data::{
     SubscribeResponse, WriteRequest, WriteResponse,
 };
 use crate::proto::{DoneResponse, Failure, in_session};
+use crate::server::failures::{IntoFailure, failed, not_ready, refused};
+use crate::server::history::Format;
+use crate::server::{ConcurrencyLimit, RequestPermits, ensure_disk_space, serve_stream};
 use crate::store::Queryable;
 use crate::{Application, NodeHandle, NodeTypes, Services};
 
@@ -34,14 +36,14 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 /// Decoding may take many times the memory of the request.
 const DECODERS_MAX: usize = 4;
 
-pub(crate) struct DataService<A: Application> {
+pub(super) struct DataService<A: Application> {
     node: NodeHandle<A>,
     queries: ConcurrencyLimit,
     decoders: ConcurrencyLimit,
 }
 
 impl<A: Application> DataService<A> {
-    pub(crate) fn services(node: &NodeHandle<A>) -> Services {
+    pub(super) fn services(node: &NodeHandle<A>) -> Services {
         let service = Self {
             node: node.clone(),
             queries: ConcurrencyLimit::new(QUERIES_MAX, "queries"),

@@ -1,0 +1,47 @@
+//! The node of an [`Application`]: it serves the typed protocol, and records what it applies for subscriptions.
+
+mod data;
+mod prelude;
+mod recorded;
+
+use std::io;
+
+use self::data::DataService;
+use crate::store::Queryable;
+use crate::{Application, BoxError, NodeHandle, Service, Services, proto};
+
+pub use recorded::{Recorded, RecordedMachine, RecordedReader};
+
+impl<A: Application> Service for A {
+    type Store = Recorded<A::Store>;
+
+    const DESCRIPTORS: &'static [&'static [u8]] = &[proto::data::DESCRIPTORS];
+
+    fn services(node: &NodeHandle<Self>) -> Services {
+        DataService::services(node)
+    }
+}
+
+impl<A: Application> NodeHandle<A> {
+    /// Calls `read` with the local state, on this thread, so keep it short. The state may be stale unless
+    /// [`Raft::read`](openconsensus::Raft::read) was called first.
+    ///
+    /// # Errors
+    ///
+    /// The state is closed or unreadable.
+    pub fn read<T>(&self, read: impl FnOnce(&<A::Store as Queryable>::View) -> T) -> io::Result<T> {
+        A::Store::read(self.reader(), read).map(|(result, _)| result)
+    }
+
+    /// Evaluates a linearizable query on this node, on a blocking thread.
+    ///
+    /// # Errors
+    ///
+    /// No leader confirms the read, the state is unreadable, or the query fails or panics.
+    pub async fn query(&self, query: A::Query) -> Result<A::Output, BoxError> {
+        self.raft().read().await?;
+        let reader = self.reader().clone();
+        let evaluate = move || A::Store::read_slowly(&reader, |state| A::query(state, query));
+        tokio::task::spawn_blocking(evaluate).await??.0
+    }
+}
