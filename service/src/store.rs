@@ -8,6 +8,8 @@ pub(crate) mod inspection;
 mod memory;
 #[cfg(feature = "redb")]
 mod redb;
+#[cfg(any(feature = "fjall", feature = "redb"))]
+mod tables;
 
 use std::io;
 use std::path::Path;

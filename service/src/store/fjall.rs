@@ -9,6 +9,7 @@ use openconsensus_fjall::{Application, FjallStateMachine, Options, StateReader, 
 use openconsensus_store_state::{StoreKind, StoredConfig};
 use openconsensus_wal::WalLog;
 
+use super::tables::{open_with_new_log, with_reader};
 use super::{
     Identity, NodeTypes, OpenError, Opened, Queryable, SUPPLIED_FILES, Store, StoreOptions,
     has_supplied_store,
@@ -48,9 +49,7 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Fj
         options.free_bytes_min = settings.free_bytes_min.unwrap_or(options.free_bytes_min);
         options.wal = settings.wal(options.wal);
         let opened = open_with(dir, identity, self.application.clone(), MessagePackCodec, &options);
-        let (log, state) = opened.map_err(Error::refused)?;
-        let reader = state.reader();
-        Ok((log, state, reader))
+        Ok(with_reader(opened.map_err(Error::refused)?, FjallStateMachine::reader))
     }
 
     fn open_without_log(
@@ -59,14 +58,11 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Fj
         identity: &Identity,
         settings: &StoreOptions,
     ) -> Result<Opened<Self>, OpenError> {
-        StoreKind::Fjall.check_directory(dir)?;
-        let (path, snapshots) = (dir.join(StoreKind::Fjall.marker()), dir.join("snapshots"));
-        let application = self.application.clone();
-        let state =
-            FjallStateMachine::open(path, snapshots, identity, application, MessagePackCodec, &self.options)?;
-        let log = WalLog::open(dir.join("log"), identity, &settings.wal(self.options.wal.clone()))?;
-        let reader = state.reader();
-        Ok((log, state, reader))
+        let (application, wal) = (self.application.clone(), settings.wal(self.options.wal.clone()));
+        let opened = open_with_new_log(StoreKind::Fjall, dir, identity, &wal, |path, snapshots| {
+            FjallStateMachine::open(path, snapshots, identity, application, MessagePackCodec, &self.options)
+        });
+        Ok(with_reader(opened?, FjallStateMachine::reader))
     }
 }
 

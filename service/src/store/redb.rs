@@ -9,6 +9,7 @@ use openconsensus_redb::{Application, Options, RedbStateMachine, StateReader, St
 use openconsensus_store_state::{StoreKind, StoredConfig};
 use openconsensus_wal::{WalLog, WalOptions};
 
+use super::tables::{open_with_new_log, with_reader};
 use super::{
     Identity, Inspection, NodeTypes, OpenError, Opened, Queryable, SUPPLIED_FILES, Store, StoreOptions,
     Survivor, has_supplied_store,
@@ -48,9 +49,7 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Re
         options.free_bytes_min = settings.free_bytes_min.unwrap_or(options.free_bytes_min);
         let builder = StoresBuilder::new(dir, identity).codec(MessagePackCodec).options(options);
         let opened = builder.wal(settings.wal(WalOptions::default())).open(self.application.clone());
-        let (log, state) = opened.map_err(Error::refused)?;
-        let reader = state.reader();
-        Ok((log, state, reader))
+        Ok(with_reader(opened.map_err(Error::refused)?, RedbStateMachine::reader))
     }
 
     fn open_without_log(
@@ -59,20 +58,18 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Re
         identity: &Identity,
         settings: &StoreOptions,
     ) -> Result<Opened<Self>, OpenError> {
-        StoreKind::Redb.check_directory(dir)?;
-        let (path, snapshots) = (dir.join(StoreKind::Redb.marker()), dir.join("snapshots"));
-        let application = self.application.clone();
-        let state = RedbStateMachine::open_with_codec(
-            path,
-            snapshots,
-            identity,
-            application,
-            MessagePackCodec,
-            &self.options,
-        )?;
-        let log = WalLog::open(dir.join("log"), identity, &settings.wal(WalOptions::default()))?;
-        let reader = state.reader();
-        Ok((log, state, reader))
+        let (application, wal) = (self.application.clone(), settings.wal(WalOptions::default()));
+        let opened = open_with_new_log(StoreKind::Redb, dir, identity, &wal, |path, snapshots| {
+            RedbStateMachine::open_with_codec(
+                path,
+                snapshots,
+                identity,
+                application,
+                MessagePackCodec,
+                &self.options,
+            )
+        });
+        Ok(with_reader(opened?, RedbStateMachine::reader))
     }
 
     fn inspect(&self, dir: &Path) -> Result<Option<Inspection<C>>, Error> {
