@@ -1,4 +1,6 @@
-//! `Via`: a network that overrides the addresses of some peers.
+//! `Via`: a network that overrides the addresses of some peers. Deprecated, because the transport does that itself.
+
+#![allow(deprecated, reason = "the module uses its own items")]
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -15,6 +17,7 @@ use crate::address::NodeList;
 pub use crate::address::parse_detour;
 
 /// Overrides for the addresses of peers.
+#[deprecated(note = "use `GrpcNetwork::with_resolver`")]
 pub trait Detours: Send + Sync + 'static {
     /// The address to dial instead of `address`, the peer's address in the membership.
     fn find(&self, peer: u64, address: &str) -> Option<&String>;
@@ -36,6 +39,7 @@ impl Detours for BTreeMap<String, String> {
 
 /// A network that applies address overrides.
 #[derive(Debug)]
+#[deprecated(note = "use `GrpcNetwork::with_resolver`")]
 pub struct Via<C: TypeConfig, D> {
     /// The underlying network.
     pub network: GrpcNetwork<C>,
