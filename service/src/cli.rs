@@ -27,26 +27,37 @@ use std::time::Duration;
 
 use crate::Program;
 
+#[doc(hidden)]
 pub use autopilot::AutopilotArgs;
+#[doc(hidden)]
 pub use backup::{BackupArgs, RestoreArgs, backup, restore};
 #[cfg(feature = "certs")]
+#[doc(hidden)]
 pub use certs::{CertsArgs, certs};
 pub use client::ClientArgs;
 pub use commands::{AdminCommand, CompletionsArgs, RepairCommand, completions};
+#[doc(hidden)]
 pub use compare::{CompareArgs, compare};
+#[doc(hidden)]
 pub use control::{
     CampaignArgs, ConfigArgs, ForgetLeaderArgs, NodeArgs, PauseArgs, PurgeArgs, SnapshotArgs, campaign,
     config, elections, forget_leader, heartbeats, purge, snapshot,
 };
+#[doc(hidden)]
 pub use data::{Position, QueryArgs, SubscribeArgs, WriteArgs, query, subscribe, write};
+#[doc(hidden)]
 pub use log::{LogArgs, log};
+#[doc(hidden)]
 pub use member::{MemberArgs, TransferArgs, member, transfer};
 pub use program::{Command, GlobalArgs, main, main_with, main_with_store};
+#[doc(hidden)]
 pub use recover::{RecoverArgs, recover};
 pub use serve::ServeArgs;
+#[doc(hidden)]
 pub use status::{StatusArgs, status, table};
 pub use tls::TlsArgs;
 pub use values::parse;
+#[doc(hidden)]
 pub use zones::{ZonesArgs, zones};
 
 /// The meaning of each exit code, for the end of a help text.

@@ -33,13 +33,17 @@ use crate::process::outcome::{Exit, Failure};
 use crate::tls::Tls;
 
 pub use admin::Admin;
+#[doc(hidden)]
 pub use call::{Plan, Safety, Target};
 pub use connection::Connection;
 pub(crate) use connections::Connections;
 pub use data::Client;
 pub(crate) use errors::{describe, is_not_sent, is_untrusted};
+#[doc(hidden)]
 pub use feed::{Feed, Page};
+#[doc(hidden)]
 pub use lease::{Metadata, Stub};
+#[doc(hidden)]
 pub use merge::{Merger, Responses, WriteProtocol};
 pub use parts::{BackupParts, Part, Parts};
 pub use program::Program;

@@ -5,7 +5,10 @@
 // The print macros panic on a closed pipe.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+// The hidden items are the parts from which `kv` and `shards` build servers of their own. They stay compatible like all others.
+#[doc(hidden)]
 pub mod address;
+#[doc(hidden)]
 pub mod alerts;
 mod application;
 pub mod autopilot;
@@ -13,9 +16,13 @@ pub mod autopilot;
 pub mod cli;
 pub mod client;
 #[cfg(feature = "dashboard")]
+#[doc(hidden)]
 pub mod dashboard;
+#[doc(hidden)]
 pub mod grpc;
+#[doc(hidden)]
 pub mod http;
+#[doc(hidden)]
 pub mod metrics;
 pub mod node;
 #[cfg(all(feature = "snapshot-store", any(feature = "fjall", feature = "redb")))]

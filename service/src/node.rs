@@ -6,6 +6,7 @@ mod compare;
 mod discovery;
 mod disk_full;
 mod exposition;
+#[doc(hidden)]
 pub mod fencing;
 mod gate;
 mod handle;

@@ -1,12 +1,14 @@
-//! The administration service, and the parts from which a program builds a gRPC service of its own.
+//! The administration service, and helpers for the streaming calls of an application's own gRPC services.
 
 mod admin;
 mod backup;
 mod concurrency;
 mod control;
 mod disk_space;
+#[doc(hidden)]
 pub mod failures;
 mod health;
+#[doc(hidden)]
 pub mod history;
 mod intake;
 mod outcomes;
@@ -20,17 +22,25 @@ use std::time::Instant;
 
 use openconsensus_store_common::reserve::Reserve;
 
+#[doc(hidden)]
 pub use admin::AdminService;
 pub(crate) use admin::{LEADER_ONLY, NetworkStatus, RESTRICTED};
+#[doc(hidden)]
 pub use concurrency::ConcurrencyLimit;
+#[doc(hidden)]
 pub use disk_space::ensure_disk_space;
-pub use intake::{Guarded, Intake, RequestPermits};
+pub use intake::RequestPermits;
+#[doc(hidden)]
+pub use intake::{Guarded, Intake};
+#[doc(hidden)]
 pub use outcomes::Outcomes;
+#[doc(hidden)]
 pub use status::DiskBytes;
 pub use streams::serve_stream;
 
 /// The facts about a node that its status reports in addition to its metrics.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct NodeInfo {
     /// The name of the cluster.
     pub cluster: String,

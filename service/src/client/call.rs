@@ -159,6 +159,7 @@ impl Rejections {
 
 impl Connection {
     /// The address of a call's first attempt. `None` if there is no endpoint.
+    #[doc(hidden)]
     pub fn address_for(&self, target: Target<'_>) -> Option<String> {
         match target {
             Target::Leader | Target::Any => {
@@ -173,6 +174,7 @@ impl Connection {
     /// # Errors
     ///
     /// The failure of the last response, or why there is none. Only `SESSION_OVER` is returned as a response.
+    #[doc(hidden)]
     pub async fn call<R, F, Fut>(&self, plan: Plan<'_>, send: F) -> Result<R, ClientError>
     where
         R: Fallible,

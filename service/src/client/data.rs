@@ -28,7 +28,7 @@ use crate::{Application, CommandOf, Program, ResponseOf};
 
 /// A client of the application `A`. It finds the leader, and retries until its [timeout](ClientOptions::timeout).
 ///
-/// Clones share connections and the session, and calls run concurrently. Concurrent writes are [merged](Merger) on one stream. It
+/// Clones share connections and the session, and calls run concurrently. Concurrent writes are merged on one stream. It
 /// dereferences to [`Admin`].
 pub struct Client<A> {
     admin: Admin,

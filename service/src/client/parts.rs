@@ -55,6 +55,7 @@ impl<P: Fallible + Default + Send + 'static> Parts<P> {
     /// # Errors
     ///
     /// The status with which the stream ended.
+    #[doc(hidden)]
     pub async fn begin(stream: Response<Streaming<P>>) -> Result<Response<Self>, Status> {
         Self::begin_boxed(stream.map(StreamExt::boxed)).await
     }

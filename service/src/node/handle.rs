@@ -54,6 +54,7 @@ impl<P: Service> NodeHandle<P> {
     }
 
     /// The administration service.
+    #[doc(hidden)]
     pub fn admin(&self) -> &Arc<AdminService<Types<P>>> {
         &self.0.admin
     }
