@@ -63,7 +63,7 @@ pub(super) fn check_quiescence(plan: &Plan, planner: &mut Planner, world: &mut W
     if let Some(follower) = membership.voters().iter().find(is_spare) {
         check_lagging_follower(plan, planner, world, leader, *follower);
     }
-    if membership.full_voters().count() < 2 {
+    if membership.full_voters().count() < 2 || world.leader() != Some(leader) {
         return;
     }
     let before = world.seen_leader;
@@ -83,6 +83,17 @@ fn check_lagging_follower(plan: &Plan, planner: &mut Planner, world: &mut World,
     ]);
     // Before the requests below wake the leader: it must have checked on the follower by itself.
     advance(planner, world, world.now_us + 2 * plan.election_us);
+    if world.leader() != Some(leader) {
+        // With one link cut, a single reordered append delays the commit until it is sent again.
+        let is_justified = plan.stall_us() < plan.election_us;
+        assert!(
+            is_justified,
+            "node {leader} gave up leadership for one lagging follower:\n{}",
+            world.describe()
+        );
+        planner.immediate.push_back(EventKind::HealAll);
+        return advance(planner, world, world.now_us + 5 * plan.election_us);
+    }
     let contact_ms = world.nodes[&leader].metrics(world.clock_of(leader)).peers[&follower].contact_ms;
     let is_fresh = contact_ms.is_some_and(|ms| 1000 * ms < plan.election_us);
     assert!(is_fresh, "the leader has lost touch with lagging node {follower}:\n{}", world.describe());
