@@ -30,8 +30,9 @@ impl NodeOptions {
     /// [`Host`](crate::Host) together. Any number; [`u64::MAX`] means no limit.
     ///
     /// A leader retains at most this much for lagging peers, in addition to
-    /// [`log_keep_bytes`](crate::Tuning::log_keep_bytes). A follower whose apply lags by more, and by an election timeout, accepts no
-    /// entries until it has caught up that far.
+    /// [`log_keep_bytes`](crate::Tuning::log_keep_bytes). A follower whose apply lags by more accepts no
+    /// entries until it has caught up that far. Up to [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max), that takes a
+    /// lag of an election timeout too.
     ///
     /// The default is a quarter of the sum of the held bytes and the [free space](crate::RaftLogStorage::free_space). If the log does
     /// not report that, it is four times the larger of [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) and

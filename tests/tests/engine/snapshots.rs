@@ -375,6 +375,19 @@ fn limit_held_log(cluster: &mut Cluster, id: u64) {
     cluster.step(id, Input::Reconfigure { config: Box::new(config) });
 }
 
+#[test]
+fn follower_that_catches_up_at_once_keeps_its_unapplied_log_within_the_limit() {
+    let tuning = Tuning { append_bytes_max: 1024, ..manual().tuning };
+    let config = Config { uncommitted_bytes_max: 1024, command_bytes_max: 100, tuning, ..manual() };
+    let mut cluster = with_commands(3, config.clone(), 0, &[]);
+    let config = config.validate().unwrap().with_options(NodeOptions::default().log_hold_bytes_max(1024));
+    cluster.step(3, Input::Reconfigure { config: Box::new(config) });
+    cluster.node_mut(3).is_machine_slow = true;
+    write(&mut cluster, 200);
+    let metrics = cluster.metrics(3);
+    assert!((metrics.last.index - metrics.applied.index) * ENTRY_BYTES < 2048, "{metrics:?}");
+}
+
 fn held_entries(cluster: &Cluster) -> u64 {
     let metrics = cluster.metrics(1);
     metrics.snapshot.index - metrics.purged.index

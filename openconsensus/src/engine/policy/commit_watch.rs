@@ -113,8 +113,11 @@ impl<C: TypeConfig> Engine<C> {
         let membership = self.log.membership();
         let is_awaited = |id| view.leader.peers.get(&id).is_some_and(Progress::awaits_snapshot);
         let is_advanced = |id| view.leader.peers.get(&id).is_none_or(|peer| matched < peer.matched());
-        // Another leader would wait too: for the missing zones, or for the snapshot that completes the quorum.
-        let is_excused = view.zone_shortage().is_some()
+        let serves_zone = |id| {
+            view.is_up(id) && (is_advanced(id) || view.condition(id).is_none_or(|peer| peer.is_prompt()))
+        };
+        // Another leader would wait too: for zones that are down or sick, or for the snapshot that completes the quorum.
+        let is_excused = !membership.spans_commit_zones(serves_zone)
             || membership.all_voters().any(is_awaited)
                 && membership.is_quorum(|id| is_awaited(id) || is_advanced(id))
                 && !view.has_quorum_elsewhere();

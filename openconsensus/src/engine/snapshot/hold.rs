@@ -39,14 +39,17 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The size of the committed, unapplied entries, if they have waited for an election timeout. A state machine that keeps up
     /// thus holds nothing, and its node accepts entries however little of the limit other groups have left.
+    ///
+    /// A follower that catches up can receive any amount in that time, so more than the configured limits counts at once.
     #[inline]
     fn overdue_bytes(&self, now: Instant) -> u64 {
-        if self.apply_delay.backlog().is_none()
-            || self.apply_delay.current(now) < millis(self.config.election_timeout_ms)
-        {
+        let prompt_bytes_max = self.config.log_hold_bytes_max().max(self.config.uncommitted_bytes_max);
+        let is_late = || millis(self.config.election_timeout_ms) <= self.apply_delay.current(now);
+        if self.apply_delay.backlog().is_none() || self.log.sizes().all() <= prompt_bytes_max && !is_late() {
             return 0;
         }
-        self.log.sizes().between(self.log.applied().index, self.log.committed())
+        let bytes = self.log.sizes().between(self.log.applied().index, self.log.committed());
+        if prompt_bytes_max < bytes || is_late() { bytes } else { 0 }
     }
 
     /// Whether this follower must drop new entries, because it can neither apply nor purge those that it has.

@@ -220,6 +220,21 @@ fn reads_continue_while_a_required_zone_is_sick() {
     }
 }
 
+/// The slow member fills its held log and accepts no more entries. Every leader would wait for it.
+#[test]
+fn leader_stays_while_the_only_member_of_a_required_zone_applies_too_slowly() {
+    with_layout("aba", 2, async |fleet, leader| {
+        fleet.replica(1, 2).unwrap().apply_faults.slow_down_entries(60 * TIMEOUT);
+        let leadership = fleet.leadership(1);
+        let writer = leader.clone();
+        fleet.spawn(async move { writer.write_many(vec![4 << 20; 300]).await });
+        fleet.world.let_pass(4 * TIMEOUT).await;
+        assert_serves(fleet, Call::Read).await;
+        assert!(leader.metrics().latest().committed < leader.metrics().latest().last.index, "no write waits");
+        assert_eq!(fleet.leadership(1), leadership);
+    });
+}
+
 /// The witness must learn the commit index before it hands back, or no node knows it any more.
 #[test]
 fn reads_continue_after_a_witness_has_led_in_a_zone_outage() {
