@@ -29,13 +29,16 @@ pub(super) struct Campaign<C: TypeConfig> {
     pre_vote_responders: BTreeSet<C::NodeId>,
     /// The campaign cannot be won, and the election timer has already been shortened for that.
     is_unwinnable: bool,
+    /// A late vote has been logged since this node last had a leader.
+    has_logged_delay: bool,
 }
 
 fingerprint! { Campaign<C> {
     value: id, kind, is_unwinnable;
     past: started_at;
     node: predecessor;
-    node_set: granted, rejected, pre_vote_responders
+    node_set: granted, rejected, pre_vote_responders;
+    nothing: has_logged_delay
 } }
 
 impl<C: TypeConfig> Campaign<C> {
@@ -48,6 +51,7 @@ impl<C: TypeConfig> Campaign<C> {
             rejected: BTreeSet::new(),
             pre_vote_responders: BTreeSet::new(),
             is_unwinnable: false,
+            has_logged_delay: false,
             predecessor: None,
         }
     }
@@ -181,10 +185,15 @@ impl<C: TypeConfig> Engine<C> {
     /// Starts with a pre-vote if those are enabled, even on a candidate that has already raised its term. A partitioned
     /// node therefore stops raising its term (thesis 9.6).
     fn campaign(&mut self, now: Instant) {
+        let has_logged_delay =
+            matches!(&self.role, Role::PreCandidate(it) | Role::Candidate(it) if it.has_logged_delay);
         if self.config.tuning.pre_vote {
             self.campaign_for_pre_votes(now);
         } else {
             self.campaign_for_votes(now, VoteKind::Normal);
+        }
+        if let Role::PreCandidate(campaign) | Role::Candidate(campaign) = &mut self.role {
+            campaign.has_logged_delay = has_logged_delay;
         }
     }
 
@@ -337,6 +346,14 @@ impl<C: TypeConfig> Engine<C> {
     ) {
         let (Role::PreCandidate(campaign) | Role::Candidate(campaign)) = &mut self.role else { return };
         if campaign.id != campaign_id || campaign.kind != kind {
+            // The last responses to a successful pre-vote arrive during the vote, and are not late.
+            let has_timed_out = kind != VoteKind::Pre || campaign.kind == VoteKind::Pre;
+            if granted && has_timed_out && !std::mem::replace(&mut campaign.has_logged_delay, true) {
+                tracing::warn!(
+                    name: "raft.vote_late", node = %self.id, %from, election_timeout_ms = self.config.election_timeout_ms,
+                    "a vote arrived after its election had timed out; if no leader is elected, set election_timeout_ms to ten round trips"
+                );
+            }
             return;
         }
         if granted {

@@ -5,9 +5,10 @@ use std::fmt::Debug;
 use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use openconsensus::{Config, Tuning};
-use openconsensus_tests::{Cluster, ClusterOptions, eventually};
+use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, eventually};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -289,6 +290,24 @@ async fn exercise_cluster() {
     for id in cluster.running() {
         cluster.stop(id).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_warn_if_the_round_trip_outlasts_their_elections() {
+    let (collector, _second) = (Collector::default(), tracing::Dispatch::new(Collector::default()));
+    let _guard = tracing::subscriber::set_default(collector.clone());
+    let warnings =
+        || collector.0.lock().unwrap().events.iter().filter(|it| it.name == "raft.vote_late").count();
+    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
+    cluster.stop(cluster.leader().await).await;
+    let leader = cluster.leader().await;
+    assert_eq!(warnings(), 0);
+    let one_way = Duration::from_millis(2 * ClusterOptions::config().election_timeout_ms);
+    cluster.network().set_faults(LinkFaults { delay: one_way..one_way, ..LinkFaults::default() });
+    cluster.stop(leader).await;
+    cluster.start(leader).await;
+    assert!(cluster.raft(leader).wait(100 * one_way).leader().await.is_err());
+    assert_eq!(warnings(), 2, "one for each running node");
 }
 
 #[tokio::test(start_paused = true)]
