@@ -196,15 +196,16 @@ pub enum WriteError<C: TypeConfig> {
         /// [`Config::command_bytes_max`](crate::Config::command_bytes_max), or what fits into one message of the network if that is less.
         limit: u64,
     },
-    /// Never appended: too many bytes are queued or in flight. Back off and retry. Only from `try_write`,
-    /// `try_write_many` and forwarded writes.
+    /// Never appended: the node is overloaded. Back off and retry.
+    ///
+    /// A write that is willing to wait gets it only if it was forwarded, or while other callers time out in the same queue.
     #[error(
-        "busy: with this write {bytes} bytes would be in flight, the limit uncommitted_bytes_max is {limit}"
+        "busy: {bytes} bytes of writes are queued or in flight, and the node now admits {limit}; back off and retry"
     )]
     Busy {
-        /// The bytes queued and in flight, including this call.
+        /// The bytes queued and in flight.
         bytes: u64,
-        /// [`Config::uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max).
+        /// What the node completes in about a second, and at most [`Config::uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max).
         limit: u64,
     },
     /// Never appended: a leadership transfer or bootstrap is in progress, or a quiesced node has yet to hear from its

@@ -47,7 +47,7 @@ pub mod failure {
         NotReady = 7,
         /// The operation was attempted and failed. No data is lost.
         Failed = 8,
-        /// No effect: the request set `no_wait` and would have had to wait.
+        /// No effect: the node is overloaded, or the request set `no_wait` and would have had to wait. Back off and retry.
         Busy = 9,
         /// No effect: the session has expired; start another. An earlier attempt that got no response may have been applied.
         SessionOver = 10,

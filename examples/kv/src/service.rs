@@ -107,6 +107,7 @@ async fn apply_all(
     reserve: &Reserve,
     request: proto::ApplyRequest,
 ) -> Result<Vec<kv::Response>, Failure> {
+    raft.check_load().map_err(IntoFailure::into_failure)?;
     let proto::ApplyRequest { commands, no_wait, session, numbers } = request;
     let commands: Result<Vec<kv::Command>, _> = commands.into_iter().map(kv::Command::try_from).collect();
     let mut commands = commands.map_err(refused)?;

@@ -6,6 +6,7 @@ mod compare;
 mod effects;
 mod fault_log;
 mod inputs;
+mod load;
 mod peers;
 mod publish;
 mod requests;
@@ -42,6 +43,7 @@ use crate::types::{GroupId, TypeConfig};
 
 use batching::Batching;
 use compare::Comparisons;
+use load::LoadTimer;
 use peers::Peers;
 use publish::Publisher;
 use requests::Requests;
@@ -79,6 +81,7 @@ pub(crate) struct Replica<C: TypeConfig> {
     has_writes: bool,
     /// Since when they have waited for a transfer or a bootstrap.
     held_since: Option<Instant>,
+    load: Option<LoadTimer>,
     /// Cached from `shared`, so that most visits need not touch it.
     is_quiesced: bool,
     is_traced: bool,
@@ -135,6 +138,7 @@ impl<C: TypeConfig> Replica<C> {
             batching: Batching::new(now),
             has_writes: false,
             held_since: None,
+            load: None,
             is_quiesced: false,
             is_traced: !shared.span.is_disabled(),
             _guard: shared.tasks.begin(),
@@ -223,6 +227,7 @@ impl<C: TypeConfig> Replica<C> {
             self.pending.expire(round.now);
             self.requests.expire(round.now, &mut round.times);
         }
+        let window_deadline = self.update_window(round.now);
         if self.has_writes
             && !self.engine.is_waking()
             && self.shared.writes.has_work(|| self.engine.holds_writes())
@@ -240,7 +245,7 @@ impl<C: TypeConfig> Replica<C> {
         self.requests.release_replies();
         let clients = earliest(self.pending.next_deadline(), self.requests.next_deadline());
         self.timeout = earliest(self.engine.next_deadline(), clients);
-        let apply_deadline = self.schedule_apply(round.now);
+        let apply_deadline = earliest(self.schedule_apply(round.now), window_deadline);
         Ok(earliest(
             earliest(self.timeout, apply_deadline),
             earliest(self.publisher.next_deadline(), comparison_deadline),

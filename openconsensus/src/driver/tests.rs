@@ -209,6 +209,8 @@ fn single_node_writes_reads_and_snapshots() {
 #[test]
 fn concurrent_writes_share_one_append() {
     let node = Node::leader(Config::default());
+    // Earlier writes open the window.
+    node.runtime.run_until(node.raft.write_many(vec![0; 10])).unwrap().unwrap();
     let before = node.log.calls().len();
     let writes = (0..100).map(|command| node.raft.write(command));
     let responses = node.runtime.run_until(futures::future::join_all(writes)).unwrap();

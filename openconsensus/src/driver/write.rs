@@ -1,6 +1,8 @@
 //! The path of a client's write outside the engine: admission, the queue, and the response.
 
 pub(super) mod admission;
+mod load;
 pub(super) mod pending;
 pub(super) mod queue;
 pub(super) mod responders;
+pub(super) mod window;

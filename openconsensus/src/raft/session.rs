@@ -6,12 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::clock::reached;
+use crate::driver::EnqueueMode;
 use crate::error::WriteError;
 use crate::session::{NumberedWrite, SessionNumbers};
 use crate::sync::lock;
 use crate::types::{SessionId, SessionWrite, TypeConfig};
 
 use super::Raft;
+
+/// The pause after `Busy` doubles up to this, so that retries do not prolong an overload.
+const BUSY_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// A client session with exactly-once writes.
 ///
@@ -74,7 +78,7 @@ impl<C: TypeConfig> Raft<C> {
         self.check_sessions(true)?;
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let mut handle = self.enqueue(command, Some(write), bytes)?;
+        let mut handle = self.enqueue(command, Some(write), bytes, EnqueueMode::Single)?;
         poll_fn(|cx| handle.poll(cx)).await
     }
 }
@@ -111,25 +115,26 @@ impl<C: TypeConfig> Session<C> {
     where
         C::Command: Clone,
     {
-        let mut unknown = None;
+        let (mut unknown, mut busy_pause) = (None, Duration::ZERO);
         loop {
+            let mut pause = Duration::from_millis(self.raft.shared().config().heartbeat_interval_ms());
             let forwards = self.raft.shared().config().forward_writes;
             match self.raft.write_in_session(write.name(), command.clone()).await {
                 Ok(response) => return Ok(response),
                 Err(error @ WriteError::Unknown { .. }) => drop(unknown.get_or_insert(error)),
                 Err(
-                    WriteError::Dropped
-                    | WriteError::NotLeader { leader: None }
-                    | WriteError::Busy { .. }
-                    | WriteError::Transferring,
+                    WriteError::Dropped | WriteError::NotLeader { leader: None } | WriteError::Transferring,
                 ) => {}
+                Err(WriteError::Busy { .. }) => {
+                    busy_pause = (2 * busy_pause).min(BUSY_PAUSE_MAX).max(pause);
+                    pause = busy_pause;
+                }
                 // Leadership is being transferred.
                 Err(WriteError::NotLeader { .. }) if forwards => {}
                 // This error does not rule out that an earlier attempt was applied.
                 Err(error) => return Err(unknown.unwrap_or(error)),
             }
             let shared = self.raft.shared();
-            let pause = Duration::from_millis(shared.config().heartbeat_interval_ms());
             reached(&*shared.clock, shared.clock.now() + pause).await;
         }
     }

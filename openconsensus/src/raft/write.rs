@@ -18,8 +18,11 @@ impl<C: TypeConfig> Raft<C> {
     /// returns [`Unknown`](crate::WriteError::Unknown) if that exceeds
     /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms).
     ///
-    /// Writes queue while [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) bytes are in flight, and
-    /// during a leadership transfer. Dropping the future cancels a write only while it is queued.
+    /// A node keeps as many writes in flight as it completes in about a second, and at most
+    /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) bytes. Further writes queue, as all do during a leadership
+    /// transfer. Dropping the future cancels a write only while it is queued.
+    ///
+    /// Once many callers give up on an overloaded node, it keeps its queue short, and rejects the excess with [`WriteError::Busy`].
     ///
     /// # Errors
     ///
@@ -28,7 +31,7 @@ impl<C: TypeConfig> Raft<C> {
     pub async fn write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let mut handle = self.enqueue(command, None, bytes)?;
+        let mut handle = self.enqueue(command, None, bytes, EnqueueMode::Single)?;
         poll_fn(|cx| handle.poll(cx)).await
     }
 
@@ -37,12 +40,24 @@ impl<C: TypeConfig> Raft<C> {
     /// # Errors
     ///
     /// As for [`write`](Self::write). [`WriteError::Busy`] and [`WriteError::Transferring`] come at once, with nothing
-    /// appended.
+    /// appended. Only at the start of a burst may the call wait, for up to half a second, until the node has measured its rate.
     pub async fn try_write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
         let mut handle = self.enqueue_many(vec![command].into(), bytes, EnqueueMode::TryBatch)?;
         poll_fn(|cx| handle.poll(cx)).await
+    }
+
+    /// Fails if this node is overloaded, so that a further write would wait long in its queue.
+    ///
+    /// A server can call it before it decodes a request. Unlike [`try_write`](Self::try_write), the write that follows still waits for a
+    /// leadership transfer.
+    ///
+    /// # Errors
+    ///
+    /// [`WriteError::Busy`].
+    pub fn check_load(&self) -> Result<(), WriteError<C>> {
+        Ok(self.shared().writes.check_load()?)
     }
 
     /// Like [`write`](Self::write), but only if the precondition holds when the leader appends the command.
@@ -109,7 +124,8 @@ impl<C: TypeConfig> Raft<C> {
         let mut commands = commands.into_iter().peekable();
         while commands.peek().is_some() {
             let (part, bytes) = self.next_part(&mut commands);
-            match self.write_part(part, bytes, EnqueueMode::Batch).await {
+            let mode = if first.is_some() { EnqueueMode::LaterBatch } else { EnqueueMode::Batch };
+            match self.write_part(part, bytes, mode).await {
                 Ok(batch) => {
                     first.get_or_insert(batch.first);
                     responses.extend(batch.responses);
@@ -173,14 +189,17 @@ impl<C: TypeConfig> Raft<C> {
         command: C::Command,
         write: Option<SessionWrite>,
         bytes: u64,
+        mode: EnqueueMode,
     ) -> Result<ResponseHandle<C>, WriteError<C>> {
         let version = C::command_version(&command);
         if 1 < version && self.schema_version_in_use() < version {
             let mut commands = Commands::default();
             commands.push(command, write);
-            return self.enqueue_many(commands, bytes, EnqueueMode::Batch);
+            let mode =
+                if mode == EnqueueMode::Streamed { EnqueueMode::LaterBatch } else { EnqueueMode::Batch };
+            return self.enqueue_many(commands, bytes, mode);
         }
-        self.shared().writes.push(command, write, bytes).map_err(|error| self.enqueue_error(&error))
+        self.shared().writes.push(command, write, bytes, mode).map_err(|error| self.enqueue_error(&error))
     }
 
     fn enqueue_many(
@@ -258,9 +277,7 @@ impl<C: TypeConfig> Raft<C> {
 
     fn enqueue_error(&self, error: &EnqueueError) -> WriteError<C> {
         match error {
-            EnqueueError::Busy { bytes } => {
-                WriteError::Busy { bytes: *bytes, limit: self.shared().config().uncommitted_bytes_max }
-            }
+            EnqueueError::Busy(busy) => (*busy).into(),
             EnqueueError::Closed => self.shared().reason().into(),
         }
     }

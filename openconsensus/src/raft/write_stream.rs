@@ -8,7 +8,7 @@ use futures::channel::oneshot;
 use futures::{FutureExt, Stream};
 
 use crate::config::WRITE_OVERHEAD_BYTES;
-use crate::driver::{ResponseHandle, Schemas, write_bytes};
+use crate::driver::{EnqueueMode, ResponseHandle, Schemas, write_bytes};
 use crate::error::WriteError;
 use crate::types::TypeConfig;
 
@@ -86,7 +86,7 @@ impl<C: TypeConfig, I: Iterator<Item = C::Command>> WriteStream<C, I> {
             let (queued, bytes) = match admitted {
                 Ok(command) => {
                     let bytes = write_bytes::<C>(&command);
-                    (self.raft.enqueue(command, None, bytes), bytes)
+                    (self.raft.enqueue(command, None, bytes, EnqueueMode::Streamed), bytes)
                 }
                 Err(rejection) => (Err(rejection), WRITE_OVERHEAD_BYTES),
             };

@@ -73,8 +73,9 @@ impl Connection {
         self
     }
 
-    /// A clone whose calls back off and retry while the node is busy.
-    pub(super) fn retrying_when_busy(&self) -> Self {
+    /// A clone whose calls back off and retry while the node is busy, instead of failing with [`Busy`](super::ClientError::Busy).
+    #[must_use]
+    pub fn retrying_when_busy(&self) -> Self {
         Self { retries_when_busy: true, ..self.clone() }
     }
 

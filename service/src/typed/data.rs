@@ -62,6 +62,7 @@ impl<A: Application> DataService<A> {
     async fn try_write(&self, request: Bytes) -> Result<WriteResponse, Failure> {
         // First, because only the leader's disk space and version count.
         check_leader(self.node.raft())?;
+        self.node.raft().check_load().map_err(IntoFailure::into_failure)?;
         let is_small = request.len() <= INLINE_BYTES_MAX;
         let request = decode_write(request)?;
         let (encoding, session) = (encoding(request.encoding)?, request.session);

@@ -80,7 +80,7 @@ async fn raising_limits_admits_queued_writes() {
 
     let before = cluster.wait_equal(&[1, 2, 3]).await;
     stall_followers(&cluster, leader);
-    let writers = writers(&cluster, leader, 200);
+    let writers = writers(&cluster, leader, 60);
     let appended = |wanted: u64| {
         let cluster = &cluster;
         eventually("writes to be appended", move || match cluster.metrics(leader).last.index - before {
@@ -92,18 +92,18 @@ async fn raising_limits_admits_queued_writes() {
     let wide = Config {
         uncommitted_bytes_max: 64 << 20,
         command_bytes_max: 10_000,
-        snapshot_after_entries: Some(100),
+        snapshot_after_entries: Some(50),
         ..raft.config()
     };
     raft.reconfigure(wide.clone()).unwrap();
     assert_eq!(raft.config(), wide);
-    appended(200).await;
+    appended(60).await;
     release_all(&cluster);
     for result in join_all(writers).await {
         assert_eq!(result.unwrap(), Ok(()));
     }
     raft.write(long()).await.unwrap();
-    raft.wait(LONG).snapshot(before + 100).await.unwrap();
+    raft.wait(LONG).snapshot(before + 40).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

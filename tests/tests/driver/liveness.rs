@@ -2,6 +2,7 @@
 //! the public API.
 
 mod addition;
+mod bursts;
 mod cancellation;
 mod differential;
 mod fleet;

@@ -46,7 +46,12 @@ impl Client {
     ) -> Result<Vec<Response>, ClientError> {
         let Some(count) = NonZero::new(commands.len()) else { return Ok(Vec::new()) };
         let send = |node, session, numbers| send_apply(node, session, numbers, commands.clone(), no_wait);
-        responses(self.write_once(count, send).await?, count.get())
+        let written = if no_wait {
+            self.write_once(count, send).await
+        } else {
+            self.retrying_when_busy().write_once(count, send).await
+        };
+        responses(written?, count.get())
     }
 
     /// Reads `key` linearizably: the result reflects every write that was acknowledged before the call.

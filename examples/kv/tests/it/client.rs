@@ -98,13 +98,16 @@ async fn unknown_outcome_is_retried_with_same_sequence_number() {
 #[tokio::test]
 async fn rejected_retry_leaves_outcome_unknown() {
     for kind in [Kind::Refused, Kind::Busy, Kind::Failed] {
-        // The writer retries when the node is busy.
+        // The writer retries when the node is busy, and `apply_at_once` does not.
         for through_writer in [false, kind != Kind::Busy] {
             let replies = vec![Reply::Fails(Kind::Unknown, None), Reply::Fails(kind, None)];
             let (node, _) = server(replies).await;
             let client = client(&[&node]);
-            let outcome =
-                if through_writer { client.writer().apply(put()).await } else { client.apply(put()).await };
+            let outcome = if through_writer {
+                client.writer().apply(put()).await
+            } else {
+                client.apply_at_once(put()).await
+            };
             assert!(matches!(outcome, Err(ClientError::Unknown { .. })), "{outcome:?}");
         }
     }
@@ -129,6 +132,10 @@ async fn busy_node_is_retried_until_the_deadline() {
     let ((node, script), (other, at_other)) = (server(busy(3)).await, server(vec![]).await);
     assert_eq!(client(&[&node, &other]).writer().apply(put()).await, Ok(Response::Previous(None)));
     assert_eq!((script.numbers(), at_other.calls()), (vec![1; 4], 0));
+
+    let (node, script) = server(busy(3)).await;
+    assert_eq!(client(&[&node]).apply(put()).await, Ok(Response::Previous(None)));
+    assert_eq!(script.numbers(), [1; 4]);
 
     let (node, script) = server(busy(1000)).await;
     let result = client(&[&node]).with_timeout(Duration::from_millis(600)).member_remove(&[1]).await;

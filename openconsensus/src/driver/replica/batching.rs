@@ -97,7 +97,7 @@ impl<C: TypeConfig> Replica<C> {
     pub(super) fn awaits_apply(&self, now: Instant) -> bool {
         let expects_write = self.batching.expects_write && now < self.batching.steady_until;
         let is_routine = self.engine.is_resting() && self.engine.has_dispatched_all() && self.is_unobserved();
-        !(expects_write && is_routine) || self.publisher.is_wanted
+        !(expects_write && is_routine) || self.publisher.is_wanted || self.has_writes
     }
 
     /// Ends each visit: has an unawaited call polled if it is needed by now. Returns when to collect it or to apply deferred entries.

@@ -131,6 +131,7 @@ impl<C: TypeConfig> Replica<C> {
             // A call within this round began at the time of the round, and so ends at it.
             let ended = ended.min(now);
             record(&mut times.apply_call, began, ended, 1);
+            self.load.iter_mut().for_each(|load| load.on_applied(began, ended));
             times.apply_entries.record(last.index - self.engine.applied().index);
             self.publisher.is_stale = true;
             self.stages.applied(times, ended, last);
@@ -233,10 +234,15 @@ impl<C: TypeConfig> Replica<C> {
         }
         // A forwarded batch must fit into one message.
         let bytes_max = if leads { u64::MAX } else { self.engine.config().tuning.append_bytes_max };
+        self.update_window(now);
         if hold.is_none()
-            && let Some(Taken { commands, responders, since, is_drained }) =
+            && let Some(Taken { commands, responders, since, is_drained, is_timed }) =
                 self.shared.writes.take(COMMANDS_MAX, bytes_max)
         {
+            if is_timed {
+                self.load.get_or_insert_default();
+                self.update_window(now);
+            }
             self.batch_commits(now);
             let request = self.requests.add(Requester::Write(responders, since));
             self.engine.step(now, Input::Write { request, commands });
@@ -245,15 +251,19 @@ impl<C: TypeConfig> Replica<C> {
                 return;
             }
         }
-        let (writes, limit) = (&self.shared.writes, self.engine.config().uncommitted_bytes_max);
-        for mut responder in writes.take_try_writes(hold.is_some()) {
-            responder.fail(&match hold {
+        if let Some((responders, busy)) = self.shared.writes.take_try_writes(hold.is_some()) {
+            let limit = self.engine.config().uncommitted_bytes_max;
+            let error = match hold {
                 Some(WriteHold::Transfer | WriteHold::Founding) => WriteError::Transferring,
                 Some(WriteHold::Uncommitted { bytes }) => WriteError::Busy { bytes, limit },
-                None => WriteError::Busy { bytes: writes.in_flight(), limit: writes.share() },
-            });
+                None => busy.into(),
+            };
+            responders.into_iter().for_each(|mut responder| responder.fail(&error));
         }
-        self.has_writes = !writes.is_empty();
+        self.has_writes = !self.shared.writes.is_empty();
+        if self.has_writes {
+            self.load.get_or_insert_default();
+        }
     }
 
     /// Rejects the queued writes once a hold has lasted longer than any change of leader. A bootstrap or a witness may wait for a node that

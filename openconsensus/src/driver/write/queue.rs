@@ -1,16 +1,24 @@
-//! The queue of client writes. The worker takes commands from it as the limit on in-flight bytes allows.
+//! The queue of client writes. The worker takes commands from it as the limit on in-flight bytes and the [`Window`] allow.
+
+mod chunk;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::clock::Clock;
 use crate::config::WRITE_OVERHEAD_BYTES;
+use crate::error::WriteError;
 use crate::sync::{Reasons, Signal, lock};
 use crate::types::{Commands, SessionWrite, TypeConfig};
 
+use super::load::Load;
 use super::responders::{Responder, Responders, ResponseHandle};
+use super::window::{Clocks, Totals, Window};
+
+use chunk::Chunk;
+pub(crate) use chunk::EnqueueMode;
 
 /// The commands that have not reached the engine yet, in arrival order.
 ///
@@ -21,6 +29,8 @@ pub(crate) struct WriteQueue<C: TypeConfig> {
     state: Mutex<State<C>>,
     /// The bytes of the commands that have been taken and have no response yet.
     in_flight: AtomicU64,
+    /// How many of all taken commands are no longer in flight.
+    completed: AtomicU64,
     /// On a host, the sum over all its nodes.
     host_in_flight: Option<Arc<AtomicU64>>,
     in_flight_max: AtomicU64,
@@ -33,23 +43,18 @@ struct State<C: TypeConfig> {
     /// Empty buffers for new chunks. Freeing memory that another thread allocated causes allocator contention, so the
     /// worker returns the buffers that it has emptied.
     spare_buffers: Vec<Commands<C>>,
-    /// The bytes of all commands in the queue.
-    bytes: u64,
+    /// All commands in the queue.
+    queued: Load,
+    /// All commands that were ever taken.
+    taken: Load,
+    /// How many commands have lost their caller before their response.
+    abandoned: u64,
+    window: Window,
     /// The sequence number of the next command.
     next_seq: u64,
     /// The queue may hold an [`EnqueueMode::TryBatch`] chunk, which the worker must either take or reject.
     has_try_writes: bool,
     closed: bool,
-}
-
-/// One or more consecutive commands with the same enqueue mode.
-struct Chunk<C: TypeConfig> {
-    commands: Commands<C>,
-    responder: Responder<C>,
-    bytes: u64,
-    /// When the first command was queued.
-    since: Instant,
-    mode: EnqueueMode,
 }
 
 /// One or more commands for the engine, and their responders in the same order.
@@ -60,27 +65,36 @@ pub(crate) struct Taken<C: TypeConfig> {
     pub(crate) since: Instant,
     /// The queue is empty now, so its next command raises the signal.
     pub(crate) is_drained: bool,
-}
-
-/// How the commands of a chunk were submitted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EnqueueMode {
-    /// Each command has its own caller, so the chunk may be split.
-    Single,
-    /// One caller submitted all commands, and waits for capacity.
-    Batch,
-    /// One caller submitted all commands, and is rejected if they would have to wait.
-    TryBatch,
+    /// The window should [measure](WriteQueue::update_window) these writes.
+    pub(crate) is_timed: bool,
 }
 
 /// Why nothing was queued.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum EnqueueError {
-    /// The queued and in-flight bytes would reach this total, which exceeds the limit.
-    Busy { bytes: u64 },
+    Busy(Busy),
     /// The node is stopping.
     Closed,
 }
+
+/// The node admits `limit` bytes at present, and the queued and in-flight writes amount to `bytes`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Busy {
+    bytes: u64,
+    limit: u64,
+}
+
+impl<C: TypeConfig> From<Busy> for WriteError<C> {
+    fn from(Busy { bytes, limit }: Busy) -> Self {
+        Self::Busy { bytes, limit }
+    }
+}
+
+/// Up to this many bytes in flight are a few small commands. Timing them would only cost CPU.
+const UNTIMED_BYTES_MAX: u64 = 4 * WRITE_OVERHEAD_BYTES;
+
+/// The queue of a slow node is full once it holds the window divided by this.
+const QUEUE_DIVISOR: u64 = 4;
 
 /// Each node of a host may use the host's budget divided by this, until all together hold twice the budget.
 const RESERVE_DIVISOR: u64 = 1024;
@@ -102,7 +116,10 @@ impl<C: TypeConfig> WriteQueue<C> {
         let state = State {
             chunks: VecDeque::new(),
             spare_buffers: Vec::new(),
-            bytes: 0,
+            queued: Load::default(),
+            taken: Load::default(),
+            abandoned: 0,
+            window: Window::new(),
             next_seq: 0,
             has_try_writes: false,
             closed: false,
@@ -110,6 +127,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         Arc::new(Self {
             state: Mutex::new(state),
             in_flight: AtomicU64::new(0),
+            completed: AtomicU64::new(0),
             host_in_flight,
             in_flight_max: in_flight_max.into(),
             signal,
@@ -128,22 +146,24 @@ impl<C: TypeConfig> WriteQueue<C> {
         command: C::Command,
         write: Option<SessionWrite>,
         bytes: u64,
+        mode: EnqueueMode,
     ) -> Result<ResponseHandle<C>, EnqueueError> {
         let mut state = lock(&self.state);
+        self.check_shedding(&mut state, mode)?;
         let seq = state.next_seq;
         if let Some(last) = state.chunks.back_mut()
-            && last.mode == EnqueueMode::Single
+            && last.mode == mode
             && let Some(handle) = last.responder.join(seq)
         {
             last.commands.push(command, write);
             last.bytes += bytes;
-            state.bytes += bytes;
+            state.queued += Load { commands: 1, bytes };
             state.next_seq += 1;
             return Ok(handle);
         }
         let mut commands = state.spare_buffers.pop().unwrap_or_default();
         commands.push(command, write);
-        self.push_chunk(state, commands, bytes, EnqueueMode::Single)
+        self.push_chunk(state, commands, bytes, mode)
     }
 
     /// Queues commands of one caller, at least one. `bytes` is the sum of their [`write_bytes`].
@@ -153,17 +173,40 @@ impl<C: TypeConfig> WriteQueue<C> {
         bytes: u64,
         mode: EnqueueMode,
     ) -> Result<ResponseHandle<C>, EnqueueError> {
-        let state = lock(&self.state);
-        let before = state.bytes + self.in_flight();
+        let mut state = lock(&self.state);
+        self.check_shedding(&mut state, mode)?;
+        let (before, limit) =
+            (state.queued.bytes + self.in_flight(), self.in_flight_max.load(Ordering::Relaxed));
         let after = before.saturating_add(bytes);
-        if mode == EnqueueMode::TryBatch
-            && !state.closed
-            && 0 < before
-            && self.in_flight_max.load(Ordering::Relaxed) < after
-        {
-            return Err(EnqueueError::Busy { bytes: after });
+        if mode == EnqueueMode::TryBatch && !state.closed && 0 < before && limit < after {
+            return Err(EnqueueError::Busy(Busy { bytes: after, limit }));
         }
         self.push_chunk(state, commands, bytes, mode)
+    }
+
+    #[inline]
+    fn check_shedding(&self, state: &mut State<C>, mode: EnqueueMode) -> Result<(), EnqueueError> {
+        if state.window.sheds() && mode.may_shed() && state.is_full() {
+            state.window.on_shed();
+            return Err(EnqueueError::Busy(self.busy(state)));
+        }
+        Ok(())
+    }
+
+    /// Fails if the node is slow, and a further write would wait long in the queue.
+    pub(crate) fn check_load(&self) -> Result<(), Busy> {
+        let state = lock(&self.state);
+        if state.window.is_slow() && state.is_full() { Err(self.busy(&state)) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn busy(&self, state: &State<C>) -> Busy {
+        let in_flight = self.in_flight();
+        let is_within_share = state.chunks.front().is_some_and(|first| self.fits_share(first));
+        Busy {
+            bytes: state.queued.bytes + in_flight,
+            limit: if is_within_share { in_flight } else { self.share() },
+        }
     }
 
     fn push_chunk(
@@ -178,7 +221,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         }
         let (responder, handle) = Responder::new(self, state.next_seq, commands.len());
         state.next_seq += commands.len() as u64;
-        state.bytes += bytes;
+        state.queued += Load { commands: commands.len() as u64, bytes };
         // Only the first chunk needs to wake the worker, which checks the queue itself when capacity is released. A
         // try-write always wakes it, to be rejected promptly.
         state.has_try_writes |= mode == EnqueueMode::TryBatch;
@@ -195,6 +238,7 @@ impl<C: TypeConfig> WriteQueue<C> {
     /// its future.
     pub(crate) fn cancel(&self, seq: u64, count: usize) {
         let mut state = lock(&self.state);
+        state.abandoned += count as u64;
         let Some(at) = state.chunks.partition_point(|chunk| chunk.responder.seq() <= seq).checked_sub(1)
         else {
             return;
@@ -207,7 +251,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         let mut cancelled = chunk.split_off(before);
         let tail = cancelled.split_off(count);
         let is_empty = chunk.commands.is_empty();
-        state.bytes -= cancelled.bytes;
+        state.queued -= cancelled.load();
         if !tail.commands.is_empty() {
             state.chunks.insert(at + 1, tail);
         }
@@ -223,22 +267,26 @@ impl<C: TypeConfig> WriteQueue<C> {
     /// precondition or a new schema version are taken alone.
     pub(crate) fn take(&self, count_max: usize, bytes_max: u64) -> Option<Taken<C>> {
         let mut state = lock(&self.state);
-        if state.chunks.len() != 1 || bytes_max.min(self.capacity()) < state.bytes {
+        let room = self.room(&state);
+        if state.chunks.len() != 1 || !state.queued.fits(Load { bytes: room.bytes.min(bytes_max), ..room }) {
             return self.take_several(state, count_max, bytes_max);
         }
         let mut chunk = state.chunks.pop_front()?;
-        (state.bytes, state.has_try_writes) = (0, false);
-        self.charge(&mut chunk);
+        state.has_try_writes = false;
+        self.charge(&mut state, &mut chunk);
         drop(state);
         Some(Taken {
             commands: chunk.commands,
             responders: [chunk.responder].into(),
             since: chunk.since,
             is_drained: true,
+            is_timed: UNTIMED_BYTES_MAX < self.in_flight(),
         })
     }
 
-    fn charge(&self, chunk: &mut Chunk<C>) {
+    fn charge(&self, state: &mut State<C>, chunk: &mut Chunk<C>) {
+        state.queued -= chunk.load();
+        state.taken += chunk.load();
         self.in_flight.fetch_add(chunk.bytes, Ordering::AcqRel);
         if let Some(host) = &self.host_in_flight {
             host.fetch_add(chunk.bytes, Ordering::AcqRel);
@@ -254,15 +302,16 @@ impl<C: TypeConfig> WriteQueue<C> {
     ) -> Option<Taken<C>> {
         let mut chunks: Vec<Chunk<C>> = Vec::new();
         let (mut count, mut bytes_left) = (0, bytes_max);
-        while count < count_max
-            && let Some(first) = state.chunks.front_mut()
-        {
-            let fitting = match self.takeable(first) {
-                takeable if chunks.is_empty() => {
-                    first.count_within(bytes_left).clamp(takeable.min(first.min_count()), takeable)
-                }
-                _ if first.commands.is_alone() => 0,
-                takeable => first.count_within(bytes_left).min(takeable),
+        while count < count_max {
+            let takeable = self.takeable(&state);
+            let Some(first) = state.chunks.front_mut() else { break };
+            let fitting = first.count_within(Load { commands: u64::MAX, bytes: bytes_left });
+            let fitting = if chunks.is_empty() {
+                fitting.clamp(takeable.min(first.min_count()), takeable)
+            } else if first.commands.is_alone() {
+                0
+            } else {
+                fitting.min(takeable)
             };
             if fitting == 0 {
                 break;
@@ -270,9 +319,8 @@ impl<C: TypeConfig> WriteQueue<C> {
             let tail = (fitting < first.commands.len()).then(|| first.split_off(fitting));
             let Some(mut chunk) = state.chunks.pop_front() else { break };
             tail.into_iter().for_each(|tail| state.chunks.push_front(tail));
-            state.bytes -= chunk.bytes;
             bytes_left = bytes_left.saturating_sub(chunk.bytes);
-            self.charge(&mut chunk);
+            self.charge(&mut state, &mut chunk);
             count += fitting;
             let is_alone = chunk.commands.is_alone();
             chunks.push(chunk);
@@ -280,13 +328,13 @@ impl<C: TypeConfig> WriteQueue<C> {
                 break;
             }
         }
-        let is_drained = state.chunks.is_empty();
+        let (is_drained, is_timed) = (state.chunks.is_empty(), UNTIMED_BYTES_MAX < self.in_flight());
         state.has_try_writes &= !is_drained;
         drop(state);
         let since = chunks.first()?.since;
         if let [_] = chunks[..] {
             let Chunk { commands, responder, .. } = chunks.pop()?;
-            return Some(Taken { commands, responders: [responder].into(), since, is_drained });
+            return Some(Taken { commands, responders: [responder].into(), since, is_drained, is_timed });
         }
         let mut commands = Commands::default();
         commands.reserve(count);
@@ -295,39 +343,75 @@ impl<C: TypeConfig> WriteQueue<C> {
         for mut chunk in chunks {
             commands.append(&mut chunk.commands);
             responders.push(chunk.responder);
-            if chunk.mode == EnqueueMode::Single {
+            if chunk.mode.may_split() {
                 emptied.push(chunk.commands);
             }
         }
         lock(&self.state).spare_buffers = emptied;
-        Some(Taken { commands, responders, since, is_drained })
+        Some(Taken { commands, responders, since, is_drained, is_timed })
     }
 
-    /// Removes the try-writes if they would have to wait: there is no capacity, or `is_held` says that the engine
-    /// accepts no writes. While there is capacity they stay queued for the next batch.
-    pub(crate) fn take_try_writes(&self, is_held: bool) -> Vec<Responder<C>> {
+    /// Removes the try-writes if they would have to wait, and returns them with the state of the queue. `is_held` says that the engine
+    /// accepts no writes.
+    pub(crate) fn take_try_writes(&self, is_held: bool) -> Option<(Vec<Responder<C>>, Busy)> {
         let mut state = lock(&self.state);
-        if !is_held && self.has_capacity(&state) || !std::mem::take(&mut state.has_try_writes) {
-            return Vec::new();
+        if !state.has_try_writes || !is_held && !self.is_blocked(&state) {
+            return None;
         }
-        let chunks = std::mem::take(&mut state.chunks);
-        let (try_writes, others) = chunks.into_iter().partition(|chunk| chunk.mode == EnqueueMode::TryBatch);
-        state.chunks = others;
-        let try_writes: VecDeque<Chunk<C>> = try_writes;
-        state.bytes -= try_writes.iter().map(|chunk| chunk.bytes).sum::<u64>();
-        try_writes.into_iter().map(|chunk| chunk.responder).collect()
+        state.has_try_writes = false;
+        let busy = self.busy(&state);
+        Some((state.remove(|chunk| chunk.mode == EnqueueMode::TryBatch), busy))
+    }
+
+    /// Passes the node's progress to the window. Returns whether to keep doing so, and how soon the window may change without progress.
+    ///
+    /// When callers begin to time out, this rejects the writes beyond a short queue.
+    pub(crate) fn update_window(&self, clocks: Clocks) -> (bool, Option<Duration>) {
+        let mut state = lock(&self.state);
+        let completed = state.taken - self.load_in_flight(&state);
+        let totals = Totals { taken: state.taken, completed, abandoned: state.abandoned };
+        let was_shedding = state.window.sheds();
+        let next = state.window.update(clocks, totals);
+        let is_active = state.window.is_active();
+        if state.window.sheds() && !was_shedding {
+            let (busy, mut ahead, max) = (self.busy(&state).into(), Load::default(), state.queued_max());
+            let shed = state.remove(|chunk| {
+                let is_late = !ahead.fits(max);
+                ahead += chunk.load();
+                is_late && chunk.mode.may_shed()
+            });
+            drop(state);
+            shed.into_iter().for_each(|mut responder| responder.fail(&busy));
+        }
+        (is_active, next)
     }
 
     /// Whether there are commands to take or try-writes to reject. `is_held` tells whether the engine accepts no writes
     /// now.
     pub(crate) fn has_work(&self, is_held: impl FnOnce() -> bool) -> bool {
         let state = lock(&self.state);
-        state.has_try_writes || self.has_capacity(&state) && !is_held()
+        match (self.has_capacity(&state), state.has_try_writes) {
+            (true, true) => true,
+            (true, false) => !is_held(),
+            (false, true) => self.is_blocked(&state) || is_held(),
+            (false, false) => false,
+        }
     }
 
     /// Whether the queue has a first command that can be taken.
     fn has_capacity(&self, state: &State<C>) -> bool {
-        state.chunks.front().is_some_and(|first| 0 < self.takeable(first))
+        0 < self.takeable(state)
+    }
+
+    /// Whether the first command cannot be taken soon. The window of a node that is not slow opens with its next responses.
+    fn is_blocked(&self, state: &State<C>) -> bool {
+        let lasts = |first| state.window.is_slow() || !self.fits_share(first);
+        !self.has_capacity(state) && state.chunks.front().is_some_and(lasts)
+    }
+
+    fn fits_share(&self, chunk: &Chunk<C>) -> bool {
+        0 < chunk
+            .count_within(Load { commands: u64::MAX, bytes: self.share().saturating_sub(self.in_flight()) })
     }
 
     /// Closes the queue and returns the responders of all queued commands.
@@ -339,7 +423,7 @@ impl<C: TypeConfig> WriteQueue<C> {
     /// Removes all queued commands, and returns their responders.
     pub(crate) fn take_all(&self) -> impl Iterator<Item = Responder<C>> + use<C> {
         let mut state = lock(&self.state);
-        (state.bytes, state.has_try_writes) = (0, false);
+        (state.queued, state.has_try_writes) = (Load::default(), false);
         std::mem::take(&mut state.chunks).into_iter().map(|chunk| chunk.responder)
     }
 
@@ -351,8 +435,9 @@ impl<C: TypeConfig> WriteQueue<C> {
     /// How many commands of the first chunk can be taken. A node with nothing in flight may always take the minimum,
     /// whatever its size and whatever other nodes of the host hold. A blocked queue therefore waits only for its own
     /// responses, so a release on another node need not wake it.
-    fn takeable(&self, first: &Chunk<C>) -> usize {
-        match first.count_within(self.capacity()) {
+    fn takeable(&self, state: &State<C>) -> usize {
+        let Some(first) = state.chunks.front() else { return 0 };
+        match first.count_within(self.room(state)) {
             0 if self.in_flight() == 0 => first.min_count(),
             count => count,
         }
@@ -361,7 +446,7 @@ impl<C: TypeConfig> WriteQueue<C> {
     /// How many bytes this node may have in flight. On a host that is half of what the other nodes leave free, so one
     /// hung group never exhausts the budget. Each node also has a small reserve, so many hung groups do not starve it
     /// either.
-    pub(crate) fn share(&self) -> u64 {
+    fn share(&self) -> u64 {
         let (own, max) = (self.in_flight(), self.in_flight_max.load(Ordering::Relaxed));
         self.host_in_flight.as_ref().map_or(max, |host| {
             let others = host.load(Ordering::Acquire).saturating_sub(own);
@@ -370,8 +455,17 @@ impl<C: TypeConfig> WriteQueue<C> {
         })
     }
 
-    fn capacity(&self) -> u64 {
-        self.share().saturating_sub(self.in_flight())
+    fn load_in_flight(&self, state: &State<C>) -> Load {
+        Load {
+            commands: state.taken.commands - self.completed.load(Ordering::Acquire),
+            bytes: self.in_flight(),
+        }
+    }
+
+    /// How much more may be in flight.
+    fn room(&self, state: &State<C>) -> Load {
+        let limit = state.window.limit();
+        Load { bytes: limit.bytes.min(self.share()), ..limit } - self.load_in_flight(state)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -385,8 +479,12 @@ impl<C: TypeConfig> WriteQueue<C> {
         state.spare_buffers = Vec::new();
     }
 
-    /// Returns in-flight bytes to the budget.
-    pub(crate) fn release(&self, bytes: u64) {
+    /// Returns `count` commands in flight to the budget. `bytes` is their charge, which is zero if they were never taken or are released already.
+    pub(crate) fn release(&self, count: usize, bytes: u64) {
+        if bytes == 0 {
+            return;
+        }
+        self.completed.fetch_add(count as u64, Ordering::AcqRel);
         self.in_flight.fetch_sub(bytes, Ordering::AcqRel);
         if let Some(host) = &self.host_in_flight {
             host.fetch_sub(bytes, Ordering::AcqRel);
@@ -396,43 +494,25 @@ impl<C: TypeConfig> WriteQueue<C> {
     /// The number of queued commands if the first is blocked on capacity, otherwise 0.
     pub(crate) fn blocked_commands(&self) -> u64 {
         let state = lock(&self.state);
-        if self.has_capacity(&state) {
-            0
-        } else {
-            state.chunks.iter().map(|chunk| chunk.commands.len() as u64).sum()
-        }
+        if self.has_capacity(&state) { 0 } else { state.queued.commands }
     }
 }
 
-impl<C: TypeConfig> Chunk<C> {
-    /// How many commands fit into `capacity` bytes. One caller's batch is never split.
-    fn count_within(&self, capacity: u64) -> usize {
-        if self.bytes <= capacity {
-            return self.commands.len();
-        }
-        if self.mode != EnqueueMode::Single {
-            return 0;
-        }
-        let mut bytes = 0;
-        let fits = |command: &&C::Command| {
-            bytes += write_bytes::<C>(command);
-            bytes <= capacity
-        };
-        self.commands.iter().take_while(fits).count()
+impl<C: TypeConfig> State<C> {
+    fn queued_max(&self) -> Load {
+        self.window.limit().map(|amount| amount / QUEUE_DIVISOR)
     }
 
-    /// The fewest commands that can be taken.
-    fn min_count(&self) -> usize {
-        if self.mode == EnqueueMode::Single { 1 } else { self.commands.len() }
+    fn is_full(&self) -> bool {
+        !self.queued.fits(self.queued_max())
     }
 
-    /// Keeps the first `count` commands and returns the others.
-    fn split_off(&mut self, count: usize) -> Self {
-        let commands = self.commands.split_off(count.min(self.commands.len()));
-        let bytes = commands.iter().map(write_bytes::<C>).sum();
-        self.bytes -= bytes;
-        let responder = self.responder.split_off(self.commands.len());
-        Self { commands, responder, bytes, since: self.since, mode: self.mode }
+    /// Removes the chunks for which `is_removed` holds, in order, and returns their responders.
+    fn remove(&mut self, is_removed: impl FnMut(&Chunk<C>) -> bool) -> Vec<Responder<C>> {
+        let (removed, kept) = std::mem::take(&mut self.chunks).into_iter().partition(is_removed);
+        self.chunks = kept;
+        removed.iter().for_each(|chunk| self.queued -= chunk.load());
+        VecDeque::into_iter(removed).map(|chunk| chunk.responder).collect()
     }
 }
 

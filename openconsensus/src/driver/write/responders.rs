@@ -128,7 +128,7 @@ impl<C: TypeConfig> Responder<C> {
 
     /// Releases the in-flight bytes early, once this node no longer replicates the commands.
     pub(crate) fn release_capacity(&mut self) {
-        self.array.queue.release(std::mem::take(&mut self.bytes));
+        self.array.queue.release(self.count(), std::mem::take(&mut self.bytes));
     }
 
     /// Keeps the first `count` commands and returns a responder for the others.
@@ -154,7 +154,7 @@ impl<C: TypeConfig> Responder<C> {
     /// Delivers the outcomes of the first `count` commands and wakes their callers.
     pub(crate) fn respond(&mut self, count: usize, outcomes: impl Iterator<Item = Outcome<C>>) {
         let bytes = self.prefix_bytes(count);
-        self.array.queue.release(bytes);
+        self.array.queue.release(count, bytes);
         let own = self.slots.start..self.slots.start + count;
         // The last waker is kept separately, so that a single caller needs no allocation.
         let (mut wakers, mut last) = (Vec::with_capacity(count.clamp(1, CALLERS_PER_ARRAY_MAX) - 1), None);
@@ -244,7 +244,8 @@ impl<C: TypeConfig> ResponseHandle<C> {
 
 impl<C: TypeConfig> Drop for ResponseHandle<C> {
     fn drop(&mut self) {
-        if self.is_pending {
+        let is_ready = |state: &State<C>| matches!(state.slots.get(self.slots.end - 1), Some(Slot::Ready(_)));
+        if self.is_pending && !is_ready(&lock(&self.array.state)) {
             self.array.queue.cancel(self.array.seq + self.slots.start as u64, self.slots.len());
         }
     }

@@ -6,7 +6,6 @@ use std::task::{Context, Poll, Wake, Waker};
 use super::*;
 use crate::driver::fakes::FakeRuntime;
 use crate::driver::write::responders::{BatchResponse, CALLERS_PER_ARRAY_MAX};
-use crate::error::WriteError;
 use crate::testing::U64;
 use crate::types::LogId;
 
@@ -15,11 +14,14 @@ const BYTES: u64 = WRITE_OVERHEAD_BYTES + 8;
 
 /// A queue whose limit allows this many writes in flight.
 fn queue(writes: u64) -> Arc<WriteQueue<U64>> {
-    WriteQueue::new(writes * BYTES, None, Signal::new(Arc::default()), Arc::new(FakeRuntime::new()))
+    let queue =
+        WriteQueue::new(writes * BYTES, None, Signal::new(Arc::default()), Arc::new(FakeRuntime::new()));
+    lock(&queue.state).window = Window::open();
+    queue
 }
 
 fn push(queue: &Arc<WriteQueue<U64>>, command: u64) -> ResponseHandle<U64> {
-    queue.push(command, None, BYTES).unwrap()
+    queue.push(command, None, BYTES, EnqueueMode::Single).unwrap()
 }
 
 fn push_many(
@@ -150,7 +152,8 @@ fn each_caller_gets_its_own_response() {
             assert_eq!(poll_each(std::slice::from_mut(&mut handle)), [Some(Ok(number))], "seed {seed}");
         }
         let state = lock(&queue.state);
-        assert_eq!((queue.in_flight(), state.bytes, state.chunks.len()), (0, 0, 0));
+        assert_eq!((queue.in_flight(), state.queued, state.chunks.len()), (0, Load::default(), 0));
+        assert_eq!(queue.load_in_flight(&state), Load::default());
     }
 }
 
@@ -169,11 +172,11 @@ fn try_write_is_rejected_when_full_or_held() {
     let mut write = push(&queue, 0);
     assert_eq!(
         push_many(&queue, vec![1; 4], EnqueueMode::TryBatch).err(),
-        Some(EnqueueError::Busy { bytes: 5 * BYTES })
+        Some(EnqueueError::Busy(Busy { bytes: 5 * BYTES, limit: 4 * BYTES }))
     );
     let mut try_write = push_many(&queue, vec![1; 3], EnqueueMode::TryBatch).unwrap();
-    assert!(queue.take_try_writes(false).is_empty(), "there is capacity");
-    for mut responder in queue.take_try_writes(true) {
+    assert!(queue.take_try_writes(false).is_none(), "there is capacity");
+    for mut responder in queue.take_try_writes(true).unwrap().0 {
         responder.fail(&WriteError::Transferring);
     }
     assert!(matches!(poll_batch(&mut try_write), Some(Err(WriteError::Transferring))));
@@ -191,7 +194,7 @@ fn late_try_write_joins_next_batch() {
     let mut first = push(&queue, 0);
     let taken = take(&queue, 100);
     let mut try_write = push_many(&queue, vec![1], EnqueueMode::TryBatch).unwrap();
-    assert!(queue.take_try_writes(false).is_empty());
+    assert!(queue.take_try_writes(false).is_none());
     assert!(queue.has_work(|| false));
     echo(taken);
     echo(take(&queue, 100));
@@ -219,7 +222,7 @@ fn close_returns_queued_writes_and_rejects_new_ones() {
     let mut handles = [push(&queue, 0), push(&queue, 1)];
     queue.close().for_each(|mut responder| responder.fail(&WriteError::Dropped));
     assert_eq!(poll_each(&mut handles), [(); 2].map(|()| Some(Err(WriteError::Dropped))));
-    assert_eq!(queue.push(2, None, BYTES).err(), Some(EnqueueError::Closed));
+    assert_eq!(queue.push(2, None, BYTES, EnqueueMode::Single).err(), Some(EnqueueError::Closed));
     assert_eq!(push_many(&queue, vec![2; 9], EnqueueMode::TryBatch).err(), Some(EnqueueError::Closed));
 }
 
@@ -287,6 +290,7 @@ fn admitted_by_hung_groups(groups: usize, budget: u64) -> Vec<usize> {
     let admit = |_| {
         let (signal, clock) = (Signal::new(Arc::default()), Arc::new(FakeRuntime::new()));
         let queue = WriteQueue::<U64>::new(budget * BYTES, Some(Arc::clone(&all)), signal, clock);
+        lock(&queue.state).window = Window::open();
         let handles: Vec<_> = (0..budget).map(|command| push(&queue, command)).collect();
         let (commands, responders) = take(&queue, usize::MAX);
         drop(queue.close());

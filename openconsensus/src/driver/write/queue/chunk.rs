@@ -1,0 +1,83 @@
+//! The unit in which the write queue stores commands.
+
+use std::time::Instant;
+
+use crate::driver::write::load::Load;
+use crate::driver::write::responders::Responder;
+use crate::types::{Commands, TypeConfig};
+
+use super::write_bytes;
+
+/// One or more consecutive commands with the same enqueue mode.
+pub(super) struct Chunk<C: TypeConfig> {
+    pub(super) commands: Commands<C>,
+    pub(super) responder: Responder<C>,
+    pub(super) bytes: u64,
+    /// When the first command was queued.
+    pub(super) since: Instant,
+    pub(super) mode: EnqueueMode,
+}
+
+/// How the commands of a chunk were submitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EnqueueMode {
+    /// Each command has its own caller.
+    Single,
+    /// Each command is one item of a stream.
+    Streamed,
+    /// One caller submitted all commands, and waits for capacity.
+    Batch,
+    /// A batch whose caller has already written a part of its commands.
+    LaterBatch,
+    /// One caller submitted all commands, and is rejected if they would have to wait.
+    TryBatch,
+}
+
+impl EnqueueMode {
+    /// Whether the commands may be appended separately.
+    pub(super) fn may_split(self) -> bool {
+        matches!(self, Self::Single | Self::Streamed)
+    }
+
+    /// Whether the queue may reject the commands to stay short. That would leave a gap in a stream or a large call, which also bound
+    /// themselves.
+    pub(super) fn may_shed(self) -> bool {
+        !matches!(self, Self::Streamed | Self::LaterBatch)
+    }
+}
+
+impl<C: TypeConfig> Chunk<C> {
+    pub(super) fn load(&self) -> Load {
+        Load { commands: self.commands.len() as u64, bytes: self.bytes }
+    }
+
+    /// How many commands fit into `room`. One caller's batch is never split.
+    pub(super) fn count_within(&self, room: Load) -> usize {
+        if self.load().fits(room) {
+            return self.commands.len();
+        }
+        if !self.mode.may_split() {
+            return 0;
+        }
+        let mut load = Load::default();
+        let fits = |command: &&C::Command| {
+            load += Load { commands: 1, bytes: write_bytes::<C>(command) };
+            load.fits(room)
+        };
+        self.commands.iter().take_while(fits).count()
+    }
+
+    /// The fewest commands that can be taken.
+    pub(super) fn min_count(&self) -> usize {
+        if self.mode.may_split() { 1 } else { self.commands.len() }
+    }
+
+    /// Keeps the first `count` commands and returns the others.
+    pub(super) fn split_off(&mut self, count: usize) -> Self {
+        let commands = self.commands.split_off(count.min(self.commands.len()));
+        let bytes = commands.iter().map(write_bytes::<C>).sum();
+        self.bytes -= bytes;
+        let responder = self.responder.split_off(self.commands.len());
+        Self { commands, responder, bytes, since: self.since, mode: self.mode }
+    }
+}

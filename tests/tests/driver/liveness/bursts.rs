@@ -1,0 +1,319 @@
+//! Bursts of writes beyond a cluster's capacity: it keeps serving, and recovers with the end of the burst.
+
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::{Either, join, join_all, select};
+use openconsensus::{Config, GroupId, MembershipChange, Raft, WriteError};
+use openconsensus_tests::sim_runtime::for_seeds;
+
+use super::fleet::{Fleet, Mode, delay, ms};
+use super::stores::Counter;
+
+const VOTERS: [u64; 3] = [1, 2, 3];
+/// Writes per second.
+const CAPACITY: u64 = 100;
+const TICK: Duration = ms(100);
+const BEFORE: Duration = ms(2000);
+const RECOVERY: Duration = ms(5000);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Bottleneck {
+    Apply,
+    /// All groups share the links. The simulated ones have no separate lane for heartbeats and reads, which wait for the entries.
+    Links,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Call {
+    /// `write`, whose caller gives up after this time.
+    Write(Duration),
+    TryWrite,
+    /// `check_load` and then `write`, as a server does.
+    Checked,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Burst {
+    bottleneck: Bottleneck,
+    call: Call,
+    /// The load in multiples of the capacity.
+    factor: u64,
+    time: Duration,
+    groups: GroupId,
+    /// Callers use the first so many voters.
+    nodes: u64,
+    one_way_ms: u64,
+    /// How much faster the cluster is before the burst.
+    speedup_before: u32,
+}
+
+const BURST: Burst = Burst {
+    bottleneck: Bottleneck::Apply,
+    call: Call::TryWrite,
+    factor: 2,
+    time: ms(10_000),
+    groups: 1,
+    nodes: 1,
+    one_way_ms: 1,
+    speedup_before: 1,
+};
+
+#[derive(Default)]
+struct Calls {
+    /// When each successful write began and ended.
+    written: Vec<(Duration, Duration)>,
+    /// When each other write began.
+    rejected: Vec<Duration>,
+    abandoned: Vec<Duration>,
+}
+
+/// Runs `test` on hosts and on standalone nodes.
+fn with_defaults(test: impl AsyncFn(&Fleet)) {
+    with_election_timeout(1000, test);
+}
+
+fn with_election_timeout(election_timeout_ms: u64, test: impl AsyncFn(&Fleet)) {
+    for mode in [Mode::Hosted, Mode::Standalone] {
+        for_seeds("cargo test -p openconsensus-tests --test driver liveness::bursts", 1, |sim| {
+            let config = Config { election_timeout_ms, ..Config::default() };
+            sim.run(async { test(&Fleet::with_config(sim, mode, config).await).await });
+        });
+    }
+}
+
+fn slow_down_entries(fleet: &Fleet, group: GroupId, time: Duration) {
+    VOTERS.iter().for_each(|id| fleet.replica(group, *id).unwrap().apply_faults.slow_down_entries(time));
+}
+
+impl Burst {
+    fn command_bytes(self) -> u64 {
+        if self.bottleneck == Bottleneck::Links { 40_000 } else { 100 }
+    }
+
+    fn limit_capacity(self, fleet: &Fleet, speedup: u32) {
+        match self.bottleneck {
+            Bottleneck::Apply => slow_down_entries(fleet, 1, ms(1000 / CAPACITY) / speedup),
+            Bottleneck::Links => {
+                let rate = CAPACITY * self.command_bytes() * u64::from(speedup);
+                [2, 3].into_iter().for_each(|to| fleet.network.set_link_bandwidth(1, to, rate));
+            }
+        }
+    }
+
+    fn spawn_write(self, fleet: &Fleet, raft: Raft<Counter>, calls: &Arc<Mutex<Calls>>) {
+        let (world, calls, bytes) = (fleet.world.clone(), calls.clone(), self.command_bytes());
+        fleet.spawn(async move {
+            let began = world.elapsed();
+            let outcome = match self.call {
+                Call::Write(timeout) => {
+                    match select(pin!(raft.write(bytes)), pin!(world.let_pass(timeout))).await {
+                        Either::Left((outcome, _)) => outcome,
+                        Either::Right(_) => return calls.lock().unwrap().abandoned.push(began),
+                    }
+                }
+                Call::TryWrite => raft.try_write(bytes).await,
+                Call::Checked => {
+                    async {
+                        raft.check_load()?;
+                        raft.write(bytes).await
+                    }
+                    .await
+                }
+            };
+            match outcome {
+                Ok(_) => calls.lock().unwrap().written.push((began, world.elapsed())),
+                Err(WriteError::Busy { .. }) => calls.lock().unwrap().rejected.push(began),
+                Err(error) => panic!("{self:?}: {error}"),
+            }
+        });
+    }
+
+    /// Half the capacity, then the burst from `start` on, then half the capacity again.
+    async fn offer(self, fleet: &Fleet, start: Duration, calls: &Arc<Mutex<Calls>>) {
+        let mut count = 0;
+        while let now = fleet.world.elapsed()
+            && now < start + self.time + RECOVERY + BEFORE
+        {
+            self.limit_capacity(fleet, if now < start { self.speedup_before } else { 1 });
+            let is_burst = (start..start + self.time).contains(&now);
+            let rate = if is_burst { self.factor * CAPACITY } else { CAPACITY / 2 };
+            for _ in 0..rate * TICK.as_millis() as u64 / 1000 {
+                count += 1;
+                let raft = fleet.live(1 + count % self.groups, 1 + count % self.nodes).unwrap();
+                self.spawn_write(fleet, raft, calls);
+            }
+            fleet.world.let_pass(TICK).await;
+        }
+    }
+
+    /// Reads and changes the membership, throughout the burst.
+    async fn administer(self, fleet: &Fleet, start: Duration) {
+        for round in 0.. {
+            if start + self.time <= fleet.world.elapsed() {
+                break;
+            }
+            let read = async |id| fleet.live(1, id).unwrap().read().await.unwrap();
+            let readers = if self.bottleneck == Bottleneck::Links { &VOTERS[..1] } else { &VOTERS };
+            join_all(readers.iter().copied().map(read)).await;
+            let change = MembershipChange::SetZones([(1, format!("zone-{round}"))].into());
+            let leader = fleet.live(1, 1).unwrap();
+            fleet.within(RECOVERY, "a change", leader.change_membership(change, None)).await.unwrap();
+            fleet.world.let_pass(5 * TICK).await;
+        }
+    }
+
+    fn check(self) {
+        let election_timeout_ms = if self.bottleneck == Bottleneck::Links { 3000 } else { 1000 };
+        with_election_timeout(election_timeout_ms, async |fleet| {
+            for group in 1..=self.groups {
+                fleet.bootstrap(group, &VOTERS).await.write(1).await.unwrap();
+            }
+            fleet.network.set_faults(delay(self.one_way_ms));
+            let (start, calls, leadership) =
+                (fleet.world.elapsed() + BEFORE, Arc::default(), fleet.leadership(1));
+            join(self.offer(fleet, start, &calls), self.administer(fleet, start)).await;
+            fleet.world.let_pass(BEFORE).await;
+
+            let (Calls { written, rejected, abandoned }, end) = (&*calls.lock().unwrap(), start + self.time);
+            let context = format!("{:?}, {self:?}", fleet.mode);
+            let useful = written.iter().filter(|(_, ended)| (start..end).contains(ended)).count() as u64;
+            let percent = 100 * useful / (CAPACITY * self.time.as_secs());
+            assert!(80 <= percent, "{context}: {percent} % of the capacity was useful");
+            assert_eq!(fleet.leadership(1), leadership, "{context}");
+
+            let is_calm = |began: &Duration| !(start..end + RECOVERY).contains(began);
+            assert!(
+                !rejected.iter().chain(abandoned).any(is_calm),
+                "{context}: a write failed outside the burst"
+            );
+            let latencies =
+                written.iter().filter(|(began, _)| is_calm(began)).map(|(began, ended)| *ended - *began);
+            let latency = latencies.max().unwrap();
+            assert!(latency < 2 * TICK + ms(4 * self.one_way_ms), "{context}: a write took {latency:?}");
+
+            let applied: u64 =
+                (1..=self.groups).map(|group| fleet.replica(group, 1).unwrap().count.get() - 1).sum();
+            let expected = written.len()..=written.len() + abandoned.len();
+            assert!(expected.contains(&(applied as usize)), "{context}: {applied} applied, not {expected:?}");
+        });
+    }
+}
+
+#[test]
+fn try_writes_beyond_the_capacity_are_rejected() {
+    Burst { factor: 10, ..BURST }.check();
+}
+
+#[test]
+fn queue_stays_short_once_callers_time_out() {
+    Burst { call: Call::Write(ms(3000)), time: ms(20_000), ..BURST }.check();
+}
+
+/// Checks each kind of call at twice and ten times the capacity, for a minute.
+fn check_every_load(burst: Burst) {
+    for call in [Call::Write(ms(5000)), Call::Write(ms(10_000)), Call::TryWrite, Call::Checked] {
+        for factor in [2, 10] {
+            Burst { call, factor, time: ms(60_000), ..burst }.check();
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn every_burst_on_the_leader_ends_with_its_cause() {
+    check_every_load(BURST);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn every_forwarded_burst_ends_with_its_cause() {
+    check_every_load(Burst { nodes: 3, ..BURST });
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn every_burst_in_a_distant_cluster_ends_with_its_cause() {
+    check_every_load(Burst { one_way_ms: 75, ..BURST });
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn every_burst_that_meets_a_slowdown_ends_with_its_cause() {
+    check_every_load(Burst { speedup_before: 100, ..BURST });
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn every_burst_on_shared_links_ends_with_its_cause() {
+    check_every_load(Burst { bottleneck: Bottleneck::Links, groups: 10, ..BURST });
+}
+
+/// One caller's timeout is no reason to reject the others.
+#[test]
+fn patient_writers_wait_and_are_applied_in_order() {
+    with_defaults(async |fleet| {
+        let leader = fleet.bootstrap(1, &VOTERS).await;
+        leader.write(1).await.unwrap();
+        slow_down_entries(fleet, 1, ms(1000 / CAPACITY));
+        let impatient = async {
+            fleet.world.let_pass(TICK).await;
+            fleet.cancel_after(ms(2000), "a write at the end of the queue", leader.write(1)).await;
+            leader.read().await.unwrap();
+        };
+        let (outcomes, ()) = join(join_all((0..1000).map(|_| leader.write(1))), impatient).await;
+        assert!(outcomes.into_iter().map(Result::unwrap).eq(2..=1001));
+    });
+}
+
+#[test]
+fn stream_has_no_gap_while_other_callers_are_rejected() {
+    with_defaults(async |fleet| {
+        let leader = fleet.bootstrap(1, &VOTERS).await;
+        leader.write(1).await.unwrap();
+        let (burst, calls) = (Burst { call: Call::Write(ms(1500)), ..BURST }, Arc::<Mutex<Calls>>::default());
+        let import = async {
+            while calls.lock().unwrap().rejected.is_empty() {
+                fleet.world.let_pass(TICK).await;
+            }
+            assert!(leader.write_stream(vec![1; 200]).all(async |outcome| outcome.is_ok()).await);
+        };
+        let import = fleet.within(burst.time, "the stream", import);
+        join(burst.offer(fleet, fleet.world.elapsed(), &calls), import).await;
+    });
+}
+
+/// A smaller window would not shorten these delays, so it would only reject writes.
+#[test]
+fn slow_fsync_and_distant_peers_are_no_overload() {
+    for (fsync_ms, one_way_ms) in [(700, 1), (0, 150)] {
+        with_defaults(async |fleet| {
+            fleet.bootstrap(1, &VOTERS).await.write(1).await.unwrap();
+            fleet.network.set_faults(delay(one_way_ms));
+            VOTERS.iter().for_each(|id| fleet.replica(1, *id).unwrap().log_faults.slow_down(ms(fsync_ms)));
+            let (burst, calls) = (BURST, Arc::<Mutex<Calls>>::default());
+            let start = fleet.world.elapsed();
+            for _ in 0..100 {
+                (0..10).for_each(|_| burst.spawn_write(fleet, fleet.live(1, 1).unwrap(), &calls));
+                fleet.world.let_pass(TICK).await;
+            }
+            let last = calls.lock().unwrap().rejected.last().map(|at| *at - start);
+            assert!(
+                last < Some(RECOVERY),
+                "{:?}, fsync of {fsync_ms} ms: rejected after {last:?}",
+                fleet.mode
+            );
+        });
+    }
+}
+
+#[test]
+fn sudden_burst_on_a_fast_cluster_is_not_rejected() {
+    with_defaults(async |fleet| {
+        let leader = fleet.bootstrap(1, &VOTERS).await;
+        leader.write(1).await.unwrap();
+        assert!(join_all((0..2000).map(|_| leader.try_write(1))).await.iter().all(Result::is_ok));
+    });
+}
