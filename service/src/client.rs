@@ -19,6 +19,7 @@ mod lease;
 mod link;
 mod merge;
 mod parts;
+mod program;
 mod routing;
 mod rpc;
 mod session;
@@ -32,15 +33,20 @@ use crate::process::outcome::{Exit, Failure};
 use crate::tls::Tls;
 
 pub use admin::Admin;
+#[doc(hidden)]
 pub use call::{Plan, Safety, Target};
 pub use connection::Connection;
 pub(crate) use connections::Connections;
 pub use data::Client;
 pub(crate) use errors::{describe, is_not_sent, is_untrusted};
+#[doc(hidden)]
 pub use feed::{Feed, Page};
+#[doc(hidden)]
 pub use lease::{Metadata, Stub};
+#[doc(hidden)]
 pub use merge::{Merger, Responses, WriteProtocol};
 pub use parts::{BackupParts, Part, Parts};
+pub use program::Program;
 pub(crate) use rpc::send_unary;
 #[cfg(feature = "cli")]
 pub(crate) use subscription::EncodedSubscription;
@@ -136,8 +142,4 @@ impl From<ClientError> for Failure {
         };
         Self { exit, text: error.to_string() }
     }
-}
-
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

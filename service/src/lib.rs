@@ -5,7 +5,10 @@
 // The print macros panic on a closed pipe.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+// The hidden items are the parts from which `kv` and `shards` build servers of their own. They stay compatible like all others.
+#[doc(hidden)]
 pub mod address;
+#[doc(hidden)]
 pub mod alerts;
 mod application;
 pub mod autopilot;
@@ -13,9 +16,13 @@ pub mod autopilot;
 pub mod cli;
 pub mod client;
 #[cfg(feature = "dashboard")]
+#[doc(hidden)]
 pub mod dashboard;
+#[doc(hidden)]
 pub mod grpc;
+#[doc(hidden)]
 pub mod http;
+#[doc(hidden)]
 pub mod metrics;
 pub mod node;
 #[cfg(all(feature = "snapshot-store", any(feature = "fjall", feature = "redb")))]
@@ -30,12 +37,15 @@ pub mod settings;
 pub mod store;
 pub mod testing;
 mod tls;
+mod typed;
 
-pub use application::{Application, CommandOf, Recorded, RecordedMachine, RecordedReader, ResponseOf};
+pub use application::{Application, CommandOf, ResponseOf};
 pub use autopilot::Autopilot;
 #[cfg(feature = "cli")]
 pub use cli::{main, main_with, main_with_store};
-pub use client::{Admin, Applied, Client, ClientError, ClientOptions, Gap, SubscribeError, Subscription};
+pub use client::{
+    Admin, Applied, Client, ClientError, ClientOptions, Gap, Program, SubscribeError, Subscription,
+};
 pub use node::{Leader, Node, NodeBuilder, NodeHandle, Service};
 pub use openconsensus::{
     Config, Freshness, LogId, LogTime, NodeOptions, RemovedField, Schema, Stamp, Tuning, WriteError,
@@ -47,7 +57,8 @@ pub use openconsensus_network_grpc::{Tls, TlsConfig};
 pub use openconsensus_snapshot_store::State;
 pub use openconsensus_store_state::BoxError;
 pub use process::outcome::{Exit, Failure as Error};
-pub use profile::{Profile, Program};
+pub use profile::Profile;
 #[cfg(feature = "snapshot-store")]
 pub use store::InMemory;
 pub use store::{NodeTypes, Store};
+pub use typed::{Recorded, RecordedMachine, RecordedReader};

@@ -1,10 +1,12 @@
 //! One node of a service: its stores, ports and background tasks.
 
+mod access;
 mod builder;
 mod compare;
-pub(crate) mod discovery;
+mod discovery;
 mod disk_full;
 mod exposition;
+#[doc(hidden)]
 pub mod fencing;
 mod gate;
 mod handle;

@@ -11,14 +11,14 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use super::backoff::{Backoff, Retry};
-use super::errors::is_broken;
+use super::errors::{is_broken, is_over_limit};
 use super::lease::{Lease, Stub};
 use super::parts::LEASE;
 use super::routing::{Need, Outcome, Waiting};
-use super::{ClientError, Connection, describe, is_not_sent, is_untrusted, millis};
+use super::{ClientError, Connection, describe, is_not_sent, is_untrusted};
 use crate::address::for_clients;
 use crate::proto::failure::Kind;
-use crate::proto::{Failure, Fallible};
+use crate::proto::{Failure, Fallible, millis};
 
 /// The least time that a retry needs before the deadline, capped at a quarter of the timeout. A retry with less would
 /// likely time out, and turn a write that definitely had no effect into one with an unknown outcome.
@@ -159,6 +159,7 @@ impl Rejections {
 
 impl Connection {
     /// The address of a call's first attempt. `None` if there is no endpoint.
+    #[doc(hidden)]
     pub fn address_for(&self, target: Target<'_>) -> Option<String> {
         match target {
             Target::Leader | Target::Any => {
@@ -173,6 +174,7 @@ impl Connection {
     /// # Errors
     ///
     /// The failure of the last response, or why there is none. Only `SESSION_OVER` is returned as a response.
+    #[doc(hidden)]
     pub async fn call<R, F, Fut>(&self, plan: Plan<'_>, send: F) -> Result<R, ClientError>
     where
         R: Fallible,
@@ -276,8 +278,9 @@ impl Connection {
             Ok(Some(Err(status))) => return (Attempt::NotSent(describe(&status)), Outcome::Broken),
             Ok(None) | Err(_) => return (Attempt::NotSent("no response in time".into()), Outcome::Cancelled),
         };
+        let abandoned = lease.abandoned(lease.waiting(forward, Instant::now()));
         let abandoned = async {
-            lease.abandoned(lease.waiting(forward, Instant::now())).await;
+            abandoned.await;
             if plan.safety == Safety::Write {
                 // No other node may get the request, and this one may still respond.
                 std::future::pending::<()>().await;
@@ -396,6 +399,9 @@ fn classify_status<R>(address: &str, safety: Safety, status: &Status) -> Attempt
     }
     if is_not_sent(status) || matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) {
         return Attempt::NotSent(reason);
+    }
+    if is_over_limit(status) {
+        return retry(reason, None);
     }
     if status.code() == Code::PermissionDenied {
         return Attempt::Failed(ClientError::Refused(reason));

@@ -22,14 +22,14 @@ use super::proxy::Upstream;
 use super::readiness::Health;
 use super::usage::Usage;
 use super::{
-    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, compare, disk_full, fencing,
+    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, access, compare, disk_full, fencing,
     initialize, leader, moved, retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::grpc::raw::RawServer;
 use crate::http::{Port, Telling};
 use crate::process::outcome::{Failure, Result};
-use crate::server::{AdminService, NodeInfo, access};
+use crate::server::{AdminService, NodeInfo};
 use crate::{Store, proto};
 
 pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {
@@ -39,7 +39,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     fencing::check_not_fenced(&plan.data_dir)?;
     let targets = fencing::Targets::load(&plan.data_dir)?;
     // The ports come first, so that a second start of the same node does not touch its files.
-    let ports = Ports::bind(plan).await?;
+    let ports = Ports::bind(plan, |path| access::is_exempt_from_limit(&P::PROFILE, path)).await?;
     let metrics = Port::bind(plan.metrics.as_deref(), "metrics", plan.insecure).await?;
     let dashboard = Port::bind(plan.dashboard.as_deref(), "the dashboard", plan.insecure).await?;
     let address = advertise.unwrap_or_else(|| ports.address().to_owned());
