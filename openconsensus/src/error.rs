@@ -200,7 +200,7 @@ pub enum WriteError<C: TypeConfig> {
     ///
     /// A write that is willing to wait gets it only if it was forwarded, or while other callers time out in the same queue.
     #[error(
-        "busy: {bytes} bytes of writes are queued or in flight, and the node now admits {limit}; back off and retry"
+        "busy: {bytes} bytes are queued or in flight, the limit uncommitted_bytes_max is {limit} (capped by the node's recent throughput)"
     )]
     Busy {
         /// The bytes queued and in flight.
