@@ -209,7 +209,7 @@ pub enum WriteError<C: TypeConfig> {
         limit: u64,
     },
     /// Never appended: a leadership transfer or bootstrap is in progress, or a quiesced node has yet to hear from its
-    /// leader. Retry shortly. Only from `try_write` and `try_write_many`.
+    /// leader. Retry shortly. A write that is willing to wait gets it only if that lasts longer than the stall timeout.
     #[error("leadership transfer or cluster bootstrap in progress; retry shortly")]
     Transferring,
     /// Never appended: the [precondition](crate::Condition) failed. Read the state again.
