@@ -21,6 +21,8 @@ CLUSTER_ID = "openconsensus-cluster-id"
 ATTEMPT_SECONDS = 5.0
 # While a write waits, the client checks at this interval for a new term.
 PROBE_SECONDS = 0.25
+# A retry with less time would likely time out, and so make the outcome of a rejected write unknown.
+RETRY_SECONDS_MIN = 0.1
 # Retrying after UNKNOWN or a transport error is safe because the session deduplicates writes.
 RETRY_KINDS = {
     pb.Failure.NOT_LEADER,
@@ -73,7 +75,7 @@ class Client:
         self._probe()
 
     def put(self, key: str, value: bytes) -> None:
-        """Writes exactly once. After an exception, an earlier attempt may have been applied."""
+        """Writes exactly once. After an exception other than BUSY, the write may have been applied."""
         stub, deadline = self._stub, time.monotonic() + self._timeout
         try:
             session = self._idle_sessions.pop()
@@ -83,7 +85,7 @@ class Client:
         session.oldest_open += 1
         commands = [pb.Command(put=pb.Put(key=key, value=value))]
         request = pb.ApplyRequest(commands=commands, session=session, numbers=[session.oldest_open])
-        self._call(lambda timeout: self._apply(request, timeout), deadline)
+        self._call(lambda timeout: self._apply(request, timeout), deadline, is_write=True)
         # After an exception, the session may have expired.
         self._idle_sessions.append(session)
 
@@ -132,19 +134,38 @@ class Client:
         with contextlib.suppress(grpc.RpcError):
             self._term = self._stub.Status(pb.StatusRequest(), PROBE_SECONDS, self._metadata[:1]).status.term
 
-    def _call(self, attempt: Callable[[float], Response], deadline: float) -> Response:
-        backoff = 0.01
+    def _call(
+        self, attempt: Callable[[float], Response], deadline: float, is_write: bool = False
+    ) -> Response:
+        backoff, may_be_applied = 0.01, False
         while True:
+            start = time.monotonic()
             try:
-                response = attempt(max(0, deadline - time.monotonic()))
+                response = attempt(max(0, deadline - start))
                 check(response)
                 return response
             except (KvError, grpc.RpcError) as error:
-                is_busy = isinstance(error, KvError) and error.kind == pb.Failure.BUSY
-                backoff = min(2 * backoff, 1 if is_busy else 0.1)
-                if not self._is_transient(error) or deadline < time.monotonic() + backoff:
+                if not self._is_transient(error):
                     raise
-            time.sleep(backoff * random.uniform(0.5, 1))
+                kind = error.kind if isinstance(error, KvError) else None
+                is_unknown = (
+                    error.code() in RETRY_CODES
+                    if isinstance(error, grpc.RpcError)
+                    else kind == pb.Failure.UNKNOWN
+                )
+                may_be_applied |= is_write and is_unknown
+                backoff = min(2 * backoff, 1 if kind == pb.Failure.BUSY else 0.1)
+                pause, now = backoff * random.uniform(0.5, 1), time.monotonic()
+                needed = pause + min(RETRY_SECONDS_MIN, self._timeout / 4)
+                if kind == pb.Failure.BUSY:
+                    # The next rejection may take as long.
+                    needed += now - start
+                if deadline <= now + needed:
+                    if may_be_applied and not is_unknown:
+                        text = f"an earlier attempt may have been applied; the last one failed: {error}"
+                        raise KvError(pb.Failure(kind=pb.Failure.UNKNOWN, text=text)) from error
+                    raise
+            time.sleep(pause)
 
     def _is_transient(self, error: KvError | grpc.RpcError) -> bool:
         if isinstance(error, KvError):

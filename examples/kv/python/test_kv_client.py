@@ -6,7 +6,9 @@ import os
 import socket
 import subprocess
 import tempfile
+import time
 import unittest
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -17,7 +19,7 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
 import kv_pb2 as pb
-from kv_client import Client, KvError
+from kv_client import CLUSTER_ID, Client, KvError
 from kv_pb2_grpc import KvStub
 
 TIMEOUT = 60
@@ -103,3 +105,59 @@ class StockClient(unittest.TestCase):
         served = DescriptorPool(database).FindServiceByName("kv.v1.Kv")
         expected = pb.DESCRIPTOR.services_by_name["Kv"]
         self.assertEqual(set(served.methods_by_name), set(expected.methods_by_name))
+
+
+class Overload(unittest.TestCase):
+    """Against a scripted node, because a real one cannot be made busy on demand."""
+
+    def client(
+        self, kinds: Iterable["pb.Failure.Kind.ValueType"], timeout: float, delay: float = 0
+    ) -> Client:
+        """Its node fails a write with each of `kinds`, and then succeeds."""
+        self.requests: list[bytes] = []
+        failures = (pb.Failure(kind=kind) for kind in kinds)
+
+        def apply(request: bytes, _: grpc.ServicerContext) -> bytes:
+            self.requests.append(request)
+            time.sleep(delay)  # paces
+            return pb.ApplyResponse(failure=next(failures, None)).SerializeToString()
+
+        def begin_session(_: bytes, context: grpc.ServicerContext) -> bytes:
+            context.send_initial_metadata(((CLUSTER_ID, "1" * 32),))
+            return pb.Session(random=1).SerializeToString()
+
+        handlers: dict[str, Any] = {
+            "Apply": grpc.unary_unary_rpc_method_handler(apply),
+            "BeginSession": grpc.unary_unary_rpc_method_handler(begin_session),
+        }
+        server = grpc.server(
+            ThreadPoolExecutor(), [grpc.method_handlers_generic_handler("kv.v1.Kv", handlers)]
+        )
+        port = server.add_insecure_port("127.0.0.1:0")
+        server.start()
+        self.addCleanup(server.stop, None)
+        return Client(self.enterContext(grpc.insecure_channel(f"127.0.0.1:{port}")), timeout=timeout)
+
+    def failure_of_put(self, client: Client) -> "pb.Failure.Kind.ValueType":
+        with self.assertRaises(KvError) as failed:
+            client.put("k", b"v")
+        return failed.exception.kind
+
+    def test_a_write_is_retried_with_its_number_until_the_node_is_no_longer_busy(self) -> None:
+        client, start = self.client([pb.Failure.BUSY] * 5, TIMEOUT), time.monotonic()
+        client.put("k", b"v")
+        self.assertEqual(self.requests, self.requests[:1] * 6)
+        self.assertLess(0.3, time.monotonic() - start)
+
+    def test_a_busy_node_gets_few_retries(self) -> None:
+        client = self.client(itertools.repeat(pb.Failure.BUSY), 1)
+        self.assertEqual(self.failure_of_put(client), pb.Failure.BUSY)
+        self.assertLess(len(self.requests), 8)
+
+    def test_no_retry_at_a_busy_node_is_cut_off_by_the_deadline(self) -> None:
+        client = self.client(itertools.repeat(pb.Failure.BUSY), 1, delay=0.6)
+        self.assertEqual(self.failure_of_put(client), pb.Failure.BUSY)
+
+    def test_busy_does_not_hide_an_earlier_unknown_outcome(self) -> None:
+        client = self.client(itertools.chain([pb.Failure.UNKNOWN], itertools.repeat(pb.Failure.BUSY)), 0.5)
+        self.assertEqual(self.failure_of_put(client), pb.Failure.UNKNOWN)
