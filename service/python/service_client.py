@@ -59,13 +59,20 @@ FORWARD = (FORWARD_KEY, "leader")
 PAGE_SECONDS = 1.1
 OPTIONS = [
     ("grpc.max_receive_message_length", -1),
-    ("grpc.keepalive_time_ms", 5000),
+    # Only gRPC sees bytes arrive, so its keepalive tells a dead connection from a large response.
+    ("grpc.keepalive_time_ms", 1500),
+    ("grpc.http2.ping_timeout_ms", 1000),
+    # gRPC also makes this the TCP user timeout.
     ("grpc.keepalive_timeout_ms", 5000),
+    # The pings that size the window would time out during a large response, so the window is fixed.
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", 1 << 20),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.max_reconnect_backoff_ms", 1000),
     # Otherwise a new channel reuses the connection of an old one, which may be dead or the parent's.
     ("grpc.use_local_subchannel_pool", 1),
 ]
+OPTION_MAX = 2**31 - 1
 
 Command = TypeVar("Command")
 Response = TypeVar("Response")
@@ -193,10 +200,12 @@ class Client(Generic[Command, Response, Query, Output]):
         if entry is not None:
             request.entry = entry
 
-        def attempt(link: Link, metadata: Metadata, timeout: float) -> data.QueryResponse:
-            return check(DataStub(link.channel).Query(request, timeout, metadata))
+        router = self._process().router
 
-        response = self._process().router.call(attempt, self._deadline())
+        def attempt(link: Link, metadata: Metadata, timeout: float) -> data.QueryResponse:
+            return check(DataStub(router.channel(link, request.ByteSize())).Query(request, timeout, metadata))
+
+        response = router.call(attempt, self._deadline())
         return decode(response.output), response.index
 
     def subscribe(self, after: int) -> Iterator[Applied[Command, Response]]:
@@ -252,10 +261,15 @@ class Client(Generic[Command, Response, Query, Output]):
     def _deadline(self) -> float:
         return time.monotonic() + self._timeout
 
-    def _connect(self, address: str) -> grpc.Channel:
+    def _connect(self, address: str, allowance: float) -> grpc.Channel:
+        options = dict(self._options)
+        if allowance:
+            for key in ("grpc.http2.ping_timeout_ms", "grpc.keepalive_timeout_ms"):
+                options[key] = min(int(options[key]) + int(1000 * allowance), OPTION_MAX)
+            options["grpc.client_idle_timeout_ms"] = 1000
         if self._credentials:
-            return grpc.secure_channel(address, self._credentials, self._options)
-        return grpc.insecure_channel(address, self._options)
+            return grpc.secure_channel(address, self._credentials, list(options.items()))
+        return grpc.insecure_channel(address, list(options.items()))
 
 
 def begin_session(router: Router, deadline: float) -> admin.Session:
@@ -282,7 +296,8 @@ def write(
 
     def attempt(link: Link, metadata: Metadata, timeout: float) -> data.WriteResponse:
         nonlocal has_expired
-        response = DataStub(link.channel).Write(request, timeout, metadata)
+        channel = process.router.channel(link, request.ByteSize())
+        response = DataStub(channel).Write(request, timeout, metadata)
         has_expired = response.failure.kind == admin.Failure.SESSION_OVER
         return check(response)
 

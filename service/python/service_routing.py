@@ -29,6 +29,12 @@ SUSPECT_SECONDS = 0.5
 SURVEY_SECONDS = 1.0
 # For this long, the client calls a leader that it could not reach through another node.
 UNREACHABLE_SECONDS = 60.0
+# A retry with less time would likely time out, and so make the outcome of a rejected write unknown.
+RETRY_SECONDS_MIN = 0.1
+# How long a sent byte may take on a link of 250 kbit/s.
+SECONDS_PER_BYTE = 32e-6
+# A request that takes this long to send still fits the keepalive's timeout.
+SEND_SECONDS_MAX = 0.5
 RETRY_KINDS = {
     admin.Failure.NOT_LEADER,
     admin.Failure.NOT_READY,
@@ -97,10 +103,12 @@ class Wait:
 
 @dataclass(eq=False)
 class Link:
-    """One connection. Closing its channel ends the attempts on it."""
+    """The connection to one address. Closing its channels ends the attempts on it."""
 
     address: str
     channel: grpc.Channel
+    # For large requests, by the seconds that their keepalive allows for sending.
+    patient_channels: dict[float, grpc.Channel] = field(default_factory=dict)
     status: admin.NodeStatus | None = None
     users: int = 0
     waits: set[Wait] = field(default_factory=set)
@@ -138,8 +146,9 @@ class Router:
     """The connections of one client in one process. Thread-safe."""
 
     def __init__(
-        self, endpoints: Sequence[str], cluster_id: str | None, connect: Callable[[str], grpc.Channel]
+        self, endpoints: Sequence[str], cluster_id: str | None, connect: Callable[[str, float], grpc.Channel]
     ) -> None:
+        """`connect` takes an address, and the seconds to add to the keepalive's timeout."""
         self.cluster_id = cluster_id
         self._endpoints, self._connect = list(endpoints), connect
         self._lock = threading.RLock()
@@ -164,13 +173,18 @@ class Router:
     def call(self, attempt: Attempt[Result], deadline: float, is_write: bool = False) -> Result:
         """Retries until the deadline. That is safe for a write, because its session drops duplicates."""
         call = Call(deadline, is_write)
+        retry_min = min(RETRY_SECONDS_MIN, call.remaining() / 4)
         try:
             while True:
+                start, needed = time.monotonic(), retry_min
                 with self._lock:
                     link, forward = self.acquire(self._route), self._forward if is_write else None
                 try:
                     return self._attempt(call, link, forward, attempt)
                 except Rejected as rejected:
+                    if rejected.failure.kind == admin.Failure.BUSY:
+                        # The next rejection may take as long.
+                        needed += time.monotonic() - start
                     error = self._after_rejection(call, link, forward, rejected)
                 except grpc.RpcError as status:
                     error = self._after_status(call, link, status)
@@ -179,7 +193,7 @@ class Router:
                 finally:
                     self.release(link)
                 self._check_lasting(call)
-                if not call.remaining():
+                if call.remaining() <= needed:
                     raise error
         except ServiceError as error:
             if call.may_be_applied:
@@ -194,6 +208,18 @@ class Router:
             return self._attempt(Call(deadline, is_write=False), link, None, attempt)
         finally:
             self.release(link)
+
+    def channel(self, link: Link, request_bytes: int) -> grpc.Channel:
+        """A ping queues after the request, so a large request needs a channel with a longer timeout."""
+        seconds = request_bytes * SECONDS_PER_BYTE
+        with self._lock:
+            if seconds <= SEND_SECONDS_MAX or link.is_closed:
+                return link.channel
+            # Requests of similar size share a channel.
+            allowance = SEND_SECONDS_MAX * 4 ** math.ceil(math.log(seconds / SEND_SECONDS_MAX, 4))
+            if allowance not in link.patient_channels:
+                link.patient_channels[allowance] = self._connect(link.address, allowance)
+            return link.patient_channels[allowance]
 
     def acquire(self, link: Link) -> Link:
         """Keeps the link open when the route moves."""
@@ -286,7 +312,10 @@ class Router:
         if status.code() in FINAL_CODES:
             raise ServiceError(text)
         if status.code() == grpc.StatusCode.DEADLINE_EXCEEDED:
-            # That may be the call's own fault, so the probes decide.
+            # That may be the call's own fault, so the probes decide. They do not cover patient channels.
+            with self._lock:
+                if link.patient_channels and link is self._route:
+                    self._move(self._open(link.address))
             call.pause(0.1)
             return Unavailable(text)
         if status.code() == grpc.StatusCode.FAILED_PRECONDITION:
@@ -409,7 +438,7 @@ class Router:
         return time.monotonic() < self._unreachable_until.get(address, 0)
 
     def _open(self, address: str) -> Link:
-        link = Link(address, self._connect(address))
+        link = Link(address, self._connect(address, 0))
         self._links.add(link)
         return link
 
@@ -424,7 +453,8 @@ class Router:
     def _close(self, link: Link) -> None:
         link.is_closed = True
         self._links.discard(link)
-        link.channel.close()
+        for channel in (link.channel, *link.patient_channels.values()):
+            channel.close()
 
 
 def has_leader(status: admin.NodeStatus | None) -> bool:

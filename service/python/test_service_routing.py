@@ -150,6 +150,28 @@ class Routing(unittest.TestCase):
         self.assertLess(self.one.calls, 11)
         self.assertEqual(self.two.calls, 0)
 
+    def test_a_write_is_retried_with_its_number_until_the_node_is_no_longer_busy(self) -> None:
+        client, start = self.client(), time.monotonic()
+        self.one.serve = lambda _: admin.Failure(kind=admin.Failure.BUSY) if self.one.calls < 7 else None
+        self.assertEqual(client.write(0), 1)
+        self.assertEqual(self.one.writes, self.one.writes[:1] * 7)
+        self.assertLess(0.3, time.monotonic() - start)
+
+    def test_no_retry_at_a_busy_node_is_cut_off_by_the_deadline(self) -> None:
+        def serve(_: object) -> admin.Failure:
+            self.block(0.6)
+            return admin.Failure(kind=admin.Failure.BUSY)
+
+        client, self.one.serve = self.client(timeout=1), serve
+        with self.assertRaises(Busy):
+            client.write(0)
+
+    def test_busy_does_not_hide_an_earlier_unknown_outcome(self) -> None:
+        client, kinds = self.client(timeout=0.4), iter([admin.Failure.UNKNOWN])
+        self.one.serve = self.two.serve = lambda _: admin.Failure(kind=next(kinds, admin.Failure.BUSY))
+        with self.assertRaises(OutcomeUnknown):
+            client.write(0)
+
     def test_an_expired_session_is_replaced_unless_the_write_may_have_been_applied(self) -> None:
         client, expired = self.client(), admin.Failure(kind=admin.Failure.SESSION_OVER)
         script = iter([expired, None, admin.Failure(kind=admin.Failure.UNKNOWN), expired])
