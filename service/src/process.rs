@@ -6,9 +6,12 @@ pub(crate) mod compressed;
 #[doc(hidden)]
 pub mod data_dir;
 #[doc(hidden)]
+pub mod lease_promise;
+#[doc(hidden)]
 pub mod logging;
 #[doc(hidden)]
 pub mod new_directory;
+pub(crate) mod number_file;
 #[doc(hidden)]
 pub mod open_files;
 pub mod outcome;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use cli_common::outcome::{Failure, Result};
 use openconsensus::PostcardCodec;
+use openconsensus_service::process::lease_promise;
 use openconsensus_wal::{HostLog, Identity, WalOptions, inspect};
 
 use crate::Shard;
@@ -21,7 +22,7 @@ type Stores = Replicas<Arc<HostLog<Shard, PostcardCodec>>>;
 pub(crate) fn open(dir: &Path, host: u64, cache_mib: u32) -> Result<Stores> {
     cli_common::new_directory::check_complete(dir)?;
     if !dir.join(DATABASE).exists() {
-        cli_common::data_dir::check_unused(dir, &[LOG, &format!("{DATABASE}.new")])?;
+        cli_common::data_dir::check_unused(dir, &[LOG, &format!("{DATABASE}.new"), lease_promise::FILE])?;
     }
     openconsensus_store_common::files::create_dir(dir).map_err(Failure::refused)?;
     open_stores(dir, host, cache_mib).map_err(|error| Failure::refused(with_remedy(&error, host)))

@@ -14,7 +14,7 @@ use openconsensus_service::address::parse_detour;
 use openconsensus_service::address::{has_any_port, parse_list, parse_port, parse_reachable};
 use openconsensus_service::cli::parse_seconds;
 use openconsensus_service::http::Port;
-use openconsensus_service::process::open_files;
+use openconsensus_service::process::{lease_promise, open_files};
 
 use crate::Shard;
 use crate::dashboard::Dashboard;
@@ -73,8 +73,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
     /// A follower campaigns after one to two times this long without a leader, from 100 to 10000. Raise it for overloaded or distant
-    /// hosts; it also scales the time until a host is down or a replica is stalled. Use the same value on all hosts. Before you lower
-    /// it, keep the host stopped for its previous value, or lease reads may be stale
+    /// hosts; it also scales the time until a host is down or a replica is stalled. Use the same value on all hosts.
     #[arg(long, default_value_t = 500, value_name = "MS", value_parser = clap::value_parser!(u64).range(100..=10_000))]
     election_timeout_ms: u64,
     /// Maximum clock drift between hosts, in parts per million. Lease reads are linearizable only within this bound.
@@ -127,6 +126,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
 
     tracing::info!(dir = %args.data_dir.display(), "verifying the data directory");
     let replicas = data_dir::open(&args.data_dir, args.id, args.cache_mib)?;
+    lease_promise::keep(&args.data_dir, &raft_config(&args)).await?;
     let store = replicas.store().clone();
     let (host, network) = start_host(&args, tls.clone(), &replicas).await?;
 

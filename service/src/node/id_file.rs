@@ -2,7 +2,6 @@
 
 use std::fs::{self, File, TryLockError};
 use std::hash::{BuildHasher, RandomState};
-use std::io;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::time::SystemTime;
@@ -12,14 +11,20 @@ use openconsensus_wal::disk::ReadOnly;
 use openconsensus_wal::inspect::{self, Item};
 
 use super::{retired, witness};
+use crate::process::number_file::{Content, NumberFile, unusable};
 use crate::process::outcome::{Failure, Result};
 
 pub(crate) const FILE: &str = "node-id";
 pub(crate) const TEMPORARY: &str = "node-id.new";
 pub(crate) const LOCK: &str = "node-id.lock";
 
-const HEADER: &str = "openconsensus node id, version ";
-const VERSION: u32 = 1;
+const FORMAT: NumberFile = NumberFile {
+    name: FILE,
+    temporary: TEMPORARY,
+    header: "openconsensus node id, version ",
+    version: 1,
+    key: "id ",
+};
 /// Exact in JSON, and far from the ids that operators choose.
 const GENERATED: Range<u64> = 100_000_000_000..1_000_000_000_000;
 
@@ -29,12 +34,6 @@ pub(super) struct Claim {
     /// Whether the stores have yet to be created.
     pub(super) is_new: bool,
     _lock: Option<File>,
-}
-
-enum Content {
-    Missing,
-    Corrupt,
-    Id(u64),
 }
 
 /// Finishes a pending retirement in the existing directory `dir`, and determines the node's id, unless it has a `fixed` one.
@@ -88,10 +87,10 @@ fn existing(dir: &Path) -> Result<u64> {
             path.display()
         ))
     };
-    match (read(&path)?, recorded_id(dir)) {
-        (Content::Id(id), recorded) if recorded.is_none_or(|recorded| recorded == id) => Ok(id),
+    match (FORMAT.read(dir)?, recorded_id(dir)) {
+        (Content::Number(id), recorded) if recorded.is_none_or(|recorded| recorded == id) => Ok(id),
         (Content::Missing, Some(id)) => Ok(id),
-        (Content::Corrupt | Content::Id(_), Some(id)) => {
+        (Content::Corrupt | Content::Number(_), Some(id)) => {
             tracing::warn!(
                 "{} is corrupt or another node's; rewriting it with the log's id {id}",
                 path.display()
@@ -99,7 +98,7 @@ fn existing(dir: &Path) -> Result<u64> {
             write(dir, id)
         }
         (Content::Missing, None) => Err(no_id("is missing")),
-        (Content::Corrupt | Content::Id(_), None) => Err(no_id("is corrupt")),
+        (Content::Corrupt | Content::Number(_), None) => Err(no_id("is corrupt")),
     }
 }
 
@@ -114,38 +113,6 @@ fn recorded_id(dir: &Path) -> Option<u64> {
     walked.ok().and(id)
 }
 
-fn encode(id: u64) -> String {
-    let text = format!("{HEADER}{VERSION}\nid {id}\n");
-    format!("{text}crc32 {:08x}\n", crc32fast::hash(text.as_bytes()))
-}
-
-/// Accepts what an editor may add: a byte order mark, carriage returns and blank lines.
-fn read(path: &Path) -> Result<Content> {
-    let bytes = match fs::read(path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Content::Missing),
-        Err(error) => return Err(unusable(path)(error)),
-    };
-    let text = String::from_utf8_lossy(&bytes);
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
-    let number = |line: usize, prefix: &str| lines.get(line)?.strip_prefix(prefix)?.parse::<u64>().ok();
-    if let Some(version) = number(0, HEADER).filter(|version| u64::from(VERSION) < *version) {
-        return Err(Failure::refused(format!(
-            "{} has version {version}, but this program knows version {VERSION}: run the release that wrote it",
-            path.display()
-        )));
-    }
-    let id = number(1, "id ").filter(|id| encode(*id).lines().eq(lines.iter().copied()));
-    Ok(id.map_or(Content::Corrupt, Content::Id))
-}
-
-/// The lock makes one temporary name enough, so a crash leaves no unknown file.
 pub(crate) fn write(dir: &Path, id: u64) -> Result<u64> {
-    let path = dir.join(FILE);
-    files::replace(&path, &dir.join(TEMPORARY), encode(id).as_bytes()).map(|()| id).map_err(unusable(&path))
-}
-
-fn unusable(path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| Failure::refused(format!("{}: {error}", path.display()))
+    FORMAT.write(dir, id).map(|()| id)
 }

@@ -12,7 +12,7 @@ use crate::address::{
     NodeList, has_any_port, is_any_host, is_reachable, parse_address, parse_reachable, split,
 };
 use crate::process::outcome::{Failure, Result};
-use crate::process::{compressed, data_dir, new_directory};
+use crate::process::{compressed, data_dir, lease_promise, new_directory};
 use crate::settings::ConfigArgs;
 use crate::tls::{self, Tls};
 
@@ -34,6 +34,8 @@ const FIRST_FILES: &[&str] = &[
     id_file::FILE,
     id_file::TEMPORARY,
     id_file::LOCK,
+    lease_promise::FILE,
+    lease_promise::TEMPORARY,
     retired::DIRECTORY,
     witness::DIRECTORY,
 ];

@@ -28,6 +28,7 @@ use super::{
 use crate::grpc::add_standard_services;
 use crate::grpc::raw::RawServer;
 use crate::http::{Port, Telling};
+use crate::process::lease_promise;
 use crate::process::outcome::{Failure, Result};
 use crate::server::{AdminService, NodeInfo};
 use crate::{Store, proto};
@@ -45,6 +46,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let address = advertise.unwrap_or_else(|| ports.address().to_owned());
 
     let ((stores, reader), reserve, id, is_new) = stores::open(builder.store.clone(), plan).await?;
+    lease_promise::keep(&plan.data_dir, &plan.config).await?;
     let abandoned = retired::abandoned(&plan.data_dir)?;
     let transport = limits.transport(&plan.cluster);
     let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;

@@ -11,6 +11,7 @@ use openconsensus_wal::{accept_lost_segments, inspect};
 use super::{Survivor, Target};
 use crate::Store;
 use crate::node::{fencing, id_file, plan, retired};
+use crate::process::lease_promise;
 use crate::process::new_directory::{LOST_AND_FOUND, NewDirectory};
 use crate::process::outcome::{Failure, Result};
 use crate::process::progress::Progress;
@@ -25,6 +26,8 @@ const NODE_FILES: &[&str] = &[
     id_file::FILE,
     id_file::LOCK,
     id_file::TEMPORARY,
+    lease_promise::FILE,
+    lease_promise::TEMPORARY,
     plan::FIRST_START,
     retired::DIRECTORY,
 ];

@@ -3,6 +3,7 @@
 mod files;
 #[cfg(target_os = "linux")]
 mod kills;
+mod leases;
 
 use futures::StreamExt;
 use futures::channel::mpsc;

@@ -139,6 +139,20 @@ async fn a_killed_host_restarts_without_reporting_an_error() {
     assert!(host.ready.is_some() && !host.stderr().contains("ERROR"), "{}", host.stderr());
 }
 
+#[test]
+fn a_host_with_a_lower_election_timeout_waits_until_its_lease_promises_have_expired() {
+    let dir = tempdir().unwrap();
+    let start = |timeout_ms| {
+        let args = ["serve", "7", "--listen", "127.0.0.1:0", "--election-timeout-ms", timeout_ms];
+        let host = Host::spawn(Command::new(SHARDS).args(args).arg("--data-dir").arg(dir.path()));
+        assert!(host.ready.is_some(), "{}", host.stderr());
+        host.stderr()
+    };
+    start("200");
+    let stderr = start("100");
+    assert!(stderr.contains("waiting 200 ms"), "{stderr}");
+}
+
 #[tokio::test]
 async fn a_log_without_its_database_is_rejected_unchanged() {
     let dir = tempdir().unwrap();
