@@ -265,7 +265,10 @@ where
     }
 
     fn owner(&self) -> Option<openconsensus::Owner> {
-        Some(openconsensus::Owner::new(&self.shared.local.config.cluster, self.shared.local.id))
+        Some(
+            openconsensus::Owner::new(&self.shared.local.config.cluster, self.shared.local.id)
+                .with_codec(K::NAME),
+        )
     }
 
     fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {

@@ -9,16 +9,35 @@ use crate::types::{Membership, StoreId, TypeConfig};
 ///
 /// A node fails with [`StartError::WrongId`] if it has peers and its network has another id. Other differences
 /// log the warning `raft.owner_mismatch`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub struct Owner {
     cluster: String,
     node: String,
+    codec: Option<&'static str>,
 }
 
 impl Owner {
     /// Node or host `node` of the cluster named `cluster`. Ids are compared as they are displayed.
     pub fn new(cluster: impl Into<String>, node: impl fmt::Display) -> Self {
-        Self { cluster: cluster.into(), node: node.to_string() }
+        Self { cluster: cluster.into(), node: node.to_string(), codec: None }
+    }
+
+    /// Adds the [name](crate::EntryCodec::NAME) of the codec that peers must share: that of a state machine's snapshots, or of a network's
+    /// messages. A node or host whose two differ logs the warning `raft.codec_mismatch`. Equality ignores it.
+    #[must_use]
+    pub fn with_codec(self, name: &'static str) -> Self {
+        Self { codec: Some(name), ..self }
+    }
+
+    /// The name from [`with_codec`](Self::with_codec).
+    pub fn codec(&self) -> Option<&'static str> {
+        self.codec
+    }
+}
+
+impl PartialEq for Owner {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.cluster, &self.node) == (&other.cluster, &other.node)
     }
 }
 
@@ -75,12 +94,22 @@ pub(crate) fn warn_of_mismatches(id: impl fmt::Display, parts: &[(&str, Option<O
     let Some((_, first)) = owners().next() else { return };
     if owners().any(|(_, owner)| owner.node != id || owner.cluster != first.cluster) {
         let owners: Vec<_> = owners()
-            .map(|(part, Owner { cluster, node })| format!("{part}: node {node} of cluster {cluster:?}"))
+            .map(|(part, Owner { cluster, node, .. })| format!("{part}: node {node} of cluster {cluster:?}"))
             .collect();
         tracing::warn!(
             name: "raft.owner_mismatch", node = %id, owners = %owners.join("; "),
             "the node, its stores and its network have different ids or cluster names; a store rejects snapshots from a store with \
              another cluster name"
+        );
+    }
+    // Networks with different codecs reject each other. So if the stores of two peers differ, one of them differs from its own network.
+    let codecs = || owners().filter_map(|(part, owner)| Some((part, owner.codec?)));
+    if codecs().zip(codecs().skip(1)).any(|((_, one), (_, next))| one != next) {
+        let codecs: Vec<_> = codecs().map(|(part, codec)| format!("{part}: {codec}")).collect();
+        tracing::warn!(
+            name: "raft.codec_mismatch", node = %id, codecs = %codecs.join("; "),
+            "the stores and the network have different codecs; unless the stores of all nodes have the same one, a node stops at the first \
+             snapshot that it receives"
         );
     }
 }

@@ -39,3 +39,10 @@ async fn mismatched_network_id_is_rejected_if_node_has_peers() {
     assert!(matches!(error, StartError::WrongId(_)), "{error}");
     assert!(error.to_string().contains("node 1 was given the network of node 2"), "{error}");
 }
+
+#[tokio::test]
+async fn owner_names_the_codec() {
+    use openconsensus::{EntryCodec, PostcardCodec, RaftNetwork};
+    let owner = crate::common::Node::start(1).await.network.owner().unwrap();
+    assert_eq!(owner.codec(), Some(<PostcardCodec as EntryCodec<crate::common::Blob>>::NAME));
+}

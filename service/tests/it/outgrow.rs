@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use futures::executor::block_on;
 use openconsensus::{
-    AppliedState, ApplyBatch, LogState, Raft, RaftStateMachine, Schema, SessionId, SessionWrite,
+    AppliedState, ApplyBatch, EntryCodec, LogState, MessagePackCodec, Raft, RaftStateMachine, Schema,
+    SessionId, SessionWrite,
 };
 use openconsensus_fjall as fjall;
 use openconsensus_harness::poll;
@@ -314,6 +315,7 @@ impl Stopped {
     #[track_caller]
     fn assert_kept(&self, log: &LogState<C>, state: &mut impl RaftStateMachine<C>) {
         assert_eq!(*log, self.log);
+        assert_eq!(state.owner().unwrap().codec(), Some(<MessagePackCodec as EntryCodec<C>>::NAME));
         assert_eq!(block_on(state.applied_state()).unwrap(), self.applied);
         assert_eq!(block_on(state.current_snapshot()).unwrap().unwrap().meta.applied_state(), self.applied);
         let sessions = block_on(state.sessions()).unwrap().unwrap();

@@ -36,6 +36,7 @@ pub struct FjallStateMachine<C: SendConfig, A: Application<C>> {
     opened: Opened<C>,
     path: PathBuf,
     identity: Identity,
+    codec: &'static str,
     _watcher: Watcher,
 }
 
@@ -68,14 +69,14 @@ impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
         let (name, health) = (path.display().to_string(), checked.layers.health.clone());
         let io = |error| About(&path).io(error);
         checked.clean()?;
-        let identity = checked.header.identity.clone();
+        let (identity, codec) = (checked.header.identity.clone(), checked.codec.name);
         let reader = StateReader::closed();
         let state = State::new(checked, application, reader.clone()).map_err(io)?;
         let thread = StateThread::spawn("fjall", &name, state).map_err(io)?;
         let handle = thread.handle().clone();
         health.on_failure(move |error| handle.fail(error));
         let watcher = thread.handle().watch(|state| state.check_files()).map_err(io)?;
-        Ok(Self { thread, reader, opened, path, identity, _watcher: watcher })
+        Ok(Self { thread, reader, opened, path, identity, codec, _watcher: watcher })
     }
 
     /// A callback that flushes the state and then fails it. A log has no other way to stop an idle node.
@@ -125,7 +126,7 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for FjallStateMachine
     }
 
     fn owner(&self) -> Option<openconsensus::Owner> {
-        Some(openconsensus::Owner::new(&self.identity.cluster, &self.identity.node))
+        Some(openconsensus::Owner::new(&self.identity.cluster, &self.identity.node).with_codec(self.codec))
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {

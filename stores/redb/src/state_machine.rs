@@ -45,6 +45,7 @@ pub struct RedbStateMachine<C: SendConfig, A: Application<C>> {
     opened: Opened<C>,
     integrity: Integrity,
     identity: Identity,
+    codec: &'static str,
 }
 
 impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
@@ -141,7 +142,7 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         );
         let handle = thread.handle().clone();
         integrity.on_corruption(move |error| handle.fail(error));
-        Ok(Self { thread, reader, opened, integrity, identity })
+        Ok(Self { thread, reader, opened, integrity, identity, codec: codec.name })
     }
 
     /// A callback that fsyncs the state and then fails it. A log has no other way to stop an idle node.
@@ -191,7 +192,7 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
     }
 
     fn owner(&self) -> Option<openconsensus::Owner> {
-        Some(openconsensus::Owner::new(&self.identity.cluster, &self.identity.node))
+        Some(openconsensus::Owner::new(&self.identity.cluster, &self.identity.node).with_codec(self.codec))
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, MaybeSend, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
-    StateDigest,
+    AppliedState, ApplyBatch, BoxFuture, MaybeSend, Owner, RaftStateMachine, Sessions, Snapshot,
+    SnapshotMeta, StateDigest,
 };
 use openconsensus_store_common::watch::Watcher;
 use openconsensus_store_state::SendConfig;
@@ -25,6 +25,7 @@ pub struct SnapshotStateMachine<S, C: SendConfig = Types<S>> {
     thread: StateThread<Store<S, C>>,
     reader: StateReader<S>,
     digests: Arc<Digests>,
+    owner: Owner,
     _watcher: Watcher,
 }
 
@@ -36,11 +37,11 @@ impl<S: State, C: SendConfig> SnapshotStateMachine<S, C> {
 }
 
 impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> SnapshotStateMachine<S, C> {
-    pub(crate) fn start(dir: &Path, store: Store<S, C>) -> io::Result<Self> {
+    pub(crate) fn start(dir: &Path, store: Store<S, C>, owner: Owner) -> io::Result<Self> {
         let reader = store.reader.clone();
         let thread = StateThread::spawn("memory", &dir.display().to_string(), store)?;
         let watcher = thread.handle().watch(Store::check_files)?;
-        Ok(Self { thread, reader, digests: Arc::default(), _watcher: watcher })
+        Ok(Self { thread, reader, digests: Arc::default(), owner, _watcher: watcher })
     }
 
     /// A callback that saves the state and then fails it. A log has no other way to stop an idle node.
@@ -62,6 +63,10 @@ where
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
         self.thread.handle().read(|store| store.sessions().map(Some))
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(self.owner.clone())
     }
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {

@@ -85,7 +85,8 @@ where
     folder.prepare(Some(recovered.number), 1)?;
     let store =
         Store::new(recovered, SnapshotDir::new(folder, identity.cluster.clone(), codec, 1), codec, format);
-    let state = SnapshotStateMachine::start(dir, store).map_err(|error| About(dir).io(error))?;
+    let owner = openconsensus::Owner::new(&identity.cluster, &identity.node).with_codec(K::NAME);
+    let state = SnapshotStateMachine::start(dir, store, owner).map_err(|error| About(dir).io(error))?;
     log.on_lost_files(state.stopper());
     Ok((log, state))
 }

@@ -62,7 +62,8 @@ pub(super) fn open<C: SendConfig, K: EntryCodec<C>>(
         catch_corruption(&path, || checked.accept(Box::new(application), &identity.cluster, options))?;
     let fault = store.states.fault.clone();
     log.on_lost_files(move |error| fault.set(&error));
-    Ok(RedbGroups { store: Arc::new(store), log, owner: Owner::new(&identity.cluster, &identity.node) })
+    let owner = Owner::new(&identity.cluster, &identity.node).with_codec(K::NAME);
+    Ok(RedbGroups { store: Arc::new(store), log, owner })
 }
 
 /// A database that this program can use. Dropping it leaves existing files unchanged.

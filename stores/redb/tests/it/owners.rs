@@ -1,11 +1,14 @@
-//! The node id and the cluster name are passed to the node, its stores and its network, and may disagree.
+//! The node id, the cluster name and the codec are passed to the node, its stores and its network, and may disagree.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use openconsensus::{Config, Host, PostcardCodec, Raft, StartError, TokioRuntime};
+use openconsensus::{
+    Config, EntryCodec, Host, InstallSnapshot, InstallSnapshotResponse, Message, MessagePackCodec,
+    NetworkError, Owner, PostcardCodec, Raft, RaftNetwork, SnapshotStream, StartError, TokioRuntime,
+};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::KvApplication;
 use openconsensus_redb::{Identity, RedbGroups, RedbLog};
@@ -94,4 +97,50 @@ async fn mismatched_identity_logs_a_warning() {
 
     let text = warnings(async { start_host(host.path(), 2).await.unwrap().shutdown().await }).await;
     assert!(text.contains(r#"stores: node 1 of cluster "test""#), "{text}");
+}
+
+/// A network without peers that has the codec of this name.
+struct Encoding(&'static str);
+
+impl RaftNetwork<Kv> for Encoding {
+    fn send(&self, _: u64, _: Option<&String>, _: Vec<Message<Kv>>) {}
+
+    fn send_snapshot(
+        &self,
+        _: u64,
+        _: &String,
+        _: InstallSnapshot<Kv>,
+        _: SnapshotStream,
+    ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + Send + 'static {
+        std::future::pending()
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(Owner::new("test", 1).with_codec(self.0))
+    }
+}
+
+#[tokio::test]
+async fn codec_other_than_the_networks_logs_a_warning() {
+    let (stored, other) =
+        (<PostcardCodec as EntryCodec<Kv>>::NAME, <MessagePackCodec as EntryCodec<Kv>>::NAME);
+    for codec in [stored, other] {
+        let [node, host] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (log, state) = open(node.path(), &identity(), KvApplication).unwrap();
+        let groups =
+            RedbGroups::open_with(&host, &identity(), KvApplication, PostcardCodec, &options()).unwrap();
+        let node = Raft::start(1, Config::default(), TokioRuntime, Encoding(codec), log, state);
+        let host = Host::start(1, Config::default(), TokioRuntime, Encoding(codec), groups);
+        for (part, text) in [
+            ("state machine", warnings(async { node.await.unwrap().shutdown().await }).await),
+            ("stores", warnings(async { host.await.unwrap().shutdown().await }).await),
+        ] {
+            let is_expected = if codec == stored {
+                text.is_empty()
+            } else {
+                text.contains(&format!("{part}: {stored}; network: {other}"))
+            };
+            assert!(is_expected, "{part} with {codec}: {text}");
+        }
+    }
 }
