@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::values::trimmed;
 use crate::Program;
-use crate::address::{NodeAddress, parse_address, split};
+use crate::address::{NodeAddress, parse_address, parse_reachable, split};
 use crate::cli::{ClientArgs, parse_seconds};
 use crate::client::{Admin, ClientError, Connection, MemberChange};
 use crate::process::outcome::{Exit, Failure, Result, say, warn};
@@ -106,9 +106,9 @@ enum MemberCommand<P: Program> {
     Address {
         #[command(flatten)]
         change: ChangeArgs<P>,
-        /// The member and its new address, as in 2=127.0.0.1:7012
-        #[arg(value_name = "ID=HOST:PORT")]
-        node: NodeAddress,
+        /// The member's id or old address, and its new address, as in 2=127.0.0.1:7012 or 127.0.0.1:7002=127.0.0.1:7012
+        #[arg(value_name = "MEMBER=HOST:PORT", value_parser = parse_move)]
+        node: (MemberRef, String),
     },
     /// List the members
     List {
@@ -178,6 +178,15 @@ impl MemberRef {
             ))),
         }
     }
+}
+
+fn parse_move(text: &str) -> Result<(MemberRef, String), String> {
+    let (member, address) = text.split_once('=').ok_or_else(|| {
+        format!(
+            "{text:?} lacks the member or its new address: write id=host:port, or old-host:port=host:port"
+        )
+    })?;
+    Ok((member.trim().parse()?, parse_reachable(address.trim())?))
 }
 
 pub(super) async fn resolve_all(admin: &Admin, members: &[MemberRef]) -> Result<Vec<u64>> {
@@ -268,8 +277,9 @@ pub async fn member<P: Program>(args: MemberArgs<P>) -> Result<Exit> {
                 return Ok(Exit::Negative);
             }
         }
-        MemberCommand::Address { change: args, node } => {
+        MemberCommand::Address { change: args, node: (member, address) } => {
             let client = args.client()?;
+            let node = NodeAddress { id: member.resolve(&client, None).await?, address };
             let change = client.member_move(node.id, &node.address).await?;
             args.print(&change, &format!("node {} is at {}", node.id, node.address))?;
             check_address(&Connection::clone(&client).without_attempt_timeout().into(), node).await;

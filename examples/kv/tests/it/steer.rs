@@ -98,16 +98,17 @@ fn voters_are_demoted_and_members_are_moved() {
     cluster.nodes[index].kv(&["campaign"]).fails(5, "does not vote");
 
     // Restart the node at a new address, and then update the membership.
-    let address = free_address();
-    assert!(cluster.nodes[index].terminate().success());
-    cluster.nodes[index].address.clone_from(&address);
-    cluster.nodes[index].start(&[]);
-    let moved = format!("{id}={address}");
+    let old = cluster.nodes[index].address.clone();
+    restart_elsewhere(&mut cluster.nodes[index]);
+    let address = cluster.nodes[index].address.clone();
+    let moved = format!("{old}={address}");
     let printed = cluster.kv(&["member", "address", &moved]).ok();
     assert!(printed.starts_with(&format!("node {id} is at {address}")), "{printed}");
     cluster.kv(&["put", "after", "the move"]).ok();
     assert_eq!(cluster.nodes[index].kv(&["get", "after"]).ok(), "the move\n");
     assert!(cluster.kv(&["member", "list"]).ok().contains(&format!("{id}\t{address}\tlearner")));
+    cluster.kv(&["member", "address", &moved]).fails(5, "no member has the address");
+    cluster.kv(&["member", "address", &address]).fails(2, "lacks the member or its new address");
     cluster.kv(&["member", "address", "9=127.0.0.1:9"]).fails(5, "node 9 is not a member");
     cluster.kv(&["member", "address", "1=0.0.0.0:9"]).fails(2, "peers cannot connect");
     cluster.kv(&["member", "promote", &id_text]).ok();
@@ -142,6 +143,24 @@ fn node_changes_address_while_another_is_down() {
     cluster.nodes[down].start(&[]);
     cluster.kv(&["put", "after", "the move"]).ok();
     until_applied(&cluster.nodes[down], "after");
+}
+
+/// A node that has moved still replicates, over the connection that it opens.
+#[test]
+#[ignore = "needs a long run"]
+fn status_explains_a_moved_node_that_still_counts_for_the_quorum() {
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader();
+    let (moved, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    restart_elsewhere(&mut cluster.nodes[moved]);
+    until("status to explain the move", || {
+        let out = cluster.nodes[leader].kv(&["status"]).out;
+        let is_explained =
+            out.contains("if it has moved, run `member address`") && out.contains("the cluster survives");
+        if is_explained { Ok(()) } else { Err(out) }
+    });
+    cluster.nodes[other].kill();
+    cluster.nodes[leader].kv(&["put", "after", "the loss"]).ok();
 }
 
 /// The new node's log starts with the leader's old address. If it responded there, replication would stall once the

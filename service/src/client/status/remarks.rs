@@ -2,7 +2,7 @@
 
 use openconsensus::HealthFault;
 
-use super::report::{Cause, MemberReport, Report};
+use super::report::{Cause, MemberReport, Problem, Report};
 use crate::proto::condition::Kind;
 use crate::proto::{Fault, NodeStatus};
 
@@ -74,10 +74,16 @@ impl Report {
             let text = format!("node {id} does not respond to the leader{problem}{remedy}");
             return Some(Remark { topic: Topic::Unreachable, text });
         }
-        let text = if is_active == Some(true) && problem?.cause == Cause::Unreachable {
-            format!("node {id} responds to the leader, but not to this client: {}", problem?.text)
+        let Problem { cause, text } = problem?;
+        let text = if is_active.is_none() || *cause != Cause::Unreachable {
+            format!("node {id}: {text}")
+        } else if self.leader_status()?.peer_errors.iter().any(|error| error.id == id) {
+            format!(
+                "node {id} responds to the leader only on a connection that it has opened itself: {text}; if it has moved, run \
+                 `member address`"
+            )
         } else {
-            format!("node {id}: {}", problem?.text)
+            format!("node {id} responds to the leader, but not to this client: {text}")
         };
         Some(Remark { topic: Topic::Other, text })
     }
@@ -85,7 +91,8 @@ impl Report {
     /// The faults of a member that no other remark covers.
     fn faults<'a>(&'a self, one: &'a MemberReport) -> impl Iterator<Item = Remark> + 'a {
         // The leader's conditions explain the first two in more detail, and the member's own a full disk.
-        let cut_off = self.is_cut_off(one).then_some(HealthFault::Unreachable);
+        let has_contact_remark = self.is_cut_off(one) || one.problem.is_some();
+        let cut_off = has_contact_remark.then_some(HealthFault::Unreachable);
         let disk_full = one.status.as_ref().map(|_| HealthFault::DiskFull);
         let covered = [Some(HealthFault::DataLost), Some(HealthFault::WrongAddress), cut_off, disk_full];
         let is_new = move |fault: &&Fault| covered.iter().flatten().all(|known| known.name() != fault.name);
@@ -147,9 +154,8 @@ fn conditions(one: &MemberReport) -> Vec<Remark> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::Problem;
     use super::*;
-    use crate::proto::Member;
+    use crate::proto::{Member, NodeHealth, PeerError, PeerStatus};
 
     /// Node 1 is a follower. Nodes 2 and 3 have a problem with this cause and text.
     fn last_remark(cause: Cause, text: &str) -> String {
@@ -169,6 +175,33 @@ mod tests {
         assert!(last_remark(Cause::EmptyNode, "").contains("`recover`"));
         for cause in [Cause::Unreachable, Cause::OtherMember, Cause::OtherCluster, Cause::Other] {
             assert_eq!(last_remark(cause, "an empty node has taken its place"), "no leader has responded");
+        }
+    }
+
+    /// The leader's fault for a node that has moved comes and goes: each response clears it, and each failed dial sets it.
+    #[test]
+    fn node_that_only_dials_out_gets_one_remark() {
+        let fault = Fault { name: HealthFault::Unreachable.name().into(), ..Fault::default() };
+        for (fault, cause, expected) in [
+            (None, Cause::Unreachable, "if it has moved"),
+            (Some(fault.clone()), Cause::Unreachable, "if it has moved"),
+            (Some(fault), Cause::Moved, "node 2: problem"),
+        ] {
+            let health = Some(NodeHealth { fault, ..NodeHealth::default() });
+            let leader = NodeStatus {
+                id: 1,
+                role: "leader".into(),
+                peers: vec![PeerStatus { id: 2, active: true, health, ..PeerStatus::default() }],
+                peer_errors: vec![PeerError { id: 2, text: "connection refused".into() }],
+                ..NodeStatus::default()
+            };
+            let member = |id| Member { id, ..Member::default() };
+            let report = Report::new(vec![
+                MemberReport::new(member(1), Some(leader), None),
+                MemberReport::new(member(2), None, Some(Problem { cause, text: "problem".into() })),
+            ]);
+            let remarks = report.remarks();
+            assert!(matches!(&remarks[..], [only] if only.text.contains(expected)), "{remarks:?}");
         }
     }
 }
