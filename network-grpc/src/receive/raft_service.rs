@@ -123,6 +123,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
         connection: &Extensions,
     ) -> Result<Arc<Routes<C>>, Status> {
         let shared = &self.inner.shared;
+        let of_this_cluster = hello.as_ref().filter(|hello| hello.cluster == shared.local.config.cluster);
+        let recipient = of_this_cluster.map(|hello| hello.recipient_id.clone());
         let handshake = || {
             let id = shared.local.check::<K>(hello, metadata, connection)?;
             let checked = self.check.as_ref().map_or(Ok(()), |check| check(connection, id));
@@ -132,7 +134,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
             let peer = shared.register_inbound(id);
             peer.ok_or_else(|| Status::resource_exhausted("too many different senders have called this node"))
         };
-        handshake().map_err(|status| self.inner.reject(connection, status))
+        handshake().inspect_err(|status| {
+            shared.rejections.add_peer(Caller::address(connection), status.message(), recipient.as_deref())
+        })
     }
 }
 
@@ -164,7 +168,7 @@ impl<C: TypeConfig> Inner<C> {
 
     /// Records a rejection for the operator, and returns `status`.
     fn reject(&self, connection: &Extensions, status: Status) -> Status {
-        self.shared.rejections.add_peer(Caller::address(connection), status.message());
+        self.shared.rejections.add_peer(Caller::address(connection), status.message(), None);
         status
     }
 

@@ -19,6 +19,8 @@ pub struct RefusedCalls {
     pub last: Option<PeerError>,
     /// As `last`, among the calls of nodes that took this one for their peer. Clients never cause it.
     pub last_of_peer: Option<PeerError>,
+    /// If `last` was a handshake under this cluster's name: the id of the node that the caller wanted to reach.
+    pub last_recipient: Option<String>,
 }
 
 /// How long the latest rejection is reported.
@@ -36,6 +38,7 @@ struct State {
     count: u64,
     error_log: ErrorLog,
     last_of_peer: Option<PeerError>,
+    last_recipient: Option<String>,
 }
 
 impl Rejections {
@@ -45,32 +48,40 @@ impl Rejections {
     }
 
     /// As [`add`](Self::add), for a call of the peer protocol.
-    pub(crate) fn add_peer(&self, caller: Option<SocketAddr>, reason: &str) {
+    pub(crate) fn add_peer(&self, caller: Option<SocketAddr>, reason: &str, recipient: Option<&str>) {
         let mut state = self.record(caller, reason);
         state.last_of_peer = state.error_log.error.clone();
+        state.last_recipient = recipient.map(sanitize);
     }
 
     fn record(&self, caller: Option<SocketAddr>, reason: &str) -> MutexGuard<'_, State> {
-        let reason: String = reason.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
+        let reason = sanitize(reason);
         let caller = caller.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string());
         let mut state = self.lock();
         state.count += 1;
+        state.last_recipient = None;
         state.error_log.add(PeerErrorKind::Refused, format!("a call from {caller} is rejected: {reason}"));
         state
     }
 
     pub(crate) fn calls(&self) -> RefusedCalls {
-        let State { count, error_log, last_of_peer } = &*self.lock();
+        let State { count, error_log, last_of_peer, last_recipient } = &*self.lock();
         // If the clock was set back, the rejection counts as recent.
         let recent = |error: &Option<PeerError>| {
             error.clone().filter(|error| !error.at.elapsed().is_ok_and(|age| REPORTED_FOR < age))
         };
-        RefusedCalls { count: *count, last: recent(&error_log.error), last_of_peer: recent(last_of_peer) }
+        let last = recent(&error_log.error);
+        let last_recipient = last_recipient.clone().filter(|_| last.is_some());
+        RefusedCalls { count: *count, last, last_of_peer: recent(last_of_peer), last_recipient }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn sanitize(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect()
 }
 
 #[cfg(test)]
@@ -109,7 +120,7 @@ mod tests {
             (0..100).for_each(|n| rejections.add(None, &format!("caller {n}\n{}", "x".repeat(1 << 20))));
         });
         assert_eq!(warnings.load(Ordering::Relaxed), 1);
-        let RefusedCalls { count, last, last_of_peer } = rejections.calls();
+        let RefusedCalls { count, last, last_of_peer, .. } = rejections.calls();
         let text = last.expect("a recent rejection").text;
         assert_eq!((count, last_of_peer), (100, None));
         assert!(text.contains("caller 99x") && text.len() < 2 * REASON_CHARS_MAX, "{text}");

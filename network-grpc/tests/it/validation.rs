@@ -86,10 +86,12 @@ async fn rejection_is_counted_and_names_caller() {
     assert_eq!(node.network.refused_calls(), RefusedCalls::default());
     let other = Hello { cluster: "other".into(), ..hello() };
     run_call(&node, vec![start(other)]).await.unwrap_err();
-    let RefusedCalls { count, last, .. } = node.network.refused_calls();
+    let RefusedCalls { count, last, last_recipient, .. } = node.network.refused_calls();
     let text = last.expect("a recent rejection").text;
-    assert_eq!(count, 1);
+    assert_eq!((count, last_recipient), (1, None));
     assert!(text.contains("a call from 127.0.0.1:") && text.contains("cluster \"other\""), "{text}");
+    run_call(&node, vec![start(Hello { recipient_id: "9".into(), ..hello() })]).await.unwrap_err();
+    assert_eq!(node.network.refused_calls().last_recipient.as_deref(), Some("9"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,8 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tonic::codegen::{Service, http};
 
 use crate::common::TIMEOUT;
-use pods::{Pods, await_warning};
+use crate::warnings::await_warning;
+use pods::Pods;
 
 #[tokio::test]
 async fn ordered_start_works_from_nothing_and_from_all_down() {
@@ -70,6 +71,8 @@ async fn each_lost_volume_is_replaced_before_its_node_is_ready() {
         let members = pods.membership(pod);
         assert!(members.is_voter(pods.node(pod).id()) && !members.is_member(old), "{members}");
         pods.await_voters().await;
+        let remarks = pods.remarks().await;
+        assert!(!remarks.contains("correct the address"), "{remarks}");
     }
     assert_eq!((pods.membership(0).cluster(), pods.add("sum", 0).await), (cluster, sum));
     pods.stop(0..3).await;

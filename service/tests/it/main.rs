@@ -11,4 +11,5 @@ mod repair;
 mod routing;
 mod settings;
 mod typed;
+mod warnings;
 mod zones;

@@ -42,7 +42,7 @@ pub(super) fn conditions<C: NodeTypes>(
         .chain(low_space.map(|text| condition(Kind::DiskFull, text)))
         .chain(wrong_peers(metrics))
         .chain(rejected_messages(metrics).map(other))
-        .chain(refused_calls(network).map(other))
+        .chain(refused_calls(network, &|id| metrics.is_removed(id)).map(other))
         .collect()
 }
 
@@ -65,8 +65,13 @@ fn other(text: String) -> Condition {
 }
 
 /// The last call that the transport has rejected, and the count of such calls.
-fn refused_calls(network: &dyn NetworkStatus) -> Option<String> {
-    let RefusedCalls { count, last, .. } = network.refused_calls();
+///
+/// Peers call the previous node at this address until it is replaced. That needs no action afterwards.
+fn refused_calls(network: &dyn NetworkStatus, is_removed: &dyn Fn(u64) -> bool) -> Option<String> {
+    let RefusedCalls { count, last, last_recipient, .. } = network.refused_calls();
+    if last_recipient.and_then(|id| id.parse().ok()).is_some_and(is_removed) {
+        return None;
+    }
     Some(format!("{} ({count} such calls since its start)", last?))
 }
 

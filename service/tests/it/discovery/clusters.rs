@@ -7,9 +7,10 @@ use openconsensus_harness::poll;
 use openconsensus_service::client::status::cluster_status;
 use openconsensus_service::{Admin, Client, ClientOptions, Exit};
 
-use super::pods::{Pods, await_warning};
+use super::pods::Pods;
 use crate::common::{Counters, INTERVAL, TIMEOUT, add, options};
 use crate::repair::{run, text};
+use crate::warnings::await_warning;
 
 /// Directories that no node uses.
 const BACKUP: usize = 10;

@@ -5,8 +5,9 @@ use std::fs;
 use openconsensus_service::Admin;
 
 use super::copy_directory;
-use super::pods::{Pods, await_warning};
+use super::pods::Pods;
 use crate::common::{TIMEOUT, options};
+use crate::warnings::await_warning;
 
 #[tokio::test]
 #[ignore = "needs some seconds"]

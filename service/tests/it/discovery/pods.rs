@@ -3,7 +3,6 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::sync::{Mutex, Once};
 
 use openconsensus::{Config, Membership, MembershipChange};
 use openconsensus_harness::poll;
@@ -34,10 +33,7 @@ struct Pod {
 
 impl Pods {
     pub(super) fn new(count: usize) -> Self {
-        static CAPTURE: Once = Once::new();
-        CAPTURE.call_once(|| {
-            tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(|| Log).init()
-        });
+        crate::warnings::capture();
         let mut addresses = addresses(count);
         addresses.sort();
         let running = addresses.iter().map(|_| None).collect();
@@ -187,29 +183,4 @@ impl Pods {
     fn leader(&self) -> Option<NodeHandle<Counters>> {
         self.nodes().into_iter().find(|node| node.raft().metrics().latest().leader == Some(node.id()))
     }
-}
-
-/// The warnings of all tests. Each test has its own addresses.
-static LOG: Mutex<String> = Mutex::new(String::new());
-
-struct Log;
-
-impl Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        let text = String::from_utf8_lossy(bytes);
-        // The test harness shows it if the test fails.
-        print!("{text}");
-        LOG.lock().unwrap().push_str(&text);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
-pub(super) async fn await_warning(text: &str) {
-    poll(TIMEOUT, INTERVAL, async || LOG.lock().unwrap().contains(text).then_some(()).ok_or(text))
-        .await
-        .unwrap();
 }

@@ -6,8 +6,9 @@ use openconsensus_service::autopilot::Autopilot;
 use openconsensus_service::{Admin, NodeBuilder};
 use tokio::net::TcpListener;
 
-use super::pods::{Pods, await_warning};
+use super::pods::Pods;
 use crate::common::{Counters, INTERVAL, TIMEOUT, addresses, options};
+use crate::warnings::await_warning;
 
 /// Three ready voters.
 async fn cluster(

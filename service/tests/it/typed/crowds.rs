@@ -11,6 +11,7 @@ use tokio_stream::StreamExt;
 
 use super::*;
 use crate::common::builder;
+use crate::warnings;
 
 async fn get(node: &Node<Counters>, path: &str) -> String {
     let mut stream = TcpStream::connect(node.metrics_address().unwrap()).await.unwrap();
@@ -22,6 +23,7 @@ async fn get(node: &Node<Counters>, path: &str) -> String {
 
 #[tokio::test]
 async fn full_client_slots_leave_admin_calls_joins_and_readiness_working() {
+    warnings::capture();
     let (dir, addresses) = (tempfile::tempdir().unwrap(), addresses(2));
     let node = |name, address| {
         builder(&dir.path().join(name), address)
@@ -39,6 +41,7 @@ async fn full_client_slots_leave_admin_calls_joins_and_readiness_working() {
     let late = client::<Counters>([first.address()]);
     let error = late.with_timeout(Duration::from_millis(500)).write(&add("a", 1)).await.unwrap_err();
     assert!(matches!(error, ClientError::Unavailable { .. }), "the write had no effect, but: {error}");
+    warnings::await_warning("limit of 1 client connections, and rejects new clients").await;
 
     let second = node("second", &addresses[1]).start().await.unwrap();
     let is_ready = async || {

@@ -1,0 +1,41 @@
+//! Captures the warnings that the nodes of all tests log.
+
+use std::io::Write;
+use std::sync::{Mutex, Once};
+
+use openconsensus_harness::poll;
+
+use crate::common::{INTERVAL, TIMEOUT};
+
+/// The warnings of all tests. Each test has its own addresses.
+static LOG: Mutex<String> = Mutex::new(String::new());
+
+struct Log;
+
+impl Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        let text = String::from_utf8_lossy(bytes);
+        // The test harness shows it if the test fails.
+        print!("{text}");
+        LOG.lock().unwrap().push_str(&text);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Call it before starting a node.
+pub(crate) fn capture() {
+    static CAPTURE: Once = Once::new();
+    CAPTURE.call_once(|| {
+        tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(|| Log).init()
+    });
+}
+
+pub(crate) async fn await_warning(text: &str) {
+    poll(TIMEOUT, INTERVAL, async || LOG.lock().unwrap().contains(text).then_some(()).ok_or(text))
+        .await
+        .unwrap();
+}
