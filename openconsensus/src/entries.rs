@@ -281,7 +281,10 @@ impl<C: TypeConfig> Entries<C> {
     /// Whether any entry is a membership.
     #[inline(always)]
     pub(crate) fn has_memberships(&self) -> bool {
-        self.notable().any(|entry| matches!(entry.payload, Payload::Membership(_)))
+        let is_membership = |entry: &Entry<C>| matches!(entry.payload, Payload::Membership(_));
+        self.chunks()
+            .iter()
+            .any(|chunk| chunk.batch.has_membership && chunk.as_slice().iter().any(is_membership))
     }
 
     /// The sum of [`Entry::size_bytes`].

@@ -248,8 +248,9 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.voters.iter().copied().filter(|id| !self.is_witness(*id))
     }
 
-    fn has_witness(&self) -> bool {
-        self.parts.nodes.keys().any(|id| self.is_witness(*id))
+    #[inline]
+    pub(crate) fn has_witness(&self) -> bool {
+        self.parts.members.iter().any(|(_, store)| store.is_some_and(StoreId::is_witness))
     }
 
     /// Whether it has a witness or a zone, which every member must support.

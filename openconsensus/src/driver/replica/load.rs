@@ -29,6 +29,7 @@ impl<C: TypeConfig> Replica<C> {
         if self.load.is_some() { self.measure_load(now).filter(|_| self.has_writes) } else { None }
     }
 
+    #[inline(never)]
     fn measure_load(&mut self, now: Instant) -> Option<Instant> {
         let timer = self.load.as_ref()?;
         // A call responds to its clients before the worker learns of its end.

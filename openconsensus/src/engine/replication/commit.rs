@@ -32,7 +32,8 @@ impl<C: TypeConfig> Leader<C> {
         let mut index = membership.quorum_value(durable);
         // Witnesses may form a quorum. They would then purge entries that no state has, or commit the removal of the only node that has them.
         let voters = || membership.voters().iter().chain(membership.outgoing_voters()).copied();
-        if !voters().any(|id| index <= durable(id) && !membership.is_witness(id)) {
+        if membership.has_witness() && !voters().any(|id| index <= durable(id) && !membership.is_witness(id))
+        {
             index = voters().filter(|id| !membership.is_witness(*id)).map(durable).max().unwrap_or(index);
         }
         if membership.commit_zones() <= 1 { index } else { index.min(self.durable_in_zones(cx, &durable)) }
