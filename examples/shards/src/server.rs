@@ -26,6 +26,7 @@ use crate::protocol::{Failure, Reply, Request, Transport};
 use crate::replica::Born;
 use crate::replicas::{Logs, Replicas};
 use crate::scheduler::Goals;
+use crate::versions::Timestamp;
 
 mod advertised;
 mod bootstrap;
@@ -80,8 +81,8 @@ struct Inner<R, L, T> {
     load_tracker: LoadTracker,
     /// Whether a local group has changed since the last report.
     has_changed: AtomicBool,
-    /// Held while [`track_data_changes`](Server::track_data_changes) waits for a timestamp.
-    change_tracking: Arc<futures::lock::Mutex<()>>,
+    /// The latest timestamp that [`track_data_changes`](Server::track_data_changes) has seen, and since when. Held while it waits for one.
+    change_tracking: Arc<futures::lock::Mutex<Option<(Timestamp, Instant)>>>,
     /// Triggers a report before the next interval.
     report_trigger: Sender<()>,
     data: DataPlane,

@@ -30,6 +30,9 @@ const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum interval between reports, including triggered ones.
 const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
+/// In an idle store with GC due, the oracle advances this many times per retention period.
+const IDLE_TIMESTAMPS_PER_PERIOD: u32 = 30;
+
 /// The reporting state of a region that this host leads or has led.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LedRegion {
@@ -155,10 +158,14 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     /// Marks the regions whose data has changed as due for GC. While any is due, this requests timestamps, because the
     /// oracle advances only on request and the safe point would stall in an idle store.
     ///
-    /// Issuing a timestamp is a write to the directory, so it runs in the background.
+    /// Issuing a timestamp is a write to the directory, so it runs in the background, and an idle store does it rarely.
     fn track_data_changes(&self, view: &View) {
         let Inner { led, change_tracking, runtime, .. } = &*self.inner;
-        let Some(guard) = change_tracking.try_lock_owned() else { return };
+        let Some(mut guard) = change_tracking.try_lock_owned() else { return };
+        let (time, now) = (self.inner.time.load(Ordering::Relaxed), runtime.now());
+        guard.take_if(|(seen, _)| *seen != time);
+        let (_, since) = *guard.get_or_insert((time, now));
+        let is_stalled = since + self.inner.goals.kept_for / IDLE_TIMESTAMPS_PER_PERIOD <= now;
         let (changed, is_waiting) = {
             let led = lock(led);
             let bytes = |group: GroupId| view.replica(group).ok().flatten().map(|replica| replica.bytes);
@@ -167,7 +174,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             let changed: Vec<_> = now.filter(|(_, before, now)| before != now).collect();
             (changed, led.values().any(|led| led.changed.is_some()))
         };
-        if changed.is_empty() && !is_waiting {
+        if changed.is_empty() && !(is_waiting && is_stalled) {
             return;
         }
         let server = self.clone();

@@ -133,6 +133,26 @@ fn an_idle_cursor_holds_back_gc_until_it_is_dropped() {
 }
 
 #[test]
+fn an_idle_store_writes_rarely_while_gc_is_due_and_not_at_all_afterwards() {
+    async fn run(sim: &Sim) {
+        let world = World::start(sim, 1, short_retention(120)).await;
+        world.client().put(b"k", Some(vec![1])).await.unwrap();
+        let directory = world.running(1).await.host().get(directory::DIRECTORY).unwrap();
+        let writes_in = async |seconds| {
+            let before = directory.metrics().latest().applied.index;
+            sim.world().let_pass(Duration::from_secs(seconds)).await;
+            directory.metrics().latest().applied.index - before
+        };
+        writes_in(5).await;
+        let writes = writes_in(40).await;
+        assert!((1..=10).contains(&writes), "{writes} writes");
+        writes_in(160).await;
+        assert_eq!(writes_in(20).await, 0);
+    }
+    scenario(|sim| sim.run(run(sim)));
+}
+
+#[test]
 fn a_transaction_cannot_overwrite_a_deletion_that_was_collected() {
     async fn run(sim: &Sim) {
         let world = World::start(sim, 1, short_retention(1)).await;
