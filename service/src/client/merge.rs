@@ -1,5 +1,6 @@
 //! `Merger`: merges the writes of concurrent callers into the requests of one stream.
 
+mod shedding;
 mod task;
 
 use std::fmt;
@@ -117,8 +118,13 @@ impl<P: WriteProtocol> Merger<P> {
         let session = connection.session().await?;
         let write = session.begin();
         let ((responder, result), is_taken) = (oneshot::channel(), Arc::<AtomicBool>::default());
-        let queued =
-            Queued { command: command.clone(), write: write.name(), responder, is_taken: is_taken.clone() };
+        let queued = Queued {
+            command: command.clone(),
+            write: write.name(),
+            responder,
+            is_taken: is_taken.clone(),
+            stale_at: shedding::stale_at(started, connection.timeout()),
+        };
         let attempt = async {
             match self.queue(connection).send(queued).await {
                 Ok(()) => result.await,
@@ -128,6 +134,11 @@ impl<P: WriteProtocol> Merger<P> {
         let is_in_doubt = match tokio::time::timeout_at(deadline, attempt).await {
             Ok(Ok(Ok(output))) => return Ok(output),
             Ok(Ok(Err(NotApplied::Rejected))) => false,
+            Ok(Ok(Err(NotApplied::Shed))) => {
+                let reason =
+                    "busy: this client has more writes than the cluster completes within their timeout";
+                return Err(ClientError::Busy(reason.into()));
+            }
             Ok(Ok(Err(NotApplied::Busy))) => {
                 // All commands of the request are retried, each in a call of its own.
                 let pause = connection.options().back_off_max.min(connection.until(deadline).timeout() / 2);

@@ -4,6 +4,7 @@ mod crowds;
 mod failover;
 mod merging;
 mod payloads;
+mod shedding;
 mod status;
 mod subscriptions;
 
