@@ -43,6 +43,7 @@ mod resident;
 mod rounds;
 mod sample;
 mod table;
+mod written;
 
 pub use allocations::{Allocations, Counting, CountingAllocator};
 pub use link::Link;
@@ -56,6 +57,7 @@ pub use resident::{peak_resident_bytes, resident_bytes, resident_bytes_of};
 pub use rounds::{Spread, median, turns};
 pub use sample::{Latencies, Sample};
 pub use table::number;
+pub use written::written_bytes_of;
 
 /// An error that aborts a measurement.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;

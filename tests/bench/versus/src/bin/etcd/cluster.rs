@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use kv::client::{Client, ClientOptions};
 use kv::process::{Process, free_addresses, tail};
 
-use openconsensus_bench::{Failure, Link, processor_time_of};
+use openconsensus_bench::{Failure, Link, processor_time_of, written_bytes_of};
 
 use crate::calls::{self, Connection, Side};
 
@@ -148,7 +148,7 @@ impl Cluster {
     pub(crate) async fn wait_until_idle(&self) -> Result<(), Failure> {
         let written = || {
             let ids = self.processes.iter().filter_map(Process::id);
-            ids.map(disk_bytes).sum::<Result<u64, Failure>>()
+            ids.map(written_bytes_of).sum::<Result<u64, Failure>>()
         };
         let deadline = Instant::now() + IDLE_TIMEOUT;
         let mut before = written()?;
@@ -220,14 +220,4 @@ fn etcd_args(
         args.extend([option.into(), value.into()]);
     }
     args
-}
-
-/// The bytes that a process has written to storage. The kernel counts whole cache pages, so this is only accurate
-/// enough to tell idle from busy.
-fn disk_bytes(id: u32) -> Result<u64, Failure> {
-    let text = fs::read_to_string(format!("/proc/{id}/io"))?;
-    let bytes = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
-    bytes
-        .and_then(|bytes| bytes.parse().ok())
-        .ok_or_else(|| format!("no write_bytes in /proc io: {text:?}").into())
 }
