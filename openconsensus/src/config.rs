@@ -54,10 +54,13 @@ pub struct Config {
     /// leader hint, for clients that track the leader. Default true.
     pub forward_writes: bool,
     /// Builds a snapshot after this many applied entries, unless `snapshot_after_bytes` or `snapshot_after_ms` triggers
-    /// one first. `None` disables this trigger. At least 1; default 100,000.
+    /// one first. `None` disables this trigger. At least 1; default 100,001.
+    ///
+    /// The default is [proportional](crate::guide::disk#when-a-node-builds-a-snapshot): it also waits until the applied entries are as
+    /// large as the latest snapshot. Every other value, such as 100,000, triggers a snapshot of any size.
     pub snapshot_after_entries: Option<u64>,
     /// Builds a snapshot after about this many applied bytes. The size of a recovered log is estimated. `None`
-    /// disables this trigger. At least 1; default 256 MiB.
+    /// disables this trigger. At least 1; default 256 MiB and one byte, which is proportional like that of `snapshot_after_entries`.
     pub snapshot_after_bytes: Option<u64>,
     /// How many entries that the snapshot covers are retained for lagging peers. Any number; default 10,000.
     pub log_keep_entries: u64,
@@ -177,6 +180,11 @@ const TIB: u64 = 1 << 40;
 
 const SNAPSHOT_AFTER_BYTES: u64 = 256 * MIB;
 
+/// The default snapshot triggers, which alone are proportional. [`Config`] is exhaustive and cannot get a field that says so. The odd
+/// values tell them from the round numbers that programs set.
+pub(crate) const PROPORTIONAL_ENTRIES: u64 = 100_001;
+pub(crate) const PROPORTIONAL_BYTES: u64 = SNAPSHOT_AFTER_BYTES + 1;
+
 impl Default for Config {
     fn default() -> Self {
         Self {
@@ -185,8 +193,8 @@ impl Default for Config {
             command_bytes_max: 4 * MIB,
             uncommitted_bytes_max: 64 * MIB,
             forward_writes: true,
-            snapshot_after_entries: Some(100_000),
-            snapshot_after_bytes: Some(SNAPSHOT_AFTER_BYTES),
+            snapshot_after_entries: Some(PROPORTIONAL_ENTRIES),
+            snapshot_after_bytes: Some(PROPORTIONAL_BYTES),
             log_keep_entries: 10_000,
             tuning: Tuning::default(),
         }

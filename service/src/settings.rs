@@ -21,11 +21,12 @@ pub struct ConfigArgs {
     /// The heartbeat interval. Default: a fifth of the election timeout
     #[cfg_attr(feature = "cli", arg(long, value_name = "MS"))]
     heartbeat_interval_ms: Option<u64>,
-    /// Build a snapshot after this many entries; 0 disables this trigger
+    /// Build a snapshot after this many entries; 0 disables this trigger. The default also waits until they are as large as the
+    /// latest snapshot
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().snapshot_after, value_name = "ENTRIES"))]
     snapshot_after: u64,
     /// Build a snapshot after this many bytes of entries, and retain at most as many that it covers; 0 for no limit.
-    /// Raise it if the state is much larger
+    /// The default also waits until they are as large as the latest snapshot
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().snapshot_after_bytes, value_name = "BYTES"))]
     snapshot_after_bytes: u64,
     /// Entries to retain although a snapshot covers them
@@ -57,11 +58,12 @@ pub struct ConfigArgs {
 
 impl Default for ConfigArgs {
     fn default() -> Self {
+        let library = Config::default();
         Self {
             election_timeout_ms: 150,
             heartbeat_interval_ms: None,
-            snapshot_after: 100_000,
-            snapshot_after_bytes: 256 << 20,
+            snapshot_after: library.snapshot_after_entries.unwrap_or(0),
+            snapshot_after_bytes: library.snapshot_after_bytes.unwrap_or(0),
             log_keep_entries: 10_000,
             log_hold_entries: 1_000_000,
             command_bytes: 4 << 20,

@@ -129,7 +129,7 @@ async fn start<C: TypeConfig>(
 ) -> Result<Arc<Shared<C>>, StartError> {
     let state = load(&mut log).await?;
     let read_bytes_max = config.tuning.append_bytes_max;
-    let (recovered, mut cached) =
+    let (recovered, snapshot_bytes, mut cached) =
         recover(id, &runtime, read_bytes_max, state, &mut log, &mut state_machine).await?;
     let membership = &recovered.memberships.last().unwrap_or(&recovered.applied.membership).membership;
     owner::check_store(id, recovered.hard_state.store, membership)?;
@@ -153,6 +153,7 @@ async fn start<C: TypeConfig>(
     let now = runtime.now();
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
     engine.restore_log_sizes(&sizes);
+    engine.restore_snapshot_size(snapshot_bytes);
     engine.enforce_schemas();
     let host_held = context.as_ref().map(|context| context.host_state.held_log_bytes.clone());
     let log_hold = LogHold::new(host_held, log.free_space());

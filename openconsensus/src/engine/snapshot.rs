@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use anyerror::AnyError;
 
-use crate::config::ValidConfig;
+use crate::config::{PROPORTIONAL_BYTES, PROPORTIONAL_ENTRIES, ValidConfig};
 use crate::error::{Fatal, PurgeError, SnapshotError};
 use crate::message::{InstallSnapshotResponse, SnapshotMeta};
 use crate::types::{Index, LogId, TypeConfig};
@@ -35,6 +35,8 @@ pub(super) struct Snapshots<C: TypeConfig> {
     pub(super) last: LogId,
     /// The metadata of the current snapshot. After a restart only `last` is known.
     pub(super) meta: Option<Box<SnapshotMeta<C>>>,
+    /// The size of the current snapshot, or 0 if that is unknown.
+    size_bytes: u64,
     /// When the current snapshot was built or installed, or else when the node started.
     pub(super) since: Instant,
     pub(super) building: Option<Box<Building>>,
@@ -50,7 +52,7 @@ pub(super) struct Snapshots<C: TypeConfig> {
 }
 
 fingerprint! { Snapshots<C> {
-    value: last, building, failures, seed;
+    value: last, size_bytes, building, failures, seed;
     past: since;
     deadline: not_before;
     parts: meta, installing;
@@ -69,6 +71,7 @@ impl<C: TypeConfig> Snapshots<C> {
         Self {
             last,
             meta: None,
+            size_bytes: 0,
             since: now,
             building: None,
             failures: 0,
@@ -96,6 +99,7 @@ impl<C: TypeConfig> Snapshots<C> {
     /// Makes `meta` the current snapshot.
     pub(super) fn replace(&mut self, meta: SnapshotMeta<C>, now: Instant) {
         self.last = meta.last;
+        self.size_bytes = meta.size_bytes.unwrap_or(0);
         self.meta = Some(Box::new(meta));
         self.since = now;
         self.not_before = None;
@@ -111,6 +115,11 @@ impl<C: TypeConfig> Snapshots<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
+    /// Supplies the size of the recovered snapshot. Without it, the first snapshot after a restart would not be proportional.
+    pub(crate) fn restore_snapshot_size(&mut self, bytes: Option<u64>) {
+        self.snapshots.size_bytes = bytes.unwrap_or(0);
+    }
+
     /// A cheap test for whether [`compact`](Self::compact) may have work. It errs towards `true`.
     #[inline]
     pub(super) fn may_compact(&self) -> bool {
@@ -129,7 +138,8 @@ impl<C: TypeConfig> Engine<C> {
     /// Builds a snapshot if one is due, and purges the entries that are no longer needed.
     pub(super) fn compact(&mut self, now: Instant) {
         self.snapshots.hold.for_peers_bytes = 0;
-        if !self.may_compact() {
+        self.snapshots.hold.is_limit_in_use = self.may_compact();
+        if !self.snapshots.hold.is_limit_in_use {
             return self.timers.stop(Timer::Snapshot);
         }
         let due = self.snapshot_due(now);
@@ -152,8 +162,14 @@ impl<C: TypeConfig> Engine<C> {
         let jittered = |limit| self.snapshots.jittered(&self.config, limit);
         // The log is purged beyond any readable snapshot, so a new peer could not catch up.
         let is_missing = last < self.log.purged().index;
-        let has_grown = |limit| jittered(limit) <= applied - last;
-        let has_grown_in_bytes = |limit| jittered(limit) <= self.log.sizes().between(last, applied);
+        let has_bytes = |limit| jittered(limit) <= self.log.sizes().between(last, applied);
+        // A snapshot then costs no more than the writes since the previous one (thesis 5.1.2), unless the disk lacks room for them.
+        let proportional_bytes = self.snapshots.size_bytes.min(self.held_bytes_max());
+        let is_proportional = || proportional_bytes == 0 || has_bytes(proportional_bytes);
+        let has_grown =
+            |limit| jittered(limit) <= applied - last && (limit != PROPORTIONAL_ENTRIES || is_proportional());
+        let has_grown_in_bytes =
+            |limit| has_bytes(limit) && (limit != PROPORTIONAL_BYTES || is_proportional());
         let due = if is_missing
             || self.config.snapshot_after_entries.is_some_and(has_grown)
             || self.config.snapshot_after_bytes.is_some_and(has_grown_in_bytes)
@@ -227,6 +243,7 @@ impl<C: TypeConfig> Engine<C> {
             self.counters.snapshots_damaged += 1;
             self.snapshots.last = LogId::ZERO;
             self.snapshots.meta = None;
+            self.snapshots.size_bytes = 0;
             self.snapshots.retry_later(now, true);
         }
         self.on_snapshot_sent(now, id, None);

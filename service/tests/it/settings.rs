@@ -30,6 +30,9 @@ fn names(cell: &str) -> impl Iterator<Item = String> {
 
 /// Converts a cell such as "1,000" or "4 MiB" to the form of [`Defaults`].
 fn default_of(cell: &str) -> String {
+    if let Some(round) = cell.strip_suffix(" + 1") {
+        return (default_of(round).parse::<u64>().unwrap() + 1).to_string();
+    }
     match (cell, cell.strip_suffix(" MiB")) {
         (_, Some(mib)) => (mib.parse::<u64>().unwrap() << 20).to_string(),
         ("none", _) => String::new(),

@@ -8,7 +8,7 @@ pub struct Options {
     /// The page cache of the state. Default 256 MiB.
     pub state_cache_bytes: usize,
     /// Fsyncs the state after this many applied entries. A lower value shortens replay after a crash, but each fsync writes all dirty
-    /// pages. Default 100,000, the default snapshot interval.
+    /// pages. Default 100,000.
     pub state_sync_entries_max: u64,
     /// Fsyncs the state after this many bytes of applied commands. Default 128 MiB.
     pub state_sync_bytes_max: u64,

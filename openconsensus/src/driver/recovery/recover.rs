@@ -25,7 +25,7 @@ pub(crate) async fn load<C: TypeConfig>(log: &mut impl RaftLogStorage<C>) -> Res
 }
 
 /// Reconciles the log with the state machine, and reads what the engine needs to start. `read_bytes_max` limits each
-/// read of the log. Also returns a log reader.
+/// read of the log. Also returns the size of the snapshot, and a log reader.
 pub(crate) async fn recover<C, R, L, S>(
     id: C::NodeId,
     runtime: &R,
@@ -33,7 +33,7 @@ pub(crate) async fn recover<C, R, L, S>(
     mut state: LogState<C>,
     log: &mut L,
     state_machine: &mut S,
-) -> Result<(Recovered<C>, CachingReader<C, L::Reader>), StartError>
+) -> Result<(Recovered<C>, Option<u64>, CachingReader<C, L::Reader>), StartError>
 where
     C: TypeConfig,
     R: AsyncRuntime,
@@ -45,7 +45,8 @@ where
         check_kind(state.hard_state.store, state_machine.is_witness())?;
     }
     let mut reader = CachingReader::new(log.reader(), &state).await?;
-    let (applied, snapshot) = recover_state_machine(state_machine, &mut reader, &state).await?;
+    let (applied, snapshot, snapshot_bytes) =
+        recover_state_machine(state_machine, &mut reader, &state).await?;
     if applied.last_applied.index < state.purged.index {
         return Err(corruption(format!(
             "the state machine has applied entries up to {} and the log begins after {}: the entries between are lost, \
@@ -86,7 +87,7 @@ where
         snapshot,
         is_watched: false,
     };
-    Ok((recovered, reader))
+    Ok((recovered, snapshot_bytes, reader))
 }
 
 /// A node stays a witness or a full replica for as long as its store exists.
@@ -148,7 +149,7 @@ impl<C: TypeConfig, D: Clone> Clone for CachingReader<C, D> {
     }
 }
 
-/// Returns the applied state and the last log id of the current snapshot. If the state is older than its own snapshot,
+/// Returns the applied state, and the last log id and size of the current snapshot. If the state is older than its own snapshot,
 /// as in a volatile state machine after a restart, the snapshot is installed.
 ///
 /// An unreadable snapshot is ignored, and rebuilt later, only if that certainly loses no data.
@@ -156,7 +157,7 @@ pub(crate) async fn recover_state_machine<C, D, S>(
     state_machine: &mut S,
     reader: &mut D,
     log: &LogState<C>,
-) -> Result<(AppliedState<C>, LogId), StartError>
+) -> Result<(AppliedState<C>, LogId, Option<u64>), StartError>
 where
     C: TypeConfig,
     D: RaftLogReader<C>,
@@ -176,7 +177,7 @@ where
         }
     };
     let Some(snapshot) = snapshot else {
-        return Ok((applied, LogId::ZERO));
+        return Ok((applied, LogId::ZERO, None));
     };
     let meta = snapshot.meta.clone();
     if meta.last.index == applied.last_applied.index && meta.last != applied.last_applied {
@@ -187,7 +188,7 @@ where
         )));
     }
     if meta.last.index <= applied.last_applied.index {
-        return Ok((applied, meta.last));
+        return Ok((applied, meta.last, meta.size_bytes));
     }
     tracing::info!(
         name: "raft.snapshot.restore", applied = %applied.last_applied, snapshot = %meta.last,
@@ -200,7 +201,7 @@ where
         let lost = (!is_in_log).then_some("the log lacks entries that it covers");
         return without_snapshot(applied, lost, "restoring the state from the current snapshot", &error);
     }
-    Ok((meta.applied_state(), meta.last))
+    Ok((meta.applied_state(), meta.last, meta.size_bytes))
 }
 
 /// Handles an unreadable snapshot. The node starts without it, unless `lost` names data that only the snapshot had.
@@ -209,7 +210,7 @@ fn without_snapshot<C: TypeConfig>(
     lost: Option<&str>,
     what: &'static str,
     error: &io::Error,
-) -> Result<(AppliedState<C>, LogId), StartError> {
+) -> Result<(AppliedState<C>, LogId, Option<u64>), StartError> {
     if let Some(incompatible) = incompatible(what, error) {
         return Err(incompatible);
     }
@@ -218,7 +219,7 @@ fn without_snapshot<C: TypeConfig>(
             name: "raft.snapshot.damaged", applied = %applied.last_applied, %error,
             "the current snapshot is unreadable; a new one will be built"
         );
-        return Ok((applied, LogId::ZERO));
+        return Ok((applied, LogId::ZERO, None));
     };
     Err(if is_corruption(error) {
         corruption(format!("{what} failed: {error}; {lost}"))

@@ -202,7 +202,7 @@ pub(super) async fn cover_state<C: TypeConfig>(
     if state.last != LogId::ZERO {
         return Ok(state.last);
     }
-    let (applied, snapshot) = recover_state_machine(state_machine, &mut log.reader(), state).await?;
+    let (applied, snapshot, _) = recover_state_machine(state_machine, &mut log.reader(), state).await?;
     let last = applied.last_applied;
     if last == LogId::ZERO {
         return Ok(last);
@@ -245,7 +245,7 @@ where
     L: RaftLogStorage<C>,
     S: RaftStateMachine<C>,
 {
-    let (recovered, _reader) =
+    let (recovered, _, _reader) =
         recover(id, &runtime, READ_BYTES_MAX, state, &mut log, &mut state_machine).await?;
     let HardState { term, commit, .. } = recovered.first_hard_state().unwrap_or(recovered.hard_state);
     // Move to a new term and store id: the old store may have voted in this term, and its peers still expect the old

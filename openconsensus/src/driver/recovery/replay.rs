@@ -52,7 +52,7 @@ where
     let mut state = load(&mut log).await?;
     check_full(&state, &state_machine)?;
     cover_state(&runtime, &mut state, &mut log, &mut state_machine).await?;
-    let (recovered, _) = recover(id, &runtime, READ_BYTES_MAX, state, &mut log, &mut state_machine).await?;
+    let (recovered, ..) = recover(id, &runtime, READ_BYTES_MAX, state, &mut log, &mut state_machine).await?;
     let (hard_state, purged, last) = (recovered.hard_state, recovered.purged, recovered.last);
     let mut replica = Log { state: LogState { hard_state, purged, last }, reader: log.reader() };
     let committed = hard_state.commit.min(last.index).max(recovered.applied.last_applied.index);

@@ -72,7 +72,7 @@ impl<C: TypeConfig> Replica<C> {
     #[inline]
     pub(super) fn track_held_log(&mut self, now: Instant) {
         let bytes = self.engine.held_bytes(now);
-        if 0 < bytes || !self.log_hold.is_empty() {
+        if 0 < bytes || !self.log_hold.is_empty() || self.engine.uses_held_limit() {
             self.log_hold.set(bytes);
             self.limit_held_log();
         }

@@ -84,6 +84,12 @@ impl Backlog {
         self.oldest_age(now).max(self.carried)
     }
 
+    /// Whether that delay is at least `time`. It is cheaper than a subtraction of instants.
+    #[inline]
+    pub(in crate::engine) fn has_waited(&self, now: Instant, time: Duration) -> bool {
+        time <= self.carried || now != self.oldest.at && self.oldest.at + time <= now
+    }
+
     /// Whether the entries have spent most of that delay waiting for the log, and not for the state machine.
     pub(super) fn is_disk_bound(&self, now: Instant) -> bool {
         if self.oldest_age(now) < self.carried { self.was_disk_bound } else { self.is_oldest_disk_bound(now) }

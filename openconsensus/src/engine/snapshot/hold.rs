@@ -11,6 +11,8 @@ pub(super) struct Hold {
     bytes_max: Option<u64>,
     /// The size of the entries that only lagging peers kept from the latest purge.
     pub(super) for_peers_bytes: u64,
+    /// The log is long enough that the limit may decide on a snapshot or a purge.
+    pub(super) is_limit_in_use: bool,
     /// A pause has been logged, and the state machine has not caught up since.
     has_logged_pause: bool,
 }
@@ -27,7 +29,13 @@ impl<C: TypeConfig> Engine<C> {
         self.snapshots.hold.bytes_max = Some(bytes_max);
     }
 
-    fn held_bytes_max(&self) -> u64 {
+    /// Whether the driver must keep the limit current even while nothing is held.
+    #[inline]
+    pub(crate) fn uses_held_limit(&self) -> bool {
+        self.snapshots.hold.is_limit_in_use
+    }
+
+    pub(super) fn held_bytes_max(&self) -> u64 {
         self.snapshots.hold.bytes_max.unwrap_or_else(|| self.config.log_hold_bytes_max())
     }
 
@@ -41,15 +49,22 @@ impl<C: TypeConfig> Engine<C> {
     /// thus holds nothing, and its node accepts entries however little of the limit other groups have left.
     ///
     /// A follower that catches up can receive any amount in that time, so more than the configured limits counts at once.
-    #[inline]
+    #[inline(always)]
     fn overdue_bytes(&self, now: Instant) -> u64 {
-        let prompt_bytes_max = self.config.log_hold_bytes_max().max(self.config.uncommitted_bytes_max);
-        let is_late = || millis(self.config.election_timeout_ms) <= self.apply_delay.current(now);
-        if self.apply_delay.backlog().is_none() || self.log.sizes().all() <= prompt_bytes_max && !is_late() {
+        let Some(backlog) = self.apply_delay.backlog() else { return 0 };
+        let is_late = backlog.has_waited(now, millis(self.config.election_timeout_ms));
+        if !is_late && self.log.sizes().all() <= self.config.uncommitted_bytes_max {
             return 0;
         }
+        self.unapplied_bytes_over_limits(is_late)
+    }
+
+    /// The size of the committed, unapplied entries, if they are late or exceed the configured limits.
+    #[inline(never)]
+    fn unapplied_bytes_over_limits(&self, is_late: bool) -> u64 {
+        let prompt_bytes_max = self.config.log_hold_bytes_max().max(self.config.uncommitted_bytes_max);
         let bytes = self.log.sizes().between(self.log.applied().index, self.log.committed());
-        if prompt_bytes_max < bytes || is_late() { bytes } else { 0 }
+        if prompt_bytes_max < bytes || is_late { bytes } else { 0 }
     }
 
     /// Whether this follower must drop new entries, because it can neither apply nor purge those that it has.

@@ -4,15 +4,14 @@ use std::io;
 use std::sync::Arc;
 
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Config, Entries, FreeSpace, HardState, Host, HostOptions, Index,
-    LogId, LogState, NodeOptions, ProgressName, Raft, RaftLogStorage, RaftStateMachine, Snapshot,
-    SnapshotMeta, TokioRuntime,
+    AppliedState, ApplyBatch, BoxFuture, Config, FreeSpace, Host, HostOptions, NodeOptions, ProgressName,
+    Raft, RaftStateMachine, Snapshot, SnapshotMeta, TokioRuntime,
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_memstore::{KvDisk, MemGroups, MemLog, MemStateMachine};
 use openconsensus_tests::{Cluster, ClusterOptions, MemNetwork, SnapshotFaults, StateKind, eventually, put};
 
-use super::{check_converged, with_lagging_follower};
+use super::{Gauged, check_converged, with_lagging_follower};
 use crate::{run_for_ms, write_bulk};
 
 /// Snapshots often, keeps nothing for its own sake, and is patient with a stalled transfer.
@@ -119,41 +118,6 @@ async fn lead_with_stalled_learner(raft: &Raft<Kv>) {
 fn held_bytes(raft: &Raft<Kv>) -> u64 {
     let metrics = raft.metrics().latest();
     (metrics.snapshot.index - metrics.purged.index) * 2000
-}
-
-/// A log that reports its free space.
-struct Gauged(MemLog<Kv>, FreeSpace);
-
-impl RaftLogStorage<Kv> for Gauged {
-    type Reader = <MemLog<Kv> as RaftLogStorage<Kv>>::Reader;
-
-    fn reader(&self) -> Self::Reader {
-        self.0.reader()
-    }
-
-    fn free_space(&self) -> Option<FreeSpace> {
-        Some(self.1.clone())
-    }
-
-    async fn load(&mut self) -> io::Result<LogState<Kv>> {
-        self.0.load().await
-    }
-
-    async fn save_hard_state(&mut self, state: HardState<Kv>) -> io::Result<()> {
-        self.0.save_hard_state(state).await
-    }
-
-    async fn append(&mut self, entries: Entries<Kv>, commit: Index) -> io::Result<()> {
-        self.0.append(entries, commit).await
-    }
-
-    async fn truncate(&mut self, from: Index) -> io::Result<()> {
-        self.0.truncate(from).await
-    }
-
-    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.0.purge(upto).await
-    }
 }
 
 #[tokio::test(start_paused = true)]
