@@ -4,7 +4,7 @@ use std::num::NonZero;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openconsensus::{NumberedWrite, SessionNumbers};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 
 use super::call::{Safety, Target};
@@ -14,11 +14,15 @@ use crate::proto::{self, Fallible};
 
 /// The session that all clones of a client write in.
 #[derive(Debug, Default)]
-pub(super) struct CurrentSession(Mutex<Option<Arc<SessionNumbers>>>);
+pub(super) struct CurrentSession {
+    numbers: Mutex<Option<Arc<SessionNumbers>>>,
+    /// Held while a caller starts a session. Under overload, thousands of callers would otherwise each start one.
+    starting: tokio::sync::Mutex<()>,
+}
 
 impl CurrentSession {
     fn lock(&self) -> MutexGuard<'_, Option<Arc<SessionNumbers>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The session, unless there is none or it is full.
@@ -42,13 +46,21 @@ impl Connection {
     ///
     /// `Unavailable` if no node responds in time.
     pub async fn session(&self) -> Result<Arc<SessionNumbers>, ClientError> {
+        if let Some(session) = self.session.get() {
+            return Ok(session);
+        }
+        let deadline = Instant::now() + self.timeout();
+        // The wait is bounded, because the future that holds the lock may no longer be polled.
+        let wait = self.options().attempt_timeout.min(self.timeout() / 2);
+        let _starting = timeout(wait, self.session.starting.lock()).await;
         let before = self.session.lock().clone();
         if let Some(session) = self.session.get() {
             return Ok(session);
         }
-        let (plan, path) = (self.plan(Target::Any, Safety::Read), self.admin_path("BeginSession"));
+        let client = self.until(deadline);
+        let (plan, path) = (client.plan(Target::Any, Safety::Read), self.admin_path("BeginSession"));
         let started: proto::Session =
-            self.unary(plan, &path, Request::new(proto::BeginSessionRequest {})).await?;
+            client.unary(plan, &path, Request::new(proto::BeginSessionRequest {})).await?;
         let session = Arc::new(SessionNumbers::new(started.into()));
         self.session.replace(before.as_ref(), Some(session.clone()));
         // If concurrent calls have each started a session, they all use the first.
