@@ -87,10 +87,21 @@ impl MetricsExporter {
     /// Records the latest metrics of a node, and returns them.
     pub fn record_latest<C: TypeConfig>(&mut self, watch: &MetricsWatch<C>) -> Arc<RaftMetrics<C>> {
         let metrics = watch.latest();
-        self.has_diverged = watch.has_diverged();
-        self.clock_skew_ms = watch.clock_skew_ms();
-        self.record_with(&metrics, Some(&watch.health()));
+        self.record_all(&metrics, &watch.health(), watch.has_diverged(), watch.clock_skew_ms());
         metrics
+    }
+
+    /// As [`record_latest`](Self::record_latest), given all that it reads from the watch. Not a stable API.
+    #[doc(hidden)]
+    pub fn record_all<C: TypeConfig>(
+        &mut self,
+        metrics: &RaftMetrics<C>,
+        health: &Health<C>,
+        has_diverged: Option<bool>,
+        clock_skew_ms: Option<i64>,
+    ) {
+        (self.has_diverged, self.clock_skew_ms) = (has_diverged, clock_skew_ms);
+        self.record_with(metrics, Some(health));
     }
 
     /// Records `metrics`. They lack [`health`](MetricsWatch::health), [`has_diverged`](MetricsWatch::has_diverged) and

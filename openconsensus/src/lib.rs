@@ -49,6 +49,7 @@ mod prefetch;
 mod raft;
 mod receiver;
 mod request_network;
+mod retype;
 mod runtime;
 mod schema_rules;
 mod session;

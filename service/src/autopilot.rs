@@ -10,6 +10,7 @@ mod policy;
 mod tolerance;
 mod view;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openconsensus::Raft;
@@ -75,7 +76,7 @@ impl Autopilot {
     ///
     /// [`NodeBuilder::autopilot`] calls it in each term. It needs a tokio runtime, and is cancel-safe.
     pub async fn run<C: NodeTypes>(self, raft: &Raft<C>) {
-        driver::run(self, raft).await;
+        driver::run(self, Arc::new(raft.clone())).await;
     }
 }
 

@@ -25,7 +25,10 @@ mod zones;
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
 use crate::Program;
+use crate::process::outcome::{Exit, Failure};
 
 #[doc(hidden)]
 pub use autopilot::AutopilotArgs;
@@ -59,6 +62,9 @@ pub use tls::TlsArgs;
 pub use values::parse;
 #[doc(hidden)]
 pub use zones::{ZonesArgs, zones};
+
+/// The part of a command that does not depend on the program. It is boxed, so that it is compiled once and not in each program.
+type Run = BoxFuture<'static, Result<Exit, Failure>>;
 
 /// The meaning of each exit code, for the end of a help text.
 pub const EXIT_CODES: &str = "\

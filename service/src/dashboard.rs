@@ -7,6 +7,7 @@ mod timeline;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::process::outcome::Failure;
 use crate::tls::Tls;
 use hyper::StatusCode;
 use serde::Serialize;
@@ -14,7 +15,7 @@ use serde::Serialize;
 use crate::Profile;
 use crate::client::status::{Report, cluster_status};
 use crate::client::{Admin, ClientError, ClientOptions, Connection};
-use crate::http::{Latest, Pages, Reply, reply, text};
+use crate::http::{Latest, Pages, Port, Reply, Telling, reply, text};
 use attention::{Warning, warnings};
 use timeline::Event;
 pub use timeline::Timeline;
@@ -100,6 +101,11 @@ impl Dashboard {
             events: self.timeline.events(),
         };
         Ok(serde_json::json!(view).to_string())
+    }
+
+    /// This is not generic, so the pages are compiled once.
+    pub(crate) fn serve(self, port: Port) -> Result<Telling, Failure> {
+        port.serve(self)
     }
 }
 

@@ -36,13 +36,13 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use openconsensus::Raft;
 use openconsensus_network_grpc::Services;
 use tokio::task::JoinSet;
 
 use crate::http::Telling;
 use crate::process::outcome::{Failure, Result};
-use crate::{NodeTypes, Program, Store};
+use crate::server::AnyRaft;
+use crate::{Program, Store};
 
 pub use builder::NodeBuilder;
 pub use handle::NodeHandle;
@@ -73,10 +73,7 @@ pub type Types<P> = <<P as Service>::Store as Store>::Types;
 #[must_use = "the node stops when this is dropped"]
 pub struct Node<P: Service> {
     handle: NodeHandle<P>,
-    serving: ports::Serving,
-    metrics: Option<Telling>,
-    dashboard: Option<Telling>,
-    supervisor: Supervisor,
+    running: Running,
 }
 
 impl<P: Service> Node<P> {
@@ -94,44 +91,34 @@ impl<P: Service> Node<P> {
 
     /// The bound address. It differs from the requested one if that has port 0 or a host name.
     pub fn listen_address(&self) -> &str {
-        self.serving.address()
+        self.running.serving.address()
     }
 
     /// The bound address of the [metrics](NodeBuilder::metrics).
     pub fn metrics_address(&self) -> Option<SocketAddr> {
-        self.metrics.as_ref().map(Telling::address)
+        self.running.metrics.as_ref().map(Telling::address)
     }
 
     /// The bound address of the dashboard.
     pub fn dashboard_address(&self) -> Option<SocketAddr> {
-        self.dashboard.as_ref().map(Telling::address)
+        self.running.dashboard.as_ref().map(Telling::address)
     }
 
     /// Resolves when the node stops by itself: its store or a task has failed, it cannot bootstrap, it was fenced, or it
     /// [must restart](Self::must_restart). Cancel-safe.
     pub async fn failed(&self) -> Failure {
-        self.supervisor.failure.clone().await
+        self.running.supervisor.failure.clone().await
     }
 
     /// Whether a node with [`peers`](NodeBuilder::peers) has [stopped](Self::failed) because it can rejoin only with empty stores.
     /// Shut it down and start it again, or use [`NodeBuilder::run_until`], which does.
     pub fn must_restart(&self) -> bool {
-        self.supervisor.must_restart.load(Ordering::SeqCst)
+        self.running.supervisor.must_restart.load(Ordering::SeqCst)
     }
 
     /// Transfers leadership if this node leads, responds to pending calls, closes the stores and frees the ports.
-    pub async fn shutdown(mut self) {
-        self.supervisor.task.shutdown().await;
-        let raft = self.handle.raft();
-        if raft.metrics().latest().fatal.is_none() && self.supervisor.failure.clone().now_or_never().is_none()
-        {
-            transfer_leadership(raft).await;
-        }
-        raft.shutdown().await;
-        self.serving.shutdown().await;
-        for page in [self.metrics, self.dashboard].into_iter().flatten() {
-            page.close().await;
-        }
+    pub async fn shutdown(self) {
+        self.running.shutdown().await;
     }
 }
 
@@ -146,6 +133,34 @@ impl<P: Service> Deref for Node<P> {
 impl<P: Service> fmt::Debug for Node<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Node").field(&self.handle).finish()
+    }
+}
+
+/// The parts of a node that do not depend on the application's types.
+struct Running {
+    raft: AnyRaft,
+    serving: ports::Serving,
+    metrics: Option<Telling>,
+    dashboard: Option<Telling>,
+    supervisor: Supervisor,
+}
+
+impl Running {
+    fn shutdown(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.supervisor.task.shutdown().await;
+            let raft = &self.raft;
+            if raft.latest_metrics().fatal.is_none()
+                && self.supervisor.failure.clone().now_or_never().is_none()
+            {
+                transfer_leadership(raft).await;
+            }
+            raft.shutdown().await;
+            self.serving.shutdown().await;
+            for page in [self.metrics, self.dashboard].into_iter().flatten() {
+                page.close().await;
+            }
+        })
     }
 }
 
@@ -172,7 +187,7 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    fn start<C: NodeTypes>(raft: Raft<C>, mut tasks: Tasks, must_restart: Arc<AtomicBool>) -> Self {
+    fn start(raft: AnyRaft, mut tasks: Tasks, must_restart: Arc<AtomicBool>) -> Self {
         let is_restarting = must_restart.clone();
         let (report, failure) = tokio::sync::oneshot::channel();
         let mut task = JoinSet::new();
@@ -213,11 +228,11 @@ async fn first_failure(tasks: &mut Tasks) -> Failure {
     std::future::pending().await
 }
 
-async fn transfer_leadership<C: NodeTypes>(raft: &Raft<C>) {
+async fn transfer_leadership(raft: &AnyRaft) {
     match tokio::time::timeout(TRANSFER_TIMEOUT, raft.leave()).await {
         Ok(Ok(None)) => {}
         Ok(Ok(Some(leader))) => tracing::info!("node {leader} leads now"),
-        Ok(Err(error)) => tracing::warn!("stopping without a new leader: {error}"),
+        Ok(Err(failure)) => tracing::warn!("stopping without a new leader: {}", failure.text),
         Err(_) => tracing::warn!("stopping without a new leader: the leadership transfer timed out"),
     }
 }

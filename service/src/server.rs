@@ -1,6 +1,8 @@
 //! The administration service, and helpers for the streaming calls of an application's own gRPC services.
 
 mod admin;
+mod admin_service;
+mod any_raft;
 mod backup;
 mod concurrency;
 mod control;
@@ -22,9 +24,10 @@ use std::time::Instant;
 
 use openconsensus_store_common::reserve::Reserve;
 
+pub(crate) use admin::{AdminCalls, LEADER_ONLY, NetworkStatus, RESTRICTED};
 #[doc(hidden)]
-pub use admin::AdminService;
-pub(crate) use admin::{LEADER_ONLY, NetworkStatus, RESTRICTED};
+pub use admin_service::AdminService;
+pub(crate) use any_raft::{AnyRaft, ChangeErrorKind};
 #[doc(hidden)]
 pub use concurrency::ConcurrencyLimit;
 #[doc(hidden)]

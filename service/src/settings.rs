@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use openconsensus::{Config, Raft, Tuning};
+use openconsensus::{Config, ConfigError, Raft, Tuning};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -177,6 +177,14 @@ impl Settings {
         raft: &Raft<C>,
         changes: BTreeMap<String, String>,
     ) -> Result<(), String> {
+        self.change_with(changes, &|config| raft.reconfigure(config))
+    }
+
+    pub(crate) fn change_with(
+        &self,
+        changes: BTreeMap<String, String>,
+        reconfigure: &dyn Fn(Config) -> Result<(), ConfigError>,
+    ) -> Result<(), String> {
         let mut args = self.args.lock().unwrap_or_else(PoisonError::into_inner);
         let mut fields = fields(&args);
         let mut next = args.clone();
@@ -206,7 +214,7 @@ impl Settings {
                 next.command_bytes, self.command_bytes_max
             ));
         }
-        raft.reconfigure(next.config_with(self.tuning)).map_err(|error| error.to_string())?;
+        reconfigure(next.config_with(self.tuning)).map_err(|error| error.to_string())?;
         *args = next;
         log.into_iter().for_each(logging::change);
         Ok(())

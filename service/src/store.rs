@@ -50,6 +50,21 @@ pub trait NodeTypes: SendConfig + TypeConfig<NodeId = u64, Node = String> {}
 
 impl<C: SendConfig + TypeConfig<NodeId = u64, Node = String>> NodeTypes for C {}
 
+/// Stands for the types of any application, in code that handles no command. Such code is not generic, so it is compiled once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Untyped;
+
+impl TypeConfig for Untyped {
+    type Command = ();
+    type Response = ();
+    type NodeId = u64;
+    type Node = String;
+
+    fn command_bytes((): &()) -> u64 {
+        0
+    }
+}
+
 /// Opens the log and the state machine of a node in its data directory. The methods may block.
 ///
 /// The items with defaults serve [recovery](crate::repair). They suit any store that keeps a `WalLog` in the subdirectory `log`.

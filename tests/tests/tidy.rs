@@ -119,6 +119,7 @@ fn layers_import_only_from_lower_layers() {
         "health",
         "message",
         "metrics",
+        "retype",
         "owner",
         "storage",
         "byte_form",

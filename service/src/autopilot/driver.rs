@@ -4,57 +4,58 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{Fuse, FusedFuture};
-use openconsensus::{LogId, Raft, RoleName};
+use futures::future::{BoxFuture, Fuse, FusedFuture};
+use openconsensus::{LogId, RoleName};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{Autopilot, Decision, View, history};
-use crate::NodeTypes;
+use crate::server::AnyRaft;
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause after a failed change.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns when the current leadership ends. All history is local, so each term starts without any.
-pub(super) async fn run<C: NodeTypes>(autopilot: Autopilot, raft: &Raft<C>) {
-    let watch = raft.metrics();
-    let term = watch.latest().term;
-    let (mut view, mut sampled_at) = (View::default(), Instant::now());
-    let mut reported = Vec::new();
-    let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Sampling continues during a change, so that no fault goes unseen.
-    let mut change = pin!(Fuse::terminated());
-    loop {
-        tokio::select! {
-            biased;
-            () = &mut change => continue,
-            _ = ticks.tick() => {}
-        }
-        let (metrics, now) = (watch.latest(), Instant::now());
-        if metrics.term != term || metrics.role != RoleName::Leader || metrics.fatal.is_some() {
-            return;
-        }
-        view = history::advance(&view, now - sampled_at, &metrics, &watch.health());
-        sampled_at = now;
-        if !change.is_terminated() {
-            continue;
-        }
-        match autopilot.decide(&view) {
-            Some(decision) => {
-                change.set(execute(raft, decision, view.clone(), metrics.membership.log_id).fuse())
+pub(super) fn run(autopilot: Autopilot, raft: AnyRaft) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let term = raft.latest_metrics().term;
+        let (mut view, mut sampled_at) = (View::default(), Instant::now());
+        let mut reported = Vec::new();
+        let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Sampling continues during a change, so that no fault goes unseen.
+        let mut change = pin!(Fuse::terminated());
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut change => continue,
+                _ = ticks.tick() => {}
             }
-            None => report_dead_voters(autopilot, &view, &mut reported),
+            let (metrics, now) = (raft.latest_metrics(), Instant::now());
+            if metrics.term != term || metrics.role != RoleName::Leader || metrics.fatal.is_some() {
+                return;
+            }
+            view = history::advance(&view, now - sampled_at, &metrics, &raft.health());
+            sampled_at = now;
+            if !change.is_terminated() {
+                continue;
+            }
+            match autopilot.decide(&view) {
+                Some(decision) => {
+                    change.set(execute(&raft, decision, view.clone(), metrics.membership.log_id).fuse())
+                }
+                None => report_dead_voters(autopilot, &view, &mut reported),
+            }
         }
-    }
+    })
 }
 
 /// Requests the change, which the leader rejects unless the membership is still the `expected` one of `view`.
-async fn execute<C: NodeTypes>(raft: &Raft<C>, decision: Decision, view: View, expected: LogId) {
+async fn execute(raft: &AnyRaft, decision: Decision, view: View, expected: LogId) {
     let (voters, learners) = (&view.voters, &view.learners);
     tracing::info!(name: "autopilot.decision", ?voters, ?learners, "autopilot: {decision}");
     if let Err(error) = raft.change_membership(decision.change(&view), Some(expected)).await {
-        tracing::warn!(name: "autopilot.failed", %error, "autopilot could not {decision}");
+        tracing::warn!(name: "autopilot.failed", error = %error.failure.text, "autopilot could not {decision}");
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }

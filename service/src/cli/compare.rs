@@ -7,8 +7,9 @@ use comfy_table::Table;
 use serde_json::json;
 
 use super::status::UNDER_HEADER;
-use super::{ClientArgs, parse_seconds};
+use super::{ClientArgs, Run, parse_seconds};
 use crate::Program;
+use crate::client::Admin;
 use crate::process::outcome::{Exit, Result, say};
 use crate::process::progress::Progress;
 use crate::proto::{CompareResponse, ReplicaDigest};
@@ -32,16 +33,24 @@ pub struct CompareArgs<P: Program> {
 ///
 /// Those of the client.
 pub async fn compare<P: Program>(args: CompareArgs<P>) -> Result<Exit> {
-    let admin = args.client.admin()?;
-    let compared = Progress::during("comparing the replicas", async |_| admin.compare(args.wait).await);
-    let CompareResponse { index, replicas, summary, .. } = compared.await?;
-    let are_equal = replicas.iter().all(|replica| replica.digest.is_some() && !replica.diverged);
-    if args.json {
-        say!("{}", json!({ "index": index, "equal": are_equal, "replicas": replicas, "summary": summary }))?;
-    } else {
-        say!("{}\n\n{summary}", table(&replicas).trim_fmt())?;
-    }
-    Ok(if are_equal { Exit::Done } else { Exit::Negative })
+    run(args.client.admin()?, args.wait, args.json).await
+}
+
+fn run(admin: Admin, wait: Duration, is_json: bool) -> Run {
+    Box::pin(async move {
+        let compared = Progress::during("comparing the replicas", async |_| admin.compare(wait).await);
+        let CompareResponse { index, replicas, summary, .. } = compared.await?;
+        let are_equal = replicas.iter().all(|replica| replica.digest.is_some() && !replica.diverged);
+        if is_json {
+            say!(
+                "{}",
+                json!({ "index": index, "equal": are_equal, "replicas": replicas, "summary": summary })
+            )?;
+        } else {
+            say!("{}\n\n{summary}", table(&replicas).trim_fmt())?;
+        }
+        Ok(if are_equal { Exit::Done } else { Exit::Negative })
+    })
 }
 
 fn table(replicas: &[ReplicaDigest]) -> Table {

@@ -1,16 +1,14 @@
 //! The commands that control one node: `snapshot`, `purge`, `campaign`, `elections`, `heartbeats`, `forget-leader` and
 //! `config`.
 
-use std::collections::BTreeMap;
-
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::values::trimmed;
 use crate::Program;
 use crate::address::parse_address;
-use crate::cli::ClientArgs;
-use crate::client::Admin;
+use crate::cli::{ClientArgs, Run};
+use crate::client::{Admin, SnapshotTaken};
 use crate::process::outcome::{Exit, Result, say};
 
 /// The flags of a command that targets one node.
@@ -27,18 +25,9 @@ pub struct NodeArgs<P: Program> {
 }
 
 impl<P: Program> NodeArgs<P> {
-    async fn client(&self) -> Result<Admin> {
-        let admin = self.client.admin()?;
-        admin.check().await?;
-        Ok(admin)
-    }
-
-    fn node(&self) -> &str {
-        self.node.as_deref().unwrap_or(self.client.first_endpoint())
-    }
-
-    fn print(&self, text: &str, json: &serde_json::Value) -> Result<()> {
-        if self.json { say!("{json}") } else { say!("{text}") }
+    async fn run(&self, action: Action) -> Result<Exit> {
+        let node = self.node.as_deref().unwrap_or(self.client.first_endpoint());
+        action.run(self.client.admin()?, node.to_owned(), self.json).await
     }
 }
 
@@ -129,18 +118,7 @@ fn parse_change(text: &str) -> std::result::Result<(String, String), String> {
 ///
 /// Those of the client.
 pub async fn snapshot<P: Program>(args: SnapshotArgs<P>) -> Result<Exit> {
-    let args = args.node;
-    let snapshot = args.client().await?.snapshot(args.node()).await?;
-    let size = snapshot.size_bytes.map_or_else(String::new, |bytes| format!(" and has {bytes} bytes"));
-    let text = format!(
-        "{} has a snapshot that ends with entry {} of term {}{size}",
-        args.node(),
-        snapshot.index,
-        snapshot.term
-    );
-    let json = json!({ "index": snapshot.index, "term": snapshot.term, "size_bytes": snapshot.size_bytes });
-    args.print(&text, &json)?;
-    Ok(Exit::Done)
+    args.node.run(Action::Snapshot).await
 }
 
 /// Purges the log of a node.
@@ -149,11 +127,7 @@ pub async fn snapshot<P: Program>(args: SnapshotArgs<P>) -> Result<Exit> {
 ///
 /// Those of the client.
 pub async fn purge<P: Program>(args: PurgeArgs<P>) -> Result<Exit> {
-    let (args, upto) = (args.node, args.upto);
-    let (index, term) = args.client().await?.purge(args.node(), upto).await?;
-    let text = format!("the log of {} is purged up to entry {index} of term {term}", args.node());
-    args.print(&text, &json!({ "index": index, "term": term }))?;
-    Ok(Exit::Done)
+    args.node.run(Action::Purge(args.upto)).await
 }
 
 /// Forces a node to start an election.
@@ -162,10 +136,7 @@ pub async fn purge<P: Program>(args: PurgeArgs<P>) -> Result<Exit> {
 ///
 /// Those of the client. The exit code is [`Exit::Negative`] if the node is not elected.
 pub async fn campaign<P: Program>(args: CampaignArgs<P>) -> Result<Exit> {
-    let args = args.node;
-    let term = args.client().await?.campaign(args.node()).await?;
-    args.print(&format!("{} leads in term {term}", args.node()), &json!({ "term": term }))?;
-    Ok(Exit::Done)
+    args.node.run(Action::Campaign).await
 }
 
 /// Pauses or resumes a node's election timer.
@@ -175,10 +146,7 @@ pub async fn campaign<P: Program>(args: CampaignArgs<P>) -> Result<Exit> {
 /// Those of the client.
 pub async fn elections<P: Program>(args: PauseArgs<P>) -> Result<Exit> {
     let (pause, args) = args.split();
-    args.client().await?.pause_elections(args.node(), pause).await?;
-    let what = if pause { "starts no elections on its own" } else { "starts elections on its own again" };
-    args.print(&format!("{} {what}", args.node()), &json!({ "elections_paused": pause }))?;
-    Ok(Exit::Done)
+    args.run(Action::PauseElections(pause)).await
 }
 
 /// Pauses or resumes the heartbeats that a node sends as leader.
@@ -188,11 +156,7 @@ pub async fn elections<P: Program>(args: PauseArgs<P>) -> Result<Exit> {
 /// Those of the client.
 pub async fn heartbeats<P: Program>(args: PauseArgs<P>) -> Result<Exit> {
     let (pause, args) = args.split();
-    args.client().await?.pause_heartbeats(args.node(), pause).await?;
-    let what =
-        if pause { "sends no heartbeats while it leads" } else { "sends heartbeats again while it leads" };
-    args.print(&format!("{} {what}", args.node()), &json!({ "heartbeats_paused": pause }))?;
-    Ok(Exit::Done)
+    args.run(Action::PauseHeartbeats(pause)).await
 }
 
 /// Makes a node forget its leader.
@@ -201,11 +165,7 @@ pub async fn heartbeats<P: Program>(args: PauseArgs<P>) -> Result<Exit> {
 ///
 /// Those of the client.
 pub async fn forget_leader<P: Program>(args: ForgetLeaderArgs<P>) -> Result<Exit> {
-    let args = args.node;
-    args.client().await?.forget_leader(args.node()).await?;
-    let text = format!("{} has forgotten its leader, and may vote for any candidate", args.node());
-    args.print(&text, &json!({ "forgotten": true }))?;
-    Ok(Exit::Done)
+    args.node.run(Action::ForgetLeader).await
 }
 
 /// Shows or changes a node's timeouts, limits and log filter.
@@ -214,12 +174,79 @@ pub async fn forget_leader<P: Program>(args: ForgetLeaderArgs<P>) -> Result<Exit
 ///
 /// Those of the client.
 pub async fn config<P: Program>(args: ConfigArgs<P>) -> Result<Exit> {
-    let (args, changes) = match args.command {
-        ConfigCommand::Show(node) => (node, BTreeMap::new()),
-        ConfigCommand::Set { node, changes } => (node, changes.into_iter().collect()),
-    };
-    let values = args.client().await?.configure(args.node(), changes).await?;
-    let lines: Vec<String> = values.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    args.print(&lines.join("\n"), &json!(values))?;
-    Ok(Exit::Done)
+    match args.command {
+        ConfigCommand::Show(node) => node.run(Action::Configure(Vec::new())).await,
+        ConfigCommand::Set { node, changes } => node.run(Action::Configure(changes)).await,
+    }
+}
+
+/// What a command does to its node.
+enum Action {
+    Snapshot,
+    Purge(Option<u64>),
+    Campaign,
+    PauseElections(bool),
+    PauseHeartbeats(bool),
+    ForgetLeader,
+    Configure(Vec<(String, String)>),
+}
+
+impl Action {
+    fn run(self, admin: Admin, node: String, is_json: bool) -> Run {
+        Box::pin(async move {
+            admin.check().await?;
+            let (text, json) = self.call(&admin, &node).await?;
+            if is_json { say!("{json}") } else { say!("{text}") }.map(|()| Exit::Done)
+        })
+    }
+
+    /// Returns the outcome as text and as JSON.
+    async fn call(self, admin: &Admin, node: &str) -> Result<(String, Value)> {
+        Ok(match self {
+            Self::Snapshot => {
+                let SnapshotTaken { index, term, size_bytes, .. } = admin.snapshot(node).await?;
+                let size = size_bytes.map_or_else(String::new, |bytes| format!(" and has {bytes} bytes"));
+                let text = format!("{node} has a snapshot that ends with entry {index} of term {term}{size}");
+                (text, json!({ "index": index, "term": term, "size_bytes": size_bytes }))
+            }
+            Self::Purge(upto) => {
+                let (index, term) = admin.purge(node, upto).await?;
+                let text = format!("the log of {node} is purged up to entry {index} of term {term}");
+                (text, json!({ "index": index, "term": term }))
+            }
+            Self::Campaign => {
+                let term = admin.campaign(node).await?;
+                (format!("{node} leads in term {term}"), json!({ "term": term }))
+            }
+            Self::PauseElections(pause) => {
+                admin.pause_elections(node, pause).await?;
+                let what = if pause {
+                    "starts no elections on its own"
+                } else {
+                    "starts elections on its own again"
+                };
+                (format!("{node} {what}"), json!({ "elections_paused": pause }))
+            }
+            Self::PauseHeartbeats(pause) => {
+                admin.pause_heartbeats(node, pause).await?;
+                let what = if pause {
+                    "sends no heartbeats while it leads"
+                } else {
+                    "sends heartbeats again while it leads"
+                };
+                (format!("{node} {what}"), json!({ "heartbeats_paused": pause }))
+            }
+            Self::ForgetLeader => {
+                admin.forget_leader(node).await?;
+                let text = format!("{node} has forgotten its leader, and may vote for any candidate");
+                (text, json!({ "forgotten": true }))
+            }
+            Self::Configure(changes) => {
+                let values = admin.configure(node, changes.into_iter().collect()).await?;
+                let lines: Vec<String> =
+                    values.iter().map(|(name, value)| format!("{name}={value}")).collect();
+                (lines.join("\n"), json!(values))
+            }
+        })
+    }
 }

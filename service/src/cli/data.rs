@@ -11,7 +11,7 @@ use openconsensus_network_grpc::cluster::{format_id, parse_id};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{ClientArgs, parse_seconds};
+use super::{ClientArgs, Run, parse_seconds};
 use crate::client::{Connection, EncodedSubscription, Target};
 use crate::process::outcome::{Exit, Failure, Result, inert, say, unless_closed};
 use crate::proto::data::{Applied, Encoding, Payload};
@@ -184,25 +184,27 @@ pub async fn query<A: Application>(args: QueryArgs<A>) -> Result<Exit> {
 /// Those of the subscription. A gap exits as [`Exit::Refused`].
 pub async fn subscribe<A: Application>(args: SubscribeArgs<A>) -> Result<Exit> {
     let client = args.client.client_at("--after", args.after)?;
-    print_commands(&client, args.after.map(|position| position.index)).await
+    print_commands(Connection::clone(&client), args.after.map(|position| position.index)).await
 }
 
-async fn print_commands(client: &Connection, after: Option<Index>) -> Result<Exit> {
-    let mut subscription = EncodedSubscription::start(client, after, Encoding::Json).await?;
-    let format = |Applied { index, timestamp_ms, command, response }: &Applied| {
-        let (command, response) = (text(command.as_ref())?, text(response.as_ref())?);
-        let position = Position::of(*index, client);
-        Ok(format!(
-            r#"{{"index":{index},"position":"{position}","timestamp_ms":{timestamp_ms},"command":{command},"response":{response}}}"#
-        ))
-    };
-    loop {
-        let line = subscription.next(format).await?;
-        let mut out = io::stdout().lock();
-        if !unless_closed(writeln!(out, "{}", inert(line)).and_then(|()| out.flush()))? {
-            return Ok(Exit::Done);
+fn print_commands(client: Connection, after: Option<Index>) -> Run {
+    Box::pin(async move {
+        let mut subscription = EncodedSubscription::start(&client, after, Encoding::Json).await?;
+        let format = |Applied { index, timestamp_ms, command, response }: &Applied| {
+            let (command, response) = (text(command.as_ref())?, text(response.as_ref())?);
+            let position = Position::of(*index, &client);
+            Ok(format!(
+                r#"{{"index":{index},"position":"{position}","timestamp_ms":{timestamp_ms},"command":{command},"response":{response}}}"#
+            ))
+        };
+        loop {
+            let line = subscription.next(format).await?;
+            let mut out = io::stdout().lock();
+            if !unless_closed(writeln!(out, "{}", inert(line)).and_then(|()| out.flush()))? {
+                return Ok(Exit::Done);
+            }
         }
-    }
+    })
 }
 
 /// The node's JSON is printed as it is, so that fields which this program does not know appear too.

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::values::trimmed;
 use crate::Program;
 use crate::address::{NodeAddress, parse_address, split};
-use crate::cli::{ClientArgs, parse_seconds};
+use crate::cli::{ClientArgs, Run, parse_seconds};
 use crate::client::{Admin, ClientError, Connection, MemberChange};
 use crate::process::outcome::{Exit, Failure, Result, say, warn};
 use crate::process::progress::Progress;
@@ -36,10 +36,18 @@ pub(super) struct ChangeArgs<P: Program> {
 }
 
 impl<P: Program> ChangeArgs<P> {
-    pub(super) fn client(&self) -> Result<Admin> {
-        self.client.admin()
+    pub(super) fn open(&self) -> Result<Change> {
+        Ok(Change { admin: self.client.admin()?, json: self.json })
     }
+}
 
+/// The client of a membership change, and the form of its output.
+pub(super) struct Change {
+    pub(super) admin: Admin,
+    json: bool,
+}
+
+impl Change {
     pub(super) fn print(&self, change: &MemberChange, what: &str) -> Result<()> {
         if self.json {
             return say!("{}", json!({ "index": change.index, "note": change.note }));
@@ -225,58 +233,77 @@ async fn with_lag(
 /// Those of the client.
 pub async fn member<P: Program>(args: MemberArgs<P>) -> Result<Exit> {
     match args.command {
-        MemberCommand::Add { change: args, node, wait } => {
-            let admin = args.client()?;
-            let change = with_lag(&admin, node.id, admin.member_add(node.id, &node.address, wait)).await?;
-            args.print(&change, &format!("node {} at {} is a learner", node.id, node.address))?;
-            if change.note.is_some() {
-                // `--wait` expired before the learner caught up.
-                return Ok(Exit::Negative);
-            }
-        }
-        MemberCommand::Promote { change: args, members } => {
-            let admin = args.client()?;
-            let ids = resolve_all(&admin, &members).await?;
-            let change = admin.member_promote(&ids).await?;
-            args.print(&change, &format!("voting now: {}", list(&ids)))?;
-        }
-        MemberCommand::Remove { change: args, members } => {
-            let admin = args.client()?;
-            let ids = resolve_all(&admin, &members).await?;
-            let change = admin.member_remove(&ids).await?;
-            args.print(&change, &format!("removed: {}", list(&ids)))?;
-        }
-        MemberCommand::Demote { change: args, members } => {
-            let admin = args.client()?;
-            let ids = resolve_all(&admin, &members).await?;
-            let change = admin.member_demote(&ids).await?;
-            args.print(&change, &format!("learners now: {}", list(&ids)))?;
-        }
-        MemberCommand::Replace { change: args, old, node, wait } => {
-            let admin = args.client()?;
-            // When the command is repeated, the replacement may be a member at the same address.
-            let old = old.resolve(&admin, Some(node.id)).await?;
+        MemberCommand::Add { change, node, wait } => change.open()?.add(node, wait),
+        MemberCommand::Promote { change, members } => change.open()?.promote(members),
+        MemberCommand::Remove { change, members } => change.open()?.remove(members),
+        MemberCommand::Demote { change, members } => change.open()?.demote(members),
+        MemberCommand::Replace { change, old, node, wait } => change.open()?.replace(old, node, wait),
+        MemberCommand::Address { change, node } => change.open()?.set_address(node),
+        MemberCommand::List { client, json } => print_members(client.admin()?, json),
+    }
+    .await
+}
+
+impl Change {
+    fn add(self, node: NodeAddress, wait: Option<Duration>) -> Run {
+        Box::pin(async move {
             let change =
-                with_lag(&admin, node.id, admin.member_replace(old, node.id, &node.address, wait)).await?;
+                with_lag(&self.admin, node.id, self.admin.member_add(node.id, &node.address, wait)).await?;
+            self.print(&change, &format!("node {} at {} is a learner", node.id, node.address))?;
+            // A note says that `--wait` expired before the learner caught up.
+            Ok(if change.note.is_some() { Exit::Negative } else { Exit::Done })
+        })
+    }
+
+    fn promote(self, members: Vec<MemberRef>) -> Run {
+        Box::pin(async move {
+            let ids = resolve_all(&self.admin, &members).await?;
+            self.print(&self.admin.member_promote(&ids).await?, &format!("voting now: {}", list(&ids)))?;
+            Ok(Exit::Done)
+        })
+    }
+
+    fn remove(self, members: Vec<MemberRef>) -> Run {
+        Box::pin(async move {
+            let ids = resolve_all(&self.admin, &members).await?;
+            self.print(&self.admin.member_remove(&ids).await?, &format!("removed: {}", list(&ids)))?;
+            Ok(Exit::Done)
+        })
+    }
+
+    fn demote(self, members: Vec<MemberRef>) -> Run {
+        Box::pin(async move {
+            let ids = resolve_all(&self.admin, &members).await?;
+            self.print(&self.admin.member_demote(&ids).await?, &format!("learners now: {}", list(&ids)))?;
+            Ok(Exit::Done)
+        })
+    }
+
+    fn replace(self, old: MemberRef, node: NodeAddress, wait: Duration) -> Run {
+        Box::pin(async move {
+            let admin = &self.admin;
+            // When the command is repeated, the replacement may be a member at the same address.
+            let old = old.resolve(admin, Some(node.id)).await?;
+            let change =
+                with_lag(admin, node.id, admin.member_replace(old, node.id, &node.address, wait)).await?;
             let is_done = change.note.is_none();
             let what = if is_done { "has taken" } else { "will take" };
-            args.print(
+            self.print(
                 &change,
                 &format!("node {} at {} {what} the place of node {old}", node.id, node.address),
             )?;
-            if !is_done {
-                return Ok(Exit::Negative);
-            }
-        }
-        MemberCommand::Address { change: args, node } => {
-            let client = args.client()?;
-            let change = client.member_move(node.id, &node.address).await?;
-            args.print(&change, &format!("node {} is at {}", node.id, node.address))?;
-            check_address(&Connection::clone(&client).without_attempt_timeout().into(), node).await;
-        }
-        MemberCommand::List { client, json } => print_members(&client.admin()?, json).await?,
+            Ok(if is_done { Exit::Done } else { Exit::Negative })
+        })
     }
-    Ok(Exit::Done)
+
+    fn set_address(self, node: NodeAddress) -> Run {
+        Box::pin(async move {
+            let change = self.admin.member_move(node.id, &node.address).await?;
+            self.print(&change, &format!("node {} is at {}", node.id, node.address))?;
+            check_address(&Connection::clone(&self.admin).without_attempt_timeout().into(), node).await;
+            Ok(Exit::Done)
+        })
+    }
 }
 
 /// Only warns, because the node may move to its new address later. A slow node gets the whole timeout.
@@ -295,16 +322,18 @@ pub(super) fn list(ids: &[u64]) -> String {
     ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 
-async fn print_members(client: &Admin, is_json: bool) -> Result<()> {
-    let membership = client.member_list().await?;
-    if is_json {
-        say!("{}", json!(membership))?;
-        return Ok(());
-    }
-    for member in membership.members {
-        say!("{}\t{}\t{}", member.id, member.address, member.kind)?;
-    }
-    Ok(())
+fn print_members(client: Admin, is_json: bool) -> Run {
+    Box::pin(async move {
+        let membership = client.member_list().await?;
+        if is_json {
+            say!("{}", json!(membership))?;
+            return Ok(Exit::Done);
+        }
+        for member in membership.members {
+            say!("{}\t{}\t{}", member.id, member.address, member.kind)?;
+        }
+        Ok(Exit::Done)
+    })
 }
 
 /// Transfers leadership.
@@ -313,19 +342,24 @@ async fn print_members(client: &Admin, is_json: bool) -> Result<()> {
 ///
 /// Those of the client.
 pub async fn transfer<P: Program>(args: TransferArgs<P>) -> Result<Exit> {
-    let client = args.client.admin()?;
-    let target = match &args.target {
-        Some(member) => Some(member.resolve(&client, None).await?),
-        None => None,
-    };
-    let leader = match &args.node {
-        Some(node) => client.transfer_from(node, target).await?,
-        None => client.transfer(target).await?,
-    };
-    if args.json {
-        say!("{}", json!({ "leader": leader }))?;
-    } else {
-        say!("node {leader} leads")?;
-    }
-    Ok(Exit::Done)
+    run_transfer(args.client.admin()?, args.target, args.node, args.json).await
+}
+
+fn run_transfer(client: Admin, target: Option<MemberRef>, node: Option<String>, is_json: bool) -> Run {
+    Box::pin(async move {
+        let target = match &target {
+            Some(member) => Some(member.resolve(&client, None).await?),
+            None => None,
+        };
+        let leader = match &node {
+            Some(node) => client.transfer_from(node, target).await?,
+            None => client.transfer(target).await?,
+        };
+        if is_json {
+            say!("{}", json!({ "leader": leader }))?;
+        } else {
+            say!("node {leader} leads")?;
+        }
+        Ok(Exit::Done)
+    })
 }

@@ -6,11 +6,13 @@ use std::time::Duration;
 use clap::Args;
 use comfy_table::{LineStyle, Table, TableStyle};
 use openconsensus_network_grpc::cluster::format_id;
+use serde_json::Value;
 
-use super::ClientArgs;
 use super::member::list;
 use super::zones::Zones;
+use super::{ClientArgs, Run};
 use crate::Program;
+use crate::client::Admin;
 use crate::client::status::{ClusterStatus, MemberReport, Report};
 use crate::process::outcome::{Exit, Result, say};
 use crate::proto::{Losses, NodeStatus};
@@ -35,45 +37,50 @@ pub struct StatusArgs<P: Program> {
 ///
 /// No endpoint responds, or the endpoints belong to different clusters.
 pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
-    let client = args.client.admin()?;
-    let timeout = client.timeout().min(MEMBER_TIMEOUT);
-    let cluster = Report::collect(&client, timeout).await?;
-    let cluster_id = client.cluster_id().map(format_id);
-    let zones = match Zones::now(&cluster) {
-        // An earlier release does not know the call.
-        None => client.with_timeout(timeout).try_zones().await.map(Zones::if_healthy),
-        now => now,
-    };
-    let zones = zones.filter(|zones| !zones.response.zones.is_empty());
-    if args.json {
-        let mut json = P::amend_status(cluster.to_json());
-        json["cluster_id"] = cluster_id.into();
-        if let Some(zones) = zones {
-            json["zones"] = zones.to_json();
-        }
-        say!("{json}")?;
-    } else {
-        say!("{}", member_table(&cluster).trim_fmt())?;
-        if let Some(id) = cluster_id {
-            say!("\ncluster id: {id}")?;
-        }
-        if let Some(losses) = cluster.losses() {
-            say!("\n{}", loss_lines(losses))?;
-        }
-        if let Some(zones) = &zones {
-            say!("\n{}", zones.describe())?;
-        }
-        if let Some(status) = cluster.leader_status() {
-            if !status.latencies.is_empty() {
-                say!("\n{}\n", latency_table(status).trim_fmt())?;
+    print(args.client.admin()?, args.json, P::amend_status).await
+}
+
+fn print(client: Admin, is_json: bool, amend: fn(Value) -> Value) -> Run {
+    Box::pin(async move {
+        let timeout = client.timeout().min(MEMBER_TIMEOUT);
+        let cluster = Report::collect(&client, timeout).await?;
+        let cluster_id = client.cluster_id().map(format_id);
+        let zones = match Zones::now(&cluster) {
+            // An earlier release does not know the call.
+            None => client.with_timeout(timeout).try_zones().await.map(Zones::if_healthy),
+            now => now,
+        };
+        let zones = zones.filter(|zones| !zones.response.zones.is_empty());
+        if is_json {
+            let mut json = amend(cluster.to_json());
+            json["cluster_id"] = cluster_id.into();
+            if let Some(zones) = zones {
+                json["zones"] = zones.to_json();
             }
-            say!("{}", queue_line(status))?;
+            say!("{json}")?;
+        } else {
+            say!("{}", member_table(&cluster).trim_fmt())?;
+            if let Some(id) = cluster_id {
+                say!("\ncluster id: {id}")?;
+            }
+            if let Some(losses) = cluster.losses() {
+                say!("\n{}", loss_lines(losses))?;
+            }
+            if let Some(zones) = &zones {
+                say!("\n{}", zones.describe())?;
+            }
+            if let Some(status) = cluster.leader_status() {
+                if !status.latencies.is_empty() {
+                    say!("\n{}\n", latency_table(status).trim_fmt())?;
+                }
+                say!("{}", queue_line(status))?;
+            }
+            for remark in cluster.remarks() {
+                say!("{}", remark.text)?;
+            }
         }
-        for remark in cluster.remarks() {
-            say!("{}", remark.text)?;
-        }
-    }
-    Ok(if cluster.is_serving() { Exit::Done } else { Exit::Negative })
+        Ok(if cluster.is_serving() { Exit::Done } else { Exit::Negative })
+    })
 }
 
 /// A table style whose only rule is under the header.

@@ -4,10 +4,11 @@ use clap::{Args, Subcommand};
 use openconsensus::check_zone_name;
 use serde_json::{Value, json};
 
-use super::ClientArgs;
-use super::member::{ChangeArgs, MemberRef, list, resolve_all};
+use super::member::{Change, ChangeArgs, MemberRef, list, resolve_all};
 use super::status::MEMBER_TIMEOUT;
+use super::{ClientArgs, Run};
 use crate::Program;
+use crate::client::Admin;
 use crate::client::status::Report;
 use crate::process::outcome::{Exit, Result, say};
 use crate::proto::ZonesResponse;
@@ -70,28 +71,36 @@ pub(super) fn parse_zone(name: &str) -> Result<String, String> {
 /// Those of the client.
 pub async fn zones<P: Program>(args: ZonesArgs<P>) -> Result<Exit> {
     match args.command {
-        ZonesCommand::Show { client, json } => {
-            let admin = client.admin()?;
-            let if_healthy = admin.zones().await?;
-            let cluster = Report::collect(&admin, admin.timeout().min(MEMBER_TIMEOUT)).await.ok();
-            let zones = cluster.as_ref().and_then(Zones::now).unwrap_or(Zones::if_healthy(if_healthy));
-            say!("{}", if json { zones.to_json().to_string() } else { zones.describe() })?;
-        }
-        ZonesCommand::Set { change, zone, members } => assign(&change, &zone, &members).await?,
-        ZonesCommand::Unset { change, members } => assign(&change, "", &members).await?,
-        ZonesCommand::Require { change, count } => {
-            change.print(&change.client()?.set_commit_zones(count).await?, &rule(count))?;
-        }
+        ZonesCommand::Show { client, json } => show(client.admin()?, json),
+        ZonesCommand::Set { change, zone, members } => assign(change.open()?, zone, members),
+        ZonesCommand::Unset { change, members } => assign(change.open()?, String::new(), members),
+        ZonesCommand::Require { change, count } => require(change.open()?, count),
     }
-    Ok(Exit::Done)
+    .await
 }
 
-async fn assign<P: Program>(args: &ChangeArgs<P>, zone: &str, members: &[MemberRef]) -> Result<()> {
-    let admin = args.client()?;
-    let ids = resolve_all(&admin, members).await?;
-    let change = admin.set_zones(ids.iter().map(|id| (*id, zone.to_owned())).collect()).await?;
-    let place = if zone.is_empty() { "no zone".into() } else { format!("zone {zone}") };
-    args.print(&change, &format!("in {place} now: {}", list(&ids)))
+fn show(admin: Admin, is_json: bool) -> Run {
+    Box::pin(async move {
+        let if_healthy = admin.zones().await?;
+        let cluster = Report::collect(&admin, admin.timeout().min(MEMBER_TIMEOUT)).await.ok();
+        let zones = cluster.as_ref().and_then(Zones::now).unwrap_or(Zones::if_healthy(if_healthy));
+        say!("{}", if is_json { zones.to_json().to_string() } else { zones.describe() }).map(|()| Exit::Done)
+    })
+}
+
+fn assign(change: Change, zone: String, members: Vec<MemberRef>) -> Run {
+    Box::pin(async move {
+        let ids = resolve_all(&change.admin, &members).await?;
+        let changed = change.admin.set_zones(ids.iter().map(|id| (*id, zone.clone())).collect()).await?;
+        let place = if zone.is_empty() { "no zone".into() } else { format!("zone {zone}") };
+        change.print(&changed, &format!("in {place} now: {}", list(&ids))).map(|()| Exit::Done)
+    })
+}
+
+fn require(change: Change, count: u32) -> Run {
+    Box::pin(async move {
+        change.print(&change.admin.set_commit_zones(count).await?, &rule(count)).map(|()| Exit::Done)
+    })
 }
 
 fn rule(commit_zones: u32) -> String {

@@ -1,5 +1,7 @@
 //! The calls that download a backup.
 
+use futures::future::BoxFuture;
+
 use super::call::{Safety, Target};
 use super::{Admin, BackupParts, ClientError};
 use crate::proto;
@@ -35,12 +37,14 @@ impl Admin {
         self.backup_at(Target::Any, proto::Consistency::Linearizable).await
     }
 
-    async fn backup_at(
-        &self,
-        target: Target<'_>,
+    fn backup_at<'a>(
+        &'a self,
+        target: Target<'a>,
         consistency: proto::Consistency,
-    ) -> Result<BackupParts, ClientError> {
-        let request = proto::BackupRequest { consistency: consistency.into() };
-        self.stream(self.plan(target, Safety::LongRead), &self.admin_path("Backup"), &request).await
+    ) -> BoxFuture<'a, Result<BackupParts, ClientError>> {
+        Box::pin(async move {
+            let request = proto::BackupRequest { consistency: consistency.into() };
+            self.stream(self.plan(target, Safety::LongRead), &self.admin_path("Backup"), &request).await
+        })
     }
 }

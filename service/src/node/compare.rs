@@ -1,16 +1,15 @@
 //! Compares the replicas periodically.
 
-use crate::NodeTypes;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use openconsensus::Raft;
+use crate::server::AnyRaft;
 
 /// The minimum timeout of a comparison, however short the interval.
 const TIMEOUT_MIN: Duration = Duration::from_secs(600);
 
 /// Runs a comparison after each `interval`, if this node leads then. An interval of zero disables it.
-pub(super) async fn every<C: NodeTypes>(interval: Duration, raft: Raft<C>) -> Infallible {
+pub(super) async fn every(interval: Duration, raft: AnyRaft) -> Infallible {
     if interval.is_zero() {
         return std::future::pending().await;
     }

@@ -17,14 +17,14 @@ mod proto {
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openconsensus::{EntryCodec, Raft, RaftMetrics, RaftNetwork, RoleName, Standing, StoreId};
+use openconsensus::{EntryCodec, RaftMetrics, RaftNetwork, RoleName, Standing, StoreId};
 use openconsensus_network_grpc::cluster::format_id;
-use openconsensus_network_grpc::{GrpcNetwork, RefusedCalls};
+use openconsensus_network_grpc::{GrpcNetwork, RefusedCalls, Services};
 use tokio::time::Instant;
 
 use self::calls::Caller;
@@ -34,13 +34,16 @@ use super::fencing::Targets;
 use super::gate::Gate;
 use super::plan::{Origin, Plan};
 use crate::NodeTypes;
+use crate::grpc::raw::RawServer;
+use crate::server::AnyRaft;
+use crate::store::Untyped;
 
 pub(super) use task::Task;
 
 /// The schema as an encoded `FileDescriptorSet`.
 pub(super) const DESCRIPTORS: &[u8] = include_bytes!("../../proto/openconsensus.discovery.v1.binpb");
 
-pub(super) const REQUEST_BYTES_MAX: usize = 4096;
+const REQUEST_BYTES_MAX: usize = 4096;
 
 /// A leader calls an unreachable member at least once a second.
 const CALL_INTERVAL_MAX: Duration = Duration::from_millis(1250);
@@ -49,8 +52,8 @@ const CALL_INTERVAL_MAX: Duration = Duration::from_millis(1250);
 pub(super) const SERVICE: &str = "openconsensus.discovery.v1.Discovery";
 
 /// The part of a node that other nodes discover. Every node has one, so that no node bootstraps over its cluster.
-pub(super) struct Discovery<C: NodeTypes> {
-    raft: Raft<C>,
+pub(super) struct Discovery {
+    raft: AnyRaft,
     /// The fields of the report that do not change while the node runs.
     constant: Report,
     /// Only forked, so that a settled node keeps no connections.
@@ -90,10 +93,10 @@ impl<C: NodeTypes, K: EntryCodec<C>> Transport for GrpcNetwork<C, K> {
     }
 }
 
-impl<C: NodeTypes> Discovery<C> {
+impl Discovery {
     pub(super) fn new(
-        raft: Raft<C>,
-        transport: impl Transport,
+        raft: AnyRaft,
+        transport: Box<dyn Transport>,
         plan: &Plan,
         address: String,
         abandoned: Vec<String>,
@@ -123,7 +126,7 @@ impl<C: NodeTypes> Discovery<C> {
             raft,
             constant,
             caller: Caller::new(plan),
-            transport: Box::new(transport),
+            transport,
             gate,
             data_dir: plan.data_dir.clone(),
             is_new,
@@ -139,6 +142,11 @@ impl<C: NodeTypes> Discovery<C> {
     /// Whether the node has expected addresses.
     pub(super) fn is_enabled(&self) -> bool {
         !self.constant.peers.is_empty()
+    }
+
+    /// The gRPC service for other nodes.
+    pub(super) fn services(self: Arc<Self>) -> Services {
+        Services::default().with(RawServer::new(self, REQUEST_BYTES_MAX))
     }
 
     pub(super) fn gate(&self) -> &Gate {
@@ -167,10 +175,10 @@ impl<C: NodeTypes> Discovery<C> {
         let targets = targets.ok().and_then(Result::ok).into_iter().flat_map(|targets| targets.nodes);
         let ancestors =
             targets.map(|(id, address)| Ancestor { cluster_id: format_id(id), address }).collect();
-        Report { ancestors, ..self.report(&self.raft.metrics().latest()) }
+        Report { ancestors, ..self.report(&self.raft.latest_metrics()) }
     }
 
-    fn report(&self, metrics: &RaftMetrics<C>) -> Report {
+    fn report(&self, metrics: &RaftMetrics<Untyped>) -> Report {
         let membership = &metrics.membership.membership;
         Report {
             store_id: format_store(metrics.store),
@@ -186,7 +194,7 @@ impl<C: NodeTypes> Discovery<C> {
 }
 
 /// Whether this node is a member that has its final role, and has replaced any earlier member at its address.
-fn has_joined<C: NodeTypes>(metrics: &RaftMetrics<C>) -> bool {
+fn has_joined(metrics: &RaftMetrics<Untyped>) -> bool {
     let (id, membership) = (metrics.id, &metrics.membership.membership);
     let is_alone = |address: &String| rules::others_at(membership.nodes(), id, address).next().is_none();
     matches!(metrics.standing, Standing::Voter | Standing::Learner)
@@ -195,12 +203,12 @@ fn has_joined<C: NodeTypes>(metrics: &RaftMetrics<C>) -> bool {
 }
 
 /// Whether the membership is committed, and neither joint nor that of a bootstrap.
-fn is_settled<C: NodeTypes>(metrics: &RaftMetrics<C>) -> bool {
+fn is_settled(metrics: &RaftMetrics<Untyped>) -> bool {
     let at = &metrics.membership;
     at.log_id.index <= metrics.committed && !at.membership.is_joint() && bootstrap(metrics).is_none()
 }
 
-fn members<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Members {
+fn members(metrics: &RaftMetrics<Untyped>) -> Members {
     let membership = &metrics.membership.membership;
     let ids = || membership.nodes().keys().copied();
     let active = metrics.peers.iter().filter(|(_, peer)| peer.active).map(|(id, _)| *id);
@@ -217,7 +225,7 @@ fn members<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Members {
 }
 
 /// Fails if the cluster would no longer tolerate a failure after this node has moved to `zone`.
-pub(super) fn check_zone<C: NodeTypes>(metrics: &RaftMetrics<C>, zone: &str) -> Result<(), String> {
+pub(super) fn check_zone(metrics: &RaftMetrics<Untyped>, zone: &str) -> Result<(), String> {
     rules::check_zone(
         &members(metrics),
         metrics.id,
@@ -230,7 +238,7 @@ pub(super) fn check_zone<C: NodeTypes>(metrics: &RaftMetrics<C>, zone: &str) -> 
 ///
 /// The leader admits no writes while the first entry is the membership. It does in the joint membership that follows its blank entry,
 /// so that one counts only at the end of the log.
-fn bootstrap<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Option<Bootstrap> {
+fn bootstrap(metrics: &RaftMetrics<Untyped>) -> Option<Bootstrap> {
     let (index, membership) = (metrics.membership.log_id.index, &metrics.membership.membership);
     let is_joint = membership.is_joint();
     let founders = match index {

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::Raft;
 use openconsensus_store_common::reserve::{Reserve, Room};
 
-use crate::NodeTypes;
+use crate::server::AnyRaft;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reports each change, until the node stops.
-pub(super) async fn report<C: NodeTypes>(raft: Raft<C>, reserve: Arc<Reserve>) {
+pub(super) async fn report(raft: AnyRaft, reserve: Arc<Reserve>) {
     let mut reported = false;
     loop {
         let is_full = reserve.room() != Room::Enough;

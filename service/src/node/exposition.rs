@@ -2,32 +2,32 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::NodeTypes;
 use crate::metrics::Scrape;
+use crate::process::outcome::Result;
+use crate::server::AnyRaft;
 use crate::tls::Tls;
 use hyper::StatusCode;
-use openconsensus::Raft;
 use openconsensus::export::MetricsExporter;
 use serde_json::json;
 
 use super::discovery::Discovery;
 use super::readiness::{Health, Route, check_ready};
 use super::usage::Usage;
-use crate::http::{Pages, Reply, reply, text};
+use crate::http::{Pages, Port, Reply, Telling, reply, text};
 use crate::server::DiskBytes;
 
 const INDEX: &str = "the metrics are at /metrics, and the checks at /health, /live and /readyz\n";
 
 /// Serves the metrics port of one node.
-pub(super) struct Exposition<C: NodeTypes> {
-    raft: Raft<C>,
-    discovery: Arc<Discovery<C>>,
+pub(super) struct Exposition {
+    raft: AnyRaft,
+    discovery: Arc<Discovery>,
     exporter: Mutex<MetricsExporter>,
     usage: Usage,
     tls: Option<Tls>,
 }
 
-impl<C: NodeTypes> Pages for Exposition<C> {
+impl Pages for Exposition {
     async fn at(&self, path: &str) -> Reply {
         match path {
             "/metrics" => {
@@ -38,7 +38,7 @@ impl<C: NodeTypes> Pages for Exposition<C> {
                 text(StatusCode::OK, scrape.encode())
             }
             "/health" => self.health().await,
-            "/live" => match &self.raft.metrics().latest().fatal {
+            "/live" => match &self.raft.latest_metrics().fatal {
                 None => text(StatusCode::OK, "the node is running\n"),
                 Some(fatal) => {
                     text(StatusCode::SERVICE_UNAVAILABLE, format!("the node has stopped: {fatal}\n"))
@@ -52,16 +52,25 @@ impl<C: NodeTypes> Pages for Exposition<C> {
     }
 }
 
-impl<C: NodeTypes> Exposition<C> {
-    pub(super) fn new(raft: Raft<C>, discovery: Arc<Discovery<C>>, usage: Usage, tls: Option<Tls>) -> Self {
-        Self { raft, discovery, exporter: Mutex::new(MetricsExporter::new()), usage, tls }
+impl Exposition {
+    pub(super) fn serve(
+        port: Port,
+        raft: AnyRaft,
+        discovery: Arc<Discovery>,
+        usage: Usage,
+        tls: Option<Tls>,
+    ) -> Result<Telling> {
+        port.serve(Self { raft, discovery, exporter: Mutex::new(MetricsExporter::new()), usage, tls })
     }
 
     /// Runs the exporter for each scrape, so that the samples are the latest that the node has published.
     fn collect(&self, disk: DiskBytes) -> Scrape {
         let mut exporter = self.exporter.lock().unwrap_or_else(PoisonError::into_inner);
         let mut scrape = Scrape::default();
-        let metrics = scrape.record(|| exporter.record_latest(&self.raft.metrics()));
+        let (raft, metrics) = (&self.raft, self.raft.latest_metrics());
+        scrape.record(|| {
+            exporter.record_all(&metrics, &raft.health(), raft.has_diverged(), raft.clock_skew_ms())
+        });
         self.usage.add_to(&mut scrape, metrics.id, disk);
         scrape
     }

@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use openconsensus::{ClusterId, Raft};
+use openconsensus::ClusterId;
 use openconsensus_network_grpc::cluster::{self, ClusterGuard, format_id, parse_id};
 use tokio::net::TcpStream;
 use tonic::Code;
 
 use super::discovery::Discovery;
 use super::plan::{Origin, Plan};
-use crate::NodeTypes;
 use crate::address::{for_clients, parse_reachable};
 use crate::client::{Connections, describe};
 use crate::process::atomic_file::AtomicFile;
@@ -68,13 +67,13 @@ impl Targets {
 ///
 /// An ancestor's node may also return at an expected address. A node that is not in its own list fences none of those: it may be a
 /// rehearsal that has picked up the list of the live cluster from the environment.
-pub(super) fn run<C: NodeTypes>(
+pub(super) fn run(
     targets: Targets,
-    raft: Raft<C>,
-    discovery: Arc<Discovery<C>>,
+    guard: ClusterGuard,
+    discovery: Arc<Discovery>,
     address: &str,
     plan: &Plan,
-) -> impl Future<Output = Infallible> + use<C> {
+) -> impl Future<Output = Infallible> + use<> {
     let expected = match &plan.origin {
         Origin::Peers(peers) if peers.iter().any(|peer| peer == address) => peers.clone(),
         Origin::Peers(_) | Origin::First(_) | Origin::Joins | Origin::Restarts => Vec::new(),
@@ -82,7 +81,7 @@ pub(super) fn run<C: NodeTypes>(
     let fencer = Fencer {
         expected,
         own: address.to_owned(),
-        guard: ClusterGuard::for_node(&raft),
+        guard,
         connections: Connections::between_nodes(plan.profile, plan.tls.clone()),
     };
     let (dir, inherits) = (plan.data_dir.clone(), matches!(plan.origin, Origin::Peers(_) | Origin::Joins));

@@ -13,7 +13,8 @@ use tonic::server::NamedService;
 use super::proxy::{Proxy, Upstream};
 use super::{Service, Types};
 use crate::Store;
-use crate::server::{AdminService, Intake};
+use crate::grpc::raw::RawServer;
+use crate::server::{AdminCalls, AdminService, Intake};
 
 /// A handle of a running node. Cheap to clone.
 pub struct NodeHandle<P: Service>(pub(super) Arc<Parts<P>>);
@@ -22,9 +23,22 @@ pub(super) struct Parts<P: Service> {
     pub(super) store: Arc<P::Store>,
     pub(super) reader: <P::Store as Store>::Reader,
     pub(super) admin: Arc<AdminService<Types<P>>>,
-    pub(super) upstream: Arc<Upstream<Types<P>>>,
+    pub(super) frontend: Frontend,
+}
+
+/// What [`NodeHandle::manage`] puts before a service.
+pub(super) struct Frontend {
+    pub(super) upstream: Arc<Upstream>,
     pub(super) intake: Intake,
     pub(super) request_bytes_max: usize,
+}
+
+impl Frontend {
+    /// The administration service. This is not generic, so it is compiled once.
+    pub(super) fn admin(&self, calls: Arc<AdminCalls>) -> Services {
+        let limited = self.intake.clone().before(RawServer::new(calls, self.request_bytes_max));
+        Services::default().with(Proxy::new(limited, self.upstream.clone(), &[]))
+    }
 }
 
 impl<P: Service> NodeHandle<P> {
@@ -61,7 +75,7 @@ impl<P: Service> NodeHandle<P> {
 
     /// The size limit of a request, for the `max_decoding_message_size` of a generated server.
     pub fn request_bytes_max(&self) -> usize {
-        self.0.request_bytes_max
+        self.0.frontend.request_bytes_max
     }
 
     /// Wraps `service`, so that its requests count towards the node's [byte limit](super::NodeBuilder::request_bytes_max), and
@@ -79,8 +93,8 @@ impl<P: Service> NodeHandle<P> {
             >,
         S: NamedService + Clone + Send + Sync + 'static,
     {
-        let limited = self.0.intake.clone().before(service);
-        Services::default().with(Proxy::new(limited, self.0.upstream.clone(), leader_only))
+        let limited = self.0.frontend.intake.clone().before(service);
+        Services::default().with(Proxy::new(limited, self.0.frontend.upstream.clone(), leader_only))
     }
 }
 

@@ -6,14 +6,11 @@ use super::plan::{Origin, Plan, check_own_entry};
 use crate::NodeTypes;
 use crate::address::NodeList;
 use crate::process::outcome::{Failure, Result};
+use crate::server::AnyRaft;
 
 /// The list to bootstrap from, if the node is empty and has one. Otherwise it logs what the node waits for.
-pub(super) fn members_to_bootstrap<C: NodeTypes>(
-    raft: &Raft<C>,
-    address: &str,
-    plan: &Plan,
-) -> Result<Option<NodeList>> {
-    let (id, metrics) = (raft.id(), raft.metrics().latest());
+pub(super) fn members_to_bootstrap(raft: &AnyRaft, address: &str, plan: &Plan) -> Result<Option<NodeList>> {
+    let (id, metrics) = (raft.id(), raft.latest_metrics());
     if metrics.last.index != 0 {
         match metrics.membership.membership.node(id) {
             Some(known) if known != address => {

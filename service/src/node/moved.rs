@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use openconsensus::{Raft, RaftMetrics, RoleName};
+use openconsensus::{RaftMetrics, RoleName};
 
 use super::plan::Plan;
-use crate::NodeTypes;
 use crate::client::{Admin, ClientOptions, Connection};
 use crate::process::outcome::{Failure, Result};
+use crate::server::AnyRaft;
+use crate::store::Untyped;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -16,17 +17,13 @@ const INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// If the node does not respond there, it gives up leadership. The other members would send all clients to that address, including
 /// the operator who wants to correct it.
-pub(super) fn watch<C: NodeTypes>(
-    raft: Raft<C>,
-    address: String,
-    plan: &Plan,
-) -> impl Future<Output = Result<()>> + use<C> {
+pub(super) fn watch(raft: AnyRaft, address: String, plan: &Plan) -> impl Future<Output = Result<()>> + use<> {
     let options = ClientOptions { tls: plan.tls.clone(), ..ClientOptions::default() };
     let admin = Admin::from(Connection::new(plan.profile, Vec::new(), options));
     let dir = plan.data_dir.display().to_string();
     async move {
         loop {
-            let metrics = raft.metrics().latest();
+            let metrics = raft.latest_metrics();
             let id = metrics.id;
             let known = metrics.membership.membership.node(id);
             let Some(known) = known.filter(|known| **known != address) else { return Ok(()) };
@@ -47,15 +44,15 @@ pub(super) fn watch<C: NodeTypes>(
 }
 
 /// The address that member `id` advertises, if it responds at the one in the membership.
-async fn advertised<C: NodeTypes>(admin: &Admin, metrics: &RaftMetrics<C>, id: u64) -> Option<String> {
+async fn advertised(admin: &Admin, metrics: &RaftMetrics<Untyped>, id: u64) -> Option<String> {
     let membership = &metrics.membership.membership;
     let status = admin.status(membership.node(id)?).await.ok()?;
     (status.id == id && status.cluster_id == Some(membership.cluster().to_string())).then_some(status.address)
 }
 
 /// Transfers leadership, if this node has it, to a full voter that has not moved.
-async fn hand_over<C: NodeTypes>(raft: &Raft<C>, admin: &Admin) {
-    let metrics = raft.metrics().latest();
+async fn hand_over(raft: &AnyRaft, admin: &Admin) {
+    let metrics = raft.latest_metrics();
     let membership = &metrics.membership.membership;
     for id in membership.full_voters().filter(|id| *id != metrics.id && metrics.role == RoleName::Leader) {
         if advertised(admin, &metrics, id).await.as_ref() == membership.node(id)

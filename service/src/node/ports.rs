@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use openconsensus::{EntryCodec, MetricsWatch, Standing};
 use openconsensus_network_grpc::{self as grpc, GrpcConfig, GrpcNetwork, GrpcServer, GrpcService, Services};
 
@@ -31,18 +31,20 @@ pub(super) struct Serving {
 
 impl Ports {
     /// Binds the node's listen address. The calls for which `is_exempt` holds take no client slot.
-    pub(super) async fn bind(plan: &Plan, is_exempt: fn(&str) -> bool) -> Result<Self> {
-        let (peers, clients) = address::split(&plan.listen);
-        let peers = bind(peers, plan).await?.with_exempt_calls(is_exempt);
-        let mut address = peers.local_addr().to_string();
-        let clients = match clients {
-            Some(clients) => Some(bind(clients, plan).await?.with_exempt_calls(is_exempt)),
-            None => None,
-        };
-        if let Some(clients) = &clients {
-            address = format!("{address}/{}", clients.local_addr());
-        }
-        Ok(Self { address, peers, clients })
+    pub(super) fn bind(plan: &Plan, is_exempt: fn(&str) -> bool) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            let (peers, clients) = address::split(&plan.listen);
+            let peers = bind(peers, plan).await?.with_exempt_calls(is_exempt);
+            let mut address = peers.local_addr().to_string();
+            let clients = match clients {
+                Some(clients) => Some(bind(clients, plan).await?.with_exempt_calls(is_exempt)),
+                None => None,
+            };
+            if let Some(clients) = &clients {
+                address = format!("{address}/{}", clients.local_addr());
+            }
+            Ok(Self { address, peers, clients })
+        })
     }
 
     /// The bound address.
@@ -75,8 +77,10 @@ impl Serving {
     }
 
     /// Frees the ports, once the calls in flight have finished or timed out.
-    pub(super) async fn shutdown(self) {
-        join_all(self.servers.into_iter().map(grpc::Serving::shutdown)).await;
+    pub(super) fn shutdown(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            join_all(self.servers.into_iter().map(grpc::Serving::shutdown)).await;
+        })
     }
 }
 

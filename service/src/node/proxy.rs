@@ -8,57 +8,57 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use openconsensus::Raft;
+use futures::future::BoxFuture;
 use openconsensus_network_grpc::cluster::{CLUSTER_ID_KEY, format_id};
 use openconsensus_network_grpc::{ON_BEHALF_OF_CLIENT_KEY, is_admin};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::{BoxFuture, Service, http};
+use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use tonic::transport::Channel;
 
 use super::plan::Plan;
-use crate::NodeTypes;
 use crate::Profile;
 use crate::address::{NodeList, for_clients, split};
 use crate::client::{Connections, describe, is_not_sent};
 use crate::proto::{ADMIN_SERVICE, FORWARD_KEY};
+use crate::server::AnyRaft;
 use crate::server::LEADER_ONLY;
 
 /// Wraps a client service, and acts on requests with the metadata [`FORWARD_KEY`].
 #[derive(Clone)]
-pub(super) struct Proxy<C: NodeTypes, S> {
+pub(super) struct Proxy<S> {
     local: S,
-    upstream: Arc<Upstream<C>>,
+    upstream: Arc<Upstream>,
     leader_only: &'static [&'static str],
 }
 
 /// The connections to the other members, shared by all services.
-pub(super) struct Upstream<C: NodeTypes> {
-    raft: Raft<C>,
+pub(super) struct Upstream {
+    raft: AnyRaft,
     profile: Profile,
     overrides: NodeList,
     connections: Connections,
 }
 
-impl<C: NodeTypes, S> Proxy<C, S> {
-    pub(super) fn new(local: S, upstream: Arc<Upstream<C>>, leader_only: &'static [&'static str]) -> Self {
+impl<S> Proxy<S> {
+    pub(super) fn new(local: S, upstream: Arc<Upstream>, leader_only: &'static [&'static str]) -> Self {
         Self { local, upstream, leader_only }
     }
 }
 
-impl<C: NodeTypes, S: NamedService> NamedService for Proxy<C, S> {
+impl<S: NamedService> NamedService for Proxy<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<C: NodeTypes, S> Service<http::Request<Body>> for Proxy<C, S>
+impl<S> Service<http::Request<Body>> for Proxy<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible, Future: Send>,
     S: Clone + Send + 'static,
 {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = BoxFuture<Self::Response, Infallible>;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.local.poll_ready(context)
@@ -70,23 +70,45 @@ where
         };
         let Self { mut local, upstream, .. } = self.clone();
         Box::pin(async move {
-            let Some(channel) = upstream.connections.channel_to_member(id, &address).await else {
+            let Some(channel) = upstream.channel(id, &address).await else {
                 poll_fn(|context| local.poll_ready(context)).await?;
                 return local.call(request).await;
             };
+            upstream.forward(channel, &address, request).await
+        })
+    }
+}
+
+impl Upstream {
+    pub(super) fn new(raft: AnyRaft, plan: &Plan) -> Arc<Self> {
+        let connections = Connections::between_nodes(plan.profile, plan.tls.clone());
+        Arc::new(Self { raft, profile: plan.profile, overrides: plan.peer_via.clone(), connections })
+    }
+
+    fn channel<'a>(&'a self, id: u64, address: &'a str) -> BoxFuture<'a, Option<Channel>> {
+        Box::pin(self.connections.channel_to_member(id, address))
+    }
+
+    fn forward<'a>(
+        &'a self,
+        channel: Channel,
+        address: &'a str,
+        request: http::Request<Body>,
+    ) -> BoxFuture<'a, Result<http::Response<Body>, Infallible>> {
+        Box::pin(async move {
             let cluster = request.headers().get(CLUSTER_ID_KEY).cloned();
-            let response = forward(channel, request).await.inspect(|response| {
+            let response = send(channel, request).await.inspect(|response| {
                 // A node of another cluster may have the member's id.
                 if response
                     .headers()
                     .get(CLUSTER_ID_KEY)
                     .is_some_and(|theirs| Some(theirs) != cluster.as_ref())
                 {
-                    upstream.connections.disconnect(&address);
+                    self.connections.disconnect(address);
                 }
             });
             Ok(response.unwrap_or_else(|error| {
-                upstream.connections.disconnect(&address);
+                self.connections.disconnect(address);
                 let status = Status::from_error(error.into());
                 let text = format!("forwarding to {address} failed: {}", describe(&status));
                 let status = if is_not_sent(&status) {
@@ -98,20 +120,13 @@ where
             }))
         })
     }
-}
-
-impl<C: NodeTypes> Upstream<C> {
-    pub(super) fn new(raft: Raft<C>, plan: &Plan) -> Arc<Self> {
-        let connections = Connections::between_nodes(plan.profile, plan.tls.clone());
-        Arc::new(Self { raft, profile: plan.profile, overrides: plan.peer_via.clone(), connections })
-    }
 
     /// The member to forward `request` to, if any. Removes the forwarding metadata, so a request takes one hop at most.
     fn route(&self, request: &mut http::Request<Body>, leader_only: &[&str]) -> Option<(u64, String)> {
         let [standard, own] =
             [FORWARD_KEY, self.profile.forward_key].map(|key| request.headers_mut().remove(key));
         let wanted = standard.or(own)?;
-        let metrics = self.raft.metrics().latest();
+        let metrics = self.raft.latest_metrics();
         let membership = &metrics.membership.membership;
         let (id, address) = membership.nodes().iter().find(|(id, address)| {
             wanted == for_clients(address) || wanted == "leader" && metrics.leader == Some(**id)
@@ -135,7 +150,7 @@ impl<C: NodeTypes> Upstream<C> {
     }
 }
 
-async fn forward(
+async fn send(
     mut channel: Channel,
     request: http::Request<Body>,
 ) -> Result<http::Response<Body>, tonic::transport::Error> {

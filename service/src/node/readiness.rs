@@ -1,13 +1,15 @@
 //! Health and readiness, for `/health`, `/readyz`, `/ready` and the gRPC health service.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::Raft;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use serde::Serialize;
 
 use super::discovery::Discovery;
 use super::gate::Gate;
-use crate::NodeTypes;
+use crate::server::AnyRaft;
 use crate::tls::Tls;
 
 /// A healthy node confirms a read in one or two round trips.
@@ -29,13 +31,24 @@ pub(super) struct Health {
 
 impl Health {
     /// Performs a linearizable read, because a partitioned node can still know a leader.
-    pub(super) async fn check<C: NodeTypes>(raft: Raft<C>, gate: Gate, tls: Option<Tls>) -> Self {
+    pub(super) async fn check(raft: AnyRaft, gate: Gate, tls: Option<Tls>) -> Self {
         let tls_error = tls_error(tls.as_ref()).await;
         let suspended = gate.check().err();
         let serves_reads = suspended.is_none() && !raft.is_witness() && catches_up(&raft).await;
-        let metrics = raft.metrics().latest();
+        let metrics = raft.latest_metrics();
         let lives = metrics.fatal.is_none();
         Self { has_leader: lives && metrics.leader.is_some(), lives, serves_reads, tls_error, suspended }
+    }
+
+    /// The check of the gRPC health service.
+    pub(super) fn probe(
+        raft: AnyRaft,
+        gate: Gate,
+        tls: Option<Tls>,
+    ) -> Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync> {
+        Arc::new(move || {
+            Self::check(raft.clone(), gate.clone(), tls.clone()).map(|health| health.is_ready()).boxed()
+        })
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -52,13 +65,13 @@ pub(super) enum Route {
 }
 
 /// Whether an orchestrator may stop another node. An error says why not.
-pub(super) async fn check_ready<C: NodeTypes>(
+pub(super) async fn check_ready(
     route: Route,
-    raft: &Raft<C>,
-    discovery: &Discovery<C>,
+    raft: &AnyRaft,
+    discovery: &Discovery,
     tls: Option<&Tls>,
 ) -> Result<&'static str, String> {
-    if let Some(fatal) = &raft.metrics().latest().fatal {
+    if let Some(fatal) = &raft.latest_metrics().fatal {
         return Err(format!("the node has stopped: {fatal}"));
     }
     if let Some(error) = tls_error(tls).await {
@@ -82,12 +95,12 @@ pub(super) async fn check_ready<C: NodeTypes>(
 }
 
 /// Whether the node has a leader, and has applied all that was committed before this call.
-pub(super) async fn is_current<C: NodeTypes>(raft: &Raft<C>) -> bool {
-    raft.metrics().latest().leader.is_some() && catches_up(raft).await
+pub(super) async fn is_current(raft: &AnyRaft) -> bool {
+    raft.latest_metrics().leader.is_some() && catches_up(raft).await
 }
 
-async fn catches_up<C: NodeTypes>(raft: &Raft<C>) -> bool {
-    matches!(tokio::time::timeout(READ_TIMEOUT, raft.catch_up()).await, Ok(Ok(_)))
+async fn catches_up(raft: &AnyRaft) -> bool {
+    tokio::time::timeout(READ_TIMEOUT, raft.catches_up()).await == Ok(true)
 }
 
 async fn tls_error(tls: Option<&Tls>) -> Option<String> {

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use futures::FutureExt;
-use futures::future::ready;
+use futures::future::{BoxFuture, ready};
 use openconsensus::StartError;
 use openconsensus_network_grpc::Services;
 use openconsensus_network_grpc::cluster::{ClusterGuard, format_id};
@@ -14,7 +14,7 @@ use tonic::codegen::Service as _;
 
 use super::discovery::{self, Discovery};
 use super::exposition::Exposition;
-use super::handle::Parts;
+use super::handle::{Frontend, Parts};
 use super::limits::Limits;
 use super::plan::Plan;
 use super::ports::{self, Ports};
@@ -22,14 +22,13 @@ use super::proxy::Upstream;
 use super::readiness::Health;
 use super::usage::Usage;
 use super::{
-    Node, NodeBuilder, NodeHandle, Service, Supervisor, Tasks, Types, access, compare, disk_full, fencing,
+    Node, NodeBuilder, NodeHandle, Running, Service, Supervisor, Tasks, access, compare, disk_full, fencing,
     initialize, leader, moved, retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
-use crate::grpc::raw::RawServer;
 use crate::http::{Port, Telling};
 use crate::process::outcome::{Failure, Result};
-use crate::server::{AdminService, NodeInfo};
+use crate::server::{AdminCalls, AdminService, AnyRaft, NodeInfo};
 use crate::{Store, proto};
 
 pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {
@@ -40,8 +39,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let targets = fencing::Targets::load(&plan.data_dir)?;
     // The ports come first, so that a second start of the same node does not touch its files.
     let ports = Ports::bind(plan, |path| access::is_exempt_from_limit(&P::PROFILE, path)).await?;
-    let metrics = Port::bind(plan.metrics.as_deref(), "metrics", plan.insecure).await?;
-    let dashboard = Port::bind(plan.dashboard.as_deref(), "the dashboard", plan.insecure).await?;
+    let (metrics, dashboard) = bind_pages(plan).await?;
     let address = advertise.unwrap_or_else(|| ports.address().to_owned());
 
     let ((stores, reader), reserve, id, is_new) = stores::open(builder.store.clone(), plan).await?;
@@ -52,53 +50,70 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let raft = stores.start(id, plan, network.clone()).await.map_err(start_failure)?;
 
     let network = ports::skip_replaced_peers(network, plan, raft.metrics());
-    let discovery = Discovery::new(raft.clone(), network.clone(), plan, address.clone(), abandoned, is_new);
+    let untyped: AnyRaft = Arc::new(raft.clone());
+    let discovery =
+        Discovery::new(untyped.clone(), Box::new(network.clone()), plan, address.clone(), abandoned, is_new);
     let discovery = Arc::new(discovery);
 
     let info = node_info(plan, address, reserve);
-    let admin =
-        AdminService::new(P::PROFILE, raft.clone(), network.clone(), info.clone(), builder.settings());
-    let usage = Usage::new(P::PROFILE, info, Box::new(network.clone()), admin.outcomes().clone());
+    let calls = AdminCalls::new(
+        P::PROFILE,
+        untyped.clone(),
+        Box::new(network.clone()),
+        info.clone(),
+        builder.settings(),
+    );
     let gate = discovery.gate().clone();
+    let calls = Arc::new(calls.with_tls(plan.tls.clone()).with_other_cluster(move || gate.reason()));
     let handle = NodeHandle::<P>(Arc::new(Parts {
         store: builder.store.clone(),
         reader,
-        admin: Arc::new(admin.with_tls(plan.tls.clone()).with_other_cluster(move || gate.reason())),
-        upstream: Upstream::new(raft.clone(), plan),
-        intake: limits.intake(),
-        request_bytes_max: limits.request_bytes_max,
+        admin: Arc::new(AdminService { raft: raft.clone(), calls }),
+        frontend: Frontend {
+            upstream: Upstream::new(untyped.clone(), plan),
+            intake: limits.intake(),
+            request_bytes_max: limits.request_bytes_max,
+        },
     }));
+    let usage = Usage::new(P::PROFILE, info, Box::new(network.clone()), handle.admin().outcomes().clone());
     let mut tasks = Tasks::default();
     tasks.spawn_boxed(lost_files);
-    let services = client_services(builder, &handle, discovery.clone(), &mut tasks);
+    let services = client_services(builder, &handle, &untyped, discovery.clone(), &mut tasks);
     let serving = ports.serve(&transport, network.service(raft.clone()), services);
-    let must_restart = Arc::<AtomicBool>::default();
-    if discovery.is_enabled() {
-        tasks.spawn(discovery::Task::new(discovery.clone(), plan, must_restart.clone()).run());
-        tasks.spawn(discovery.clone().watch_rivals());
-        tasks.spawn(discovery.clone().await_leader().map(Ok));
-    }
+    let must_restart = spawn_discovery(plan, &discovery, &mut tasks);
+    let guard = ClusterGuard::for_node(&raft);
     let pages = (|| {
-        spawn_tasks(builder, &handle, &discovery, targets, &mut tasks)?;
+        if let Some(members) = initialize::members_to_bootstrap(&untyped, handle.address(), plan)? {
+            tasks.spawn(async move { initialize::initialize(&raft, &members).await });
+        }
+        spawn_tasks(plan, &untyped, handle.admin().info(), &discovery, guard, targets, &mut tasks);
+        for task in &builder.leader_tasks {
+            tasks.spawn(leader::run(handle.clone(), task.clone()).map(Ok));
+        }
         let metrics =
-            metrics.map(|port| port.serve(Exposition::new(raft.clone(), discovery, usage, plan.tls.clone())));
+            metrics.map(|port| Exposition::serve(port, untyped.clone(), discovery, usage, plan.tls.clone()));
         let dashboard = dashboard.map(|port| serve_dashboard(port, plan, &handle, &mut tasks));
         Ok((metrics.transpose()?, dashboard.transpose()?))
     })();
     match pages {
-        Ok((metrics, dashboard)) => Ok(Node {
-            handle,
-            serving,
-            metrics,
-            dashboard,
-            supervisor: Supervisor::start(raft, tasks, must_restart),
-        }),
+        Ok((metrics, dashboard)) => {
+            let supervisor = Supervisor::start(untyped.clone(), tasks, must_restart);
+            Ok(Node { handle, running: Running { raft: untyped, serving, metrics, dashboard, supervisor } })
+        }
         Err(failure) => {
-            raft.shutdown().await;
+            untyped.shutdown().await;
             serving.shutdown().await;
             Err(failure)
         }
     }
+}
+
+/// The ports of the metrics and of the dashboard.
+fn bind_pages(plan: &Plan) -> BoxFuture<'_, Result<(Option<Port>, Option<Port>)>> {
+    Box::pin(async {
+        let metrics = Port::bind(plan.metrics.as_deref(), "metrics", plan.insecure).await?;
+        Ok((metrics, Port::bind(plan.dashboard.as_deref(), "the dashboard", plan.insecure).await?))
+    })
 }
 
 fn node_info(plan: &Plan, address: String, reserve: Reserve) -> NodeInfo {
@@ -124,11 +139,12 @@ fn start_failure(error: StartError) -> Failure {
 fn client_services<P: Service>(
     builder: &NodeBuilder<P>,
     node: &NodeHandle<P>,
-    discovery: Arc<Discovery<Types<P>>>,
+    raft: &AnyRaft,
+    discovery: Arc<Discovery>,
     tasks: &mut Tasks,
 ) -> Services {
     let plan = &builder.plan;
-    let admin = node.manage(RawServer::new(node.admin().clone(), node.request_bytes_max()), &[]);
+    let admin = node.0.frontend.admin(node.admin().calls.clone());
     let own = builder.services.iter().map(|services| services(node));
     let mut services = own.fold(P::services(node).merge(admin), Services::merge);
     let (names, gate) = (services.names().collect(), discovery.gate().clone());
@@ -139,14 +155,12 @@ fn client_services<P: Service>(
             if is_exempt { next.call(request) } else { gate.pass(request, next) }
         });
     }
-    let services = services.with(RawServer::new(discovery, discovery::REQUEST_BYTES_MAX));
+    let services = services.merge(discovery.services());
 
     let guard = ClusterGuard::for_node(node.raft());
-    let (fence_service, fenced) = guard.fence_service();
-    let data_dir = plan.data_dir.clone();
-    tasks.spawn(fenced.map(move |successor| Err(fencing::mark_fenced(&data_dir, &format_id(successor)))));
+    let fence_service = fence_service(&guard, plan, tasks);
     let mut services =
-        services.intercept(move |request, next| guard.protect(next).call(request)).with(fence_service);
+        services.intercept(move |request, next| guard.protect(next).call(request)).merge(fence_service);
     if plan.require_admin {
         services = services.intercept(|request, next| match access::check(&P::PROFILE, &request) {
             Ok(()) => next.call(request),
@@ -154,42 +168,48 @@ fn client_services<P: Service>(
         });
     }
 
-    let (raft, tls) = (node.raft().clone(), plan.tls.clone());
-    let is_ready = move || {
-        Health::check(raft.clone(), gate.clone(), tls.clone()).map(|health| health.is_ready()).boxed()
-    };
     let descriptors =
         [P::DESCRIPTORS, &[proto::DESCRIPTORS, discovery::DESCRIPTORS], &builder.descriptors].concat();
-    add_standard_services(services, names, &descriptors, Arc::new(is_ready))
+    add_standard_services(services, names, &descriptors, Health::probe(raft.clone(), gate, plan.tls.clone()))
 }
 
-fn spawn_tasks<P: Service>(
-    builder: &NodeBuilder<P>,
-    node: &NodeHandle<P>,
-    discovery: &Arc<Discovery<Types<P>>>,
+/// The service through which a successor stops this node.
+fn fence_service(guard: &ClusterGuard, plan: &Plan, tasks: &mut Tasks) -> Services {
+    let ((service, fenced), data_dir) = (guard.fence_service(), plan.data_dir.clone());
+    tasks.spawn(fenced.map(move |successor| Err(fencing::mark_fenced(&data_dir, &format_id(successor)))));
+    Services::default().with(service)
+}
+
+/// Returns the flag with which discovery requests a restart.
+fn spawn_discovery(plan: &Plan, discovery: &Arc<Discovery>, tasks: &mut Tasks) -> Arc<AtomicBool> {
+    let must_restart = Arc::<AtomicBool>::default();
+    if discovery.is_enabled() {
+        tasks.spawn(discovery::Task::new(discovery.clone(), plan, must_restart.clone()).run());
+        tasks.spawn(discovery.clone().watch_rivals());
+        tasks.spawn(discovery.clone().await_leader().map(Ok));
+    }
+    must_restart
+}
+
+fn spawn_tasks(
+    plan: &Plan,
+    raft: &AnyRaft,
+    info: &NodeInfo,
+    discovery: &Arc<Discovery>,
+    guard: ClusterGuard,
     targets: fencing::Targets,
     tasks: &mut Tasks,
-) -> Result<()> {
-    let (plan, raft) = (&builder.plan, node.raft().clone());
-    if let Some(members) = initialize::members_to_bootstrap(&raft, node.address(), plan)? {
-        let raft = raft.clone();
-        tasks.spawn(async move { initialize::initialize(&raft, &members).await });
-    }
+) {
     tasks.spawn(
-        fencing::run(targets, raft.clone(), discovery.clone(), node.address(), plan)
-            .map(|never| match never {}),
+        fencing::run(targets, guard, discovery.clone(), &info.address, plan).map(|never| match never {}),
     );
-    tasks.spawn(moved::watch(raft.clone(), node.address().to_owned(), plan));
+    tasks.spawn(moved::watch(raft.clone(), info.address.clone(), plan));
     if let Some(name) = &plan.zone {
         let (recorded, discovery) = (zone::record(raft.clone(), name.clone(), plan), discovery.clone());
         tasks.spawn(recorded.map(move |()| discovery.on_zone_recorded()).map(Ok));
     }
-    tasks.spawn(disk_full::report(raft.clone(), node.admin().info().reserve.clone()).map(Ok));
-    tasks.spawn(compare::every(plan.compare_interval, raft).map(|never| match never {}));
-    for task in &builder.leader_tasks {
-        tasks.spawn(leader::run(node.clone(), task.clone()).map(Ok));
-    }
-    Ok(())
+    tasks.spawn(disk_full::report(raft.clone(), info.reserve.clone()).map(Ok));
+    tasks.spawn(compare::every(plan.compare_interval, raft.clone()).map(|never| match never {}));
 }
 
 #[cfg(feature = "dashboard")]
@@ -205,7 +225,7 @@ fn serve_dashboard<P: Service>(
     let (followed, metrics) = (timeline.clone(), node.raft().metrics());
     tasks.spawn(async move { followed.follow(metrics).map(Ok).await });
     let (host, endpoints) = (format!("node {}", node.id()), vec![node.address().to_owned()]);
-    port.serve(Dashboard::new(P::PROFILE, host, endpoints, plan.tls.clone(), timeline))
+    Dashboard::new(P::PROFILE, host, endpoints, plan.tls.clone(), timeline).serve(port)
 }
 
 #[cfg(not(feature = "dashboard"))]

@@ -2,29 +2,23 @@
 
 use std::time::Duration;
 
-use openconsensus::Raft;
-
 use super::discovery::check_zone;
 use super::plan::Plan;
-use crate::NodeTypes;
 use crate::client::{Admin, ClientOptions, Connection};
+use crate::server::AnyRaft;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Retries until the current membership has `zone` for this node. An operator's later change stands until the node restarts.
-pub(super) fn record<C: NodeTypes>(
-    raft: Raft<C>,
-    zone: String,
-    plan: &Plan,
-) -> impl Future<Output = ()> + use<C> {
+pub(super) fn record(raft: AnyRaft, zone: String, plan: &Plan) -> impl Future<Output = ()> + use<> {
     let (profile, options) =
         (plan.profile, ClientOptions { tls: plan.tls.clone(), ..ClientOptions::default() });
     async move {
         let mut logged = String::new();
         loop {
             // The membership of a node that lags may have a zone that was changed since.
-            let is_current = raft.catch_up().await.is_ok();
-            let metrics = raft.metrics().latest();
+            let is_current = raft.catches_up().await;
+            let metrics = raft.latest_metrics();
             let (id, membership) = (metrics.id, &metrics.membership.membership);
             if is_current
                 && membership.zone(id) == Some(&zone)

@@ -31,11 +31,15 @@ pub(super) fn decode<T: Serialize + DeserializeOwned>(json: &[u8]) -> Result<T, 
     // This rejects a value of another type before it is copied, and with its position in the text.
     drop(serde_json::from_slice::<T>(json).map_err(|error| error.to_string())?);
     check_keys(json)?;
+    let ViaJson(value) = MessagePackOptions::default().decode(&pack(json)?).map_err(|error| error.0)?;
+    check_wide_integers(json, &|| serde_json::to_vec(&value))?;
+    Ok(value)
+}
+
+fn pack(json: &[u8]) -> Result<Vec<u8>, String> {
     let mut packed = Vec::new();
     MessagePackCodec::encode(&Text::new(json), &mut packed).map_err(|error| error.0)?;
-    let ViaJson(value) = MessagePackOptions::default().decode(&packed).map_err(|error| error.0)?;
-    check_wide_integers(json, &value)?;
-    Ok(value)
+    Ok(packed)
 }
 
 /// A map would silently keep only the last value of a key.
@@ -58,12 +62,15 @@ fn check_keys(json: &[u8]) -> Result<(), String> {
 }
 
 /// Beyond 64 bits, an integer becomes a float unless its type is `u128` or `i128`.
-fn check_wide_integers<T: Serialize>(json: &[u8], value: &T) -> Result<(), String> {
+fn check_wide_integers(
+    json: &[u8],
+    encode_value: &dyn Fn() -> serde_json::Result<Vec<u8>>,
+) -> Result<(), String> {
     let mut wide = Tokens(json).filter_map(inexact_wide_integer).peekable();
     if wide.peek().is_none() {
         return Ok(());
     }
-    let kept = serde_json::to_vec(value).map_err(|error| error.to_string())?;
+    let kept = encode_value().map_err(|error| error.to_string())?;
     let kept = kept.split(|byte| !byte.is_ascii_digit() && *byte != b'-');
     let kept: BTreeSet<_> = kept.filter_map(inexact_wide_integer).collect();
     match wide.find(|integer| !kept.contains(integer)) {

@@ -38,6 +38,14 @@ impl Progress {
 
     /// Shows `activity` and the elapsed time until `work` ends. A thread redraws the line, so `work` may block.
     pub async fn during<T>(activity: &str, work: impl AsyncFnOnce(&Self) -> T) -> T {
+        let progress = Self::begin(activity);
+        let result = work(&progress).await;
+        progress.finish();
+        result
+    }
+
+    /// Shows `activity`, and starts the thread that redraws it.
+    fn begin(activity: &str) -> Self {
         let progress = Self::new("", None);
         progress.describe(activity);
         if let Some(line) = progress.0.as_ref().map(Arc::downgrade) {
@@ -49,9 +57,7 @@ impl Progress {
             // The work does not depend on its progress line.
             let _ = std::thread::Builder::new().name("progress".into()).spawn(redraw);
         }
-        let result = work(&progress).await;
-        progress.finish();
-        result
+        progress
     }
 
     /// Shows `activity` and the elapsed time in place of a count.

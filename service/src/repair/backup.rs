@@ -29,7 +29,7 @@ pub struct BackupFile<S: Store> {
 #[derive(Debug)]
 enum Content<C: NodeTypes> {
     Supplied(Backup<C>),
-    Custom(Envelope<C>),
+    Custom(Envelope),
 }
 
 /// The cluster that a backup was taken from.

@@ -1,25 +1,29 @@
-//! `AdminService`: serves `admin.proto` on one node.
+//! `AdminCalls`: serves `admin.proto` on one node.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openconsensus::{ChangeMembershipError, EntryCodec, LogId, MembershipChange, Raft};
+use futures::future::BoxFuture;
+use openconsensus::{EntryCodec, MembershipChange};
 use openconsensus_network_grpc::{GrpcNetwork, RefusedCalls};
 use tonic::Status;
 
+use super::AnyRaft;
+use super::any_raft::{ChangeError, ChangeErrorKind, Changed};
 use super::failures::{IntoFailure, refused};
 use super::health::HealthTracker;
 use super::outgoing::{ResponseStream, only};
 use super::status::{Layout, Sources};
 use super::{ConcurrencyLimit, NodeInfo, Outcomes, backup, control, status};
+use crate::NodeTypes;
+use crate::Profile;
 use crate::address::parse_reachable;
 use crate::grpc::raw::{Methods, Responses, decode, streaming, unary, unknown_method};
 use crate::proto::{self, Failure, Fallible};
 use crate::settings::Settings;
+use crate::store::Untyped;
 use crate::tls::Tls;
-use crate::{NodeTypes, Profile};
 
 /// The methods that only the leader serves, and that a follower may therefore proxy.
 pub(crate) const LEADER_ONLY: &[&str] = &[
@@ -73,39 +77,34 @@ impl<C: NodeTypes, K: EntryCodec<C>> NetworkStatus for GrpcNetwork<C, K> {
     }
 }
 
-/// Serves the administration protocol. Every [`Node`](crate::Node) has one.
-pub struct AdminService<C: NodeTypes> {
+/// The handlers of the administration protocol.
+pub(crate) struct AdminCalls {
     profile: Profile,
-    raft: Raft<C>,
+    raft: AnyRaft,
     network: Box<dyn NetworkStatus>,
-    info: NodeInfo,
+    pub(super) info: NodeInfo,
     layout: Layout,
     settings: Settings,
-    outcomes: Outcomes,
-    scan_limit: ConcurrencyLimit,
-    health: Arc<HealthTracker<C>>,
+    pub(super) outcomes: Outcomes,
+    pub(super) scan_limit: ConcurrencyLimit,
+    health: Arc<HealthTracker>,
     tls: Option<Tls>,
     other_cluster: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
-impl<C: NodeTypes> AdminService<C> {
-    /// For a server that is not built with [`NodeBuilder`](crate::NodeBuilder).
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
-    pub fn new<K: EntryCodec<C>>(
+impl AdminCalls {
+    pub(crate) fn new(
         profile: Profile,
-        raft: Raft<C>,
-        network: GrpcNetwork<C, K>,
+        raft: AnyRaft,
+        network: Box<dyn NetworkStatus>,
         info: NodeInfo,
         settings: Settings,
     ) -> Self {
         Self {
-            health: HealthTracker::start(raft.metrics()),
+            health: HealthTracker::start(raft.clone()),
             profile,
             raft,
-            network: Box::new(network),
+            network,
             layout: Layout::of(&info),
             info,
             settings,
@@ -129,51 +128,31 @@ impl<C: NodeTypes> AdminService<C> {
         Self { other_cluster: Box::new(reason), ..self }
     }
 
-    /// The node.
-    pub fn raft(&self) -> &Raft<C> {
-        &self.raft
-    }
-
-    /// Its names and files.
-    pub fn info(&self) -> &NodeInfo {
-        &self.info
-    }
-
-    /// The request counters of all its services.
-    pub fn outcomes(&self) -> &Outcomes {
-        &self.outcomes
-    }
-
-    /// The limit on concurrent scans and backups.
-    pub fn scan_limit(&self) -> &ConcurrencyLimit {
-        &self.scan_limit
-    }
-
     fn counted<R: Fallible>(&self, call: &'static str, response: R) -> R {
         self.outcomes.count(call, &response);
         response
     }
 
-    async fn change(&self, change: MembershipChange<C>) -> proto::MemberResponse {
+    async fn change(&self, change: MembershipChange<Untyped>) -> proto::MemberResponse {
         self.counted("member", member_response(self.raft.change_membership(change, None).await))
     }
 
     /// Idempotent, so that a runbook can repeat it during an outage.
-    async fn change_zones(&self, change: MembershipChange<C>) -> proto::MemberResponse {
+    async fn change_zones(&self, change: MembershipChange<Untyped>) -> proto::MemberResponse {
         let changed = match self.raft.change_membership(change, None).await {
-            Err(ChangeMembershipError::Empty) => Ok(self.raft.metrics().latest().membership.log_id),
+            Err(ChangeError { kind: ChangeErrorKind::Empty, .. }) => {
+                Ok(self.raft.latest_metrics().membership.log_id)
+            }
             changed => changed,
         };
         self.counted("member", member_response(changed))
     }
 
-    /// Serves `BeginSession`.
-    pub fn begin_session(&self) -> proto::Session {
+    pub(super) fn begin_session(&self) -> proto::Session {
         self.raft.new_session().into()
     }
 
-    /// Serves `Backup`.
-    pub async fn backup(&self, request: proto::BackupRequest) -> ResponseStream<proto::BackupPart> {
+    pub(super) async fn backup(&self, request: proto::BackupRequest) -> ResponseStream<proto::BackupPart> {
         let freshness = request.consistency().into();
         let started =
             backup::send(&self.raft, &self.scan_limit, &self.profile, &self.info.cluster, freshness).await;
@@ -182,21 +161,19 @@ impl<C: NodeTypes> AdminService<C> {
         started.unwrap_or_else(|_| only(part))
     }
 
-    /// Serves `Compare`.
-    pub async fn compare(&self, request: proto::CompareRequest) -> proto::CompareResponse {
-        let compared = control::compare(&self.raft, Duration::from_millis(request.wait_ms)).await;
+    pub(super) async fn compare(&self, request: proto::CompareRequest) -> proto::CompareResponse {
+        let compared = self.raft.compare_replicas(Duration::from_millis(request.wait_ms)).await;
         let failed = |failure| proto::CompareResponse { failure: Some(failure), ..Default::default() };
         self.counted("compare", compared.unwrap_or_else(failed))
     }
 
-    /// Serves `Status`.
-    pub async fn status(&self) -> proto::StatusResponse {
+    pub(super) async fn status(&self) -> proto::StatusResponse {
         proto::StatusResponse { status: self.diagnose().await.status }
     }
 
-    async fn diagnose(&self) -> proto::Diagnosis {
-        status::diagnose(Sources {
-            watch: self.raft.metrics(),
+    fn diagnose(&self) -> BoxFuture<'_, proto::Diagnosis> {
+        Box::pin(status::diagnose(Sources {
+            raft: &self.raft,
             health: &self.health,
             info: &self.info,
             layout: self.layout,
@@ -204,12 +181,10 @@ impl<C: NodeTypes> AdminService<C> {
             network: &*self.network,
             tls: self.tls.as_ref(),
             other_cluster: (self.other_cluster)(),
-        })
-        .await
+        }))
     }
 
-    /// Serves `AddMember`.
-    pub async fn add_member(&self, request: proto::AddMemberRequest) -> proto::MemberResponse {
+    pub(super) async fn add_member(&self, request: proto::AddMemberRequest) -> proto::MemberResponse {
         let proto::AddMemberRequest { id, address, wait_ms } = request;
         if let Err(failure) = check_address(&address) {
             return self
@@ -219,26 +194,25 @@ impl<C: NodeTypes> AdminService<C> {
         self.counted("member", member_response(self.raft.add_learner(id, address, wait).await))
     }
 
-    /// Serves `PromoteMembers`.
-    pub async fn promote_members(&self, request: proto::PromoteMembersRequest) -> proto::MemberResponse {
+    pub(super) async fn promote_members(
+        &self,
+        request: proto::PromoteMembersRequest,
+    ) -> proto::MemberResponse {
         let ids = request.ids.into_iter().collect();
         self.change(MembershipChange::Promote(ids)).await
     }
 
-    /// Serves `RemoveMembers`.
-    pub async fn remove_members(&self, request: proto::RemoveMembersRequest) -> proto::MemberResponse {
+    pub(super) async fn remove_members(&self, request: proto::RemoveMembersRequest) -> proto::MemberResponse {
         let ids = request.ids.into_iter().collect();
         self.change(MembershipChange::Remove(ids)).await
     }
 
-    /// Serves `DemoteMembers`.
-    pub async fn demote_members(&self, request: proto::DemoteMembersRequest) -> proto::MemberResponse {
+    pub(super) async fn demote_members(&self, request: proto::DemoteMembersRequest) -> proto::MemberResponse {
         let ids = request.ids.into_iter().collect();
         self.change(MembershipChange::Demote(ids)).await
     }
 
-    /// Serves `MoveMember`.
-    pub async fn move_member(&self, request: proto::MoveMemberRequest) -> proto::MemberResponse {
+    pub(super) async fn move_member(&self, request: proto::MoveMemberRequest) -> proto::MemberResponse {
         let proto::MoveMemberRequest { id, address } = request;
         if let Err(failure) = check_address(&address) {
             return self
@@ -247,8 +221,7 @@ impl<C: NodeTypes> AdminService<C> {
         self.change(MembershipChange::UpdateNodes([(id, address)].into())).await
     }
 
-    /// Serves `ReplaceMember`.
-    pub async fn replace_member(&self, request: proto::ReplaceMemberRequest) -> proto::MemberResponse {
+    pub(super) async fn replace_member(&self, request: proto::ReplaceMemberRequest) -> proto::MemberResponse {
         let proto::ReplaceMemberRequest { old, id, address, wait_ms } = request;
         if let Err(failure) = check_address(&address) {
             return self
@@ -258,33 +231,31 @@ impl<C: NodeTypes> AdminService<C> {
         self.counted("member", member_response(self.raft.replace(old, id, address, wait).await))
     }
 
-    /// Serves `Zones`.
-    pub fn zones(&self) -> proto::ZonesResponse {
-        let membership = &self.raft.metrics().latest().membership.membership;
+    pub(super) fn zones(&self) -> proto::ZonesResponse {
+        let membership = &self.raft.latest_metrics().membership.membership;
         status::zones(membership, |zone| membership.zone_loss(zone))
     }
 
-    /// Serves `SetZones`.
-    pub async fn set_zones(&self, request: proto::SetZonesRequest) -> proto::MemberResponse {
+    pub(super) async fn set_zones(&self, request: proto::SetZonesRequest) -> proto::MemberResponse {
         self.change_zones(MembershipChange::SetZones(request.zones)).await
     }
 
-    /// Serves `SetCommitZones`.
-    pub async fn set_commit_zones(&self, request: proto::SetCommitZonesRequest) -> proto::MemberResponse {
+    pub(super) async fn set_commit_zones(
+        &self,
+        request: proto::SetCommitZonesRequest,
+    ) -> proto::MemberResponse {
         self.change_zones(MembershipChange::SetCommitZones(request.commit_zones)).await
     }
 
-    /// Serves `Transfer`.
-    pub async fn transfer(&self, request: proto::TransferRequest) -> proto::TransferResponse {
+    pub(super) async fn transfer(&self, request: proto::TransferRequest) -> proto::TransferResponse {
         let response = match self.raft.transfer_leadership(request.target).await {
             Ok(leader) => proto::TransferResponse { failure: None, leader },
-            Err(error) => proto::TransferResponse { failure: Some(error.into_failure()), leader: 0 },
+            Err(failure) => proto::TransferResponse { failure: Some(failure), leader: 0 },
         };
         self.counted("transfer", response)
     }
 
-    /// Serves `Snapshot`.
-    pub async fn snapshot(&self) -> proto::SnapshotResponse {
+    pub(super) async fn snapshot(&self) -> proto::SnapshotResponse {
         let response = match self.raft.snapshot().await {
             Ok(meta) => {
                 let (index, term) = (meta.last.index, meta.last.term);
@@ -297,8 +268,7 @@ impl<C: NodeTypes> AdminService<C> {
         self.counted("snapshot", response)
     }
 
-    /// Serves `Purge`.
-    pub async fn purge(&self, request: proto::PurgeRequest) -> proto::PurgeResponse {
+    pub(super) async fn purge(&self, request: proto::PurgeRequest) -> proto::PurgeResponse {
         let response = match control::purge(&self.raft, request.upto).await {
             Ok(purged) => proto::PurgeResponse { failure: None, index: purged.index, term: purged.term },
             Err(failure) => proto::PurgeResponse { failure: Some(failure), ..Default::default() },
@@ -306,8 +276,7 @@ impl<C: NodeTypes> AdminService<C> {
         self.counted("purge", response)
     }
 
-    /// Serves `Campaign`.
-    pub async fn campaign(&self, request: proto::CampaignRequest) -> proto::CampaignResponse {
+    pub(super) async fn campaign(&self, request: proto::CampaignRequest) -> proto::CampaignResponse {
         let wait = Duration::from_millis(request.wait_ms);
         let response = match control::campaign(&self.raft, wait).await {
             Ok(term) => proto::CampaignResponse { failure: None, term },
@@ -316,33 +285,29 @@ impl<C: NodeTypes> AdminService<C> {
         self.counted("campaign", response)
     }
 
-    /// Serves `PauseElections`.
-    pub async fn pause_elections(&self, request: proto::PauseRequest) -> proto::DoneResponse {
+    pub(super) async fn pause_elections(&self, request: proto::PauseRequest) -> proto::DoneResponse {
         let paused = control::pause_elections(&self.raft, request.pause).await;
         self.counted("pause", proto::DoneResponse { failure: paused.err() })
     }
 
-    /// Serves `PauseHeartbeats`.
-    pub async fn pause_heartbeats(&self, request: proto::PauseRequest) -> proto::DoneResponse {
+    pub(super) async fn pause_heartbeats(&self, request: proto::PauseRequest) -> proto::DoneResponse {
         let paused = control::pause_heartbeats(&self.raft, request.pause).await;
         self.counted("pause", proto::DoneResponse { failure: paused.err() })
     }
 
-    /// Serves `ForgetLeader`.
-    pub async fn forget_leader(&self) -> proto::DoneResponse {
+    pub(super) async fn forget_leader(&self) -> proto::DoneResponse {
         let failure = self.raft.forget_leader().await.err().map(IntoFailure::into_failure);
         self.counted("forget_leader", proto::DoneResponse { failure })
     }
 
-    /// Serves `Config`.
-    pub async fn config(&self, request: proto::ConfigRequest) -> proto::ConfigResponse {
-        let changed = self.settings.change(&self.raft, request.changes);
+    pub(super) async fn config(&self, request: proto::ConfigRequest) -> proto::ConfigResponse {
+        let changed = self.settings.change_with(request.changes, &|config| self.raft.reconfigure(config));
         let failure = changed.err().map(refused);
         self.counted("config", proto::ConfigResponse { failure, values: self.settings.values() })
     }
 }
 
-impl<C: NodeTypes> Methods for AdminService<C> {
+impl Methods for AdminCalls {
     const NAME: &'static str = proto::ADMIN_SERVICE;
 
     async fn call(&self, method: &str, request: Bytes) -> Result<Responses, Status> {
@@ -374,20 +339,16 @@ impl<C: NodeTypes> Methods for AdminService<C> {
     }
 }
 
-impl<C: NodeTypes> fmt::Debug for AdminService<C> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AdminService").field("info", &self.info).finish_non_exhaustive()
-    }
-}
-
-fn member_response<C: NodeTypes>(changed: Result<LogId, ChangeMembershipError<C>>) -> proto::MemberResponse {
+fn member_response(changed: Changed) -> proto::MemberResponse {
     match changed {
         Ok(log_id) => proto::MemberResponse { index: log_id.index, ..Default::default() },
         // The learner was added; only the wait for it to catch up has expired.
-        Err(error @ ChangeMembershipError::StillCatchingUp { .. }) => {
-            proto::MemberResponse { note: Some(error.to_string()), ..Default::default() }
+        Err(ChangeError { kind: ChangeErrorKind::StillCatchingUp, failure }) => {
+            proto::MemberResponse { note: Some(failure.text), ..Default::default() }
         }
-        Err(error) => proto::MemberResponse { failure: Some(error.into_failure()), ..Default::default() },
+        Err(ChangeError { failure, .. }) => {
+            proto::MemberResponse { failure: Some(failure), ..Default::default() }
+        }
     }
 }
 

@@ -4,15 +4,18 @@ use std::time::Duration;
 
 use openconsensus::{LogId, PurgeError, Raft, RaftMetrics, RoleName, WaitError};
 
+use super::AnyRaft;
+use super::any_raft::Predicate;
 use super::failures::{IntoFailure, failed, refused};
 use crate::NodeTypes;
 use crate::proto::{CompareResponse, Failure, ReplicaDigest};
+use crate::store::Untyped;
 
 /// How long to wait for a pause to appear in the metrics. A healthy node needs far less.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Purges the log through `upto`, or by default through the latest snapshot.
-pub(super) async fn purge<C: NodeTypes>(raft: &Raft<C>, upto: Option<u64>) -> Result<LogId, Failure> {
+pub(super) async fn purge(raft: &AnyRaft, upto: Option<u64>) -> Result<LogId, Failure> {
     // The metrics may lag the latest snapshot, so its index is taken from the error of a purge that goes too far.
     let purged = match (raft.purge_log(upto.unwrap_or(u64::MAX)).await, upto) {
         (Err(PurgeError::NotInSnapshot { snapshot: LogId::ZERO, .. }), _) => {
@@ -27,8 +30,8 @@ pub(super) async fn purge<C: NodeTypes>(raft: &Raft<C>, upto: Option<u64>) -> Re
 }
 
 /// Forces an election, and waits up to `wait` for a leader in a later term. Returns the term if this node won.
-pub(super) async fn campaign<C: NodeTypes>(raft: &Raft<C>, wait: Duration) -> Result<u64, Failure> {
-    let before = raft.metrics().latest();
+pub(super) async fn campaign(raft: &AnyRaft, wait: Duration) -> Result<u64, Failure> {
+    let before = raft.latest_metrics();
     if before.role == RoleName::Leader {
         return Ok(before.term);
     }
@@ -36,12 +39,12 @@ pub(super) async fn campaign<C: NodeTypes>(raft: &Raft<C>, wait: Duration) -> Re
         return Err(refused(format!("node {} does not vote: only voters are elected", before.id)));
     }
     raft.force_campaign().map_err(IntoFailure::into_failure)?;
-    let rejections = |metrics: &RaftMetrics<C>| metrics.counters.campaigns_refused;
-    let is_over = |metrics: &RaftMetrics<C>| {
+    let rejections = |metrics: &RaftMetrics<Untyped>| metrics.counters.campaigns_refused;
+    let is_over = |metrics: &RaftMetrics<Untyped>| {
         let has_new_leader = before.term < metrics.term && metrics.leader.is_some();
         has_new_leader || rejections(&before) < rejections(metrics)
     };
-    let after = match raft.wait(wait).until("the end of the election", is_over).await {
+    let after = match raft.wait_until(wait, "the end of the election", &is_over).await {
         Ok(after) => after,
         Err(WaitError::Fatal(fatal)) => return Err(fatal.into_failure()),
         Err(error) => return Err(failed(format!("the election has not ended: {error}"))),
@@ -63,22 +66,19 @@ pub(super) async fn campaign<C: NodeTypes>(raft: &Raft<C>, wait: Duration) -> Re
 }
 
 /// Pauses or resumes elections, and waits until that has taken effect.
-pub(super) async fn pause_elections<C: NodeTypes>(raft: &Raft<C>, pause: bool) -> Result<(), Failure> {
+pub(super) async fn pause_elections(raft: &AnyRaft, pause: bool) -> Result<(), Failure> {
     raft.pause_elections(pause).map_err(IntoFailure::into_failure)?;
-    wait_for_effect(raft, |metrics| metrics.elections_paused == pause).await
+    wait_for_effect(raft, &|metrics| metrics.elections_paused == pause).await
 }
 
 /// Pauses or resumes heartbeats, and waits until that has taken effect.
-pub(super) async fn pause_heartbeats<C: NodeTypes>(raft: &Raft<C>, pause: bool) -> Result<(), Failure> {
+pub(super) async fn pause_heartbeats(raft: &AnyRaft, pause: bool) -> Result<(), Failure> {
     raft.pause_heartbeats(pause).map_err(IntoFailure::into_failure)?;
-    wait_for_effect(raft, |metrics| metrics.heartbeats_paused == pause).await
+    wait_for_effect(raft, &|metrics| metrics.heartbeats_paused == pause).await
 }
 
-async fn wait_for_effect<C: NodeTypes>(
-    raft: &Raft<C>,
-    condition: impl Fn(&RaftMetrics<C>) -> bool,
-) -> Result<(), Failure> {
-    match raft.wait(EFFECT_TIMEOUT).until("the change to take effect", condition).await {
+async fn wait_for_effect(raft: &AnyRaft, condition: Predicate<'_>) -> Result<(), Failure> {
+    match raft.wait_until(EFFECT_TIMEOUT, "the change to take effect", condition).await {
         Ok(_) => Ok(()),
         Err(WaitError::Fatal(fatal)) => Err(fatal.into_failure()),
         Err(error) => Err(failed(error)),

@@ -4,26 +4,26 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use openconsensus::{Health, HealthFault, MetricsWatch, NodeHealth};
+use openconsensus::{Health, HealthFault, NodeHealth};
 
-use crate::NodeTypes;
+use super::AnyRaft;
 use crate::proto::{self, NodeStatus};
+use crate::store::Untyped;
 
 /// How long a peer must be unhealthy before its status shows a fault that also occurs briefly under load.
 const FAULT_DURATION_MIN: Duration = Duration::from_secs(5);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Tracks since when each peer has been unhealthy.
-#[derive(Debug)]
-pub(super) struct HealthTracker<C: NodeTypes> {
-    watch: MetricsWatch<C>,
+pub(super) struct HealthTracker {
+    raft: AnyRaft,
     unhealthy_since: Mutex<BTreeMap<u64, Instant>>,
 }
 
-impl<C: NodeTypes> HealthTracker<C> {
-    /// Spawns a task that samples `watch` until the tracker is dropped.
-    pub(super) fn start(watch: MetricsWatch<C>) -> Arc<Self> {
-        let tracker = Arc::new(Self { watch, unhealthy_since: Mutex::default() });
+impl HealthTracker {
+    /// Spawns a task that samples `raft` until the tracker is dropped.
+    pub(super) fn start(raft: AnyRaft) -> Arc<Self> {
+        let tracker = Arc::new(Self { raft, unhealthy_since: Mutex::default() });
         let weak = Arc::downgrade(&tracker);
         tokio::spawn(async move {
             while weak.upgrade().map(|tracker| tracker.sample()).is_some() {
@@ -50,8 +50,8 @@ impl<C: NodeTypes> HealthTracker<C> {
         }
     }
 
-    fn sample(&self) -> Health<C> {
-        let (health, now) = (self.watch.health(), Instant::now());
+    fn sample(&self) -> Health<Untyped> {
+        let (health, now) = (self.raft.health(), Instant::now());
         let mut since = self.unhealthy_since();
         let unhealthy = health.peers().filter(|(_, peer)| peer.fault.is_some());
         *since = unhealthy.map(|(id, _)| (id, since.get(&id).copied().unwrap_or(now))).collect();

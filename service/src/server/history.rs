@@ -21,7 +21,7 @@ use tonic::Status;
 
 use self::waiters::{KeyRange, Waiters};
 use super::failures::{IntoFailure, not_ready};
-use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
+use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX, spawn};
 use crate::NodeTypes;
 use crate::proto::Failure;
 use crate::proto::data::Gap;
@@ -254,7 +254,7 @@ impl<B> History<B> {
     {
         let (outgoing, responses) = Outgoing::new(1);
         let (history, ended) = (self.clone(), self.end(raft));
-        tokio::spawn(async move {
+        spawn(Box::pin(async move {
             let end = tokio::select! {
                 // The first response precedes any end of the stream.
                 biased;
@@ -264,7 +264,7 @@ impl<B> History<B> {
             if let Some(last) = end {
                 outgoing.end_with(last);
             }
-        });
+        }));
         responses
     }
 
@@ -277,15 +277,14 @@ impl<B> History<B> {
             return end;
         }
         // In a task, because each write wakes `stopped`, and would otherwise wake all streams. The last stream aborts it.
-        let (history, mut task) = (self.clone(), JoinSet::new());
-        task.spawn(async move {
+        let history = self.clone();
+        let end = spawn_shared(Box::pin(async move {
             tokio::select! {
                 biased;
                 failure = history.stale(&raft) => Some(failure),
                 _ = raft.stopped() => None,
             }
-        });
-        let end = async move { task.join_next().await?.ok()? }.boxed().shared();
+        }));
         *current = end.downgrade();
         end
     }
@@ -383,6 +382,12 @@ impl<B> History<B> {
     fn lock(&self) -> MutexGuard<'_, Retained<B>> {
         self.retained.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn spawn_shared(end: End) -> Shared<End> {
+    let mut task = JoinSet::new();
+    task.spawn(end);
+    async move { task.join_next().await?.ok()? }.boxed().shared()
 }
 
 impl<B> Default for History<B> {

@@ -25,9 +25,7 @@ impl Outcomes {
     pub fn count<A: Fallible>(&self, call: &'static str, response: &A) {
         let outcome = response.failure().map_or("done", outcome);
         let mut calls = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        // Creates the counters of all outcomes at 0, because Prometheus misses the increase of a counter that first
-        // appears above 0.
-        let outcomes = calls.entry(call).or_insert_with(|| OUTCOMES.map(|outcome| (outcome, 0)).into());
+        let outcomes = calls.entry(call).or_insert_with(zeros);
         *outcomes.entry(outcome).or_default() += 1;
     }
 
@@ -64,6 +62,11 @@ const OUTCOMES: [&str; 11] = [
     "busy",
     "session_over",
 ];
+
+/// The counters of all outcomes start at 0, because Prometheus misses the increase of a counter that first appears above 0.
+fn zeros() -> BTreeMap<&'static str, u64> {
+    OUTCOMES.map(|outcome| (outcome, 0)).into()
+}
 
 fn outcome(failure: &Failure) -> &'static str {
     match failure.kind() {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::mpsc::{self, OwnedPermit};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -59,6 +60,11 @@ impl<T> Outgoing<T> {
     pub fn end_with(self, response: Result<T, Status>) {
         self.last.send(response);
     }
+}
+
+/// Spawns the task of a stream. tokio compiles its scheduling code for each type of future.
+pub(super) fn spawn(task: BoxFuture<'static, ()>) {
+    tokio::spawn(task);
 }
 
 /// A stream of one response.

@@ -5,10 +5,10 @@ mod disk;
 mod faults;
 mod losses;
 
-use openconsensus::{Histograms, MetricsWatch, PeerMetrics, RaftMetrics, Standing};
+use openconsensus::{Histograms, PeerMetrics, RaftMetrics, Standing};
 
 use super::health::HealthTracker;
-use super::{NetworkStatus, NodeInfo};
+use super::{AnyRaft, NetworkStatus, NodeInfo};
 use crate::metrics::clock;
 use crate::proto::{
     Counters, Diagnosis, Latency, Member, Membership, NodeStatus, PeerError, PeerStatus, Queues,
@@ -22,9 +22,9 @@ use disk::Unmeasured;
 pub(super) use losses::zones;
 
 /// The parts of a node that its status describes.
-pub(super) struct Sources<'a, C: NodeTypes> {
-    pub(super) watch: MetricsWatch<C>,
-    pub(super) health: &'a HealthTracker<C>,
+pub(super) struct Sources<'a> {
+    pub(super) raft: &'a AnyRaft,
+    pub(super) health: &'a HealthTracker,
     pub(super) info: &'a NodeInfo,
     pub(super) layout: Layout,
     pub(super) profile: &'a Profile,
@@ -34,11 +34,11 @@ pub(super) struct Sources<'a, C: NodeTypes> {
     pub(super) other_cluster: Option<String>,
 }
 
-pub(super) async fn diagnose<C: NodeTypes>(sources: Sources<'_, C>) -> Diagnosis {
-    let Sources { watch, health, info, layout, profile, network, tls, other_cluster } = sources;
+pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
+    let Sources { raft, health, info, layout, profile, network, tls, other_cluster } = sources;
     let (disk, of_tls) = tokio::join!(layout.measure(info), tls_conditions(tls));
-    let (metrics, has_diverged) = (watch.latest(), watch.has_diverged());
-    let (membership, of_peers) = (&metrics.membership.membership, watch.health());
+    let (metrics, has_diverged) = (raft.latest_metrics(), raft.has_diverged());
+    let (membership, of_peers) = (&metrics.membership.membership, raft.health());
     let conditions =
         [conditions(&metrics, &info.reserve, network), losses::conditions(membership, &of_peers), of_tls]
             .concat();
@@ -61,7 +61,7 @@ pub(super) async fn diagnose<C: NodeTypes>(sources: Sources<'_, C>) -> Diagnosis
     }
     let own = status.health.get_or_insert_default();
     faults.extend(own.fault.take());
-    let clock_skew_ms = watch.clock_skew_ms();
+    let clock_skew_ms = raft.clock_skew_ms();
     faults.extend(clock_skew_ms.and_then(faults::clock_ahead));
     own.fault = faults.first().cloned();
 

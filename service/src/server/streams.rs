@@ -7,7 +7,7 @@ use futures::{Stream, StreamExt};
 use tonic::Status;
 
 use super::RequestPermits;
-use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
+use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX, spawn};
 
 /// Maximum requests in flight on one stream. Flow control holds back the others.
 const REQUESTS_MAX: usize = 64;
@@ -26,7 +26,7 @@ pub fn serve_stream<Q: Send + 'static, R: Send + 'static, F: Future<Output = R> 
     handle: impl Fn(Q) -> F + Send + 'static,
 ) -> ResponseStream<R> {
     let (outgoing, responses) = Outgoing::new(RESPONSES_MAX);
-    tokio::spawn(async move {
+    spawn(Box::pin(async move {
         let handle = move |request: Result<Q, Status>| {
             let (permits, handling) = (permits.take(), request.map(&handle));
             async move {
@@ -56,6 +56,6 @@ pub fn serve_stream<Q: Send + 'static, R: Send + 'static, F: Future<Output = R> 
                 }
             }
         }
-    });
+    }));
     responses
 }

@@ -25,6 +25,7 @@ use openconsensus_store_common::invalid_data;
 use openconsensus_store_state::{Codec, snapshot, unsupported};
 use serde::{Deserialize, Serialize};
 
+use super::Untyped;
 use crate::{NodeTypes, Profile, Store};
 
 const MAGIC: &[u8; 8] = b"OCBACKUP";
@@ -35,11 +36,10 @@ const CHECKSUM_BYTES: u64 = 4;
 const PART_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(bound = "")]
-struct Header<C: NodeTypes> {
+struct Header {
     program: String,
     cluster: String,
-    meta: SnapshotMeta<C>,
+    meta: SnapshotMeta<Untyped>,
 }
 
 /// The bytes of a [`BackupFile`](crate::repair::BackupFile), for a snapshot from [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot).
@@ -58,8 +58,11 @@ pub async fn backup_stream<C: NodeTypes>(
     if is_supplied {
         return Ok(data);
     }
-    let header =
-        serde_json::to_vec(&Header { program: program.name().into(), cluster: cluster.into(), meta })?;
+    let header = serde_json::to_vec(&Header {
+        program: program.name().into(),
+        cluster: cluster.into(),
+        meta: meta.retype(),
+    })?;
     let header_bytes = u32::try_from(header.len()).map_err(io::Error::other)?;
     let start = [&MAGIC[..], &VERSION.to_le_bytes(), &header_bytes.to_le_bytes(), &header].concat();
     Ok(with_checksum(start.into(), data))
@@ -84,18 +87,18 @@ fn with_checksum(start: Bytes, data: SnapshotStream) -> SnapshotStream {
 
 /// A verified file in this format.
 #[derive(Debug)]
-pub(crate) struct Envelope<C: NodeTypes> {
+pub(crate) struct Envelope {
     path: PathBuf,
-    header: Header<C>,
+    header: Header,
     /// The position of the snapshot.
     data: Range<u64>,
 }
 
-impl<C: NodeTypes> Envelope<C> {
+impl Envelope {
     /// `None` if the file has another format.
     pub(crate) fn open(path: &Path, program: &Profile) -> io::Result<Option<Self>> {
         let Some((header, data)) = verify(&mut File::open(path)?)? else { return Ok(None) };
-        let header: Header<C> = serde_json::from_slice(&header)?;
+        let header: Header = serde_json::from_slice(&header)?;
         // Its state machine may not notice that the bytes are another's.
         if header.program != program.name() {
             return Err(unsupported(format!("it is a backup of the program {:?}", header.program)));
@@ -107,11 +110,11 @@ impl<C: NodeTypes> Envelope<C> {
         &self.header.cluster
     }
 
-    pub(crate) fn meta(&self) -> SnapshotMeta<C> {
-        self.header.meta.clone()
+    pub(crate) fn meta<C: NodeTypes>(&self) -> SnapshotMeta<C> {
+        self.header.meta.retype()
     }
 
-    pub(crate) fn snapshot(&self) -> io::Result<Snapshot<C>> {
+    pub(crate) fn snapshot<C: NodeTypes>(&self) -> io::Result<Snapshot<C>> {
         let mut file = File::open(&self.path)?;
         file.seek(SeekFrom::Start(self.data.start))?;
         let parts = parts(file, self.data.end - self.data.start);
@@ -126,10 +129,14 @@ pub(crate) fn read_header<S: Store>(mut input: impl Read) -> io::Result<(String,
         let (header, ..) = snapshot::FrameReader::begin(magic.chain(input), Codec::of::<S::Codec>())?;
         return Ok((header.cluster, SnapshotMeta::of(&header.applied, None)));
     }
+    let header = read_after_magic(&mut input)?;
+    Ok((header.cluster, header.meta.retype()))
+}
+
+fn read_after_magic(mut input: &mut dyn Read) -> io::Result<Header> {
     read_version(&mut input)?;
     let header_bytes = u32::from_le_bytes(read_array(&mut input)?);
-    let header: Header<S::Types> = serde_json::from_reader(input.take(header_bytes.into()))?;
-    Ok((header.cluster, header.meta))
+    Ok(serde_json::from_reader(input.take(header_bytes.into()))?)
 }
 
 fn read_version(input: &mut impl Read) -> io::Result<()> {

@@ -10,13 +10,12 @@ use futures::future::{join, join_all};
 use super::proto::Links;
 use super::ready::{self, Facts, Unready};
 use super::{Discovery, bootstrap, is_settled, members};
-use crate::NodeTypes;
 use crate::node::readiness::Route;
 
 /// The transport responds at once, except while its first attempt to connect is in flight.
 const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl<C: NodeTypes> Discovery<C> {
+impl Discovery {
     /// Applies the rule to a node that has just caught up with its leader.
     pub(in crate::node) async fn check_ready(&self, route: Route) -> Result<(), String> {
         // With the list and certificates of another live cluster, an empty node joins that one, and its own misses it.
@@ -28,7 +27,7 @@ impl<C: NodeTypes> Discovery<C> {
                 call.text
             ));
         }
-        let metrics = self.raft.metrics().latest();
+        let metrics = self.raft.latest_metrics();
         let leader = metrics.leader.ok_or("the node has no leader")?;
         let (mut own, mut members) = (self.report(&metrics), members(&metrics));
         let caller = self.caller.fork();
@@ -59,7 +58,7 @@ impl<C: NodeTypes> Discovery<C> {
     /// Asks the transport, because followers exchange no messages, and would find a broken link only in an election. A leader also knows
     /// which peers accept connections but do not respond.
     pub(super) async fn links(&self) -> Links {
-        let (metrics, health) = (self.raft.metrics().latest(), self.raft.metrics().health());
+        let (metrics, health) = (self.raft.latest_metrics(), self.raft.health());
         let links = metrics.membership.membership.nodes().iter().map(async |(id, address)| {
             let is_reached = *id == metrics.id
                 || health.condition(*id).is_none_or(|peer| peer.is_reachable())
@@ -77,16 +76,12 @@ impl<C: NodeTypes> Discovery<C> {
             return false;
         }
         let probes = self.caller.fork().probe_all(&self.others()).await;
-        ready::awaits_other_nodes(&self.report(&self.raft.metrics().latest()), &probes)
+        ready::awaits_other_nodes(&self.report(&self.raft.latest_metrics()), &probes)
     }
 
     /// Ends the exception for ordered starts once the node sees a leader, other than that of a bootstrap.
     pub(in crate::node) async fn await_leader(self: Arc<Self>) {
-        let mut watch = self.raft.metrics();
-        let mut metrics = watch.latest();
-        while metrics.leader.is_none() || bootstrap(&metrics).is_some() {
-            metrics = watch.changed().await;
-        }
+        self.raft.until(&|metrics| metrics.leader.is_some() && bootstrap(metrics).is_none()).await;
         self.has_seen_leader.store(true, Ordering::Relaxed);
     }
 

@@ -1,18 +1,19 @@
 //! The serving side of `discovery.proto`.
 
 use bytes::Bytes;
-use openconsensus::{ChangeMembershipError, JoinError, MembershipChange, RaftMetrics, RoleName};
+use openconsensus::{Freshness, JoinError, MembershipChange, RaftMetrics, RoleName};
 use openconsensus_network_grpc::cluster::format_id;
 use tonic::Status;
 
 use super::proto::{JoinRequest, JoinResponse, Outcome, ProbeRequest, Report};
 use super::rules::{self, Admission};
 use super::{Discovery, SERVICE, bootstrap, format_store, members};
-use crate::NodeTypes;
 use crate::address::parse_reachable;
 use crate::grpc::raw::{Methods, Responses, decode, unary, unknown_method};
+use crate::server::ChangeErrorKind;
+use crate::store::Untyped;
 
-impl<C: NodeTypes> Methods for Discovery<C> {
+impl Methods for Discovery {
     const NAME: &'static str = SERVICE;
 
     async fn call(&self, method: &str, request: Bytes) -> Result<Responses, Status> {
@@ -20,7 +21,7 @@ impl<C: NodeTypes> Methods for Discovery<C> {
             "Probe" => unary(&self.probe(decode(request)?).await),
             "Join" => {
                 let request: JoinRequest = decode(request)?;
-                let before = self.raft.metrics().latest();
+                let before = self.raft.latest_metrics();
                 let nodes = before.membership.membership.nodes();
                 let replaces_member = rules::others_at(nodes, request.id, &request.address).next().is_some();
                 unary(&JoinResponse { outcome: self.join(request).await?.into(), replaces_member })
@@ -30,7 +31,7 @@ impl<C: NodeTypes> Methods for Discovery<C> {
     }
 }
 
-impl<C: NodeTypes> Discovery<C> {
+impl Discovery {
     async fn probe(&self, request: ProbeRequest) -> Report {
         let links = if request.links { Some(self.links().await) } else { None };
         Report { links, ..self.report_with_ancestors().await }
@@ -39,8 +40,8 @@ impl<C: NodeTypes> Discovery<C> {
     async fn join(&self, request: JoinRequest) -> Result<Outcome, Status> {
         parse_reachable(&request.address).map_err(Status::invalid_argument)?;
         // A deposed leader would report a removed node as a member.
-        self.raft.read().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let metrics = self.raft.metrics().latest();
+        self.raft.read_with(Freshness::Latest).await.map_err(|failure| Status::unavailable(failure.text))?;
+        let metrics = self.raft.latest_metrics();
         if metrics.role != RoleName::Leader {
             return Err(Status::unavailable("it does not lead"));
         }
@@ -66,24 +67,23 @@ impl<C: NodeTypes> Discovery<C> {
                 tracing::info!(?replaced, "node {id} joins at {address}");
                 Ok(Outcome::Member)
             }
-            Err(ChangeMembershipError::Join(error)) => Err(Status::failed_precondition(error.to_string())),
-            Err(error) => Err(Status::unavailable(error.to_string())),
+            Err(error) if error.kind == ChangeErrorKind::Join => {
+                Err(Status::failed_precondition(error.failure.text))
+            }
+            Err(error) => Err(Status::unavailable(error.failure.text)),
         }
     }
 }
 
 /// The outcome for a caller whose id the cluster has used up. `None` for a member or a new node.
-fn former_member<C: NodeTypes>(
-    metrics: &RaftMetrics<C>,
-    caller: &JoinRequest,
-) -> Result<Option<Outcome>, Status> {
+fn former_member(metrics: &RaftMetrics<Untyped>, caller: &JoinRequest) -> Result<Option<Outcome>, Status> {
     let (id, membership) = (caller.id, &metrics.membership.membership);
     let Some(recorded) = membership.store(id) else { return Ok(None) };
     if format_store(recorded) != caller.store_id {
         if format_id(membership.cluster()) == caller.cluster_id {
             return Ok(Some(Outcome::DataLost));
         }
-        let error = JoinError::<C>::IdUsed { id };
+        let error = JoinError::<Untyped>::IdUsed { id };
         Err(Status::failed_precondition(format!("{error}, or without --id and with an empty directory")))
     } else if membership.is_member(id) {
         Ok(None)

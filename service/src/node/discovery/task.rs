@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openconsensus::{ClusterId, InitializeError, RaftMetrics, Standing};
+use openconsensus::{ClusterId, RaftMetrics, Standing};
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -13,12 +13,13 @@ use super::calls::Caller;
 use super::proto::{JoinRequest, Outcome, Report};
 use super::rules::{self, Probes, Step};
 use super::{Discovery, bootstrap, has_joined, is_settled};
+use crate::Exit;
 use crate::client::describe;
 use crate::node::plan::Plan;
 use crate::node::readiness::is_current;
 use crate::node::retired::{self, Reason};
 use crate::process::outcome::{Failure, Result};
-use crate::{Exit, NodeTypes};
+use crate::store::Untyped;
 
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
@@ -26,8 +27,8 @@ const INTERVAL_MAX: Duration = Duration::from_millis(500);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One run of a node that has expected addresses.
-pub(in crate::node) struct Task<C: NodeTypes> {
-    node: Arc<Discovery<C>>,
+pub(in crate::node) struct Task {
+    node: Arc<Discovery>,
     caller: Caller,
     /// Empty for none.
     zone: String,
@@ -38,9 +39,9 @@ pub(in crate::node) struct Task<C: NodeTypes> {
     pace: Pace,
 }
 
-impl<C: NodeTypes> Task<C> {
+impl Task {
     /// The task sets `must_restart` before it stops the node for a restart with empty stores.
-    pub(in crate::node) fn new(node: Arc<Discovery<C>>, plan: &Plan, must_restart: Arc<AtomicBool>) -> Self {
+    pub(in crate::node) fn new(node: Arc<Discovery>, plan: &Plan, must_restart: Arc<AtomicBool>) -> Self {
         Self {
             caller: node.caller.fork(),
             stays_removed: node.is_new,
@@ -85,20 +86,20 @@ impl<C: NodeTypes> Task<C> {
     }
 
     /// The responses of the expected addresses, and this node's state after them. A member that follows a leader needs none.
-    async fn probe(&self) -> (Probes, Arc<RaftMetrics<C>>) {
-        let metrics = self.node.raft.metrics().latest();
+    async fn probe(&self) -> (Probes, RaftMetrics<Untyped>) {
+        let metrics = self.node.raft.latest_metrics();
         let own = self.node.report(&metrics);
         if own.leader.is_some() && !own.is_outsider && !own.is_bootstrapping {
             return (Probes::new(), metrics);
         }
-        (self.caller.probe_all(&own.peers).await, self.node.raft.metrics().latest())
+        (self.caller.probe_all(&own.peers).await, self.node.raft.latest_metrics())
     }
 
     async fn is_settled(&mut self) -> bool {
         if !is_current(&self.node.raft).await {
             return false;
         }
-        let metrics = self.node.raft.metrics().latest();
+        let metrics = self.node.raft.latest_metrics();
         self.stays_removed |= matches!(metrics.standing, Standing::Voter | Standing::Learner);
         is_settled(&metrics) && has_joined(&metrics)
     }
@@ -117,13 +118,11 @@ impl<C: NodeTypes> Task<C> {
         self.pace.info(&format!("all expected nodes are empty: bootstrapping a cluster of {members:?}"));
         let raft = self.node.raft.clone();
         // `initialize` also waits for the promotions. If a member is lost meanwhile, this loop must notice.
-        let mut watch = raft.metrics();
-        let has_begun = async { while watch.changed().await.last.index == 0 {} };
+        let has_begun = raft.until(&|metrics| metrics.last.index != 0);
         tokio::select! {
             biased;
-            result = raft.initialize(members) => match result {
-                Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => {}
-                Err(error) => self.pace.warn(&format!("bootstrap failed, retrying: {error}")),
+            result = raft.initialize(members) => if let Err(error) = result {
+                self.pace.warn(&format!("bootstrap failed, retrying: {error}"));
             },
             () = has_begun => {}
         }
@@ -174,7 +173,7 @@ impl<C: NodeTypes> Task<C> {
         let raft = &self.node.raft;
         self.must_restart.store(true, Ordering::SeqCst);
         raft.shutdown().await;
-        let metrics = raft.metrics().latest();
+        let metrics = raft.latest_metrics();
         // A late message may have finished the bootstrap.
         if reason != Reason::Abandoned || bootstrap(&metrics).is_some() {
             // The log of a joining node may begin in an earlier cluster, whose retired copy it must not replace.

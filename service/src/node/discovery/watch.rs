@@ -8,21 +8,20 @@ use openconsensus_network_grpc::cluster::{format_id, parse_id};
 use super::rivals::{Rivals, Verdict, quorums_are_majorities};
 use super::rules::Probe;
 use super::{Discovery, members};
-use crate::NodeTypes;
 use crate::node::fencing::{self, Targets};
 use crate::node::readiness::is_current;
 use crate::process::outcome::Result;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-impl<C: NodeTypes> Discovery<C> {
+impl Discovery {
     /// Opens and closes the gate. Fails when a cluster responds that was restored or recovered from this one.
     ///
     /// After the first round, a cluster whose voters are the expected addresses needs no probes.
     pub(in crate::node) async fn watch_rivals(self: Arc<Self>) -> Result<()> {
         let mut rivals = Rivals::default();
         let is_majority =
-            || quorums_are_majorities(&members(&self.raft.metrics().latest()), &self.constant.peers);
+            || quorums_are_majorities(&members(&self.raft.latest_metrics()), &self.constant.peers);
         loop {
             if self.gate.check().is_err() || !is_majority() {
                 let probes = self.caller.fork().probe_all(&self.others()).await;
@@ -54,7 +53,7 @@ impl<C: NodeTypes> Discovery<C> {
         let count = targets.nodes.len();
         loop {
             if is_current(&self.raft).await {
-                let metrics = self.raft.metrics().latest();
+                let metrics = self.raft.latest_metrics();
                 let membership = &metrics.membership.membership;
                 let others = membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
                 let others: Vec<String> = others.map(|(_, address)| address.clone()).collect();
