@@ -6,6 +6,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tonic::transport::{Channel, Uri};
 
 use crate::config::GrpcConfig;
@@ -57,24 +58,26 @@ pub(crate) fn parse(address: &str) -> Result<Uri, AddressError> {
 }
 
 /// Connects to node `id` at `address`.
-pub(crate) async fn connect(
-    config: &GrpcConfig,
+pub(crate) fn connect<'a>(
+    config: &'a GrpcConfig,
     connector: Arc<dyn Connector>,
     id: String,
-    address: &str,
-) -> Result<Channel, ConnectError> {
-    let uri = parse(address)?;
-    let window = config.stream_window_u32();
-    let endpoint = tonic::transport::Endpoint::from(uri)
-        .connect_timeout(config.connect_timeout_max())
-        .initial_stream_window_size(window)
-        .initial_connection_window_size(window);
-    let address = address.to_owned();
-    let dial = move || {
-        let (connector, id, address) = (connector.clone(), id.clone(), address.clone());
-        async move { connector.connect(&id, &address).await }
-    };
-    Ok(Keepalive::to_peer(config).connect(endpoint, None, dial).await?)
+    address: &'a str,
+) -> BoxFuture<'a, Result<Channel, ConnectError>> {
+    Box::pin(async move {
+        let uri = parse(address)?;
+        let window = config.stream_window_u32();
+        let endpoint = tonic::transport::Endpoint::from(uri)
+            .connect_timeout(config.connect_timeout_max())
+            .initial_stream_window_size(window)
+            .initial_connection_window_size(window);
+        let address = address.to_owned();
+        let dial = move || {
+            let (connector, id, address) = (connector.clone(), id.clone(), address.clone());
+            async move { connector.connect(&id, &address).await }
+        };
+        Ok(Keepalive::to_peer(config).connect(endpoint, None, dial).await?)
+    })
 }
 
 /// Why a connection attempt failed.

@@ -19,8 +19,9 @@ use tonic::transport::Server;
 use crate::config::GrpcConfig;
 use crate::connection::endpoint::ErrorChain;
 use crate::connection::keepalive::PING_TIMEOUT;
+use crate::proto::raft_server::RaftServer;
 use crate::receive::admission::{Admission, Connection};
-use crate::receive::raft_service::GrpcService;
+use crate::receive::raft_service::{AnyService, GrpcService};
 use crate::receive::rejections::Rejections;
 use crate::receive::router::{Router, Services};
 use crate::runtime::with_tokio;
@@ -126,14 +127,34 @@ impl GrpcServer {
         service: GrpcService<C, K>,
         for_clients: Option<Services>,
     ) -> Serving {
-        let mut config = service.config().clone();
-        let (closing, rejections) = (service.clone(), service.rejections());
+        let (config, rejections, closing) = (service.config().clone(), service.rejections(), service.clone());
+        self.serve_any(
+            config,
+            AnyService(Box::new(service)),
+            for_clients,
+            rejections,
+            Box::new(move || closing.close()),
+        )
+    }
+
+    fn serve_any(
+        self,
+        mut config: GrpcConfig,
+        service: AnyService,
+        for_clients: Option<Services>,
+        rejections: Arc<Rejections>,
+        close: Box<dyn Fn() + Send + Sync>,
+    ) -> Serving {
         if for_clients.is_none() {
             config.client_connections_max = 0;
         }
-        let peers = Services::default().with(service.into_server());
-        let router = Router { peers, clients: for_clients, is_exempt: self.is_exempt };
-        self.start(&config, router, rejections, Box::new(move || closing.close()))
+        let server = RaftServer::new(service).max_decoding_message_size(config.message_bytes_max_usize());
+        let router = Router {
+            peers: Services::default().with(server),
+            clients: for_clients,
+            is_exempt: self.is_exempt,
+        };
+        self.start(&config, router, rejections, close)
     }
 
     /// Serves only the application's services, with the limits of `config`, in a task on the current tokio runtime. Use

@@ -50,6 +50,8 @@ pub struct GrpcService<C: TypeConfig, K = PostcardCodec> {
 /// Decides whether the caller on a connection may act as the given node. An error holds the reason.
 type Check<C> = dyn Fn(&Extensions, <C as TypeConfig>::NodeId) -> Result<(), String> + Send + Sync;
 
+pub(crate) type Responses = Pin<Box<dyn Stream<Item = Result<MessagesResponse, Status>> + Send>>;
+
 struct Inner<C: TypeConfig> {
     shared: Arc<Shared<C>>,
     /// `None` once the service is closed.
@@ -301,7 +303,7 @@ fn check_leader<C: TypeConfig>(peer: C::NodeId, leader: C::NodeId) -> Result<(),
 
 #[async_trait]
 impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
-    type MessagesStream = Pin<Box<dyn Stream<Item = Result<MessagesResponse, Status>> + Send>>;
+    type MessagesStream = Responses;
 
     async fn messages(
         &self,
@@ -394,6 +396,28 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
             return Err(status);
         }
         Ok(Response::new(response.into()))
+    }
+}
+
+/// A [`GrpcService`] without its type parameters, so that tonic's server is compiled once.
+pub(crate) struct AnyService(pub(crate) Box<dyn Raft<MessagesStream = Responses>>);
+
+#[async_trait]
+impl Raft for AnyService {
+    type MessagesStream = Responses;
+
+    async fn messages(
+        &self,
+        request: Request<Streaming<MessagesRequest>>,
+    ) -> Result<Response<Responses>, Status> {
+        self.0.messages(request).await
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<InstallSnapshotRequest>>,
+    ) -> Result<Response<InstallSnapshotResponse>, Status> {
+        self.0.install_snapshot(request).await
     }
 }
 

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::Stream;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use openconsensus::{Body, EntryCodec, Message, TypeConfig};
 use prost::Message as _;
 use tonic::client::Grpc;
@@ -71,16 +73,32 @@ impl Encode for Frame {
     }
 }
 
+/// The requests of a call. It hides the lifetime of the box, with which the compiler cannot prove that a call is `Send`.
+pub(crate) struct Requests(pub(crate) BoxStream<'static, Frame>);
+
+impl Stream for Requests {
+    type Item = Frame;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Frame>> {
+        self.0.as_mut().poll_next(context)
+    }
+}
+
 /// Opens a `Messages` call. Unlike the generated client, it accepts encoded batches.
-pub(crate) async fn call(
+pub(crate) fn call(
     channel: Channel,
     response_bytes_max: usize,
-    request: Request<impl Stream<Item = Frame> + Send + 'static>,
-) -> Result<Response<Streaming<MessagesResponse>>, Status> {
-    let mut client = Grpc::new(channel).max_decoding_message_size(response_bytes_max);
-    client.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
-    let path = PathAndQuery::from_static("/openconsensus.v1.Raft/Messages");
-    client.streaming(request, path, RequestCodec::default()).await
+    request: Request<Requests>,
+) -> BoxFuture<'static, Result<Response<Streaming<MessagesResponse>>, Status>> {
+    Box::pin(async move {
+        let mut client = Grpc::new(channel).max_decoding_message_size(response_bytes_max);
+        client
+            .ready()
+            .await
+            .map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
+        let path = PathAndQuery::from_static("/openconsensus.v1.Raft/Messages");
+        client.streaming(request, path, RequestCodec::default()).await
+    })
 }
 
 /// The request stream of one call. The connection polls it only when flow control permits, so messages stay in the

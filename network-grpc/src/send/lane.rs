@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use futures::{Stream, StreamExt, stream};
-use openconsensus::{EntryCodec, TypeConfig};
+use futures::stream::BoxStream;
+use futures::{StreamExt, stream};
+use openconsensus::{EntryCodec, Schema, TypeConfig};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, Streaming};
@@ -16,7 +17,7 @@ use crate::connection::endpoint::ErrorChain;
 use crate::connection::keepalive;
 use crate::proto::{Hello, MessagesRequest, MessagesResponse, MessagesStart, Welcome, messages_request};
 use crate::receive::undecodable;
-use crate::send::frames::{self, Frame, Frames};
+use crate::send::frames::{self, Frame, Frames, Requests};
 use crate::send::peer::{Lane, Link, Peer, PeerErrorKind};
 use crate::send::reporter::Reporter;
 use crate::send::routes::Routes;
@@ -222,7 +223,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         let channel = connected.map_err(|error| (error.kind(), error.to_string()))?;
         let (frames, frames_receiver) = oneshot::channel::<Frames<C, K>>();
         let batches = stream::once(frames_receiver).flat_map(stream::iter).flatten();
-        let request = request(&self.local, hello.clone(), self.lane, batches);
+        let request = request(config, &C::SCHEMA, hello.clone(), self.lane, batches.boxed());
         let rejected = |status: Status| (kind(&status), describe(&status));
         let opened = frames::call(channel, config.message_bytes_max_usize(), request).await;
         let (metadata, mut responses, _) = opened.map_err(rejected)?.into_parts();
@@ -286,17 +287,18 @@ fn reconnect_delays(config: &GrpcConfig) -> ExponentialBackoff {
 }
 
 /// A `Messages` request that sends the handshake and then `batches`.
-pub(crate) fn request<C: TypeConfig, S: Stream<Item = Frame> + Send + 'static>(
-    local: &LocalNode<C>,
+pub(crate) fn request(
+    config: &GrpcConfig,
+    schema: &Schema,
     hello: Hello,
     lane: Lane,
-    batches: S,
-) -> Request<impl Stream<Item = Frame> + Send + use<C, S>> {
+    batches: BoxStream<'static, Frame>,
+) -> Request<Requests> {
     let start = MessagesStart { hello: Some(hello), lane: lane.to_proto().into() };
     let start = MessagesRequest { kind: Some(messages_request::Kind::Start(start)) };
-    let mut request = Request::new(stream::iter([Frame::Plain(start)]).chain(batches));
-    versions::announce(&C::SCHEMA, request.metadata_mut());
-    keepalive::request(&local.config, request.metadata_mut());
+    let mut request = Request::new(Requests(stream::iter([Frame::Plain(start)]).chain(batches).boxed()));
+    versions::announce(schema, request.metadata_mut());
+    keepalive::request(config, request.metadata_mut());
     request
 }
 

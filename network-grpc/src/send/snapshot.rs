@@ -4,14 +4,17 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt, stream};
 use openconsensus::{
-    AnyError, EntryCodec, InstallSnapshot, InstallSnapshotResponse, NetworkError, SnapshotStream, TypeConfig,
+    AnyError, EntryCodec, InstallSnapshot, InstallSnapshotResponse, NetworkError, Schema, SnapshotStream,
+    TypeConfig,
 };
 use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::config::GrpcConfig;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{self, InstallSnapshotRequest, install_snapshot_request::Kind};
 use crate::send::frames;
@@ -44,62 +47,93 @@ impl<C: TypeConfig> SnapshotTransfer<C> {
             .connect(peer, &address)
             .await
             .map_err(|error| error.kind().with(describe_to(error.to_string())))?;
-        let failure = Arc::new(OnceLock::new());
-        let chunk_bytes_max = usize::try_from(local.config.snapshot_chunk_bytes).unwrap_or(usize::MAX);
-        let (announcement, announced) = oneshot::channel();
-        let mut client = RaftClient::new(channel.clone());
-        let transfer = async {
-            let compresses = local.compresses() && announced.await == Ok(true);
-            let chunk_bytes_max =
-                if compresses { chunk_bytes_max.min(compression::BYTES_MAX) } else { chunk_bytes_max };
-            let requests = requests(start, data, chunk_bytes_max, failure.clone());
-            let mut requests = tonic::Request::new(if compresses {
-                requests.then(compress).left_stream()
-            } else {
-                requests.right_stream()
-            });
-            versions::announce(&C::SCHEMA, requests.metadata_mut());
-            if compresses {
-                compression::announce(requests.metadata_mut());
-            }
-            client.install_snapshot(requests).await
+        let connection = Connection {
+            channel,
+            config: &local.config,
+            schema: C::SCHEMA,
+            hello: local.hello(peer),
+            compresses: local.compresses(),
         };
-        let result = tokio::select! {
-            // The keepalive call must not queue after the data.
-            biased;
-            never = keep_alive(&local, peer, channel, announcement) => match never {},
-            result = transfer => result,
-        };
-        // A local read error is the cause of whatever error the peer returned.
-        if let Some(reason) = failure.get() {
-            let reason = format!("the snapshot could not be read: {reason}");
-            return Err(NetworkError::Aborted(describe_to(reason)));
-        }
-        match result {
-            Ok(response) => Ok(response.into_inner().into()),
-            Err(status) => Err(error(&status, describe_to(describe(&status)))),
-        }
+        connection.send(start, data, &describe_to).await
     }
 }
 
-/// Keeps an empty `Messages` call open on the transfer's connection. Its keepalive responses show that the peer is
-/// alive. Reports through `announcement` whether the peer can decompress.
-async fn keep_alive<C: TypeConfig>(
-    local: &LocalNode<C>,
-    peer: C::NodeId,
+/// The connection of a transfer. It is not generic, so that the call is compiled once.
+struct Connection<'a> {
     channel: Channel,
-    announcement: oneshot::Sender<bool>,
-) -> Infallible {
-    let (_open, closed) = oneshot::channel::<()>();
-    let request = lane::request(local, local.hello(peer), Lane::Bulk, stream::pending().take_until(closed));
-    let opened = frames::call(channel, local.config.message_bytes_max_usize(), request).await;
-    let _ = announcement
-        .send(opened.as_ref().is_ok_and(|response| compression::is_announced(response.metadata())));
-    // The transfer reports any failure.
-    if let Ok(mut responses) = opened {
-        while let Ok(Some(_)) = responses.get_mut().message().await {}
+    config: &'a GrpcConfig,
+    schema: Schema,
+    /// For the keepalive call.
+    hello: proto::Hello,
+    compresses: bool,
+}
+
+impl Connection<'_> {
+    fn send<'a>(
+        &'a self,
+        start: proto::SnapshotStart,
+        data: SnapshotStream,
+        describe_to: &'a (dyn Fn(String) -> AnyError + Sync),
+    ) -> BoxFuture<'a, Result<InstallSnapshotResponse, NetworkError>> {
+        Box::pin(async move {
+            let failure = Arc::new(OnceLock::new());
+            let chunk_bytes_max = usize::try_from(self.config.snapshot_chunk_bytes).unwrap_or(usize::MAX);
+            let (announcement, announced) = oneshot::channel();
+            let mut client = RaftClient::new(self.channel.clone());
+            let transfer = async {
+                let compresses = self.compresses && announced.await == Ok(true);
+                let chunk_bytes_max =
+                    if compresses { chunk_bytes_max.min(compression::BYTES_MAX) } else { chunk_bytes_max };
+                let requests = requests(start, data, chunk_bytes_max, failure.clone());
+                let mut requests = tonic::Request::new(if compresses {
+                    requests.then(compress).left_stream()
+                } else {
+                    requests.right_stream()
+                });
+                versions::announce(&self.schema, requests.metadata_mut());
+                if compresses {
+                    compression::announce(requests.metadata_mut());
+                }
+                client.install_snapshot(requests).await
+            };
+            let result = tokio::select! {
+                // The keepalive call must not queue after the data.
+                biased;
+                never = self.keep_alive(announcement) => match never {},
+                result = transfer => result,
+            };
+            // A local read error is the cause of whatever error the peer returned.
+            if let Some(reason) = failure.get() {
+                let reason = format!("the snapshot could not be read: {reason}");
+                return Err(NetworkError::Aborted(describe_to(reason)));
+            }
+            match result {
+                Ok(response) => Ok(response.into_inner().into()),
+                Err(status) => Err(error(&status, describe_to(describe(&status)))),
+            }
+        })
     }
-    std::future::pending().await
+
+    /// Keeps an empty `Messages` call open on the transfer's connection. Its keepalive responses show that the peer is
+    /// alive. Reports through `announcement` whether the peer can decompress.
+    async fn keep_alive(&self, announcement: oneshot::Sender<bool>) -> Infallible {
+        let (_open, closed) = oneshot::channel::<()>();
+        let request = lane::request(
+            self.config,
+            &self.schema,
+            self.hello.clone(),
+            Lane::Bulk,
+            stream::pending().take_until(closed).boxed(),
+        );
+        let opened = frames::call(self.channel.clone(), self.config.message_bytes_max_usize(), request).await;
+        let _ = announcement
+            .send(opened.as_ref().is_ok_and(|response| compression::is_announced(response.metadata())));
+        // The transfer reports any failure.
+        if let Ok(mut responses) = opened {
+            while let Ok(Some(_)) = responses.get_mut().message().await {}
+        }
+        std::future::pending().await
+    }
 }
 
 async fn compress(request: InstallSnapshotRequest) -> InstallSnapshotRequest {
