@@ -2,6 +2,8 @@
 //!
 //! Each module imports only those above it in this list.
 
+mod collect;
+
 mod ids;
 
 mod log_time;
@@ -24,6 +26,7 @@ mod commands;
 
 pub use codec_error::CodecError;
 pub(crate) use codec_error::LOST_ZONES;
+pub(crate) use collect::inserted;
 pub(crate) use commands::IntoIter;
 pub use commands::{Commands, Condition};
 pub use entry::{Entry, HardState, Payload};

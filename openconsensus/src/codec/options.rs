@@ -81,7 +81,7 @@ impl MessagePackOptions {
         let (start, notes, mut supplement) = (out.len(), Notes::default(), Vec::new());
         self.write(value, &mut *out, Some(&notes)).inspect_err(|_| out.truncate(start))?;
         if !notes.somes.borrow().is_empty() {
-            self.encode(&(notes.nils, notes.somes), &mut supplement)?;
+            self.encode_supplement(notes, &mut supplement)?;
         }
         Ok(supplement)
     }
@@ -101,8 +101,7 @@ impl MessagePackOptions {
         }
         // The search for unknown fields changes the bytes, and with them the numbers of the nils, so it has a pass of its own.
         drop(value);
-        let ((nils, somes), notes) = (Self::default().decode::<(u64, _)>(supplement)?, Notes::default());
-        notes.somes.replace(somes);
+        let (nils, notes) = Self::decode_supplement(supplement)?;
         let value = read(bytes, self.levels_max, Some(&notes))?;
         if notes.nils.get() != nils {
             return Err(CodecError(format!("the type read {} of {nils} null values", notes.nils.get())));
@@ -138,6 +137,17 @@ impl MessagePackOptions {
                  and a removed one the type `RemovedField`"
             ))),
         }
+    }
+
+    fn encode_supplement(&self, notes: Notes, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        self.encode(&(notes.nils, notes.somes), out)
+    }
+
+    /// The number of nils, and the notes with which to read them.
+    fn decode_supplement(supplement: &[u8]) -> Result<(u64, Notes), CodecError> {
+        let ((nils, somes), notes) = (Self::default().decode::<(u64, _)>(supplement)?, Notes::default());
+        notes.somes.replace(somes);
+        Ok((nils, notes))
     }
 
     fn write<T: Serialize>(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 
+use super::state::task::spawn_boxed;
 use crate::config::ValidConfig;
 use crate::engine::{Engine, Input, Recovered};
 use crate::error::StartError;
@@ -42,7 +43,7 @@ pub(crate) async fn start_standalone<C: TypeConfig>(
     let shared = start(&handle, id, None, config, runtime.clone(), &*network, stores).await?;
     // A shutdown waits until the worker has dropped the network.
     let guard = shared.tasks.begin();
-    runtime.spawn(worker.run().map(|()| drop(guard)));
+    spawn_boxed(&runtime, Box::pin(worker.run().map(|()| drop(guard))));
     Ok(shared)
 }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::config::ValidConfig;
 use crate::metrics::{Counters, Histograms, PeerMetrics, QueueMetrics, RaftMetrics, RoleName};
-use crate::types::{Index, LogId, MembershipAt, Term, TypeConfig};
+use crate::types::{Index, LogId, MembershipAt, Term, TypeConfig, inserted};
 
 use super::leader::Leader;
 use super::{Engine, Role};
@@ -160,7 +160,7 @@ impl<C: TypeConfig> Engine<C> {
             };
             (*id, metrics)
         });
-        metrics.collect()
+        inserted(metrics)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Membership changes: adding, promoting, replacing and removing nodes.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::error::{ChangeMembershipError, LeaderHint, ReadError, WaitError, chec
 use crate::health::PeerCondition;
 use crate::metrics::{PeerMetrics, RaftMetrics, RoleName};
 use crate::runtime::MaybeSend;
-use crate::types::{LogId, MembershipAt, MembershipChange, TypeConfig};
+use crate::types::{LogId, MembershipAt, MembershipChange, TypeConfig, inserted};
 
 use super::Raft;
 use super::admin::{UNASSIGNED_ID, unexpected};
@@ -60,7 +60,7 @@ impl<C: TypeConfig> Raft<C> {
         if wait.is_some() {
             check_leads(&self.metrics().latest())?;
         }
-        let change = MembershipChange::AddLearners(BTreeMap::from([(id, node.clone())]));
+        let change = MembershipChange::AddLearners(inserted([(id, node.clone())]));
         let log_id = match self.change_membership(change, None).await {
             Ok(log_id) => log_id,
             Err(error @ ChangeMembershipError::AlreadyMember { .. }) => {

@@ -1,11 +1,9 @@
 //! `MembershipGuard`: round-trips a membership through the codecs of a node before it is appended.
 
-use std::collections::BTreeMap;
-
 use super::CommandGuard;
 use crate::codec::EntryCodec;
 use crate::codec::form::{Field, Kind};
-use crate::types::{CodecError, Membership, MembershipFields, TypeConfig};
+use crate::types::{CodecError, Membership, MembershipFields, TypeConfig, inserted};
 
 /// Returns the encoding of a membership, and what that decodes to.
 pub(super) type RoundTrip<C> = fn(&Membership<C>) -> Result<(Vec<u8>, Membership<C>), CodecError>;
@@ -56,7 +54,7 @@ pub(super) fn read_back_node<C: TypeConfig>(
     id: C::NodeId,
     node: &C::Node,
 ) -> Result<C::Node, CodecError> {
-    let original = Membership::of_voters(BTreeMap::from([(id, node.clone())]));
+    let original = Membership::of_voters(inserted([(id, node.clone())]));
     let (bytes, decoded) = round_trip(&original)?;
     match decoded.node(id) {
         // A hash map changes the bytes but not the value; a skipped field changes the value but not the bytes.

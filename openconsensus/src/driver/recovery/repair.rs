@@ -1,7 +1,5 @@
 //! Disaster recovery: creates a cluster from a survivor's stores or from a backup.
 
-use std::collections::BTreeMap;
-
 use crate::clock::Clock;
 use crate::codec::MembershipGuard;
 use crate::error::{RepairError, StartError};
@@ -9,7 +7,7 @@ use crate::first_term::{RepairOptions, first_term, term_min};
 use crate::runtime::AsyncRuntime;
 use crate::storage::{LogState, RaftLogStorage, RaftStateMachine, Snapshot};
 use crate::types::{
-    ClusterId, Entry, HardState, Index, LogId, Membership, Payload, StoreId, Term, TypeConfig,
+    ClusterId, Entry, HardState, Index, LogId, Membership, Payload, StoreId, Term, TypeConfig, inserted,
 };
 
 use super::recover::{load, log_error, recover, recover_state_machine, state_machine_error};
@@ -188,7 +186,7 @@ fn check_codec<C: TypeConfig>(
     log: &impl RaftLogStorage<C>,
 ) -> Result<(), StartError> {
     let (nodes, stores) = ([(id, node.clone())], [(id, StoreId::new(u128::MAX))]);
-    let membership = Membership::founded(ClusterId::new(u128::MAX), id, nodes.into(), stores.into());
+    let membership = Membership::founded(ClusterId::new(u128::MAX), id, inserted(nodes), inserted(stores));
     MembershipGuard::new(&log.command_guard()).check(&membership).map_err(StartError::Incompatible)
 }
 
@@ -254,8 +252,8 @@ where
     let hard_state = HardState { term, commit, store, ..HardState::default() };
     log.save_hard_state(hard_state).await.map_err(log_error("saving the store id"))?;
     let cluster = ClusterId::new(runtime.random_bits());
-    let stores = BTreeMap::from([(id, store)]);
-    let membership = Membership::founded(cluster, id, BTreeMap::from([(id, node)]), stores);
+    let stores = inserted([(id, store)]);
+    let membership = Membership::founded(cluster, id, inserted([(id, node)]), stores);
     let log_id = LogId { term, index: recovered.last.index + 1 };
     let entry = Entry { log_id, time: recovered.time, payload: Payload::Membership(membership) };
     let appended = log.append(vec![entry].into(), commit).await;

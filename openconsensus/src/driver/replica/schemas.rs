@@ -17,7 +17,7 @@ use crate::error::{ChangeMembershipError, JoinError};
 use crate::network::NetworkError;
 use crate::runtime::BoxFuture;
 use crate::schema_rules as rules;
-use crate::types::{Schema, TypeConfig};
+use crate::types::{Schema, TypeConfig, inserted};
 
 use super::Replica;
 
@@ -26,7 +26,7 @@ impl<C: TypeConfig> Replica<C> {
         let membership = self.engine.membership();
         let nodes = match candidates {
             // A wrong address given for an existing member must not redirect the connection to it.
-            Some(nodes) => nodes.into_iter().filter(|(id, _)| !membership.is_member(*id)).collect(),
+            Some(nodes) => inserted(nodes.into_iter().filter(|(id, _)| !membership.is_member(*id))),
             None => membership.nodes().clone(),
         };
         let schemas = self.schemas_of(round, &nodes);
@@ -163,7 +163,7 @@ impl<C: TypeConfig> Replica<C> {
                 }
             }
         }));
-        Box::pin(queries.map(BTreeMap::from_iter))
+        Box::pin(queries.map(inserted))
     }
 }
 

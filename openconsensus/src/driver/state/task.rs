@@ -21,7 +21,12 @@ pub(crate) fn spawn<C: TypeConfig>(
     shared: &Arc<Shared<C>>,
     task: impl Future<Output = Result<(), Fatal>> + MaybeSend + 'static,
 ) {
-    runtime.spawn(supervised(shared.clone(), task));
+    spawn_boxed(runtime, Box::pin(supervised(shared.clone(), task)));
+}
+
+/// A runtime compiles its scheduling code for each type of future.
+pub(crate) fn spawn_boxed(runtime: &impl AsyncRuntime, task: BoxFuture<'static, ()>) {
+    runtime.spawn(task);
 }
 
 /// Makes a shutdown wait for `task`. The node stops if the task fails, panics or is dropped by the executor.

@@ -77,7 +77,11 @@ pub(in crate::engine) fn ranked<I: Copy + Ord>(
     voters: &[(I, PeerCondition)],
     admits: impl Fn(I, &PeerCondition) -> bool,
 ) -> Vec<I> {
-    let mut voters: Vec<_> = voters.iter().filter(|(id, peer)| admits(*id, peer)).collect();
+    best_first(voters.iter().filter(|(id, peer)| admits(*id, peer)).collect())
+}
+
+/// Separate from [`ranked`], so that the sort is not compiled for each predicate.
+fn best_first<I: Copy + Ord>(mut voters: Vec<&(I, PeerCondition)>) -> Vec<I> {
     voters.sort_by_key(|(id, peer)| Reverse((peer.rank(), *id)));
     voters.into_iter().map(|(id, _)| *id).collect()
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::{Membership, TypeConfig};
+use crate::types::inserted;
 
 const NAME_BYTES_MAX: usize = 64;
 
@@ -78,7 +79,7 @@ impl<C: TypeConfig> Membership<C> {
 
     /// The zones of all members.
     pub fn zones(&self) -> BTreeSet<&str> {
-        self.nodes().keys().filter_map(|id| self.zone(*id)).collect()
+        inserted(self.nodes().keys().filter_map(|id| self.zone(*id)))
     }
 
     /// In how many zones an entry must be durable to commit, in addition to a quorum. Voters and learners count, and witnesses do not.
@@ -112,7 +113,7 @@ impl<C: TypeConfig> Membership<C> {
 
     /// The zones that have a counted member which satisfies `counts`.
     pub(crate) fn counted_zones(&self, counts: impl Fn(C::NodeId) -> bool) -> BTreeSet<&str> {
-        self.counted_members().filter(|(id, _)| counts(*id)).map(|(_, zone)| zone).collect()
+        inserted(self.counted_members().filter(|(id, _)| counts(*id)).map(|(_, zone)| zone))
     }
 
     /// Whether the members that satisfy `counts` are in as many zones as a commit requires.

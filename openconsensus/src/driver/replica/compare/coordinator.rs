@@ -16,7 +16,7 @@ use crate::compare::{Comparison, NoDigest};
 use crate::config::ValidConfig;
 use crate::message::signal::Signal;
 use crate::message::{Body, Compare, DigestStatus};
-use crate::types::{Index, Membership, TypeConfig};
+use crate::types::{Index, Membership, TypeConfig, inserted};
 
 /// How many indexes one comparison tries.
 const ATTEMPTS_MAX: u32 = 5;
@@ -66,12 +66,9 @@ impl<C: TypeConfig> Coordinator<C> {
         };
         Self {
             id,
-            members: membership
-                .nodes()
-                .keys()
-                .filter(|id| !membership.is_witness(**id))
-                .map(member)
-                .collect(),
+            members: inserted(
+                membership.nodes().keys().filter(|id| !membership.is_witness(**id)).map(member),
+            ),
             membership: membership.clone(),
             number,
             index: 0,
@@ -215,7 +212,7 @@ impl<C: TypeConfig> Coordinator<C> {
             _ if member.last_response + self.silence_max <= now => Err(NoDigest::Unreachable),
             (DigestStatus::Pending | DigestStatus::Recorded, _) => Err(NoDigest::TimedOut),
         };
-        let digests = self.members.iter().map(|(id, member)| (*id, digest(member))).collect();
+        let digests = inserted(self.members.iter().map(|(id, member)| (*id, digest(member))));
         Comparison::new(self.index, digests, &self.membership)
     }
 }
