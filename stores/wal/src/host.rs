@@ -25,6 +25,8 @@ use crate::threads;
 /// The group id that a single-group log uses.
 pub(crate) const ONLY_GROUP: u64 = 0;
 
+type Accept<'a> = Box<dyn FnOnce(Option<&Scan>) -> Result<(), OpenError> + 'a>;
+
 /// A Multi-Raft log: many groups in one directory, which share each write and fsync.
 ///
 /// Each group is a numbered [`WalLog`] that exists from its first write until [`remove`](Self::remove). A group that
@@ -70,9 +72,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
     ///
     /// See [`OpenError`]. A rejected log stays unchanged.
     pub fn open(dir: impl AsRef<Path>, identity: &Identity, options: &WalOptions) -> Result<Self, OpenError> {
-        let dir = dir.as_ref();
-        files::create_dir(dir)?;
-        Self::open_on(Folder::new(dir), identity, options)
+        Self::open_dir_if(dir.as_ref(), identity, options, Box::new(|_| Ok(())))
     }
 
     /// Like [`open`](Self::open), but first decodes every entry and passes the state of each [group](Self::groups) to `check`. If
@@ -88,13 +88,21 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
         check: impl FnOnce(&BTreeMap<u64, LogState<C>>) -> Result<(), OpenError>,
     ) -> Result<Self, OpenError> {
         let dir = dir.as_ref();
-        files::create_dir(dir)?;
-        Self::open_if(Folder::new(dir), identity, options, |scan| {
-            scan.map_or(Ok(()), |scan| decodable::check::<C, K>(&Folder::new(dir), scan))?;
-            let stored = scan.iter().flat_map(|scan| &scan.groups).filter(|(_, group)| !group.is_empty());
-            let states = stored.map(|(id, _)| Ok((*id, decodable::scanned_state::<C, K>(dir, scan, *id)?)));
-            check(&states.collect::<Result<_, OpenError>>()?)
-        })
+        Self::open_dir_if(
+            dir,
+            identity,
+            options,
+            Box::new(|scan| {
+                scan.map_or(Ok(()), |scan| decodable::check::<C, K>(&Folder::new(dir), scan))?;
+                let mut states = BTreeMap::new();
+                for (id, _) in
+                    scan.iter().flat_map(|scan| &scan.groups).filter(|(_, group)| !group.is_empty())
+                {
+                    states.insert(*id, decodable::scanned_state::<C, K>(dir, scan, *id)?);
+                }
+                check(&states)
+            }),
+        )
     }
 
     /// Like [`open`](Self::open), on another [`Disk`], such as a simulated one.
@@ -114,6 +122,17 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
         accept: impl FnOnce(Option<&Scan>) -> Result<(), OpenError>,
     ) -> Result<Self, OpenError> {
         let open_log = OpenLog::start(disk, &Owner { identity, codec: K::NAME }, options, accept)?;
+        Ok(Self { open_log: Arc::new(open_log), types: PhantomData })
+    }
+
+    /// As [`open_if`](Self::open_if), in a directory that it creates if necessary.
+    pub(crate) fn open_dir_if(
+        dir: &Path,
+        identity: &Identity,
+        options: &WalOptions,
+        accept: Accept<'_>,
+    ) -> Result<Self, OpenError> {
+        let open_log = OpenLog::start_in(dir, &Owner { identity, codec: K::NAME }, options, accept)?;
         Ok(Self { open_log: Arc::new(open_log), types: PhantomData })
     }
 
@@ -197,6 +216,17 @@ struct OpenLog {
 }
 
 impl OpenLog {
+    /// Not generic, so that recovery on real files is compiled once.
+    fn start_in(
+        dir: &Path,
+        owner: &Owner<'_>,
+        options: &WalOptions,
+        accept: Accept<'_>,
+    ) -> Result<Self, OpenError> {
+        files::create_dir(dir)?;
+        Self::start(Folder::new(dir), owner, options, accept)
+    }
+
     fn start<D: Disk>(
         disk: D,
         owner: &Owner<'_>,

@@ -10,10 +10,10 @@ use openconsensus::{
     CodecError, CommandGuard, Entries, EntryCodec, FreeSpace, HardState, Index, LogId, LogState, MaybeSend,
     RaftLogStorage, TypeConfig,
 };
-use openconsensus_store_common::{Identity, OpenError, files};
+use openconsensus_store_common::{Identity, OpenError};
 
 use crate::decodable;
-use crate::disk::{Disk, Folder};
+use crate::disk::Disk;
 use crate::frame::RawHardState;
 use crate::host::{GroupHandle, HostLog, ONLY_GROUP};
 use crate::open::OpenReport;
@@ -54,8 +54,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
     ///
     /// See [`OpenError`]. A rejected log stays unchanged.
     pub fn open(dir: impl AsRef<Path>, identity: &Identity, options: &WalOptions) -> Result<Self, OpenError> {
-        files::create_dir(dir.as_ref())?;
-        Self::open_on(Folder::new(dir.as_ref()), identity, options)
+        let dir = dir.as_ref();
+        let accept = Box::new(|scan: Option<&_>| {
+            decodable::scanned_state::<C, K>(&dir.join(""), scan, ONLY_GROUP).map(drop)
+        });
+        HostLog::open_dir_if(dir, identity, options, accept)?.only_group()
     }
 
     /// Like [`open`](Self::open), but first decodes every entry and passes the state of the log to `check`. If either
