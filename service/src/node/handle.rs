@@ -10,11 +10,13 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 
+use super::limits::Limits;
+use super::plan::Plan;
 use super::proxy::{Proxy, Upstream};
 use super::{Service, Types};
 use crate::Store;
 use crate::grpc::raw::RawServer;
-use crate::server::{AdminCalls, AdminService, Intake};
+use crate::server::{AdminCalls, AdminService, AnyRaft, Intake};
 
 /// A handle of a running node. Cheap to clone.
 pub struct NodeHandle<P: Service>(pub(super) Arc<Parts<P>>);
@@ -28,12 +30,20 @@ pub(super) struct Parts<P: Service> {
 
 /// What [`NodeHandle::manage`] puts before a service.
 pub(super) struct Frontend {
-    pub(super) upstream: Arc<Upstream>,
-    pub(super) intake: Intake,
-    pub(super) request_bytes_max: usize,
+    upstream: Arc<Upstream>,
+    intake: Intake,
+    request_bytes_max: usize,
 }
 
 impl Frontend {
+    pub(super) fn new(raft: AnyRaft, plan: &Plan, limits: &Limits) -> Self {
+        Self {
+            upstream: Upstream::new(raft, plan),
+            intake: limits.intake(),
+            request_bytes_max: limits.request_bytes_max,
+        }
+    }
+
     /// The administration service. This is not generic, so it is compiled once.
     pub(super) fn admin(&self, calls: Arc<AdminCalls>) -> Services {
         let limited = self.intake.clone().before(RawServer::new(calls, self.request_bytes_max));

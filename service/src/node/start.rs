@@ -18,7 +18,6 @@ use super::handle::{Frontend, Parts};
 use super::limits::Limits;
 use super::plan::Plan;
 use super::ports::{self, Ports};
-use super::proxy::Upstream;
 use super::readiness::Health;
 use super::usage::Usage;
 use super::{
@@ -58,24 +57,14 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let discovery = Arc::new(discovery);
 
     let info = node_info(plan, address, reserve);
-    let calls = AdminCalls::new(
-        P::PROFILE,
-        untyped.clone(),
-        Box::new(network.clone()),
-        info.clone(),
-        builder.settings(),
-    );
-    let gate = discovery.gate().clone();
+    let (gate, status) = (discovery.gate().clone(), Box::new(network.clone()));
+    let calls = AdminCalls::new(P::PROFILE, untyped.clone(), status, info.clone(), builder.settings());
     let calls = Arc::new(calls.with_tls(plan.tls.clone()).with_other_cluster(move || gate.reason()));
     let handle = NodeHandle::<P>(Arc::new(Parts {
         store: builder.store.clone(),
         reader,
         admin: Arc::new(AdminService { raft: raft.clone(), calls }),
-        frontend: Frontend {
-            upstream: Upstream::new(untyped.clone(), plan),
-            intake: limits.intake(),
-            request_bytes_max: limits.request_bytes_max,
-        },
+        frontend: Frontend::new(untyped.clone(), plan, &limits),
     }));
     let usage = Usage::new(P::PROFILE, info, Box::new(network.clone()), handle.admin().outcomes().clone());
     let mut tasks = Tasks::default();

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use super::super::collect::inserted;
 use super::{Membership, TypeConfig};
-use crate::types::inserted;
 
 const NAME_BYTES_MAX: usize = 64;
 
