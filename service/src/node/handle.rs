@@ -10,10 +10,13 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 
+use super::limits::Limits;
+use super::plan::Plan;
 use super::proxy::{Proxy, Upstream};
 use super::{Service, Types};
 use crate::Store;
-use crate::server::{AdminService, Intake};
+use crate::grpc::raw::RawServer;
+use crate::server::{AdminCalls, AdminService, AnyRaft, Intake};
 
 /// A handle of a running node. Cheap to clone.
 pub struct NodeHandle<P: Service>(pub(super) Arc<Parts<P>>);
@@ -22,9 +25,30 @@ pub(super) struct Parts<P: Service> {
     pub(super) store: Arc<P::Store>,
     pub(super) reader: <P::Store as Store>::Reader,
     pub(super) admin: Arc<AdminService<Types<P>>>,
-    pub(super) upstream: Arc<Upstream<Types<P>>>,
-    pub(super) intake: Intake,
-    pub(super) request_bytes_max: usize,
+    pub(super) frontend: Frontend,
+}
+
+/// What [`NodeHandle::manage`] puts before a service.
+pub(super) struct Frontend {
+    upstream: Arc<Upstream>,
+    intake: Intake,
+    request_bytes_max: usize,
+}
+
+impl Frontend {
+    pub(super) fn new(raft: AnyRaft, plan: &Plan, limits: &Limits) -> Self {
+        Self {
+            upstream: Upstream::new(raft, plan),
+            intake: limits.intake(),
+            request_bytes_max: limits.request_bytes_max,
+        }
+    }
+
+    /// The administration service. This is not generic, so it is compiled once.
+    pub(super) fn admin(&self, calls: Arc<AdminCalls>) -> Services {
+        let limited = self.intake.clone().before(RawServer::new(calls, self.request_bytes_max));
+        Services::default().with(Proxy::new(limited, self.upstream.clone(), &[]))
+    }
 }
 
 impl<P: Service> NodeHandle<P> {
@@ -61,7 +85,7 @@ impl<P: Service> NodeHandle<P> {
 
     /// The size limit of a request, for the `max_decoding_message_size` of a generated server.
     pub fn request_bytes_max(&self) -> usize {
-        self.0.request_bytes_max
+        self.0.frontend.request_bytes_max
     }
 
     /// Wraps `service`, so that its requests count towards the node's [byte limit](super::NodeBuilder::request_bytes_max), and
@@ -79,8 +103,8 @@ impl<P: Service> NodeHandle<P> {
             >,
         S: NamedService + Clone + Send + Sync + 'static,
     {
-        let limited = self.0.intake.clone().before(service);
-        Services::default().with(Proxy::new(limited, self.0.upstream.clone(), leader_only))
+        let limited = self.0.frontend.intake.clone().before(service);
+        Services::default().with(Proxy::new(limited, self.0.frontend.upstream.clone(), leader_only))
     }
 }
 
