@@ -100,7 +100,7 @@ pub enum ClientError {
     #[error("failed: {0}")]
     Failed(String),
     /// The request had no effect: the node is overloaded, and the request asked not to wait or has waited until its deadline. Or the client
-    /// has so many writes that they time out in its queue. Back off and retry.
+    /// has so many writes that this one would time out in its queue. Back off and retry.
     #[error("{0}")]
     Busy(String),
     /// No node could serve the request before the deadline. It had no effect, so a retry is safe.

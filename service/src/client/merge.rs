@@ -1,6 +1,6 @@
 //! `Merger`: merges the writes of concurrent callers into the requests of one stream.
 
-mod shedding;
+mod backlog;
 mod task;
 
 use std::fmt;
@@ -18,10 +18,13 @@ use tonic::{Response, Status};
 use super::call::retry_min;
 use super::{ClientError, Connection, Stub};
 use crate::proto::{Fallible, Session, millis};
+use backlog::Backlog;
 use task::{NotApplied, Queued};
 
 /// A larger command gains nothing from sharing a request, and would delay the others.
 const MERGED_BYTES_MAX: usize = 16 << 10;
+
+const BACKLOGGED: &str = "busy: this client has more writes than the cluster completes within their timeout";
 
 /// The responses of a stream.
 pub type Responses<T> = BoxStream<'static, Result<T, Status>>;
@@ -70,6 +73,7 @@ pub struct Merger<P: WriteProtocol>(Arc<Shared<P>>);
 
 struct Shared<P: WriteProtocol> {
     callers: AtomicUsize,
+    backlog: Arc<Backlog>,
     /// The input of the task that owns the stream. It is closed once that task has ended.
     queue: Mutex<Option<mpsc::Sender<Queued<P>>>>,
 }
@@ -115,30 +119,26 @@ impl<P: WriteProtocol> Merger<P> {
     ) -> Result<P::Output, ClientError> {
         let started = Instant::now();
         let deadline = started + connection.timeout();
+        let admitted = self.0.backlog.admit(started, task::round_trips::<P>(&command), connection.timeout());
+        let admitted = admitted.ok_or_else(|| ClientError::Busy(BACKLOGGED.into()))?;
         let session = connection.session().await?;
         let write = session.begin();
         let ((responder, result), is_taken) = (oneshot::channel(), Arc::<AtomicBool>::default());
-        let queued = Queued {
-            command: command.clone(),
-            write: write.name(),
-            responder,
-            is_taken: is_taken.clone(),
-            stale_at: shedding::stale_at(started, connection.timeout()),
-        };
+        let queued =
+            Queued { command: command.clone(), write: write.name(), responder, is_taken: is_taken.clone() };
         let attempt = async {
             match self.queue(connection).send(queued).await {
                 Ok(()) => result.await,
                 Err(_) => Ok(Err(NotApplied::Rejected)),
             }
         };
-        let is_in_doubt = match tokio::time::timeout_at(deadline, attempt).await {
+        let outcome = tokio::time::timeout_at(deadline, attempt).await;
+        if outcome.is_ok() {
+            admitted.complete();
+        }
+        let is_in_doubt = match outcome {
             Ok(Ok(Ok(output))) => return Ok(output),
             Ok(Ok(Err(NotApplied::Rejected))) => false,
-            Ok(Ok(Err(NotApplied::Shed))) => {
-                let reason =
-                    "busy: this client has more writes than the cluster completes within their timeout";
-                return Err(ClientError::Busy(reason.into()));
-            }
             Ok(Ok(Err(NotApplied::Busy))) => {
                 // All commands of the request are retried, each in a call of its own.
                 let pause = connection.options().back_off_max.min(connection.until(deadline).timeout() / 2);
@@ -173,7 +173,7 @@ impl<P: WriteProtocol> Merger<P> {
     fn queue(&self, connection: &Connection) -> mpsc::Sender<Queued<P>> {
         let mut queue = self.0.queue.lock().unwrap_or_else(PoisonError::into_inner);
         queue.take_if(|queue| queue.is_closed());
-        queue.get_or_insert_with(|| task::spawn(connection.clone())).clone()
+        queue.get_or_insert_with(|| task::spawn(connection.clone(), self.0.backlog.clone())).clone()
     }
 }
 
@@ -203,7 +203,11 @@ fn only_output<P: WriteProtocol>(response: P::Response) -> Result<P::Output, Cli
 
 impl<P: WriteProtocol> Default for Merger<P> {
     fn default() -> Self {
-        Self(Arc::new(Shared { callers: AtomicUsize::new(0), queue: Mutex::new(None) }))
+        Self(Arc::new(Shared {
+            callers: AtomicUsize::new(0),
+            backlog: Arc::default(),
+            queue: Mutex::new(None),
+        }))
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::shedding::Shedding;
+use super::backlog::Backlog;
 use super::{Responses, WriteProtocol};
 use crate::client::errors::is_broken;
 use crate::client::lease::Lease;
@@ -40,7 +40,6 @@ pub(super) struct Queued<P: WriteProtocol> {
     pub(super) responder: Responder<P>,
     /// Set by the task before it sends the command, or by a caller that stops waiting. The first to set it decides.
     pub(super) is_taken: Arc<AtomicBool>,
-    pub(super) stale_at: Instant,
 }
 
 /// Delivers the result to the caller. Dropping it means that the outcome is unknown.
@@ -51,23 +50,30 @@ type Responder<P> = oneshot::Sender<Result<<P as WriteProtocol>::Output, NotAppl
 pub(super) enum NotApplied {
     Rejected,
     Busy,
-    /// It was not sent, because the queue is too long. A retry would only add to the load.
-    Shed,
+}
+
+/// The fraction of a round trip that `command` takes when the requests are full.
+pub(super) fn round_trips<P: WriteProtocol>(command: &P::Command) -> f64 {
+    let of_bytes = P::size_bytes(command) as f64 / P::REQUEST_BYTES_MAX as f64;
+    of_bytes.clamp(1.0 / COMMANDS_MAX as f64, 1.0) / REQUESTS_MAX as f64
 }
 
 /// Starts a task that sends the commands of the returned queue.
-pub(super) fn spawn<P: WriteProtocol>(connection: Connection) -> mpsc::Sender<Queued<P>> {
+pub(super) fn spawn<P: WriteProtocol>(
+    connection: Connection,
+    backlog: Arc<Backlog>,
+) -> mpsc::Sender<Queued<P>> {
     let (queue, commands) = mpsc::channel(QUEUED_MAX);
-    tokio::spawn(Task { connection, commands, next: Vec::new(), shedding: Shedding::default() }.run());
+    tokio::spawn(Task { connection, backlog, commands, next: Vec::new() }.run());
     queue
 }
 
 struct Task<P: WriteProtocol> {
     connection: Connection,
+    backlog: Arc<Backlog>,
     commands: mpsc::Receiver<Queued<P>>,
     /// Commands that were dequeued but not yet sent.
     next: Vec<Queued<P>>,
-    shedding: Shedding,
 }
 
 /// Each request gets one response, in order.
@@ -88,6 +94,7 @@ impl<P: WriteProtocol> Task<P> {
         if let Some(open) = self.open().await {
             self.drive(open).await;
         }
+        self.backlog.on_stream_closed();
         self.commands.close();
         while 0 < self.commands.recv_many(&mut self.next, COMMANDS_MAX).await {}
         report_not_applied::<P>(self.next.into_iter().map(|queued| queued.responder), NotApplied::Rejected);
@@ -158,7 +165,7 @@ impl<P: WriteProtocol> Task<P> {
         }
     }
 
-    /// Sends as many commands of one session as fit into a request. Skips those whose caller has gone, and those that it sheds.
+    /// Sends as many commands of one session as fit into a request. Skips those whose caller has gone.
     fn send_next(&mut self, open: &mut OpenStream<P>) {
         let room = COMMANDS_MAX - self.next.len();
         self.next.extend(std::iter::from_fn(|| self.commands.try_recv().ok()).take(room));
@@ -170,17 +177,8 @@ impl<P: WriteProtocol> Task<P> {
         });
         let count = fitting.count().max(1);
         let (mut numbers, mut commands, mut responders) = (Vec::new(), Vec::new(), Vec::new());
-        let now = Instant::now();
         for queued in self.next.drain(..count) {
-            if queued.responder.is_closed() {
-                self.shedding.on_abandoned();
-                continue;
-            }
-            if self.shedding.rejects(now, queued.stale_at) {
-                report_not_applied::<P>([queued.responder], NotApplied::Shed);
-                continue;
-            }
-            if queued.is_taken.swap(true, Ordering::Relaxed) {
+            if queued.responder.is_closed() || queued.is_taken.swap(true, Ordering::Relaxed) {
                 continue;
             }
             session.oldest_open = session.oldest_open.max(queued.write.oldest_open);
@@ -199,8 +197,9 @@ impl<P: WriteProtocol> Task<P> {
     }
 
     /// Delivers the response to the oldest request. Returns whether the stream is still usable.
-    fn deliver(&mut self, open: &mut OpenStream<P>, mut response: P::Response) -> bool {
-        let Some((_, waiting)) = open.in_flight.pop_front() else { return false };
+    fn deliver(&self, open: &mut OpenStream<P>, mut response: P::Response) -> bool {
+        let Some((sent, waiting)) = open.in_flight.pop_front() else { return false };
+        self.backlog.on_response(sent.elapsed());
         if let Some(failure) = response.take_failure() {
             let kind = failure.kind();
             if !matches!(kind, Kind::Unknown | Kind::Unspecified) {
@@ -222,8 +221,6 @@ impl<P: WriteProtocol> Task<P> {
         if outputs.len() != waiting.len() {
             return false;
         }
-        let abandoned = waiting.iter().filter(|responder| responder.is_closed()).count();
-        self.shedding.on_response(Instant::now(), waiting.len() - abandoned, abandoned);
         for (responder, output) in waiting.into_iter().zip(outputs) {
             // The caller may have timed out.
             let _ = responder.send(Ok(output));

@@ -1,5 +1,7 @@
 //! Concurrent writes share the requests of one stream.
 
+use tokio::io::AsyncWriteExt;
+
 use super::*;
 
 fn write_requests<P: Service>(node: &Node<P>) -> u64 {
@@ -104,5 +106,33 @@ async fn merged_writes_that_were_never_sent_have_a_known_outcome() {
         "{results:?}"
     );
     assert!(node.query("a".into()).await.unwrap() <= 2);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn concurrent_callers_start_one_session() {
+    let (_dir, node) = single::<Counters>().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let relayed = client::<Counters>([listener.local_addr().unwrap().to_string()]);
+    let (mut request_bytes, mut buffer) = (0, [0; 4096]);
+    let count_requests = async {
+        let (mut client, _) = listener.accept().await.unwrap();
+        let mut server = TcpStream::connect(node.address()).await.unwrap();
+        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
+            (client.split(), server.split());
+        let requests = async {
+            while let Ok(count @ 1..) = from_client.read(&mut buffer).await {
+                request_bytes += count;
+                to_server.write_all(&buffer[..count]).await.unwrap();
+            }
+        };
+        tokio::join!(requests, tokio::io::copy(&mut from_server, &mut to_client))
+    };
+    tokio::select! {
+        biased;
+        _ = join_all((0..1000).map(async |_| relayed.session().await.unwrap())) => {}
+        _ = count_requests => panic!("the connection was closed"),
+    }
+    assert!(request_bytes < 5000, "{request_bytes} bytes were sent");
     node.shutdown().await;
 }
