@@ -113,7 +113,8 @@ async fn merged_writes_that_were_never_sent_have_a_known_outcome() {
 async fn concurrent_callers_start_one_session() {
     let (_dir, node) = single::<Counters>().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let relayed = client::<Counters>([listener.local_addr().unwrap().to_string()]);
+    let options = ClientOptions { connect_timeout: TIMEOUT, attempt_timeout: TIMEOUT, ..options() };
+    let relayed = Client::<Counters>::with_options([listener.local_addr().unwrap().to_string()], options);
     let (mut request_bytes, mut buffer) = (0, [0; 4096]);
     let count_requests = async {
         let (mut client, _) = listener.accept().await.unwrap();
