@@ -6,7 +6,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::time::SystemTime;
 
-use openconsensus_store_common::files;
+use openconsensus_store_common::{LockGuard, files};
 use openconsensus_wal::disk::ReadOnly;
 use openconsensus_wal::inspect::{self, Item};
 
@@ -33,7 +33,7 @@ pub(super) struct Claim {
     pub(super) id: u64,
     /// Whether the stores have yet to be created.
     pub(super) is_new: bool,
-    _lock: Option<File>,
+    _lock: LockGuard<Option<File>>,
 }
 
 /// Finishes a pending retirement in the existing directory `dir`, and determines the node's id, unless it has a `fixed` one.
@@ -43,7 +43,7 @@ pub(super) fn claim(
     store_files: Option<&'static [&'static str]>,
     has_store: &dyn Fn(&Path) -> Result<bool>,
 ) -> Result<Claim> {
-    let lock = if fixed.is_none() || retired::is_pending(dir)? { Some(lock(dir)?) } else { None };
+    let lock = LockGuard(if fixed.is_none() || retired::is_pending(dir)? { Some(lock(dir)?) } else { None });
     if lock.is_some() {
         retired::finish(dir, store_files)?;
     }

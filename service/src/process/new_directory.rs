@@ -8,7 +8,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use openconsensus_store_common::files;
+use openconsensus_store_common::{LockGuard, files};
 
 use super::outcome::{Failure, Result};
 
@@ -27,7 +27,7 @@ pub struct NewDirectory {
     has_created_target: bool,
     /// If not, it is that of an interrupted attempt. It then stays, so that no node takes the directory for a new one.
     has_created_staging: bool,
-    _lock: Option<File>,
+    _lock: LockGuard<Option<File>>,
 }
 
 impl NewDirectory {
@@ -182,12 +182,12 @@ fn clear(dir: &Path) -> io::Result<()> {
 }
 
 /// `None` where directories cannot be locked.
-fn lock(directory: &Path) -> io::Result<Option<File>> {
-    let Ok(file) = File::open(directory) else { return Ok(None) };
+fn lock(directory: &Path) -> io::Result<LockGuard<Option<File>>> {
+    let Ok(file) = File::open(directory) else { return Ok(LockGuard(None)) };
     match file.try_lock() {
-        Ok(()) => Ok(Some(file)),
+        Ok(()) => Ok(LockGuard(Some(file))),
         Err(TryLockError::WouldBlock) => Err(io::Error::other("another process is using it")),
-        Err(TryLockError::Error(_)) => Ok(None),
+        Err(TryLockError::Error(_)) => Ok(LockGuard(None)),
     }
 }
 

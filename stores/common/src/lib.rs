@@ -8,6 +8,7 @@
 mod error;
 pub mod files;
 mod identity;
+mod lock_guard;
 pub mod reserve;
 pub mod room;
 pub mod watch;
@@ -15,3 +16,4 @@ pub mod worker;
 
 pub use error::{About, OpenError, invalid_data};
 pub use identity::Identity;
+pub use lock_guard::LockGuard;

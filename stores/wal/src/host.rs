@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 
 use openconsensus::{EntryCodec, FreeSpace, LogState, TypeConfig};
 use openconsensus_store_common::worker::Worker;
-use openconsensus_store_common::{About, Identity, OpenError, files};
+use openconsensus_store_common::{About, Identity, LockGuard, OpenError, files};
 
 use crate::decodable;
 use crate::disk::{Disk, Folder};
@@ -235,7 +235,7 @@ impl OpenLog {
     ) -> Result<Self, OpenError> {
         let path = disk.path("");
         let about = About(&path);
-        let disk_lock = disk.lock().map_err(|error| match error.kind() {
+        let disk_lock = disk.lock().map(LockGuard).map_err(|error| match error.kind() {
             io::ErrorKind::ResourceBusy => OpenError::Locked { file: path.clone() },
             _ => about.io(error),
         })?;

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use openconsensus::{EntryCodec, Index, LogId, StoreId, Term, TypeConfig};
-use openconsensus_store_common::{About, Identity, OpenError};
+use openconsensus_store_common::{About, Identity, LockGuard, OpenError};
 
 use crate::decodable;
 use crate::disk::{Disk, LOCK};
@@ -143,7 +143,7 @@ fn verify_with<D: Disk>(
     check: impl FnOnce(&Scan) -> Result<(), OpenError>,
 ) -> Result<Option<Verified>, OpenError> {
     let dir = disk.path("");
-    let _lock = disk.lock().map_err(|error| match error.kind() {
+    let _lock = disk.lock().map(LockGuard).map_err(|error| match error.kind() {
         io::ErrorKind::ResourceBusy => OpenError::Locked { file: dir.clone() },
         _ => About(&dir).io(error),
     })?;

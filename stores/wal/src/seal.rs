@@ -7,7 +7,7 @@
 use std::io::{self, IoSlice};
 use std::path::Path;
 
-use openconsensus_store_common::{About, OpenError};
+use openconsensus_store_common::{About, LockGuard, OpenError};
 
 use crate::disk::{Disk, DiskFile, Folder};
 use crate::format::segment_name;
@@ -29,7 +29,7 @@ const SEAL_BYTES: usize = 24;
 /// The log is open or unreadable, or what remains of it is corrupt.
 pub fn accept_lost_segments(dir: impl AsRef<Path>) -> Result<bool, OpenError> {
     let (disk, about) = (Folder::new(dir.as_ref()), About(dir.as_ref()));
-    let _lock = disk.lock().map_err(|error| about.io(error))?;
+    let _lock = disk.lock().map(LockGuard).map_err(|error| about.io(error))?;
     let Some(scan) = scan_remaining(&disk, None)?.filter(|scan| scan.is_last_sealed()) else {
         return Ok(false);
     };
