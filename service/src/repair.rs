@@ -105,8 +105,8 @@ pub async fn restore<S: Store>(
 
 /// Creates a cluster from a backup. Its node gets `id`, or a random one.
 ///
-/// It fences the backup's cluster only at its own [expected addresses](crate::NodeBuilder::peers), so a restore at other addresses
-/// leaves that cluster running.
+/// It fences the backup's cluster only at its own [expected addresses](crate::NodeBuilder::peers), and only if its node is
+/// one of them.
 ///
 /// # Errors
 ///

@@ -238,6 +238,9 @@ sections! {
         machines.run("Back up");
         (1..=3).for_each(|id| machines.lose(id));
     };
+    a_restore_is_rehearsed: "Rehearse a restore", |machines| {
+        machines.run("Back up");
+    };
     a_lost_majority_is_given_up: "The majority is lost", |machines| {
         (1..=2).for_each(|id| machines.lose(id));
     };

@@ -56,8 +56,8 @@ impl Rivals {
         match self.0.first_key_value().filter(|_| is_minority) {
             Some((address, cluster)) if !own.peers.contains(&own.address) => Verdict::Suspend(format!(
                 "this node serves no clients: its --peers lacks its own address, and has {address}, which is in another \
-                 cluster, {cluster}. Correct --peers. For a rehearsal, list none of the live nodes: a restored node fences those on \
-                 its list"
+                 cluster, {cluster}. Correct --peers. For a rehearsal, list none of the live nodes: adding a restored or recovered \
+                 node to their list would stop them"
             )),
             Some((address, cluster)) => Verdict::Suspend(format!(
                 "this node serves no clients: its cluster {} lacks a majority of the addresses in --peers, and {address} is \

@@ -56,7 +56,12 @@ impl Task {
     pub(in crate::node) async fn run(mut self) -> Result<()> {
         let Report { address, peers, .. } = &self.node.constant;
         if !peers.contains(address) {
-            tracing::warn!("this node's address {address} is not in --peers {}", peers.join(","));
+            let danger = if self.node.report_with_ancestors().await.ancestors.is_empty() {
+                ""
+            } else {
+                ". Its cluster was restored or recovered, so adding it to the list would stop the old cluster's nodes there"
+            };
+            tracing::warn!("this node's address {address} is not in --peers {}{danger}", peers.join(","));
         }
         let mut would_abandon = false;
         while !self.is_settled().await {

@@ -145,6 +145,8 @@ async fn rehearsal_with_the_list_of_the_live_cluster_fences_nothing() {
     // Even its --address is that of a live node.
     restore(&pods, 3, 0).await;
     pods.start([3]).await;
+    pods.await_text(3, "/readyz", "to their list would stop them").await;
+    await_warning("adding it to the list would stop the old cluster").await;
     assert_rejects_clients(&pods, 3).await;
     pods.await_text(3, "/readyz", "Correct --peers").await;
     // Fencing makes an attempt each second.
