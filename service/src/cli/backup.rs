@@ -9,6 +9,7 @@ use super::ClientArgs;
 use super::new_cluster::{TermArgs, print_next_steps, to_json, with_progress};
 use super::values::trimmed;
 use crate::address::{parse_address, parse_reachable};
+use crate::client::ClientError;
 use crate::process::outcome::{Exit, Failure, Result, say};
 use crate::process::progress::Progress;
 use crate::repair::{self, BackupFile, BackupInfo, OldNodes};
@@ -76,7 +77,8 @@ pub async fn backup<P: Program, S: Store>(args: BackupArgs<P>) -> Result<Exit> {
     let admin = args.client.admin()?;
     let saved = Progress::during("waiting for a snapshot", async |progress| {
         let parts = match (args.node.as_deref(), args.local) {
-            (node, true) => admin.backup_local(node.unwrap_or(args.client.first_endpoint())).await?,
+            (Some(node), true) => admin.backup_local(node).await?,
+            (None, true) => admin.backup_local(args.client.first_endpoint()).await.map_err(suggest_node)?,
             (Some(node), false) => admin.backup(node).await?,
             (None, false) => admin.backup_from_any().await?,
         };
@@ -131,6 +133,14 @@ pub async fn restore<S: Store>(args: RestoreArgs, program: &Profile, store: &S) 
         print_next_steps(program, &new, &target)?;
     }
     Ok(Exit::Done)
+}
+
+fn suggest_node(error: ClientError) -> Failure {
+    let mut failure = Failure::from(error);
+    if failure.exit == Exit::Unavailable {
+        failure.text += "; --local uses only the first endpoint: choose another with --node";
+    }
+    failure
 }
 
 fn info_json(file: &Path, info: &BackupInfo) -> Value {

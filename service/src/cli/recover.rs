@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::new_cluster::{TermArgs, print_next_steps, to_json, with_progress};
 use super::values::trimmed;
 use crate::address::parse_reachable;
+use crate::node::fencing;
 use crate::process::outcome::{Exit, Failure, Result, say};
 use crate::process::progress::Progress;
 use crate::repair::{self, Choice, Inspection, OldNodes, Survey, Survivor};
@@ -45,6 +46,13 @@ pub struct RecoverArgs {
 ///
 /// No directory is usable, they belong to different clusters, or the operator does not confirm. Nothing is changed.
 pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) -> Result<Exit> {
+    if let Some(file) = args.dirs.iter().find(|dir| dir.is_file()) {
+        return Err(Failure::refused(format!(
+            "{} is a file, not a data directory: pass a backup to `{} restore`",
+            file.display(),
+            program.name()
+        )));
+    }
     let target = args.term.target(args.data_dir.clone(), args.address.clone());
     let survey = Progress::during("inspecting the survivors", async |progress| {
         Survey::take(store, &args.dirs, &with_progress(&target, progress)).await
@@ -59,6 +67,7 @@ pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) 
     };
     explain(&choice).iter().try_for_each(|line| args.print(line))?;
     let Choice { survivor, last, beyond_gap, complete_upto, .. } = choice;
+    let fenced = args.warn_of_successors()?;
     args.confirm(&survivor.dir)?;
     let old_nodes = if args.no_fence { OldNodes::Ignore } else { OldNodes::Fence };
     let recovered = Progress::during("recovering", async |progress| {
@@ -72,6 +81,7 @@ pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) 
         output["last_index"] = last.index.into();
         output["replayed"] = survivor.replays.iter().map(|(dir, _)| dir.to_string_lossy()).collect();
         output["beyond_gap"] = beyond_gap.map(survivor_json).into();
+        output["fenced"] = fenced.into();
         output["fencing"] = (!args.no_fence).into();
         output["survivors"] = survey.inspections().iter().map(inspection_json).collect();
         say!("{output}")?;
@@ -88,6 +98,21 @@ impl RecoverArgs {
             return Ok(());
         }
         say!("{line}")
+    }
+
+    /// Prints a warning for each fenced directory, and returns them as JSON.
+    fn warn_of_successors(&self) -> Result<Vec<Value>> {
+        let mut fenced = Vec::new();
+        for dir in &self.dirs {
+            let Some(successor) = fencing::successor(dir)? else { continue };
+            self.print(&format!(
+                "LATER WRITES MAY BE LOST: {} was fenced by its successor, cluster {successor}. The new cluster will have none of the \
+                 writes that the successor has acknowledged. To keep them, use that cluster, or recover from its directories.",
+                dir.display()
+            ))?;
+            fenced.push(json!({ "data_dir": dir.to_string_lossy(), "successor": successor }));
+        }
+        Ok(fenced)
     }
 
     fn confirm(&self, source: &Path) -> Result<()> {

@@ -163,10 +163,14 @@ async fn report(address: &str, reason: &str, last: &mut Option<String>) {
     }
 }
 
+/// The id of the cluster that has fenced the node, if one has.
+pub(crate) fn successor(data_dir: &Path) -> Result<Option<String>> {
+    Ok(read(&data_dir.join(MARKER))?.map(|text| text.trim().to_owned()))
+}
+
 /// Fails if the node was fenced.
 pub(super) fn check_not_fenced(data_dir: &Path) -> Result<()> {
-    let path = data_dir.join(MARKER);
-    read(&path)?.map_or(Ok(()), |successor| Err(fenced(&path, successor.trim())))
+    successor(data_dir)?.map_or(Ok(()), |successor| Err(fenced(&data_dir.join(MARKER), &successor)))
 }
 
 /// Records that the node is fenced, and returns the error to exit with.

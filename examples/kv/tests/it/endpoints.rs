@@ -81,9 +81,17 @@ fn a_recovered_cluster_fences_the_old_majority_when_it_returns() {
     assert_eq!(cluster.kv(&["get", "started"]).ok(), "again\n");
 
     // The fence outlasts the new cluster, and leaves the data intact.
+    let successor = id_of(&cluster.nodes[2]);
     cluster.nodes[2].kill();
     for node in &mut cluster.nodes[..2] {
         node.start_fails(&[]).fails(5, "this node is fenced");
+        let (dir, copy) = (node.dir.to_str().unwrap(), node.dir.with_extension("recovered"));
+        let recover = ["recover", dir, "--data-dir", copy.to_str().unwrap(), "--address", &node.address];
+        let unconfirmed = kv(&recover);
+        let warning = format!("{dir} was fenced by its successor, cluster {successor}");
+        assert!(unconfirmed.code == Some(5) && unconfirmed.out.contains(&warning), "{unconfirmed:?}");
+        let output = kv(&[&recover[..], &["--yes", "--json"]].concat()).json();
+        assert_eq!(output["fenced"], serde_json::json!([{ "data_dir": dir, "successor": successor }]));
         fs::remove_file(node.dir.join("fenced")).unwrap();
         node.start(&["--election-timeout-ms", "500"]);
     }
@@ -168,6 +176,10 @@ fn a_backup_skips_an_endpoint_that_is_down() {
     backup(format!("{},{}", free_address(), cluster.endpoints())).ok();
     backup(format!("{}, {}", cluster.endpoints(), free_address())).ok();
     backup(format!("http://{}", cluster.endpoints())).fails(2, "it is a URL");
+    let (file, endpoints) = (file.to_str().unwrap(), format!("{},{}", free_address(), cluster.endpoints()));
+    kv(&["backup", file, "--local", "--endpoints", &endpoints, "--timeout", "0.3"]).fails(3, "with --node");
+    let dir = format!("{file}.recovered");
+    kv(&["recover", file, "--data-dir", &dir, "--address", &free_address()]).fails(5, "`kv restore`");
     cluster.kv(&["backup", "-"]).fails(2, "standard output");
 }
 
