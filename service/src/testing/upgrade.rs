@@ -10,7 +10,8 @@ type CodecOf<A> = <<A as Application>::Store as Store>::Codec;
 
 /// Checks that the releases `Old` and `New` of an application can share a log. It starts no node.
 ///
-/// Pass a command of each variant of `Old` as `old`, and one with each new variant or field in use as `new`. Then:
+/// Pass a command of each variant of `Old` as `old`, and one with each new variant or field in use as `new`. Use extreme
+/// values, because a small one hides a wider type. Then:
 ///
 /// * `New` must decode each old command, and encode it again so that `Old` decodes it.
 /// * `Old` must decode each new command, unless its [version](TypeConfig::command_version) makes the leader hold it back.
@@ -41,7 +42,7 @@ pub fn check_upgrade<Old: Application, New: Application>(
     for command in new.iter().chain(&New::PRELUDE) {
         send::<New, New>(command).map_err(|error| stops("new", command, &error))?;
         if TypesOf::<New>::command_version(command) <= old_schema.newest() {
-            send::<New, Old>(command).map_err(|error| stops("old", command, &error))?;
+            send::<New, Old>(command).map_err(|error| needs_version(stops("old", command, &error)))?;
         }
     }
     Ok(())
@@ -52,6 +53,14 @@ fn send<From: Application, To: Application>(command: &CommandOf<From>) -> Result
     let mut bytes = Vec::new();
     <CodecOf<From> as EntryCodec<TypesOf<From>>>::encode_command(command, &mut bytes)?;
     <CodecOf<To> as EntryCodec<TypesOf<To>>>::decode_command(bytes.into())
+}
+
+/// Adds the remedy, unless the codec has given it.
+fn needs_version(mut failure: Failure) -> Failure {
+    if !failure.text.contains("`command_version`") {
+        failure.text += "; give the command a new schema version, in both `SCHEMA` and `command_version`";
+    }
+    failure
 }
 
 fn stops(nodes: &str, command: &dyn std::fmt::Debug, error: &CodecError) -> Failure {

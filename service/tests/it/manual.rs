@@ -1,7 +1,10 @@
 //! The examples of the pages on testing and changing a service, and the module `testing`.
 
-use openconsensus_service::testing::{Cluster, check_round_trip, check_upgrade};
-use openconsensus_service::{Application, BoxError, InMemory, RemovedField, Schema, Stamp, State};
+use openconsensus_service::BoxError;
+use openconsensus_service::testing::Cluster;
+use openconsensus_service::testing::check_round_trip;
+use openconsensus_service::testing::check_upgrade;
+use openconsensus_service::{Application, InMemory, RemovedField, Schema, Stamp, State};
 use serde::{Deserialize, Serialize};
 
 use crate::common::{Add, Counters, add};
@@ -109,11 +112,28 @@ release! {
     const SCHEMA: Schema = Schema::new("counters", 1..=2);
     fn command_version(_: &Add) -> u32 { 2 }
 }
+release! { put { kind: Put } }
+release! { put_or_clear { pub(super) kind: PutOrClear } }
+release! { narrow { amount: u32 } }
+release! { wide { pub(super) amount: u64 } }
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+enum Put {
+    #[default]
+    Put,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+enum PutOrClear {
+    #[default]
+    Put,
+    Clear,
+}
 
 #[test]
 fn the_release_can_be_rolled_out_and_back() -> Result<(), BoxError> {
-    let old = [v1::Add { name: "a".into(), amount: 1 }];
-    let new = [v2::Add { name: "a".into(), amount: 1, limit: Some(10) }];
+    let old = [v1::Add { name: "a".into(), amount: i64::MIN }];
+    let new = [v2::Add { name: "a".into(), amount: i64::MAX, limit: Some(i64::MAX) }];
     Ok(check_upgrade::<v1::Counters, v2::Counters>(&old, &new)?)
 }
 
@@ -123,7 +143,11 @@ fn upgrade_check_names_each_change_that_would_stop_a_node() {
     let (mut unversioned, mut undeclared) = (unversioned::Add::default(), undeclared::Add::default());
     (unversioned.limit, undeclared.limit) = (Some(1), Some(1));
     let dropped = "would stop old nodes: this program would drop the field or key `limit`";
+    let (clear, large) = (put_or_clear::Add { kind: PutOrClear::Clear }, wide::Add { amount: u64::MAX });
+    let remedy = "a new schema version, in both `SCHEMA` and `command_version`";
     for (result, expected) in [
+        (check_upgrade::<put::Counters, put_or_clear::Counters>(&[put::Add::default()], &[clear]), remedy),
+        (check_upgrade::<narrow::Counters, wide::Counters>(&[narrow::Add::default()], &[large]), remedy),
         (check_upgrade::<Counters, always_written::Counters>(&old, &[]), dropped),
         (check_upgrade::<Counters, unversioned::Counters>(&old, &[unversioned]), dropped),
         (check_upgrade::<Counters, required::Counters>(&old, &[]), "stop new nodes: missing field `limit`"),
@@ -149,7 +173,11 @@ fn the_pages_show_this_code() {
             page.split("```").filter_map(|block| block.strip_prefix("rust,ignore\n")).collect();
         assert!(!blocks.is_empty());
         for block in blocks {
-            assert!(source.contains(&squeeze(block)), "this is not tested:\n{block}");
+            let (mut parts, code): (Vec<_>, Vec<_>) =
+                block.lines().partition(|line| line.starts_with("use "));
+            let code = code.concat();
+            parts.push(&code);
+            assert!(parts.iter().all(|part| source.contains(&squeeze(part))), "this is not tested:\n{block}");
         }
     }
 }
