@@ -78,7 +78,9 @@ impl HealthFault {
     /// What an operator should do, as a lowercase phrase.
     pub fn remedy(self) -> &'static str {
         match self {
-            Self::Unreachable => "check its process and its network path to the leader",
+            Self::Unreachable => {
+                "check its process, the errors that it logs, and its network path to the leader"
+            }
             Self::DataLost => "replace it with an empty node under a new id",
             Self::WrongAddress => "correct its address in the membership",
             Self::DiskStalled => "check the disk of its log, and replace the node if the disk has failed",

@@ -69,7 +69,7 @@ impl Report {
         let (id, is_active) = (one.member.id, self.peer(one.member.id).map(|peer| peer.active));
         let problem = one.problem.as_ref();
         if is_active == Some(false) {
-            let problem = problem.map(|problem| format!(": {}", problem.text)).unwrap_or_default();
+            let problem = self.contact_error(one);
             let remedy = self.remedy(one).map(|remedy| format!("; {remedy}")).unwrap_or_default();
             let text = format!("node {id} does not respond to the leader{problem}{remedy}");
             return Some(Remark { topic: Topic::Unreachable, text });
@@ -96,10 +96,20 @@ impl Report {
         let disk_full = one.status.as_ref().map(|_| HealthFault::DiskFull);
         let covered = [Some(HealthFault::DataLost), Some(HealthFault::WrongAddress), cut_off, disk_full];
         let is_new = move |fault: &&Fault| covered.iter().flatten().all(|known| known.name() != fault.name);
-        self.faults_of(one).into_iter().filter(is_new).map(|Fault { cause, remedy, .. }| Remark {
-            topic: Topic::Other,
-            text: format!("node {} is unhealthy: {cause}; {remedy}", one.member.id),
+        self.faults_of(one).into_iter().filter(is_new).map(|Fault { name, cause, remedy, .. }| {
+            let is_unreachable = name == HealthFault::Unreachable.name();
+            let error = if is_unreachable { self.contact_error(one) } else { String::new() };
+            let text = format!("node {} is unhealthy: {cause}{error}; {remedy}", one.member.id);
+            Remark { topic: Topic::Other, text }
         })
+    }
+
+    /// This client's error with a member, or else the leader's, such as an entry that the member cannot decode. It follows a colon,
+    /// and is empty if there is none.
+    fn contact_error(&self, one: &MemberReport) -> String {
+        let of_leader = || self.leader_status()?.peer_errors.iter().find(|error| error.id == one.member.id);
+        let text = one.problem.as_ref().map(|problem| &problem.text).or_else(|| Some(&of_leader()?.text));
+        text.map(|text| format!(": {text}")).unwrap_or_default()
     }
 
     /// Whether the leader has no contact with a member, and knows no other cause, such as a stalled disk.
@@ -180,25 +190,32 @@ mod tests {
 
     /// The leader's fault for a node that has moved comes and goes: each response clears it, and each failed dial sets it.
     #[test]
-    fn node_that_only_dials_out_gets_one_remark() {
+    fn node_that_the_leader_cannot_call_gets_one_remark() {
         let fault = Fault { name: HealthFault::Unreachable.name().into(), ..Fault::default() };
-        for (fault, cause, expected) in [
-            (None, Cause::Unreachable, "if it has moved"),
-            (Some(fault.clone()), Cause::Unreachable, "if it has moved"),
-            (Some(fault), Cause::Moved, "node 2: problem"),
+        for (active, fault, cause, expected) in [
+            (true, None, Some(Cause::Unreachable), "if it has moved"),
+            (true, Some(fault.clone()), Some(Cause::Unreachable), "if it has moved"),
+            (true, Some(fault.clone()), Some(Cause::Moved), "node 2: problem"),
+            (true, Some(fault.clone()), None, ": the leader's error; "),
+            (false, Some(fault.clone()), None, ": the leader's error; "),
+            (false, Some(fault), Some(Cause::Unreachable), ": problem; "),
         ] {
             let health = Some(NodeHealth { fault, ..NodeHealth::default() });
             let leader = NodeStatus {
                 id: 1,
                 role: "leader".into(),
-                peers: vec![PeerStatus { id: 2, active: true, health, ..PeerStatus::default() }],
-                peer_errors: vec![PeerError { id: 2, text: "connection refused".into() }],
+                peers: vec![PeerStatus { id: 2, active, health, ..PeerStatus::default() }],
+                peer_errors: vec![PeerError { id: 2, text: "the leader's error".into() }],
                 ..NodeStatus::default()
             };
             let member = |id| Member { id, ..Member::default() };
             let report = Report::new(vec![
                 MemberReport::new(member(1), Some(leader), None),
-                MemberReport::new(member(2), None, Some(Problem { cause, text: "problem".into() })),
+                MemberReport::new(
+                    member(2),
+                    None,
+                    cause.map(|cause| Problem { cause, text: "problem".into() }),
+                ),
             ]);
             let remarks = report.remarks();
             assert!(matches!(&remarks[..], [only] if only.text.contains(expected)), "{remarks:?}");
