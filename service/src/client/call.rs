@@ -105,6 +105,8 @@ struct Rejections {
     /// Since a member last may have got the request: the addresses that were tried, and why those that will never serve it will not.
     tried: BTreeMap<String, Option<String>>,
     wrong_cluster: Option<String>,
+    /// The error of each address where the latest attempt reached no member.
+    not_sent: BTreeMap<String, String>,
     /// The addresses where the latest attempt may have reached a member, with its error. The most recent is last.
     members: Vec<(String, String)>,
 }
@@ -113,6 +115,7 @@ impl Rejections {
     fn record<R>(&mut self, address: &str, attempt: &Attempt<R>) {
         let describe = |reason| format!("{address}: {reason}");
         self.members.retain(|(member, _)| member != address);
+        self.not_sent.remove(address);
         match attempt {
             Attempt::Retry { reason, .. } | Attempt::Busy(reason) => {
                 self.members.push((address.to_owned(), describe(reason)));
@@ -121,7 +124,10 @@ impl Rejections {
             Attempt::Unfit(reason) | Attempt::WrongCluster(reason) => {
                 self.tried.insert(for_clients(address).to_owned(), Some(describe(reason)));
             }
-            Attempt::NotSent(_) => _ = self.tried.insert(for_clients(address).to_owned(), None),
+            Attempt::NotSent(reason) => {
+                self.tried.insert(for_clients(address).to_owned(), None);
+                self.not_sent.insert(address.to_owned(), describe(reason));
+            }
             Attempt::Done(_) | Attempt::Failed(_) => {}
         }
         if let Attempt::WrongCluster(reason) = attempt {
@@ -148,7 +154,11 @@ impl Rejections {
     /// The error of a member says more than that of an address that is down, which `last` may be.
     fn into_error(mut self, waited: Duration, last: String) -> ClientError {
         let last = match (self.members.pop(), self.wrong_cluster) {
-            (None, Some(reason)) => return ClientError::Refused(reason),
+            (None, Some(reason)) => {
+                // One of them may be a node that serves no clients because of that other cluster.
+                let reasons = Vec::from_iter([reason].into_iter().chain(self.not_sent.into_values()));
+                return ClientError::Refused(reasons.join("; "));
+            }
             (None, None) => last,
             (Some((_, error)), Some(reason)) => format!("{error}; {reason}"),
             (Some((_, error)), None) => error,
