@@ -44,7 +44,7 @@ pub(super) fn claim(
     has_store: &dyn Fn(&Path) -> Result<bool>,
 ) -> Result<Claim> {
     let lock = LockGuard(if fixed.is_none() || retired::is_pending(dir)? { Some(lock(dir)?) } else { None });
-    if lock.is_some() {
+    if lock.0.is_some() {
         retired::finish(dir, store_files)?;
     }
     let is_new = !has_store(dir)?;
