@@ -29,6 +29,7 @@ impl System {
                 requests = self.settle_except(state, is_request);
             }
         }
+        assert!(!requests.is_empty(), "no voter has requested leadership: {state}");
         state.in_flight.extend(requests);
     }
 

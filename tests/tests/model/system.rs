@@ -298,7 +298,8 @@ impl System {
             self.settle(&mut state);
             assert_eq!(state.node(leader).engine.role(), RoleName::Leader, "{state}");
         }
-        if let (true, Some(leader)) = (self.shared_clock, self.led_by) {
+        // With priorities, this round would complete a transfer. The probations renew the lease instead.
+        if let (true, Some(leader)) = (self.shared_clock && self.priorities.is_empty(), self.led_by) {
             self.pass_time(&mut state);
             self.heartbeat(&mut state, leader);
             state.in_flight.retain(|_, envelope| envelope.from != 3 && envelope.to != 3);
