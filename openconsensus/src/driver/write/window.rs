@@ -13,13 +13,16 @@ const HORIZON_MIN: Duration = Duration::from_secs(1);
 const HORIZONS_PER_STALL_TIMEOUT: u32 = 5;
 
 /// Time outside `apply` counts at a fraction: much of it is the latency of fsync and links, which a smaller window would not shorten.
-const TOTAL_TIME_DIVISOR: u32 = 2;
+const TOTAL_TIME_PERCENT: u32 = 67;
+
+/// A node counts as slow, or sheds, for this many horizons. In steady overload, the next measurement has ended by then.
+const LASTING_HORIZONS: u32 = 2;
 
 /// A node is slow once a measurement takes this fraction of the horizon.
 const SLOW_DIVISOR: u32 = 4;
 
-/// The limit before the first measurement.
-const INITIAL: Load = Load { commands: 64, bytes: 8 << 20 };
+/// The limit before the first measurement. The groups of a host each start with it, so it must be small beside their shared links.
+const INITIAL: Load = Load { commands: 64, bytes: 1 << 20 };
 
 /// One measurement raises the limit to at most this multiple of what it has seen.
 const GROWTH_MAX: u64 = 16;
@@ -124,8 +127,7 @@ impl Window {
     /// Advances the measurement, and starts the next if writes are in flight. Returns how soon the node may turn out to be slow.
     pub(super) fn update(&mut self, clocks: Clocks, totals: Totals) -> Option<Duration> {
         let horizon = HORIZON_MIN.max(clocks.stall_timeout / HORIZONS_PER_STALL_TIMEOUT);
-        // In steady overload, the next measurement has ended by then.
-        let lasts_until = clocks.now + horizon * TOTAL_TIME_DIVISOR;
+        let lasts_until = clocks.now + horizon * LASTING_HORIZONS;
         if self.slow_until.take_if(|until| *until <= clocks.now).is_some() {
             self.usual = Duration::ZERO;
         }
@@ -194,7 +196,7 @@ impl Probe {
         let total_time = clocks.now.saturating_duration_since(self.clocks.now);
         Sample {
             horizon,
-            elapsed: (total_time / TOTAL_TIME_DIVISOR)
+            elapsed: (total_time * TOTAL_TIME_PERCENT / 100)
                 .max(clocks.applying.saturating_sub(self.clocks.applying)),
             completed: totals.completed - self.totals.completed,
             used: totals.taken - self.totals.completed,

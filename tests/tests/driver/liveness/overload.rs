@@ -68,10 +68,10 @@ fn leadership_stays_if_all_nodes_apply_equally_slowly() {
 fn leadership_settles_if_leading_makes_apply_slow() {
     in_both_modes(async |fleet| {
         fleet.bootstrap(1, &VOTERS).await.write(1).await.unwrap();
-        // The followers keep up, so each leader sees a better voter.
+        // The followers keep up, so each leader sees a better voter. One entry exceeds the stall timeout, because a node admits no backlog that would.
         let burden = |leader| {
             for id in VOTERS {
-                let entry_time = ms(if id == leader { 1000 } else { 100 });
+                let entry_time = ms(if id == leader { 6000 } else { 100 });
                 fleet.replica(1, id).unwrap().apply_faults.slow_down_entries(entry_time);
             }
         };
