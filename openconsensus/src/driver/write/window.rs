@@ -170,6 +170,8 @@ impl Window {
             self.measured = match (sample.is_slow(), sample.horizon <= sample.elapsed) {
                 (_, true) => supported,
                 (true, false) => supported.max(self.measured.min(sample.used + INITIAL)),
+                // On a slow node, it may only have seen the end of a batch that had waited long.
+                (false, false) if self.is_slow() => self.measured,
                 (false, false) => supported.max(self.measured),
             };
         }
