@@ -83,7 +83,8 @@ impl<C: TypeConfig> Engine<C> {
         let last = cx.log.last().index;
         if last <= cx.log.committed() && !cx.log.membership().is_witness(cx.id) {
             leader.commit_watch = CommitWatch { reached: last, matched: last, ..CommitWatch::default() };
-            return;
+            // The state machine may still be late.
+            return self.note_delay(now, Duration::ZERO);
         }
         let matched = leader.quorum_matched(&cx, Progress::matched);
         let reached = self.reached(now, matched);

@@ -42,7 +42,10 @@ async fn overload(
             }
             fleet.world.let_pass(TIMEOUT).await;
         }
-        assert!(fleet.config.tuning.write_stall_timeout_ms <= delay_ms, "{delay_ms} ms is no overload");
+        assert!(
+            fleet.config.tuning.write_stall_timeout_ms <= delay_ms,
+            "{delay_ms} ms is no overload: {leaders:?}"
+        );
         leaders
     };
     join(join_all((0..clients).map(client)), observer).await.1
@@ -71,12 +74,12 @@ fn leadership_settles_if_leading_makes_apply_slow() {
         // The followers keep up, so each leader sees a better voter. One entry exceeds the stall timeout, because a node admits no backlog that would.
         let burden = |leader| {
             for id in VOTERS {
-                let entry_time = ms(if id == leader { 6000 } else { 100 });
+                let entry_time = ms(if id == leader { 8000 } else { 100 });
                 fleet.replica(1, id).unwrap().apply_faults.slow_down_entries(entry_time);
             }
         };
         let time = fleet.recovery_max() * 8;
-        let leaders = overload(fleet, 8, time, burden).await;
+        let leaders = overload(fleet, 1, time, burden).await;
         assert!(leaders.iter().all(|(since, _)| *since < time / 2), "{:?}: {leaders:?}", fleet.mode);
     });
 }
