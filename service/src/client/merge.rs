@@ -24,7 +24,8 @@ use task::{NotApplied, Queued};
 /// A larger command gains nothing from sharing a request, and would delay the others.
 const MERGED_BYTES_MAX: usize = 16 << 10;
 
-const BACKLOGGED: &str = "busy: this client has more writes than the cluster completes within their timeout";
+const BACKLOGGED: &str =
+    "busy: this client has more writes than the cluster completes in time; back off and retry";
 
 /// The responses of a stream.
 pub type Responses<T> = BoxStream<'static, Result<T, Status>>;
