@@ -107,7 +107,7 @@ pub struct Engine<C: TypeConfig> {
     /// What this node committed in its latest leadership, if that required zones.
     final_commit: Option<Box<FinalCommit>>,
     setback: Option<Box<Setback>>,
-    /// The peers that have responded to a heartbeat, or campaigned, since this node last stopped leading.
+    /// The peers that have responded to a heartbeat, or taken part in an election, since this node last stopped leading.
     late_responders: BTreeSet<C::NodeId>,
     apply_delay: ApplyDelay,
     sent_report: SentReport,

@@ -269,7 +269,7 @@ impl<C: TypeConfig> Engine<C> {
         last: LogId,
     ) {
         self.notify_if_removed(from, campaign);
-        self.note_rival(from);
+        self.note_live_voter(from);
         let rejection = Body::VoteResponse { kind, campaign, granted: false };
         // An empty store never votes: it may replace a wiped one that had voted and acknowledged entries.
         if self.log.membership().is_empty() {
@@ -344,6 +344,7 @@ impl<C: TypeConfig> Engine<C> {
         campaign_id: u64,
         granted: bool,
     ) {
+        self.note_live_voter(from);
         let (Role::PreCandidate(campaign) | Role::Candidate(campaign)) = &mut self.role else { return };
         if campaign.id != campaign_id || campaign.kind != kind {
             // The last responses to a successful pre-vote arrive during the vote, and are not late.

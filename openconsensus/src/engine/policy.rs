@@ -48,8 +48,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// A voter that campaigns is alive too, although no heartbeat of this former leader may have reached it.
-    pub(super) fn note_rival(&mut self, from: C::NodeId) {
+    /// A voter that requests or casts a vote is alive too, although no heartbeat of this former leader may be late for it. Both count: some
+    /// voters do not hear this node, and none asks a removed leader for its vote.
+    pub(super) fn note_live_voter(&mut self, from: C::NodeId) {
         if self.voted_for == Some(self.id) && self.log.membership().is_voter(from) {
             self.late_responders.insert(from);
         }

@@ -245,6 +245,31 @@ fn leader_with_congested_links_is_not_reelected() {
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
 }
 
+/// The leader has appended its own removal, so no voter asks for its vote. Only their responses show that they are alive.
+#[test]
+fn removed_leader_with_congested_links_is_not_reelected() {
+    let mut cluster = led_by_node_1(4);
+    cluster.crash(4);
+    cluster.change(1, MembershipChange::Remove([1].into()));
+    let queue = RefCell::new(VecDeque::new());
+    let enqueue = |msg: &Letter| {
+        let is_congested = (msg.from, msg.to) == (1, 3);
+        queue.borrow_mut().extend((is_congested && !msg.is_append()).then(|| msg.clone()));
+        is_congested
+    };
+    let mut since_step_down = 0;
+    while since_step_down <= ELECTION_TIMEOUT_MS {
+        cluster.run_but(90, enqueue);
+        queue.borrow_mut().drain(..1).for_each(|msg| cluster.deliver(msg));
+        since_step_down += if cluster.is_leader(1) { 0 } else { 90 };
+    }
+    let term = cluster.term(1);
+    queue.take().into_iter().for_each(|msg| cluster.deliver(msg));
+    cluster.run(4 * ELECTION_TIMEOUT_MS);
+    assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
+    assert_eq!(cluster.term(2), term + 1, "{}", cluster.describe());
+}
+
 #[test]
 fn late_responses_do_not_delay_the_only_voter_that_can_win() {
     let mut cluster = led_by_node_1(3);
