@@ -21,6 +21,9 @@ const LASTING_HORIZONS: u32 = 2;
 /// A node is slow once a measurement takes this fraction of the horizon.
 const SLOW_DIVISOR: u32 = 4;
 
+/// A measurement that has taken this multiple of the previous one lowers the limit before it ends.
+const UNUSUAL_FACTOR: u32 = 2;
+
 /// The limit before the first measurement. The groups of a host each start with it, so it must be small beside their shared links.
 const INITIAL: Load = Load { commands: 64, bytes: 1 << 20 };
 
@@ -147,7 +150,7 @@ impl Window {
                     self.sheds_until = Some(lasts_until);
                 }
                 self.finish(&sample);
-            } else if sample.is_slow() && 2 * self.usual < sample.elapsed {
+            } else if sample.is_slow() && UNUSUAL_FACTOR * self.usual < sample.elapsed {
                 // The rate may have dropped, and a whole measurement would take too long to show it.
                 self.limit = self.measured.min(sample.scaled() + INITIAL);
             } else {

@@ -12,7 +12,10 @@ use tokio::time::Instant;
 const SHORT_WAIT: Duration = Duration::from_millis(250);
 const TIMEOUT_DIVISOR: u32 = 4;
 
-/// The queue counts as overloaded for this long after a rejection.
+/// One stall among this many round trips rejects nothing, because only the fastest counts.
+const ROUND_TRIPS: usize = 4;
+
+/// The queue counts as overloaded for this long after it has rejected a write that is as patient as the last admitted one.
 const OVERLOAD_TIME: Duration = Duration::from_secs(2);
 
 /// Callers with timeouts of their own show an overload by abandoning more than one write for this many that complete.
@@ -28,8 +31,10 @@ pub(super) struct Backlog(Mutex<State>);
 struct State {
     /// In round trips of the stream.
     length: f64,
-    /// The latest round trips. Only the fastest counts, so that one stall rejects nothing.
-    round_trips: [Duration; 4],
+    /// The latest round trips.
+    round_trips: [Duration; ROUND_TRIPS],
+    /// The timeout of the write that was admitted last.
+    last_timeout: Duration,
     /// Rises with each abandoned write, and falls with each completed one.
     impatience: u32,
     overloaded_until: Option<Instant>,
@@ -51,11 +56,16 @@ impl Backlog {
         let wait = state.round_trips.into_iter().min().unwrap_or_default().mul_f64(queued);
         let is_overloaded = ABANDONED_MIN * COMPLETED_PER_ABANDONED <= state.impatience
             || state.overloaded_until.is_some_and(|until| now < until);
-        if wait > if is_overloaded { SHORT_WAIT.min(timeout / TIMEOUT_DIVISOR) } else { timeout } {
-            state.overloaded_until = Some(now + OVERLOAD_TIME);
+        let wait_max = if is_overloaded { SHORT_WAIT.min(timeout / TIMEOUT_DIVISOR) } else { timeout };
+        if wait_max < wait {
+            // A queue that is too long for one impatient caller may suit the others.
+            if state.last_timeout <= timeout {
+                state.overloaded_until = Some(now + OVERLOAD_TIME);
+            }
             return None;
         }
         state.length += length;
+        state.last_timeout = timeout;
         Some(Admitted { backlog: self, length, is_complete: false })
     }
 
@@ -102,7 +112,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(10);
 
-    fn measured(round_trips_ms: [u64; 4]) -> Backlog {
+    fn measured(round_trips_ms: [u64; ROUND_TRIPS]) -> Backlog {
         let backlog = Backlog::default();
         round_trips_ms.into_iter().for_each(|ms| backlog.on_response(Duration::from_millis(ms)));
         backlog
@@ -123,6 +133,14 @@ mod tests {
         assert_eq!(admitted.len(), 4);
         admitted.into_iter().for_each(Admitted::complete);
         assert_eq!(fill(&backlog, now + 2 * OVERLOAD_TIME).len(), 82);
+    }
+
+    #[test]
+    fn an_impatient_write_does_not_shorten_the_queue_of_patient_ones() {
+        let (backlog, now) = (measured([125; 4]), Instant::now());
+        let waiting: Vec<_> = (0..10).map(|_| backlog.admit(now, 1.0, TIMEOUT).unwrap()).collect();
+        assert!(backlog.admit(now, 1.0, Duration::from_millis(100)).is_none());
+        assert_eq!(waiting.len() + fill(&backlog, now).len(), 82);
     }
 
     #[test]
