@@ -42,10 +42,12 @@ pub fn format_id(id: ClusterId) -> String {
 ///
 /// The text is malformed or all zero.
 pub fn parse_id(text: &str) -> Result<ClusterId, ParseIdError> {
-    let digits = text.replace('-', "");
-    let is_valid = digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let bits = u128::from_str_radix(&digits, 16).ok().filter(|bits| is_valid && *bits != 0);
-    bits.map(ClusterId::new).ok_or(ParseIdError)
+    let (mut bits, mut digits) = (0_u128, 0_usize);
+    for byte in text.bytes().filter(|byte| *byte != b'-') {
+        bits = bits << 4 | u128::from(char::from(byte).to_digit(16).ok_or(ParseIdError)?);
+        digits += 1;
+    }
+    (digits == 32 && bits != 0).then(|| ClusterId::new(bits)).ok_or(ParseIdError)
 }
 
 /// An error from [`parse_id`].

@@ -1,6 +1,7 @@
 //! One call: making attempts where the router says, interpreting each response, and deciding whether to retry.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -219,7 +220,9 @@ impl Connection {
         let deadline = started + plan.timeout.min(limit);
         let mut backoff = Backoff::new(self.options.back_off_min, self.options.back_off_max);
         let mut rejections = Rejections::default();
-        self.check_endpoints(plan.target).boxed().await?;
+        if self.needs_check(plan.target) {
+            self.check_endpoints(plan.target).boxed().await?;
+        }
         loop {
             let Some(address) = self.address_for(plan.target) else {
                 return Err(ClientError::Refused("no endpoints: pass at least one host:port".into()));
@@ -296,9 +299,11 @@ impl Connection {
                 std::future::pending::<()>().await;
             }
         };
+        // Pinned first, because each wrapper would copy this large future.
+        let sent = pin!(send(node));
         let response = tokio::select! {
             biased;
-            response = LEASE.scope(lease.clone(), timeout_at(deadline, send(node))) => response.ok(),
+            response = LEASE.scope(lease.clone(), timeout_at(deadline, sent)) => response.ok(),
             () = abandoned => None,
         };
         let Some(response) = response else {
@@ -333,7 +338,7 @@ impl Connection {
             let (node, forward) = lease.open(self.identity.pin_for(plan.target)).await?;
             // Such a request is never sent twice, so a node that has hung since its last response must not get it.
             if plan.safety == Safety::Write && matches!(plan.target, Target::Leader | Target::Any) {
-                drop(self.ping(node.clone()).await);
+                drop(self.ping(node.clone()).boxed().await);
             }
             Ok((node, forward))
         };

@@ -164,11 +164,14 @@ impl Connections {
     }
 
     fn set_timer(&self, state: &mut State, now: Time) {
-        let Some(due) = state.router.next_poll(now) else { return };
         // A timer is also finished if its runtime has shut down.
-        if state.timer.as_ref().is_some_and(|(task, set)| *set <= due && !task.is_finished()) {
+        let fires_by =
+            |due| state.timer.as_ref().is_some_and(|(task, set)| *set <= due && !task.is_finished());
+        // The router is never due before the next tick, so a busy client need not ask it.
+        if fires_by(now + self.0.timing.tick()) {
             return;
         }
+        let Some(due) = state.router.next_poll(now).filter(|due| !fires_by(*due)) else { return };
         let Ok(runtime) = Handle::try_current() else { return };
         let (pool, instant) = (Arc::downgrade(&self.0), self.0.epoch + due);
         let task = runtime.spawn(async move {

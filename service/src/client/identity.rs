@@ -60,11 +60,15 @@ impl Connection {
         self.check_endpoints(Target::Any).await
     }
 
+    pub(super) fn needs_check(&self, target: Target<'_>) -> bool {
+        let has_one_node = matches!(target, Target::Once(_)) || self.endpoints().len() < 2;
+        !has_one_node && !self.identity.is_checked.load(Ordering::Acquire)
+    }
+
     /// Before the first call, verifies that the endpoints that respond promptly belong to one cluster, and skips
     /// the others.
     pub(super) async fn check_endpoints(&self, target: Target<'_>) -> Result<(), ClientError> {
-        let has_one_node = matches!(target, Target::Once(_)) || self.endpoints().len() < 2;
-        if has_one_node || self.identity.is_checked.load(Ordering::Acquire) {
+        if !self.needs_check(target) {
             return Ok(());
         }
         // A task completes the check even if every caller gives up earlier.

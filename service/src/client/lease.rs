@@ -70,6 +70,9 @@ impl Wire {
     }
 
     async fn opened(&self) -> Result<(), Status> {
+        if let Some(opened) = self.opened.borrow().clone() {
+            return opened;
+        }
         let mut changes = self.opened.subscribe();
         let opened = changes.wait_for(Option::is_some).await.ok().and_then(|opened| opened.clone());
         opened.expect("the wire owns the sender")

@@ -306,7 +306,7 @@ impl Router {
         actions
     }
 
-    /// When to [`poll`](Self::poll) next, unless another method is called first.
+    /// When to [`poll`](Self::poll) next, unless another method is called first. At least a tick after `now`.
     pub(super) fn next_poll(&self, now: Time) -> Option<Time> {
         let route = self.route_link(now);
         let due = |(id, link): (&LinkId, &Link)| {

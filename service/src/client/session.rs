@@ -3,6 +3,7 @@
 use std::num::NonZero;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures::FutureExt as _;
 use openconsensus::{NumberedWrite, SessionNumbers};
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
@@ -46,9 +47,14 @@ impl Connection {
     ///
     /// `Unavailable` if no node responds in time.
     pub async fn session(&self) -> Result<Arc<SessionNumbers>, ClientError> {
-        if let Some(session) = self.session.get() {
-            return Ok(session);
+        match self.session.get() {
+            Some(session) => Ok(session),
+            // Boxed, so that the future of a write stays small.
+            None => self.start_session().boxed().await,
         }
+    }
+
+    async fn start_session(&self) -> Result<Arc<SessionNumbers>, ClientError> {
         let deadline = Instant::now() + self.timeout();
         // The wait is bounded, because the future that holds the lock may no longer be polled.
         let wait = self.options().attempt_timeout.min(self.timeout() / 2);
