@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use openconsensus_store_common::files::sync_dir as sync_directory;
 use openconsensus_store_common::watch::{self, Anchor};
-use openconsensus_store_common::{About, Identity, OpenError, files};
+use openconsensus_store_common::{About, Identity, LockGuard, OpenError, files};
 use openconsensus_store_state::record::{encode, seal, take, unseal};
 use openconsensus_store_state::snapshot::Current;
 use openconsensus_store_state::{Codec, SendConfig};
@@ -27,7 +27,7 @@ pub(crate) struct Header<C: SendConfig> {
 /// The locked directory.
 pub(crate) struct Directory {
     path: PathBuf,
-    lock: File,
+    _lock: LockGuard<File>,
     lock_anchor: Anchor,
 }
 
@@ -60,8 +60,9 @@ impl Directory {
             Err(TryLockError::WouldBlock) => return Err(OpenError::Locked { file: path.into() }),
             Err(TryLockError::Error(error)) => return Err(About(&file).io(error)),
         }
+        let lock = LockGuard(lock);
         let lock_anchor = Anchor::new(&file).map_err(|error| About(&file).io(error))?;
-        let directory = Self { path: path.into(), lock, lock_anchor };
+        let directory = Self { path: path.into(), _lock: lock, lock_anchor };
         files::sync_tree(path).map_err(|error| About(path).io(error))?;
         Ok(directory)
     }
@@ -134,13 +135,6 @@ impl Directory {
     pub(crate) fn clean(&self, generation: u64) -> io::Result<()> {
         let mut others = generations(&self.path)?.into_iter().filter(|other| *other != generation);
         others.try_for_each(|other| fs::remove_dir_all(self.database(other)))
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        // Closing is not enough while a forked child has a copy of the descriptor.
-        let _ = self.lock.unlock();
     }
 }
 

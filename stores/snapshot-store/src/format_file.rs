@@ -5,14 +5,14 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use openconsensus_store_common::watch::Anchor;
-use openconsensus_store_common::{About, OpenError, files};
+use openconsensus_store_common::{About, LockGuard, OpenError, files};
 
 const MAGIC: &[u8] = b"openconsensus snapshot store";
 const VERSION: u32 = 1;
 
 /// The open and locked file.
 pub(crate) struct FormatFile {
-    file: File,
+    file: LockGuard<File>,
     anchor: Anchor,
 }
 
@@ -38,8 +38,8 @@ impl FormatFile {
             TryLockError::Error(error) => about.io(error),
         })?;
         let anchor = Anchor::new(path).map_err(|error| about.io(error))?;
-        let (mut locked, mut bytes) = (Self { file, anchor }, Vec::new());
-        locked.file.read_to_end(&mut bytes).map_err(|error| about.io(error))?;
+        let (mut locked, mut bytes) = (Self { file: LockGuard(file), anchor }, Vec::new());
+        locked.file.0.read_to_end(&mut bytes).map_err(|error| about.io(error))?;
         let body = match bytes.split_last_chunk() {
             Some((body, sum)) if crc32fast::hash(body) == u32::from_le_bytes(*sum) => body,
             Some(_) | None => return Err(about.damaged("its checksum is wrong")),
@@ -53,12 +53,5 @@ impl FormatFile {
             }),
             None => Err(about.foreign("it does not belong to a snapshot store")),
         }
-    }
-}
-
-impl Drop for FormatFile {
-    fn drop(&mut self) {
-        // Closing is not enough while a child process that is being spawned shares the descriptor.
-        let _ = self.file.unlock();
     }
 }
