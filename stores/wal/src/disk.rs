@@ -109,6 +109,15 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// [`sync_data`](Self::sync_data) returns.
     fn write_at(&self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()>;
 
+    /// Extends the file to `len` with zeros that have their disk space, without writing them, like `fallocate`. Not durable until
+    /// [`sync_data`](Self::sync_data) returns.
+    ///
+    /// The default fails with [`Unsupported`](io::ErrorKind::Unsupported). The log then writes the zeros.
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        let _ = len;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Makes the data and the file length durable, like `fdatasync`.
     fn sync_data(&self) -> io::Result<()>;
 }

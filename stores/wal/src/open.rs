@@ -16,7 +16,7 @@ use crate::options::WalOptions;
 use crate::scan::{End, Owner, Scan, open_file, scan};
 use crate::seal;
 use crate::segment::{BlockReader, OpenSegment, Segment};
-use crate::segment_pool::{SegmentAllocator, SegmentPool, write_zeros};
+use crate::segment_pool::{Fill, SegmentAllocator, SegmentPool, write_zeros};
 use crate::shared::{Group, Shared};
 use crate::writer::Writer;
 
@@ -142,7 +142,7 @@ fn create<D: Disk>(disk: &Arc<D>, owner: &Owner<'_>, options: &WalOptions) -> Re
     let begin = frame(header.id(), frame_header, &begin_body(0, &[]));
     let path = disk.path(&segment_name(1));
     let files = Arc::new(FileCache::new(disk.clone()));
-    let created = SegmentAllocator::new(files, header, 1).allocate(&begin, &|| true);
+    let created = SegmentAllocator::new(files, header, 1).allocate(&begin, Fill::Write, &|| true);
     created.map_err(|error| About(&path).io(error))?;
     scan(&**disk, Some(owner))?.ok_or_else(|| About(&path).damaged("it disappeared after its creation"))
 }

@@ -20,6 +20,16 @@ const ZEROS_BYTES: usize = 256 << 10;
 /// pages.
 const ZEROS_SYNC_BYTES: u64 = 512 << 10;
 
+/// How a new segment gets its zeros.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Fill {
+    /// They are written, so that later writes change no file system metadata. That makes small fsyncs faster.
+    #[default]
+    Write,
+    /// Their space is only allocated. Writing them would take half of the bandwidth that large writes need.
+    Allocate,
+}
+
 /// Creates, recycles and removes segment files.
 ///
 /// A segment is prepared under a temporary name. Then the file is fsynced, it is renamed, and the directory is fsynced.
@@ -72,9 +82,10 @@ impl SegmentAllocator {
     pub(crate) fn allocate(
         &mut self,
         first_frame: &[u8],
+        fill: Fill,
         is_wanted: &dyn Fn() -> bool,
     ) -> io::Result<OpenSegment> {
-        let allocated = self.fill(first_frame, is_wanted);
+        let allocated = self.fill(first_frame, fill, is_wanted);
         if allocated.is_err() {
             // Free the space of the partial file, since the disk may be full.
             let _ = self.disk.remove(&temporary_name(TEMPORARY_NUMBER));
@@ -82,7 +93,12 @@ impl SegmentAllocator {
         allocated
     }
 
-    fn fill(&mut self, first_frame: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<OpenSegment> {
+    fn fill(
+        &mut self,
+        first_frame: &[u8],
+        fill: Fill,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> io::Result<OpenSegment> {
         let file = match self.prepared.take() {
             Some(file) => file,
             None => self.create(|name| self.files.create(name))?,
@@ -90,7 +106,10 @@ impl SegmentAllocator {
         let header = SegmentHeader { number: self.next_number, is_blank: true, ..self.header.clone() };
         let bytes = [&header.encode(), first_frame].concat();
         file.write_at(0, &[IoSlice::new(&bytes)])?;
-        write_zeros(&*file, bytes.len() as u64, header.segment_bytes, is_wanted)?;
+        // If the disk is full or broken, writing fails too.
+        if fill == Fill::Write || file.allocate(header.segment_bytes).is_err() {
+            write_zeros(&*file, bytes.len() as u64, header.segment_bytes, is_wanted)?;
+        }
         self.publish(&temporary_name(TEMPORARY_NUMBER), file, &header)
     }
 
@@ -199,6 +218,8 @@ struct State {
     spares: VecDeque<OpenSegment>,
     /// Oldest first. Each is durably removed before the next, so that a crash leaves no gap in the segment numbers.
     obsolete: VecDeque<Arc<Segment>>,
+    /// What suits the writes of the last full segment.
+    fill: Fill,
     /// Preallocation failed. It is retried when a spare is taken.
     allocation_failed: bool,
     /// Removing the oldest segment failed. It is retried when a spare is taken or more segments are released.
@@ -265,15 +286,16 @@ impl SegmentPool {
     fn retire_or_allocate(&self, allocator: &mut SegmentAllocator) -> io::Result<()> {
         let mut state = lock(&self.state);
         let old = if state.removal_failed { None } else { state.obsolete.pop_front() };
-        let is_wanted = state.spares.len() < self.spares_max;
+        let (is_wanted, fill) = (state.spares.len() < self.spares_max, state.fill);
         drop(state);
         allocator.prepare();
         let Some(old) = old else {
             let number = allocator.next_number;
-            let allocated = allocator.allocate(&[], &|| !lock(&self.state).is_stopped).map_err(|error| {
-                let what = format!("cannot allocate log segment {number}: {error}");
-                io::Error::new(error.kind(), what)
-            });
+            let allocated =
+                allocator.allocate(&[], fill, &|| !lock(&self.state).is_stopped).map_err(|error| {
+                    let what = format!("cannot allocate log segment {number}: {error}");
+                    io::Error::new(error.kind(), what)
+                });
             lock(&self.state).spares.push_back(allocated?);
             allocator.prepare();
             return Ok(());
@@ -292,8 +314,9 @@ impl SegmentPool {
         Ok(())
     }
 
-    /// Takes the next segment. If there is no spare, allocates one, and retries once on failure.
-    pub(crate) fn take(&self) -> io::Result<OpenSegment> {
+    /// Takes the next segment. If there is no spare, allocates one, and retries once on failure. `fill` applies to new segments from now on.
+    pub(crate) fn take(&self, fill: Fill) -> io::Result<OpenSegment> {
+        lock(&self.state).fill = fill;
         if let Some(segment) = self.take_spare() {
             return Ok(segment);
         }

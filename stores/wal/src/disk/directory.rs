@@ -213,6 +213,12 @@ impl DiskFile for FolderFile {
         Ok(())
     }
 
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        use rustix::fs::{FallocateFlags, fallocate};
+        Ok(rustix::io::retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), 0, len))?)
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }
@@ -238,6 +244,21 @@ mod tests {
         assert_eq!(file.read_at(0, &mut found).unwrap(), 5003);
         assert_eq!((&found[..3], &found[3..5003]), (&[0; 3][..], &bytes[..]));
         assert_eq!(file.read_at(5003, &mut found).unwrap(), 0);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn allocation_keeps_the_data_and_adds_zeros_with_disk_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = Folder::new(dir.path()).create("a").unwrap();
+        file.write_at(0, &[IoSlice::new(b"one")]).unwrap();
+        match file.allocate(1 << 20) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => return,
+            allocated => allocated.unwrap(),
+        }
+        let path = dir.path().join("a");
+        assert!(std::fs::read(&path).unwrap() == [&b"one"[..], &vec![0; (1 << 20) - 3]].concat());
+        assert_eq!(room::hole_bytes(&path).unwrap(), 0);
     }
 
     #[test]

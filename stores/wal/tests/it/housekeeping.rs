@@ -10,7 +10,7 @@ use openconsensus_wal::disk::Disk;
 use openconsensus_wal::inspect::verify;
 use openconsensus_wal::{WalLog, WalOptions};
 
-use crate::disk::{Operation, SimDisk};
+use crate::disk::{Operation, SimDisk, Survival};
 use crate::helpers::{Opened, Raw, Setting, identity, open, options, wait_for_mark};
 use crate::model::command;
 
@@ -19,6 +19,28 @@ const SEGMENT_BYTES: usize = 65_536;
 fn append(log: &mut WalLog<Kv, Raw>, index: u64, value_bytes: usize) -> std::io::Result<()> {
     let log_id = LogId::new(1, index);
     block_on(log.append(vec![Entry::new(log_id, command(log_id, value_bytes))].into(), 0))
+}
+
+#[test]
+fn only_large_writes_get_segments_without_written_zeros() {
+    const SEGMENT_BYTES: usize = 512 << 10;
+    let disk = SimDisk::default();
+    let Opened { mut log, .. } = open(&disk, SEGMENT_BYTES).unwrap();
+    let mut last = 0;
+    let mut fill_segments = |count: usize, value_bytes| {
+        let (files, allocations) = (disk.names().len(), disk.allocations());
+        while disk.names().len() < files + count {
+            last += 1;
+            append(&mut log, last, value_bytes).unwrap();
+        }
+        disk.allocations() - allocations
+    };
+    assert_eq!(fill_segments(2, 30_000), 0);
+    assert!(1 <= fill_segments(3, 200_000));
+    fill_segments(2, 30_000);
+    assert_eq!(fill_segments(2, 30_000), 0);
+    let crashed = disk.point().survive(Survival::Nothing);
+    assert_eq!(open(&crashed, SEGMENT_BYTES).unwrap().found.last(), LogId::new(1, last));
 }
 
 /// A transient failure to remove a segment must not resurface when the log later needs a new one.

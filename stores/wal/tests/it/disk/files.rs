@@ -65,6 +65,8 @@ struct Inner {
     operations: Time,
     /// Each operation, and whether it succeeded.
     log: Vec<(Operation, bool)>,
+    /// The calls of `allocate` so far.
+    allocations: usize,
     is_recording: bool,
     points: Vec<CrashPoint>,
     acknowledged: usize,
@@ -205,6 +207,11 @@ impl SimDisk {
     /// The number of operations so far.
     pub(crate) fn operations(&self) -> Time {
         self.lock_state().operations
+    }
+
+    /// How many files have been extended without a write.
+    pub(crate) fn allocations(&self) -> usize {
+        self.lock_state().allocations
     }
 
     /// The operations after the first `from`, and whether each succeeded.
@@ -504,6 +511,13 @@ impl DiskFile for SimFile {
         };
         let what = || format!("writing {} bytes at {offset} of file {file}", data.len());
         inner.end(Operation::Write, result, what)
+    }
+
+    /// Behaves as a write of the zeros, which a crash or a full disk may cut short.
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        let end = self.len_bytes()?;
+        self.lock_state().allocations += 1;
+        self.write_at(end, &[IoSlice::new(&vec![0; usize::try_from(len - end).unwrap()])])
     }
 
     fn sync_data(&self) -> io::Result<()> {
