@@ -17,8 +17,8 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse, WriteOption,
 };
 use openraft::{AnyError, Config, EmptyNode, OptionalSend, RaftNetworkFactory, ServerState, SnapshotPolicy};
 
@@ -70,10 +70,7 @@ impl NetStreamAppend<Types> for Connection {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -200,7 +197,7 @@ impl Client for Raft {
     }
 
     async fn write_many(&self, payloads: Vec<Payload>) -> Result<(), Failure> {
-        let mut responses = self.client_write_many(payloads).await?;
+        let mut responses = self.client_write_many(payloads, WriteOption::default()).await?;
         while let Some(response) = responses.try_next().await? {
             response?;
         }

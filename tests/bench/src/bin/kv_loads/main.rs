@@ -33,8 +33,8 @@ enum Args {
     LargeState {
         #[command(flatten)]
         common: Common,
-        /// The number of puts
-        #[arg(long, default_value_t = 3_000_000)]
+        /// The number of puts; by default, enough for a snapshot of the larger state
+        #[arg(long, default_value_t = 4_500_000)]
         puts: u64,
     },
 }

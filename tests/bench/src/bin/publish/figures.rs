@@ -53,6 +53,7 @@ impl Figure {
 pub(crate) fn all() -> Vec<Figure> {
     [
         end_to_end(),
+        hard_loads(),
         one_group(),
         logs(),
         state_machines(),
@@ -108,6 +109,27 @@ fn end_to_end() -> Vec<Figure> {
         failover("without_writes_ms", "ms from the kill to the next acknowledged write"),
         failover("restart_to_caught_up_ms", "ms from the restart until the node has caught up"),
     ]
+}
+
+fn hard_loads() -> Vec<Figure> {
+    let mut figures = Vec::new();
+    for factor in [2, 10] {
+        for (metric, what) in [
+            ("capacity_per_s", "capacity in puts/s"),
+            ("useful_percent", "successful puts, in % of the capacity"),
+            ("successful_reads_percent", "successful reads in %"),
+            ("recovery_s", "seconds until latency is normal"),
+        ] {
+            let (case, label) =
+                (parameters! { offered_factor: factor }, format!("{factor} × offered: {what}"));
+            figures.push(Figure::new("overload", case, metric, label));
+        }
+    }
+    let label = "MB written on a state of 300 MB (lower is better)".into();
+    figures.push(
+        Figure::new("large_state", parameters! { program: "kv" }, "written_mb", label).against("30 MB"),
+    );
+    figures
 }
 
 fn one_group() -> Vec<Figure> {

@@ -12,8 +12,8 @@
 //! round-robin. A write completes when it is committed and the leader has applied it. At the end every host must have
 //! applied every write.
 //!
-//! All contenders use 2 s election timeouts, 0.4 s heartbeats, in-memory logs without compaction, and counting state
-//! machines. Messages share command bytes and are not encoded.
+//! Election timeouts are 500 ms, but 2 s for openraft. All contenders use in-memory logs without compaction, and counting
+//! state machines. Messages share command bytes and are not encoded.
 
 #![forbid(unsafe_code)]
 
@@ -100,8 +100,9 @@ impl Contender {
 }
 
 const PAYLOAD_BYTES: u64 = 256;
-const ELECTION_TIMEOUT_MS: u64 = 2000;
-const HEARTBEAT_INTERVAL_MS: u64 = 400;
+/// The timeout that the guide recommends for hosts.
+const ELECTION_TIMEOUT_MS: u64 = 500;
+const HEARTBEAT_INTERVAL_MS: u64 = 100;
 
 /// Three hosts with a replica of each group.
 trait Hosts: Sized {

@@ -7,7 +7,10 @@ use openconsensus_bench::Failure;
 use openconsensus_versus::load::Cluster;
 use openconsensus_versus::openraft_nodes::Nodes;
 
-use crate::{HEARTBEAT_INTERVAL_MS, Hosts};
+use crate::Hosts;
+
+/// A fifth of its election timeout, as for the others. Its groups do not quiesce, so a shorter one would cost it throughput.
+const HEARTBEAT_INTERVAL_MS: u64 = 400;
 
 /// The number of groups that start concurrently.
 const STARTED_AT_ONCE: usize = 100;

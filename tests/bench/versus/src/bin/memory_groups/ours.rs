@@ -89,7 +89,7 @@ impl<const APPLY_TASKS: bool> Hosts for Ours<APPLY_TASKS> {
         assert_eq!(
             config.heartbeat_interval_ms(),
             HEARTBEAT_INTERVAL_MS,
-            "all contenders must use the same interval"
+            "raft-rs must use the same interval"
         );
         let known = Arc::new(OnceLock::new());
         let counts: [Arc<AtomicU64>; 3] = Default::default();
