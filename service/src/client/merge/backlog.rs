@@ -12,10 +12,10 @@ use tokio::time::Instant;
 const SHORT_WAIT: Duration = Duration::from_millis(250);
 const TIMEOUT_DIVISOR: u32 = 4;
 
-/// One stall among this many round trips rejects nothing, because only the fastest counts.
+/// How many round trips are kept. Only the fastest counts, so that one stall rejects nothing.
 const ROUND_TRIPS: usize = 4;
 
-/// The queue counts as overloaded for this long after it has rejected a write that is as patient as the last admitted one.
+/// The queue counts as overloaded for this long after it has rejected a write that is as patient as any that it has admitted.
 const OVERLOAD_TIME: Duration = Duration::from_secs(2);
 
 /// Callers with timeouts of their own show an overload by abandoning more than one write for this many that complete.
@@ -33,8 +33,8 @@ struct State {
     length: f64,
     /// The latest round trips.
     round_trips: [Duration; ROUND_TRIPS],
-    /// The timeout of the write that was admitted last.
-    last_timeout: Duration,
+    /// The latest deadline of any admitted write.
+    deadline_max: Option<Instant>,
     /// Rises with each abandoned write, and falls with each completed one.
     impatience: u32,
     overloaded_until: Option<Instant>,
@@ -57,15 +57,16 @@ impl Backlog {
         let is_overloaded = ABANDONED_MIN * COMPLETED_PER_ABANDONED <= state.impatience
             || state.overloaded_until.is_some_and(|until| now < until);
         let wait_max = if is_overloaded { SHORT_WAIT.min(timeout / TIMEOUT_DIVISOR) } else { timeout };
+        let deadline = Some(now + timeout);
         if wait_max < wait {
             // A queue that is too long for one impatient caller may suit the others.
-            if state.last_timeout <= timeout {
+            if state.deadline_max <= deadline {
                 state.overloaded_until = Some(now + OVERLOAD_TIME);
             }
             return None;
         }
         state.length += length;
-        state.last_timeout = timeout;
+        state.deadline_max = state.deadline_max.max(deadline);
         Some(Admitted { backlog: self, length, is_complete: false })
     }
 
@@ -136,10 +137,12 @@ mod tests {
     }
 
     #[test]
-    fn an_impatient_write_does_not_shorten_the_queue_of_patient_ones() {
+    fn impatient_writes_do_not_shorten_the_queue_of_patient_ones() {
         let (backlog, now) = (measured([125; 4]), Instant::now());
-        let waiting: Vec<_> = (0..10).map(|_| backlog.admit(now, 1.0, TIMEOUT).unwrap()).collect();
-        assert!(backlog.admit(now, 1.0, Duration::from_millis(100)).is_none());
+        let impatient = || backlog.admit(now, 1.0, Duration::from_millis(300));
+        let mut waiting = vec![backlog.admit(now, 1.0, TIMEOUT).unwrap()];
+        waiting.extend(std::iter::from_fn(impatient));
+        assert_eq!(waiting.len(), 4);
         assert_eq!(waiting.len() + fill(&backlog, now).len(), 82);
     }
 
