@@ -108,7 +108,7 @@ pub struct Engine<C: TypeConfig> {
     final_commit: Option<Box<FinalCommit>>,
     setback: Option<Box<Setback>>,
     /// The peers that have responded to a heartbeat, or taken part in an election, since this node last stopped leading.
-    late_responders: BTreeSet<C::NodeId>,
+    live_peers: BTreeSet<C::NodeId>,
     apply_delay: ApplyDelay,
     sent_report: SentReport,
     /// See [`Input::DiskFull`].
@@ -168,7 +168,7 @@ fingerprint! { Engine<C> {
     // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies. Any
     // health report may be lost, so it does not matter when the next one is due. Late responders only lengthen an election timeout.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, sent_report, late_responders, defers_applies
+        schemas, codecs, sent_report, live_peers, defers_applies
 } }
 
 /// Why the driver should queue writes for now.
@@ -240,7 +240,7 @@ impl<C: TypeConfig> Engine<C> {
             promise,
             final_commit: None,
             setback: None,
-            late_responders: BTreeSet::new(),
+            live_peers: BTreeSet::new(),
             apply_delay: ApplyDelay::default(),
             sent_report: SentReport::none(now),
             is_disk_full: false,

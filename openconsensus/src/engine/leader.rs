@@ -284,7 +284,7 @@ impl<C: TypeConfig> Engine<C> {
         // Peers no longer hold back a purge.
         self.dirty = Dirty::All;
         self.timers.stop(Timer::Commit);
-        self.late_responders.clear();
+        self.live_peers.clear();
         self.final_commit = leader.final_commit(self.term, &self.log);
         self.abort_join();
         self.reset_schema_gate();

@@ -40,19 +40,19 @@ impl<C: TypeConfig> Engine<C> {
     /// restart the followers' election timers. It lets those expire first, or it would win every election and fail again.
     pub(super) fn on_late_heartbeat_response(&mut self, now: Instant, from: C::NodeId) {
         let (Role::Follower(None) | Role::PreCandidate(_)) = self.role else { return };
-        self.late_responders.insert(from);
+        self.live_peers.insert(from);
         // Otherwise this node may be the only one that can win.
-        if self.log.membership().is_quorum(|id| self.late_responders.contains(&id)) {
+        if self.log.membership().is_quorum(|id| self.live_peers.contains(&id)) {
             self.step_down(now);
             self.defer_campaign(now);
         }
     }
 
-    /// A voter that requests or casts a vote is alive too, although no heartbeat of this former leader may be late for it. Both count: some
-    /// voters do not hear this node, and none asks a removed leader for its vote.
+    /// Handles a vote request or response, which shows that a voter is alive although it sends no late heartbeat responses. Requests come
+    /// from voters that do not hear this node. Responses come from those that have appended its removal, and do not ask for its vote.
     pub(super) fn note_live_voter(&mut self, from: C::NodeId) {
         if self.voted_for == Some(self.id) && self.log.membership().is_voter(from) {
-            self.late_responders.insert(from);
+            self.live_peers.insert(from);
         }
     }
 

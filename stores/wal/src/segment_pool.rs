@@ -26,8 +26,8 @@ pub(crate) enum Fill {
     /// They are written, so that later writes change no file system metadata. That makes small fsyncs faster.
     #[default]
     Write,
-    /// Their space is only allocated. Writing them would take half of the bandwidth that large writes need.
-    Allocate,
+    /// Their space is only reserved, by [`DiskFile::allocate`]. Writing them would take half of the bandwidth that large writes need.
+    Reserve,
 }
 
 /// Creates, recycles and removes segment files.
@@ -85,7 +85,7 @@ impl SegmentAllocator {
         fill: Fill,
         is_wanted: &dyn Fn() -> bool,
     ) -> io::Result<OpenSegment> {
-        let allocated = self.fill(first_frame, fill, is_wanted);
+        let allocated = self.create_blank(first_frame, fill, is_wanted);
         if allocated.is_err() {
             // Free the space of the partial file, since the disk may be full.
             let _ = self.disk.remove(&temporary_name(TEMPORARY_NUMBER));
@@ -93,7 +93,7 @@ impl SegmentAllocator {
         allocated
     }
 
-    fn fill(
+    fn create_blank(
         &mut self,
         first_frame: &[u8],
         fill: Fill,
@@ -106,7 +106,7 @@ impl SegmentAllocator {
         let header = SegmentHeader { number: self.next_number, is_blank: true, ..self.header.clone() };
         let bytes = [&header.encode(), first_frame].concat();
         file.write_at(0, &[IoSlice::new(&bytes)])?;
-        // If the disk is full or broken, writing fails too.
+        // Not every file system can reserve space. If the disk is full or broken, writing fails too.
         if fill == Fill::Write || file.allocate(header.segment_bytes).is_err() {
             write_zeros(&*file, bytes.len() as u64, header.segment_bytes, is_wanted)?;
         }

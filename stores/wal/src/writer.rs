@@ -32,7 +32,7 @@ use crate::writer::relocate::Relocation;
 /// The maximum size of a mark and its padding. Other writes leave this much free in a segment.
 const MARK_BYTES_MAX: u64 = PAGE_BYTES + 2 * FRAME_HEADER_BYTES as u64;
 
-/// From this average size on, a write's data costs more than the metadata of an unwritten segment.
+/// Above this average size, a write's data costs more than the metadata of an unwritten segment.
 const LARGE_WRITE_BYTES: u64 = 128 << 10;
 
 /// Buffers keep the capacity for this many calls. A burst, such as an election in every group, does not pin more.
@@ -63,8 +63,8 @@ pub(crate) struct Writer {
     /// The file of `active`.
     file: Arc<dyn DiskFile>,
     end: u64,
-    /// The number and the bytes of this writer's writes to `active`.
-    written: (u64, u64),
+    /// This writer's writes to `active`.
+    written: Written,
     /// The previous segment and the end of its frames, until the first write to `active` is durable.
     unsealed: Option<(OpenSegment, u64)>,
     next_sequence: u64,
@@ -80,6 +80,12 @@ pub(crate) struct Writer {
     relocation: Relocation,
     group_bytes_max: u64,
     frame_bytes_max: u64,
+}
+
+#[derive(Default)]
+struct Written {
+    writes: u64,
+    bytes: u64,
 }
 
 /// The next group commit.
@@ -127,7 +133,7 @@ impl Writer {
             active,
             file,
             end: end.offset,
-            written: (0, 0),
+            written: Written::default(),
             unsealed: None,
             // Leftover frames of torn writes have lower sequence numbers, so replay never accepts one after a new
             // frame.
@@ -404,8 +410,8 @@ impl Writer {
     /// Switches to the next segment and stages its `Begin` frame. That frame repeats the metadata of every group, so
     /// older segments can be removed without being read. Nothing may be staged, so that a write never spans segments.
     fn begin_segment(&mut self) -> io::Result<()> {
-        let (writes, bytes) = std::mem::take(&mut self.written);
-        let fill = if LARGE_WRITE_BYTES * writes < bytes { Fill::Allocate } else { Fill::Write };
+        let Written { writes, bytes } = std::mem::take(&mut self.written);
+        let fill = if LARGE_WRITE_BYTES * writes < bytes { Fill::Reserve } else { Fill::Write };
         let OpenSegment { segment, file } = self.pool.take(fill)?;
         let body = begin_body(self.end, &self.meta());
         self.shared.files.insert(&segment, file.clone());
@@ -477,7 +483,8 @@ impl Writer {
             self.check_files()?;
             self.is_in_doubt = false;
             self.end += self.staged.buffer.bytes();
-            self.written = (self.written.0 + 1, self.written.1 + self.staged.buffer.bytes());
+            self.written.writes += 1;
+            self.written.bytes += self.staged.buffer.bytes();
             self.bytes_since_relocation += self.staged.buffer.bytes();
             self.synced = self.next_sequence - 1;
         }
