@@ -107,6 +107,8 @@ pub struct Engine<C: TypeConfig> {
     /// What this node committed in its latest leadership, if that required zones.
     final_commit: Option<Box<FinalCommit>>,
     setback: Option<Box<Setback>>,
+    /// On a witness: the voters that it has followed, the latest last.
+    former_leaders: Vec<C::NodeId>,
     /// The peers that have responded to a heartbeat, or taken part in an election, since this node last stopped leading.
     live_peers: BTreeSet<C::NodeId>,
     apply_delay: ApplyDelay,
@@ -166,9 +168,10 @@ fingerprint! { Engine<C> {
     parts: final_commit, setback, rehearsal;
     // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators.
     // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies. Any
-    // health report may be lost, so it does not matter when the next one is due. Late responders only lengthen an election timeout.
+    // health report may be lost, so it does not matter when the next one is due. Live peers only lengthen an election timeout,
+    // and former leaders only delay a transfer.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, sent_report, live_peers, defers_applies
+        schemas, codecs, sent_report, live_peers, former_leaders, defers_applies
 } }
 
 /// Why the driver should queue writes for now.
@@ -240,6 +243,7 @@ impl<C: TypeConfig> Engine<C> {
             promise,
             final_commit: None,
             setback: None,
+            former_leaders: Vec::new(),
             live_peers: BTreeSet::new(),
             apply_delay: ApplyDelay::default(),
             sent_report: SentReport::none(now),

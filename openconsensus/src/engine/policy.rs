@@ -56,6 +56,16 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
+    /// Records that this node has begun to follow `leader`.
+    #[cold]
+    pub(super) fn note_leader(&mut self, leader: C::NodeId) {
+        if self.is_witness() {
+            let membership = self.log.membership();
+            self.former_leaders.retain(|id| *id != leader && membership.is_voter(*id));
+            self.former_leaders.push(leader);
+        }
+    }
+
     fn troubles(&self, now: Instant) -> Vec<Trouble> {
         let Some(view) = self.view(now) else { return Vec::new() };
         let (delay, applied) = (self.apply_delay.current(now), self.log.applied().index);
@@ -89,9 +99,14 @@ impl<C: TypeConfig> Engine<C> {
             leader if leader.hand_over_not_before.is_some_and(|at| now < at) => Attempt::Failed,
             _ => Attempt::None,
         };
-        let (voters, predecessor) = (&view.voters(), view.leader.succession.predecessor);
+        let (voters, predecessor) = (&view.successors(), view.leader.succession.predecessor);
         let setbacks = self.setbacks(now) as usize;
-        match (Situation { troubles, voters, predecessor, claimant, attempt, setbacks }).decide() {
+        // After that time, a leader that may fail again is better than none.
+        let is_new = now < view.leader.since + millis(self.config.election_timeout_ms_max());
+        let former_leaders = if is_new { &self.former_leaders[..] } else { &[] };
+        match (Situation { troubles, voters, predecessor, former_leaders, claimant, attempt, setbacks })
+            .decide()
+        {
             Decision::Stay => {}
             Decision::Invite(voters) => self.invite(now, voters),
             Decision::HandOver(trouble, voters) => {

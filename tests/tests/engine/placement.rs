@@ -261,6 +261,34 @@ fn leader_with_congested_links_lets_the_witness_win() {
     assert_eq!(cluster.commands(2), [7], "{}", cluster.describe());
 }
 
+/// Witness 5 alone gets the leader's entries, and so wins. The former leader is then the first full voter that is up to date.
+#[test]
+fn witness_does_not_hand_back_to_a_leader_with_congested_links() {
+    let mut cluster = layout("abcDE", 0);
+    cluster.crash(3);
+    let queue = std::cell::RefCell::new(std::collections::VecDeque::new());
+    let enqueue = |letter: &Letter| {
+        let is_congested = letter.from == 1 && [2, 4].contains(&letter.to);
+        queue.borrow_mut().extend((is_congested && !letter.is_append()).then(|| letter.clone()));
+        is_congested
+    };
+    cluster.write(1, 7);
+    let mut since_step_down = 0;
+    while since_step_down <= TIMEOUT {
+        cluster.run_but(90, enqueue);
+        queue.borrow_mut().drain(..2).for_each(|letter| cluster.deliver(letter));
+        since_step_down += if cluster.is_leader(1) { 0 } else { 90 };
+    }
+    queue.take().into_iter().for_each(|letter| cluster.deliver(letter));
+    // The witness campaigns before node 1 may, and node 2 gets its entries a little later than node 1.
+    while !cluster.is_leader(5) {
+        cluster.run_but(1, |letter| letter.to == 2 && letter.is_append());
+        assert!(!cluster.is_leader(1), "{}", cluster.describe());
+    }
+    cluster.run(2 * TIMEOUT);
+    assert_eq!((cluster.leader(), cluster.commands(2)), (Some(2), vec![7]), "{}", cluster.describe());
+}
+
 #[test]
 fn leader_with_a_full_disk_hands_over_once_a_voter_has_space() {
     for cluster in [Cluster::with_config(3, config()), Cluster::of_hosts(3, config())] {

@@ -127,7 +127,7 @@ impl<C: TypeConfig> Engine<C> {
         if !self.is_witness() || membership.full_voters().next().is_none() {
             return reached;
         }
-        let successors = after_witness(&view.voters(), view.leader.succession.predecessor);
+        let successors = after_witness(&view.successors(), view.leader.succession.predecessor);
         reached.min(successors.into_iter().filter_map(|id| self.matched(id)).max().unwrap_or(0))
     }
 }

@@ -65,6 +65,8 @@ pub(super) struct Situation<'a, I> {
     pub(super) voters: &'a [(I, PeerCondition)],
     /// The leader that transferred leadership to this one.
     pub(super) predecessor: Option<I>,
+    /// The voters that a witness has followed, the latest last.
+    pub(super) former_leaders: &'a [I],
     /// The voter that has just passed a rehearsal.
     pub(super) claimant: Option<I>,
     pub(super) attempt: Attempt,
@@ -137,6 +139,10 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 let mut voters = after_witness(self.voters, self.predecessor);
                 // The first to acknowledge may be the sick leader of the previous term, so a choice needs its report.
                 let has_choice = 1 < voters.len();
+                // A leader that has failed is up to date first, and may not know that its links are too slow.
+                let recency = |id: &I| self.former_leaders.iter().position(|leader| leader == id);
+                let least_recent = voters.iter().map(recency).min().flatten();
+                voters.retain(|id| recency(id) == least_recent);
                 let is_ready =
                     |peer: PeerCondition| peer.holds == Holds::All && (peer.report.is_some() || !has_choice);
                 voters.retain(|id| self.condition(*id).is_some_and(is_ready));

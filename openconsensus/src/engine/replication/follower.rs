@@ -20,8 +20,11 @@ impl<C: TypeConfig> Engine<C> {
             Role::Follower(Some(LeaderContact { leader: known, .. })) => {
                 assert!(*known == leader, "nodes {known} and {leader} both lead in term {}", self.term);
             }
-            Role::Follower(None) => {}
-            Role::PreCandidate(_) | Role::Candidate(_) => self.step_down(now),
+            Role::Follower(None) => self.note_leader(leader),
+            Role::PreCandidate(_) | Role::Candidate(_) => {
+                self.step_down(now);
+                self.note_leader(leader);
+            }
         }
         if self.is_resting() {
             self.schedule_report(now);

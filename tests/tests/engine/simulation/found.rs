@@ -1,6 +1,6 @@
 //! Scenarios that the simulator has found.
 
-use openconsensus::engine::Reply;
+use openconsensus::engine::{Input, Reply};
 use openconsensus::{ChangeMembershipError, Config, MembershipChange, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter};
 
@@ -39,4 +39,25 @@ fn new_leader_serves_reads_in_a_zone_outage_while_a_change_of_zones_is_pending()
         "{:?}",
         cluster.reply(read)
     );
+}
+
+/// Node 2 alone will remain, and needs a snapshot that the witness cannot send.
+#[test]
+fn witness_hands_over_to_an_outgoing_voter_if_no_other_can_catch_up() {
+    let config = Config { tuning: Tuning { log_keep_bytes: 0, ..Tuning::default() }, ..Config::default() };
+    let mut cluster = Cluster::with_layout("abC", 0, config);
+    let is_lost = |it: &Letter| it.to == 2 && it.is_append();
+    cluster.elect(1);
+    cluster.write_many(1, &[7, 8]);
+    cluster.run_but(ELECTION_TIMEOUT_MS, is_lost);
+    cluster.build_snapshot(3);
+    cluster.change(1, MembershipChange::Remove([1, 3].into()));
+    cluster.settle_but(is_lost);
+    assert!(
+        cluster.membership(3).is_joint() && cluster.metrics(2).last.index < cluster.metrics(3).purged.index
+    );
+    cluster.skip(ELECTION_TIMEOUT_MS);
+    cluster.step(3, Input::ForceCampaign);
+    cluster.run(4 * ELECTION_TIMEOUT_MS);
+    assert_eq!((cluster.leader(), cluster.commands(2)), (Some(2), vec![7, 8]), "{}", cluster.describe());
 }

@@ -6,15 +6,26 @@ const LATE: Trouble = Trouble::CommitLate { is_stalled: true };
 const APPLY: Trouble =
     Trouble::ApplyLate { fault: HealthFault::ApplyStalled, delay: Duration::from_secs(5), applied: 90 };
 
-/// Node 1 leads, and `voters` describes the nodes from 2 on. A voter may also be the `claimant` or the `predecessor`.
+/// Node 1 leads, and `voters` describes the nodes from 2 on. A voter may also be the `claimant` or the `predecessor`, and have led `earlier`
+/// or `lately`.
 fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, setbacks: usize) -> String {
     let words = || (2_u64..).zip(voters.split(','));
     let marked = |mark| words().find_map(|(id, words)| words.contains(mark).then_some(id));
-    let condition =
-        |words: &str| PeerCondition::of(&words.replace("claimant", "").replace("predecessor", ""));
+    let condition = |words: &str| {
+        PeerCondition::of(
+            &words
+                .replace("claimant", "")
+                .replace("predecessor", "")
+                .replace("earlier", "")
+                .replace("lately", ""),
+        )
+    };
     let voters: Vec<_> = words().map(|(id, words)| (id, condition(words))).collect();
     let (predecessor, claimant) = (marked("predecessor"), marked("claimant"));
-    match (Situation { troubles, voters: &voters, predecessor, claimant, attempt, setbacks }).decide() {
+    let former_leaders = &Vec::from_iter(["earlier", "lately"].into_iter().filter_map(marked));
+    match (Situation { troubles, voters: &voters, predecessor, former_leaders, claimant, attempt, setbacks })
+        .decide()
+    {
         Decision::Stay => "stay".into(),
         Decision::Invite(voters) => format!("invite {voters:?}"),
         Decision::HandOver(_, voters) => format!("hand over to {voters:?}"),
@@ -114,6 +125,10 @@ fn witness_waits_for_a_healthy_voter_as_long_as_one_catches_up() {
             ("mute, silent", "hand over to [2]"),
             ("predecessor, new", "stay"),
             ("predecessor, ok", "hand over to [3]"),
+            ("lately, committed", "stay"),
+            ("lately, silent", "hand over to [2]"),
+            ("lately, earlier", "hand over to [3]"),
+            ("ok, earlier, lately", "hand over to [2]"),
             ("stalled, snapshot", "hand over to [2]"),
             ("full, silent", "hand over to [2]"),
         ],
