@@ -40,19 +40,29 @@ impl<C: TypeConfig> Engine<C> {
     /// restart the followers' election timers. It lets those expire first, or it would win every election and fail again.
     pub(super) fn on_late_heartbeat_response(&mut self, now: Instant, from: C::NodeId) {
         let (Role::Follower(None) | Role::PreCandidate(_)) = self.role else { return };
-        self.late_responders.insert(from);
+        self.live_peers.insert(from);
         // Otherwise this node may be the only one that can win.
-        if self.log.membership().is_quorum(|id| self.late_responders.contains(&id)) {
+        if self.log.membership().is_quorum(|id| self.live_peers.contains(&id)) {
             self.step_down(now);
             self.defer_campaign(now);
         }
     }
 
-    /// A voter that requests or casts a vote is alive too, although no heartbeat of this former leader may be late for it. Both count: some
-    /// voters do not hear this node, and none asks a removed leader for its vote.
+    /// Handles a vote request or response, which shows that a voter is alive although it sends no late heartbeat responses. Requests come
+    /// from voters that do not hear this node. Responses come from those that have appended its removal, and do not ask for its vote.
     pub(super) fn note_live_voter(&mut self, from: C::NodeId) {
         if self.voted_for == Some(self.id) && self.log.membership().is_voter(from) {
-            self.late_responders.insert(from);
+            self.live_peers.insert(from);
+        }
+    }
+
+    /// Records that this node has begun to follow `leader`.
+    #[cold]
+    pub(super) fn note_leader(&mut self, leader: C::NodeId) {
+        if self.is_witness() {
+            let membership = self.log.membership();
+            self.former_leaders.retain(|id| *id != leader && membership.is_voter(*id));
+            self.former_leaders.push(leader);
         }
     }
 
@@ -89,9 +99,14 @@ impl<C: TypeConfig> Engine<C> {
             leader if leader.hand_over_not_before.is_some_and(|at| now < at) => Attempt::Failed,
             _ => Attempt::None,
         };
-        let (voters, predecessor) = (&view.voters(), view.leader.succession.predecessor);
+        let (voters, predecessor) = (&view.successors(), view.leader.succession.predecessor);
         let setbacks = self.setbacks(now) as usize;
-        match (Situation { troubles, voters, predecessor, claimant, attempt, setbacks }).decide() {
+        // After that time, a leader that may fail again is better than none.
+        let is_new = now < view.leader.since + millis(self.config.election_timeout_ms_max());
+        let former_leaders = if is_new { &self.former_leaders[..] } else { &[] };
+        match (Situation { troubles, voters, predecessor, former_leaders, claimant, attempt, setbacks })
+            .decide()
+        {
             Decision::Stay => {}
             Decision::Invite(voters) => self.invite(now, voters),
             Decision::HandOver(trouble, voters) => {
