@@ -1,11 +1,13 @@
 //! Advances virtual time, and fires timers.
 
+use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use openconsensus::engine::{Engine, Input};
 
 use super::node::Node;
-use super::{Cluster, Letter, What};
+use super::{Cluster, ELECTION_TIMEOUT_MS, Letter, What};
 
 impl Cluster {
     /// Advances to a node's next deadline, and fires only that node's timer.
@@ -35,6 +37,32 @@ impl Cluster {
             self.settle_but(&is_lost);
         }
         panic!("timers fire endlessly:\n{}", self.describe());
+    }
+
+    /// Congests the links from `leader` to `peers` until an election timeout after it has stepped down, when its own timer would expire
+    /// long before theirs. The links lose appends, and carry a third of the heartbeats. Then the queued messages arrive.
+    ///
+    /// # Panics
+    ///
+    /// If the leader does not step down.
+    pub fn congest(&mut self, leader: u64, peers: &[u64]) {
+        const STEP_MS: u64 = 90;
+        let queue = RefCell::new(VecDeque::new());
+        let enqueue = |letter: &Letter| {
+            let is_congested = letter.from == leader && peers.contains(&letter.to);
+            queue.borrow_mut().extend((is_congested && !letter.is_append()).then(|| letter.clone()));
+            is_congested
+        };
+        let mut since_step_down = 0;
+        for _ in 0..1_000 {
+            self.run_but(STEP_MS, enqueue);
+            queue.borrow_mut().drain(..peers.len()).for_each(|letter| self.deliver(letter));
+            since_step_down += if self.is_leader(leader) { 0 } else { STEP_MS };
+            if ELECTION_TIMEOUT_MS < since_step_down {
+                return queue.take().into_iter().for_each(|letter| self.deliver(letter));
+            }
+        }
+        panic!("node {leader} still leads:\n{}", self.describe());
     }
 
     /// The earliest deadline, and its node.

@@ -228,19 +228,7 @@ fn step_downs_back_off_if_all_links_are_thin() {
 #[test]
 fn leader_with_congested_links_is_not_reelected() {
     let mut cluster = led_by_node_1(3);
-    let queue = RefCell::new(VecDeque::new());
-    let enqueue = |msg: &Letter| {
-        queue.borrow_mut().extend((msg.from == 1).then(|| msg.clone()));
-        msg.from == 1
-    };
-    // The links carry a third of the heartbeats, until node 1 has had time to campaign.
-    let mut since_step_down = 0;
-    while since_step_down <= ELECTION_TIMEOUT_MS {
-        cluster.run_but(90, enqueue);
-        queue.borrow_mut().drain(..2).for_each(|msg| cluster.deliver(msg));
-        since_step_down += if cluster.is_leader(1) { 0 } else { 90 };
-    }
-    queue.take().into_iter().for_each(|msg| cluster.deliver(msg));
+    cluster.congest(1, &[2, 3]);
     cluster.run(4 * ELECTION_TIMEOUT_MS);
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
 }
@@ -251,20 +239,8 @@ fn removed_leader_with_congested_links_is_not_reelected() {
     let mut cluster = led_by_node_1(4);
     cluster.crash(4);
     cluster.change(1, MembershipChange::Remove([1].into()));
-    let queue = RefCell::new(VecDeque::new());
-    let enqueue = |msg: &Letter| {
-        let is_congested = (msg.from, msg.to) == (1, 3);
-        queue.borrow_mut().extend((is_congested && !msg.is_append()).then(|| msg.clone()));
-        is_congested
-    };
-    let mut since_step_down = 0;
-    while since_step_down <= ELECTION_TIMEOUT_MS {
-        cluster.run_but(90, enqueue);
-        queue.borrow_mut().drain(..1).for_each(|msg| cluster.deliver(msg));
-        since_step_down += if cluster.is_leader(1) { 0 } else { 90 };
-    }
     let term = cluster.term(1);
-    queue.take().into_iter().for_each(|msg| cluster.deliver(msg));
+    cluster.congest(1, &[3]);
     cluster.run(4 * ELECTION_TIMEOUT_MS);
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
     assert_eq!(cluster.term(2), term + 1, "{}", cluster.describe());

@@ -245,18 +245,7 @@ fn leader_with_congested_links_lets_the_witness_win() {
     cluster.cut_one_way(1, 2);
     cluster.write(1, 7);
     cluster.settle();
-    let queue = std::cell::RefCell::new(std::collections::VecDeque::new());
-    let enqueue = |letter: &Letter| {
-        queue.borrow_mut().extend(((letter.from, letter.to) == (1, 3)).then(|| letter.clone()));
-        letter.from == 1
-    };
-    let mut since_step_down = 0;
-    while since_step_down <= TIMEOUT {
-        cluster.run_but(90, enqueue);
-        queue.borrow_mut().drain(..1).for_each(|letter| cluster.deliver(letter));
-        since_step_down += if cluster.is_leader(1) { 0 } else { 90 };
-    }
-    queue.take().into_iter().for_each(|letter| cluster.deliver(letter));
+    cluster.congest(1, &[3]);
     cluster.run(4 * TIMEOUT);
     assert_eq!(cluster.commands(2), [7], "{}", cluster.describe());
 }
@@ -266,22 +255,13 @@ fn leader_with_congested_links_lets_the_witness_win() {
 fn witness_does_not_hand_back_to_a_leader_with_congested_links() {
     let mut cluster = layout("abcDE", 0);
     cluster.crash(3);
-    let queue = std::cell::RefCell::new(std::collections::VecDeque::new());
-    let enqueue = |letter: &Letter| {
-        let is_congested = letter.from == 1 && [2, 4].contains(&letter.to);
-        queue.borrow_mut().extend((is_congested && !letter.is_append()).then(|| letter.clone()));
-        is_congested
-    };
     cluster.write(1, 7);
-    let mut since_step_down = 0;
-    while since_step_down <= TIMEOUT {
-        cluster.run_but(90, enqueue);
-        queue.borrow_mut().drain(..2).for_each(|letter| cluster.deliver(letter));
-        since_step_down += if cluster.is_leader(1) { 0 } else { 90 };
-    }
-    queue.take().into_iter().for_each(|letter| cluster.deliver(letter));
+    cluster.congest(1, &[2, 4]);
     // The witness campaigns before node 1 may, and node 2 gets its entries a little later than node 1.
-    while !cluster.is_leader(5) {
+    for _ in 0..10 * TIMEOUT {
+        if cluster.is_leader(5) {
+            break;
+        }
         cluster.run_but(1, |letter| letter.to == 2 && letter.is_append());
         assert!(!cluster.is_leader(1), "{}", cluster.describe());
     }
