@@ -18,6 +18,7 @@ use openconsensus::{
 };
 use tokio::sync::{mpsc, watch};
 
+pub(crate) use link::BACKLOG_MAX;
 use summary::Summaries;
 
 use crate::any_runtime::AnyRuntime;

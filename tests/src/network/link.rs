@@ -14,7 +14,7 @@ use super::{Hub, LinkFaults, LinkId};
 const MESSAGES_MAX: usize = 100_000;
 
 /// The same for a link with limited bandwidth, as the time that it needs to send its queue.
-const BACKLOG_MAX: Duration = Duration::from_secs(10);
+pub(crate) const BACKLOG_MAX: Duration = Duration::from_secs(10);
 
 /// The size of a message without its entries.
 const HEADER_BYTES: u64 = 32;

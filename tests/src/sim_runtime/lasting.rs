@@ -11,7 +11,7 @@ mod promise;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openconsensus::{Config, GroupId, HealthFault, Tuning};
+use openconsensus::{Config, GroupId, HealthFault, RoleName, Tuning};
 
 use super::campaign::{Group, LARGE_BYTES, Site, form};
 use super::program::ONLY_GROUP;
@@ -100,9 +100,12 @@ pub(super) async fn run(busy: &Group, site: &Site) -> BTreeSet<&'static str> {
 
     let mut faults = Faults::draw(&mut random, busy, site, &membership).await;
     let mut promise = Promise::new(busy, site);
+    let kills_idle_leader =
+        idle.as_ref().zip(faults.lagging).is_some_and(|(idle, id)| idle.metrics(id).role == RoleName::Leader);
     faults.make_one_lag(busy, &mut promise.probes).await;
     promise.leaders = Leaders::new(busy, site);
     let mut idle = idle.map(|idle| Promise::new(&idle, site));
+    idle.iter_mut().for_each(|idle| idle.leaders.has_lost_first = kills_idle_leader);
     faults.inject(busy, site).await;
     let mut operator = Intervention::draw(&mut random, busy, site, promise.recovery_max);
     // Priorities move leadership only after a probation.

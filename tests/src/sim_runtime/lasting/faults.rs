@@ -7,6 +7,7 @@ use openconsensus::{AsyncRuntime, Membership};
 
 use super::probes::Probes;
 use super::promise::{Owed, owed_by};
+use crate::network::BACKLOG_MAX;
 use crate::sim_runtime::campaign::{Group, LARGE_BYTES, RankedKv, Site};
 
 /// How often faults are drawn until they leave something to promise.
@@ -174,7 +175,10 @@ impl Faults {
     pub(super) fn longest_delay(&self) -> Duration {
         let time = |(_, fault): &(u64, Fault)| match fault {
             Fault::SlowApply(time) | Fault::SlowFsync(time) | Fault::LongInstall(time) => *time,
-            Fault::ThinLinks { .. } => Duration::from_secs(10),
+            // A full queue, and then all that two groups may send at once.
+            Fault::ThinLinks { bytes_per_second, .. } => {
+                BACKLOG_MAX + Duration::from_secs((24 * LARGE_BYTES).div_ceil(*bytes_per_second))
+            }
             _ => Duration::ZERO,
         };
         self.sick.iter().map(time).max().unwrap_or_default()

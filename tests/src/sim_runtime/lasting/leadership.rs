@@ -13,7 +13,8 @@ use crate::sim_runtime::campaign::{Group, Site};
 pub(super) struct Leaders {
     site: Site,
     history: Vec<Leadership>,
-    began_without_leader: bool,
+    /// The leader has crashed before the first tick.
+    pub(super) has_lost_first: bool,
     /// The full voters at the start, whose priorities count.
     voters: Vec<u64>,
     /// The full nodes that have been in a quorum that owes writes at every tick, and that the operator has left alone.
@@ -39,15 +40,19 @@ impl Leaders {
         let always_able =
             group.hosts().into_iter().filter(|id| !site.features.witnesses.contains(id)).collect();
         let voters = group.memberships()[0].full_voters().collect();
-        let (began_without_leader, history) = (first.is_none(), first.into_iter().collect());
-        Self { voters, site: site.clone(), history, began_without_leader, always_able }
+        Self {
+            voters,
+            site: site.clone(),
+            history: first.into_iter().collect(),
+            has_lost_first: false,
+            always_able,
+        }
     }
 
     /// Whether a former leader has crashed or is partitioned, so that its successor cannot learn what it has committed.
     pub(super) fn has_lost_one(&self, view: &View<'_>) -> bool {
         let (faults, leader) = (view.faults, view.leader.as_ref().map(|leader| leader.term));
-        // The host that is killed to make it lag in the busy group may have led the idle one.
-        if self.began_without_leader && faults.lagging.is_some() {
+        if self.has_lost_first {
             return true;
         }
         self.history.iter().filter(|former| Some(former.term) != leader).any(|&Leadership { id, .. }| {

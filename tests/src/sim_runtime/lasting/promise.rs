@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::{Membership, RaftMetrics, RoleName};
+use openconsensus::{Index, Membership, RaftMetrics, RoleName};
 
 use super::diagnosis::Diagnosis;
 use super::faults::{Fault, Faults};
@@ -78,6 +78,8 @@ pub(super) struct Promise {
     /// The last change of the faults, of what is owed, or of the membership.
     pub(super) changed_at: Duration,
     first_call_at: Option<Duration>,
+    /// The highest index that has been durable on a quorum and in the required zones, and since when.
+    replicated: (Index, Duration),
     /// The number of faults, which grows when a machine is deleted.
     faults: usize,
     /// The nodes that have led with a late apply while no quorum could replace them. The promise does not bound their logs.
@@ -101,6 +103,7 @@ impl Promise {
             owed: None,
             changed_at: Duration::ZERO,
             first_call_at: None,
+            replicated: (0, Duration::ZERO),
             faults: 0,
             irreplaceable: BTreeSet::new(),
             checked: BTreeSet::new(),
@@ -128,6 +131,9 @@ impl Promise {
         view.is_due = self.changed_at + self.recovery_max < view.now;
         if !group.observed.oracle.violations().is_empty() {
             group.check();
+        }
+        if let Some(index) = view.replicated().filter(|index| self.replicated.0 < *index) {
+            self.replicated = (index, view.now);
         }
         self.check_service(&view);
         self.check_responses(&view);
@@ -229,10 +235,10 @@ impl Promise {
         };
         let oldest = {
             let seen = lock(&self.probes.seen);
-            // A slow quorum admits writes in order, but more slowly than the probes arrive.
+            // A slow quorum admits writes in order, but more slowly than the probes arrive. The entries of a former leader come first.
             let is_in_line = |call: &Pending| {
                 call.what == "write"
-                    && seen.written_at.is_some_and(|at| view.now < at + limit)
+                    && view.now < self.replicated.1 + limit
                     && view.leader.as_ref().is_some_and(|leader| leader.id == call.node)
             };
             seen.pending
@@ -268,6 +274,18 @@ impl<'a> View<'a> {
             });
         }
         view
+    }
+
+    /// The highest index that the leader knows to be durable on a quorum and in the required zones.
+    fn replicated(&self) -> Option<Index> {
+        let leader = self.leader.as_ref()?;
+        let membership = &leader.membership.membership;
+        let matched = |id| leader.peers.get(&id).map_or(leader.stable, |peer| peer.matched);
+        let members = || membership.nodes().keys().copied();
+        let spans_zones = |index: &Index| {
+            has_zones(members().filter(|id| *index <= matched(*id)), membership, membership.commit_zones())
+        };
+        Some(members().map(matched).filter(spans_zones).max()?.min(membership.quorum_value(matched)))
     }
 
     /// Whether the best log among the voters of `quorum` is on a full voter, or reaches back to one.
