@@ -93,7 +93,7 @@ impl<C: TypeConfig> From<Busy> for WriteError<C> {
 /// Up to this many bytes in flight are a few small commands. Timing them would only cost CPU.
 const UNTIMED_BYTES_MAX: u64 = 4 * WRITE_OVERHEAD_BYTES;
 
-/// The queue of a slow node is full once it holds the window divided by this.
+/// The queue is full once it holds the window divided by this.
 const QUEUE_DIVISOR: u64 = 4;
 
 /// Each node of a host may use the host's budget divided by this, until all together hold twice the budget.
@@ -186,17 +186,22 @@ impl<C: TypeConfig> WriteQueue<C> {
 
     #[inline]
     fn check_shedding(&self, state: &mut State<C>, mode: EnqueueMode) -> Result<(), EnqueueError> {
-        if state.window.sheds() && mode.may_shed() && state.is_full() {
+        if state.window.sheds() && mode.may_shed() && !state.queued.fits(state.queued_max()) {
             state.window.on_shed();
             return Err(EnqueueError::Busy(self.busy(state)));
         }
         Ok(())
     }
 
-    /// Fails if the node is slow, and a further write would wait long in the queue.
+    /// Fails if a further write would wait long in the queue. A full queue alone does not show that: after a stall, all callers return at
+    /// once, and the window still reflects the stall.
     pub(crate) fn check_load(&self) -> Result<(), Busy> {
         let state = lock(&self.state);
-        if state.window.is_slow() && state.is_full() { Err(self.busy(&state)) } else { Ok(()) }
+        let is_late = |first: &Chunk<C>| first.since + state.window.slow_time() <= self.clock.now();
+        let is_stuck = || !self.has_capacity(&state) && state.chunks.front().is_some_and(is_late);
+        let is_full = !state.queued.fits(state.queued_max() + self.room(&state));
+        let is_busy = is_full && (state.window.is_overloaded() || is_stuck());
+        if is_busy { Err(self.busy(&state)) } else { Ok(()) }
     }
 
     #[cold]
@@ -501,10 +506,6 @@ impl<C: TypeConfig> WriteQueue<C> {
 impl<C: TypeConfig> State<C> {
     fn queued_max(&self) -> Load {
         self.window.limit().map(|amount| amount / QUEUE_DIVISOR)
-    }
-
-    fn is_full(&self) -> bool {
-        !self.queued.fits(self.queued_max())
     }
 
     /// Removes the chunks for which `is_removed` holds, in order, and returns their responders.

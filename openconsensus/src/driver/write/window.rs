@@ -15,7 +15,7 @@ const HORIZONS_PER_STALL_TIMEOUT: u32 = 5;
 /// Time outside `apply` counts at a fraction: much of it is the latency of fsync and links, which a smaller window would not shorten.
 const TOTAL_TIME_PERCENT: u32 = 67;
 
-/// A node counts as slow, or sheds, for this many horizons. In steady overload, the next measurement has ended by then.
+/// A node counts as slow, or sheds, for at most this many horizons. In steady overload, the next measurement has ended by then.
 const LASTING_HORIZONS: u32 = 2;
 
 /// A node is slow once a measurement takes this fraction of the horizon.
@@ -64,17 +64,27 @@ struct Probe {
     totals: Totals,
 }
 
+/// A period in which measurements are slow.
+#[derive(Debug)]
+struct Slowness {
+    until: Instant,
+    /// How long the latest slow measurement took, or zero until one has ended.
+    usual: Duration,
+    /// A second slow measurement has ended, so the cause is more than one stall.
+    is_lasting: bool,
+    /// The latest measurement was fast.
+    was_fast: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct Window {
     /// What the completed measurements allow.
     measured: Load,
     /// The same, or less while the current measurement is unusually slow.
     limit: Load,
+    horizon: Duration,
     probe: Option<Probe>,
-    /// How long the latest slow measurement took, while the node is slow.
-    usual: Duration,
-    /// Until when the node counts as slow.
-    slow_until: Option<Instant>,
+    slowness: Option<Slowness>,
     /// Until when the queue is kept short, because callers time out in it.
     sheds_until: Option<Instant>,
     /// The queue has shed writes since the last update.
@@ -86,9 +96,9 @@ impl Window {
         Self {
             measured: INITIAL,
             limit: INITIAL,
+            horizon: HORIZON_MIN,
             probe: None,
-            usual: Duration::ZERO,
-            slow_until: None,
+            slowness: None,
             sheds_until: None,
             has_shed: false,
         }
@@ -108,7 +118,17 @@ impl Window {
 
     /// Whether a write that exceeds the limit would wait long. Otherwise the limit is about to rise.
     pub(super) fn is_slow(&self) -> bool {
-        self.slow_until.is_some()
+        self.slowness.is_some()
+    }
+
+    /// Whether the node has been slow for longer than one stall.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.slowness.as_ref().is_some_and(|slowness| slowness.is_lasting)
+    }
+
+    /// From this time on, a measurement or a wait counts as slow.
+    pub(super) fn slow_time(&self) -> Duration {
+        self.horizon / SLOW_DIVISOR
     }
 
     /// Whether to reject writes that would wait long. A first-in, first-out queue whose callers time out otherwise serves only those that
@@ -124,33 +144,38 @@ impl Window {
 
     /// Whether [`update`](Self::update) can change anything without new writes.
     pub(super) fn is_active(&self) -> bool {
-        self.probe.is_some() || self.slow_until.is_some() || self.sheds_until.is_some()
+        self.probe.is_some() || self.is_slow() || self.sheds_until.is_some()
     }
 
     /// Advances the measurement, and starts the next if writes are in flight. Returns how soon the node may turn out to be slow.
     pub(super) fn update(&mut self, clocks: Clocks, totals: Totals) -> Option<Duration> {
-        let horizon = HORIZON_MIN.max(clocks.stall_timeout / HORIZONS_PER_STALL_TIMEOUT);
-        let lasts_until = clocks.now + horizon * LASTING_HORIZONS;
-        if self.slow_until.take_if(|until| *until <= clocks.now).is_some() {
-            self.usual = Duration::ZERO;
-        }
+        self.horizon = HORIZON_MIN.max(clocks.stall_timeout / HORIZONS_PER_STALL_TIMEOUT);
+        let lasts_until = clocks.now + self.horizon * LASTING_HORIZONS;
+        self.slowness.take_if(|slowness| slowness.until <= clocks.now);
         self.sheds_until.take_if(|until| *until <= clocks.now);
         if std::mem::take(&mut self.has_shed) {
             self.sheds_until = Some(lasts_until);
         }
-        let mut until_slow = horizon / SLOW_DIVISOR;
+        let mut until_slow = self.slow_time();
         if let Some(probe) = self.probe {
-            let sample = probe.sample(clocks, totals, horizon);
+            let sample = probe.sample(clocks, totals, self.horizon);
             if sample.is_slow() {
-                self.slow_until = Some(lasts_until);
+                let new = Slowness {
+                    until: lasts_until,
+                    usual: Duration::ZERO,
+                    is_lasting: false,
+                    was_fast: false,
+                };
+                self.slowness.get_or_insert(new).until = lasts_until;
             }
+            let is_unusual = |slowness: &Slowness| UNUSUAL_FACTOR * slowness.usual < sample.elapsed;
             if probe.totals.taken.commands <= totals.completed.commands {
                 if sample.is_slow() && sample.completed.commands <= sample.abandoned * COMPLETED_PER_ABANDONED
                 {
                     self.sheds_until = Some(lasts_until);
                 }
                 self.finish(&sample);
-            } else if sample.is_slow() && UNUSUAL_FACTOR * self.usual < sample.elapsed {
+            } else if sample.is_slow() && self.slowness.as_ref().is_some_and(is_unusual) {
                 // The rate may have dropped, and a whole measurement would take too long to show it.
                 self.limit = self.measured.min(sample.scaled() + INITIAL);
             } else {
@@ -164,6 +189,17 @@ impl Window {
     }
 
     fn finish(&mut self, sample: &Sample) {
+        // One fast measurement may only have seen the end of a batch that had waited long. The next covers whole writes, but
+        // may be fast only because the queue sheds.
+        let has_recovered = !sample.is_slow() && sample.has_applied && self.sheds_until.is_none();
+        self.slowness.take_if(|slowness| slowness.was_fast && has_recovered);
+        if let Some(slowness) = &mut self.slowness {
+            slowness.was_fast = !sample.is_slow();
+            if sample.is_slow() {
+                slowness.is_lasting = !slowness.usual.is_zero();
+                slowness.usual = sample.elapsed;
+            }
+        }
         // A few fast writes say little about a much larger amount.
         let supported =
             sample.scaled().min(sample.completed.map(|amount| amount.saturating_mul(GROWTH_MAX))) + INCREMENT;
@@ -173,13 +209,9 @@ impl Window {
             self.measured = match (sample.is_slow(), sample.horizon <= sample.elapsed) {
                 (_, true) => supported,
                 (true, false) => supported.max(self.measured.min(sample.used + INITIAL)),
-                // On a slow node, it may only have seen the end of a batch that had waited long.
                 (false, false) if self.is_slow() => self.measured,
                 (false, false) => supported.max(self.measured),
             };
-        }
-        if sample.is_slow() {
-            self.usual = sample.elapsed;
         }
         (self.probe, self.limit) = (None, self.measured);
     }

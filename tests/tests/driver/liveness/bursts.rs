@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::{Either, join, join_all, select};
 use openconsensus::{Config, GroupId, MembershipChange, Raft, WriteError};
+use openconsensus_tests::StoreFaults;
 use openconsensus_tests::sim_runtime::for_seeds;
 
 use super::fleet::{Fleet, Mode, delay, ms};
@@ -315,5 +316,57 @@ fn sudden_burst_on_a_fast_cluster_is_not_rejected() {
         let leader = fleet.bootstrap(1, &VOTERS).await;
         leader.write(1).await.unwrap();
         assert!(join_all((0..2000).map(|_| leader.try_write(1))).await.iter().all(Result::is_ok));
+    });
+}
+
+/// Callers that wait for their responses cannot build a backlog. They all call again when the stall ends.
+#[test]
+fn one_stall_rejects_no_closed_loop_caller() {
+    for (callers, bytes) in [(4, 256 << 10), (64, 4 << 10), (200, 100)] {
+        for (stall_ms, stalls_apply) in [(300, true), (500, false), (2000, true), (3000, false)] {
+            with_defaults(async |fleet| {
+                let leader = fleet.bootstrap(1, &VOTERS).await;
+                leader.write(1).await.unwrap();
+                fleet.network.set_faults(delay(10));
+                let replicas = VOTERS.map(|id| fleet.replica(1, id).unwrap());
+                let stores = replicas.map(|it| if stalls_apply { it.apply_faults } else { it.log_faults });
+                let end = fleet.world.elapsed() + ms(stall_ms) + 5 * TICK;
+                let stall = async {
+                    fleet.world.let_pass(2 * TICK).await;
+                    stores.iter().for_each(StoreFaults::stall);
+                    fleet.world.let_pass(ms(stall_ms)).await;
+                    stores.iter().for_each(StoreFaults::release);
+                };
+                let call = async |_| {
+                    while fleet.world.elapsed() < end {
+                        let context = (fleet.mode, callers, stall_ms);
+                        assert_eq!(leader.check_load(), Ok(()), "{context:?}");
+                        leader.write(bytes).await.unwrap();
+                    }
+                };
+                join(stall, join_all((0..callers).map(call))).await;
+            });
+        }
+    }
+}
+
+/// The limit in bytes keeps each write in flight short, so only the queue shows the overload.
+#[test]
+fn checked_writes_are_rejected_if_a_small_byte_limit_is_the_bottleneck() {
+    for_seeds("cargo test -p openconsensus-tests --test driver liveness::bursts", 1, |sim| {
+        let config = Config { command_bytes_max: 1000, uncommitted_bytes_max: 2000, ..Config::default() };
+        sim.run(async {
+            let fleet = Fleet::with_config(sim, Mode::Standalone, config).await;
+            let leader = fleet.bootstrap(1, &VOTERS).await;
+            leader.write(1).await.unwrap();
+            fleet.network.set_faults(delay(25));
+            let (burst, calls) = (Burst { call: Call::Checked, ..BURST }, Arc::<Mutex<Calls>>::default());
+            for _ in 0..100 {
+                (0..30).for_each(|_| burst.spawn_write(&fleet, leader.clone(), &calls));
+                fleet.world.let_pass(TICK).await;
+            }
+            let latency = calls.lock().unwrap().written.iter().map(|(began, ended)| *ended - *began).max();
+            assert!(latency.unwrap() < ms(2000), "a write took {latency:?}");
+        });
     });
 }
