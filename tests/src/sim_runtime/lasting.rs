@@ -105,7 +105,7 @@ pub(super) async fn run(busy: &Group, site: &Site) -> BTreeSet<&'static str> {
     faults.make_one_lag(busy, &mut promise.probes).await;
     promise.leaders = Leaders::new(busy, site);
     let mut idle = idle.map(|idle| Promise::new(&idle, site));
-    idle.iter_mut().for_each(|idle| idle.leaders.has_lost_first = kills_idle_leader);
+    idle.iter_mut().filter(|_| kills_idle_leader).for_each(|idle| idle.leaders.note_killed_leader());
     faults.inject(busy, site).await;
     let mut operator = Intervention::draw(&mut random, busy, site, promise.recovery_max);
     // Priorities move leadership only after a probation.

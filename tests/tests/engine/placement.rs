@@ -265,6 +265,7 @@ fn witness_does_not_hand_back_to_a_leader_with_congested_links() {
         cluster.run_but(1, |letter| letter.to == 2 && letter.is_append());
         assert!(!cluster.is_leader(1), "{}", cluster.describe());
     }
+    assert!(cluster.is_leader(5), "{}", cluster.describe());
     cluster.run(2 * TIMEOUT);
     assert_eq!((cluster.leader(), cluster.commands(2)), (Some(2), vec![7]), "{}", cluster.describe());
 }

@@ -175,7 +175,7 @@ impl Faults {
     pub(super) fn longest_delay(&self) -> Duration {
         let time = |(_, fault): &(u64, Fault)| match fault {
             Fault::SlowApply(time) | Fault::SlowFsync(time) | Fault::LongInstall(time) => *time,
-            // A full queue, and then all that two groups may send at once.
+            // A full queue, and then one batch: two groups may each have ten commands in flight, plus headers.
             Fault::ThinLinks { bytes_per_second, .. } => {
                 BACKLOG_MAX + Duration::from_secs((24 * LARGE_BYTES).div_ceil(*bytes_per_second))
             }

@@ -13,8 +13,8 @@ use crate::sim_runtime::campaign::{Group, Site};
 pub(super) struct Leaders {
     site: Site,
     history: Vec<Leadership>,
-    /// The leader has crashed before the first tick.
-    pub(super) has_lost_first: bool,
+    /// The leader has crashed before the first tick, and had no successor yet.
+    has_lost_first: bool,
     /// The full voters at the start, whose priorities count.
     voters: Vec<u64>,
     /// The full nodes that have been in a quorum that owes writes at every tick, and that the operator has left alone.
@@ -47,6 +47,11 @@ impl Leaders {
             has_lost_first: false,
             always_able,
         }
+    }
+
+    /// Records that the leader was killed just before [`new`](Self::new).
+    pub(super) fn note_killed_leader(&mut self) {
+        self.has_lost_first = self.history.is_empty();
     }
 
     /// Whether a former leader has crashed or is partitioned, so that its successor cannot learn what it has committed.

@@ -78,8 +78,8 @@ pub(super) struct Promise {
     /// The last change of the faults, of what is owed, or of the membership.
     pub(super) changed_at: Duration,
     first_call_at: Option<Duration>,
-    /// The highest index that has been durable on a quorum and in the required zones, and since when.
-    replicated: (Index, Duration),
+    /// The highest [`View::progress`] so far, and since when.
+    progress: (Index, Duration),
     /// The number of faults, which grows when a machine is deleted.
     faults: usize,
     /// The nodes that have led with a late apply while no quorum could replace them. The promise does not bound their logs.
@@ -103,7 +103,7 @@ impl Promise {
             owed: None,
             changed_at: Duration::ZERO,
             first_call_at: None,
-            replicated: (0, Duration::ZERO),
+            progress: (0, Duration::ZERO),
             faults: 0,
             irreplaceable: BTreeSet::new(),
             checked: BTreeSet::new(),
@@ -132,8 +132,8 @@ impl Promise {
         if !group.observed.oracle.violations().is_empty() {
             group.check();
         }
-        if let Some(index) = view.replicated().filter(|index| self.replicated.0 < *index) {
-            self.replicated = (index, view.now);
+        if let Some(index) = view.progress().filter(|index| self.progress.0 < *index) {
+            self.progress = (index, view.now);
         }
         self.check_service(&view);
         self.check_responses(&view);
@@ -235,10 +235,10 @@ impl Promise {
         };
         let oldest = {
             let seen = lock(&self.probes.seen);
-            // A slow quorum admits writes in order, but more slowly than the probes arrive. The entries of a former leader come first.
+            // A slow quorum admits writes in order, but more slowly than the probes arrive.
             let is_in_line = |call: &Pending| {
                 call.what == "write"
-                    && view.now < self.replicated.1 + limit
+                    && view.now < self.progress.1 + limit
                     && view.leader.as_ref().is_some_and(|leader| leader.id == call.node)
             };
             seen.pending
@@ -276,9 +276,13 @@ impl<'a> View<'a> {
         view
     }
 
-    /// The highest index that the leader knows to be durable on a quorum and in the required zones.
-    fn replicated(&self) -> Option<Index> {
+    /// The leader's commit index. It cannot commit inherited entries before its own, so until then: the index that is durable on a quorum
+    /// and in the required zones.
+    fn progress(&self) -> Option<Index> {
         let leader = self.leader.as_ref()?;
+        if leader.applied.term == leader.term {
+            return Some(leader.committed);
+        }
         let membership = &leader.membership.membership;
         let matched = |id| leader.peers.get(&id).map_or(leader.stable, |peer| peer.matched);
         let members = || membership.nodes().keys().copied();
