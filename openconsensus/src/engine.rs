@@ -169,7 +169,7 @@ fingerprint! { Engine<C> {
     // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators.
     // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies. Any
     // health report may be lost, so it does not matter when the next one is due. Live peers only lengthen an election timeout,
-    // and former leaders only delay a transfer.
+    // and former leaders only choose among transfers that are all safe.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
         schemas, codecs, sent_report, live_peers, former_leaders, defers_applies
 } }

@@ -50,8 +50,8 @@ impl<C: TypeConfig> Raft<C> {
 
     /// Fails if this node is overloaded, so that a further write would wait long in its queue.
     ///
-    /// A server can call it before it decodes a request. Unlike [`try_write`](Self::try_write), the write that follows still waits for a
-    /// leadership transfer.
+    /// A server can call it before it decodes a request. Unlike [`try_write`](Self::try_write), it does not fail merely because a
+    /// leadership transfer is in progress.
     ///
     /// # Errors
     ///

@@ -198,7 +198,7 @@ impl<C: TypeConfig> WriteQueue<C> {
     pub(crate) fn check_load(&self) -> Result<(), Busy> {
         let state = lock(&self.state);
         let is_late = |first: &Chunk<C>| first.since + state.window.slow_time() <= self.clock.now();
-        let is_stuck = || !self.has_capacity(&state) && state.chunks.front().is_some_and(is_late);
+        let is_stuck = || state.chunks.front().is_some_and(is_late);
         let is_full = !state.queued.fits(state.queued_max() + self.room(&state));
         let is_busy = is_full && (state.window.is_overloaded() || is_stuck());
         if is_busy { Err(self.busy(&state)) } else { Ok(()) }

@@ -126,7 +126,7 @@ impl Window {
         self.slowness.as_ref().is_some_and(|slowness| slowness.is_lasting)
     }
 
-    /// From this time on, a measurement or a wait counts as slow.
+    /// A measurement or a wait that takes this long is slow.
     pub(super) fn slow_time(&self) -> Duration {
         self.horizon / SLOW_DIVISOR
     }

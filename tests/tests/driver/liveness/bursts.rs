@@ -365,7 +365,9 @@ fn checked_writes_are_rejected_if_a_small_byte_limit_is_the_bottleneck() {
                 (0..30).for_each(|_| burst.spawn_write(&fleet, leader.clone(), &calls));
                 fleet.world.let_pass(TICK).await;
             }
-            let latency = calls.lock().unwrap().written.iter().map(|(began, ended)| *ended - *began).max();
+            let Calls { written, rejected, .. } = &*calls.lock().unwrap();
+            assert!(!rejected.is_empty());
+            let latency = written.iter().map(|(began, ended)| *ended - *began).max();
             assert!(latency.unwrap() < ms(2000), "a write took {latency:?}");
         });
     });
