@@ -3,7 +3,7 @@
 # Cargo recompiles a dependency for each set of features. These gates select the whole workspace and a test or example target,
 # which always resolves to the same set.
 
-readonly TEST_GATES=(test opt_in conformance alerts python compat samples nemesis)
+readonly TEST_GATES=(test opt_in shards runbook conformance alerts python compat samples nemesis)
 # These run beside the others, so they must not build in target/debug.
 readonly LINT_GATES=(lock fmt no_tokio clippy api doc)
 
@@ -32,7 +32,7 @@ gate_no_tokio() { # The core depends on tokio only through its feature; the snap
 gate_clippy() { # Every target passes clippy.
   use_lint_target
   cargo clippy --workspace --all-targets -- -D warnings
-  cargo clippy --workspace "${OPT_IN[@]}" "${FULL_OPT_IN[@]}" -- -D warnings
+  cargo clippy --workspace "${OPT_IN[@]}" "${FULL_OPT_IN[@]}" --test sim -- -D warnings
 }
 
 gate_api() { # Programs written for earlier releases still compile. Clippy, to reuse the artifacts of its gate.
@@ -52,6 +52,14 @@ gate_tidy() { # Architecture rules, size limits and links. Part of `test`; liste
 gate_opt_in() { # The small examples, with their golden data and conformance tests, and the listings of the guide.
   cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored
   cargo test --workspace --doc
+}
+
+gate_shards() { # The short simulations of shards.
+  cargo test --workspace --test sim
+}
+
+gate_runbook() { # The commands of the operations manual work on kv processes. `ignored` adds those for a full disk.
+  cargo test --workspace --test it -- --ignored operating:: --skip full
 }
 
 gate_conformance() { # The runs of the conformance suites that `test` ignores.

@@ -26,6 +26,7 @@ readonly ALONE=(
 gate_ignored() { # The tests that run long, mount a disk or need promtool.
   need_promtool
   cargo test --workspace --no-fail-fast -- --ignored "${ALONE[@]/#/--skip=}"
+  cargo test --workspace --test sim -- --ignored
   cargo test --workspace --test it -- --ignored --test-threads 1 --exact "${ALONE[@]}"
   FUZZ_SCALE=10 cargo test --workspace --test replay
 }

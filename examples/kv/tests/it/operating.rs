@@ -203,10 +203,10 @@ const BY_HAND: &str = "Assigning ids by hand";
 
 /// Makes a test of each section, which gets the machines as the section expects to find them.
 macro_rules! sections {
-    ($($(#[$attribute:meta])* $test:ident: $heading:literal $(, |$prepared:ident| $prepare:block)?;)*) => {
+    ($($test:ident: $heading:literal $(, |$prepared:ident| $prepare:block)?;)*) => {
         const RUN: &[&str] = &[FIRST, $($heading,)* BY_HAND];
         $(#[test]
-        $(#[$attribute])*
+        #[ignore = "needs some seconds and, for a full disk, permission to mount"]
         fn $test() {
             let mut machines = Machines::new();
             machines.run(FIRST);
@@ -244,7 +244,6 @@ sections! {
     a_lost_majority_is_given_up: "The majority is lost", |machines| {
         (1..=2).for_each(|id| machines.lose(id));
     };
-    #[ignore = "needs permission to mount"]
     a_full_disk_gets_room: "A disk is full", |machines| {
         (1..=3).for_each(|id| machines.lose(id));
         machines.node(1).mount_small_disk(160);
