@@ -1,6 +1,7 @@
 //! Runs the log conformance suite on a real file system.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -31,13 +32,19 @@ fn temp_dir() -> TempDir {
 
 /// Copies the directory as a process kill would leave it, including unsynced data.
 fn copy(from: &Path) -> TempDir {
-    let to = temp_dir();
-    for file in fs::read_dir(from).expect("the directory can be read") {
-        let file = file.expect("the directory can be read").path();
-        // A temporary file may be renamed or removed during the copy. A kill could leave it missing too.
-        let _ = fs::copy(&file, to.path().join(file.file_name().expect("a file has a name")));
+    let names = || -> BTreeSet<_> {
+        let files = fs::read_dir(from).expect("the directory can be read");
+        files.map(|file| file.expect("the directory can be read").file_name()).collect()
+    };
+    // A background thread removes segments, oldest first. A copy that overlaps with that may have a gap, which no kill could leave.
+    for _ in 0..1000 {
+        let (before, to) = (names(), temp_dir());
+        let is_complete = before.iter().all(|name| fs::copy(from.join(name), to.path().join(name)).is_ok());
+        if is_complete && names() == before {
+            return to;
+        }
     }
-    to
+    panic!("{} keeps changing, or cannot be copied", from.display());
 }
 
 impl Samples<Kv> for RealLogs {
