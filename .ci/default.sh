@@ -12,8 +12,12 @@ readonly OPT_IN=(--test examples --test counters --test http --test smol --test 
 # Those that only `--full` runs. `--lib` adds the unit tests of kv, the service and the harness.
 readonly FULL_OPT_IN=(--lib --test nodes --test mixed_builds --test power_loss)
 
-gate_lock() { # The lock file is up to date.
+gate_lock() { # The lock files are up to date.
+  local workspace
   cargo tree --workspace --locked >/dev/null
+  for workspace in tests/bench/versus tests/tools/fuzzing/fuzz; do
+    cargo update --workspace --locked --manifest-path "$workspace/Cargo.toml"
+  done
 }
 
 gate_fmt() { # Rust code is formatted.
