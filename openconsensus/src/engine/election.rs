@@ -58,9 +58,23 @@ impl<C: TypeConfig> Campaign<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Draws a new election timeout. It is randomized so that split votes are rare and resolve quickly (Raft paper,
-    /// 5.2).
     pub(super) fn restart_election_timer(&mut self, now: Instant) {
+        // After a failed successor, the slow leader would otherwise win again before a healthy voter.
+        if self.has_committed_slowly(now) {
+            self.defer_campaign(now)
+        } else {
+            self.draw_election_timeout(now)
+        }
+    }
+
+    /// Leaves the other voters time for a first election timeout, and for one split vote.
+    #[cold]
+    pub(super) fn defer_campaign(&mut self, now: Instant) {
+        self.draw_election_timeout(now + 2 * millis(self.config.election_timeout_ms_max()));
+    }
+
+    /// The timeout is randomized so that split votes are rare and resolve quickly (Raft paper, 5.2).
+    fn draw_election_timeout(&mut self, now: Instant) {
         let low = self.config.election_timeout_ms * 1000;
         let high = self.config.election_timeout_ms_max() * 1000;
         let timeout = std::time::Duration::from_micros(self.rng.between(low, high));

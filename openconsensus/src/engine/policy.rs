@@ -206,9 +206,4 @@ impl<C: TypeConfig> Engine<C> {
             Trouble::Witness | Trouble::ClockAhead => {}
         }
     }
-
-    /// Leaves the other voters time for a first election timeout, and for one split vote.
-    fn defer_campaign(&mut self, now: Instant) {
-        self.restart_election_timer(now + 2 * millis(self.config.election_timeout_ms_max()));
-    }
 }

@@ -5,6 +5,7 @@
 use std::time::Instant;
 
 use crate::error::ChangeMembershipError;
+use crate::health::PeerCondition;
 use crate::types::{Index, Membership, TypeConfig};
 
 use super::health::condition::View;
@@ -46,11 +47,14 @@ impl<C: TypeConfig> View<'_, C> {
         self.condition(id).is_none_or(|peer| peer.can_acknowledge())
     }
 
-    /// Whether too few zones are up, but another leader might reach enough.
+    /// Whether too few zones are up, but another leader might reach enough. Once commits have stalled, a member with a slow store does
+    /// not count: it may have stopped accepting entries.
     pub(super) fn may_be_cut_off_from_zones(self) -> bool {
-        let may_be_up =
-            |id| self.condition(id).is_none_or(|peer| peer.can_acknowledge() || peer.may_be_cut_off());
-        self.zone_shortage().is_some() && self.log.membership().spans_commit_zones(may_be_up)
+        let (membership, is_stalled) = (self.log.membership(), self.leader.commit_watch.is_stalled());
+        let serves = |peer: PeerCondition| peer.can_acknowledge() && (peer.is_prompt() || !is_stalled);
+        let may_serve = |peer: PeerCondition| serves(peer) || peer.may_be_cut_off();
+        !membership.spans_commit_zones(|id| self.condition(id).is_none_or(serves))
+            && membership.spans_commit_zones(|id| self.condition(id).is_none_or(may_serve))
     }
 
     /// Checks that `next` could commit at once. Otherwise it would stop writes until a zone has caught up.

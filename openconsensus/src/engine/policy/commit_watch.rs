@@ -40,6 +40,12 @@ fingerprint!(CommitWatch { value: is_late, is_stalled; past: since; parts: sampl
 fingerprint!(Sample { value: index; past: at });
 
 impl CommitWatch {
+    /// Whether no pending entry has reached a quorum and the required zones for the stall timeout.
+    #[inline]
+    pub(in crate::engine) fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
     pub(super) fn trouble(&self) -> Option<Trouble> {
         self.is_late.then_some(Trouble::CommitLate { is_stalled: self.is_stalled })
     }

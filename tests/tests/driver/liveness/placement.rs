@@ -143,6 +143,17 @@ fn leader_that_cannot_reach_a_required_zone_yields_to_one_that_can() {
     }
 }
 
+/// Node 4 responds, but has filled its held log and accepts no more entries. Only the other voters reach node 2.
+#[test]
+fn leader_that_reaches_only_a_sick_second_zone_yields() {
+    with_layout("abaca", 2, async |fleet, leader| {
+        fleet.replica(1, 4).unwrap().apply_faults.stall();
+        fleet.network.cut(1, 2);
+        fleet.spawn(async move { leader.write_many(vec![4 << 20; 300]).await });
+        assert_serves(fleet, Call::Write).await;
+    });
+}
+
 /// The leader has purged what node 2 lacks, and cannot build a snapshot. The witness still has those entries.
 #[test]
 fn stuck_leader_yields_to_a_voter_that_only_the_witness_can_catch_up() {
