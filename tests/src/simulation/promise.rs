@@ -117,6 +117,9 @@ fn prepare(plan: &Plan, planner: &mut Planner, world: &mut World) {
 fn start_faults(plan: &Plan, planner: &mut Planner, world: &mut World, faults: Faults) -> (u64, Term) {
     let leader = converge(plan, planner, world);
     let term = world.nodes[&leader].engine().term();
+    // Later transfers explain a change of this leader, also those while a node is made to lag.
+    let now_us = world.now_us;
+    world.priority_transfers.retain(|transfer| now_us < transfer.at_us + plan.election_us / 4);
     world.used.add_if(Feature::LastingFaults, !faults.all.is_empty());
     world.record(Sight::All { text: format!("lasting faults begin: {faults}") });
     let needs_snapshot = |fault: &Fault| match *fault {
@@ -187,14 +190,13 @@ struct Promise<'a> {
 impl<'a> Promise<'a> {
     fn new(
         plan: &'a Plan,
-        world: &mut World,
+        world: &World,
         faults: Faults,
         membership: Membership<Test>,
         calls: Calls,
         (leader, first_term): (u64, Term),
     ) -> Self {
         let (onset_us, old) = (world.now_us, plan.old_nodes);
-        world.priority_transfers.retain(|transfer| onset_us < transfer.at_us + plan.election_us / 4);
         let transfers = |id: u64| Some((id, world.nodes[&id].engine.as_ref()?.counters().transfers_begun));
         let has_placement =
             1 < membership.commit_zones() || membership.voters().iter().any(|id| membership.is_witness(*id));
