@@ -276,13 +276,14 @@ impl<'a> View<'a> {
         view
     }
 
-    /// The leader's commit index. It cannot commit inherited entries before its own, so until then: the index that is durable on a quorum
-    /// and in the required zones.
+    /// The highest commit index of any node, since a leader may last less than a tick.
     fn progress(&self) -> Option<Index> {
-        let leader = self.leader.as_ref()?;
-        if leader.applied.term == leader.term {
-            return Some(leader.committed);
-        }
+        self.nodes.values().map(|node| node.committed).max().max(self.inherited_progress())
+    }
+
+    /// A leader cannot commit inherited entries before its own. Until then, the index that is durable on a quorum and in the required zones.
+    fn inherited_progress(&self) -> Option<Index> {
+        let leader = self.leader.as_ref().filter(|leader| leader.applied.term < leader.term)?;
         let membership = &leader.membership.membership;
         let matched = |id| leader.peers.get(&id).map_or(leader.stable, |peer| peer.matched);
         let members = || membership.nodes().keys().copied();
