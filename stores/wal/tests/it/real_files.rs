@@ -1,7 +1,6 @@
 //! Runs the log conformance suite on a real file system.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -11,6 +10,7 @@ use futures::executor::block_on;
 use openconsensus::PostcardCodec;
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_tests::conformance::{KvSamples, LogStorageFactory, Samples, check_log_storage};
+use openconsensus_tests::directory;
 use openconsensus_wal::{Identity, WalLog, WalOptions};
 use tempfile::TempDir;
 
@@ -32,19 +32,9 @@ fn temp_dir() -> TempDir {
 
 /// Copies the directory as a process kill would leave it, including unsynced data.
 fn copy(from: &Path) -> TempDir {
-    let names = || -> BTreeSet<_> {
-        let files = fs::read_dir(from).expect("the directory can be read");
-        files.map(|file| file.expect("the directory can be read").file_name()).collect()
-    };
-    // A background thread removes segments, oldest first. A copy that overlaps with that may have a gap, which no kill could leave.
-    for _ in 0..1000 {
-        let (before, to) = (names(), temp_dir());
-        let is_complete = before.iter().all(|name| fs::copy(from.join(name), to.path().join(name)).is_ok());
-        if is_complete && names() == before {
-            return to;
-        }
-    }
-    panic!("{} keeps changing, or cannot be copied", from.display());
+    let to = temp_dir();
+    directory::copy(from, to.path(), &[]).expect("the directory can be copied");
+    to
 }
 
 impl Samples<Kv> for RealLogs {
