@@ -5,7 +5,6 @@
 use std::time::Instant;
 
 use crate::error::ChangeMembershipError;
-use crate::health::PeerCondition;
 use crate::types::{Index, Membership, TypeConfig};
 
 use super::health::condition::View;
@@ -47,14 +46,19 @@ impl<C: TypeConfig> View<'_, C> {
         self.condition(id).is_none_or(|peer| peer.can_acknowledge())
     }
 
-    /// Whether too few zones are up, but another leader might reach enough. Once commits have stalled, a member with a slow store does
-    /// not count: it may have stopped accepting entries.
+    /// Whether member `id` is up and keeps accepting entries after `matched`, the index at which commits wait. A member with a slow store
+    /// may have stopped, so it must have shown that.
+    pub(super) fn serves_zone(self, id: C::NodeId, matched: Index) -> bool {
+        let is_advanced = self.leader.peers.get(&id).is_none_or(|peer| matched < peer.matched());
+        self.condition(id).is_none_or(|peer| peer.can_acknowledge() && (is_advanced || peer.is_prompt()))
+    }
+
+    /// Whether too few zones are up or, once commits have stalled, are served, but another leader might reach enough.
     pub(super) fn may_be_cut_off_from_zones(self) -> bool {
-        let (membership, is_stalled) = (self.log.membership(), self.leader.commit_watch.is_stalled());
-        let serves = |peer: PeerCondition| peer.can_acknowledge() && (peer.is_prompt() || !is_stalled);
-        let may_serve = |peer: PeerCondition| serves(peer) || peer.may_be_cut_off();
-        !membership.spans_commit_zones(|id| self.condition(id).is_none_or(serves))
-            && membership.spans_commit_zones(|id| self.condition(id).is_none_or(may_serve))
+        let (membership, stalled_at) = (self.log.membership(), self.leader.commit_watch.stalled_at());
+        let serves = |id| stalled_at.map_or_else(|| self.is_up(id), |matched| self.serves_zone(id, matched));
+        let may_serve = |id| serves(id) || self.condition(id).is_some_and(|peer| peer.may_be_cut_off());
+        !membership.spans_commit_zones(serves) && membership.spans_commit_zones(may_serve)
     }
 
     /// Checks that `next` could commit at once. Otherwise it would stop writes until a zone has caught up.

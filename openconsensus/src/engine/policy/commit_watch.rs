@@ -40,10 +40,10 @@ fingerprint!(CommitWatch { value: is_late, is_stalled; past: since; parts: sampl
 fingerprint!(Sample { value: index; past: at });
 
 impl CommitWatch {
-    /// Whether no pending entry has reached a quorum and the required zones for the stall timeout.
+    /// The index that is durable on a quorum and in the required zones, if pending entries have not advanced it for the stall timeout.
     #[inline]
-    pub(in crate::engine) fn is_stalled(&self) -> bool {
-        self.is_stalled
+    pub(in crate::engine) fn stalled_at(&self) -> Option<Index> {
+        self.is_stalled.then_some(self.matched)
     }
 
     pub(super) fn trouble(&self) -> Option<Trouble> {
@@ -120,11 +120,8 @@ impl<C: TypeConfig> Engine<C> {
         let membership = self.log.membership();
         let is_awaited = |id| view.leader.peers.get(&id).is_some_and(Progress::awaits_snapshot);
         let is_advanced = |id| view.leader.peers.get(&id).is_none_or(|peer| matched < peer.matched());
-        let serves_zone = |id| {
-            view.is_up(id) && (is_advanced(id) || view.condition(id).is_none_or(|peer| peer.is_prompt()))
-        };
         // Another leader would wait too: for zones that are down or sick, or for the snapshot that completes the quorum.
-        let is_excused = !membership.spans_commit_zones(serves_zone)
+        let is_excused = !membership.spans_commit_zones(|id| view.serves_zone(id, matched))
             || membership.all_voters().any(is_awaited)
                 && membership.is_quorum(|id| is_awaited(id) || is_advanced(id))
                 && !view.has_quorum_elsewhere();

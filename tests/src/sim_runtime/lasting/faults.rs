@@ -13,6 +13,9 @@ use crate::sim_runtime::campaign::{Group, LARGE_BYTES, RankedKv, Site};
 /// How often faults are drawn until they leave something to promise.
 const DRAWS_MAX: usize = 20;
 
+/// The largest batch on a link: two groups may each have ten commands in flight, plus headers.
+const BATCH_BYTES_MAX: u64 = 24 * LARGE_BYTES;
+
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Fault {
     Down,
@@ -175,9 +178,9 @@ impl Faults {
     pub(super) fn longest_delay(&self) -> Duration {
         let time = |(_, fault): &(u64, Fault)| match fault {
             Fault::SlowApply(time) | Fault::SlowFsync(time) | Fault::LongInstall(time) => *time,
-            // A full queue, and then one batch: two groups may each have ten commands in flight, plus headers.
+            // A full queue, and then one batch.
             Fault::ThinLinks { bytes_per_second, .. } => {
-                BACKLOG_MAX + Duration::from_secs((24 * LARGE_BYTES).div_ceil(*bytes_per_second))
+                BACKLOG_MAX + Duration::from_secs(BATCH_BYTES_MAX.div_ceil(*bytes_per_second))
             }
             _ => Duration::ZERO,
         };

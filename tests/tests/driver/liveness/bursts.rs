@@ -321,7 +321,7 @@ fn sudden_burst_on_a_fast_cluster_is_not_rejected() {
 
 /// Callers that wait for their responses cannot build a backlog. They all call again when the stall ends.
 #[test]
-fn one_stall_rejects_no_closed_loop_caller() {
+fn stall_after_prompt_writes_rejects_no_closed_loop_caller() {
     for (callers, bytes) in [(4, 256 << 10), (64, 4 << 10), (200, 100)] {
         for (stall_ms, stalls_apply) in [(300, true), (500, false), (2000, true), (3000, false)] {
             with_defaults(async |fleet| {

@@ -154,6 +154,21 @@ fn leader_that_reaches_only_a_sick_second_zone_yields() {
     });
 }
 
+/// Node 3 applies nothing, but still accepts entries. Only node 4 reaches node 2, and not before commits have stalled.
+#[test]
+fn leader_that_is_cut_off_from_a_zone_yields_beside_a_slow_third_zone() {
+    with_layout("abca", 3, async |fleet, leader| {
+        fleet.replica(1, 3).unwrap().apply_faults.stall();
+        leader.write(1).await.unwrap();
+        [1, 3, 4].into_iter().for_each(|id| fleet.network.cut(id, 2));
+        fleet.spawn(async move { leader.write(1).await });
+        fleet.world.let_pass(REACTION).await;
+        fleet.network.heal();
+        [1, 3].into_iter().for_each(|id| fleet.network.cut(id, 2));
+        assert_serves(fleet, Call::Write).await;
+    });
+}
+
 /// The leader has purged what node 2 lacks, and cannot build a snapshot. The witness still has those entries.
 #[test]
 fn stuck_leader_yields_to_a_voter_that_only_the_witness_can_catch_up() {
