@@ -59,7 +59,7 @@ impl<C: TypeConfig> Campaign<C> {
 
 impl<C: TypeConfig> Engine<C> {
     pub(super) fn restart_election_timer(&mut self, now: Instant) {
-        // After a failed successor, the slow leader would otherwise win again before a healthy voter.
+        // This node has recently stepped down for slow commits. If its successor fails too, a healthy voter should win first.
         if self.has_committed_slowly(now) {
             self.defer_campaign(now)
         } else {

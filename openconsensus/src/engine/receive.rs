@@ -32,17 +32,18 @@ impl<C: TypeConfig> Engine<C> {
             }
             _ => {}
         }
-        // Vote requests have their own rules for terms: a node that cannot reach a healthy leader must not depose it.
-        if let Body::VoteRequest { kind, campaign, last } = message.body {
-            return self.on_vote_request(now, from, message.term, kind, campaign, last);
-        }
         let signal = Signal::of(&message.body);
         match signal {
+            Some(Signal::Rehearsal { .. }) if self.ignores_rehearsals(now) => return,
             Some(Signal::RehearsalResponse { id }) => {
                 return self.on_rehearsal_response(now, from, message.term, id);
             }
             Some(Signal::AdditionDiscarded { last }) => return self.on_discarded(last),
             _ => {}
+        }
+        // Vote requests have their own rules for terms: a node that cannot reach a healthy leader must not depose it.
+        if let Body::VoteRequest { kind, campaign, last } = message.body {
+            return self.on_vote_request(now, from, message.term, kind, campaign, last);
         }
         // A removal notice ignores terms: the removed node's term may be far ahead of the cluster's.
         if let Body::Removed { campaign, membership } = message.body {

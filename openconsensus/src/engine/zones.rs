@@ -46,14 +46,15 @@ impl<C: TypeConfig> View<'_, C> {
         self.condition(id).is_none_or(|peer| peer.can_acknowledge())
     }
 
-    /// Whether member `id` is up and keeps accepting entries after `matched`, the index at which commits wait. A member with a slow store
-    /// may have stopped, so it must have shown that.
+    /// Whether member `id` is up and accepts entries. If it reports a delay, it must have acknowledged an entry after `matched`, the
+    /// index at which commits wait.
     pub(super) fn serves_zone(self, id: C::NodeId, matched: Index) -> bool {
         let is_advanced = self.leader.peers.get(&id).is_none_or(|peer| matched < peer.matched());
         self.condition(id).is_none_or(|peer| peer.can_acknowledge() && (is_advanced || peer.is_prompt()))
     }
 
-    /// Whether too few zones are up or, once commits have stalled, are served, but another leader might reach enough.
+    /// Whether this leader reaches too few zones, but another might reach enough. Once commits have stalled, only members that
+    /// [serve their zone](Self::serves_zone) count.
     pub(super) fn may_be_cut_off_from_zones(self) -> bool {
         let (membership, stalled_at) = (self.log.membership(), self.leader.commit_watch.stalled_at());
         let serves = |id| stalled_at.map_or_else(|| self.is_up(id), |matched| self.serves_zone(id, matched));

@@ -60,6 +60,12 @@ impl<C: TypeConfig> Engine<C> {
         self.rehearsal = Some(Box::new(Rehearsal { id, purpose, deadline, responders: [self.id].into() }));
     }
 
+    /// Whether this node accepts no entries. Its response would count for a quorum and a zone in which the claimant could not commit.
+    #[cold]
+    pub(in crate::engine) fn ignores_rehearsals(&mut self, now: Instant) -> bool {
+        self.is_disk_stalled(now) || self.as_leader().is_none() && self.pauses_appends(now)
+    }
+
     /// Counts a response, unless its sender is in a later term and so would not elect this node. That term is not adopted either, because
     /// it would depose a working leader.
     pub(in crate::engine) fn on_rehearsal_response(

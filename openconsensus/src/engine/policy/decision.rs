@@ -32,7 +32,7 @@ pub(super) enum Trouble {
         applied: Index,
     },
     DiskFull,
-    /// Too few zones are up, but enough would be if the members that this leader cannot reach were.
+    /// Too few zones accept entries, but enough might with the members that this leader cannot reach.
     ZonesCutOff,
     /// The claimant has a higher priority, and may take over now.
     Outranked,

@@ -143,15 +143,31 @@ fn leader_that_cannot_reach_a_required_zone_yields_to_one_that_can() {
     }
 }
 
-/// Node 4 responds, but has filled its held log and accepts no more entries. Only the other voters reach node 2.
+/// Node 4 responds, but has filled its held log and accepts no more entries. Only node 5 reaches node 2, and node 3 would claim first.
 #[test]
 fn leader_that_reaches_only_a_sick_second_zone_yields() {
     with_layout("abaca", 2, async |fleet, leader| {
         fleet.replica(1, 4).unwrap().apply_faults.stall();
-        fleet.network.cut(1, 2);
+        fleet.replica(1, 5).unwrap().log_faults.slow_down(ms(20));
+        [1, 3].into_iter().for_each(|id| fleet.network.cut(id, 2));
         fleet.spawn(async move { leader.write_many(vec![4 << 20; 300]).await });
         assert_serves(fleet, Call::Write).await;
     });
+}
+
+/// Node 4 responds to every voter, but accepts no entries.
+#[test]
+fn leader_stays_while_one_other_zone_is_down_and_one_is_sick() {
+    for has_stalled_disk in [false, true] {
+        with_layout("abaca", 2, async |fleet, leader| {
+            let (sick, leadership) = (fleet.replica(1, 4).unwrap(), fleet.leadership(1));
+            if has_stalled_disk { sick.log_faults } else { sick.apply_faults }.stall();
+            fleet.kill(2);
+            fleet.spawn(async move { leader.write_many(vec![4 << 20; 300]).await });
+            assert_serves_after(fleet, Call::Read, 3 * REACTION).await;
+            assert_eq!(fleet.leadership(1), leadership, "{:?}", (fleet.mode, has_stalled_disk));
+        });
+    }
 }
 
 /// Node 3 applies nothing, but still accepts entries. Only node 4 reaches node 2, and not before commits have stalled.
