@@ -60,7 +60,7 @@ impl<C: TypeConfig> Engine<C> {
         self.rehearsal = Some(Box::new(Rehearsal { id, purpose, deadline, responders: [self.id].into() }));
     }
 
-    /// Whether this node accepts no entries. Its response would count for a quorum and a zone in which the claimant could not commit.
+    /// Whether this node accepts no entries, and so must not count towards a claimant's quorum or zones. A leader never pauses appends.
     #[cold]
     pub(in crate::engine) fn ignores_rehearsals(&mut self, now: Instant) -> bool {
         self.is_disk_stalled(now) || self.as_leader().is_none() && self.pauses_appends(now)

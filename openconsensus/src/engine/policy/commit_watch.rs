@@ -35,7 +35,7 @@ struct Sample {
     at: Instant,
 }
 
-// The indexes only decide when the leader gives way, which is safe at any time.
+// `reached` and `matched` only decide when the leader gives way, which is safe at any time.
 fingerprint!(CommitWatch { value: is_late, is_stalled; past: since; parts: samples; nothing: reached, matched });
 fingerprint!(Sample { value: index; past: at });
 
