@@ -162,6 +162,22 @@ fn calls_end_while_nothing_commits() {
 }
 
 #[test]
+fn change_ends_although_its_leader_is_reelected_while_nothing_commits() {
+    let mut cluster = layout("aab", 2);
+    cluster.crash(3);
+    let change = cluster.change(1, MembershipChange::SetZones([(3, "c".into())].into()));
+    transfer(&mut cluster, 1, 2);
+    transfer(&mut cluster, 2, 1);
+    assert!(cluster.reply(change).is_none());
+    cluster.run(3 * TIMEOUT);
+    let reply = cluster.reply(change);
+    assert!(
+        matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Unknown { .. }))),
+        "{reply:?}"
+    );
+}
+
+#[test]
 fn leader_gives_way_for_a_zone_only_if_another_voter_reaches_it() {
     for is_dead in [false, true] {
         let mut cluster = layout("aab", 2);

@@ -154,12 +154,15 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         let timeout = millis(self.config.tuning.read_timeout_ms);
+        // A reelected leader may be as stuck as it was in its earlier term.
+        let is_committing = self.as_leader().is_some_and(|leader| leader.term_start <= self.log.committed())
+            && !self.is_commit_blocked();
         for mut change in std::mem::take(&mut self.changes) {
             if let Some(reply) = self.outcome_of(change.first) {
                 self.reply(change.request, reply);
                 continue;
             }
-            if self.as_leader().is_none() || self.is_commit_blocked() {
+            if !is_committing {
                 let deadline = *change.deadline.get_or_insert(now + timeout);
                 if deadline <= now {
                     self.reply(change.request, unknown(change.first));
