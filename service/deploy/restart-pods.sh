@@ -17,15 +17,22 @@ evict() {
 
 # Fails without the budget, when nothing would hold an eviction back.
 namespace=$(kubectl get pdb $name -o 'jsonpath={.metadata.namespace}')
-# A pod that is not ready comes first, since the new template may repair it.
-pods=$(kubectl get pods -l app=$name --sort-by '.status.conditions[?(@.type=="Ready")].status' -o 'jsonpath={.items[*].metadata.name}')
-for pod in $pods; do
+evicted=none rejections=0
+while true; do
+    # A pod that is not ready comes first, since the new template may repair it.
+    pods=$(kubectl get pods -l "app=$name,statefulset.kubernetes.io/pod-name notin ($evicted)" \
+        --sort-by '.status.conditions[?(@.type=="Ready")].status' -o 'jsonpath={.items[*].metadata.name}')
+    pod=${pods%% *}
+    [ -n "$pod" ] || break
     echo "evicting $pod"
-    # An election can make a pod unready for a moment, so the budget may reject the eviction.
-    until error=$(evict "$pod" 2>&1); do
+    if error=$(evict "$pod" 2>&1); then
+        evicted=$evicted,$pod rejections=0
+    else
         echo "$error" >&2
         case $error in *TooManyRequests*) sleep 1 ;; *) exit 1 ;; esac
-        wait_until_all_are_ready
-    done
+        # An election can make healthy pods unready for a moment. Retry before waiting for all pods, since a broken one never becomes ready.
+        rejections=$((rejections + 1))
+        [ $rejections -ge 30 ] || continue
+    fi
     wait_until_all_are_ready
 done

@@ -4,6 +4,7 @@ import shutil
 import subprocess
 import unittest
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 from control_plane import ControlPlane, eventually
@@ -91,6 +92,19 @@ class Procedures(unittest.TestCase):
             self.assertNotEqual(lease.try_shell("kubectl delete pdb lease; ./restart-pods.sh").returncode, 0)
             self.assertEqual(lease.kubelet.events, [])
         self.assertEqual(lease.voters(3), ids)
+
+    def test_update_finds_the_broken_pod_after_others_were_unready(self) -> None:
+        lease = self.lease
+        lease.follow("First start")
+        errors = lease.directory / "errors"
+        errors.touch()
+        with ThreadPoolExecutor() as threads, lease.machines_down([2]):
+            with lease.machines_down([0]):
+                lease.wait_ready([])
+                update = threads.submit(lease.try_shell, "TIMEOUT=10s ./restart-pods.sh 2>errors")
+                eventually("the budget rejects an eviction", lambda: "TooManyRequests" in errors.read_text())
+            self.assertEqual(update.result().returncode, 1)
+        self.assertEqual([pod for event, pod in lease.kubelet.events if event == "deleted"], ["lease-2"])
 
     def test_broken_update_stops_at_the_first_pod(self) -> None:
         lease = self.lease
