@@ -5,6 +5,7 @@
 # It fails if a pod is not ready after $TIMEOUT.
 set -eu
 name=lease
+rejections_max=30
 
 wait_until_all_are_ready() {
     kubectl wait pdb $name --for condition=DisruptionAllowed --timeout "${TIMEOUT:-15m}"
@@ -32,7 +33,7 @@ while true; do
         case $error in *TooManyRequests*) sleep 1 ;; *) exit 1 ;; esac
         # An election can make healthy pods unready for a moment. Retry before waiting for all pods, since a broken one never becomes ready.
         rejections=$((rejections + 1))
-        [ $rejections -ge 30 ] || continue
+        [ $rejections -ge $rejections_max ] || continue
     fi
     wait_until_all_are_ready
 done
