@@ -18,6 +18,7 @@ evict() {
 
 # Fails without the budget, when nothing would hold an eviction back.
 namespace=$(kubectl get pdb $name -o 'jsonpath={.metadata.namespace}')
+# The list is part of a selector, so it starts with a placeholder.
 evicted=none rejections=0
 while true; do
     # A pod that is not ready comes first, since the new template may repair it.
@@ -37,3 +38,5 @@ while true; do
     fi
     wait_until_all_are_ready
 done
+# A drain may have removed the last pod while this script was retrying.
+wait_until_all_are_ready
