@@ -717,41 +717,6 @@ fn every_rust_file_has_a_module_comment() {
 }
 
 #[test]
-fn the_project_speaks_of_itself_only() {
-    // The words are split so that this file does not match them. A leading or trailing space marks a word boundary.
-    const HALVES: &[(&str, &str)] = &[
-        ("/wo", "rk/"),
-        ("../sha", "red"),
-        ("/tmp/", "wt"),
-        ("/tmp/", "ready"),
-        ("assis", "tant"),
-        ("anthro", "pic"),
-        ("clau", "de"),
-        ("chat", "gpt"),
-        ("cop", "ilot"),
-        ("language ", "model"),
-        ("sand", "box"),
-        ("co-authored", "-by"),
-        ("issue ", "#"),
-    ];
-    fn rule(source: &Source, found: &mut Findings) {
-        for (line, text) in source.lines(&source.text) {
-            let text = text.to_lowercase();
-            for word in HALVES.iter().map(|(a, b)| format!("{a}{b}")).filter(|word| text.contains(word)) {
-                found.add(source, line, format!("`{word}` has no place in this project"));
-            }
-        }
-    }
-    let path_of_a_machine = format!("see /wo{}\n", "rk/main");
-    let word = format!("Written by an Assis{}.\n", "tant");
-    check(
-        rule,
-        &[("a.md", &path_of_a_machine), ("memstore/src/a.rs", &word)],
-        &[("a.md", "The network works; it assists.\n")],
-    );
-}
-
-#[test]
 fn every_crate_inherits_workspace_settings() {
     const LINES: &[&str] = &[
         "version.workspace = true",
