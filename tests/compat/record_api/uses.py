@@ -182,6 +182,12 @@ def is_required(item: Json) -> bool:
     return not inner[{"function": "has_body", "assoc_const": "value", "assoc_type": "type"}[kind]]
 
 
+def public_bounds(syntax: Syntax, bounds: list[Json]) -> Iterator[str]:
+    for bound in bounds:
+        with suppress(Private):
+            yield syntax.bound(bound)
+
+
 def trait(syntax: Syntax, path: str, inner: Json) -> Iterator[Use]:
     bound, items = path + angled(names(inner["generics"])), [syntax.item(id) for id in inner["items"]]
     types = {item["name"]: item["inner"]["assoc_type"] for item in items if "assoc_type" in item["inner"]}
@@ -189,11 +195,14 @@ def trait(syntax: Syntax, path: str, inner: Json) -> Iterator[Use]:
     # The associated types are parameters, with only their declared bounds.
     own = [f"{name}: {syntax.bounds(type['bounds'])}".rstrip(": ") for name, type in types.items()]
     own = [parameter.replace("Self::", "") for parameter in own]
-    own_scope = scope.add([*own, "Z"], [f"Self: {syntax.bounds(inner['bounds'])}"] if inner["bounds"] else [])
+    supertraits = list(public_bounds(syntax, inner["bounds"]))
+    own_scope = scope.add([*own, "Z"], [f"Self: {' + '.join(supertraits)}"] if supertraits else [])
     parameters = ", ".join([*types, "Z"])
     head = f"impl{own_scope.declare()} {bound} for Own<{parameters}>{own_scope.where()}"
-    # A blanket implementation leaves none to the consumer.
-    if not any("generic" in syntax.item(id)["inner"]["impl"]["for"] for id in inner["implementations"]):
+    # A consumer cannot implement a trait that is sealed or has a blanket implementation.
+    is_sealed = len(supertraits) < len(inner["bounds"])
+    has_blanket = any("generic" in syntax.item(id)["inner"]["impl"]["for"] for id in inner["implementations"])
+    if not is_sealed and not has_blanket:
         for chosen in (filter(is_required, items), items):
             body = " ".join(member(syntax, item) for item in chosen)
             yield [f"struct Own<{parameters}>({parameters}); {head} {{ {body} }}"]
@@ -202,8 +211,8 @@ def trait(syntax: Syntax, path: str, inner: Json) -> Iterator[Use]:
 
     syntax = replace(syntax, this="Z")
     scope = Scope().generics(syntax, inner["generics"]).add([f"Z: {bound}"])
-    if inner["bounds"]:
-        yield [scope.function("a: Z", f"impl {syntax.bounds(inner['bounds'])}", "a")]
+    if supertraits:
+        yield [scope.function("a: Z", f"impl {' + '.join(public_bounds(syntax, inner['bounds']))}", "a")]
     for name, type in types.items():
         yield [scope.function(f"a: Z::{name}", f"impl {syntax.bounds(type['bounds']) or 'Sized'}", "a")]
     yield from members(syntax, scope, f"<Z as {bound}>", items)
