@@ -1,4 +1,4 @@
-//! Directories that 0.1.3 left before, during and after a conversion open intact.
+//! Directories that releases left before, during and after a conversion open intact.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,6 @@ use crate::common::{Counters, add};
 
 type OnFjall = Outgrown<Counters, Fjall<C, Tables>>;
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/outgrown-df0c0f0.tar.gz");
 /// The steps of a conversion to redb, after its commit.
 const STEPS: usize = 5;
 
@@ -40,9 +39,17 @@ async fn released_directories_open_at_each_stage_of_a_conversion() {
     if let Some(root) = std::env::var_os("RECORD_OUTGROWN") {
         return record(root.as_ref()).await;
     }
+    for release in ["df0c0f0", "c7a456d"] {
+        check(release).await;
+    }
+}
+
+async fn check(release: &str) {
+    println!("the directories of {release}");
+    let archive = format!("{}/tests/golden/outgrown-{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let sites = Sites::new(1);
     let root = sites.root.path().to_owned();
-    assert!(Command::new("tar").args(["-xzf", ARCHIVE]).current_dir(&root).status().unwrap().success());
+    assert!(Command::new("tar").args(["-xzf", &archive]).current_dir(&root).status().unwrap().success());
     let node = Stopped::read(sites, &root.join("unconverted")).await;
 
     let (log, mut state, reader) = open::<OnFjall>(&root.join("fjall")).unwrap();

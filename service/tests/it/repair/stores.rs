@@ -181,12 +181,14 @@ async fn released_backup_of_a_custom_store_is_restored() {
     if let Some(file) = std::env::var_os("RECORD_ENVELOPE") {
         return fs::write(file, in_envelope(snapshot(&Custom).await).await).unwrap();
     }
-    let bytes =
-        fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/envelope-df0c0f0.backup")).unwrap();
-    let root = tempfile::tempdir().unwrap();
-    let restored = restore_bytes(&Custom, root.path(), &bytes).await.unwrap();
-    let (_log, _state, reader) = open(&Custom, &restored, 5);
-    assert_eq!(reader.read(Counters::clone).unwrap(), Counters([("n".into(), 7)].into()));
+    for release in ["df0c0f0", "c7a456d"] {
+        let file = format!("{}/tests/golden/envelope-{release}.backup", env!("CARGO_MANIFEST_DIR"));
+        let bytes = fs::read(file).unwrap();
+        let root = tempfile::tempdir().unwrap();
+        let restored = restore_bytes(&Custom, root.path(), &bytes).await.unwrap();
+        let (_log, _state, reader) = open(&Custom, &restored, 5);
+        assert_eq!(reader.read(Counters::clone).unwrap(), Counters([("n".into(), 7)].into()), "{release}");
+    }
 }
 
 #[tokio::test]

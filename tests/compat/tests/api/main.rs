@@ -72,3 +72,14 @@ include!("df0c0f0/service.rs");
 include!("df0c0f0/snapshot_store.rs");
 include!("df0c0f0/state.rs");
 include!("df0c0f0/wal.rs");
+
+// Only the lines that the releases above lack.
+include!("c7a456d/common.rs");
+include!("c7a456d/grpc.rs");
+include!("c7a456d/harness.rs");
+include!("c7a456d/raft.rs");
+include!("c7a456d/redb_store.rs");
+include!("c7a456d/service.rs");
+include!("c7a456d/snapshot_store.rs");
+include!("c7a456d/state.rs");
+include!("c7a456d/wal.rs");

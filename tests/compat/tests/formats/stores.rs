@@ -24,7 +24,7 @@ use crate::bank::{
 };
 use crate::msgpack::Shape;
 
-const RELEASES: [&str; 2] = ["6790a9c", "df0c0f0"];
+const RELEASES: [&str; 3] = ["6790a9c", "df0c0f0", "c7a456d"];
 /// The last term in the data. One node of each kind shut down after every term, and one crashed at the end of its only run.
 const TERMS: u64 = 6;
 /// The snapshot covers this term, and the log is purged up to the one before.

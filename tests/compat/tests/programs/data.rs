@@ -37,7 +37,7 @@ fn unpack(release: &str) -> (TempDir, String) {
 
 #[tokio::test]
 async fn released_data_opens_intact() {
-    for release in ["ab677ea", "6790a9c", "df0c0f0"] {
+    for release in ["ab677ea", "6790a9c", "df0c0f0", "c7a456d"] {
         let (directory, expected) = unpack(release);
         let kv = Program::from_env("KV", directory.path());
         kv.run("log verify kv-wal-sigterm").await;
@@ -55,7 +55,7 @@ async fn released_data_opens_intact() {
 
 #[tokio::test]
 async fn a_released_deployment_of_shards_restarts_recovers_and_restores() {
-    for release in ["6790a9c", "df0c0f0"] {
+    for release in ["6790a9c", "df0c0f0", "c7a456d"] {
         check_deployment(release).await;
     }
 }
@@ -144,7 +144,13 @@ fn placement(members: &str, zones: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn released_witnesses_zones_and_generated_ids_open_intact() {
-    let (directory, pairs) = unpack("df0c0f0");
+    for release in ["df0c0f0", "c7a456d"] {
+        check_witnesses(release).await;
+    }
+}
+
+async fn check_witnesses(release: &str) {
+    let (directory, pairs) = unpack(release);
     let export = ("export --prefix key".into(), pairs.split_whitespace().collect());
     check_zones(directory.path(), "kv", &[export], "put later 1").await;
 

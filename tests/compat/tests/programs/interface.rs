@@ -94,7 +94,7 @@ impl Interface {
 
     /// The routes on the metrics port of a service.
     async fn probes(&mut self, address: &str) {
-        for path in ["/", "/live", "/ready", "/health", "/metrics"] {
+        for path in ["/", "/live", "/ready", "/readyz", "/health", "/metrics"] {
             self.await_route(address, path).await;
         }
     }
@@ -244,7 +244,7 @@ async fn kv_keeps_its_interface() {
     leader.stop().await;
     seen.offline_commands(&kv, &first).await;
     seen.json("demo", &kv.run("demo --json --lines 3000 --clients 16 --kills 1").await);
-    seen.assert_includes("kv.txt", &["df0c0f0", "6790a9c", "ab677ea", "e46b31e"]);
+    seen.assert_includes("kv.txt", &["c7a456d", "df0c0f0", "6790a9c", "ab677ea", "e46b31e"]);
 }
 
 #[tokio::test]
@@ -296,7 +296,7 @@ async fn lease_keeps_its_interface() {
     }
     leader.stop().await;
     seen.offline_commands(&lease, &first).await;
-    seen.assert_includes("lease.txt", &["df0c0f0"]);
+    seen.assert_includes("lease.txt", &["c7a456d", "df0c0f0"]);
 }
 
 #[tokio::test]
@@ -321,5 +321,5 @@ async fn shards_keeps_its_interface() {
     seen.await_route(&metrics, "/health").await;
     seen.route("metrics", &metrics, "/");
     seen.route("metrics", &metrics, "/metrics");
-    seen.assert_includes("shards.txt", &["df0c0f0", "6790a9c", "ab677ea"]);
+    seen.assert_includes("shards.txt", &["c7a456d", "df0c0f0", "6790a9c", "ab677ea"]);
 }

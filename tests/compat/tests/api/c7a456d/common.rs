@@ -1,0 +1,26 @@
+// This file is @generated from the rustdoc JSON of the release, and frozen.
+use common::LockGuard as _;
+use common::files::replace as _;
+use common::watch as _;
+use common::watch::Anchor as _;
+use common::watch::CHECK_INTERVAL as _;
+use common::watch::Watcher as _;
+use common::watch::check_exists as _;
+use common::watch::check_id as _;
+use common::watch::file_id as _;
+const _: () = { fn f<L: std::any::Any>() -> common::LockGuard<L> { common::LockGuard(any::<L>()) } };
+const _: () = { fn f(a: &std::path::Path, b: &std::path::Path, c: &[u8]) -> std::io::Result<()> { common::files::replace(a, b, c) } };
+const _: () = { const _: Duration = common::watch::CHECK_INTERVAL; };
+const _: () = { fn f(a: &std::path::Path) -> std::io::Result<()> { common::watch::check_exists(a) } };
+const _: () = { fn f(a: &std::path::Path, b: std::io::Result<u128>, c: Option<u128>) -> std::io::Result<()> { common::watch::check_id(a, b, c) } };
+const _: () = { fn f(a: &std::fs::Metadata) -> u128 { common::watch::file_id(a) } };
+const _: () = { fn f(a: &common::watch::Anchor) -> std::io::Result<()> { <common::watch::Anchor>::check(a) } };
+const _: () = { fn f(a: &std::path::Path) -> std::io::Result<common::watch::Anchor> { <common::watch::Anchor>::new(a) } };
+const _: () = { fn f(a: Box<dyn Fn() + Send>) -> std::io::Result<common::watch::Watcher> { <common::watch::Watcher>::spawn(a) } };
+const _: () = { fn f(a: common::watch::Anchor) -> impl Clone + Debug + Send + Sync + Unpin { a } };
+const _: () = { fn f(a: common::watch::Watcher) -> impl Debug + Send + Sync + Unpin { a } };
+const _: () = { fn f<L: Debug + std::any::Any>(a: common::LockGuard<L>) -> impl Debug { a } };
+const _: () = { fn f<L: std::any::Any>(a: common::LockGuard<L>) -> impl Send where L: Send { a } };
+const _: () = { fn f<L: std::any::Any>(a: common::LockGuard<L>) -> impl Sync where L: Sync { a } };
+const _: () = { fn f<W: common::worker::Work>(a: &common::worker::Handle<W>, b: fn(&mut W) -> std::io::Result<()>) -> std::io::Result<common::watch::Watcher> { <common::worker::Handle<W>>::watch(a, b) } };
+const _: () = { fn f<W: common::worker::Work>(a: &common::worker::Handle<W>, b: std::io::Error) { <common::worker::Handle<W>>::stop_and_fail(a, b) } };

@@ -1,0 +1,14 @@
+// This file is @generated from the rustdoc JSON of the release, and frozen.
+use wal::accept_lost_segments as _;
+use wal::inspect::is_log_file as _;
+const _: () = { fn f(a: impl AsRef<std::path::Path>) -> Result<bool, common::OpenError> { wal::accept_lost_segments(a) } };
+const _: () = { struct Own<File, Lock, Z>(File, Lock, Z); impl<File: wal::disk::DiskFile, Lock: Send + 'static, Z> wal::disk::Disk for Own<File, Lock, Z> where Self: Debug + Send + Sync + 'static { type File = File; type Lock = Lock; fn list(self: &Self) -> std::io::Result<Vec<String>> { any() } fn create(self: &Self, _: &str) -> std::io::Result<Self::File> { any() } fn open(self: &Self, _: &str) -> std::io::Result<Self::File> { any() } fn rename(self: &Self, _: &str, _: &str) -> std::io::Result<()> { any() } fn remove(self: &Self, _: &str) -> std::io::Result<()> { any() } fn sync_folder(self: &Self) -> std::io::Result<()> { any() } fn lock(self: &Self) -> std::io::Result<Self::Lock> { any() } fn path(self: &Self, _: &str) -> std::path::PathBuf { any() } fn free_bytes(self: &Self) -> Option<u64> { any() } fn may_have_changed(self: &Self) -> bool { any() } fn file_id(self: &Self, _: &str) -> std::io::Result<u128> { any() } fn unique_number(self: &Self) -> u64 { any() } } };
+const _: () = { fn f<Z: wal::disk::Disk>(a: &Z) -> bool { <Z as wal::disk::Disk>::may_have_changed(a) } };
+const _: () = { fn f<Z: wal::disk::Disk>(a: &Z, b: &str) -> std::io::Result<u128> { <Z as wal::disk::Disk>::file_id(a, b) } };
+const _: () = { struct Own<Z>(Z); impl<Z> wal::disk::DiskFile for Own<Z> where Self: Debug + Send + Sync + 'static { fn len_bytes(self: &Self) -> std::io::Result<u64> { any() } fn read_at(self: &Self, _: u64, _: &mut [u8]) -> std::io::Result<usize> { any() } fn file_id(self: &Self) -> std::io::Result<u128> { any() } fn will_read(self: &Self) { any() } fn write_at(self: &Self, _: u64, _: &[std::io::IoSlice<'_>]) -> std::io::Result<()> { any() } fn allocate(self: &Self, _: u64) -> std::io::Result<()> { any() } fn sync_data(self: &Self) -> std::io::Result<()> { any() } } };
+const _: () = { fn f<Z: wal::disk::DiskFile>(a: &Z) -> std::io::Result<u128> { <Z as wal::disk::DiskFile>::file_id(a) } };
+const _: () = { fn f<Z: wal::disk::DiskFile>(a: &Z, b: u64) -> std::io::Result<()> { <Z as wal::disk::DiskFile>::allocate(a, b) } };
+const _: () = { fn f(a: &str) -> bool { wal::inspect::is_log_file(a) } };
+const _: () = { fn f(a: &wal::WitnessFiles) -> raft::BoxFuture<'static, std::io::Error> { <wal::WitnessFiles>::failed(a) } };
+const _: () = { fn f<C: raft::TypeConfig, K: raft::EntryCodec<C>>(a: &wal::HostLog<C, K>, b: impl FnOnce(std::io::Error) + Send + 'static) { <wal::HostLog<C, K>>::on_lost_files(a, b) } };
+const _: () = { fn f<C: raft::TypeConfig, K: raft::EntryCodec<C>>(a: &wal::WalLog<C, K>, b: impl FnOnce(std::io::Error) + Send + 'static) { <wal::WalLog<C, K>>::on_lost_files(a, b) } };
