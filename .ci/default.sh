@@ -3,13 +3,13 @@
 # Cargo recompiles a dependency for each set of features. These gates select the whole workspace and a test or example target,
 # which always resolves to the same set.
 
-readonly TEST_GATES=(test opt_in shards runbook conformance alerts python compat samples nemesis)
+readonly TEST_GATES=(test unit power_loss opt_in shards runbook conformance alerts python compat samples nemesis)
 # These run beside the others, so they must not build in target/debug.
 readonly LINT_GATES=(lock fmt no_tokio clippy api doc)
 
 # Targets that a plain `cargo test` skips, because they are slow to compile.
 readonly OPT_IN=(--test examples --test counters --test http --test smol --test sqlite)
-# Those that only `--full` runs. `--lib` adds the unit tests of kv, the service and the harness.
+# Those that `--full` runs with their ignored tests. This tier runs only the parts in `unit` and `power_loss`.
 readonly FULL_OPT_IN=(--lib --test nodes --test mixed_builds --test power_loss)
 
 gate_lock() { # The lock files are up to date.
@@ -51,6 +51,14 @@ gate_doc() { # Every public item is documented and every link resolves.
 
 gate_tidy() { # Architecture rules, size limits and links. Part of `test`; listed so that it can run alone.
   cargo test --workspace --test tidy
+}
+
+gate_unit() { # The unit tests that `test` omits: those of the service, kv and the harness.
+  cargo test --workspace --no-fail-fast --lib --config "target.'cfg(all())'.runner = '.ci/opt-in-lib'"
+}
+
+gate_power_loss() { # Every store survives a kill at one point and then a power loss, and notices lost files.
+  cargo test --workspace --test power_loss
 }
 
 gate_opt_in() { # The small examples, with their golden data and conformance tests, and the listings of the guide.

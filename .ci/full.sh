@@ -31,7 +31,7 @@ gate_ignored() { # The tests that run long, mount a disk or need promtool.
   FUZZ_SCALE=10 cargo test --workspace --test replay
 }
 
-gate_slow_targets() { # The unit tests of kv and the service, mixed builds, power loss, and nodes on the snapshot store.
+gate_slow_targets() { # Mixed builds, nodes on the snapshot store, and all unit and power loss tests.
   cargo test --workspace --no-fail-fast "${FULL_OPT_IN[@]}" -- --include-ignored
 }
 
