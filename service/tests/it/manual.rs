@@ -82,14 +82,14 @@ macro_rules! release {
     };
 }
 
-release! { v1 { pub(super) name: String, pub(super) amount: i64 } }
+release! { v1 { pub(super) name: String, pub(super) amount: u64 } }
 
 release! {
     v2 {
         pub(super) name: String,
-        pub(super) amount: i64,
+        pub(super) amount: u64,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub(super) limit: Option<i64>,
+        pub(super) limit: Option<u64>,
     }
 
     const SCHEMA: Schema = Schema::new("counters", 1..=2);
@@ -132,8 +132,8 @@ enum PutOrClear {
 
 #[test]
 fn the_release_can_be_rolled_out_and_back() -> Result<(), BoxError> {
-    let old = [v1::Add { name: "a".into(), amount: i64::MIN }];
-    let new = [v2::Add { name: "a".into(), amount: i64::MAX, limit: Some(i64::MAX) }];
+    let old = [v1::Add { name: "a".into(), amount: u64::MAX }];
+    let new = [v2::Add { name: "a".into(), amount: u64::MAX, limit: Some(u64::MAX) }];
     Ok(check_upgrade::<v1::Counters, v2::Counters>(&old, &new)?)
 }
 
