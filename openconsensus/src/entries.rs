@@ -69,6 +69,12 @@ impl<C: TypeConfig> Chunk<C> {
         if self.end - self.start == self.batch.entries.len() {
             return self.batch.bytes;
         }
+        self.part_size_bytes()
+    }
+
+    /// Out of line, so that the callers of the usual case stay small.
+    #[inline(never)]
+    fn part_size_bytes(&self) -> u64 {
         self.as_slice().iter().map(Entry::size_bytes).sum()
     }
 
@@ -163,11 +169,15 @@ impl<C: TypeConfig> Entries<C> {
         self.sum(|chunk| (chunk.end - chunk.start) as u64) as usize
     }
 
-    #[inline]
+    #[inline(always)]
     fn sum(&self, value: impl Fn(&Chunk<C>) -> u64) -> u64 {
+        #[inline(never)]
+        fn of_all<C: TypeConfig>(chunks: &[Chunk<C>], value: impl Fn(&Chunk<C>) -> u64) -> u64 {
+            chunks.iter().map(value).sum()
+        }
         match &self.repr {
             Repr::One(chunk) => value(chunk),
-            Repr::Empty | Repr::Many(_) => self.chunks().iter().map(value).sum(),
+            Repr::Empty | Repr::Many(_) => of_all(self.chunks(), value),
         }
     }
 

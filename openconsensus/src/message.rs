@@ -325,7 +325,7 @@ impl<C: TypeConfig> Message<C> {
 
     /// Whether a correct peer could send this to a node in the term `own`: its terms and indexes are in range, and
     /// consistent with each other.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is_possible(&self, own: Term) -> bool {
         let is_body_possible = match &self.body {
             Body::VoteRequest { last, .. } => is_possible(*last),

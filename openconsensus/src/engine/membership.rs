@@ -447,6 +447,13 @@ impl<C: TypeConfig> Engine<C> {
         })
     }
 
+    /// This node's store, if [`standing`](Self::standing) follows from it and a committed membership alone.
+    #[inline]
+    pub(crate) fn settled_store(&self) -> Option<StoreId> {
+        let has_notice = self.removal.is_notified() || self.removal.is_discarded;
+        (!has_notice && self.log.membership_at().log_id.index <= self.log.committed()).then_some(self.store)
+    }
+
     /// Whether this is a member that sends no vote requests, and so would never get a removal notice in response.
     fn never_campaigns(&self) -> bool {
         match self.standing() {

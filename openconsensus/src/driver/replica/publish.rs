@@ -9,7 +9,7 @@ use crate::driver::round::Round;
 use crate::driver::state::published::{Clocks, Published};
 use crate::engine::Engine;
 use crate::metrics::{RaftMetrics, RoleName, Standing};
-use crate::types::{LogId, Term, TypeConfig};
+use crate::types::{LogId, StoreId, Term, TypeConfig};
 
 use super::Replica;
 use super::fault_log::FaultLog;
@@ -20,6 +20,9 @@ const UNWANTED_AGE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Publisher<C: TypeConfig> {
     summary: Summary<C>,
+    /// The [settled store](Engine::settled_store) of a member. While it stays, only a new membership changes
+    /// the standing.
+    settled: Option<StoreId>,
     /// The earliest time at which metrics may be published again.
     not_before: Instant,
     /// When changed metrics are published even without demand.
@@ -48,9 +51,16 @@ impl<C: TypeConfig> Replica<C> {
     /// Publishes changed metrics if they are due, or if the summary has changed.
     #[inline]
     pub(super) fn publish_if_due(&mut self, round: &mut Round<C>) {
-        let Publisher { summary, is_wanted, not_before, not_after, is_stale, .. } = &self.publisher;
+        let Publisher { summary, settled, is_wanted, not_before, not_after, is_stale, .. } = &self.publisher;
         let due = if *is_wanted { not_before } else { not_after };
-        if *is_stale && (*due <= round.now || *summary != Summary::of(&self.engine)) {
+        let standing = || {
+            if settled.is_some() && *settled == self.engine.settled_store() {
+                summary.standing
+            } else {
+                self.engine.standing()
+            }
+        };
+        if *is_stale && (*due <= round.now || *summary != Summary::of(&self.engine, standing())) {
             self.publish(round, false);
         }
     }
@@ -71,7 +81,10 @@ impl<C: TypeConfig> Replica<C> {
         queues.received_bytes = shared.received.bytes();
         (queues.reads_under_way, queues.requests_under_way) = self.requests.pending_counts();
 
-        let before = std::mem::replace(&mut publisher.summary, Summary::of(engine));
+        let before = std::mem::replace(&mut publisher.summary, Summary::of(engine, metrics.standing));
+        publisher.settled = engine
+            .settled_store()
+            .filter(|_| matches!(metrics.standing, Standing::Voter | Standing::Learner));
         if before.role != metrics.role {
             publisher.trace_election(metrics.role, &metrics);
         }
@@ -96,7 +109,8 @@ impl<C: TypeConfig> Publisher<C> {
     /// The caller must have published the current metrics of `engine`.
     pub(super) fn new(now: Instant, engine: &Engine<C>, is_wanted: bool) -> Self {
         Self {
-            summary: Summary::of(engine),
+            summary: Summary::of(engine, engine.standing()),
+            settled: None,
             not_before: now,
             not_after: now,
             is_stale: false,
@@ -138,13 +152,13 @@ impl<C: TypeConfig> Publisher<C> {
 impl<C: TypeConfig> Summary<C> {
     /// Runs on every visit that leaves the metrics stale, so it must be much cheaper than building them all.
     #[inline]
-    fn of(engine: &Engine<C>) -> Self {
+    fn of(engine: &Engine<C>, standing: Standing) -> Self {
         Self {
             role: engine.role(),
             term: engine.term(),
             leader: engine.leader(),
             membership: engine.membership_at().log_id,
-            standing: engine.standing(),
+            standing,
             snapshot: engine.snapshot(),
         }
     }

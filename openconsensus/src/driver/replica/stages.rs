@@ -87,6 +87,7 @@ impl Stages {
     }
 
     /// Records the batches that are applied up to `last`.
+    #[inline(always)]
     pub(super) fn applied(&mut self, times: &mut Recorder, now: Instant, last: LogId) {
         // An entry is applied only once it is committed and durable here, which an earlier `observe` has recorded.
         while 0 < self.committed.min(self.stable)

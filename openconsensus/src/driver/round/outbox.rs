@@ -13,7 +13,7 @@ struct Route<C: TypeConfig> {
     /// `None` for the peer's inbound route.
     node: Option<C::Node>,
     messages: Vec<Message<C>>,
-    /// The size of the previous batch, as an estimate of the next.
+    /// The size of the largest recent batch, as an estimate of the next.
     expected: usize,
     /// Flushes since the route was last used.
     unused: u8,
@@ -45,7 +45,7 @@ impl<C: TypeConfig> Outbox<C> {
             if route.messages.is_empty() {
                 route.unused += 1;
             } else {
-                (route.expected, route.unused) = (route.messages.len(), 0);
+                (route.expected, route.unused) = (route.messages.len().max(route.expected * 3 / 4), 0);
                 send(route.host, route.node.as_ref(), std::mem::take(&mut route.messages));
             }
             route.unused < u8::MAX

@@ -37,7 +37,7 @@ pub(super) struct Slots<C: TypeConfig> {
     due: VecDeque<usize>,
     /// This round's messages, linked into one list per slot.
     envelopes: Vec<Envelope<C>>,
-    /// At most one per slot. A deadline that moves later keeps its earlier timer, so most visits change nothing here.
+    /// At most two per slot. A deadline that moves later keeps its earlier timer, so most visits change nothing here.
     timers: BTreeSet<(Instant, usize)>,
     /// The slots that have been visited since they were last settled.
     unsettled: Vec<usize>,
@@ -51,6 +51,8 @@ struct Slot<C: TypeConfig> {
     envelopes: Option<(u32, u32)>,
     deadline: Option<Instant>,
     timer: Option<Instant>,
+    /// A timer that an earlier one has replaced. It stays set, because it is usually needed again.
+    later_timer: Option<Instant>,
     is_due: bool,
     is_signalled: bool,
     /// Whether it was visited since the previous sweep.
@@ -127,7 +129,7 @@ impl<C: TypeConfig> Slots<C> {
             && at <= round.started
         {
             self.timers.pop_first();
-            self.slots[index].timer = None;
+            self.slots[index].timer = self.slots[index].later_timer.take();
             if self.slots[index].deadline.is_some_and(|deadline| deadline <= round.started) {
                 self.schedule(index);
             } else {
@@ -144,7 +146,9 @@ impl<C: TypeConfig> Slots<C> {
         if let Some(deadline) = slot.deadline
             && slot.timer.is_none_or(|timer| deadline < timer)
         {
-            if let Some(later) = slot.timer.replace(deadline) {
+            if let Some(later) = slot.timer.replace(deadline)
+                && *slot.later_timer.get_or_insert(later) != later
+            {
                 self.timers.remove(&(later, index));
             }
             self.timers.insert((deadline, index));

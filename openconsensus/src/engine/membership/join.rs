@@ -147,9 +147,10 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The address of a member, or of a node that is about to join.
+    #[inline(always)]
     pub fn address(&self, id: C::NodeId) -> Option<&C::Node> {
-        let joining_node = self.joining.as_ref().and_then(|joining| joining.pending.get(&id));
-        self.log.membership().node(id).or(joining_node)
+        let joining_node = || self.joining.as_ref().and_then(|joining| joining.pending.get(&id));
+        self.log.membership().node(id).or_else(joining_node)
     }
 
     /// Starts the handshake with `nodes`. It lasts until all have responded, or for two maximum election timeouts.
