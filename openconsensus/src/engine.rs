@@ -64,6 +64,8 @@ use fingerprint::fingerprint;
 use forward::Forwarded;
 use health::apply_delay::ApplyDelay;
 use health::report::SentReport;
+use health::speed::Speeds;
+pub(crate) use health::speed::{Period, Store};
 use leader::Leader;
 use log::Log;
 use log::clock::LogClock;
@@ -112,6 +114,7 @@ pub struct Engine<C: TypeConfig> {
     /// The peers that have responded to a heartbeat, or taken part in an election, since this node last stopped leading.
     live_peers: BTreeSet<C::NodeId>,
     apply_delay: ApplyDelay,
+    speeds: Speeds<C>,
     sent_report: SentReport,
     /// See [`Input::DiskFull`].
     is_disk_full: bool,
@@ -167,11 +170,11 @@ fingerprint! { Engine<C> {
     parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies;
     parts: final_commit, setback, rehearsal;
     // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators.
-    // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies. Any
+    // Ids count up from `process`. Only the driver checks schemas and codecs, times stores, and defers applies. Any
     // health report may be lost, so it does not matter when the next one is due. Live peers only lengthen an election timeout,
     // and former leaders only choose among transfers that are all safe.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, sent_report, live_peers, former_leaders, defers_applies
+        schemas, codecs, sent_report, live_peers, former_leaders, speeds, defers_applies
 } }
 
 /// Why the driver should queue writes for now.
@@ -246,6 +249,7 @@ impl<C: TypeConfig> Engine<C> {
             former_leaders: Vec::new(),
             live_peers: BTreeSet::new(),
             apply_delay: ApplyDelay::default(),
+            speeds: Speeds::default(),
             sent_report: SentReport::none(now),
             is_disk_full: false,
             rehearsal: None,

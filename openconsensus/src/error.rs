@@ -179,8 +179,8 @@ pub struct ConfigError {
 )]
 #[non_exhaustive]
 pub enum WriteError<C: TypeConfig> {
-    /// Never appended: no leader is known, forwarding is off, or leadership is being transferred. Retry on `leader`, or
-    /// shortly.
+    /// Never appended: no leader is known, forwarding is off, this node is a witness or was removed, or
+    /// leadership is being transferred. Retry on `leader`, or shortly.
     #[error("not the leader; {}", hint(leader))]
     NotLeader {
         /// Where to retry.
@@ -205,7 +205,8 @@ pub enum WriteError<C: TypeConfig> {
     Busy {
         /// The bytes queued and in flight.
         bytes: u64,
-        /// What the node completes in about a second, and at most [`Config::uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max).
+        /// What the node [admits](crate::guide::writes#backpressure) at present, and at most
+        /// [`Config::uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max).
         limit: u64,
     },
     /// Never appended: a leadership transfer or bootstrap is in progress, or a quiesced node has yet to hear from its

@@ -24,11 +24,13 @@ pub enum HealthFault {
     WrongAddress,
     /// A log write has been in flight for the stall timeout.
     DiskStalled,
-    /// Its log writes complete, but delay committed entries for the stall timeout.
+    /// Its log writes complete, but delay committed entries for the stall timeout, or are
+    /// [clearly slower](crate::guide::health#a-slow-node) than a peer's.
     DiskSlow,
     /// Its state machine has applied nothing for the stall timeout, although entries are committed.
     ApplyStalled,
-    /// Its state machine makes progress, but committed entries wait for the stall timeout.
+    /// Its state machine makes progress, but committed entries wait for the stall timeout, or it is
+    /// [clearly slower](crate::guide::health#a-slow-node) than a peer's.
     ApplySlow,
     /// It has just given up leadership, because its entries did not reach a quorum in time. This lasts for ten maximum
     /// election timeouts.
@@ -135,6 +137,14 @@ pub struct NodeHealth {
     pub apply_delay_ms: u64,
     /// Its most serious fault, or `None` if it is healthy.
     pub fault: Option<HealthFault>,
+}
+
+impl NodeHealth {
+    /// Whether its only fault is that a peer is faster. It can still replace a leader that is worse off.
+    pub(crate) fn is_only_outpaced(self, stall_timeout_ms: u64) -> bool {
+        matches!(self.fault, Some(HealthFault::DiskSlow | HealthFault::ApplySlow))
+            && self.apply_delay_ms < stall_timeout_ms
+    }
 }
 
 /// The health of a node and, on a leader, of its peers. See [`MetricsWatch::health`](crate::MetricsWatch::health).

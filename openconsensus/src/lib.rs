@@ -41,6 +41,8 @@ pub mod guide;
 mod health;
 mod host;
 mod leadership;
+#[doc(hidden)]
+pub mod load;
 mod message;
 mod metrics;
 mod network;

@@ -107,6 +107,7 @@ fn layers_import_only_from_lower_layers() {
     const LAYERS: &[&str] = &[
         "runtime",
         "prefetch",
+        "load",
         "types",
         "sync",
         "clock",

@@ -23,6 +23,7 @@ const HELD_INTERVALS: u64 = 4;
 pub struct NodeOptions {
     pub(crate) log_hold_bytes_max: Option<u64>,
     pub(crate) follower_batching_ms: Option<u64>,
+    pub(crate) lacks_load_control: bool,
 }
 
 impl NodeOptions {
@@ -53,6 +54,14 @@ impl NodeOptions {
     #[must_use]
     pub fn follower_batching_ms(mut self, ms: u64) -> Self {
         self.follower_batching_ms = Some(ms);
+        self
+    }
+
+    /// Limits writes by `uncommitted_bytes_max` alone. The simulators compare load control with this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_load_control(mut self) -> Self {
+        self.lacks_load_control = true;
         self
     }
 }

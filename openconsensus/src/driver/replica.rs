@@ -34,8 +34,10 @@ use crate::driver::stores::catch_up::CatchUp;
 use crate::driver::stores::log::LogWriter;
 use crate::driver::stores::machine::Machine;
 use crate::driver::write::pending::Pending;
-use crate::engine::{Effects, Engine, Input, SnapshotId};
+use crate::driver::write::window::Window;
+use crate::engine::{Effects, Engine, Input, Period, SnapshotId};
 use crate::error::Fatal;
+use crate::load::Overload;
 use crate::message::Message;
 use crate::prefetch::{Depth, prefetch, prefetch_shared};
 use crate::sync::{Reasons, TaskGuard};
@@ -43,7 +45,6 @@ use crate::types::{GroupId, TypeConfig};
 
 use batching::Batching;
 use compare::Comparisons;
-use load::LoadTimer;
 use peers::Peers;
 use publish::Publisher;
 use requests::Requests;
@@ -81,7 +82,10 @@ pub(crate) struct Replica<C: TypeConfig> {
     has_writes: bool,
     /// Since when they have waited for a transfer or a bootstrap.
     held_since: Option<Instant>,
-    load: Option<LoadTimer>,
+    /// That of the write queue, as of the previous visit.
+    overload: Option<Overload>,
+    window: Window,
+    applies: Period,
     /// Cached from `shared`, so that most visits need not touch it.
     is_quiesced: bool,
     is_traced: bool,
@@ -138,7 +142,9 @@ impl<C: TypeConfig> Replica<C> {
             batching: Batching::new(now),
             has_writes: false,
             held_since: None,
-            load: None,
+            overload: None,
+            window: Window::new(),
+            applies: Period::default(),
             is_quiesced: false,
             is_traced: !shared.span.is_disabled(),
             _guard: shared.tasks.begin(),
@@ -227,6 +233,7 @@ impl<C: TypeConfig> Replica<C> {
             self.pending.expire(round.now);
             self.requests.expire(round.now, &mut round.times);
         }
+        self.limit_hung_writes(round.now);
         let window_deadline = self.update_window(round.now);
         if self.has_writes
             && !self.engine.is_waking()

@@ -1,6 +1,8 @@
 //! The path of a client's write outside the engine: admission, the queue, and the response.
 
 pub(super) mod admission;
+pub(super) mod applying;
+mod call_cost;
 mod load;
 pub(super) mod pending;
 pub(super) mod queue;

@@ -1,12 +1,14 @@
 //! Health: how a node judges itself, and how its leader learns of that.
 //!
-//! One measure covers a slow disk and a slow state machine: the time from commit to apply, see [`apply_delay`]. Each follower
-//! [`report`]s it to the leader, which adds what it sees of the follower's link and log. The result is that peer's [`condition`], on which
-//! the [leadership policy](super::policy), membership changes and the zone rule all rest.
+//! A node is slow if its entries wait long between commit and apply, see [`apply_delay`], or if its peers
+//! have a clearly higher [`speed`]. Each follower [`report`]s that to the leader, which adds what it sees of
+//! the follower's link and log. The result is that peer's [`condition`], on which the
+//! [leadership policy](super::policy), membership changes and the zone rule all rest.
 
 pub(super) mod apply_delay;
 pub(super) mod condition;
 pub(super) mod report;
+pub(super) mod speed;
 
 use std::time::Instant;
 
@@ -45,6 +47,7 @@ impl<C: TypeConfig> Engine<C> {
                 .or(self.has_committed_slowly(now).then_some(HealthFault::CommitSlow))
                 .or(self.is_disk_full.then_some(HealthFault::DiskFull))
                 .or(self.snapshots.is_failing().then_some(HealthFault::SnapshotFailing))
+                .or(self.speeds.fault(now))
         };
         let apply_delay_ms = self.apply_delay.latest(now).as_millis() as u64;
         NodeHealth { applied: Some(self.log.applied().index), apply_delay_ms, fault }

@@ -72,6 +72,8 @@ impl<C: TypeConfig> Engine<C> {
         let apply_fault = self
             .delay_fault(now)
             .filter(|fault| !self.may_be_overload(*fault) || self.tolerance(now) <= delay);
+        // If giving way was in vain, it is leading that makes a node slow.
+        let outpaced = self.speeds.fault(now).filter(|_| self.setbacks(now) == 0);
         let troubles = [
             (self.config.tuning.check_quorum && !self.has_quorum_contact(now)).then_some(Trouble::NoQuorum),
             self.is_disk_stalled(now).then_some(Trouble::DiskStalled),
@@ -79,10 +81,23 @@ impl<C: TypeConfig> Engine<C> {
             self.is_witness().then_some(Trouble::Witness),
             self.must_yield_for_clock().then_some(Trouble::ClockAhead),
             apply_fault.map(|fault| Trouble::ApplyLate { fault, delay, applied }),
+            outpaced.map(Trouble::Outpaced),
             self.is_disk_full.then_some(Trouble::DiskFull),
             view.may_be_cut_off_from_zones().then_some(Trouble::ZonesCutOff),
         ];
-        troubles.into_iter().flatten().collect()
+        troubles.into_iter().flatten().filter(|trouble| !self.endures(now, *trouble)).collect()
+    }
+
+    /// A leader that still commits stays if the others are as slow, or could not elect a successor.
+    fn endures(&self, now: Instant, trouble: Trouble) -> bool {
+        match trouble {
+            Trouble::ApplyLate { fault: HealthFault::ApplySlow | HealthFault::DiskSlow, .. } => {
+                self.is_ready() && self.keeps_pace(now) || !self.can_elect(now)
+            }
+            Trouble::ApplyLate { .. } | Trouble::Outpaced(_) => !self.can_elect(now),
+            Trouble::CommitLate { is_stalled: false } => !self.is_witness() && !self.can_elect(now),
+            _ => false,
+        }
     }
 
     /// Whether the load of this leader's own clients could explain `fault`. One large batch looks like a stall.
@@ -104,8 +119,18 @@ impl<C: TypeConfig> Engine<C> {
         // After that time, a leader that may fail again is better than none.
         let is_new = now < view.leader.since + millis(self.config.election_timeout_ms_max());
         let former_leaders = if is_new { &self.former_leaders[..] } else { &[] };
-        match (Situation { troubles, voters, predecessor, former_leaders, claimant, attempt, setbacks })
-            .decide()
+        let faster = &self.faster_peers(now);
+        match (Situation {
+            troubles,
+            voters,
+            faster,
+            predecessor,
+            former_leaders,
+            claimant,
+            attempt,
+            setbacks,
+        })
+        .decide()
         {
             Decision::Stay => {}
             Decision::Invite(voters) => self.invite(now, voters),
@@ -160,7 +185,7 @@ impl<C: TypeConfig> Engine<C> {
         successor: Option<C::NodeId>,
     ) {
         let is_slow = match trouble {
-            Trouble::CommitLate { .. } => true,
+            Trouble::CommitLate { .. } | Trouble::Outpaced(_) => true,
             Trouble::ApplyLate { fault, .. } => self.may_be_overload(fault),
             _ => false,
         };
@@ -192,7 +217,7 @@ impl<C: TypeConfig> Engine<C> {
                 name: "raft.witness.stuck", %node, term,
                 "no full voter can catch up from the log of this witness; the cluster needs the full voter that is most up to date"
             ),
-            Trouble::ApplyLate { fault, .. } => unhealthy(fault),
+            Trouble::ApplyLate { fault, .. } | Trouble::Outpaced(fault) => unhealthy(fault),
             Trouble::DiskFull => unhealthy(HealthFault::DiskFull),
             Trouble::ZonesCutOff => tracing::warn!(
                 name: "raft.zones_cut_off", %node, term, target,

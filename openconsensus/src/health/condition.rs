@@ -21,6 +21,8 @@ pub struct PeerCondition {
     pub(crate) report: Option<NodeHealth>,
     /// Its apply delay in whole election timeouts, so that noise does not outweigh priorities.
     pub(crate) apply_timeouts: u64,
+    /// See [`NodeHealth::is_only_outpaced`].
+    pub(crate) is_outpaced: bool,
     pub(crate) priority: u32,
     pub(crate) is_witness: bool,
     /// The last entry that a witness has purged, if it has reported that.
@@ -103,7 +105,9 @@ impl PeerCondition {
             Reach::WrongAddress => Some(HealthFault::WrongAddress),
             Reach::DiskStalled => Some(HealthFault::DiskStalled),
             Reach::Silent | Reach::Failing => Some(HealthFault::Unreachable),
-            Reach::Presumed | Reach::Alive if self.is_healthy() && self.lag < Lag::None => {
+            Reach::Presumed | Reach::Alive
+                if self.is_healthy() && !self.is_outpaced && self.lag < Lag::None =>
+            {
                 Some(HealthFault::LogLagging)
             }
             Reach::Presumed | Reach::Alive => self.reported_fault(),
@@ -149,9 +153,9 @@ impl PeerCondition {
         matches!(self.reach, Reach::Failing | Reach::Alive) && !self.needs_snapshot() && has_log
     }
 
-    /// Whether it has reported no stalled or slow store.
+    /// Whether it has reported no store that delays entries for the stall timeout.
     pub(crate) fn is_prompt(&self) -> bool {
-        !self.reported_fault().is_some_and(HealthFault::delays_clients)
+        self.is_outpaced || !self.reported_fault().is_some_and(HealthFault::delays_clients)
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
@@ -171,7 +175,7 @@ impl PeerCondition {
     /// How well it could lead. Greater is better, and earlier parts weigh more.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
         let is_ready = (!self.is_witness, self.can_take_over(), self.is_reachable());
-        let keeps_up = (self.is_prompt(), self.is_healthy(), self.lag == Lag::None);
+        let keeps_up = (self.is_prompt(), self.is_healthy(), self.lag == Lag::None, !self.is_outpaced);
         (is_ready, keeps_up, Reverse(self.apply_timeouts), self.priority, self.report.is_some(), self.matched)
     }
 }
@@ -194,6 +198,7 @@ impl PeerCondition {
             report,
             apply_timeouts,
             priority,
+            is_outpaced: false,
             is_witness: false,
             purged: None,
         };
@@ -216,6 +221,9 @@ impl PeerCondition {
                 "snapshot" => (peer.lag, peer.holds, peer.matched) = (Lag::Snapshot, Holds::Little, 10),
                 "retrying" => peer.lag = Lag::SnapshotFailing,
                 "sluggish" => (peer.report, peer.apply_timeouts) = (reporting(None, 4000), 26),
+                "outpaced" => {
+                    (peer.report, peer.is_outpaced) = (reporting(Some(HealthFault::DiskSlow), 0), true)
+                }
                 "stalled" => peer.report = reporting(Some(HealthFault::ApplyStalled), 5000),
                 "deposed" => peer.report = reporting(Some(HealthFault::CommitSlow), 0),
                 "full" => peer.report = reporting(Some(HealthFault::DiskFull), 0),
@@ -252,6 +260,7 @@ mod tests {
             ("far", "acks", "log_lagging"),
             ("snapshot", "", "log_lagging"),
             ("snapshot retrying", "cut", "log_lagging"),
+            ("outpaced", "acks current target wins fit", "disk_slow"),
             ("stalled", "acks current target wins", "apply_stalled"),
             ("stalled far", "acks", "apply_stalled"),
             ("full", "acks current target wins fit", "disk_full"),
@@ -278,6 +287,7 @@ mod tests {
             "committed",
             "mute",
             "sluggish preferred",
+            "outpaced preferred",
             "overdue",
             "full",
             "stalled",

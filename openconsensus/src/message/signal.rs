@@ -14,6 +14,9 @@
 //! | 61 to 40 | from a witness, the number of applied entries in its log plus 1, saturating; otherwise 0 |
 //! | 39 to 32 | the fault, as its position in `FAULTS` plus 1, or 0 |
 //! | 31 to 0 | the apply delay in milliseconds |
+//!
+//! A speed is three times in seconds, each as the 31 bits of an `f32` without its sign. The `index` is the
+//! time per entry. The `read` has `0b11`, the time of an fsync, and the time of a call of `apply`.
 
 use crate::error::ChangeMembershipError;
 use crate::health::{HealthFault, NodeHealth};
@@ -25,6 +28,10 @@ const TOP: u64 = 1 << 63;
 const RETAINED_SHIFT: u32 = 40;
 const RETAINED_MAX: u64 = (1 << 22) - 1;
 const FAULT_SHIFT: u32 = 32;
+const SPEED: u64 = 0b11 << 62;
+const SPEED_REQUEST: u64 = u64::MAX - 1;
+const TIME_BITS: u32 = 31;
+const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 
 /// The faults that a node can detect in itself. The order is part of the wire format.
 const FAULTS: [HealthFault; 7] = [
@@ -41,6 +48,11 @@ const FAULTS: [HealthFault; 7] = [
 pub(crate) enum Signal<C: TypeConfig> {
     /// A follower's health.
     Report(Report),
+    /// A node whose store calls are long asks a peer for its `Speed`. Its calls of `apply` take `call_ms`.
+    SpeedRequest {
+        call_ms: u64,
+    },
+    Speed(Speed),
     /// The leader asks a member for its [`Compare::Status`](super::Compare::Status).
     ComparisonPoll,
     /// The leader has begun or aborted a transfer, or a follower acknowledges the former.
@@ -85,6 +97,16 @@ pub(crate) struct Report {
     pub(crate) purged: Option<Index>,
 }
 
+/// How many seconds a node's stores take.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Speed {
+    /// For a log write.
+    pub(crate) fsync: f32,
+    /// For each call of `apply`, and further for each entry.
+    pub(crate) call: f32,
+    pub(crate) entry: f32,
+}
+
 impl<C: TypeConfig> Signal<C> {
     /// The signal that `body` carries, if any.
     #[inline(always)]
@@ -98,6 +120,12 @@ impl<C: TypeConfig> Signal<C> {
     fn decode(body: &Body<C>) -> Option<Self> {
         Some(match *body {
             Body::ReadResponse { read: u64::MAX, .. } => Self::ComparisonPoll,
+            Body::ReadResponse { read: SPEED_REQUEST, index } => Self::SpeedRequest { call_ms: index },
+            Body::ReadResponse { read: read @ SPEED.., index } => {
+                let [fsync, call, entry] =
+                    [read >> TIME_BITS, read, index].map(|bits| f32::from_bits((bits & TIME_MASK) as u32));
+                Self::Speed(Speed { fsync, call, entry })
+            }
             Body::ReadResponse { read, index } if Report::is_in(read) => {
                 Self::Report(Report::decode(read, index))
             }
@@ -125,6 +153,12 @@ impl<C: TypeConfig> From<Signal<C>> for Body<C> {
         let kind = VoteKind::Pre;
         match signal {
             Signal::Report(report) => Self::ReadResponse { read: report.encode(), index: report.applied() },
+            Signal::SpeedRequest { call_ms } => Self::ReadResponse { read: SPEED_REQUEST, index: call_ms },
+            Signal::Speed(Speed { fsync, call, entry }) => {
+                let [fsync, call, index] =
+                    [fsync, call, entry].map(|time| u64::from(time.to_bits()) & TIME_MASK);
+                Self::ReadResponse { read: SPEED | fsync << TIME_BITS | call, index }
+            }
             Signal::ComparisonPoll => Self::ReadResponse { read: u64::MAX, index: 0 },
             Signal::TransferNotice(answer) => Self::TransferResponse { transfer: 0, answer },
             Signal::WriteRejected { number, error } => {
@@ -188,6 +222,12 @@ impl<C: TypeConfig> Body<C> {
         }
     }
 
+    /// Whether it is a health report, a speed or a request for one.
+    #[inline]
+    pub(crate) fn is_about_health(&self) -> bool {
+        matches!(self, Self::ReadResponse { read: TOP..=SPEED_REQUEST, .. })
+    }
+
     /// Whether it belongs to a replica comparison, which the driver handles.
     #[inline]
     pub(crate) fn is_comparison(&self) -> bool {
@@ -216,7 +256,15 @@ mod tests {
         let (last, kind, answer) = (LogId::new(1, 2), VoteKind::Pre, TransferAnswer::Begun { target: 3 });
         let error = Box::new(ChangeMembershipError::Empty);
         let who = Introduction { store: StoreId::NONE, cluster: ClusterId::NONE, is_founding: false };
-        let rows: [(Signal<U64>, Body<U64>); 12] = [
+        let rows: [(Signal<U64>, Body<U64>); 14] = [
+            (
+                Signal::SpeedRequest { call_ms: 7 },
+                Body::ReadResponse { read: 0xFFFF_FFFF_FFFF_FFFE, index: 7 },
+            ),
+            (
+                Signal::Speed(Speed { fsync: 2.0, call: 1.0, entry: 0.5 }),
+                Body::ReadResponse { read: 0xE000_0000_3F80_0000, index: 0x3F00_0000 },
+            ),
             (
                 Signal::Report(report(7, 0x1234, Some(HealthFault::ApplyStalled), None)),
                 Body::ReadResponse { read: 0x8000_0003_0000_1234, index: 7 },

@@ -123,7 +123,7 @@ impl MessageCounters {
             Body::HeartbeatResponse { .. } => &mut self.heartbeat_responses,
             Body::Commit { .. } => &mut self.commits,
             Body::ReadRequest { .. } => &mut self.read_requests,
-            body if body.health_report().is_some() => return,
+            body @ Body::ReadResponse { .. } if body.is_about_health() => return,
             Body::ReadResponse { .. } => &mut self.read_responses,
             Body::WriteRequest { .. } => &mut self.write_requests,
             Body::WriteResponse { .. } => &mut self.write_responses,

@@ -50,8 +50,14 @@ impl Recorder {
     }
 }
 
-/// Records the time from `from` to `to`, or zero if two tasks read the clock in the opposite order.
-#[inline]
-pub(crate) fn record(histogram: &mut Histogram, from: Instant, to: Instant, times: u64) {
-    if from < to { histogram.record_time(to - from, times) } else { histogram.record_many(0, times) }
+/// Records and returns the nanoseconds from `from` to `to`, or zero if two tasks read the clock in the opposite order.
+#[inline(always)]
+pub(crate) fn record(histogram: &mut Histogram, from: Instant, to: Instant, times: u64) -> u64 {
+    if to <= from {
+        histogram.record_many(0, times);
+        return 0;
+    }
+    let nanos = u64::try_from((to - from).as_nanos()).unwrap_or(u64::MAX);
+    histogram.record_many(nanos, times);
+    nanos
 }

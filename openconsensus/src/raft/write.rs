@@ -18,7 +18,7 @@ impl<C: TypeConfig> Raft<C> {
     /// returns [`Unknown`](crate::WriteError::Unknown) if that exceeds
     /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms).
     ///
-    /// A node keeps as many writes in flight as it completes in about a second, and at most
+    /// A node keeps as many writes in flight as it completes in its fixed latency plus a second or two, and at most
     /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) bytes. Further writes queue, as all do during a leadership
     /// transfer. Dropping the future cancels a write only while it is queued.
     ///
@@ -40,7 +40,7 @@ impl<C: TypeConfig> Raft<C> {
     /// # Errors
     ///
     /// As for [`write`](Self::write). [`WriteError::Busy`] and [`WriteError::Transferring`] come at once, with nothing
-    /// appended. Only at the start of a burst may the call wait, for up to half a second, until the node has measured its rate.
+    /// appended. Only at the start of a burst may the call wait, for up to half a second, in case the queue drains.
     pub async fn try_write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::driver::round::Round;
 use crate::driver::stores::applier::Committed;
+use crate::driver::write::responders::count_commands;
 use crate::engine::Reply;
 use crate::error::{ChangeMembershipError, InitializeError};
 use crate::message::Body;
@@ -89,9 +90,10 @@ impl<C: TypeConfig> Replica<C> {
                 explain(error, self.hosted.as_ref().map(|(context, _)| context), &*round.environment);
             }
             let appended = self.requests.on_reply(request, reply, now, read_timeout, times);
+            self.window.on_reply(request, || appended.as_ref().map(Appended::last_index));
             let Some(Appended { first, responders, since }) = appended else { continue };
             if self.engine.leading_term() == Some(first.term) {
-                let count = responders.iter().map(|responder| responder.count() as u64).sum();
+                let count = count_commands(&responders);
                 self.stages.appended(
                     times,
                     now,

@@ -96,7 +96,7 @@ impl<C: TypeConfig> Replica<C> {
             durable = self.log.poll(&self.waker, round.now, &mut round.times)?;
         }
         if self.machine.can_start() {
-            let entries_max = self.engine.config().tuning.apply_entries_max;
+            let entries_max = self.next_apply_size(round.now);
             let is_awaited = self.awaits_apply(round.now);
             applied =
                 self.machine.start(&self.waker, round.now, entries_max, is_awaited, &mut round.yields)?;
@@ -122,22 +122,26 @@ impl<C: TypeConfig> Replica<C> {
         Ok(())
     }
 
+    #[inline(always)]
     fn completed(&mut self, round: &mut Round<C>, durable: Option<WriteId>, applied: Option<Applied>) {
-        let (now, times) = (round.now, &mut round.times);
         if let Some(write) = durable {
-            self.engine.step(now, Input::Persisted { write });
+            self.engine.step(round.now, Input::Persisted { write });
+            self.on_log_calls(round.now);
         }
-        if let Some(Applied { last, began, ended }) = applied {
-            // A call within this round began at the time of the round, and so ends at it.
-            let ended = ended.min(now);
-            record(&mut times.apply_call, began, ended, 1);
-            self.load.iter_mut().for_each(|load| load.on_applied(began, ended));
-            times.apply_entries.record(last.index - self.engine.applied().index);
-            self.publisher.is_stale = true;
-            self.stages.applied(times, ended, last);
-            self.engine.step(now, Input::Applied { last });
-            self.requests.applied(now, last.index, times);
+        if let Some(applied) = applied {
+            self.on_applied(round, applied);
         }
+    }
+
+    fn on_applied(&mut self, round: &mut Round<C>, Applied { last, began, ended }: Applied) {
+        let (now, times) = (round.now, &mut round.times);
+        let entries = last.index - self.engine.applied().index;
+        self.on_apply_call(now, entries, record(&mut times.apply_call, began, ended, 1));
+        times.apply_entries.record(entries);
+        self.publisher.is_stale = true;
+        self.stages.applied(times, ended.min(now), last);
+        self.engine.step(now, Input::Applied { last });
+        self.requests.applied(now, last.index, times);
     }
 
     fn accept_events(&mut self, round: &mut Round<C>) -> Reads<C> {
@@ -234,17 +238,15 @@ impl<C: TypeConfig> Replica<C> {
         }
         // A forwarded batch must fit into one message.
         let bytes_max = if leads { u64::MAX } else { self.engine.config().tuning.append_bytes_max };
-        self.update_window(now);
         if hold.is_none()
             && let Some(Taken { commands, responders, since, is_drained, is_timed }) =
-                self.shared.writes.take(COMMANDS_MAX, bytes_max)
+                self.shared.writes.take(COMMANDS_MAX, bytes_max, || self.write_limit(now))
         {
-            if is_timed {
-                self.load.get_or_insert_default();
-                self.update_window(now);
-            }
             self.batch_commits(now);
             let request = self.requests.add(Requester::Write(responders, since));
+            if is_timed {
+                self.window.on_submitted(now, request, self.engine.term(), self.shared.writes.in_flight());
+            }
             self.engine.step(now, Input::Write { request, commands });
             if is_drained {
                 self.has_writes = false;
@@ -261,9 +263,6 @@ impl<C: TypeConfig> Replica<C> {
             responders.into_iter().for_each(|mut responder| responder.fail(&error));
         }
         self.has_writes = !self.shared.writes.is_empty();
-        if self.has_writes {
-            self.load.get_or_insert_default();
-        }
     }
 
     /// Rejects the queued writes once a hold has lasted longer than any change of leader. A bootstrap or a witness may wait for a node that

@@ -1,49 +1,112 @@
-//! Supplies the clocks with which the write queue's window measures this node.
+//! Passes the times of store calls to the window of writes, and to the engine's comparison with its peers.
 
 use std::time::{Duration, Instant};
 
-use crate::driver::write::window::Clocks;
+use crate::driver::stores::log::LogWriter;
+use crate::driver::write::window::{CommitLatency, Limit, Situation};
+use crate::engine::{Engine, Period, Store};
+use crate::load::{Overload, RESOLUTION};
 use crate::types::TypeConfig;
 
 use super::Replica;
 
-/// Exists only while the window measures or has found the node slow, so a light load costs nothing.
-#[derive(Default)]
-pub(super) struct LoadTimer {
-    /// The time in the calls of `apply` that have ended.
-    applying: Duration,
-    apply_calls: u64,
-}
-
-impl LoadTimer {
-    pub(super) fn on_applied(&mut self, began: Instant, ended: Instant) {
-        self.applying += ended.saturating_duration_since(began);
-        self.apply_calls += 1;
-    }
-}
-
 impl<C: TypeConfig> Replica<C> {
-    /// Returns when to call it again for the sake of queued writes.
+    #[inline(never)]
+    pub(super) fn write_limit(&self, now: Instant) -> Limit {
+        if self.engine.config().options().lacks_load_control {
+            return Limit::NONE;
+        }
+        // Forwarded writes reach this log only later.
+        let last =
+            self.engine.last().index.max(self.pending.last_orphan()) + self.requests.forwarded_commands();
+        self.window.limit(&Situation {
+            now,
+            applying: self.machine.applying(),
+            unapplied: last.saturating_sub(self.engine.applied().index),
+            commit: commit_latency(&self.engine, &self.log, now),
+            overload: self.overload,
+        })
+    }
+
+    /// Ends each visit. Returns when to call it again, because the window opens with time.
     #[inline]
     pub(super) fn update_window(&mut self, now: Instant) -> Option<Instant> {
-        if self.load.is_some() { self.measure_load(now).filter(|_| self.has_writes) } else { None }
+        let is_light = !self.has_writes && !self.window.is_probing() && self.overload.is_none();
+        if is_light { None } else { self.control_load(now) }
     }
 
     #[inline(never)]
-    fn measure_load(&mut self, now: Instant) -> Option<Instant> {
-        let timer = self.load.as_ref()?;
-        // A call responds to its clients before the worker learns of its end.
-        let current = self.machine.busy_since().map(|began| now.saturating_duration_since(began));
-        let (is_active, next) = self.shared.writes.update_window(Clocks {
-            now,
-            applying: timer.applying + current.unwrap_or_default(),
-            apply_calls: timer.apply_calls,
-            is_applying: current.is_some(),
-            stall_timeout: self.engine.config().stall_timeout(),
-        });
-        if !is_active {
-            self.load = None;
+    fn control_load(&mut self, now: Instant) -> Option<Instant> {
+        if self.window.is_probing() {
+            let ready = self.engine.committed().min(self.engine.stable());
+            self.window
+                .on_progress(now, self.engine.term(), ready, || commit_latency(&self.engine, &self.log, now));
         }
-        next.map(|next| now + next)
+        if !self.has_writes && self.overload.is_none() {
+            return None;
+        }
+        self.overload = self.shared.writes.update(now, self.write_limit(now));
+        self.overload.map(|_| now + RESOLUTION)
     }
+
+    /// The most entries for the call of `apply` that begins now.
+    #[inline]
+    pub(super) fn next_apply_size(&mut self, now: Instant) -> u64 {
+        let needs_cost = self.overload.is_some_and(Overload::is_lasting) || self.engine.is_speed_wanted();
+        if needs_cost && self.window.call.begin_measurement(now) {
+            1
+        } else {
+            self.engine.config().tuning.apply_entries_max
+        }
+    }
+
+    #[inline]
+    pub(super) fn on_apply_call(&mut self, now: Instant, entries: u64, nanos: u64) {
+        self.window.on_applied(entries, nanos as f64 / 1e9);
+        self.applies.add(entries, nanos);
+        if self.applies.has_ended(now) {
+            let period = std::mem::replace(&mut self.applies, Period::new(now, self.engine.config()));
+            self.engine.on_period(now, Store::Machine { fixed: self.window.call.fixed() }, period);
+        }
+    }
+
+    #[inline]
+    pub(super) fn on_log_calls(&mut self, now: Instant) {
+        if self.log.period.has_ended(now) {
+            let period = std::mem::replace(&mut self.log.period, Period::new(now, self.engine.config()));
+            self.engine.on_period(now, Store::Log, period);
+            if self.overload.is_some() {
+                // Their disks are a part of the fixed latency.
+                self.engine.ask_for_speeds(now);
+            }
+        }
+    }
+
+    /// Fails the writes that wait for a hung state machine as `Unknown`, unless this node leads. Their callers
+    /// can then retry on another node.
+    #[inline(always)]
+    pub(super) fn limit_hung_writes(&mut self, now: Instant) {
+        if self.engine.leading_term().is_none()
+            && let Some((_, began)) = self.machine.applying()
+            && began != now
+        {
+            self.abandon_if_hung(now, began);
+        }
+    }
+
+    #[inline(never)]
+    fn abandon_if_hung(&mut self, now: Instant, began: Instant) {
+        let tuning = &self.engine.config().tuning;
+        if began + Duration::from_millis(tuning.write_stall_timeout_ms + tuning.write_outcome_timeout_ms)
+            <= now
+        {
+            self.shared.applying.abandon();
+            self.machine.abandon_queued_writes();
+        }
+    }
+}
+
+fn commit_latency<C: TypeConfig>(engine: &Engine<C>, log: &LogWriter<C>, now: Instant) -> CommitLatency {
+    let usual = engine.commit_latency(now);
+    CommitLatency { usual, longest: usual.max(2.0 * log.latest_nanos as f64 / 1e9) }
 }

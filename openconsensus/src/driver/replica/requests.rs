@@ -8,7 +8,7 @@ use tracing::Span;
 use tracing::field::Empty;
 
 use crate::driver::state::event::{Reader, Request};
-use crate::driver::write::responders::Responders;
+use crate::driver::write::responders::{Responders, count_commands};
 use crate::engine::{Input, Reply, RequestId};
 use crate::error::{ReadError, WriteError};
 use crate::metrics::{Recorder, record};
@@ -43,6 +43,12 @@ pub(super) struct Appended<C: TypeConfig> {
     pub(super) responders: Responders<C>,
     /// When the first was queued.
     pub(super) since: Instant,
+}
+
+impl<C: TypeConfig> Appended<C> {
+    pub(super) fn last_index(&self) -> Index {
+        self.first.index + count_commands(&self.responders) - 1
+    }
 }
 
 /// The requests that await a reply from the engine, and the reads that await the state machine.
@@ -84,6 +90,15 @@ impl<C: TypeConfig> Requests<C> {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.requesters.is_empty() && self.readers.is_empty() && self.entry_readers.is_empty()
+    }
+
+    /// How many commands wait for the leader's response.
+    pub(super) fn forwarded_commands(&self) -> u64 {
+        let commands = |(_, requester): &(_, Requester<C>)| match requester {
+            Requester::Write(responders, _) => count_commands(responders),
+            Requester::Read(_) | Requester::Other { .. } => 0,
+        };
+        self.requesters.iter().map(commands).sum()
     }
 
     /// Registers a request and returns its id.

@@ -8,6 +8,7 @@ use std::time::Instant;
 use crate::clock::Clock;
 use crate::config::{Config, ValidConfig};
 use crate::driver::write::admission::Admission;
+use crate::driver::write::applying::Applying;
 use crate::driver::write::queue::WriteQueue;
 use crate::engine::Input;
 use crate::error::{ConfigError, Fatal, WriteError};
@@ -84,6 +85,7 @@ pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) tasks: Tasks,
     /// Covers all tasks of the node. Entering it on every poll costs 2% of throughput, so its level is `DEBUG`.
     pub(crate) span: tracing::Span,
+    pub(crate) applying: Applying<C>,
     fatal: OnceLock<Box<Fatal>>,
 }
 
@@ -115,6 +117,7 @@ impl<C: TypeConfig> Shared<C> {
             stores_sessions,
             is_witness,
             admission,
+            applying: Applying::default(),
             writes: WriteQueue::new(
                 config.uncommitted_bytes_max,
                 host_in_flight,

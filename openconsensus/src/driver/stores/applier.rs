@@ -270,6 +270,7 @@ where
         batch.advance(&mut self.applied);
         let kept = (batch.has_sessions() || !responders.is_empty()).then(|| batch.clone());
         let (position, state_machine) = (batch.track(), &mut self.state_machine);
+        let loan = self.shared.applying.borrow(responders);
         let responses = AssertUnwindSafe(async move { state_machine.apply(batch).await })
             .catch_unwind()
             .await
@@ -280,6 +281,7 @@ where
             .map_err(|error| {
                 Fatal::StateMachine(AnyError::new(&error).add_context(|| position.to_string()))
             })?;
+        drop(loan);
         if responses.len() != commands {
             return Err(Fatal::StateMachine(AnyError::error(format!(
                 "apply returned {} responses for the {commands} commands of entries {} to {}; it must return one for \

@@ -8,7 +8,7 @@ use std::time::Instant;
 use anyerror::AnyError;
 
 use crate::driver::state::task::guarded;
-use crate::engine::{LogWrite, WriteId};
+use crate::engine::{LogWrite, Period, WriteId};
 use crate::entries::Entries;
 use crate::error::Fatal;
 use crate::metrics::{Histogram, Recorder, record};
@@ -57,6 +57,7 @@ struct InFlight<C: TypeConfig> {
     /// The last write that is durable once this call succeeds.
     completes: WriteId,
     began: Instant,
+    bytes: u64,
     /// For the error message.
     action: &'static str,
     histogram: fn(&mut Recorder) -> &mut Histogram,
@@ -72,6 +73,9 @@ pub(crate) struct LogWriter<C: TypeConfig> {
     durable: WriteId,
     reported: WriteId,
     has_failed: bool,
+    pub(crate) period: Period,
+    /// How long the latest call took.
+    pub(crate) latest_nanos: u64,
 }
 
 impl<C: TypeConfig> LogWriter<C> {
@@ -84,6 +88,8 @@ impl<C: TypeConfig> LogWriter<C> {
             durable: WriteId::default(),
             reported: WriteId::default(),
             has_failed: false,
+            period: Period::default(),
+            latest_nanos: 0,
         }
     }
 
@@ -157,7 +163,8 @@ impl<C: TypeConfig> LogWriter<C> {
                 self.store = Some(store);
                 result
                     .map_err(|error| Fatal::LogStorage(AnyError::new(&error).add_context(|| call.action)))?;
-                record((call.histogram)(times), call.began, now, 1);
+                self.latest_nanos = record((call.histogram)(times), call.began, now, 1);
+                self.period.add(call.bytes, self.latest_nanos);
                 self.durable = call.completes;
                 self.in_flight = None;
             }
@@ -167,6 +174,7 @@ impl<C: TypeConfig> LogWriter<C> {
     }
 
     fn start(&mut self, mut call: Call<C>, completes: WriteId, began: Instant, times: &mut Recorder) {
+        let mut bytes = 0;
         let (action, histogram): (_, fn(&mut Recorder) -> &mut Histogram) = match &mut call {
             Call::SaveHardState(_) => ("saving the hard state", |times| &mut times.save_hard_state),
             Call::Truncate(_) => ("truncating the log", |times| &mut times.truncate),
@@ -177,12 +185,13 @@ impl<C: TypeConfig> LogWriter<C> {
                         Entries::concat(std::iter::once(std::mem::take(entries)).chain(more.drain(..)));
                 }
                 times.append_entries.record(entries.len() as u64);
-                times.append_bytes.record(entries.size_bytes());
+                bytes = entries.size_bytes();
+                times.append_bytes.record(bytes);
                 ("appending entries", |times| &mut times.append)
             }
         };
         let future = self.store.take().expect("no call is in flight").call(call);
-        self.in_flight = Some(InFlight { future, completes, began, action, histogram });
+        self.in_flight = Some(InFlight { future, completes, began, bytes, action, histogram });
     }
 
     #[inline(always)]

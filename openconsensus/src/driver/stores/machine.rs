@@ -33,6 +33,8 @@ pub(crate) struct Machine<C: TypeConfig> {
     applier: Option<Box<dyn AnyApplier<C>>>,
     /// When the call in flight began.
     in_flight: Option<Instant>,
+    /// How many entries it applies at most.
+    entries: u64,
     /// The end of the call in flight wakes no task.
     is_unawaited: bool,
     /// The call in flight, if the worker polls it directly.
@@ -55,6 +57,7 @@ impl<C: TypeConfig> Machine<C> {
         Self {
             applier: Some(Box::new(applier)),
             in_flight: None,
+            entries: 0,
             is_unawaited: false,
             inline: None,
             offload: None,
@@ -81,6 +84,22 @@ impl<C: TypeConfig> Machine<C> {
     /// When the call in flight began.
     pub(crate) fn busy_since(&self) -> Option<Instant> {
         self.in_flight
+    }
+
+    /// The size and the start of the call in flight, if that is an `apply`.
+    pub(crate) fn applying(&self) -> Option<(u64, Instant)> {
+        self.in_flight.filter(|_| 0 < self.entries).map(|began| (self.entries, began))
+    }
+
+    /// Fails the writes of the queued entries as `Unknown`. The entries stay queued.
+    pub(crate) fn abandon_queued_writes(&mut self) {
+        let mut queued = std::mem::replace(&mut self.queued, Fifo::new());
+        while let Some(mut call) = queued.pop_front() {
+            if let Queued::Entries(committed) = &mut call {
+                committed.responders.clear();
+            }
+            self.queued.push_back(call);
+        }
     }
 
     #[inline]
@@ -131,10 +150,12 @@ impl<C: TypeConfig> Machine<C> {
             self.offload = Some(offload);
         }
         let mut is_last = false;
+        self.entries = 0;
         if let Queued::Entries(committed) = &mut call {
             if !self.queued.is_empty() {
                 self.merge_next(committed, entries_max);
             }
+            self.entries = entries_max.min(committed.apply.range.end - committed.apply.range.start);
             is_last =
                 is_in_memory && self.queued.is_empty() && committed.apply.entries.len() as u64 <= entries_max;
         }

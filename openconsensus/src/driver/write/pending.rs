@@ -123,6 +123,11 @@ impl<C: TypeConfig> Pending<C> {
         !self.orphans.is_empty()
     }
 
+    /// The last entry of the latest of those, or 0.
+    pub(crate) fn last_orphan(&self) -> Index {
+        self.orphans.last().map_or(0, |(responder, _)| responder.end() - 1)
+    }
+
     /// When [`expire`](Self::expire) is due.
     #[inline]
     pub(crate) fn next_deadline(&self) -> Option<Instant> {

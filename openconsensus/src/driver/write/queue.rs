@@ -1,21 +1,23 @@
-//! The queue of client writes. The worker takes commands from it as the limit on in-flight bytes and the [`Window`] allow.
+//! The queue of client writes. The worker takes commands from it as the limit on in-flight bytes and the [`Limit`] allow.
 
 mod chunk;
+mod control;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::clock::Clock;
 use crate::config::WRITE_OVERHEAD_BYTES;
 use crate::error::WriteError;
+use crate::load::Overload;
 use crate::sync::{Reasons, Signal, lock};
 use crate::types::{Commands, SessionWrite, TypeConfig};
 
 use super::load::Load;
 use super::responders::{Responder, Responders, ResponseHandle};
-use super::window::{Clocks, Totals, Window};
+use super::window::{FLOOR, Limit};
 
 use chunk::Chunk;
 pub(crate) use chunk::EnqueueMode;
@@ -45,11 +47,14 @@ struct State<C: TypeConfig> {
     spare_buffers: Vec<Commands<C>>,
     /// All commands in the queue.
     queued: Load,
-    /// All commands that were ever taken.
-    taken: Load,
+    /// How many commands were ever taken.
+    taken: u64,
     /// How many commands have lost their caller before their response.
     abandoned: u64,
-    window: Window,
+    /// The latest [`Limit`], and how many of its own writes this node may therefore have in flight.
+    limit: Load,
+    window: Load,
+    overload: Option<Overload>,
     /// The sequence number of the next command.
     next_seq: u64,
     /// The queue may hold an [`EnqueueMode::TryBatch`] chunk, which the worker must either take or reject.
@@ -65,7 +70,7 @@ pub(crate) struct Taken<C: TypeConfig> {
     pub(crate) since: Instant,
     /// The queue is empty now, so its next command raises the signal.
     pub(crate) is_drained: bool,
-    /// The window should [measure](WriteQueue::update_window) these writes.
+    /// The load is more than light, so the window should time these writes.
     pub(crate) is_timed: bool,
 }
 
@@ -90,12 +95,6 @@ impl<C: TypeConfig> From<Busy> for WriteError<C> {
     }
 }
 
-/// Up to this many bytes in flight are a few small commands. Timing them would only cost CPU.
-const UNTIMED_BYTES_MAX: u64 = 4 * WRITE_OVERHEAD_BYTES;
-
-/// The queue is full once it holds the window divided by this.
-const QUEUE_DIVISOR: u64 = 4;
-
 /// Each node of a host may use the host's budget divided by this, until all together hold twice the budget.
 const RESERVE_DIVISOR: u64 = 1024;
 
@@ -117,9 +116,11 @@ impl<C: TypeConfig> WriteQueue<C> {
             chunks: VecDeque::new(),
             spare_buffers: Vec::new(),
             queued: Load::default(),
-            taken: Load::default(),
+            taken: 0,
             abandoned: 0,
-            window: Window::new(),
+            window: FLOOR,
+            limit: FLOOR,
+            overload: None,
             next_seq: 0,
             has_try_writes: false,
             closed: false,
@@ -149,7 +150,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         mode: EnqueueMode,
     ) -> Result<ResponseHandle<C>, EnqueueError> {
         let mut state = lock(&self.state);
-        self.check_shedding(&mut state, mode)?;
+        self.check_shedding(&state, mode)?;
         let seq = state.next_seq;
         if let Some(last) = state.chunks.back_mut()
             && last.mode == mode
@@ -173,8 +174,8 @@ impl<C: TypeConfig> WriteQueue<C> {
         bytes: u64,
         mode: EnqueueMode,
     ) -> Result<ResponseHandle<C>, EnqueueError> {
-        let mut state = lock(&self.state);
-        self.check_shedding(&mut state, mode)?;
+        let state = lock(&self.state);
+        self.check_shedding(&state, mode)?;
         let (before, limit) =
             (state.queued.bytes + self.in_flight(), self.in_flight_max.load(Ordering::Relaxed));
         let after = before.saturating_add(bytes);
@@ -182,26 +183,6 @@ impl<C: TypeConfig> WriteQueue<C> {
             return Err(EnqueueError::Busy(Busy { bytes: after, limit }));
         }
         self.push_chunk(state, commands, bytes, mode)
-    }
-
-    #[inline]
-    fn check_shedding(&self, state: &mut State<C>, mode: EnqueueMode) -> Result<(), EnqueueError> {
-        if state.window.sheds() && mode.may_shed() && !state.queued.fits(state.queued_max()) {
-            state.window.on_shed();
-            return Err(EnqueueError::Busy(self.busy(state)));
-        }
-        Ok(())
-    }
-
-    /// Fails if a further write would wait long in the queue. A full queue alone does not show that: after a stall, all callers return at
-    /// once, and the window still reflects the stall.
-    pub(crate) fn check_load(&self) -> Result<(), Busy> {
-        let state = lock(&self.state);
-        let is_late = |first: &Chunk<C>| first.since + state.window.slow_time() <= self.clock.now();
-        let is_stuck = || state.chunks.front().is_some_and(is_late);
-        let is_full = !state.queued.fits(state.queued_max() + self.room(&state));
-        let is_busy = is_full && (state.window.is_overloaded() || is_stuck());
-        if is_busy { Err(self.busy(&state)) } else { Ok(()) }
     }
 
     #[cold]
@@ -269,12 +250,22 @@ impl<C: TypeConfig> WriteQueue<C> {
 
     /// Takes chunks from the front while there is capacity, up to `count_max` commands and `bytes_max` bytes. The last
     /// chunk may exceed `count_max`, and the first command or batch may exceed `bytes_max`. Commands with a
-    /// precondition or a new schema version are taken alone.
-    pub(crate) fn take(&self, count_max: usize, bytes_max: u64) -> Option<Taken<C>> {
+    /// precondition or a new schema version are taken alone. A light load does not call `limit`.
+    pub(crate) fn take(
+        &self,
+        count_max: usize,
+        bytes_max: u64,
+        limit: impl FnOnce() -> Limit,
+    ) -> Option<Taken<C>> {
         let mut state = lock(&self.state);
+        let is_timed = !(state.queued + self.load_in_flight(&state)).fits(FLOOR);
+        if is_timed {
+            self.set_window(&mut state, limit());
+        }
         let room = self.room(&state);
         if state.chunks.len() != 1 || !state.queued.fits(Load { bytes: room.bytes.min(bytes_max), ..room }) {
-            return self.take_several(state, count_max, bytes_max);
+            let bytes_max = bytes_max.min(state.part_bytes_max(room));
+            return self.take_several(state, count_max, bytes_max, is_timed);
         }
         let mut chunk = state.chunks.pop_front()?;
         state.has_try_writes = false;
@@ -285,13 +276,13 @@ impl<C: TypeConfig> WriteQueue<C> {
             responders: [chunk.responder].into(),
             since: chunk.since,
             is_drained: true,
-            is_timed: UNTIMED_BYTES_MAX < self.in_flight(),
+            is_timed,
         })
     }
 
     fn charge(&self, state: &mut State<C>, chunk: &mut Chunk<C>) {
         state.queued -= chunk.load();
-        state.taken += chunk.load();
+        state.taken += chunk.load().commands;
         self.in_flight.fetch_add(chunk.bytes, Ordering::AcqRel);
         if let Some(host) = &self.host_in_flight {
             host.fetch_add(chunk.bytes, Ordering::AcqRel);
@@ -304,6 +295,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         mut state: MutexGuard<'_, State<C>>,
         count_max: usize,
         bytes_max: u64,
+        is_timed: bool,
     ) -> Option<Taken<C>> {
         let mut chunks: Vec<Chunk<C>> = Vec::new();
         let (mut count, mut bytes_left) = (0, bytes_max);
@@ -333,7 +325,7 @@ impl<C: TypeConfig> WriteQueue<C> {
                 break;
             }
         }
-        let (is_drained, is_timed) = (state.chunks.is_empty(), UNTIMED_BYTES_MAX < self.in_flight());
+        let is_drained = state.chunks.is_empty();
         state.has_try_writes &= !is_drained;
         drop(state);
         let since = chunks.first()?.since;
@@ -368,29 +360,6 @@ impl<C: TypeConfig> WriteQueue<C> {
         Some((state.remove(|chunk| chunk.mode == EnqueueMode::TryBatch), busy))
     }
 
-    /// Passes the node's progress to the window. Returns whether to keep doing so, and how soon the window may change without progress.
-    ///
-    /// When callers begin to time out, this rejects the writes beyond a short queue.
-    pub(crate) fn update_window(&self, clocks: Clocks) -> (bool, Option<Duration>) {
-        let mut state = lock(&self.state);
-        let completed = state.taken - self.load_in_flight(&state);
-        let totals = Totals { taken: state.taken, completed, abandoned: state.abandoned };
-        let was_shedding = state.window.sheds();
-        let next = state.window.update(clocks, totals);
-        let is_active = state.window.is_active();
-        if state.window.sheds() && !was_shedding {
-            let (busy, mut ahead, max) = (self.busy(&state).into(), Load::default(), state.queued_max());
-            let shed = state.remove(|chunk| {
-                let is_late = !ahead.fits(max);
-                ahead += chunk.load();
-                is_late && chunk.mode.may_shed()
-            });
-            drop(state);
-            shed.into_iter().for_each(|mut responder| responder.fail(&busy));
-        }
-        (is_active, next)
-    }
-
     /// Whether there are commands to take or try-writes to reject. `is_held` tells whether the engine accepts no writes
     /// now.
     pub(crate) fn has_work(&self, is_held: impl FnOnce() -> bool) -> bool {
@@ -408,9 +377,9 @@ impl<C: TypeConfig> WriteQueue<C> {
         0 < self.takeable(state)
     }
 
-    /// Whether the first command cannot be taken soon. The window of a node that is not slow opens with its next responses.
+    /// Whether the first command cannot be taken soon. At the start of a burst, the window may be about to grow.
     fn is_blocked(&self, state: &State<C>) -> bool {
-        let lasts = |first| state.window.is_slow() || !self.fits_share(first);
+        let lasts = |first| state.overload.is_some_and(Overload::is_lasting) || !self.fits_share(first);
         !self.has_capacity(state) && state.chunks.front().is_some_and(lasts)
     }
 
@@ -461,16 +430,7 @@ impl<C: TypeConfig> WriteQueue<C> {
     }
 
     fn load_in_flight(&self, state: &State<C>) -> Load {
-        Load {
-            commands: state.taken.commands - self.completed.load(Ordering::Acquire),
-            bytes: self.in_flight(),
-        }
-    }
-
-    /// How much more may be in flight.
-    fn room(&self, state: &State<C>) -> Load {
-        let limit = state.window.limit();
-        Load { bytes: limit.bytes.min(self.share()), ..limit } - self.load_in_flight(state)
+        Load { commands: state.taken - self.completed.load(Ordering::Acquire), bytes: self.in_flight() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -504,10 +464,6 @@ impl<C: TypeConfig> WriteQueue<C> {
 }
 
 impl<C: TypeConfig> State<C> {
-    fn queued_max(&self) -> Load {
-        self.window.limit().map(|amount| amount / QUEUE_DIVISOR)
-    }
-
     /// Removes the chunks for which `is_removed` holds, in order, and returns their responders.
     fn remove(&mut self, is_removed: impl FnMut(&Chunk<C>) -> bool) -> Vec<Responder<C>> {
         let (removed, kept) = std::mem::take(&mut self.chunks).into_iter().partition(is_removed);

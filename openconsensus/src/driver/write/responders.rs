@@ -26,6 +26,10 @@ pub(crate) type Outcome<C> = Result<<C as TypeConfig>::Response, Box<WriteError<
 /// The responders of one batch, in order. A single one is inline.
 pub(crate) type Responders<C> = SmallVec<[Responder<C>; 1]>;
 
+pub(crate) fn count_commands<C: TypeConfig>(responders: &Responders<C>) -> u64 {
+    responders.iter().map(|responder| responder.count() as u64).sum()
+}
+
 /// The response slots of commands with consecutive queue sequence numbers.
 struct SlotArray<C: TypeConfig> {
     queue: Arc<WriteQueue<C>>,

@@ -1,257 +1,171 @@
-//! Bounds a node's writes in flight by time: it admits what it completes in about a second.
+//! How many writes a node keeps in flight: the [`Rate`] of `apply` limits their number, and that of
+//! replication their size.
 //!
-//! A limit in bytes alone admits minutes of work for a slow state machine, and an appended write cannot be cancelled. So the node times
-//! how long the writes in flight take to complete, and scales their amount to the horizon. Each node measures its own writes from
-//! submission to response, which covers forwarding, slow disks and links, and whatever the groups of a host share.
+//! A limit in bytes alone admits minutes of work for a slow state machine, and an appended write cannot be
+//! cancelled.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use crate::engine::RequestId;
+use crate::load::{HORIZON, Overload, RESOLUTION, Rate};
+use crate::types::{Index, Term};
+
+use super::call_cost::CallCost;
 use super::load::Load;
 
-/// The shortest horizon. A longer stall timeout extends it, for stores whose single calls take that long.
-const HORIZON_MIN: Duration = Duration::from_secs(1);
-const HORIZONS_PER_STALL_TIMEOUT: u32 = 5;
+/// This much may always be in flight, so a light load needs no measurement.
+pub(super) const FLOOR: Load = Load { commands: 4, bytes: 128 << 10 };
 
-/// Time outside `apply` counts at a fraction: much of it is the latency of fsync and links, which a smaller window would not shorten.
-const TOTAL_TIME_PERCENT: u32 = 67;
-
-/// A node counts as slow, or sheds, for at most this many horizons. In steady overload, the next measurement has ended by then.
-const LASTING_HORIZONS: u32 = 2;
-
-/// A node is slow once a measurement takes this fraction of the horizon.
-const SLOW_DIVISOR: u32 = 4;
-
-/// A measurement that has taken this multiple of the previous one lowers the limit before it ends.
-const UNUSUAL_FACTOR: u32 = 2;
-
-/// The limit before the first measurement. The groups of a host each start with it, so it must be small beside their shared links.
+/// The rates per second before the first measurement. The groups of a host each start with them.
 const INITIAL: Load = Load { commands: 64, bytes: 1 << 20 };
 
-/// One measurement raises the limit to at most this multiple of what it has seen.
-const GROWTH_MAX: u64 = 16;
-
-/// Added to each measurement, so that nodes which share a bottleneck converge to equal shares.
-const INCREMENT: Load = Load { commands: 1, bytes: 1 << 10 };
-
-/// Callers count as impatient once they abandon one write for this many that complete.
-const COMPLETED_PER_ABANDONED: u64 = 4;
-
-/// The clocks of a node at one time.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Clocks {
-    pub(crate) now: Instant,
-    /// The total time in calls of the state machine. Only differences count.
-    pub(crate) applying: Duration,
-    /// The number of those calls that have ended. Only differences count.
-    pub(crate) apply_calls: u64,
-    pub(crate) is_applying: bool,
-    pub(crate) stall_timeout: Duration,
+/// Times are in seconds.
+#[derive(Debug)]
+pub(crate) struct Window {
+    /// In entries.
+    apply: Rate,
+    pub(crate) call: CallCost,
+    /// In bytes.
+    replication: Rate,
+    /// How long the latest probe took.
+    commit_seconds: f64,
+    probe: Option<Box<Probe>>,
 }
 
-/// The totals of a write queue since its start.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Totals {
-    pub(super) taken: Load,
-    pub(super) completed: Load,
-    /// The commands whose callers stopped waiting.
-    pub(super) abandoned: u64,
-}
-
-/// A measurement, which ends when as many commands have completed as had been taken at its start.
+/// A write that is timed until it is committed, and durable on this node.
 #[derive(Clone, Copy, Debug)]
 struct Probe {
-    clocks: Clocks,
-    totals: Totals,
+    request: RequestId,
+    term: Term,
+    /// `None` until the leader has appended it.
+    index: Option<Index>,
+    began: Instant,
+    /// All that was in flight then.
+    bytes: f64,
 }
 
-/// A period in which measurements are slow.
-#[derive(Debug)]
-struct Slowness {
-    until: Instant,
-    /// How long the latest slow measurement took, or zero until one has ended.
-    usual: Duration,
-    /// A second slow measurement has ended, so the cause is more than one stall.
-    is_lasting: bool,
-    /// The latest measurement was fast.
-    was_fast: bool,
+/// The state of a node at one time.
+pub(crate) struct Situation {
+    pub(crate) now: Instant,
+    /// The size and the start of the call of `apply` in flight.
+    pub(crate) applying: Option<(u64, Instant)>,
+    /// The entries that are on their way to the state machine, or in that call.
+    pub(crate) unapplied: u64,
+    pub(crate) commit: CommitLatency,
+    pub(crate) overload: Option<Overload>,
 }
 
-#[derive(Debug)]
-pub(super) struct Window {
-    /// What the completed measurements allow.
-    measured: Load,
-    /// The same, or less while the current measurement is unusually slow.
-    limit: Load,
-    horizon: Duration,
-    probe: Option<Probe>,
-    slowness: Option<Slowness>,
-    /// Until when the queue is kept short, because callers time out in it.
-    sheds_until: Option<Instant>,
-    /// The queue has shed writes since the last update.
-    has_shed: bool,
+/// The fixed part of a commit, in seconds.
+#[derive(Clone, Copy)]
+pub(crate) struct CommitLatency {
+    pub(crate) usual: f64,
+    /// With the latest fsync, which the average reflects only later. No rate is blamed for this much.
+    pub(crate) longest: f64,
+}
+
+/// What the write queue may pass on at one time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limit {
+    pub(super) load: Load,
+    /// The entries that the state machine has yet to reach, including those of other nodes.
+    pub(super) occupied: u64,
+}
+
+impl Limit {
+    pub(crate) const NONE: Self = Self { load: Load { commands: u64::MAX, bytes: u64::MAX }, occupied: 0 };
 }
 
 impl Window {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
-            measured: INITIAL,
-            limit: INITIAL,
-            horizon: HORIZON_MIN,
+            apply: Rate::new(INITIAL.commands as f64, 1.0),
+            call: CallCost::default(),
+            replication: Rate::new(INITIAL.bytes as f64, 1.0),
+            commit_seconds: 0.0,
             probe: None,
-            slowness: None,
-            sheds_until: None,
-            has_shed: false,
         }
     }
 
-    /// A window that admits everything.
-    #[cfg(test)]
-    pub(super) fn open() -> Self {
-        let all = INITIAL.map(|_| u64::MAX);
-        Self { measured: all, limit: all, ..Self::new() }
+    pub(crate) fn limit(&self, situation: &Situation) -> Limit {
+        let age = |began| situation.now.saturating_duration_since(began).as_secs_f64();
+        let (entries, applying) = situation.applying.map_or((0.0, 0.0), |it| (it.0 as f64, age(it.1)));
+        let (bytes, committing) =
+            self.probe.as_ref().map_or((0.0, 0.0), |probe| (probe.bytes, age(probe.began)));
+        // A batch in flight shows a drop of the rate before it ends.
+        let apply = self.apply.at_most(entries, applying - self.call.fixed());
+        let replication = self.replication.at_most(bytes, committing - situation.commit.longest);
+        // When in doubt, admit. A longer backlog does no harm until callers time out, so the window is twice
+        // as wide until then. A burst that waits for no earlier call of `apply` may use that time too.
+        let gain = match situation.overload {
+            Some(overload) if overload.loses_callers() => 1.0,
+            Some(overload) if overload.is_lasting() => 2.0,
+            _ if HORIZON.as_secs_f64() / 2.0 < applying => 2.0,
+            Some(_) | None => 4.0,
+        };
+        // An entry waits for the call in flight, and for its own. Before its commit it does not wait for
+        // `apply` at all, so a slow disk widens the window.
+        let commands = gain * apply.limit(2.0 * self.call.fixed())
+            + apply.within(committing.max(self.commit_seconds).max(situation.commit.usual));
+        // A forwarded write crosses two links in turn, and gets a horizon for each.
+        let bytes = replication.limit(HORIZON.as_secs_f64() + f64::min(gain, 2.0) * situation.commit.usual);
+        // Counting the progress of a call lets the next batch commit meanwhile.
+        let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
+        Limit { load: Load { commands: commands as u64, bytes: bytes as u64 }.max(FLOOR), occupied }
     }
 
-    /// The most that may be in flight.
-    pub(super) fn limit(&self) -> Load {
-        self.limit
-    }
-
-    /// Whether a write that exceeds the limit would wait long. Otherwise the limit is about to rise.
-    pub(super) fn is_slow(&self) -> bool {
-        self.slowness.is_some()
-    }
-
-    /// Whether the node has been slow for longer than one stall.
-    pub(super) fn is_overloaded(&self) -> bool {
-        self.slowness.as_ref().is_some_and(|slowness| slowness.is_lasting)
-    }
-
-    /// A measurement or a wait that takes this long is slow.
-    pub(super) fn slow_time(&self) -> Duration {
-        self.horizon / SLOW_DIVISOR
-    }
-
-    /// Whether to reject writes that would wait long. A first-in, first-out queue whose callers time out otherwise serves only those that
-    /// are about to.
-    pub(super) fn sheds(&self) -> bool {
-        self.sheds_until.is_some() && self.is_slow()
-    }
-
-    /// Shedding continues for as long as it rejects anything: its success hides the timeouts that started it.
-    pub(super) fn on_shed(&mut self) {
-        self.has_shed = true;
-    }
-
-    /// Whether [`update`](Self::update) can change anything without new writes.
-    pub(super) fn is_active(&self) -> bool {
-        self.probe.is_some() || self.is_slow() || self.sheds_until.is_some()
-    }
-
-    /// Advances the measurement, and starts the next if writes are in flight. Returns how soon the node may turn out to be slow.
-    pub(super) fn update(&mut self, clocks: Clocks, totals: Totals) -> Option<Duration> {
-        self.horizon = HORIZON_MIN.max(clocks.stall_timeout / HORIZONS_PER_STALL_TIMEOUT);
-        let lasts_until = clocks.now + self.horizon * LASTING_HORIZONS;
-        self.slowness.take_if(|slowness| slowness.until <= clocks.now);
-        self.sheds_until.take_if(|until| *until <= clocks.now);
-        if std::mem::take(&mut self.has_shed) {
-            self.sheds_until = Some(lasts_until);
+    #[inline]
+    pub(crate) fn on_applied(&mut self, entries: u64, time: f64) {
+        let (amount, previous) = (entries as f64, self.call.batch);
+        self.call.observe(entries, time);
+        if time <= RESOLUTION.as_secs_f64() {
+            self.apply = self.apply.at_least(amount, time);
+            return;
         }
-        let mut until_slow = self.slow_time();
-        if let Some(probe) = self.probe {
-            let sample = probe.sample(clocks, totals, self.horizon);
-            if sample.is_slow() {
-                let new = Slowness {
-                    until: lasts_until,
-                    usual: Duration::ZERO,
-                    is_lasting: false,
-                    was_fast: false,
-                };
-                self.slowness.get_or_insert(new).until = lasts_until;
-            }
-            let is_unusual = |slowness: &Slowness| UNUSUAL_FACTOR * slowness.usual < sample.elapsed;
-            if probe.totals.taken.commands <= totals.completed.commands {
-                if sample.is_slow() && sample.completed.commands <= sample.abandoned * COMPLETED_PER_ABANDONED
-                {
-                    self.sheds_until = Some(lasts_until);
-                }
-                self.finish(&sample);
-            } else if sample.is_slow() && self.slowness.as_ref().is_some_and(is_unusual) {
-                // The rate may have dropped, and a whole measurement would take too long to show it.
-                self.limit = self.measured.min(sample.scaled() + INITIAL);
-            } else {
-                until_slow = until_slow.saturating_sub(sample.elapsed);
-            }
-        }
-        if self.probe.is_none() && totals.completed.commands < totals.taken.commands {
-            self.probe = Some(Probe { clocks, totals });
-        }
-        (self.probe.is_some() && !self.is_slow()).then_some(until_slow)
+        // The costs of commands vary, so neither one command nor one lucky batch is a sample of the others.
+        let usual = if entries == 1 { self.call.single() } else { time };
+        let (more, more_time) = previous.filter(|(more, _)| amount < 2.0 * more).unwrap_or_default();
+        self.apply =
+            self.apply.at_least(amount + more, time + more_time).at_most(amount, usual - self.call.fixed());
     }
 
-    fn finish(&mut self, sample: &Sample) {
-        // One fast measurement may only have seen the end of a batch that had waited long. The next covers whole writes, but
-        // may be fast only because the queue sheds.
-        let has_recovered = !sample.is_slow() && sample.has_applied && self.sheds_until.is_none();
-        self.slowness.take_if(|slowness| slowness.was_fast && has_recovered);
-        if let Some(slowness) = &mut self.slowness {
-            slowness.was_fast = !sample.is_slow();
-            if sample.is_slow() {
-                slowness.is_lasting = !slowness.usual.is_zero();
-                slowness.usual = sample.elapsed;
-            }
-        }
-        // A few fast writes say little about a much larger amount.
-        let supported =
-            sample.scaled().min(sample.completed.map(|amount| amount.saturating_mul(GROWTH_MAX))) + INCREMENT;
-        // Rejected writes complete too, but say nothing about the rate.
-        if sample.has_applied {
-            // A sample within the horizon may only reflect a light load, so it takes away no more than a slow node has left unused.
-            self.measured = match (sample.is_slow(), sample.horizon <= sample.elapsed) {
-                (_, true) => supported,
-                (true, false) => supported.max(self.measured.min(sample.used + INITIAL)),
-                (false, false) if self.is_slow() => self.measured,
-                (false, false) => supported.max(self.measured),
-            };
-        }
-        (self.probe, self.limit) = (None, self.measured);
+    /// Times `request`, unless another write is being timed. `bytes` are in flight with it.
+    pub(crate) fn on_submitted(&mut self, now: Instant, request: RequestId, term: Term, bytes: u64) {
+        self.probe.get_or_insert_with(|| {
+            Probe { request, term, index: None, began: now, bytes: bytes as f64 }.into()
+        });
     }
-}
 
-/// What has happened since the start of a [`Probe`].
-struct Sample {
-    horizon: Duration,
-    elapsed: Duration,
-    completed: Load,
-    /// All that was in flight at some time.
-    used: Load,
-    abandoned: u64,
-    has_applied: bool,
-}
-
-impl Probe {
-    fn sample(&self, clocks: Clocks, totals: Totals, horizon: Duration) -> Sample {
-        let total_time = clocks.now.saturating_duration_since(self.clocks.now);
-        Sample {
-            horizon,
-            elapsed: (total_time * TOTAL_TIME_PERCENT / 100)
-                .max(clocks.applying.saturating_sub(self.clocks.applying)),
-            completed: totals.completed - self.totals.completed,
-            used: totals.taken - self.totals.completed,
-            abandoned: totals.abandoned - self.totals.abandoned,
-            has_applied: clocks.is_applying || self.clocks.apply_calls < clocks.apply_calls,
+    /// `last` is the last entry of `request`, unless that was rejected.
+    #[inline]
+    pub(crate) fn on_reply(&mut self, request: RequestId, last: impl FnOnce() -> Option<Index>) {
+        if let Some(mut probe) = self.probe.take_if(|probe| probe.request == request) {
+            probe.index = last();
+            self.probe = probe.index.map(|_| probe);
         }
     }
-}
 
-impl Sample {
-    fn is_slow(&self) -> bool {
-        self.horizon / SLOW_DIVISOR <= self.elapsed
+    #[inline]
+    pub(crate) fn is_probing(&self) -> bool {
+        self.probe.is_some()
     }
 
-    /// What completes within the horizon at this rate.
-    fn scaled(&self) -> Load {
-        let (horizon_ms, elapsed_ms) =
-            (self.horizon.as_millis() as u64, self.elapsed.as_millis().max(1) as u64);
-        self.completed.map(|amount| amount.saturating_mul(horizon_ms) / elapsed_ms)
+    /// The entries up to `ready` are committed, and durable on this node.
+    pub(crate) fn on_progress(
+        &mut self,
+        now: Instant,
+        term: Term,
+        ready: Index,
+        latency: impl FnOnce() -> CommitLatency,
+    ) {
+        self.probe.take_if(|probe| probe.term != term);
+        if let Some(probe) = self.probe.take_if(|probe| probe.index.is_some_and(|index| index <= ready)) {
+            let time = now.saturating_duration_since(probe.began).as_secs_f64();
+            // Most of these bytes may have been sent during the previous probe.
+            let longest = time.max(std::mem::replace(&mut self.commit_seconds, time));
+            self.replication = self
+                .replication
+                .at_most(probe.bytes, time - latency().longest)
+                .at_least(probe.bytes, longest);
+        }
     }
 }

@@ -37,7 +37,9 @@ impl<C: TypeConfig> Engine<C> {
     /// Handles a transfer request from this node's own leader. Earlier releases ignore one.
     pub(in crate::engine) fn on_invitation(&mut self, now: Instant, target: Option<C::NodeId>) {
         let purpose = if target == Some(self.id) { Purpose::Lead } else { Purpose::Bridge };
-        let is_sick = self.own_health(now).fault.is_some_and(HealthFault::delays_clients)
+        let health = self.own_health(now);
+        let is_sick = health.fault.is_some_and(HealthFault::delays_clients)
+            && !health.is_only_outpaced(self.config.tuning.write_stall_timeout_ms)
             || purpose == Purpose::Lead && (self.is_disk_full || self.clock.is_ahead());
         if self.is_electable(now) && !is_sick {
             self.rehearse(now, purpose);

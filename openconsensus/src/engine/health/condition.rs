@@ -51,6 +51,7 @@ impl<C: TypeConfig> View<'_, C> {
             retention_percent: self.retention_percent(peer.matched()),
             report: report.map(|report| report.health),
             apply_timeouts: report.map_or(0, |it| it.health.apply_delay_ms / self.config.election_timeout_ms),
+            is_outpaced: report.is_some_and(|it| it.health.is_only_outpaced(tuning.write_stall_timeout_ms)),
             priority: priority_in(self.log.membership(), id),
             is_witness: self.log.membership().is_witness(id),
             purged: report.and_then(|report| report.purged),

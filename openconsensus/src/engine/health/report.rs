@@ -95,7 +95,7 @@ impl<C: TypeConfig> Engine<C> {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         if peer.report.replace(ReceivedReport { report, at: now }).is_none() {
-            leader.succession.on_first_report(from, report.health.fault);
+            leader.succession.on_first_report(from, report.health, self.config.tuning.write_stall_timeout_ms);
         }
     }
 }

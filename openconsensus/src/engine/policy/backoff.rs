@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
 use crate::engine::{Engine, Role, millis};
-use crate::health::HealthFault;
+use crate::health::{HealthFault, NodeHealth};
 use crate::types::{Term, TypeConfig};
 
 /// The timeout doubles at most this many times: by default from 5 to 320 seconds.
@@ -33,6 +33,8 @@ pub(in crate::engine) struct Succession<C: TypeConfig> {
     elected_at: Instant,
     /// If it has replaced a slow leader: its election, or the latest time at which it tolerated a delay.
     overloaded_at: Option<Instant>,
+    /// Clients have waited for the stall timeout under that leader.
+    is_on_trial: bool,
 }
 
 impl<C: TypeConfig> Fingerprinted<C> for Succession<C> {
@@ -44,15 +46,22 @@ impl<C: TypeConfig> Fingerprinted<C> for Succession<C> {
 
 impl<C: TypeConfig> Succession<C> {
     pub(in crate::engine) fn new(now: Instant, predecessor: Option<C::NodeId>) -> Self {
-        Self { predecessor, elected_at: now, overloaded_at: None }
+        Self { predecessor, elected_at: now, overloaded_at: None, is_on_trial: false }
     }
 
     /// Handles the first health report of `peer` in this term.
-    pub(in crate::engine) fn on_first_report(&mut self, peer: C::NodeId, fault: Option<HealthFault>) {
+    pub(in crate::engine) fn on_first_report(
+        &mut self,
+        peer: C::NodeId,
+        health: NodeHealth,
+        stall_timeout_ms: u64,
+    ) {
+        let fault = health.fault;
         // A leader that commits slowly steps down at once, so an ordinary election may follow.
         let has_led = self.predecessor == Some(peer) || fault == Some(HealthFault::CommitSlow);
         if has_led && fault.is_some_and(HealthFault::delays_clients) {
             self.overloaded_at.get_or_insert(self.elected_at);
+            self.is_on_trial |= !health.is_only_outpaced(stall_timeout_ms);
         }
     }
 }
@@ -105,6 +114,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Nothing shows a fault of its outgoing links before it leads. Clients have already waited for the stall timeout by then.
     pub(super) fn trial_timeout(&self, now: Instant) -> Option<Duration> {
         let view = self.view(now).filter(|_| self.suspects_overload(now) && self.setbacks(now) == 0)?;
+        let view = view.leader.succession.is_on_trial.then_some(view)?;
         let stall_timeout = self.config.stall_timeout();
         (now < view.leader.succession.elected_at + stall_timeout && view.has_quorum_elsewhere())
             .then(|| stall_timeout.min(millis(TRIAL_TIMEOUTS * self.config.election_timeout_ms_max())))
@@ -112,7 +122,8 @@ impl<C: TypeConfig> Engine<C> {
 
     /// A delay of commits or applies that only overload excuses renews that suspicion.
     pub(super) fn note_delay(&mut self, now: Instant, commit_delay: Duration) {
-        if self.config.stall_timeout() <= commit_delay.max(self.apply_delay.current(now))
+        let delay = commit_delay.max(self.apply_delay.current(now));
+        if (self.config.stall_timeout() <= delay || self.speeds.fault(now).is_some())
             && self.suspects_overload(now)
             && let Role::Leader(leader) = &mut self.role
         {

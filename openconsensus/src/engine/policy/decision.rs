@@ -31,6 +31,8 @@ pub(super) enum Trouble {
         delay: Duration,
         applied: Index,
     },
+    /// A store is clearly slower than that of another voter.
+    Outpaced(HealthFault),
     DiskFull,
     /// Too few zones accept entries, but enough might with the members that this leader cannot reach.
     ZonesCutOff,
@@ -63,6 +65,8 @@ pub(super) struct Situation<'a, I> {
     /// The most serious first.
     pub(super) troubles: &'a [Trouble],
     pub(super) voters: &'a [(I, PeerCondition)],
+    /// Those whose stores would serve writes clearly faster.
+    pub(super) faster: &'a [I],
     /// The leader that transferred leadership to this one.
     pub(super) predecessor: Option<I>,
     /// The voters that a witness has followed, the latest last.
@@ -164,6 +168,12 @@ impl<I: Copy + Ord> Situation<'_, I> {
                     .or_else(|| Some(Decision::StepDown(trouble, Some(*overdue.first()?))))
                     .unwrap_or_else(|| self.bridge(trouble, is_faster))
             }
+            Trouble::Outpaced(_) => {
+                let is_better = |id, peer: &PeerCondition| {
+                    self.faster.contains(&id) && peer.is_fit() && peer.is_healthy()
+                };
+                self.hand_over(trouble, ranked(self.voters, is_better)).unwrap_or(Decision::Stay)
+            }
             Trouble::DiskFull => {
                 let better = full(&|peer| peer.is_fit() && peer.is_healthy() && peer.report.is_some());
                 self.hand_over(trouble, better)
@@ -174,7 +184,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 self.invite(|peer| Some(if could_lead(peer) { Purpose::Lead } else { Purpose::Bridge }))
             }),
             Trouble::Outranked => {
-                let is_better = |peer: PeerCondition| peer.is_fit() && peer.is_healthy();
+                let is_better = |peer: PeerCondition| peer.is_fit() && peer.is_healthy() && !peer.is_outpaced;
                 let claimant = self.claimant.filter(|id| self.condition(*id).is_some_and(is_better));
                 claimant.map_or(Decision::Stay, |id| Decision::HandOver(trouble, vec![id]))
             }

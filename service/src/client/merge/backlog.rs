@@ -2,26 +2,16 @@
 //!
 //! A stream has few requests in flight, so the node does not notice when one client offers more than the cluster completes. The excess waits
 //! in the client, and a first-in, first-out queue would then serve only callers that are about to time out.
+//! So the client applies the rules of a node to that queue.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use openconsensus::load::{Calls, Overload, Rate, Usage};
 use tokio::time::Instant;
-
-/// An overloaded queue admits writes for this much work, or for a quarter of their timeout.
-const SHORT_WAIT: Duration = Duration::from_millis(250);
-const TIMEOUT_DIVISOR: u32 = 4;
 
 /// How many round trips are kept. Only the fastest counts, so that one stall rejects nothing.
 const ROUND_TRIPS: usize = 4;
-
-/// The queue counts as overloaded for this long after it has rejected a write that is as patient as any that it has admitted.
-const OVERLOAD_TIME: Duration = Duration::from_secs(2);
-
-/// Callers with timeouts of their own show an overload by abandoning more than one write for this many that complete.
-const COMPLETED_PER_ABANDONED: u32 = 4;
-/// A few more than that are ordinary cancellations.
-const ABANDONED_MIN: u32 = 16;
 
 /// The writes that wait for a stream, or are in flight on it.
 #[derive(Debug, Default)]
@@ -33,11 +23,24 @@ struct State {
     length: f64,
     /// The latest round trips.
     round_trips: [Duration; ROUND_TRIPS],
+    writes: usize,
     /// The latest deadline of any admitted write.
     deadline_max: Option<Instant>,
-    /// Rises with each abandoned write, and falls with each completed one.
-    impatience: u32,
-    overloaded_until: Option<Instant>,
+    calls: Calls,
+    overload: Option<Overload>,
+}
+
+impl State {
+    /// The stream's window is one round trip's worth of writes.
+    fn update(&mut self, now: Instant) {
+        let usage = match self.writes {
+            0 => Usage::Idle,
+            _ if self.length <= 0.5 => Usage::Light,
+            _ if self.length < 1.0 => Usage::Busy,
+            _ => Usage::Full,
+        };
+        self.overload = Overload::next(self.overload, now.into_std(), usage, self.calls);
+    }
 }
 
 /// A write in the backlog. Dropping it before [`complete`](Self::complete) counts it as abandoned.
@@ -53,19 +56,21 @@ impl Backlog {
         let mut state = self.lock();
         // Up to one round trip's worth is in flight.
         let queued = (state.length - 1.0).max(0.0);
-        let wait = state.round_trips.into_iter().min().unwrap_or_default().mul_f64(queued);
-        let is_overloaded = ABANDONED_MIN * COMPLETED_PER_ABANDONED <= state.impatience
-            || state.overloaded_until.is_some_and(|until| now < until);
-        let wait_max = if is_overloaded { SHORT_WAIT.min(timeout / TIMEOUT_DIVISOR) } else { timeout };
-        let deadline = Some(now + timeout);
-        if wait_max < wait {
+        let round_trip = state.round_trips.into_iter().min().unwrap_or_default().as_secs_f64();
+        // The rate is infinite until enough round trips are measured.
+        let (rate, deadline) = (Rate::new(1.0, round_trip), Some(now + timeout));
+        state.update(now);
+        if state.overload.is_some_and(Overload::loses_callers) && rate.limit(round_trip) / 2.0 < queued {
+            return None;
+        }
+        // Unlike a node, the client need not wait to see that a caller times out.
+        if rate.within(timeout.as_secs_f64()) < queued {
             // A queue that is too long for one impatient caller may suit the others.
-            if state.deadline_max <= deadline {
-                state.overloaded_until = Some(now + OVERLOAD_TIME);
-            }
+            state.calls.abandoned += u64::from(state.deadline_max <= deadline);
             return None;
         }
         state.length += length;
+        state.writes += 1;
         state.deadline_max = state.deadline_max.max(deadline);
         Some(Admitted { backlog: self, length, is_complete: false })
     }
@@ -80,7 +85,7 @@ impl Backlog {
     /// Forgets the measurements, which say nothing about the next stream.
     pub(super) fn on_stream_closed(&self) {
         let mut state = self.lock();
-        *state = State { length: state.length, ..State::default() };
+        *state = State { length: state.length, writes: state.writes, ..State::default() };
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -99,16 +104,16 @@ impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         let mut state = self.backlog.lock();
         state.length -= self.length;
-        state.impatience = if self.is_complete {
-            state.impatience.saturating_sub(1)
-        } else {
-            (state.impatience + COMPLETED_PER_ABANDONED).min(2 * ABANDONED_MIN * COMPLETED_PER_ABANDONED)
-        };
+        state.writes -= 1;
+        state.calls.completed += u64::from(self.is_complete);
+        state.calls.abandoned += u64::from(!self.is_complete);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use openconsensus::load::HORIZON;
+
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(10);
@@ -127,13 +132,15 @@ mod tests {
     #[test]
     fn admits_what_fits_the_timeout_and_little_while_overloaded() {
         let (backlog, now) = (measured([125, 5000, 5000, 125]), Instant::now());
-        let admitted = fill(&backlog, now);
+        let mut admitted = fill(&backlog, now);
         assert_eq!(admitted.len(), 82, "a stall does not count");
-        admitted.into_iter().for_each(Admitted::complete);
-        let admitted = fill(&backlog, now + OVERLOAD_TIME / 2);
-        assert_eq!(admitted.len(), 4);
-        admitted.into_iter().for_each(Admitted::complete);
-        assert_eq!(fill(&backlog, now + 2 * OVERLOAD_TIME).len(), 82);
+        assert!(fill(&backlog, now).is_empty());
+        admitted.drain(..4).for_each(Admitted::complete);
+        assert!(fill(&backlog, now + HORIZON).is_empty());
+        admitted.drain(1..).for_each(Admitted::complete);
+        assert_eq!(fill(&backlog, now + HORIZON).len(), 3);
+        drop(admitted);
+        assert_eq!(fill(&backlog, now + HORIZON).len(), 82, "the overload ends with its backlog");
     }
 
     #[test]
@@ -143,19 +150,22 @@ mod tests {
         let mut waiting = vec![backlog.admit(now, 1.0, TIMEOUT).unwrap()];
         waiting.extend(std::iter::from_fn(impatient));
         assert_eq!(waiting.len(), 4);
-        assert_eq!(waiting.len() + fill(&backlog, now).len(), 82);
+        assert!(impatient().is_none());
+        waiting.remove(1).complete();
+        assert_eq!(waiting.len() + fill(&backlog, now + HORIZON).len(), 82);
     }
 
     #[test]
     fn only_frequent_cancellations_shorten_the_queue() {
         for (completed_per_abandoned, expected) in [(5, 82), (2, 4)] {
             let (backlog, now) = (measured([125; 4]), Instant::now());
+            let _in_flight = backlog.admit(now, 1.0, TIMEOUT);
             for _ in 0..100 {
                 drop(backlog.admit(now, 1.0, TIMEOUT));
                 (0..completed_per_abandoned)
                     .for_each(|_| backlog.admit(now, 1.0, TIMEOUT).unwrap().complete());
             }
-            assert_eq!(fill(&backlog, now).len(), expected);
+            assert_eq!(1 + fill(&backlog, now + HORIZON).len(), expected);
         }
     }
 }

@@ -16,7 +16,7 @@ const BYTES: u64 = WRITE_OVERHEAD_BYTES + 8;
 fn queue(writes: u64) -> Arc<WriteQueue<U64>> {
     let queue =
         WriteQueue::new(writes * BYTES, None, Signal::new(Arc::default()), Arc::new(FakeRuntime::new()));
-    lock(&queue.state).window = Window::open();
+    lock(&queue.state).window = Limit::NONE.load;
     queue
 }
 
@@ -35,7 +35,7 @@ fn push_many(
 
 fn take(queue: &WriteQueue<U64>, count_max: usize) -> (Vec<u64>, Responders<U64>) {
     queue
-        .take(count_max, u64::MAX)
+        .take(count_max, u64::MAX, || Limit::NONE)
         .map_or_else(Default::default, |taken| (taken.commands.iter().copied().collect(), taken.responders))
 }
 
@@ -290,7 +290,7 @@ fn admitted_by_hung_groups(groups: usize, budget: u64) -> Vec<usize> {
     let admit = |_| {
         let (signal, clock) = (Signal::new(Arc::default()), Arc::new(FakeRuntime::new()));
         let queue = WriteQueue::<U64>::new(budget * BYTES, Some(Arc::clone(&all)), signal, clock);
-        lock(&queue.state).window = Window::open();
+        lock(&queue.state).window = Limit::NONE.load;
         let handles: Vec<_> = (0..budget).map(|command| push(&queue, command)).collect();
         let (commands, responders) = take(&queue, usize::MAX);
         drop(queue.close());

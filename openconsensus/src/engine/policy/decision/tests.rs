@@ -17,14 +17,25 @@ fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, setbacks: usize)
                 .replace("claimant", "")
                 .replace("predecessor", "")
                 .replace("earlier", "")
-                .replace("lately", ""),
+                .replace("lately", "")
+                .replace("faster", ""),
         )
     };
     let voters: Vec<_> = words().map(|(id, words)| (id, condition(words))).collect();
     let (predecessor, claimant) = (marked("predecessor"), marked("claimant"));
     let former_leaders = &Vec::from_iter(["earlier", "lately"].into_iter().filter_map(marked));
-    match (Situation { troubles, voters: &voters, predecessor, former_leaders, claimant, attempt, setbacks })
-        .decide()
+    let faster = &Vec::from_iter(marked("faster"));
+    match (Situation {
+        troubles,
+        voters: &voters,
+        faster,
+        predecessor,
+        former_leaders,
+        claimant,
+        attempt,
+        setbacks,
+    })
+    .decide()
     {
         Decision::Stay => "stay".into(),
         Decision::Invite(voters) => format!("invite {voters:?}"),
@@ -39,6 +50,20 @@ fn check(troubles: &[Trouble], rows: &[(&str, &str)]) {
     for (voters, expected) in rows {
         assert_eq!(decide(troubles, voters, Attempt::None, 0), *expected, "{troubles:?} with {voters}");
     }
+}
+
+#[test]
+fn outpaced_leader_hands_over_only_to_a_faster_voter_that_is_fit() {
+    check(
+        &[Trouble::Outpaced(HealthFault::DiskSlow)],
+        &[
+            ("preferred, faster", "hand over to [3]"),
+            ("ok, ok", "stay"),
+            ("ok, faster witness", "stay"),
+            ("ok, faster full", "stay"),
+            ("ok, faster far", "stay"),
+        ],
+    );
 }
 
 #[test]

@@ -1,0 +1,99 @@
+//! Applies the window and the rule for [`Overload`] to the write queue.
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use crate::driver::write::load::Load;
+use crate::driver::write::window::{FLOOR, Limit};
+use crate::load::{Calls, Overload, Usage};
+use crate::sync::lock;
+use crate::types::TypeConfig;
+
+use super::{Busy, EnqueueError, EnqueueMode, State, WriteQueue};
+
+/// A full window is submitted in this many parts.
+const PARTS: u64 = 4;
+
+/// The writes of other nodes leave this node one part in this many of its limit.
+const RESERVES: u64 = 8;
+
+impl<C: TypeConfig> WriteQueue<C> {
+    /// Fails if a further write would wait long in the queue.
+    pub(crate) fn check_load(&self) -> Result<(), Busy> {
+        let state = lock(&self.state);
+        if state.overload.is_some_and(Overload::is_lasting) { self.check_length(&state) } else { Ok(()) }
+    }
+
+    /// Sets the window, and returns the new state of the queue.
+    ///
+    /// When callers begin to time out, this rejects the oldest writes beyond a short queue.
+    pub(crate) fn update(&self, now: Instant, limit: Limit) -> Option<Overload> {
+        let mut state = lock(&self.state);
+        self.set_window(&mut state, limit);
+        let calls = Calls { completed: self.completed.load(Ordering::Acquire), abandoned: state.abandoned };
+        let was_shedding = state.overload.is_some_and(Overload::loses_callers);
+        state.overload = Overload::next(state.overload, now, self.usage(&state), calls);
+        let overload = state.overload?;
+        if overload.loses_callers() && !was_shedding {
+            let (busy, mut later, max) = (self.busy(&state).into(), state.queued, self.queued_max(&state));
+            let shed = state.remove(|chunk| {
+                later -= chunk.load();
+                !later.fits(max) && chunk.mode.may_shed()
+            });
+            drop(state);
+            shed.into_iter().for_each(|mut responder| responder.fail(&busy));
+        }
+        Some(overload)
+    }
+
+    #[inline]
+    pub(super) fn check_shedding(&self, state: &State<C>, mode: EnqueueMode) -> Result<(), EnqueueError> {
+        let sheds = state.overload.is_some_and(Overload::loses_callers) && mode.may_shed();
+        if sheds { self.check_length(state).map_err(EnqueueError::Busy) } else { Ok(()) }
+    }
+
+    pub(super) fn set_window(&self, state: &mut State<C>, Limit { load, occupied }: Limit) {
+        let own = self.load_in_flight(state).commands;
+        let commands =
+            load.commands.saturating_add(own).saturating_sub(occupied).max(load.commands / RESERVES);
+        (state.limit, state.window) = (load, Load { commands, ..load }.max(FLOOR));
+    }
+
+    /// How much more may be in flight.
+    pub(super) fn room(&self, state: &State<C>) -> Load {
+        self.within_share(state.window) - self.load_in_flight(state)
+    }
+
+    fn check_length(&self, state: &State<C>) -> Result<(), Busy> {
+        if state.queued.fits(self.queued_max(state)) { Ok(()) } else { Err(self.busy(state)) }
+    }
+
+    /// The length of a short queue.
+    fn queued_max(&self, state: &State<C>) -> Load {
+        self.room(state) + self.half_window(state)
+    }
+
+    fn usage(&self, state: &State<C>) -> Usage {
+        match self.room(state) {
+            _ if state.chunks.is_empty() && self.in_flight() == 0 => Usage::Idle,
+            room if (state.queued + self.half_window(state)).fits(room) => Usage::Light,
+            room if state.queued.fits(room) => Usage::Busy,
+            _ => Usage::Full,
+        }
+    }
+
+    fn half_window(&self, state: &State<C>) -> Load {
+        self.within_share(state.limit.min(state.window)).map(|amount| amount / 2)
+    }
+
+    fn within_share(&self, load: Load) -> Load {
+        Load { bytes: load.bytes.min(self.share()), ..load }
+    }
+}
+
+impl<C: TypeConfig> State<C> {
+    /// A whole window in one message would complete at once, and the links would idle until the next.
+    pub(super) fn part_bytes_max(&self, room: Load) -> u64 {
+        if room.bytes < self.queued.bytes { self.window.bytes / PARTS } else { u64::MAX }
+    }
+}

@@ -1,0 +1,291 @@
+//! Compares the speed of a node's stores with that of its peers.
+//!
+//! Load control keeps a backlog short, so the backlog does not show a slow node. The time of its store calls
+//! does. A node whose calls are long asks its peers for their speed, and works out how long they would take
+//! for the same calls. Times are in seconds.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use crate::config::ValidConfig;
+use crate::engine::{Dirty, Engine, millis};
+use crate::health::HealthFault;
+use crate::message::signal::{Signal, Speed};
+use crate::types::TypeConfig;
+
+/// A peer is clearly faster if it beats a call by both. The factor is below 2, so that a leader that stays
+/// serves half of what the best would.
+const FASTER_FACTOR: f64 = 1.75;
+const FASTER_SECONDS: f64 = 0.05;
+
+/// A store is slow once a peer was clearly faster in this many more periods than not. That many periods last
+/// a stall timeout, unless single calls take longer.
+const PERIODS: u32 = 8;
+
+/// A healthy disk writes at least this fast. It excuses the large appends of a node that is catching up.
+const DISK_BYTES_PER_SECOND: f64 = 32e6;
+
+/// For how many stall timeouts a measurement holds. An idle node cannot show that it has recovered.
+const VALID_TIMEOUTS: u32 = 4;
+
+/// What the guide advises for the election timeout.
+const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u64 = 10;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Store {
+    /// Amounts are bytes.
+    Log,
+    /// Amounts are entries. A call of any size takes the time `fixed`.
+    Machine { fixed: f64 },
+}
+
+/// The totals of one store's calls, which the driver collects.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Period {
+    end: Option<Instant>,
+    calls: u64,
+    amount: u64,
+    nanos: u64,
+}
+
+impl Period {
+    pub(crate) fn new(now: Instant, config: &ValidConfig) -> Self {
+        Self { end: Some(now + config.stall_timeout() / PERIODS), ..Self::default() }
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, amount: u64, nanos: u64) {
+        self.calls += 1;
+        self.amount += amount;
+        self.nanos += nanos;
+    }
+
+    #[inline]
+    pub(crate) fn has_ended(&self, now: Instant) -> bool {
+        self.end <= Some(now) && 0 < self.calls
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::engine) struct Speeds<C: TypeConfig> {
+    /// This node's latest periods, and their moving average.
+    latest: Speed,
+    average: Speed,
+    /// A peer with much longer calls of `apply` has asked in this period, and needs the fixed time of ours.
+    is_wanted: bool,
+    /// Never set under a driver that does not time its stores.
+    is_measured: bool,
+    /// Exists from a period of long calls until `valid_until`.
+    comparison: Option<Box<Comparison<C>>>,
+}
+
+#[derive(Clone, Debug)]
+struct Comparison<C: TypeConfig> {
+    valid_until: Instant,
+    /// Each peer's speed, and until when that holds.
+    peers: BTreeMap<C::NodeId, (Speed, Instant)>,
+    log: Record,
+    machine: Record,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Record {
+    /// The mean call of the latest period.
+    amount: f64,
+    time: f64,
+    /// Rises to [`PERIODS`] while a peer is clearly faster, and otherwise falls to 0.
+    score: u32,
+    /// Set at the highest score, and cleared at the lowest.
+    is_slow: bool,
+}
+
+impl Record {
+    fn count(&mut self, is_beaten: bool) {
+        self.score = if is_beaten { PERIODS.min(self.score + 1) } else { self.score.saturating_sub(1) };
+        self.is_slow = self.score == PERIODS || self.is_slow && 0 < self.score;
+    }
+}
+
+impl Speed {
+    fn of_append(self, bytes: f64) -> f64 {
+        f64::from(self.fsync) + bytes / DISK_BYTES_PER_SECOND
+    }
+
+    fn of_apply(self, entries: f64) -> f64 {
+        f64::from(self.call) + entries * f64::from(self.entry)
+    }
+}
+
+fn is_clearly_faster(peer_time: f64, own_time: f64) -> bool {
+    peer_time * FASTER_FACTOR <= own_time && peer_time + FASTER_SECONDS <= own_time
+}
+
+impl<C: TypeConfig> Speeds<C> {
+    /// The slower of the two, so that a peer sees a slowdown at once, and is not misled by one lucky period.
+    fn own(&self) -> Speed {
+        let (latest, average) = (self.latest, self.average);
+        Speed {
+            fsync: latest.fsync.max(average.fsync),
+            call: latest.call.max(average.call),
+            entry: latest.entry.max(average.entry),
+        }
+    }
+
+    fn update(&mut self, store: Store, amount: f64, time: f64) {
+        let set = |latest: &mut f32, average: &mut f32, time: f64| {
+            *latest = time as f32;
+            *average += (*latest - *average) / (PERIODS / 2) as f32;
+        };
+        self.is_measured = true;
+        let Self { latest, average, .. } = self;
+        match store {
+            Store::Log => set(&mut latest.fsync, &mut average.fsync, time),
+            Store::Machine { fixed } => {
+                set(&mut latest.call, &mut average.call, fixed.min(time));
+                set(&mut latest.entry, &mut average.entry, (time - fixed).max(0.0) / amount.max(1.0));
+                self.is_wanted = false;
+            }
+        }
+    }
+
+    fn comparison(&self, now: Instant) -> Option<&Comparison<C>> {
+        self.comparison.as_deref().filter(|comparison| now < comparison.valid_until)
+    }
+
+    pub(in crate::engine) fn fault(&self, now: Instant) -> Option<HealthFault> {
+        let Comparison { log, machine, .. } = self.comparison(now)?;
+        log.is_slow.then_some(HealthFault::DiskSlow).or(machine.is_slow.then_some(HealthFault::ApplySlow))
+    }
+}
+
+impl<C: TypeConfig> Engine<C> {
+    /// Judges a period that has ended.
+    #[cold]
+    pub(crate) fn on_period(&mut self, now: Instant, store: Store, period: Period) {
+        let [amount, time] =
+            [period.amount as f64, period.nanos as f64 / 1e9].map(|sum| sum / period.calls as f64);
+        self.speeds.update(store, amount, time);
+        self.speeds.comparison.take_if(|comparison| comparison.valid_until <= now);
+        if FASTER_SECONDS <= time {
+            self.ask_for_speeds(now);
+        }
+        let Some(Comparison { peers, log, machine, .. }) = self.speeds.comparison.as_deref_mut() else {
+            return;
+        };
+        let (record, time_of): (_, fn(Speed, f64) -> f64) = match store {
+            Store::Log => (log, Speed::of_append),
+            Store::Machine { .. } => (machine, Speed::of_apply),
+        };
+        peers.retain(|_, (_, valid_until)| now < *valid_until);
+        let mut speeds = self.log.membership().full_voters().filter_map(|id| peers.get(&id));
+        (record.amount, record.time) = (amount, time);
+        record.count(speeds.any(|(speed, _)| is_clearly_faster(time_of(*speed, amount), time)));
+    }
+
+    /// A leader asks the other voters, and a follower its leader.
+    #[cold]
+    pub(crate) fn ask_for_speeds(&mut self, now: Instant) {
+        let (valid_until, none) = (now + self.config.stall_timeout() * VALID_TIMEOUTS, Record::default());
+        let new = || Box::new(Comparison { valid_until, peers: BTreeMap::new(), log: none, machine: none });
+        let comparison = self.speeds.comparison.get_or_insert_with(new);
+        comparison.valid_until = valid_until;
+        let call_ms = (comparison.machine.time * 1e3) as u64;
+        let peers: Vec<_> = match self.as_leader() {
+            Some(_) => self.log.membership().all_voters().filter(|id| *id != self.id).collect(),
+            None => self.leader().into_iter().collect(),
+        };
+        peers.into_iter().for_each(|peer| self.send(peer, Signal::SpeedRequest { call_ms }.into()));
+        self.dirty = self.dirty.max(Dirty::Outbox);
+    }
+
+    pub(in crate::engine) fn on_speed_request(&mut self, now: Instant, from: C::NodeId, call_ms: u64) {
+        let call = self.speeds.comparison(now).map_or(0.0, |comparison| comparison.machine.time);
+        self.speeds.is_wanted |= is_clearly_faster(call, call_ms as f64 / 1e3);
+        // A stalled store ends no period, so its speed is out of date.
+        let fault = self.own_health(now).fault;
+        if self.speeds.is_measured
+            && !matches!(fault, Some(HealthFault::DiskStalled | HealthFault::ApplyStalled))
+        {
+            // A long call that is still in flight shows only in the delay.
+            let (own, delay) = (self.speeds.own(), self.apply_delay.current(now).as_secs_f32());
+            self.send(from, Signal::Speed(Speed { call: own.call.max(delay), ..own }).into());
+        }
+    }
+
+    pub(in crate::engine) fn on_speed(&mut self, from: C::NodeId, speed: Speed) {
+        if let Some(comparison) = &mut self.speeds.comparison {
+            comparison.peers.insert(from, (speed, comparison.valid_until));
+        }
+    }
+
+    /// Whether all other full voters have shown that they are no faster. One long fsync proves nothing.
+    pub(in crate::engine) fn keeps_pace(&self, now: Instant) -> bool {
+        self.speeds.comparison(now).is_some_and(|it| {
+            let is_no_faster = |(speed, _): &(Speed, _)| {
+                !is_clearly_faster(speed.of_apply(it.machine.amount), it.machine.time)
+            };
+            let mut others = self.log.membership().full_voters().filter(|id| *id != self.id);
+            it.log.score <= 1 && others.all(|id| it.peers.get(&id).is_some_and(is_no_faster))
+        })
+    }
+
+    /// The peers that would shorten this node's writes, with both stores counted, and fsync a vote in time.
+    pub(in crate::engine) fn faster_peers(&self, now: Instant) -> Vec<C::NodeId> {
+        let Some(Comparison { peers, log, machine, .. }) = self.speeds.comparison(now) else {
+            return Vec::new();
+        };
+        let faster = peers.iter().filter(|(_, (speed, _))| {
+            let time = speed.of_append(log.amount) + speed.of_apply(machine.amount);
+            time + FASTER_SECONDS <= log.time + machine.time && self.votes_in_time(speed.fsync)
+        });
+        faster.map(|(id, _)| *id).collect()
+    }
+
+    /// Whether the disks of a quorum are fast enough for an election, as far as this leader knows.
+    pub(in crate::engine) fn can_elect(&self, now: Instant) -> bool {
+        let responds =
+            |id| self.view(now).and_then(|view| view.condition(id)).is_none_or(|peer| peer.is_active());
+        let (membership, is_fast) = (self.log.membership(), |id| self.votes_in_time(self.fsync_of(now, id)));
+        membership.all_voters().all(is_fast) || membership.is_quorum(|id| is_fast(id) && responds(id))
+    }
+
+    /// An election takes two fsyncs in a row.
+    fn votes_in_time(&self, fsync: f32) -> bool {
+        2.0 * fsync <= millis(self.config.election_timeout_ms).as_secs_f32()
+    }
+
+    /// Zero if it is unknown, or no call has been long.
+    fn fsync_of(&self, now: Instant, id: C::NodeId) -> f32 {
+        let Some(comparison) = self.speeds.comparison(now) else { return 0.0 };
+        let own = (id == self.id).then(|| self.speeds.own());
+        own.or_else(|| Some(comparison.peers.get(&id)?.0)).map_or(0.0, |speed| speed.fsync)
+    }
+
+    #[inline]
+    pub(crate) fn is_speed_wanted(&self) -> bool {
+        self.speeds.is_wanted
+    }
+
+    /// The part of a commit that does not depend on the load. An entry waits for the fsync in flight and for
+    /// its own, and for a round trip.
+    pub(crate) fn commit_latency(&self, now: Instant) -> f64 {
+        let current = now.saturating_duration_since(self.writes.busy_since().unwrap_or(now));
+        let of_others = match self.leader() {
+            _ if self.speeds.comparison.is_none() => 0.0,
+            Some(leader) if leader != self.id => self.fsync_of(now, leader),
+            // A required zone may be the slowest.
+            _ if 1 < self.log.membership().commit_zones() => {
+                self.log.membership().full_voters().map(|id| self.fsync_of(now, id)).fold(0.0, f32::max)
+            }
+            // Positive floats are ordered like their bits.
+            _ => f32::from_bits(
+                self.log.membership().quorum_value(|id| Reverse(self.fsync_of(now, id).to_bits())).0,
+            ),
+        };
+        let fsync = f64::from(self.speeds.average.fsync.max(of_others));
+        fsync.max(current.as_secs_f64())
+            + fsync
+            + millis(self.config.election_timeout_ms / ROUND_TRIPS_PER_ELECTION_TIMEOUT).as_secs_f64()
+    }
+}

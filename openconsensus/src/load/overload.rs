@@ -1,0 +1,80 @@
+//! The rule for rejection: keep a queue short if it does not drain, and its callers cannot wait.
+
+use std::time::Instant;
+
+use super::HORIZON;
+
+/// Callers cannot wait if they abandon one write for this many that complete.
+const COMPLETED_PER_ABANDONED: u64 = 4;
+
+/// How many writes have ended in each way. Only differences count.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Calls {
+    /// They have a response.
+    pub completed: u64,
+    /// Their callers have stopped waiting.
+    pub abandoned: u64,
+}
+
+/// How much of its window a queue uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// No write is queued or in flight.
+    Idle,
+    /// Those that are take at most half the window.
+    Light,
+    /// They take more, but fit.
+    Busy,
+    /// Some have to wait.
+    Full,
+}
+
+/// The state of a queue that has been full. It ends when the queue is idle, or its use has been light for the
+/// horizon. Rejections do not prolong it.
+#[derive(Clone, Copy, Debug)]
+pub struct Overload {
+    busy_at: Instant,
+    /// The queue has been full without a break since then, when these were the counts.
+    start: Option<(Instant, Calls)>,
+    is_lasting: bool,
+    loses_callers: bool,
+}
+
+impl Overload {
+    /// The state that follows `previous`.
+    pub fn next(previous: Option<Self>, now: Instant, usage: Usage, calls: Calls) -> Option<Self> {
+        let new = Self { busy_at: now, start: None, is_lasting: false, loses_callers: false };
+        match usage {
+            Usage::Idle => None,
+            Usage::Light => {
+                previous.filter(|it| now < it.busy_at + HORIZON).map(|it| Self { start: None, ..it })
+            }
+            Usage::Busy => previous.map(|it| Self { busy_at: now, start: None, ..it }),
+            Usage::Full => Some(previous.unwrap_or(new).stays_full(now, calls)),
+        }
+    }
+
+    fn stays_full(mut self, now: Instant, calls: Calls) -> Self {
+        let (since, before) = *self.start.get_or_insert((now, calls));
+        if since + HORIZON <= now {
+            let (completed, abandoned) =
+                (calls.completed - before.completed, calls.abandoned - before.abandoned);
+            // If nothing completes, the cause is a stall, which a shorter queue does not cure. One abandoned
+            // write is an ordinary cancellation.
+            self.loses_callers |=
+                0 < completed && 1 < abandoned && completed <= abandoned * COMPLETED_PER_ABANDONED;
+            (self.start, self.is_lasting) = (Some((now, calls)), true);
+        }
+        Self { busy_at: now, ..self }
+    }
+
+    /// Whether to reject the callers that have asked not to wait.
+    pub fn is_lasting(self) -> bool {
+        self.is_lasting
+    }
+
+    /// Whether to reject the others too. A long FIFO queue would serve only those whose time is nearly up.
+    pub fn loses_callers(self) -> bool {
+        self.loses_callers
+    }
+}
