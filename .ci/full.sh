@@ -6,7 +6,7 @@ readonly FULL_BUILD_GATES=(core grpc service cross nightly unlocked package lice
 
 # The size of each randomized run; openconsensus/guide/verification.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
-readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 CLUSTER_SEEDS=(1 2 3)
+readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 USEFUL_WORK_SEEDS=12 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 # That many consecutive seeds have each mistake once. The listed seeds have found bugs.
 readonly ROLLOUTS=17 ROLLOUT_SEEDS=(41 56 175 279)
@@ -194,6 +194,7 @@ simulate() {
   target/release/simulate_driver --from $((1 + $1)) --seeds "$DRIVER_SEEDS"
   local -x SEEDS_AFTER=$1
   SEEDS=$DIFFERENTIAL_SEEDS cargo test --workspace --test driver differential
+  SEEDS=$USEFUL_WORK_SEEDS cargo test --workspace --test driver useful_work
   # With more than one seed, the scenarios of shards also check that a seed reproduces its run.
   SEEDS=2 cargo test --workspace --test sim
 }

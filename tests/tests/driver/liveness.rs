@@ -18,3 +18,4 @@ mod quiescence;
 mod removal;
 mod stores;
 mod succession;
+mod useful_work;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use openconsensus::{
-    AsyncRuntime, Config, GroupId, Groups, Host, HostOptions, Message, Raft, RaftMetrics, RoleName, Term,
-    Tuning, TypeConfig,
+    AsyncRuntime, Config, GroupId, Groups, Host, HostOptions, Message, NodeOptions, Raft, RaftMetrics,
+    Receiver, RoleName, Term, Tuning, TypeConfig,
 };
 use openconsensus_tests::sim_runtime::{NodeClock, Sim, SimRuntime, for_seeds};
 use openconsensus_tests::{LinkFaults, MemNetwork};
@@ -47,6 +47,9 @@ pub(super) struct Fleet {
     pub(super) config: Config,
     pub(super) world: SimRuntime,
     pub(super) network: MemNetwork<Counter>,
+    /// If set, it carries the entries, so that they delay no heartbeat. The supplied transports work so.
+    pub(super) bulk: Option<MemNetwork<Counter>>,
+    options: NodeOptions,
     pub(super) disks: BTreeMap<u64, Disk>,
     filter: Arc<Mutex<Filter>>,
     /// A machine whose address has changed. Peers reach it only over routes learned from its own messages.
@@ -87,6 +90,22 @@ impl Fleet {
     }
 
     pub(super) async fn with_config(sim: &Sim, mode: Mode, config: Config) -> Self {
+        Self::start(sim, mode, config, NodeOptions::default(), None).await
+    }
+
+    /// The default configuration, and a [lane for entries](Self::bulk).
+    pub(super) async fn with_two_lanes(sim: &Sim, mode: Mode, options: NodeOptions) -> Self {
+        let bulk = MemNetwork::on(sim.world().any(), sim.world().random());
+        Self::start(sim, mode, Config::default(), options, Some(bulk)).await
+    }
+
+    async fn start(
+        sim: &Sim,
+        mode: Mode,
+        config: Config,
+        options: NodeOptions,
+        bulk: Option<MemNetwork<Counter>>,
+    ) -> Self {
         let world = sim.world();
         let network = MemNetwork::on(world.any(), world.random());
         network.set_faults(delay(1));
@@ -98,6 +117,8 @@ impl Fleet {
             config,
             world,
             network,
+            bulk,
+            options,
             disks,
             filter: Arc::new(filter.into()),
             moved: Arc::default(),
@@ -110,7 +131,7 @@ impl Fleet {
     }
 
     pub(super) async fn restart(&self, machine: u64) {
-        self.restart_with(machine, HostOptions::default()).await;
+        self.restart_with(machine, HostOptions::default().nodes(self.options.clone())).await;
     }
 
     pub(super) async fn restart_with(&self, machine: u64, options: HostOptions) {
@@ -121,20 +142,28 @@ impl Fleet {
             let options = options.workers(self.world.generator().usize(1..=3));
             let host = Host::start_with(machine, self.config.clone(), runtime.clone(), port, disk, options);
             let host = self.within(TIMEOUT * 20, "the host to start", host).await.unwrap();
-            self.network.connect_receiver(machine, Arc::new(host.clone()));
+            self.connect(machine, Arc::new(host.clone()));
             self.running.borrow_mut().insert(machine, (runtime, Program::Hosted(host)));
             return;
         }
         let router = Arc::new(Router::default());
-        self.network.connect_receiver(machine, router.clone());
+        self.connect(machine, router.clone());
         self.running.borrow_mut().insert(machine, (runtime, Program::Standalone(router)));
         for (group, id) in disk.load().await.unwrap() {
             self.open(group, id).await;
         }
     }
 
+    pub(super) fn lanes(&self) -> impl Iterator<Item = &MemNetwork<Counter>> {
+        std::iter::once(&self.network).chain(&self.bulk)
+    }
+
+    fn connect(&self, machine: u64, receiver: Arc<dyn Receiver<Counter>>) {
+        self.lanes().for_each(|lane| lane.connect_receiver(machine, receiver.clone()));
+    }
+
     pub(super) fn kill(&self, machine: u64) {
-        self.network.disconnect(machine);
+        self.lanes().for_each(|lane| lane.disconnect(machine));
         if let Some((runtime, _program)) = self.running.borrow_mut().remove(&machine) {
             runtime.kill();
         }
@@ -149,6 +178,7 @@ impl Fleet {
         Port {
             machine,
             inner: self.network.node(machine),
+            bulk: self.bulk.as_ref().map(|bulk| bulk.node(machine)),
             node,
             filter: self.filter.clone(),
             moved: self.moved.clone(),
@@ -190,7 +220,8 @@ impl Fleet {
         }
         let (log, count) = self.disks[&machine].open(group, id).await.unwrap();
         let (runtime, port) = (self.runtime(machine).unwrap(), self.port(machine, Some((group, id))));
-        let raft = Raft::start(id, self.config.clone(), runtime, port, log, count).await.unwrap();
+        let (config, options) = (self.config.clone(), self.options.clone());
+        let raft = Raft::start_with(id, config, runtime, port, log, count, options).await.unwrap();
         router.0.lock().unwrap().insert(group, raft.clone());
         raft
     }
@@ -297,6 +328,6 @@ impl Fleet {
 impl Drop for Fleet {
     /// Breaks the cycles between nodes and the network.
     fn drop(&mut self) {
-        MACHINES.for_each(|machine| self.network.disconnect(machine));
+        self.lanes().for_each(|lane| MACHINES.for_each(|machine| lane.disconnect(machine)));
     }
 }

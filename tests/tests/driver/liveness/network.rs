@@ -18,6 +18,8 @@ pub(super) type Filter = Box<dyn FnMut(u64, u64, &mut Message<Counter>) -> bool 
 pub(super) struct Port {
     pub(super) machine: u64,
     pub(super) inner: MemNetworkNode<Counter>,
+    /// The lane for entries, if they have one of their own.
+    pub(super) bulk: Option<MemNetworkNode<Counter>>,
     /// The group and id of a standalone node. A host routes its messages itself.
     pub(super) node: Option<(GroupId, u64)>,
     pub(super) filter: Arc<Mutex<Filter>>,
@@ -36,6 +38,9 @@ impl RaftNetwork<Counter> for Port {
             }
             self.filter.lock().unwrap()(self.machine, peer, message)
         });
+        if let Some(bulk) = &self.bulk {
+            messages.extract_if(.., |it| it.is_bulk()).for_each(|it| bulk.send(peer, node, vec![it]));
+        }
         self.inner.send(peer, node, messages);
     }
 

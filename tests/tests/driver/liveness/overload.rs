@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use openconsensus::Term;
+use openconsensus::{HealthFault, Term, WriteError};
 
 use super::fleet::{Fleet, TIMEOUT, in_both_modes, ms};
 
@@ -81,5 +81,79 @@ fn leadership_settles_if_leading_makes_apply_slow() {
         let time = fleet.recovery_max() * 8;
         let leaders = overload(fleet, 1, time, burden).await;
         assert!(leaders.iter().all(|(since, _)| *since < time / 2), "{:?}: {leaders:?}", fleet.mode);
+    });
+}
+
+/// No backlog reaches the stall timeout here, so only the comparison of speeds moves leadership.
+#[test]
+#[ignore = "needs a long run"]
+fn leadership_settles_if_each_leader_is_slower_than_its_followers() {
+    in_both_modes(async |fleet| {
+        fleet.bootstrap(1, &VOTERS).await.write(1).await.unwrap();
+        let mut terms = Vec::new();
+        for _ in 0..1000 {
+            if let Some((leader, term)) = fleet.leadership(1) {
+                for id in VOTERS {
+                    let entry_time = ms(if id == leader { 100 } else { 10 });
+                    fleet.replica(1, id).unwrap().apply_faults.slow_down_entries(entry_time);
+                }
+                terms.push(term);
+                drop(fleet.live(1, leader).unwrap().write(1).await);
+            }
+            fleet.world.let_pass(ms(50)).await;
+        }
+        let (first, middle, last) = (terms[0], terms[terms.len() / 2], terms[terms.len() - 1]);
+        assert!(first < middle && middle == last, "{:?}: terms {first}, {middle} and {last}", fleet.mode);
+    });
+}
+
+#[test]
+fn writes_that_wait_for_a_hung_apply_end_as_unknown_after_the_hand_over() {
+    in_both_modes(async |fleet| {
+        let leader = fleet.bootstrap(1, &VOTERS).await;
+        leader.write(1).await.unwrap();
+        let replica = fleet.replica(1, 1).unwrap();
+        replica.apply_faults.stall();
+        // They wait inside the call, for the next call, and in the write queue.
+        let write = async |number: u64| {
+            fleet.world.let_pass(ms(100 * number)).await;
+            leader.write(1).await
+        };
+        for outcome in fleet.within(fleet.recovery_max(), "the writes", join_all((0..20).map(write))).await {
+            assert!(matches!(outcome, Err(WriteError::Unknown { .. })), "{outcome:?}");
+        }
+        replica.apply_faults.release();
+        assert_eq!(leader.write(1).await, Ok(22));
+    });
+}
+
+#[test]
+fn outpaced_follower_still_replaces_a_hung_leader() {
+    in_both_modes(async |fleet| {
+        let leader = fleet.bootstrap(1, &VOTERS).await;
+        VOTERS[1..].iter().for_each(|id| fleet.replica(1, *id).unwrap().log_faults.slow_down(ms(100)));
+        for _ in 0..100 {
+            leader.write(1).await.unwrap();
+        }
+        let are_named =
+            || leader.metrics().health().peers().all(|it| it.1.fault == Some(HealthFault::DiskSlow));
+        fleet.soon("the faults", are_named).await;
+        fleet.replica(1, 1).unwrap().apply_faults.stall();
+        fleet.within(fleet.recovery_max(), "the hand-over", leader.write(1)).await.unwrap_err();
+        assert_ne!(fleet.leadership(1).unwrap().0, 1);
+    });
+}
+
+#[test]
+fn costly_single_commands_do_not_widen_the_window() {
+    in_both_modes(async |fleet| {
+        let leader = fleet.bootstrap(1, &VOTERS).await;
+        leader.write(1).await.unwrap();
+        VOTERS.iter().for_each(|id| fleet.replica(1, *id).unwrap().apply_faults.slow_down_entries(ms(500)));
+        for _ in 0..3 {
+            leader.write(1).await.unwrap();
+        }
+        fleet.cancel_after(ms(100), "a burst", join_all((0..1000).map(|_| leader.write(1)))).await;
+        fleet.within(ms(5000), "the next write", leader.write(1)).await.unwrap();
     });
 }

@@ -50,6 +50,8 @@ pub(super) struct Count {
     /// Whether `current_snapshot` hangs.
     pub(super) hangs_on_open: Arc<AtomicBool>,
     pub(super) panics_at_start: bool,
+    /// The seconds that `apply` takes for each byte of its commands, and the clock for that.
+    pub(super) byte_seconds: Arc<Mutex<Option<(f64, AnyRuntime)>>>,
 }
 
 impl Count {
@@ -73,6 +75,11 @@ impl RaftStateMachine<Counter> for Count {
     }
 
     async fn apply(&mut self, batch: ApplyBatch<Counter>) -> io::Result<Vec<u64>> {
+        let cost = self.byte_seconds.lock().unwrap().clone();
+        if let Some((seconds, world)) = cost {
+            let bytes: u64 = batch.commands().map(|(_, bytes)| *bytes).sum();
+            world.let_pass(Duration::from_secs_f64(seconds * bytes as f64)).await;
+        }
         let (before, added) = (self.get(), batch.commands().count() as u64);
         *self.state.lock().unwrap() = (batch.applied_state().clone(), before + added);
         Ok((before + 1..=before + added).collect())

@@ -1,0 +1,133 @@
+//! The oracle of useful work. Each seed draws a cluster's speed and its load, and counts the calls that
+//! succeed with default settings. Other runs of the same plan are the yardstick.
+
+mod cases;
+mod plan;
+mod run;
+
+use std::ops::Range;
+
+use openconsensus::{HealthFault, NodeOptions};
+use openconsensus_tests::sim_runtime::{Sim, for_seeds};
+
+use plan::{Plan, SLOW};
+use run::{Outcome, run};
+
+/// A slow leader has been replaced by the start of this period, in seconds.
+const SETTLED: Range<f64> = SLOW.start + 30.0..SLOW.end;
+
+/// Without load control, a success counts if it takes at most this part of the timeout. Any change in batching
+/// decides the calls that come closer, even in runs whose window never fills.
+const TIMELY: f64 = 0.75;
+
+fn for_plans(draw: fn(&mut fastrand::Rng) -> Plan, check: fn(&Plan, &Outcome)) {
+    for_seeds("cargo test -p openconsensus-tests --test driver useful_work", 1, |sim| {
+        check_seed(sim, draw, check);
+    });
+}
+
+fn check_seed(sim: &Sim, draw: fn(&mut fastrand::Rng) -> Plan, check: fn(&Plan, &Outcome)) {
+    let plan = draw(&mut sim.world().generator());
+    let outcome = run(&plan, NodeOptions::default());
+    check_rejections(&plan, &outcome);
+    check_leadership(&plan, &outcome);
+    check(&plan, &outcome);
+    check_against_no_control(&plan, &outcome);
+}
+
+fn check_against_no_control(plan: &Plan, outcome: &Outcome) {
+    // No run does better than one in which every call of an open loop succeeds.
+    if !plan.is_closed_loop && outcome.calls.iter().all(|call| call.is_ok) {
+        return;
+    }
+    let counts = |plan: &Plan, outcome: &Outcome| {
+        let uncontrolled = run(plan, NodeOptions::default().without_load_control());
+        // Without load control, a backlog deposes a leader that is only a little slower. The comparison with the
+        // best leader covers that case.
+        if plan.slow_node.is_some_and(|(id, _)| id == 1)
+            && outcome.leaders.len() == 1
+            && 1 < uncontrolled.leaders.len()
+        {
+            return (0, 0);
+        }
+        (outcome.successes(SLOW), uncontrolled.successes_within(SLOW, TIMELY * plan.timeout))
+    };
+    let (mut with, mut without) = counts(plan, outcome);
+    if 100 * with < 95 * without {
+        for plan in plan.repetitions() {
+            let more = counts(&plan, &run(&plan, NodeOptions::default()));
+            (with, without) = (with + more.0, without + more.1);
+        }
+    }
+    assert!(
+        95 * without <= 100 * with,
+        "load control harms: {with} calls succeed, {without} without it; {plan:.4?}"
+    );
+}
+
+/// The backlog has gone once all calls from the slow period have ended.
+fn check_rejections(plan: &Plan, outcome: &Outcome) {
+    let backlog = outcome.calls.iter().filter(|call| call.began < SLOW.end && call.rejected_at.is_none());
+    let gone = backlog.map(|call| call.ended).fold(outcome.applied_at, f64::max);
+    let last = outcome.calls.iter().filter_map(|call| call.rejected_at).fold(0.0, f64::max);
+    assert!(last <= gone + 1.0, "rejections last: until {last:.2}, the backlog until {gone:.2}; {plan:.4?}");
+}
+
+fn check_leadership(plan: &Plan, outcome: &Outcome) {
+    let (leaders, slow) = (&outcome.leaders, plan.slow_node.map(|(id, _)| id));
+    let changes_max = usize::from(slow == Some(1));
+    // The repair reaches each node only with its next call, so they are no longer equal then.
+    let count = leaders.iter().filter(|(.., since)| *since < SLOW.end).count();
+    assert!(count <= 1 + changes_max, "leadership moves: {leaders:.1?}; {plan:.4?}");
+}
+
+fn check_against_best_leader(plan: &Plan, outcome: &Outcome) {
+    let Some((1, speed)) = plan.slow_node else { return };
+    let best = run(&Plan { slow_node: Some((plan.voters, speed)), ..*plan }, NodeOptions::default());
+    let (actual, best) = (outcome.successes(SETTLED), best.successes(SETTLED));
+    assert!(
+        best <= 2 * actual,
+        "a slow leader stays: {actual} calls succeed, {best} under another; {plan:.4?}"
+    );
+    let is_slow_disk = plan.speed.fsync < speed.fsync;
+    let expected = if is_slow_disk {
+        [HealthFault::DiskSlow, HealthFault::DiskStalled]
+    } else {
+        [HealthFault::ApplySlow, HealthFault::ApplyStalled]
+    };
+    let is_named = expected.iter().any(|fault| outcome.faults.contains(&(1, *fault)));
+    assert!(
+        is_named || outcome.leaders.len() == 1,
+        "a slow node is silent: {:?}; {plan:.4?}",
+        outcome.faults
+    );
+}
+
+fn check_capacity(plan: &Plan, outcome: &Outcome) {
+    let percent_of = |outcome: &Outcome| {
+        let useful = outcome.calls.iter().filter(|call| call.is_ok && SLOW.contains(&call.ended));
+        100.0 * useful.map(|call| call.bytes as f64).sum::<f64>()
+            / (plan.capacity() * (SLOW.end - SLOW.start))
+    };
+    let mut percents = vec![percent_of(outcome)];
+    if percents[0] < 80.0 {
+        percents.extend(plan.repetitions().map(|plan| percent_of(&run(&plan, NodeOptions::default()))));
+    }
+    let percent = percents.iter().sum::<f64>() / percents.len() as f64;
+    assert!(80.0 <= percent, "capacity is wasted: {percent:.0} % is useful; {plan:.4?}");
+}
+
+#[test]
+fn equally_slow_nodes_serve_as_much_as_without_load_control() {
+    for_plans(Plan::equally_slow, |_, _| {});
+}
+
+#[test]
+fn one_slow_node_leaves_half_of_what_the_best_leader_serves() {
+    for_plans(Plan::one_slow, check_against_best_leader);
+}
+
+#[test]
+fn overload_leaves_most_of_the_capacity_useful() {
+    for_plans(Plan::overloaded, check_capacity);
+}

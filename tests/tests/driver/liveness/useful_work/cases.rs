@@ -1,0 +1,76 @@
+//! Particular plans, with stricter expectations than every seed can meet. No caller retries.
+
+use openconsensus::{HealthFault, NodeOptions};
+
+use super::SETTLED;
+use super::plan::{Method, Plan, Route, Speed, Stall};
+use super::run::{Outcome, run};
+use crate::liveness::fleet::Mode;
+
+const FAST: Speed = Speed { fsync: 0.002, call: 0.0, command: 0.0 };
+
+const PLAN: Plan = Plan {
+    seed: 1,
+    mode: Mode::Standalone,
+    voters: 3,
+    speed: FAST,
+    slow_node: None,
+    has_tail: false,
+    round_trip: 0.001,
+    bandwidth: 1e9,
+    stall: None,
+    burst: 10,
+    period: 0.2,
+    is_closed_loop: false,
+    bytes: 100,
+    has_mixed_sizes: false,
+    method: Method::Write,
+    route: Route::Leader,
+    timeout: 10.0,
+    retries: false,
+};
+
+/// Asserts that every call from second `from` on succeeds, and that there are this many `leaders`.
+fn check(plan: Plan, from: f64, leaders: usize) -> Outcome {
+    let outcome = run(&plan, NodeOptions::default());
+    let failed = outcome.calls.iter().filter(|call| from <= call.began && !call.is_ok).count();
+    assert_eq!((failed, outcome.leaders.len()), (0, leaders), "{:?}, {plan:?}", outcome.leaders);
+    outcome
+}
+
+#[test]
+fn fixed_latency_is_neither_an_overload_nor_a_fault() {
+    let outcome = check(Plan { speed: Speed { fsync: 0.7, call: 0.7, command: 0.0 }, ..PLAN }, 0.0, 1);
+    assert_eq!(outcome.faults, [].into());
+}
+
+#[test]
+fn sudden_slow_disks_do_not_narrow_the_window_in_bytes() {
+    check(Plan { speed: Speed { fsync: 2.0, ..FAST }, bytes: 12_000, timeout: 5.0, ..PLAN }, 0.0, 1);
+}
+
+#[test]
+fn slow_leader_names_its_fault_and_hands_over() {
+    for (speed, fault, mode) in [
+        (Speed { fsync: 1.0, ..FAST }, HealthFault::DiskSlow, Mode::Hosted),
+        (Speed { command: 0.05, ..FAST }, HealthFault::ApplySlow, Mode::Standalone),
+    ] {
+        let outcome = check(Plan { slow_node: Some((1, speed)), mode, ..PLAN }, SETTLED.start, 2);
+        let faults = outcome.faults;
+        assert!(faults.contains(&(1, fault)) && faults.iter().all(|(id, _)| *id == 1), "{faults:?}");
+    }
+}
+
+#[test]
+fn slow_leader_stays_if_the_other_disks_are_too_slow_for_an_election() {
+    let [speed, slower] = [0.3, 1.5].map(|fsync| Speed { fsync, ..FAST });
+    let outcome = check(Plan { speed, slow_node: Some((1, slower)), ..PLAN }, 0.0, 1);
+    assert_eq!(outcome.faults, [(1, HealthFault::DiskSlow)].into());
+}
+
+#[test]
+fn bursts_through_a_follower_succeed_again_after_a_stall() {
+    let stall = Some(Stall { at: 5.0, time: 2.5, is_of_log: true, node: None });
+    let bursts = Plan { burst: 200, period: 1.0, timeout: 2.0, route: Route::Follower, ..PLAN };
+    check(Plan { stall, speed: Speed { fsync: 0.3, ..FAST }, round_trip: 0.05, ..bursts }, 8.5, 1);
+}
