@@ -102,6 +102,11 @@ impl Oracle {
         self.lock().applied.get(&index).map(|applied| applied.at.log_id)
     }
 
+    /// Whether the entry at `index` is known to be a leader's no-op.
+    pub(super) fn is_noop(&self, index: Index) -> bool {
+        self.lock().applied.get(&index).is_some_and(|applied| applied.entry == "Blank")
+    }
+
     /// The last index at which `command` was applied.
     pub(super) fn index_of(&self, command: &str) -> Option<Index> {
         self.lock().commands.get(command)?.index

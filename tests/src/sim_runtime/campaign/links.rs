@@ -43,10 +43,11 @@ pub(super) struct Filtered {
 
 impl Filtered {
     /// Removes what release 0.1.3 lacks: a leader's invitations, its requests for the commit index of its predecessor, a witness's report
-    /// of its log, and reports of a full disk.
+    /// of its log, reports of a full disk, and speeds.
     fn downgrade(&self, messages: &mut Vec<Message<RankedKv>>) {
         const RETAINED_BITS: u64 = ((1 << 22) - 1) << 40;
         const FAULT_BITS: u64 = 0xFF << 32;
+        const SPEEDS: u64 = 0b11 << 62;
         let mut led = lock(&self.led);
         messages.retain_mut(|message| {
             let (group, report) = (message.recipient.group, message.body.health_report());
@@ -59,6 +60,7 @@ impl Filtered {
                     *read &= !(RETAINED_BITS
                         | if health.fault == Some(HealthFault::DiskFull) { FAULT_BITS } else { 0 });
                 }
+                (Body::ReadResponse { read: read @ SPEEDS.., .. }, None) if *read < u64::MAX => return false,
                 _ => {}
             }
             true

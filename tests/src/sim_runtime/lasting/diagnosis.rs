@@ -45,6 +45,15 @@ impl Diagnosis {
             let shows = id != leader && (view.group.id() == BUSY || faults.is_cut(leader, id));
             let must_show =
                 view.is_due && shows && !expected.is_empty() && !self.may_look_healthy(view, leader, id);
+            expected.extend(faults.of(id).flat_map(|fault| match fault {
+                Fault::MildApply(_) => &[ApplySlow, LogLagging][..],
+                // A node with a backlog may be waiting for either store.
+                Fault::SluggishFsync(_) if faults.has(id, |it| matches!(it, Fault::MildApply(_))) => {
+                    &[DiskSlow]
+                }
+                Fault::MildFsync(_) => &[DiskSlow, DiskStalled, LogLagging],
+                _ => &[],
+            }));
             if faults.lagging == Some(id) && !view.is_due {
                 expected.extend([LogLagging, Unreachable]);
             }
@@ -94,6 +103,8 @@ fn expected_faults(view: &View<'_>, leader: u64, id: u64) -> Vec<HealthFault> {
         Fault::LongInstall(_) => &[LogLagging],
         Fault::Down
         | Fault::SluggishFsync(_)
+        | Fault::MildApply(_)
+        | Fault::MildFsync(_)
         | Fault::ThinLinks { .. }
         | Fault::LosesEntries { .. }
         | Fault::Partition { .. } => &[],

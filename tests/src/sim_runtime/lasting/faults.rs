@@ -22,13 +22,17 @@ pub(super) enum Fault {
     /// The application reports it, and rejects writes on this node.
     DiskFull,
     StuckApply,
-    /// Each entry takes this long, so that even the few writes that a leader admits wait for the stall timeout.
+    /// Each entry takes this long: from three times the interval between writes to most of the stall timeout.
     SlowApply(Duration),
+    /// Each entry takes this long, which is less. The node may count as slow.
+    MildApply(Duration),
     StalledFsync,
     /// Each log write takes this long: more than an election timeout, and up to twice the stall timeout.
     SlowFsync(Duration),
     /// Each log write takes this long. It must not count as a fault: even an append after three other writes is not overdue.
     SluggishFsync(Duration),
+    /// Each log write takes a time between those two. The node may count as slow.
+    MildFsync(Duration),
     /// The node is down until it needs a snapshot, and then each install takes this long.
     LongInstall(Duration),
     /// The links to and from these peers carry only a part of the writes.
@@ -102,7 +106,11 @@ impl Faults {
                 .copied()
                 .filter(|id| faults.has(*id, |it| matches!(it, Fault::SlowFsync(_))))
                 .collect();
-            faults.sick.retain(|(id, fault)| !slow.contains(id) || !matches!(fault, Fault::SluggishFsync(_)));
+            faults.sick.retain(|(id, fault)| {
+                !slow.contains(id) || !matches!(fault, Fault::SluggishFsync(_) | Fault::MildFsync(_))
+            });
+            // The slowest state machine is injected last.
+            faults.sick.sort_by_key(|(_, fault)| matches!(fault, Fault::SlowApply(_)));
             if site.features.has_full_disks {
                 let id = if random.bool() { leader } else { members[random.usize(..members.len())] };
                 // A restart forgets the report, and an old node gets none.
@@ -148,9 +156,11 @@ impl Faults {
                 Fault::Down => kill(group, id),
                 Fault::DiskFull => set_disk_full(group, id, true),
                 Fault::StuckApply => machine.stall(),
-                Fault::SlowApply(time) => machine.slow_down_entries(*time),
+                Fault::SlowApply(time) | Fault::MildApply(time) => machine.slow_down_entries(*time),
                 Fault::StalledFsync => log.stall(),
-                Fault::SlowFsync(time) | Fault::SluggishFsync(time) => log.slow_down(*time),
+                Fault::SlowFsync(time) | Fault::SluggishFsync(time) | Fault::MildFsync(time) => {
+                    log.slow_down(*time)
+                }
                 Fault::LongInstall(time) => {
                     kill(group, id);
                     if !self.has(id, |fault| *fault == Fault::Down) {
@@ -177,7 +187,11 @@ impl Faults {
     /// How long a store call or a message that began before the repair may still take.
     pub(super) fn longest_delay(&self) -> Duration {
         let time = |(_, fault): &(u64, Fault)| match fault {
-            Fault::SlowApply(time) | Fault::SlowFsync(time) | Fault::LongInstall(time) => *time,
+            Fault::SlowApply(time)
+            | Fault::SlowFsync(time)
+            | Fault::MildApply(time)
+            | Fault::MildFsync(time)
+            | Fault::LongInstall(time) => *time,
             // A full queue, and then one batch.
             Fault::ThinLinks { bytes_per_second, .. } => {
                 BACKLOG_MAX + Duration::from_secs(BATCH_BYTES_MAX.div_ceil(*bytes_per_second))
@@ -241,7 +255,7 @@ impl Faults {
 impl Fault {
     fn draw(random: &mut fastrand::Rng, peers: BTreeSet<u64>, stall_ms: u64) -> Self {
         let ms = Duration::from_millis;
-        match random.u8(..16) {
+        match random.u8(..19) {
             0 | 1 => Self::Down,
             2 | 3 => Self::StuckApply,
             4 => Self::SlowApply(ms(stall_ms * random.u64(5..=8) / 10)),
@@ -251,6 +265,9 @@ impl Fault {
             9 => Self::LongInstall(ms(random.u64(700..6000))),
             10 => Self::ThinLinks { peers, bytes_per_second: random.u64(3 * LARGE_BYTES..10 * LARGE_BYTES) },
             11 | 12 => Self::LosesEntries { peers, is_outbound: random.bool() },
+            16 => Self::SlowApply(super::TICK * random.u32(3..=6)),
+            17 => Self::MildApply(ms(random.u64(1..180))),
+            18 => Self::MildFsync(ms(random.u64(36..360))),
             kind => Self::Partition { peers, outbound: kind != 13, inbound: kind != 14 },
         }
     }
@@ -265,6 +282,8 @@ impl Fault {
             | Self::DiskFull
             | Self::StuckApply
             | Self::SlowApply(_)
+            | Self::MildApply(_)
+            | Self::MildFsync(_)
             | Self::StalledFsync
             | Self::SlowFsync(_)
             | Self::SluggishFsync(_)

@@ -10,6 +10,9 @@ use super::faults::Fault;
 use super::promise::{Owed, View};
 use crate::sim_runtime::campaign::{Group, Site};
 
+/// A leader with a slow disk hands over within this many of its own log writes.
+const SLOW_CALLS_MAX: u32 = 12;
+
 pub(super) struct Leaders {
     site: Site,
     history: Vec<Leadership>,
@@ -103,8 +106,18 @@ impl Leaders {
         if late_max < history.iter().filter(|leader| leader.is_late).count() {
             view.fail("leadership settles", format_args!("{history:?}"));
         }
-        let is_unfit = |fault: &Fault| {
-            matches!(fault, Fault::DiskFull | Fault::StuckApply | Fault::SlowApply(_) | Fault::StalledFsync)
+        let is_unfit = |fault: &Fault| match fault {
+            Fault::DiskFull | Fault::StuckApply | Fault::SlowApply(_) | Fault::StalledFsync => true,
+            // It compares its speed with that of the voters that it reaches, which old nodes do not report.
+            Fault::SlowFsync(time) => {
+                let is_peer = |peer: u64| view.able.contains(&peer) && view.faults.is_connected(id, peer);
+                let membership = &leader.membership.membership;
+                view.changed_at.max(current.since) + *time * SLOW_CALLS_MAX < view.now
+                    && features.old_nodes.is_empty()
+                    && membership.is_quorum(is_peer)
+                    && membership.full_voters().any(is_peer)
+            }
+            _ => false,
         };
         if view.is_busy && view.is_due && view.faults.has(id, is_unfit) {
             view.fail("sick leaders yield", format_args!("{history:?}"));

@@ -26,6 +26,7 @@ pub(super) struct Seen {
     /// The highest index that a response has revealed.
     pub(super) index: Index,
     pub(super) written_at: Option<Duration>,
+    pub(super) writes: Vec<Write>,
     pub(super) read_at: Option<Duration>,
     /// In how many zones an acknowledged write must be durable.
     pub(super) durable_zones: u32,
@@ -38,6 +39,12 @@ pub(super) struct Pending {
     pub(super) what: &'static str,
     pub(super) node: u64,
     pub(super) since: Duration,
+}
+
+pub(super) struct Write {
+    pub(super) node: u64,
+    pub(super) began: Duration,
+    pub(super) is_ok: bool,
 }
 
 impl Probes {
@@ -60,6 +67,8 @@ impl Probes {
         let (group, site, seen) = (self.group.clone(), self.site.clone(), self.seen.clone());
         let (command, before) = (self.next_command(), lock(&seen).index);
         let shown = format!("{:?}", Payload::<RankedKv>::Command(command.clone()));
+        let number = lock(&seen).writes.len();
+        lock(&seen).writes.push(Write { node, began: group.world().elapsed(), is_ok: false });
         self.call("write", node, async move {
             let (outcome, oracle) =
                 (group.write_at(node, command, RECOVERY_MAX).await, &group.observed.oracle);
@@ -76,6 +85,7 @@ impl Probes {
                     "the write at index {index} is acknowledged, but durable only in {zones:?}"
                 ));
             }
+            seen.writes[number].is_ok = true;
             (seen.index, seen.written_at) = (seen.index.max(index), Some(group.world().elapsed()));
         });
     }

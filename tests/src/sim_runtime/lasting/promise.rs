@@ -16,7 +16,7 @@ use openconsensus::{Index, Membership, RaftMetrics, RoleName};
 use super::diagnosis::Diagnosis;
 use super::faults::{Fault, Faults};
 use super::leadership::Leaders;
-use super::probes::{Pending, Probes};
+use super::probes::{Pending, Probes, Write};
 use super::{EVENTS, HOLD_BYTES, TICK};
 use crate::sim_runtime::campaign::{Group, LARGE_BYTES, RankedKv, Site};
 use crate::sim_runtime::hosts::lock;
@@ -62,7 +62,8 @@ pub(super) struct View<'a> {
     pub(super) able: BTreeSet<u64>,
     /// Whether the group gets calls.
     pub(super) is_busy: bool,
-    /// Whether the recovery time has passed since the last change of circumstances.
+    /// The last change of circumstances, and whether the recovery time has passed since.
+    pub(super) changed_at: Duration,
     pub(super) is_due: bool,
 }
 
@@ -78,11 +79,13 @@ pub(super) struct Promise {
     /// The last change of the faults, of what is owed, or of the membership.
     pub(super) changed_at: Duration,
     first_call_at: Option<Duration>,
-    /// The highest [`View::progress`] so far, and since when.
+    /// The highest [`View::progress`] so far, and when it last passed more than no-ops.
     progress: (Index, Duration),
+    /// When each node last led.
+    led_at: BTreeMap<u64, Duration>,
     /// The number of faults, which grows when a machine is deleted.
     faults: usize,
-    /// The nodes that have led with a late apply while no quorum could replace them. The promise does not bound their logs.
+    /// The nodes that have led with a late apply while no quorum owed writes. The promise does not bound their logs.
     irreplaceable: BTreeSet<u64>,
     /// What was owed for a whole recovery time.
     checked: BTreeSet<Owed>,
@@ -104,6 +107,7 @@ impl Promise {
             changed_at: Duration::ZERO,
             first_call_at: None,
             progress: (0, Duration::ZERO),
+            led_at: BTreeMap::new(),
             faults: 0,
             irreplaceable: BTreeSet::new(),
             checked: BTreeSet::new(),
@@ -128,22 +132,31 @@ impl Promise {
         if std::mem::replace(&mut self.faults, faults.sick.len()) != faults.sick.len() {
             self.changed_at = view.now;
         }
+        view.changed_at = self.changed_at;
         view.is_due = self.changed_at + self.recovery_max < view.now;
         if !group.observed.oracle.violations().is_empty() {
             group.check();
         }
         if let Some(index) = view.progress().filter(|index| self.progress.0 < *index) {
-            self.progress = (index, view.now);
+            // Each new leader commits a no-op, which serves no caller.
+            let is_useful = (self.progress.0 + 1..=index).any(|index| !group.observed.oracle.is_noop(index));
+            self.progress = (index, if is_useful { view.now } else { self.progress.1 });
         }
+        let leading = view.nodes.values().filter(|node| node.role == RoleName::Leader);
+        self.led_at.extend(leading.map(|node| (node.id, view.now)));
         self.check_service(&view);
         self.check_responses(&view);
-        let is_late =
-            |id: &u64| faults.has(*id, |fault| matches!(fault, Fault::StuckApply | Fault::SlowApply(_)));
+        let is_late = |id: &u64| {
+            faults.has(*id, |fault| {
+                matches!(fault, Fault::StuckApply | Fault::SlowApply(_) | Fault::MildApply(_))
+            })
+        };
         let leader = view.leader.as_ref().map(|leader| leader.id);
-        self.irreplaceable.extend(leader.filter(|id| view.owed == Owed::Nothing && is_late(id)));
+        self.irreplaceable.extend(leader.filter(|id| view.owed != Owed::Writes && is_late(id)));
         view.check_log_sizes(&self.irreplaceable);
         if let Some(since) = self.leaders.check(&view) {
             self.diagnosis.check(&view, since);
+            self.check_useful_work(&view, since);
         }
         if is_busy {
             self.call(&view);
@@ -220,18 +233,39 @@ impl Promise {
         }
     }
 
-    /// A write may be held for a change of leader, and then fail to commit. A node whose own stores hang or cannot keep up makes its
-    /// callers wait, which is its backpressure.
+    /// Half the writes of a second must succeed, once a leader that can serve has led since `since`, and has had
+    /// time to clear the backlog. They get another second to end.
+    fn check_useful_work(&self, view: &View<'_>, since: Duration) {
+        let (second, Some(leader)) = (Duration::from_secs(1), &view.leader) else { return };
+        if !view.is_due || !view.able.contains(&leader.id) || view.now < since + 4 * second {
+            return;
+        }
+        let period = view.now - 2 * second..view.now - second;
+        let counts = |write: &&Write| {
+            period.contains(&write.began)
+                && view.able.contains(&write.node)
+                && view.faults.is_connected(leader.id, write.node)
+        };
+        let outcomes: Vec<_> =
+            lock(&self.probes.seen).writes.iter().filter(counts).map(|it| it.is_ok).collect();
+        if outcomes.iter().filter(|is_ok| **is_ok).count() < outcomes.len() / 2 {
+            view.fail("most writes succeed", format_args!("in {period:?}: {outcomes:?}"));
+        }
+    }
+
+    /// A write may be held for a change of leader, and then fail to commit. A node whose own stores cannot keep
+    /// up makes its callers wait, which is its backpressure. So does a hung state machine while it leads.
     fn check_responses(&self, view: &View<'_>) {
         let tuning = &self.group.shared.options.config.tuning;
         let more_ms =
             tuning.transfer_timeout_ms + tuning.write_stall_timeout_ms + tuning.write_outcome_timeout_ms;
         let limit = self.recovery_max + Duration::from_millis(more_ms);
-        let hangs = |fault: &Fault| {
-            matches!(
-                fault,
-                Fault::StuckApply | Fault::SlowApply(_) | Fault::StalledFsync | Fault::SlowFsync(_)
-            )
+        let is_excused = |call: &Pending| {
+            view.faults.has(call.node, |fault| match fault {
+                Fault::StuckApply => self.led_at.get(&call.node).is_some_and(|at| view.now < *at + limit),
+                Fault::SlowApply(_) | Fault::MildApply(_) | Fault::StalledFsync | Fault::SlowFsync(_) => true,
+                _ => false,
+            })
         };
         let oldest = {
             let seen = lock(&self.probes.seen);
@@ -241,10 +275,7 @@ impl Promise {
                     && view.now < self.progress.1 + limit
                     && view.leader.as_ref().is_some_and(|leader| leader.id == call.node)
             };
-            seen.pending
-                .values()
-                .find(|call| !view.faults.has(call.node, hangs) && !is_in_line(call))
-                .copied()
+            seen.pending.values().find(|call| !is_excused(call) && !is_in_line(call)).copied()
         };
         if let Some(Pending { what, node, since }) = oldest.filter(|call| call.since + limit < view.now) {
             view.fail(
@@ -262,7 +293,19 @@ impl<'a> View<'a> {
         let leaders = nodes.values().filter(|node| node.role == RoleName::Leader);
         let leader = leaders.max_by_key(|node| node.term).cloned();
         let (now, owed, able) = (group.world().elapsed(), Owed::Writes, nodes.keys().copied().collect());
-        let mut view = Self { group, site, faults, now, nodes, leader, owed, able, is_busy, is_due: false };
+        let mut view = Self {
+            group,
+            site,
+            faults,
+            now,
+            nodes,
+            leader,
+            owed,
+            able,
+            is_busy,
+            changed_at: now,
+            is_due: false,
+        };
         // Each membership that may still take effect needs its quorum.
         for membership in group.memberships() {
             let mut quorums = faults.healthy_quorums(&membership);
