@@ -52,7 +52,9 @@ fn fields(value: &impl Debug) -> Defaults {
     let no_ids = [format!("{:?}", DeploymentId::default()), format!("{:?}", StoreId::default())];
     let debug = format!("{value:?}").replace(" {", ",").replace(" }", "");
     let fields = debug.split(", ").filter_map(|field| field.split_once(": "));
-    let defaults = fields.filter(|(name, _)| *name != "tuning").map(|(name, value)| {
+    // One only groups other fields, and one is a hidden switch of the simulators.
+    let settings = fields.filter(|(name, _)| !["tuning", "lacks_load_control"].contains(name));
+    let defaults = settings.map(|(name, value)| {
         let is_unset = ["None", "NodeOptions"].contains(&value) || no_ids.iter().any(|id| id == value);
         let value = if is_unset { "" } else { value.trim_start_matches("Some(").trim_end_matches(')') };
         (name.to_owned(), value.to_owned())
