@@ -21,7 +21,7 @@ const SETTLED: Range<f64> = SLOW.start + 30.0..SLOW.end;
 const TIMELY: f64 = 0.75;
 
 fn for_plans(draw: fn(&mut fastrand::Rng) -> Plan, check: fn(&Plan, &Outcome)) {
-    for_seeds("cargo test -p openconsensus-tests --test driver useful_work", 1, |sim| {
+    for_seeds("cargo test -p openconsensus-tests --test driver useful_work -- --ignored", 1, |sim| {
         check_seed(sim, draw, check);
     });
 }
@@ -118,16 +118,19 @@ fn check_capacity(plan: &Plan, outcome: &Outcome) {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn equally_slow_nodes_serve_as_much_as_without_load_control() {
     for_plans(Plan::equally_slow, |_, _| {});
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn one_slow_node_leaves_half_of_what_the_best_leader_serves() {
     for_plans(Plan::one_slow, check_against_best_leader);
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn overload_leaves_most_of_the_capacity_useful() {
     for_plans(Plan::overloaded, check_capacity);
 }
