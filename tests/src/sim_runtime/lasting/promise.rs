@@ -85,7 +85,7 @@ pub(super) struct Promise {
     led_at: BTreeMap<u64, Duration>,
     /// The number of faults, which grows when a machine is deleted.
     faults: usize,
-    /// The nodes that have led with a late apply while no quorum owed writes. The promise does not bound their logs.
+    /// The nodes that have led with a late apply while no quorum could replace them. The promise does not bound their logs.
     irreplaceable: BTreeSet<u64>,
     /// What was owed for a whole recovery time.
     checked: BTreeSet<Owed>,
@@ -152,7 +152,7 @@ impl Promise {
             })
         };
         let leader = view.leader.as_ref().map(|leader| leader.id);
-        self.irreplaceable.extend(leader.filter(|id| view.owed != Owed::Writes && is_late(id)));
+        self.irreplaceable.extend(leader.filter(|id| view.owed == Owed::Nothing && is_late(id)));
         view.check_log_sizes(&self.irreplaceable);
         if let Some(since) = self.leaders.check(&view) {
             self.diagnosis.check(&view, since);
