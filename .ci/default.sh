@@ -3,9 +3,11 @@
 # Cargo recompiles a dependency for each set of features. These gates select the whole workspace and a test or example target,
 # which always resolves to the same set.
 
-readonly TEST_GATES=(test unit power_loss opt_in shards runbook conformance alerts python compat samples nemesis)
-# These run beside the others, so they must not build in target/debug.
-readonly LINT_GATES=(lock fmt no_tokio clippy api doc)
+readonly TEST_GATES=(unit power_loss runbook alerts python compat samples nemesis)
+# These run beside `test`, which leaves them little CPU time.
+readonly QUICK_GATES=(lock fmt no_tokio)
+# These run beside the other tests, which mostly wait. They must not build in target/debug.
+readonly LINT_GATES=(clippy api)
 
 # Targets that a plain `cargo test` skips, because they are slow to compile.
 readonly OPT_IN=(--test examples --test counters --test http --test smol --test sqlite)
@@ -44,11 +46,6 @@ gate_api() { # Programs written for earlier releases still compile. Clippy, to r
   cargo clippy --workspace --test api --test programs -- -D warnings
 }
 
-gate_doc() { # Every public item is documented and every link resolves.
-  use_lint_target
-  RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
-}
-
 gate_tidy() { # Architecture rules, size limits and links. Part of `test`; listed so that it can run alone.
   cargo test --workspace --test tidy
 }
@@ -61,22 +58,9 @@ gate_power_loss() { # Every store survives a kill at one point and then a power 
   cargo test --workspace --test power_loss
 }
 
-gate_opt_in() { # The small examples, with their golden data and conformance tests, and the listings of the guide.
-  cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored
-  cargo test --workspace --doc
-}
-
-gate_shards() { # The short simulations of shards.
-  cargo test --workspace --test sim
-}
-
 gate_runbook() { # The commands of the operations manual work on kv processes. `ignored` adds those for a full disk.
-  cargo test --workspace --test it -- --ignored operating:: --skip full
-}
-
-gate_conformance() { # The runs of the conformance suites that `test` ignores.
-  cargo test --workspace --no-fail-fast --test conformance -- --ignored --skip with_many_seeds
-  cargo test --workspace --no-fail-fast --test it -- --ignored conform
+  # Each test runs a cluster with TLS, whose connections time out after a second.
+  cargo test --workspace --test it -- --ignored operating:: --skip full --test-threads 3
 }
 
 gate_alerts() { # The alert rules are valid, and fire at their thresholds. `ignored` runs them on real clusters.

@@ -1,8 +1,8 @@
 # The gates that `.ci/run --full` adds.
 
-readonly FULL_TEST_GATES=(ignored slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
+readonly FULL_TEST_GATES=(opt_in shards conformance ignored slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
 # These run beside the others, so they must not build in target/debug.
-readonly FULL_BUILD_GATES=(core grpc service cross nightly unlocked package licences)
+readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package licences)
 
 # The size of each randomized run; openconsensus/guide/verification.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
@@ -22,6 +22,25 @@ readonly OPTIMIZED=(--release -p openconsensus-tests -p kv -p shards --test mode
 readonly ALONE=(
   crowds::stalled_client_blocks_no_writes_and_is_disconnected
 )
+
+gate_doc() { # Every public item is documented and every link resolves.
+  use_lint_target
+  RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
+}
+
+gate_opt_in() { # The small examples, with their golden data and conformance tests, and the listings of the guide.
+  cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored
+  cargo test --workspace --doc
+}
+
+gate_shards() { # The short simulations of shards.
+  cargo test --workspace --test sim
+}
+
+gate_conformance() { # The runs of the conformance suites that `test` ignores.
+  cargo test --workspace --no-fail-fast --test conformance -- --ignored --skip with_many_seeds
+  cargo test --workspace --no-fail-fast --test it -- --ignored conform
+}
 
 gate_ignored() { # The tests that run long, mount a disk or need promtool.
   need_promtool

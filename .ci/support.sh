@@ -51,10 +51,11 @@ need_programs() {
 
 # Linters have a target directory of their own, so that they do not wait for the lock of a build.
 use_lint_target() {
+  seed_target target/lint
   export CARGO_TARGET_DIR=$PWD/target/lint
 }
 
-# Creates the target directory $1 for another source tree, with the third-party crates that are already compiled.
+# Creates the target directory $1 for the linters or another source tree, with the third-party crates that are already compiled.
 seed_target() {
   local from=target/debug to=$1/debug
   if [ -d "$to" ] || [ ! -d "$from" ]; then return; fi
