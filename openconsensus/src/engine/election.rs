@@ -15,7 +15,7 @@ use super::timer::Timer;
 use super::{Engine, Reply, RequestId, Role, fingerprint, millis};
 
 /// One round of pre-votes or votes. Responses are kept as sets of voters, so a duplicate counts once. Responses with
-/// another campaign id are ignored.
+/// the id of neither this campaign nor a suspended one are ignored.
 #[derive(Clone, Debug)]
 pub(super) struct Campaign<C: TypeConfig> {
     id: u64,
@@ -31,6 +31,8 @@ pub(super) struct Campaign<C: TypeConfig> {
     is_unwinnable: bool,
     /// A late vote has been logged since this node last had a leader.
     has_logged_delay: bool,
+    /// In a pre-vote: the campaign for the current term, which has timed out. A late vote resumes it.
+    suspended: Option<Box<Self>>,
 }
 
 fingerprint! { Campaign<C> {
@@ -38,6 +40,7 @@ fingerprint! { Campaign<C> {
     past: started_at;
     node: predecessor;
     node_set: granted, rejected, pre_vote_responders;
+    parts: suspended;
     nothing: has_logged_delay
 } }
 
@@ -53,6 +56,7 @@ impl<C: TypeConfig> Campaign<C> {
             is_unwinnable: false,
             has_logged_delay: false,
             predecessor: None,
+            suspended: None,
         }
     }
 }
@@ -86,11 +90,20 @@ impl<C: TypeConfig> Engine<C> {
             return self.wake(now, true);
         }
         let is_allowed = !self.elections_paused && !self.is_bound_against(self.id, now);
-        if is_allowed && self.is_electable(now) {
-            self.campaign(now);
-        } else {
+        let starts_alone = self.voted_for.is_none() && self.log.membership().is_quorum(|id| id == self.id);
+        if !is_allowed || !self.is_electable(now) {
             self.skip_election(now);
+        } else if self.is_saving_vote() && !starts_alone {
+            self.restart_election_timer(now);
+        } else {
+            self.campaign(now);
         }
+    }
+
+    /// Whether the current term or vote is not durable yet. Such a node neither starts a pre-vote nor grants
+    /// one, or on slow disks each election would end the previous one before its votes were sent.
+    fn is_saving_vote(&self) -> bool {
+        !self.writes.is_done(self.writes.of_hard_state())
     }
 
     /// Forgets the leader and abandons any campaign, without starting an election.
@@ -105,8 +118,8 @@ impl<C: TypeConfig> Engine<C> {
         self.step_down(now);
     }
 
-    /// Pausing abandons a pre-vote, which has cost nothing. A real campaign continues, since it has already raised the
-    /// term.
+    /// Pausing abandons a pre-vote, which has cost nothing. A real campaign continues until its timeout, since it
+    /// has already raised the term.
     pub(super) fn on_pause_elections(&mut self, now: Instant, paused: bool) {
         self.elections_paused = paused;
         if paused && matches!(self.role, Role::PreCandidate(_)) {
@@ -215,6 +228,11 @@ impl<C: TypeConfig> Engine<C> {
         let mut campaign = Campaign::new(self.next_id(), VoteKind::Pre, now);
         campaign.granted.insert(self.id);
         self.end_role();
+        campaign.suspended = match std::mem::replace(&mut self.role, Role::Follower(None)) {
+            Role::Candidate(previous) => Some(previous),
+            Role::PreCandidate(previous) => previous.suspended,
+            Role::Follower(_) | Role::Leader(_) => None,
+        };
         self.role = Role::PreCandidate(Box::new(campaign));
         self.restart_election_timer(now);
         self.request_votes();
@@ -299,6 +317,8 @@ impl<C: TypeConfig> Engine<C> {
         if term < self.term || is_bound_to_leader {
             return self.send(from, rejection);
         }
+        // Saving the term of this very request is no reason to reject it.
+        let can_save_vote = !self.is_disk_stalled(now) && !self.is_saving_vote();
         if self.term < term {
             self.become_follower(now, term);
         }
@@ -308,8 +328,7 @@ impl<C: TypeConfig> Engine<C> {
         match kind {
             // Granting a pre-vote changes neither the vote nor the election timer.
             VoteKind::Pre => {
-                // With a stalled disk, this node could not persist the real vote.
-                let granted = is_up_to_date && !self.is_disk_stalled(now);
+                let granted = is_up_to_date && can_save_vote;
                 self.send(from, Body::VoteResponse { kind, campaign, granted });
             }
             VoteKind::Normal | VoteKind::Transfer => {
@@ -320,6 +339,10 @@ impl<C: TypeConfig> Engine<C> {
                 if self.voted_for.is_none() {
                     self.voted_for = Some(from);
                     self.writes.stage_hard_state();
+                }
+                // Its own pre-vote could otherwise succeed, and end the term before this vote is sent.
+                if let Role::PreCandidate(_) = self.role {
+                    self.role = Role::Follower(None);
                 }
                 self.restart_election_timer(now);
                 let grant = Body::VoteResponse { kind, campaign, granted: true };
@@ -359,6 +382,14 @@ impl<C: TypeConfig> Engine<C> {
         granted: bool,
     ) {
         self.note_live_voter(from);
+        // A pre-vote changes neither term, vote nor log, so this is as safe as a longer election timeout.
+        if let Role::PreCandidate(pre_vote) = &mut self.role
+            && let Some(campaign) =
+                pre_vote.suspended.take_if(|it| granted && (it.id, it.kind) == (campaign_id, kind))
+        {
+            self.role = Role::Candidate(campaign);
+            self.count_own_vote(now);
+        }
         let (Role::PreCandidate(campaign) | Role::Candidate(campaign)) = &mut self.role else { return };
         if campaign.id != campaign_id || campaign.kind != kind {
             // The last responses to a successful pre-vote arrive during the vote, and are not late.

@@ -16,6 +16,7 @@ mod placement;
 mod priority;
 mod quiescence;
 mod removal;
+mod slow_elections;
 mod stores;
 mod succession;
 mod useful_work;

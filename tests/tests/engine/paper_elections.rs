@@ -419,3 +419,39 @@ fn section_6_4_1_forget_leader_is_rejected_with_leases() {
     assert!(matches!(reply, Some(Reply::ForgetLeaderFailed(ForgetLeaderError::Leases))), "{reply:?}");
     assert_eq!(cluster.metrics(follower).leader, Some(leader));
 }
+
+/// Node 1 has timed out twice. Returns the vote of node 2, which is still in flight, and its campaign.
+fn with_late_vote() -> (Cluster, Letter, u64) {
+    let mut cluster = Cluster::of(3);
+    cluster.step(1, Input::ForceCampaign);
+    let campaign = cluster.campaign_of(1);
+    let request = cluster.intercept(|msg| msg.is_vote_request() && msg.to == 2).remove(0);
+    cluster.deliver(request);
+    let vote = cluster.intercept(Letter::is_vote_response).remove(0);
+    cluster.time_out(1);
+    cluster.time_out(1);
+    cluster.lose_all();
+    assert_eq!(cluster.role(1), RoleName::PreCandidate);
+    (cluster, vote, campaign)
+}
+
+#[test]
+fn late_vote_elects_pre_candidate_in_same_term() {
+    let (mut cluster, vote, _) = with_late_vote();
+    let term = cluster.term(1);
+    cluster.deliver(vote);
+    assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::Leader, term));
+}
+
+#[test]
+fn vote_of_earlier_term_resumes_no_campaign() {
+    let (mut cluster, vote, campaign) = with_late_vote();
+    let term = cluster.term(1) + 1;
+    cluster.step(1, Input::ForceCampaign);
+    cluster.time_out(1);
+    cluster.deliver(vote);
+    // With the current term, only the campaign id rejects it.
+    let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: true };
+    cluster.receive(1, 2, Message::new(term, body));
+    assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::PreCandidate, term));
+}

@@ -171,7 +171,10 @@ fn responses_to_finished_campaign_are_ignored() {
         asked.into_iter().for_each(|msg| cluster.deliver(msg));
         let late = cluster.intercept(Letter::is_vote_response);
         assert_eq!(late.len(), 1);
-        // Start the next campaign and drop all its messages.
+        // Start the next campaign and drop all its messages. A real vote is valid until its term ends.
+        if kind == VoteKind::Normal {
+            cluster.step(1, Input::ForceCampaign);
+        }
         cluster.time_out(1);
         cluster.lose_all();
         (cluster, late)
