@@ -67,6 +67,14 @@ impl<C: TypeConfig> Engine<C> {
         if prompt_bytes_max < bytes || is_late { bytes } else { 0 }
     }
 
+    /// The size of this leader's unapplied log and the limit on writes in flight, if it must reject forwarded
+    /// writes. Other state machines respond to those, so nothing else stops them while its own hangs.
+    pub(in crate::engine) fn unapplied_excess(&mut self, now: Instant) -> Option<(u64, u64)> {
+        self.as_leader()?;
+        let (bytes, limit) = (self.overdue_bytes(now), self.config.uncommitted_bytes_max);
+        (limit < bytes && self.pauses_appends(now)).then_some((bytes, limit))
+    }
+
     /// Whether this follower must drop new entries, because it can neither apply nor purge those that it has.
     ///
     /// To the leader that looks like message loss, so it backs off and retries. The pause ends without it: the state machine needs

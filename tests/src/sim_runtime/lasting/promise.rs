@@ -85,8 +85,6 @@ pub(super) struct Promise {
     led_at: BTreeMap<u64, Duration>,
     /// The number of faults, which grows when a machine is deleted.
     faults: usize,
-    /// The nodes that have led with a late apply while no quorum could replace them. The promise does not bound their logs.
-    irreplaceable: BTreeSet<u64>,
     /// What was owed for a whole recovery time.
     checked: BTreeSet<Owed>,
     pub(super) leaders: Leaders,
@@ -109,7 +107,6 @@ impl Promise {
             progress: (0, Duration::ZERO),
             led_at: BTreeMap::new(),
             faults: 0,
-            irreplaceable: BTreeSet::new(),
             checked: BTreeSet::new(),
             leaders: Leaders::new(group, site),
             diagnosis: Diagnosis::new(recovery_max),
@@ -146,14 +143,7 @@ impl Promise {
         self.led_at.extend(leading.map(|node| (node.id, view.now)));
         self.check_service(&view);
         self.check_responses(&view);
-        let is_late = |id: &u64| {
-            faults.has(*id, |fault| {
-                matches!(fault, Fault::StuckApply | Fault::SlowApply(_) | Fault::MildApply(_))
-            })
-        };
-        let leader = view.leader.as_ref().map(|leader| leader.id);
-        self.irreplaceable.extend(leader.filter(|id| view.owed == Owed::Nothing && is_late(id)));
-        view.check_log_sizes(&self.irreplaceable);
+        view.check_log_sizes();
         if let Some(since) = self.leaders.check(&view) {
             self.diagnosis.check(&view, since);
             self.check_useful_work(&view, since);
@@ -346,9 +336,9 @@ impl<'a> View<'a> {
     }
 
     /// The bound is the held log, the entries that are kept anyway, those until the next snapshot, and those in flight.
-    fn check_log_sizes(&self, exempt: &BTreeSet<u64>) {
+    fn check_log_sizes(&self) {
         let config = &self.group.shared.options.config;
-        for node in self.nodes.values().filter(|node| !exempt.contains(&node.id)) {
+        for node in self.nodes.values() {
             let kept = if node.store.is_witness() {
                 config.tuning.log_hold_entries_max
             } else {

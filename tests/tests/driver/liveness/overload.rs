@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use openconsensus::{HealthFault, Term, WriteError};
+use openconsensus::{Config, HealthFault, NodeOptions, Term, WriteError};
+use openconsensus_tests::sim_runtime::for_seeds;
 
-use super::fleet::{Fleet, TIMEOUT, in_both_modes, ms};
+use super::fleet::{Fleet, Mode, TIMEOUT, in_both_modes, ms};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 
@@ -155,5 +156,28 @@ fn costly_single_commands_do_not_widen_the_window() {
         }
         fleet.cancel_after(ms(100), "a burst", join_all((0..1000).map(|_| leader.write(1)))).await;
         fleet.within(ms(5000), "the next write", leader.write(1)).await.unwrap();
+    });
+}
+
+#[test]
+fn hung_leader_without_a_successor_bounds_its_log() {
+    for_seeds("cargo test -p openconsensus-tests --test driver hung_leader", 1, |sim| {
+        sim.run(async {
+            let limit = Config::default().uncommitted_bytes_max;
+            let options = NodeOptions::default().log_hold_bytes_max(limit);
+            let fleet = Fleet::with_two_lanes(sim, Mode::Standalone, options).await;
+            let (leader, learner) = (fleet.bootstrap(1, &[1]).await, fleet.open(1, 2).await);
+            leader.add_learner(2, 0, Some(TIMEOUT)).await.unwrap();
+            fleet.replica(1, 1).unwrap().apply_faults.slow_down(ms(10_000));
+            let size = 1 << 19;
+            for _ in 0..limit / size {
+                learner.write(size).await.unwrap();
+            }
+            let _at_the_limit = learner.write(size).await;
+            assert!(matches!(learner.write(size).await, Err(WriteError::Busy { .. })));
+            fleet.replica(1, 1).unwrap().apply_faults.slow_down(Duration::ZERO);
+            fleet.world.let_pass(ms(10_000)).await;
+            learner.write(size).await.unwrap();
+        });
     });
 }
