@@ -91,10 +91,12 @@ impl<C: TypeConfig> Engine<C> {
     /// A leader that still commits stays if the others are as slow, or could not elect a successor.
     fn endures(&self, now: Instant, trouble: Trouble) -> bool {
         match trouble {
-            Trouble::ApplyLate { fault: HealthFault::ApplySlow | HealthFault::DiskSlow, .. } => {
-                self.is_ready() && self.keeps_pace(now) || !self.can_elect(now)
+            Trouble::ApplyLate { fault, delay, .. } => {
+                self.is_ready() && self.keeps_pace(now, fault)
+                    || self.view(now).is_some_and(|view| view.shares_delay(delay))
+                    || !self.can_elect(now)
             }
-            Trouble::ApplyLate { .. } | Trouble::Outpaced(_) => !self.can_elect(now),
+            Trouble::Outpaced(_) => !self.can_elect(now),
             Trouble::CommitLate { is_stalled: false } => !self.is_witness() && !self.can_elect(now),
             _ => false,
         }
@@ -119,7 +121,11 @@ impl<C: TypeConfig> Engine<C> {
         // After that time, a leader that may fail again is better than none.
         let is_new = now < view.leader.since + millis(self.config.election_timeout_ms_max());
         let former_leaders = if is_new { &self.former_leaders[..] } else { &[] };
-        let faster = &self.faster_peers(now);
+        let faster = &mut self.faster_peers(now);
+        // A voter that lags cannot win if it needs this leader's vote.
+        faster.retain(|id| {
+            view.has_quorum_elsewhere() || view.condition(*id).is_some_and(|peer| peer.is_fit())
+        });
         match (Situation {
             troubles,
             voters,
@@ -191,7 +197,10 @@ impl<C: TypeConfig> Engine<C> {
         };
         let was_invited = claimant.is_some() && trouble != Trouble::Outranked;
         if is_slow || was_invited {
-            self.note_setback(now, matches!(trouble, Trouble::CommitLate { .. }), was_invited);
+            let lags =
+                successor.and_then(|id| self.view(now)?.condition(id)).is_some_and(|peer| !peer.is_fit());
+            let may_return = was_invited || lags && matches!(trouble, Trouble::Outpaced(_));
+            self.note_setback(now, matches!(trouble, Trouble::CommitLate { .. }), may_return);
         }
         let (node, term, target) = (self.id, self.term, successor.map(tracing::field::display));
         let unhealthy = |fault: HealthFault| {

@@ -95,7 +95,7 @@ impl<C: TypeConfig> Engine<C> {
     fn on_signal(&mut self, now: Instant, from: C::NodeId, signal: Signal<C>) {
         match signal {
             Signal::Report(report) => self.on_health_report(now, from, report),
-            Signal::SpeedRequest { call_ms } => self.on_speed_request(now, from, call_ms),
+            Signal::SpeedRequest { needs_fixed_time } => self.on_speed_request(now, from, needs_fixed_time),
             Signal::Speed(speed) => self.on_speed(from, speed),
             Signal::TransferNotice(answer) => self.on_transfer_notice(now, from, &answer),
             Signal::WriteRejected { number, error } => self.on_write_rejected(number, *error),

@@ -48,9 +48,10 @@ const FAULTS: [HealthFault; 7] = [
 pub(crate) enum Signal<C: TypeConfig> {
     /// A follower's health.
     Report(Report),
-    /// A node whose store calls are long asks a peer for its `Speed`. Its calls of `apply` take `call_ms`.
+    /// A node whose store calls are long asks a peer for its `Speed`. It may need the fixed time of a call of
+    /// `apply`, which the peer then measures.
     SpeedRequest {
-        call_ms: u64,
+        needs_fixed_time: bool,
     },
     Speed(Speed),
     /// The leader asks a member for its [`Compare::Status`](super::Compare::Status).
@@ -120,7 +121,9 @@ impl<C: TypeConfig> Signal<C> {
     fn decode(body: &Body<C>) -> Option<Self> {
         Some(match *body {
             Body::ReadResponse { read: u64::MAX, .. } => Self::ComparisonPoll,
-            Body::ReadResponse { read: SPEED_REQUEST, index } => Self::SpeedRequest { call_ms: index },
+            Body::ReadResponse { read: SPEED_REQUEST, index } => {
+                Self::SpeedRequest { needs_fixed_time: index != 0 }
+            }
             Body::ReadResponse { read: read @ SPEED.., index } => {
                 let [fsync, call, entry] =
                     [read >> TIME_BITS, read, index].map(|bits| f32::from_bits((bits & TIME_MASK) as u32));
@@ -153,7 +156,9 @@ impl<C: TypeConfig> From<Signal<C>> for Body<C> {
         let kind = VoteKind::Pre;
         match signal {
             Signal::Report(report) => Self::ReadResponse { read: report.encode(), index: report.applied() },
-            Signal::SpeedRequest { call_ms } => Self::ReadResponse { read: SPEED_REQUEST, index: call_ms },
+            Signal::SpeedRequest { needs_fixed_time } => {
+                Self::ReadResponse { read: SPEED_REQUEST, index: needs_fixed_time.into() }
+            }
             Signal::Speed(Speed { fsync, call, entry }) => {
                 let [fsync, call, index] =
                     [fsync, call, entry].map(|time| u64::from(time.to_bits()) & TIME_MASK);
@@ -258,8 +263,8 @@ mod tests {
         let who = Introduction { store: StoreId::NONE, cluster: ClusterId::NONE, is_founding: false };
         let rows: [(Signal<U64>, Body<U64>); 14] = [
             (
-                Signal::SpeedRequest { call_ms: 7 },
-                Body::ReadResponse { read: 0xFFFF_FFFF_FFFF_FFFE, index: 7 },
+                Signal::SpeedRequest { needs_fixed_time: true },
+                Body::ReadResponse { read: 0xFFFF_FFFF_FFFF_FFFE, index: 1 },
             ),
             (
                 Signal::Speed(Speed { fsync: 2.0, call: 1.0, entry: 0.5 }),

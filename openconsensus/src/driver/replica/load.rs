@@ -24,6 +24,7 @@ impl<C: TypeConfig> Replica<C> {
             applying: self.machine.applying(),
             unapplied: last.saturating_sub(self.engine.applied().index),
             commit: commit_latency(&self.engine, &self.log, now),
+            is_leader: self.engine.leading_term().is_some(),
             overload: self.overload,
         })
     }
@@ -46,13 +47,14 @@ impl<C: TypeConfig> Replica<C> {
             return None;
         }
         self.overload = self.shared.writes.update(now, self.write_limit(now));
+        self.window.call.is_needed |= self.overload.is_some_and(Overload::is_lasting);
         self.overload.map(|_| now + RESOLUTION)
     }
 
     /// The most entries for the call of `apply` that begins now.
     #[inline]
     pub(super) fn next_apply_size(&mut self, now: Instant) -> u64 {
-        let needs_cost = self.overload.is_some_and(Overload::is_lasting) || self.engine.is_speed_wanted();
+        let needs_cost = std::mem::take(&mut self.window.call.is_needed) || self.engine.is_speed_wanted();
         if needs_cost && self.window.call.begin_measurement(now) {
             1
         } else {
@@ -66,7 +68,12 @@ impl<C: TypeConfig> Replica<C> {
         self.applies.add(entries, nanos);
         if self.applies.has_ended(now) {
             let period = std::mem::replace(&mut self.applies, Period::new(now, self.engine.config()));
-            self.engine.on_period(now, Store::Machine { fixed: self.window.call.fixed() }, period);
+            self.engine.on_period(
+                now,
+                Store::Machine { fixed: self.window.call.fixed() },
+                period,
+                self.overload.is_some(),
+            );
         }
     }
 
@@ -74,11 +81,7 @@ impl<C: TypeConfig> Replica<C> {
     pub(super) fn on_log_calls(&mut self, now: Instant) {
         if self.log.period.has_ended(now) {
             let period = std::mem::replace(&mut self.log.period, Period::new(now, self.engine.config()));
-            self.engine.on_period(now, Store::Log, period);
-            if self.overload.is_some() {
-                // Their disks are a part of the fixed latency.
-                self.engine.ask_for_speeds(now);
-            }
+            self.engine.on_period(now, Store::Log, period, self.overload.is_some());
         }
     }
 

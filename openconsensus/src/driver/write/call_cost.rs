@@ -17,6 +17,8 @@ pub(crate) struct CallCost {
     /// The latest larger call: its entries after the first, and its time.
     pub(super) batch: Option<(f64, f64)>,
     measured_at: Option<Instant>,
+    /// An overload has lasted since the previous call began. It may end with that call, and return with the next.
+    pub(crate) is_needed: bool,
 }
 
 impl CallCost {

@@ -95,6 +95,10 @@ impl<C: TypeConfig> From<Busy> for WriteError<C> {
     }
 }
 
+/// A window is submitted in this many parts. As one message it would complete at once, and the links would idle
+/// until the next.
+const PARTS: u64 = 4;
+
 /// Each node of a host may use the host's budget divided by this, until all together hold twice the budget.
 const RESERVE_DIVISOR: u64 = 1024;
 
@@ -254,17 +258,17 @@ impl<C: TypeConfig> WriteQueue<C> {
     pub(crate) fn take(
         &self,
         count_max: usize,
-        bytes_max: u64,
+        mut bytes_max: u64,
         limit: impl FnOnce() -> Limit,
     ) -> Option<Taken<C>> {
         let mut state = lock(&self.state);
         let is_timed = !(state.queued + self.load_in_flight(&state)).fits(FLOOR);
         if is_timed {
             self.set_window(&mut state, limit());
+            bytes_max = bytes_max.min(state.window.bytes / PARTS);
         }
         let room = self.room(&state);
         if state.chunks.len() != 1 || !state.queued.fits(Load { bytes: room.bytes.min(bytes_max), ..room }) {
-            let bytes_max = bytes_max.min(state.part_bytes_max(room));
             return self.take_several(state, count_max, bytes_max, is_timed);
         }
         let mut chunk = state.chunks.pop_front()?;
@@ -411,8 +415,13 @@ impl<C: TypeConfig> WriteQueue<C> {
     /// responses, so a release on another node need not wake it.
     fn takeable(&self, state: &State<C>) -> usize {
         let Some(first) = state.chunks.front() else { return 0 };
-        match first.count_within(self.room(state)) {
+        let room = self.room(state);
+        match first.count_within(room) {
             0 if self.in_flight() == 0 => first.min_count(),
+            // A large command would otherwise wait until the links were idle.
+            0 if 0 < room.bytes && first.min_count() as u64 <= room.commands && self.fits_share(first) => {
+                first.min_count()
+            }
             count => count,
         }
     }

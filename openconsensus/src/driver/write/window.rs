@@ -14,10 +14,17 @@ use super::call_cost::CallCost;
 use super::load::Load;
 
 /// This much may always be in flight, so a light load needs no measurement.
-pub(super) const FLOOR: Load = Load { commands: 4, bytes: 128 << 10 };
+pub(super) const FLOOR: Load = Load { commands: 4, bytes: 64 << 10 };
 
 /// The rates per second before the first measurement. The groups of a host each start with them.
 const INITIAL: Load = Load { commands: 64, bytes: 1 << 20 };
+
+/// The backlog of `apply` in horizons, once callers time out.
+const GAIN_LOSING_CALLERS: f64 = 1.0;
+/// When in doubt, admit: a longer backlog does no harm until then.
+const GAIN_STEADY: f64 = 2.0;
+/// A burst that waits for no earlier call of `apply` may use that time too.
+const GAIN_BURST: f64 = 2.0 * GAIN_STEADY;
 
 /// Times are in seconds.
 #[derive(Debug)]
@@ -27,8 +34,8 @@ pub(crate) struct Window {
     pub(crate) call: CallCost,
     /// In bytes.
     replication: Rate,
-    /// How long the latest probe took.
-    commit_seconds: f64,
+    /// How long the latest probe took, and the one before it.
+    commit_seconds: [f64; 2],
     probe: Option<Box<Probe>>,
 }
 
@@ -52,6 +59,7 @@ pub(crate) struct Situation {
     /// The entries that are on their way to the state machine, or in that call.
     pub(crate) unapplied: u64,
     pub(crate) commit: CommitLatency,
+    pub(crate) is_leader: bool,
     pub(crate) overload: Option<Overload>,
 }
 
@@ -81,7 +89,7 @@ impl Window {
             apply: Rate::new(INITIAL.commands as f64, 1.0),
             call: CallCost::default(),
             replication: Rate::new(INITIAL.bytes as f64, 1.0),
-            commit_seconds: 0.0,
+            commit_seconds: [0.0; 2],
             probe: None,
         }
     }
@@ -94,20 +102,25 @@ impl Window {
         // A batch in flight shows a drop of the rate before it ends.
         let apply = self.apply.at_most(entries, applying - self.call.fixed());
         let replication = self.replication.at_most(bytes, committing - situation.commit.longest);
-        // When in doubt, admit. A longer backlog does no harm until callers time out, so the window is twice
-        // as wide until then. A burst that waits for no earlier call of `apply` may use that time too.
         let gain = match situation.overload {
-            Some(overload) if overload.loses_callers() => 1.0,
-            Some(overload) if overload.is_lasting() => 2.0,
-            _ if HORIZON.as_secs_f64() / 2.0 < applying => 2.0,
-            Some(_) | None => 4.0,
+            Some(overload) if overload.loses_callers() => GAIN_LOSING_CALLERS,
+            Some(overload) if overload.is_lasting() => GAIN_STEADY,
+            _ if HORIZON.as_secs_f64() / 2.0 < applying => GAIN_STEADY,
+            Some(_) | None => GAIN_BURST,
         };
         // An entry waits for the call in flight, and for its own. Before its commit it does not wait for
         // `apply` at all, so a slow disk widens the window.
-        let commands = gain * apply.limit(2.0 * self.call.fixed())
-            + apply.within(committing.max(self.commit_seconds).max(situation.commit.usual));
-        // A forwarded write crosses two links in turn, and gets a horizon for each.
-        let bytes = replication.limit(HORIZON.as_secs_f64() + f64::min(gain, 2.0) * situation.commit.usual);
+        let [latest, previous] = self.commit_seconds;
+        let mut commit = committing.max(latest).max(situation.commit.usual);
+        if situation.overload.is_some_and(Overload::loses_callers) {
+            // `apply` would never catch up with all that one long fsync admitted.
+            commit = commit.min(latest.min(previous) + HORIZON.as_secs_f64());
+        }
+        let commands = gain * apply.limit(2.0 * self.call.fixed()) + apply.within(commit);
+        // A forwarded write crosses two links in turn, and gets a horizon for each. So does a burst.
+        let needs_one = situation.is_leader && situation.overload.is_some_and(Overload::is_lasting);
+        let second_horizon = if needs_one { 0.0 } else { HORIZON.as_secs_f64() };
+        let bytes = replication.limit(second_horizon + gain.min(GAIN_STEADY) * situation.commit.usual);
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
         Limit { load: Load { commands: commands as u64, bytes: bytes as u64 }.max(FLOOR), occupied }
@@ -161,7 +174,8 @@ impl Window {
         if let Some(probe) = self.probe.take_if(|probe| probe.index.is_some_and(|index| index <= ready)) {
             let time = now.saturating_duration_since(probe.began).as_secs_f64();
             // Most of these bytes may have been sent during the previous probe.
-            let longest = time.max(std::mem::replace(&mut self.commit_seconds, time));
+            let longest = time.max(self.commit_seconds[0]);
+            self.commit_seconds = [time, self.commit_seconds[0]];
             self.replication = self
                 .replication
                 .at_most(probe.bytes, time - latency().longest)

@@ -1,6 +1,6 @@
 //! Derives the [`PeerCondition`] of each peer from the leader's records.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
 use crate::engine::election::priority::priority_in;
@@ -71,6 +71,14 @@ impl<C: TypeConfig> View<'_, C> {
             return voters;
         }
         self.log.membership().all_voters().filter_map(|id| Some((id, self.condition(id)?))).collect()
+    }
+
+    /// Whether every other full voter has just had more than half the apply `delay` too. Equal
+    /// nodes finish one backlog at slightly different times, and the first then reports no delay.
+    pub(in crate::engine) fn shares_delay(self, delay: Duration) -> bool {
+        let had_it = |peer: &Progress| peer.report.is_some_and(|it| self.now + delay / 2 < it.delayed_until);
+        let mut others = self.log.membership().full_voters().filter_map(|id| self.leader.peers.get(&id));
+        others.next().is_some_and(had_it) && others.all(had_it)
     }
 
     /// Whether the voters could commit without this leader, and without waiting for a snapshot.

@@ -42,9 +42,11 @@ impl SentReport {
 pub(in crate::engine) struct ReceivedReport {
     pub(in crate::engine) report: Report,
     pub(super) at: Instant,
+    /// Each reported apply delay fades until then, in as much time as it took.
+    pub(super) delayed_until: Instant,
 }
 
-fingerprint!(ReceivedReport { value: report; past: at });
+fingerprint!(ReceivedReport { value: report; past: at; nothing: delayed_until });
 
 impl<C: TypeConfig> Engine<C> {
     /// Reports to `leader` at once if the fault, the term or the log start of a witness has changed, and otherwise at most once per election timeout.
@@ -94,7 +96,9 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn on_health_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        if peer.report.replace(ReceivedReport { report, at: now }).is_none() {
+        let until = now + millis(report.health.apply_delay_ms).min(2 * self.config.stall_timeout());
+        let delayed_until = peer.report.map_or(until, |previous| previous.delayed_until.max(until));
+        if peer.report.replace(ReceivedReport { report, at: now, delayed_until }).is_none() {
             leader.succession.on_first_report(from, report.health, self.config.tuning.write_stall_timeout_ms);
         }
     }

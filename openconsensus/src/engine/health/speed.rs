@@ -4,7 +4,6 @@
 //! does. A node whose calls are long asks its peers for their speed, and works out how long they would take
 //! for the same calls. Times are in seconds.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
@@ -20,7 +19,7 @@ const FASTER_FACTOR: f64 = 1.75;
 const FASTER_SECONDS: f64 = 0.05;
 
 /// A store is slow once a peer was clearly faster in this many more periods than not. That many periods last
-/// a stall timeout, unless single calls take longer.
+/// a stall timeout, unless single calls take longer. A period of `apply` counts by the time that it lost.
 const PERIODS: u32 = 8;
 
 /// A healthy disk writes at least this fast. It excuses the large appends of a node that is catching up.
@@ -28,9 +27,6 @@ const DISK_BYTES_PER_SECOND: f64 = 32e6;
 
 /// For how many stall timeouts a measurement holds. An idle node cannot show that it has recovered.
 const VALID_TIMEOUTS: u32 = 4;
-
-/// What the guide advises for the election timeout.
-const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u64 = 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Store {
@@ -72,7 +68,7 @@ pub(in crate::engine) struct Speeds<C: TypeConfig> {
     /// This node's latest periods, and their moving average.
     latest: Speed,
     average: Speed,
-    /// A peer with much longer calls of `apply` has asked in this period, and needs the fixed time of ours.
+    /// A peer has asked for the fixed time of a call of `apply` in this period.
     is_wanted: bool,
     /// Never set under a driver that does not time its stores.
     is_measured: bool,
@@ -101,8 +97,10 @@ struct Record {
 }
 
 impl Record {
-    fn count(&mut self, is_beaten: bool) {
-        self.score = if is_beaten { PERIODS.min(self.score + 1) } else { self.score.saturating_sub(1) };
+    /// A peer has been clearly faster for this many `periods` more.
+    fn count(&mut self, periods: u32) {
+        self.score =
+            if 0 < periods { PERIODS.min(self.score + periods) } else { self.score.saturating_sub(1) };
         self.is_slow = self.score == PERIODS || self.is_slow && 0 < self.score;
     }
 }
@@ -114,6 +112,14 @@ impl Speed {
 
     fn of_apply(self, entries: f64) -> f64 {
         f64::from(self.call) + entries * f64::from(self.entry)
+    }
+
+    /// Whether it clearly beats a call of `time`, or the `fixed` part of that. Near saturation a long fixed time
+    /// makes the calls large, and is then only a small part of each.
+    fn beats_apply(self, entries: f64, time: f64, fixed: f64) -> bool {
+        let saved = time - self.of_apply(entries);
+        is_clearly_faster(self.of_apply(entries), time)
+            || is_clearly_faster(self.of_apply(1.0).max(fixed - saved), fixed)
     }
 }
 
@@ -153,6 +159,14 @@ impl<C: TypeConfig> Speeds<C> {
         self.comparison.as_deref().filter(|comparison| now < comparison.valid_until)
     }
 
+    pub(super) fn is_comparing(&self) -> bool {
+        self.comparison.is_some()
+    }
+
+    pub(super) fn average_fsync(&self) -> f32 {
+        self.average.fsync
+    }
+
     pub(in crate::engine) fn fault(&self, now: Instant) -> Option<HealthFault> {
         let Comparison { log, machine, .. } = self.comparison(now)?;
         log.is_slow.then_some(HealthFault::DiskSlow).or(machine.is_slow.then_some(HealthFault::ApplySlow))
@@ -160,48 +174,62 @@ impl<C: TypeConfig> Speeds<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Judges a period that has ended.
+    /// Judges a period that has ended. An overloaded node always asks for speeds, because the disks of its
+    /// peers are a part of its fixed latency.
     #[cold]
-    pub(crate) fn on_period(&mut self, now: Instant, store: Store, period: Period) {
+    pub(crate) fn on_period(&mut self, now: Instant, store: Store, period: Period, is_overloaded: bool) {
         let [amount, time] =
             [period.amount as f64, period.nanos as f64 / 1e9].map(|sum| sum / period.calls as f64);
         self.speeds.update(store, amount, time);
         self.speeds.comparison.take_if(|comparison| comparison.valid_until <= now);
-        if FASTER_SECONDS <= time {
-            self.ask_for_speeds(now);
+        let asks = FASTER_SECONDS <= time || is_overloaded && matches!(store, Store::Log);
+        if asks {
+            let (valid_until, none) = (now + self.config.stall_timeout() * VALID_TIMEOUTS, Record::default());
+            let new =
+                || Box::new(Comparison { valid_until, peers: BTreeMap::new(), log: none, machine: none });
+            self.speeds.comparison.get_or_insert_with(new).valid_until = valid_until;
         }
         let Some(Comparison { peers, log, machine, .. }) = self.speeds.comparison.as_deref_mut() else {
             return;
         };
-        let (record, time_of): (_, fn(Speed, f64) -> f64) = match store {
-            Store::Log => (log, Speed::of_append),
-            Store::Machine { .. } => (machine, Speed::of_apply),
-        };
         peers.retain(|_, (_, valid_until)| now < *valid_until);
-        let mut speeds = self.log.membership().full_voters().filter_map(|id| peers.get(&id));
+        let length = (self.config.stall_timeout() / PERIODS).as_secs_f64();
+        let periods = |speed: Speed| match store {
+            // The times of fsync have heavy tails, so a long one counts only once.
+            Store::Log => is_clearly_faster(speed.of_append(amount), time).into(),
+            Store::Machine { fixed } if speed.beats_apply(amount, time, fixed) => {
+                let excess = period.calls as f64 * (time - FASTER_FACTOR * speed.of_apply(amount));
+                ((excess / length).ceil() as u32).clamp(1, PERIODS / 2)
+            }
+            Store::Machine { .. } => 0,
+        };
+        let speeds = self.log.membership().full_voters().filter_map(|id| Some(peers.get(&id)?.0));
+        let record = if matches!(store, Store::Log) { log } else { &mut *machine };
         (record.amount, record.time) = (amount, time);
-        record.count(speeds.any(|(speed, _)| is_clearly_faster(time_of(*speed, amount), time)));
+        record.count(speeds.map(periods).max().unwrap_or(0));
+        let needs_fixed_time = 0 < machine.score;
+        if asks {
+            self.ask_for_speeds(needs_fixed_time);
+        }
     }
 
     /// A leader asks the other voters, and a follower its leader.
-    #[cold]
-    pub(crate) fn ask_for_speeds(&mut self, now: Instant) {
-        let (valid_until, none) = (now + self.config.stall_timeout() * VALID_TIMEOUTS, Record::default());
-        let new = || Box::new(Comparison { valid_until, peers: BTreeMap::new(), log: none, machine: none });
-        let comparison = self.speeds.comparison.get_or_insert_with(new);
-        comparison.valid_until = valid_until;
-        let call_ms = (comparison.machine.time * 1e3) as u64;
+    fn ask_for_speeds(&mut self, needs_fixed_time: bool) {
         let peers: Vec<_> = match self.as_leader() {
             Some(_) => self.log.membership().all_voters().filter(|id| *id != self.id).collect(),
             None => self.leader().into_iter().collect(),
         };
-        peers.into_iter().for_each(|peer| self.send(peer, Signal::SpeedRequest { call_ms }.into()));
+        peers.into_iter().for_each(|peer| self.send(peer, Signal::SpeedRequest { needs_fixed_time }.into()));
         self.dirty = self.dirty.max(Dirty::Outbox);
     }
 
-    pub(in crate::engine) fn on_speed_request(&mut self, now: Instant, from: C::NodeId, call_ms: u64) {
-        let call = self.speeds.comparison(now).map_or(0.0, |comparison| comparison.machine.time);
-        self.speeds.is_wanted |= is_clearly_faster(call, call_ms as f64 / 1e3);
+    pub(in crate::engine) fn on_speed_request(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        needs_fixed_time: bool,
+    ) {
+        self.speeds.is_wanted |= needs_fixed_time;
         // A stalled store ends no period, so its speed is out of date.
         let fault = self.own_health(now).fault;
         if self.speeds.is_measured
@@ -209,7 +237,8 @@ impl<C: TypeConfig> Engine<C> {
         {
             // A long call that is still in flight shows only in the delay.
             let (own, delay) = (self.speeds.own(), self.apply_delay.current(now).as_secs_f32());
-            self.send(from, Signal::Speed(Speed { call: own.call.max(delay), ..own }).into());
+            let expected = own.entry * self.log.committed().saturating_sub(self.log.applied().index) as f32;
+            self.send(from, Signal::Speed(Speed { call: own.call.max(delay - expected), ..own }).into());
         }
     }
 
@@ -219,44 +248,45 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether all other full voters have shown that they are no faster. One long fsync proves nothing.
-    pub(in crate::engine) fn keeps_pace(&self, now: Instant) -> bool {
+    /// Whether all other full voters have shown that they would have `fault` too.
+    pub(in crate::engine) fn keeps_pace(&self, now: Instant, fault: HealthFault) -> bool {
         self.speeds.comparison(now).is_some_and(|it| {
             let is_no_faster = |(speed, _): &(Speed, _)| {
                 !is_clearly_faster(speed.of_apply(it.machine.amount), it.machine.time)
             };
             let mut others = self.log.membership().full_voters().filter(|id| *id != self.id);
-            it.log.score <= 1 && others.all(|id| it.peers.get(&id).is_some_and(is_no_faster))
+            // One long fsync proves nothing.
+            let may_be_equal =
+                fault == HealthFault::ApplySlow || fault == HealthFault::DiskSlow && it.log.score <= 1;
+            may_be_equal && others.all(|id| it.peers.get(&id).is_some_and(is_no_faster))
         })
     }
 
-    /// The peers that would shorten this node's writes, with both stores counted, and fsync a vote in time.
+    /// The peers that would shorten this node's writes, with both stores counted.
     pub(in crate::engine) fn faster_peers(&self, now: Instant) -> Vec<C::NodeId> {
         let Some(Comparison { peers, log, machine, .. }) = self.speeds.comparison(now) else {
             return Vec::new();
         };
         let faster = peers.iter().filter(|(_, (speed, _))| {
             let time = speed.of_append(log.amount) + speed.of_apply(machine.amount);
-            time + FASTER_SECONDS <= log.time + machine.time && self.votes_in_time(speed.fsync)
+            time + FASTER_SECONDS <= log.time + machine.time
         });
         faster.map(|(id, _)| *id).collect()
     }
 
-    /// Whether the disks of a quorum are fast enough for an election, as far as this leader knows.
+    /// Whether an election could succeed. Without pre-vote, it needs two fsyncs in a row within its timeout.
     pub(in crate::engine) fn can_elect(&self, now: Instant) -> bool {
+        let is_fast =
+            |id| 2.0 * self.fsync_of(now, id) <= millis(self.config.election_timeout_ms).as_secs_f32();
         let responds =
             |id| self.view(now).and_then(|view| view.condition(id)).is_none_or(|peer| peer.is_active());
-        let (membership, is_fast) = (self.log.membership(), |id| self.votes_in_time(self.fsync_of(now, id)));
-        membership.all_voters().all(is_fast) || membership.is_quorum(|id| is_fast(id) && responds(id))
-    }
-
-    /// An election takes two fsyncs in a row.
-    fn votes_in_time(&self, fsync: f32) -> bool {
-        2.0 * fsync <= millis(self.config.election_timeout_ms).as_secs_f32()
+        self.config.tuning.pre_vote
+            || self.log.membership().all_voters().all(is_fast)
+            || self.log.membership().is_quorum(|id| is_fast(id) && responds(id))
     }
 
     /// Zero if it is unknown, or no call has been long.
-    fn fsync_of(&self, now: Instant, id: C::NodeId) -> f32 {
+    pub(super) fn fsync_of(&self, now: Instant, id: C::NodeId) -> f32 {
         let Some(comparison) = self.speeds.comparison(now) else { return 0.0 };
         let own = (id == self.id).then(|| self.speeds.own());
         own.or_else(|| Some(comparison.peers.get(&id)?.0)).map_or(0.0, |speed| speed.fsync)
@@ -265,27 +295,5 @@ impl<C: TypeConfig> Engine<C> {
     #[inline]
     pub(crate) fn is_speed_wanted(&self) -> bool {
         self.speeds.is_wanted
-    }
-
-    /// The part of a commit that does not depend on the load. An entry waits for the fsync in flight and for
-    /// its own, and for a round trip.
-    pub(crate) fn commit_latency(&self, now: Instant) -> f64 {
-        let current = now.saturating_duration_since(self.writes.busy_since().unwrap_or(now));
-        let of_others = match self.leader() {
-            _ if self.speeds.comparison.is_none() => 0.0,
-            Some(leader) if leader != self.id => self.fsync_of(now, leader),
-            // A required zone may be the slowest.
-            _ if 1 < self.log.membership().commit_zones() => {
-                self.log.membership().full_voters().map(|id| self.fsync_of(now, id)).fold(0.0, f32::max)
-            }
-            // Positive floats are ordered like their bits.
-            _ => f32::from_bits(
-                self.log.membership().quorum_value(|id| Reverse(self.fsync_of(now, id).to_bits())).0,
-            ),
-        };
-        let fsync = f64::from(self.speeds.average.fsync.max(of_others));
-        fsync.max(current.as_secs_f64())
-            + fsync
-            + millis(self.config.election_timeout_ms / ROUND_TRIPS_PER_ELECTION_TIMEOUT).as_secs_f64()
     }
 }

@@ -76,11 +76,11 @@ pub(in crate::engine) struct Setback {
     /// The commit index minus the term. Each term starts with a no-op entry, so this grows only with commands.
     commands: i64,
     is_commit_slow: bool,
-    /// Its successor was invited.
-    was_invited: bool,
+    /// Its successor was invited or lagged, and has failed if leadership returns soon.
+    may_return: bool,
 }
 
-fingerprint!(Setback { value: term, count, commands, is_commit_slow, was_invited; past: at });
+fingerprint!(Setback { value: term, count, commands, is_commit_slow, may_return; past: at });
 
 impl<C: TypeConfig> Engine<C> {
     /// How long this leader may delay its writes.
@@ -96,7 +96,7 @@ impl<C: TypeConfig> Engine<C> {
             return 0;
         };
         let timeout = self.config.stall_timeout();
-        let has_returned = last.was_invited
+        let has_returned = last.may_return
             && leader.succession.elected_at
                 < last.at + timeout * (SUSPICION_TIMEOUTS << last.count.min(DOUBLINGS_MAX));
         let is_remembered = now < last.at + timeout * MEMORY_TIMEOUTS;
@@ -132,7 +132,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Records that this leader gives way. Repeated attempts in one term count once.
-    pub(super) fn note_setback(&mut self, now: Instant, is_commit_slow: bool, was_invited: bool) {
+    pub(super) fn note_setback(&mut self, now: Instant, is_commit_slow: bool, may_return: bool) {
         let count = match self.setback.as_deref() {
             Some(last) if last.term == self.term => last.count,
             // Being slow after a slow predecessor is a failed change of leader too, unless `setbacks` has counted that change.
@@ -142,8 +142,7 @@ impl<C: TypeConfig> Engine<C> {
             }
         };
         let (term, commands) = (self.term, self.commands());
-        self.setback =
-            Some(Box::new(Setback { term, at: now, count, commands, is_commit_slow, was_invited }));
+        self.setback = Some(Box::new(Setback { term, at: now, count, commands, is_commit_slow, may_return }));
     }
 
     pub(in crate::engine) fn has_committed_slowly(&self, now: Instant) -> bool {

@@ -12,6 +12,10 @@ use super::decision::{Trouble, after_witness};
 /// The slowest assumed transfer rate, about 1 MiB/s. The time that entries take at this rate does not count as a delay.
 const SLOWEST_BYTES_PER_MS: u64 = 1 << 10;
 
+/// A trial looks for broken links. Its limit is about what load control queues on saturated ones, so it assumes
+/// a rate that is this many times lower.
+const TRIAL_CREDIT_FACTOR: u32 = 8;
+
 /// How many entries are timed at once, at equal intervals across the timeout.
 const SAMPLES_MAX: u32 = 8;
 
@@ -94,7 +98,9 @@ impl<C: TypeConfig> Engine<C> {
         }
         let matched = leader.quorum_matched(&cx, Progress::matched);
         let reached = self.reached(now, matched);
-        let timeout = self.trial_timeout(now).unwrap_or_else(|| self.tolerance(now));
+        let trial = self.trial_timeout(now).map(|timeout| (timeout, TRIAL_CREDIT_FACTOR));
+        let (timeout, credit_factor) = trial.unwrap_or_else(|| (self.tolerance(now), 1));
+        let allowance = if self.is_witness() { Duration::ZERO } else { self.disk_allowance(now) };
         let Some((leader, cx)) = self.leading() else { return };
         let (watch, append_bytes_max) = (&mut leader.commit_watch, cx.config.tuning.append_bytes_max);
         let time_of = |bytes| millis(bytes / SLOWEST_BYTES_PER_MS);
@@ -103,14 +109,15 @@ impl<C: TypeConfig> Engine<C> {
             let unread = || append_bytes_max.min(cx.log.sizes().between(after, last));
             time_of(cx.log.recent(after + 1, append_bytes_max).map_or_else(unread, |next| next.size_bytes()))
         };
-        let credit = time_of(cx.log.sizes().between(watch.reached, reached));
+        let credit = credit_factor * time_of(cx.log.sizes().between(watch.reached, reached));
         let waited = watch.observe(now, reached, credit, last, timeout);
         let since = watch.since.filter(|_| watch.matched == matched && matched < last).unwrap_or(now);
         (watch.matched, watch.since) = (matched, Some(since));
         let stall_timeout = cx.config.stall_timeout();
         watch.is_stalled =
             since + stall_timeout <= now && since + stall_timeout + next_append(matched) <= now;
-        watch.is_late = timeout <= waited && timeout + next_append(reached) <= waited;
+        let blamed = if watch.is_stalled { waited } else { waited.saturating_sub(allowance) };
+        watch.is_late = timeout <= blamed && timeout + next_append(reached) <= blamed;
         self.note_delay(now, waited);
     }
 

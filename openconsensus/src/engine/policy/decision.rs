@@ -162,18 +162,12 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 // A voter of release 0.1.2 reports nothing, and may be working on the same long command.
                 let is_better =
                     |peer: &PeerCondition| is_faster(peer) && Some(applied) < peer.health().applied;
-                // A transfer would wait for the links that delay this voter's entries.
-                let overdue = full(&|peer| is_better(peer) && peer.lag == Lag::Overdue && peer.may_win());
-                self.hand_over(trouble, full(&|peer| peer.is_fit() && is_better(peer)))
-                    .or_else(|| Some(Decision::StepDown(trouble, Some(*overdue.first()?))))
+                self.give_way(trouble, &|_, peer| is_better(peer))
                     .unwrap_or_else(|| self.bridge(trouble, is_faster))
             }
-            Trouble::Outpaced(_) => {
-                let is_better = |id, peer: &PeerCondition| {
-                    self.faster.contains(&id) && peer.is_fit() && peer.is_healthy()
-                };
-                self.hand_over(trouble, ranked(self.voters, is_better)).unwrap_or(Decision::Stay)
-            }
+            Trouble::Outpaced(_) => self
+                .give_way(trouble, &|id, peer| self.faster.contains(&id) && peer.is_healthy())
+                .unwrap_or(Decision::Stay),
             Trouble::DiskFull => {
                 let better = full(&|peer| peer.is_fit() && peer.is_healthy() && peer.report.is_some());
                 self.hand_over(trouble, better)
@@ -189,6 +183,19 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 claimant.map_or(Decision::Stay, |id| Decision::HandOver(trouble, vec![id]))
             }
         }
+    }
+
+    /// Gives way to a full voter that `is_better`: by a transfer, unless that would wait for its links.
+    fn give_way(
+        &self,
+        trouble: Trouble,
+        is_better: &dyn Fn(I, &PeerCondition) -> bool,
+    ) -> Option<Decision<I>> {
+        let overdue = ranked(self.voters, |id, peer| {
+            !peer.is_witness && is_better(id, peer) && peer.lag == Lag::Overdue && peer.may_win()
+        });
+        self.hand_over(trouble, ranked(self.voters, |id, peer| peer.is_fit() && is_better(id, peer)))
+            .or_else(|| Some(Decision::StepDown(trouble, Some(*overdue.first()?))))
     }
 
     /// A transfer would need the links that are too slow, so the leader steps down. Only leading shows whether the links of its heir carry

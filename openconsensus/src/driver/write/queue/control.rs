@@ -11,9 +11,6 @@ use crate::types::TypeConfig;
 
 use super::{Busy, EnqueueError, EnqueueMode, State, WriteQueue};
 
-/// A full window is submitted in this many parts.
-const PARTS: u64 = 4;
-
 /// The writes of other nodes leave this node one part in this many of its limit.
 const RESERVES: u64 = 8;
 
@@ -74,8 +71,10 @@ impl<C: TypeConfig> WriteQueue<C> {
     }
 
     fn usage(&self, state: &State<C>) -> Usage {
+        // An overload through several nodes does not end when one of them has a pause.
+        let others_are_busy = state.window.commands < state.limit.commands / 2;
         match self.room(state) {
-            _ if state.chunks.is_empty() && self.in_flight() == 0 => Usage::Idle,
+            _ if state.chunks.is_empty() && self.in_flight() == 0 && !others_are_busy => Usage::Idle,
             room if (state.queued + self.half_window(state)).fits(room) => Usage::Light,
             room if state.queued.fits(room) => Usage::Busy,
             _ => Usage::Full,
@@ -88,12 +87,5 @@ impl<C: TypeConfig> WriteQueue<C> {
 
     fn within_share(&self, load: Load) -> Load {
         Load { bytes: load.bytes.min(self.share()), ..load }
-    }
-}
-
-impl<C: TypeConfig> State<C> {
-    /// A whole window in one message would complete at once, and the links would idle until the next.
-    pub(super) fn part_bytes_max(&self, room: Load) -> u64 {
-        if room.bytes < self.queued.bytes { self.window.bytes / PARTS } else { u64::MAX }
     }
 }

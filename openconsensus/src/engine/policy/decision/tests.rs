@@ -53,7 +53,7 @@ fn check(troubles: &[Trouble], rows: &[(&str, &str)]) {
 }
 
 #[test]
-fn outpaced_leader_hands_over_only_to_a_faster_voter_that_is_fit() {
+fn outpaced_leader_hands_over_only_to_a_faster_voter_that_can_win() {
     check(
         &[Trouble::Outpaced(HealthFault::DiskSlow)],
         &[
@@ -62,6 +62,8 @@ fn outpaced_leader_hands_over_only_to_a_faster_voter_that_is_fit() {
             ("ok, faster witness", "stay"),
             ("ok, faster full", "stay"),
             ("ok, faster far", "stay"),
+            ("ok, faster committed overdue", "step down for 3"),
+            ("ok, faster trailing overdue", "stay"),
         ],
     );
 }

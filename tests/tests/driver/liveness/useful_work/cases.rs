@@ -62,9 +62,9 @@ fn slow_leader_names_its_fault_and_hands_over() {
 }
 
 #[test]
-fn slow_leader_stays_if_the_other_disks_are_too_slow_for_an_election() {
+fn slow_leader_hands_over_although_every_fsync_outlasts_the_election_timeout() {
     let [speed, slower] = [0.3, 1.5].map(|fsync| Speed { fsync, ..FAST });
-    let outcome = check(Plan { speed, slow_node: Some((1, slower)), ..PLAN }, 0.0, 1);
+    let outcome = check(Plan { speed, slow_node: Some((1, slower)), ..PLAN }, SETTLED.start, 2);
     assert_eq!(outcome.faults, [(1, HealthFault::DiskSlow)].into());
 }
 
