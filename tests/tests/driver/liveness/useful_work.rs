@@ -16,7 +16,7 @@ use run::{Outcome, run};
 /// A slow leader has been replaced by the start of this period, in seconds.
 const SETTLED: Range<f64> = SLOW.start + 30.0..SLOW.end;
 
-/// In a yardstick, a success counts if it takes at most this part of the timeout. Any change in batching
+/// Without load control, a success counts if it takes at most this part of the timeout. Any change in batching
 /// decides the calls that come closer, even in runs whose window never fills.
 const TIMELY: f64 = 0.75;
 
@@ -75,9 +75,7 @@ fn check_rejections(plan: &Plan, outcome: &Outcome) {
 
 fn check_leadership(plan: &Plan, outcome: &Outcome) {
     let (leaders, slow) = (&outcome.leaders, plan.slow_node.map(|(id, _)| id));
-    // A leader whose commits take the stall timeout cannot see that the links of the others are as thin.
-    let is_blind = plan.saturates_links() && outcome.faults.contains(&(1, HealthFault::CommitSlow));
-    let changes_max = usize::from(slow == Some(1) || is_blind);
+    let changes_max = usize::from(slow == Some(1));
     // The repair reaches each node only with its next call, so they are no longer equal then.
     let count = leaders.iter().filter(|(.., since)| *since < SLOW.end).count();
     assert!(count <= 1 + changes_max, "leadership moves: {leaders:.1?}; {plan:.4?}");
@@ -86,11 +84,9 @@ fn check_leadership(plan: &Plan, outcome: &Outcome) {
 fn check_against_best_leader(plan: &Plan, outcome: &Outcome) {
     let Some((1, speed)) = plan.slow_node else { return };
     let best = run(&Plan { slow_node: Some((plan.voters, speed)), ..*plan }, NodeOptions::default());
-    let (actual, best) = (outcome.successes(SETTLED), best.successes_within(SETTLED, TIMELY * plan.timeout));
-    // Where nearly every call fails under any leader, chance decides the few that succeed.
-    let chance = outcome.calls.iter().filter(|call| SETTLED.contains(&call.ended)).count() / 100;
+    let (actual, best) = (outcome.successes(SETTLED), best.successes(SETTLED));
     assert!(
-        best <= 2 * actual + chance,
+        best <= 2 * actual,
         "a slow leader stays: {actual} calls succeed, {best} under another; {plan:.4?}"
     );
     let is_slow_disk = plan.speed.fsync < speed.fsync;

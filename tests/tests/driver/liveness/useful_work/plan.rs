@@ -167,10 +167,6 @@ impl Plan {
         weight * self.burst as f64 / self.period
     }
 
-    pub(super) fn saturates_links(&self) -> bool {
-        self.bandwidth < self.rate() * self.bytes as f64
-    }
-
     /// In bytes per second.
     pub(super) fn capacity(&self) -> f64 {
         self.bandwidth.min(self.bytes as f64 / self.speed.command)
