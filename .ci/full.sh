@@ -1,6 +1,6 @@
 # The gates that `.ci/run --full` adds.
 
-readonly FULL_TEST_GATES=(opt_in shards conformance ignored slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
+readonly FULL_TEST_GATES=(opt_in shards ignored slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
 # These run beside the others, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package licences)
 
@@ -37,7 +37,7 @@ gate_shards() { # The short simulations of shards.
   cargo test --workspace --test sim
 }
 
-gate_conformance() { # The runs of the conformance suites that `test` ignores.
+gate_conformance() { # The runs of the conformance suites that `test` ignores. Part of `ignored`; listed so that it can run alone.
   cargo test --workspace --no-fail-fast --test conformance -- --ignored --skip with_many_seeds
   cargo test --workspace --no-fail-fast --test it -- --ignored conform
 }
