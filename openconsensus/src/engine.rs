@@ -63,6 +63,7 @@ use election::transfer::awaited::AwaitedTransfer;
 use fingerprint::fingerprint;
 use forward::Forwarded;
 use health::apply_delay::ApplyDelay;
+use health::links::Links;
 use health::report::SentReport;
 use health::speed::Speeds;
 pub(crate) use health::speed::{Period, Store};
@@ -115,6 +116,7 @@ pub struct Engine<C: TypeConfig> {
     live_peers: BTreeSet<C::NodeId>,
     apply_delay: ApplyDelay,
     speeds: Speeds<C>,
+    links: Option<Box<Links<C>>>,
     sent_report: SentReport,
     /// See [`Input::DiskFull`].
     is_disk_full: bool,
@@ -170,11 +172,11 @@ fingerprint! { Engine<C> {
     parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies;
     parts: final_commit, setback, rehearsal;
     // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators.
-    // Ids count up from `process`. Only the driver checks schemas and codecs, times stores, and defers applies. Any
+    // Ids count up from `process`. Only the driver checks schemas and codecs, times stores and links, and defers applies. Any
     // health report may be lost, so it does not matter when the next one is due. Live peers only lengthen an election timeout,
     // and former leaders only choose among transfers that are all safe.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, sent_report, live_peers, former_leaders, speeds, defers_applies
+        schemas, codecs, sent_report, live_peers, former_leaders, speeds, links, defers_applies
 } }
 
 /// Why the driver should queue writes for now.
@@ -250,6 +252,7 @@ impl<C: TypeConfig> Engine<C> {
             live_peers: BTreeSet::new(),
             apply_delay: ApplyDelay::default(),
             speeds: Speeds::default(),
+            links: None,
             sent_report: SentReport::none(now),
             is_disk_full: false,
             rehearsal: None,

@@ -90,6 +90,7 @@ impl<C: TypeConfig> Engine<C> {
             return self.wake(now, true);
         }
         let is_allowed = !self.elections_paused && !self.is_bound_against(self.id, now);
+        // The write in flight of a sole voter that has not voted belongs to no election that it could spoil.
         let starts_alone = self.voted_for.is_none() && self.log.membership().is_quorum(|id| id == self.id);
         if !is_allowed || !self.is_electable(now) {
             self.skip_election(now);
@@ -279,7 +280,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Counts a candidate's vote for itself once it is durable.
     pub(super) fn count_own_vote(&mut self, now: Instant) {
-        if !self.writes.is_done(self.writes.of_hard_state()) {
+        if self.is_saving_vote() {
             return;
         }
         let id = self.id;

@@ -112,12 +112,12 @@ impl<C: TypeConfig> Engine<C> {
         // This fails if a duplicate of the message shares the commands. That duplicate is executed instead.
         let Some(commands) = commands.into_commands() else { return };
         if self.is_new_request(from, process, number) {
+            let requester = Requester::Peer { peer: from, id: number };
             if let Some((bytes, limit)) = self.unapplied_excess(now) {
-                return self
-                    .send(from, Body::WriteResponse { number, answer: WriteAnswer::Busy { bytes, limit } });
+                return self.respond_to_write(requester, WriteAnswer::Busy { bytes, limit });
             }
             let commands = commands.only_if(condition.map(|condition| *condition));
-            self.submit_write(now, Requester::Peer { peer: from, id: number }, commands);
+            self.submit_write(now, requester, commands);
         }
     }
 

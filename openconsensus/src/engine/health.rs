@@ -8,6 +8,7 @@
 pub(super) mod apply_delay;
 pub(super) mod condition;
 mod latency;
+pub(super) mod links;
 pub(super) mod report;
 pub(super) mod speed;
 

@@ -16,6 +16,7 @@ use crate::types::TypeConfig;
 
 use super::election::rehearsal::Purpose;
 use super::election::transfer::Origin;
+use super::health::condition::View;
 use super::{Engine, Role, millis};
 use decision::{Attempt, Decision, Situation, Trouble};
 
@@ -77,7 +78,7 @@ impl<C: TypeConfig> Engine<C> {
         let troubles = [
             (self.config.tuning.check_quorum && !self.has_quorum_contact(now)).then_some(Trouble::NoQuorum),
             self.is_disk_stalled(now).then_some(Trouble::DiskStalled),
-            view.leader.commit_watch.trouble(),
+            view.leader.commit_watch.trouble().or_else(|| self.link_trouble(view)),
             self.is_witness().then_some(Trouble::Witness),
             self.must_yield_for_clock().then_some(Trouble::ClockAhead),
             apply_fault.map(|fault| Trouble::ApplyLate { fault, delay, applied }),
@@ -86,6 +87,17 @@ impl<C: TypeConfig> Engine<C> {
             view.may_be_cut_off_from_zones().then_some(Trouble::ZonesCutOff),
         ];
         troubles.into_iter().flatten().filter(|trouble| !self.endures(now, *trouble)).collect()
+    }
+
+    /// Without a quorum elsewhere, a successor would need the vote of this leader, whose log is longer. And a
+    /// snapshot would occupy the links of any leader.
+    fn link_trouble(&self, view: View<'_, C>) -> Option<Trouble> {
+        let gets_snapshot =
+            |id| view.condition(id).is_some_and(|peer| peer.is_reachable() && peer.needs_snapshot());
+        let is_late = self.links_late_for(view.now)? >= self.tolerance(view.now)
+            && view.has_quorum_elsewhere()
+            && !view.leader.peers.iter().any(|(id, _)| gets_snapshot(*id));
+        is_late.then_some(Trouble::CommitLate { is_stalled: false })
     }
 
     /// A leader that still commits stays if the others are as slow, or could not elect a successor.

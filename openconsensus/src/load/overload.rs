@@ -59,10 +59,8 @@ impl Overload {
         if since + HORIZON <= now {
             let (completed, abandoned) =
                 (calls.completed - before.completed, calls.abandoned - before.abandoned);
-            // If nothing completes, the cause is a stall, which a shorter queue does not cure. One abandoned
-            // write is an ordinary cancellation.
-            self.loses_callers |=
-                0 < completed && 1 < abandoned && completed <= abandoned * COMPLETED_PER_ABANDONED;
+            // One abandoned write is an ordinary cancellation.
+            self.loses_callers |= 1 < abandoned && completed <= abandoned * COMPLETED_PER_ABANDONED;
             (self.start, self.is_lasting) = (Some((now, calls)), true);
         }
         Self { busy_at: now, ..self }

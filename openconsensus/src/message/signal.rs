@@ -18,11 +18,15 @@
 //! A speed is three times in seconds, each as the 31 bits of an `f32` without its sign. The `index` is the
 //! time per entry. The `read` has `0b11`, the time of an fsync, and the time of a call of `apply`.
 
+mod link;
+
 use crate::error::ChangeMembershipError;
 use crate::health::{HealthFault, NodeHealth};
 use crate::types::{Index, Introduction, LogId, TypeConfig};
 
 use super::{Body, TransferAnswer, VoteKind};
+
+pub(crate) use link::LinkSignal;
 
 const TOP: u64 = 1 << 63;
 const RETAINED_SHIFT: u32 = 40;
@@ -54,6 +58,7 @@ pub(crate) enum Signal<C: TypeConfig> {
         needs_fixed_time: bool,
     },
     Speed(Speed),
+    Link(LinkSignal),
     /// The leader asks a member for its [`Compare::Status`](super::Compare::Status).
     ComparisonPoll,
     /// The leader has begun or aborted a transfer, or a follower acknowledges the former.
@@ -119,6 +124,9 @@ impl<C: TypeConfig> Signal<C> {
 
     #[inline(never)]
     fn decode(body: &Body<C>) -> Option<Self> {
+        if let Some(signal) = LinkSignal::of(body) {
+            return Some(Self::Link(signal));
+        }
         Some(match *body {
             Body::ReadResponse { read: u64::MAX, .. } => Self::ComparisonPoll,
             Body::ReadResponse { read: SPEED_REQUEST, index } => {
@@ -164,6 +172,7 @@ impl<C: TypeConfig> From<Signal<C>> for Body<C> {
                     [fsync, call, entry].map(|time| u64::from(time.to_bits()) & TIME_MASK);
                 Self::ReadResponse { read: SPEED | fsync << TIME_BITS | call, index }
             }
+            Signal::Link(signal) => signal.body(),
             Signal::ComparisonPoll => Self::ReadResponse { read: u64::MAX, index: 0 },
             Signal::TransferNotice(answer) => Self::TransferResponse { transfer: 0, answer },
             Signal::WriteRejected { number, error } => {
@@ -227,7 +236,7 @@ impl<C: TypeConfig> Body<C> {
         }
     }
 
-    /// Whether it is a health report, a speed or a request for one.
+    /// Whether it is a health report, or a small message of a comparison of speeds or links.
     #[inline]
     pub(crate) fn is_about_health(&self) -> bool {
         matches!(self, Self::ReadResponse { read: TOP..=SPEED_REQUEST, .. })

@@ -136,6 +136,8 @@ impl<C: TypeConfig> Queue<C> {
             Body::Append { entries, .. } | Body::WriteRequest { commands: entries, .. } => {
                 HEADER_BYTES + entries.size_bytes()
             }
+            // A ping with padding.
+            Body::ChangeResponse { .. } if message.is_bulk() => message.size_bytes(),
             _ => HEADER_BYTES,
         };
         let bytes: u64 = messages.iter().map(size).sum();

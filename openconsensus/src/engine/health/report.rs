@@ -14,6 +14,9 @@ use crate::types::{Term, TypeConfig};
 /// How many times a quiesced follower reports its recovery, since reports are not acknowledged.
 const RECOVERY_REPORTS: u8 = 3;
 
+/// For at most how many stall timeouts a follower's past apply delay excuses that of its leader.
+const EXCUSE_TIMEOUTS: u32 = 2;
+
 /// A follower's latest report.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) struct SentReport {
@@ -96,7 +99,8 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn on_health_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        let until = now + millis(report.health.apply_delay_ms).min(2 * self.config.stall_timeout());
+        let until =
+            now + millis(report.health.apply_delay_ms).min(EXCUSE_TIMEOUTS * self.config.stall_timeout());
         let delayed_until = peer.report.map_or(until, |previous| previous.delayed_until.max(until));
         if peer.report.replace(ReceivedReport { report, at: now, delayed_until }).is_none() {
             leader.succession.on_first_report(from, report.health, self.config.tuning.write_stall_timeout_ms);

@@ -16,17 +16,21 @@ use crate::types::TypeConfig;
 /// A peer is clearly faster if it beats a call by both. The factor is below 2, so that a leader that stays
 /// serves half of what the best would.
 const FASTER_FACTOR: f64 = 1.75;
-const FASTER_SECONDS: f64 = 0.05;
+pub(super) const FASTER_SECONDS: f64 = 0.05;
 
 /// A store is slow once a peer was clearly faster in this many more periods than not. That many periods last
 /// a stall timeout, unless single calls take longer. A period of `apply` counts by the time that it lost.
-const PERIODS: u32 = 8;
+pub(super) const PERIODS: u32 = 8;
+
+/// One period in which a disk keeps pace cancels this many others. Equal disks differ often, because the times
+/// of fsync have heavy tails.
+const FAST_FSYNC_WEIGHT: u32 = 3;
 
 /// A healthy disk writes at least this fast. It excuses the large appends of a node that is catching up.
 const DISK_BYTES_PER_SECOND: f64 = 32e6;
 
 /// For how many stall timeouts a measurement holds. An idle node cannot show that it has recovered.
-const VALID_TIMEOUTS: u32 = 4;
+pub(super) const VALID_TIMEOUTS: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Store {
@@ -98,9 +102,10 @@ struct Record {
 
 impl Record {
     /// A peer has been clearly faster for this many `periods` more.
-    fn count(&mut self, periods: u32) {
+    fn count(&mut self, store: Store, periods: u32) {
+        let decrease = if matches!(store, Store::Log) && !self.is_slow { FAST_FSYNC_WEIGHT } else { 1 };
         self.score =
-            if 0 < periods { PERIODS.min(self.score + periods) } else { self.score.saturating_sub(1) };
+            if 0 < periods { PERIODS.min(self.score + periods) } else { self.score.saturating_sub(decrease) };
         self.is_slow = self.score == PERIODS || self.is_slow && 0 < self.score;
     }
 }
@@ -123,7 +128,7 @@ impl Speed {
     }
 }
 
-fn is_clearly_faster(peer_time: f64, own_time: f64) -> bool {
+pub(super) fn is_clearly_faster(peer_time: f64, own_time: f64) -> bool {
     peer_time * FASTER_FACTOR <= own_time && peer_time + FASTER_SECONDS <= own_time
 }
 
@@ -148,6 +153,10 @@ impl<C: TypeConfig> Speeds<C> {
         match store {
             Store::Log => set(&mut latest.fsync, &mut average.fsync, time),
             Store::Machine { fixed } => {
+                // A stall has ended. Its share of the average would hide this node's speed for many periods.
+                if f64::from(PERIODS) * time < average.of_apply(amount) {
+                    (average.call, average.entry) = (0.0, 0.0);
+                }
                 set(&mut latest.call, &mut average.call, fixed.min(time));
                 set(&mut latest.entry, &mut average.entry, (time - fixed).max(0.0) / amount.max(1.0));
                 self.is_wanted = false;
@@ -157,6 +166,10 @@ impl<C: TypeConfig> Speeds<C> {
 
     fn comparison(&self, now: Instant) -> Option<&Comparison<C>> {
         self.comparison.as_deref().filter(|comparison| now < comparison.valid_until)
+    }
+
+    pub(super) fn is_measured(&self) -> bool {
+        self.is_measured
     }
 
     pub(super) fn is_comparing(&self) -> bool {
@@ -206,7 +219,7 @@ impl<C: TypeConfig> Engine<C> {
         let speeds = self.log.membership().full_voters().filter_map(|id| Some(peers.get(&id)?.0));
         let record = if matches!(store, Store::Log) { log } else { &mut *machine };
         (record.amount, record.time) = (amount, time);
-        record.count(speeds.map(periods).max().unwrap_or(0));
+        record.count(store, speeds.map(periods).max().unwrap_or(0));
         let needs_fixed_time = 0 < machine.score;
         if asks {
             self.ask_for_speeds(needs_fixed_time);

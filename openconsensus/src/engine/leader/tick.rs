@@ -17,6 +17,7 @@ impl<C: TypeConfig> Engine<C> {
         if !self.is_resting() {
             self.note_own_leadership(now);
         }
+        self.watch_links(now);
         self.watch_commits(now);
         let Some((leader, cx)) = self.leading() else { return };
         let (last, timeout) = (cx.log.last().index, millis(cx.config.election_timeout_ms_max()));

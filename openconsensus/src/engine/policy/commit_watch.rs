@@ -12,9 +12,9 @@ use super::decision::{Trouble, after_witness};
 /// The slowest assumed transfer rate, about 1 MiB/s. The time that entries take at this rate does not count as a delay.
 const SLOWEST_BYTES_PER_MS: u64 = 1 << 10;
 
-/// A trial looks for broken links. Its limit is about what load control queues on saturated ones, so it assumes
-/// a rate that is this many times lower.
-const TRIAL_CREDIT_FACTOR: u32 = 8;
+/// Once the links have been compared with a follower's, the watch only looks for broken ones. It then assumes a
+/// rate that is this many times lower.
+const COMPARED_CREDIT_FACTOR: u32 = 8;
 
 /// How many entries are timed at once, at equal intervals across the timeout.
 const SAMPLES_MAX: u32 = 8;
@@ -98,8 +98,11 @@ impl<C: TypeConfig> Engine<C> {
         }
         let matched = leader.quorum_matched(&cx, Progress::matched);
         let reached = self.reached(now, matched);
-        let trial = self.trial_timeout(now).map(|timeout| (timeout, TRIAL_CREDIT_FACTOR));
-        let (timeout, credit_factor) = trial.unwrap_or_else(|| (self.tolerance(now), 1));
+        let trial = self.trial_timeout(now);
+        // A trial may end before the comparison.
+        let is_compared = trial.is_some() || self.links_late_for(now).is_some();
+        let credit_factor = if is_compared { COMPARED_CREDIT_FACTOR } else { 1 };
+        let timeout = trial.unwrap_or_else(|| self.tolerance(now));
         let allowance = if self.is_witness() { Duration::ZERO } else { self.disk_allowance(now) };
         let Some((leader, cx)) = self.leading() else { return };
         let (watch, append_bytes_max) = (&mut leader.commit_watch, cx.config.tuning.append_bytes_max);

@@ -72,6 +72,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn unapplied_excess(&mut self, now: Instant) -> Option<(u64, u64)> {
         self.as_leader()?;
         let (bytes, limit) = (self.overdue_bytes(now), self.config.uncommitted_bytes_max);
+        self.snapshots.hold.has_logged_pause &= 0 < bytes;
         (limit < bytes && self.pauses_appends(now)).then_some((bytes, limit))
     }
 

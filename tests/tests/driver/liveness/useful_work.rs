@@ -89,8 +89,9 @@ fn check_against_best_leader(plan: &Plan, outcome: &Outcome) {
         best <= 2 * actual,
         "a slow leader stays: {actual} calls succeed, {best} under another; {plan:.4?}"
     );
-    let is_slow_disk = plan.speed.fsync < speed.fsync;
-    let expected = if is_slow_disk {
+    let expected = if speed.bandwidth.is_some() {
+        [HealthFault::CommitSlow; 2]
+    } else if plan.speed.fsync < speed.fsync {
         [HealthFault::DiskSlow, HealthFault::DiskStalled]
     } else {
         [HealthFault::ApplySlow, HealthFault::ApplyStalled]
@@ -127,6 +128,12 @@ fn equally_slow_nodes_serve_as_much_as_without_load_control() {
 #[ignore = "needs a long run"]
 fn one_slow_node_leaves_half_of_what_the_best_leader_serves() {
     for_plans(Plan::one_slow, check_against_best_leader);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn thin_links_of_one_node_leave_half_of_what_the_best_leader_serves() {
+    for_plans(Plan::thin_links, check_against_best_leader);
 }
 
 #[test]

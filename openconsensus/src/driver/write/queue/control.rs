@@ -71,10 +71,8 @@ impl<C: TypeConfig> WriteQueue<C> {
     }
 
     fn usage(&self, state: &State<C>) -> Usage {
-        // An overload through several nodes does not end when one of them has a pause.
-        let others_are_busy = state.window.commands < state.limit.commands / 2;
         match self.room(state) {
-            _ if state.chunks.is_empty() && self.in_flight() == 0 && !others_are_busy => Usage::Idle,
+            _ if state.chunks.is_empty() && self.in_flight() == 0 => Usage::Idle,
             room if (state.queued + self.half_window(state)).fits(room) => Usage::Light,
             room if state.queued.fits(room) => Usage::Busy,
             _ => Usage::Full,

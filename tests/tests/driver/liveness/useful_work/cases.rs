@@ -7,7 +7,7 @@ use super::plan::{Method, Plan, Route, Speed, Stall};
 use super::run::{Outcome, run};
 use crate::liveness::fleet::Mode;
 
-const FAST: Speed = Speed { fsync: 0.002, call: 0.0, command: 0.0 };
+const FAST: Speed = Speed { fsync: 0.002, call: 0.0, command: 0.0, bandwidth: None };
 
 const PLAN: Plan = Plan {
     seed: 1,
@@ -40,7 +40,7 @@ fn check(plan: Plan, from: f64, leaders: usize) -> Outcome {
 
 #[test]
 fn fixed_latency_is_neither_an_overload_nor_a_fault() {
-    let outcome = check(Plan { speed: Speed { fsync: 0.7, call: 0.7, command: 0.0 }, ..PLAN }, 0.0, 1);
+    let outcome = check(Plan { speed: Speed { fsync: 0.7, call: 0.7, ..FAST }, ..PLAN }, 0.0, 1);
     assert_eq!(outcome.faults, [].into());
 }
 

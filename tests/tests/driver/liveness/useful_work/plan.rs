@@ -12,8 +12,14 @@ pub(super) const SLOW: Range<f64> = 2.0..62.0;
 /// The longest fsync. A write may wait for two, which must stay within the stall timeout.
 pub(super) const FSYNC_MAX: f64 = 2.0;
 
-/// The thinnest link, in bytes per second.
+/// The thinnest link of equal nodes, in bytes per second.
 const BANDWIDTH_MIN: f64 = 250_000.0;
+
+/// The links of a node that alone has thin ones.
+const THIN: Range<f64> = 100_000.0..1_000_000.0;
+
+/// The size of an ordinary command.
+const BYTES: Range<f64> = 100.0..50_000.0;
 
 /// With mixed sizes, one command in this many is this many times as large and as costly.
 pub(super) const RARE: u64 = 20;
@@ -51,6 +57,8 @@ pub(super) struct Speed {
     /// The time of each call of `apply`, and the further time for each ordinary command.
     pub(super) call: f64,
     pub(super) command: f64,
+    /// Of its outgoing links, if they are thinner than the others.
+    pub(super) bandwidth: Option<f64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -105,6 +113,16 @@ impl Plan {
         Self { slow_node: Some((one_of(random, &[1, 1, 1, plan.voters]), speed)), ..plan }
     }
 
+    /// One node has thinner links, by any factor. Its load is from a third of their bandwidth to ten times it.
+    pub(super) fn thin_links(random: &mut Rng) -> Self {
+        let mut plan = Self::draw(random, 0.02, 0.02);
+        let thin = between(random, THIN.start, THIN.end);
+        plan.bytes = ((thin * between(random, 0.3, 10.0) / plan.rate()) as u64).min(BYTES.end as u64);
+        plan.bandwidth = BANDWIDTH_MIN.max(thin * between(random, 1.0, 1000.0));
+        let speed = Speed { bandwidth: Some(thin), ..plan.speed };
+        Self { slow_node: Some((one_of(random, &[1, 1, 1, plan.voters]), speed)), ..plan }
+    }
+
     /// A steady load of 2 or 10 times what the state machines or the links can do.
     pub(super) fn overloaded(random: &mut Rng) -> Self {
         let mut plan = Self::draw(random, 0.1, 0.02);
@@ -134,7 +152,7 @@ impl Plan {
             seed: random.u64(..),
             mode: one_of(random, &[Mode::Hosted, Mode::Standalone]),
             voters,
-            speed: Speed { fsync, call, command: 0.0 },
+            speed: Speed { fsync, call, ..Speed::default() },
             slow_node: None,
             has_tail: random.bool(),
             round_trip: between(random, 0.0001, 0.05),
@@ -143,7 +161,7 @@ impl Plan {
             burst: (between(random, 10.0, 300.0) * period).ceil() as u64,
             period,
             is_closed_loop,
-            bytes: between(random, 100.0, 50_000.0) as u64,
+            bytes: between(random, BYTES.start, BYTES.end) as u64,
             has_mixed_sizes: random.u8(..3) == 0,
             method: one_of(random, &[Method::Write, Method::Write, Method::TryWrite, Method::Checked]),
             route: one_of(random, &[Route::Leader, Route::Leader, Route::Follower, Route::All]),

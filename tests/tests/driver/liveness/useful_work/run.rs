@@ -130,8 +130,11 @@ impl Run<'_> {
     fn set_speed(&self, id: u64, busy_until: &mut f64, random: &mut Rng) {
         let (plan, replica, now) = (self.plan, self.fleet.replica(1, id).unwrap(), self.now());
         let own = plan.slow_node.filter(|(slow, _)| *slow == id).map_or(plan.speed, |(_, speed)| speed);
-        let (speed, bandwidth) =
-            if SLOW.contains(&now) { (own, plan.bandwidth) } else { (Speed::default(), 1e9) };
+        let (speed, bandwidth) = if SLOW.contains(&now) {
+            (own, own.bandwidth.unwrap_or(plan.bandwidth))
+        } else {
+            (Speed::default(), 1e9)
+        };
         let tail = if plan.has_tail { (1.0 - random.f64()).powf(-1.0 / 1.5) } else { 1.0 };
         if *busy_until <= now {
             *busy_until = now + FSYNC_MAX.min(speed.fsync * tail);

@@ -1,0 +1,169 @@
+//! Compares the links of a leader with those of its followers.
+//!
+//! Load control keeps the queue on a thin link short, so commits are not late. And no ordinary traffic shows how
+//! fast the links between followers are. A leader whose entries wait therefore sends an empty ping after them,
+//! which needs no fsync. If that waits too, each follower times a ping with as many bytes as those entries.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use crate::engine::{Dirty, Engine, millis};
+use crate::message::signal::LinkSignal;
+use crate::types::{Index, Term, TypeConfig};
+
+use super::speed::{FASTER_SECONDS, PERIODS, VALID_TIMEOUTS, is_clearly_faster};
+
+/// Fewer bytes show the length of a link, and not its bandwidth.
+const BYTES_MIN: u64 = 16 << 10;
+const PING_BYTES_MAX: u64 = 256 << 10;
+
+#[derive(Clone, Debug)]
+pub(in crate::engine) struct Links<C: TypeConfig> {
+    term: Term,
+    /// On a leader, an entry that has waited for its commit since then.
+    pending: Option<(Index, Instant)>,
+    ping: Option<Ping<C>>,
+    comparison: Option<Comparison>,
+}
+
+/// A ping in flight. It ends when a quorum has responded.
+#[derive(Clone, Debug)]
+struct Ping<C: TypeConfig> {
+    id: u16,
+    sent_at: Instant,
+    /// On a follower its size. On a leader the uncommitted bytes, which may all be ahead of it.
+    bytes: u64,
+    responders: BTreeSet<C::NodeId>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Comparison {
+    valid_until: Instant,
+    /// The size of the followers' pings, and the shortest of their times.
+    bytes: u64,
+    best: Option<Duration>,
+    /// Rises by the time of each ping that a follower clearly beats, and falls with each other ping.
+    late: Duration,
+}
+
+impl Comparison {
+    fn beats(self, bytes: u64, time: Duration) -> bool {
+        // A short time does not show that a link sustains its rate.
+        let best = self.best.map_or(f64::INFINITY, |best| best.as_secs_f64().max(FASTER_SECONDS));
+        is_clearly_faster(best * (bytes as f64 / self.bytes as f64).max(1.0), time.as_secs_f64())
+    }
+}
+
+impl<C: TypeConfig> Links<C> {
+    fn new(term: Term) -> Box<Self> {
+        Box::new(Self { term, pending: None, ping: None, comparison: None })
+    }
+
+    /// How long the leader's ping has waited, if a follower clearly beats that.
+    fn late_ping(&self, now: Instant) -> Option<Duration> {
+        let ping = self.ping.as_ref()?;
+        let time = now.saturating_duration_since(ping.sent_at);
+        self.comparison?.beats(ping.bytes, time).then_some(time)
+    }
+
+    fn end_leader_ping(&mut self, now: Instant, stall_timeout: Duration) {
+        let time = self.late_ping(now);
+        if let (Some(_), Some(Comparison { late, .. })) = (self.ping.take(), &mut self.comparison) {
+            *late = time.map_or(late.saturating_sub(stall_timeout / PERIODS), |time| *late + time);
+        }
+    }
+}
+
+impl<C: TypeConfig> Engine<C> {
+    /// Runs at each tick of a leader.
+    pub(in crate::engine) fn watch_links(&mut self, now: Instant) {
+        let (committed, last) = (self.log.committed(), self.log.last().index);
+        let bytes = self.log.sizes().between(committed, last);
+        // A driver that does not time its stores has no load control either.
+        let is_loaded = BYTES_MIN <= bytes && self.speeds.is_measured() && !self.is_witness();
+        let links = self.links.take().filter(|links| links.term == self.term);
+        let Some(mut links) = links.or_else(|| is_loaded.then(|| Links::new(self.term))) else { return };
+        links.comparison.take_if(|comparison| comparison.valid_until <= now);
+        // A ping that outlasts the commit of the entries before it was lost.
+        if links.pending.is_none_or(|(index, _)| index <= committed) {
+            links.end_leader_ping(now, self.config.stall_timeout());
+            links.pending = is_loaded.then_some((last, now));
+        }
+        if links.pending.is_some_and(|(_, since)| since + millis(self.config.election_timeout_ms) <= now) {
+            match &links.ping {
+                None if is_loaded => {
+                    links.ping = Some(Ping { bytes, ..self.send_ping(now, 0) });
+                    links.pending = Some((last, now));
+                }
+                Some(ping) if links.comparison.is_none() => {
+                    links.comparison = Some(self.ask_for_pings(now, ping.bytes));
+                }
+                _ => {}
+            }
+        }
+        self.links = Some(links).filter(|links| links.pending.is_some() || links.comparison.is_some());
+    }
+
+    fn ask_for_pings(&mut self, now: Instant, bytes: u64) -> Comparison {
+        let bytes = bytes.min(self.config.tuning.append_bytes_max).min(PING_BYTES_MAX);
+        let voters: Vec<_> = self.log.membership().full_voters().filter(|id| *id != self.id).collect();
+        voters.into_iter().for_each(|id| self.send(id, LinkSignal::Request { bytes }.body()));
+        let valid_until = now + self.config.stall_timeout() * VALID_TIMEOUTS;
+        Comparison { valid_until, bytes, best: None, late: Duration::ZERO }
+    }
+
+    /// It goes to all members, as entries do, because they may share one uplink.
+    fn send_ping(&mut self, now: Instant, bytes: u64) -> Ping<C> {
+        let id = self.next_id() as u16;
+        let peers: Vec<_> =
+            self.log.membership().nodes().keys().copied().filter(|id| *id != self.id).collect();
+        peers.into_iter().for_each(|peer| self.send(peer, LinkSignal::Ping { id, bytes }.body()));
+        Ping { id, sent_at: now, bytes, responders: [self.id].into() }
+    }
+
+    #[cold]
+    pub(in crate::engine) fn on_link_signal(&mut self, now: Instant, from: C::NodeId, signal: LinkSignal) {
+        self.links.take_if(|links| links.term != self.term);
+        self.dirty = self.dirty.max(Dirty::Outbox);
+        match signal {
+            LinkSignal::Ping { id, .. } => self.send(from, LinkSignal::Pong { id }.body()),
+            LinkSignal::Pong { id } => self.on_pong(now, from, id),
+            LinkSignal::Request { bytes } if self.leader() == Some(from) && bytes <= PING_BYTES_MAX => {
+                let ping = self.send_ping(now, bytes);
+                self.links.insert(Links::new(self.term)).ping = Some(ping);
+            }
+            LinkSignal::Request { .. } => {}
+            LinkSignal::Response { time } => {
+                if let Some(Links { comparison: Some(Comparison { best, .. }), .. }) =
+                    self.links.as_deref_mut()
+                {
+                    *best = Some(best.map_or(time, |best| best.min(time)));
+                }
+            }
+        }
+    }
+
+    fn on_pong(&mut self, now: Instant, from: C::NodeId, id: u16) {
+        let (Some(leader), Some(links)) = (self.leader(), &mut self.links) else { return };
+        let Some(ping) = links.ping.as_mut().filter(|ping| ping.id == id) else { return };
+        ping.responders.insert(from);
+        if !self.log.membership().is_quorum(|id| ping.responders.contains(&id)) {
+            return;
+        }
+        if leader == self.id {
+            links.end_leader_ping(now, self.config.stall_timeout());
+            links.pending = Some((self.log.last().index, now));
+        } else {
+            let time = now.saturating_duration_since(ping.sent_at);
+            self.links = None;
+            self.send(leader, LinkSignal::Response { time }.body());
+        }
+    }
+
+    /// For how long a follower's links have been clearly faster than this leader's. `None` without a measurement.
+    pub(in crate::engine) fn links_late_for(&self, now: Instant) -> Option<Duration> {
+        let links = self.links.as_deref().filter(|links| links.term == self.term)?;
+        let comparison = links.comparison.filter(|comparison| comparison.best.is_some())?;
+        Some(comparison.late + links.late_ping(now).unwrap_or_default())
+    }
+}
