@@ -16,6 +16,9 @@ use crate::types::{ClusterId, Index};
 /// The back-off before resending a snapshot or lost entries doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 4;
 
+/// The entries of a probe are often sent twice, because an earlier acknowledgement can end it.
+const PROBE_BYTES_MAX: u64 = 64 << 10;
+
 /// The leader's view of one peer's log and liveness.
 ///
 /// ```text
@@ -262,17 +265,16 @@ impl Progress {
     /// How many bytes of entries the next append may carry, or `None` if replication is paused.
     #[inline]
     pub(super) fn window_bytes(&self, now: Instant, config: &ValidConfig) -> Option<u64> {
-        let appends_max = match self.state {
-            ProgressState::Probe => 1,
-            ProgressState::Replicate => config.tuning.inflight_appends_max.min(self.window),
-            ProgressState::Snapshot { .. } => 0,
+        let bytes_max = config.tuning.append_bytes_max;
+        let (appends_max, bytes_max) = match self.state {
+            ProgressState::Probe => (1, bytes_max.min(PROBE_BYTES_MAX)),
+            ProgressState::Replicate => (config.tuning.inflight_appends_max.min(self.window), bytes_max),
+            ProgressState::Snapshot { .. } => return None,
         };
         let is_open = self.not_before.is_none_or(|time| time <= now)
             && self.inflight_appends() < appends_max
             && self.inflight.bytes < config.tuning.inflight_bytes_max;
-        is_open.then(|| {
-            config.tuning.append_bytes_max.min(config.tuning.inflight_bytes_max - self.inflight.bytes)
-        })
+        is_open.then(|| bytes_max.min(config.tuning.inflight_bytes_max - self.inflight.bytes))
     }
 
     /// Records an append up to `last`, sent in `round`. An empty one is not tracked while others are in flight.
@@ -362,7 +364,8 @@ impl Progress {
         }
         match self.state {
             // An earlier append was lost or reordered. Resend at once the first time, and back off if it recurs.
-            ProgressState::Replicate if rejected < self.next => {
+            // Each append starts where another ends, so a rejection at any other index predates the latest resend.
+            ProgressState::Replicate if self.inflight.appends.iter().any(|sent| sent.last == rejected) => {
                 if self.window == 1 {
                     self.back_off(now, retry_ms);
                 }
@@ -432,6 +435,19 @@ mod tests {
         progress.probe_from(12);
         assert!(progress.on_conflict(now, 11, RETRY_MS));
         assert!(!progress.on_conflict(now, 10, RETRY_MS), "the probe was for another index");
+    }
+
+    #[test]
+    fn one_loss_causes_one_resend_after_a_small_probe() {
+        let (now, mut progress) = (start(), replicating(5));
+        (6..=9).for_each(|last| progress.on_sent(last, 100, 1));
+        assert!(progress.on_conflict(now, 7, RETRY_MS));
+        progress.probe_from(7);
+        assert_eq!(progress.window_bytes(now, &ValidConfig::default()), Some(PROBE_BYTES_MAX));
+        progress.on_matched(6, 0);
+        progress.on_sent(9, 300, 1);
+        assert!(!progress.on_conflict(now, 8, RETRY_MS), "that append followed the lost one");
+        assert!(progress.on_conflict(now, 9, RETRY_MS), "the resend may be lost too");
     }
 
     #[test]
