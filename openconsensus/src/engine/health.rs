@@ -3,7 +3,8 @@
 //! A node is slow if its entries wait long between commit and apply, see [`apply_delay`], or if its peers
 //! have a clearly higher [`speed`]. Each follower [`report`]s that to the leader, which adds what it sees of
 //! the follower's link and log. The result is that peer's [`condition`], on which the
-//! [leadership policy](super::policy), membership changes and the zone rule all rest.
+//! [leadership policy](super::policy), membership changes and the zone rule all rest. A leader also compares
+//! its [`links`] with those of its followers.
 
 pub(super) mod apply_delay;
 pub(super) mod condition;

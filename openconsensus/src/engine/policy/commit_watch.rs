@@ -99,9 +99,9 @@ impl<C: TypeConfig> Engine<C> {
         let matched = leader.quorum_matched(&cx, Progress::matched);
         let reached = self.reached(now, matched);
         let trial = self.trial_timeout(now);
+        let link_factor = self.links_late_for(now).map_or(1, |_| COMPARED_CREDIT_FACTOR);
         // A trial may end before the comparison.
-        let is_compared = trial.is_some() || self.links_late_for(now).is_some();
-        let credit_factor = if is_compared { COMPARED_CREDIT_FACTOR } else { 1 };
+        let credit_factor = trial.map_or(link_factor, |_| COMPARED_CREDIT_FACTOR);
         let timeout = trial.unwrap_or_else(|| self.tolerance(now));
         let allowance = if self.is_witness() { Duration::ZERO } else { self.disk_allowance(now) };
         let Some((leader, cx)) = self.leading() else { return };
@@ -120,7 +120,7 @@ impl<C: TypeConfig> Engine<C> {
         watch.is_stalled =
             since + stall_timeout <= now && since + stall_timeout + next_append(matched) <= now;
         let blamed = if watch.is_stalled { waited } else { waited.saturating_sub(allowance) };
-        watch.is_late = timeout <= blamed && timeout + next_append(reached) <= blamed;
+        watch.is_late = timeout <= blamed && timeout + link_factor * next_append(reached) <= blamed;
         self.note_delay(now, waited);
     }
 

@@ -20,6 +20,9 @@ const SETTLED: Range<f64> = SLOW.start + 30.0..SLOW.end;
 /// decides the calls that come closer, even in runs whose window never fills.
 const TIMELY: f64 = 0.75;
 
+/// No quorum is healthy if even the best leader serves fewer of the calls than this.
+const HEALTHY_PERCENT: usize = 5;
+
 fn for_plans(draw: fn(&mut fastrand::Rng) -> Plan, check: fn(&Plan, &Outcome)) {
     for_seeds("cargo test -p openconsensus-tests --test driver useful_work -- --ignored", 1, |sim| {
         check_seed(sim, draw, check);
@@ -84,9 +87,11 @@ fn check_leadership(plan: &Plan, outcome: &Outcome) {
 fn check_against_best_leader(plan: &Plan, outcome: &Outcome) {
     let Some((1, speed)) = plan.slow_node else { return };
     let best = run(&Plan { slow_node: Some((plan.voters, speed)), ..*plan }, NodeOptions::default());
+    let offered = best.calls.iter().filter(|call| SETTLED.contains(&call.ended)).count();
     let (actual, best) = (outcome.successes(SETTLED), best.successes(SETTLED));
+    let has_healthy_quorum = offered * HEALTHY_PERCENT <= best * 100;
     assert!(
-        best <= 2 * actual,
+        best <= 2 * actual || !has_healthy_quorum,
         "a slow leader stays: {actual} calls succeed, {best} under another; {plan:.4?}"
     );
     let expected = if speed.bandwidth.is_some() {
@@ -140,4 +145,16 @@ fn thin_links_of_one_node_leave_half_of_what_the_best_leader_serves() {
 #[ignore = "needs a long run"]
 fn overload_leaves_most_of_the_capacity_useful() {
     for_plans(Plan::overloaded, check_capacity);
+}
+
+/// These seeds have heavy tails of fsync, links that overflow, or a stall on all nodes.
+#[test]
+#[ignore = "needs a long run"]
+fn leadership_stays_among_equal_nodes_whose_times_vary_widely() {
+    for seed in [940_248, 1_000_133] {
+        check_seed(&Sim::new(seed), Plan::equally_slow, |_, _| {});
+    }
+    for seed in [910_032, 940_004, 940_084, 960_055, 1_000_082] {
+        check_seed(&Sim::new(seed), Plan::overloaded, check_capacity);
+    }
 }

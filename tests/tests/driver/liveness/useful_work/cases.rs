@@ -69,6 +69,16 @@ fn slow_leader_hands_over_although_every_fsync_outlasts_the_election_timeout() {
 }
 
 #[test]
+fn leader_gives_way_only_if_its_links_are_thinner_than_the_others() {
+    let plan = Plan { burst: 4, bytes: 40_000, ..PLAN };
+    let slow_node = Some((1, Speed { bandwidth: Some(300_000.0), ..FAST }));
+    let outcome = check(Plan { slow_node, ..plan }, SETTLED.start, 2);
+    assert_eq!(outcome.faults, [(1, HealthFault::CommitSlow)].into());
+    let leaders = run(&Plan { bandwidth: 300_000.0, ..plan }, NodeOptions::default()).leaders;
+    assert_eq!(leaders.len(), 1, "{leaders:?}");
+}
+
+#[test]
 fn bursts_through_a_follower_succeed_again_after_a_stall() {
     let stall = Some(Stall { at: 5.0, time: 2.5, is_of_log: true, node: None });
     let bursts = Plan { burst: 200, period: 1.0, timeout: 2.0, route: Route::Follower, ..PLAN };
