@@ -11,6 +11,7 @@ pub(super) mod decision;
 use std::time::Instant;
 
 use crate::health::HealthFault;
+use crate::health::condition::Lag;
 use crate::message::Body;
 use crate::types::TypeConfig;
 
@@ -93,11 +94,18 @@ impl<C: TypeConfig> Engine<C> {
     /// snapshot would occupy the links of any leader.
     fn link_trouble(&self, view: View<'_, C>) -> Option<Trouble> {
         let gets_snapshot =
-            |id| view.condition(id).is_some_and(|peer| peer.is_reachable() && peer.needs_snapshot());
+            |id| view.condition(id).is_some_and(|peer| peer.is_reachable() && peer.lag == Lag::Snapshot);
         let is_late = self.links_late_for(view.now)? >= self.tolerance(view.now)
             && view.has_quorum_elsewhere()
             && !view.leader.peers.iter().any(|(id, _)| gets_snapshot(*id));
         is_late.then_some(Trouble::CommitLate { is_stalled: false })
+    }
+
+    fn heir_with_faster_links(&self, view: View<'_, C>, trouble: Trouble) -> Option<C::NodeId> {
+        let id = self.fastest_links()?.follower;
+        let is_able = view.condition(id).is_some_and(|peer| peer.may_win() && peer.is_healthy());
+        (is_able && matches!(trouble, Trouble::CommitLate { .. }) && self.setbacks(view.now) == 0)
+            .then_some(id)
     }
 
     /// A leader that still commits stays if the others are as slow, or could not elect a successor.
@@ -166,6 +174,7 @@ impl<C: TypeConfig> Engine<C> {
                 }
             }
             Decision::StepDown(trouble, heir) => {
+                let heir = self.heir_with_faster_links(view, trouble).or(heir);
                 self.record_departure(now, trouble, claimant, heir);
                 if let (Some(heir), Some((leader, mut cx))) = (heir, self.leading()) {
                     leader.send_timeout_now(&mut cx, heir);

@@ -7,9 +7,14 @@ use super::HORIZON;
 /// Callers cannot wait if they abandon one write for this many that complete.
 const COMPLETED_PER_ABANDONED: u64 = 4;
 
-/// How many writes have ended in each way. Only differences count.
+/// While no write completes, the same holds for this many that wait.
+const WAITING_PER_ABANDONED: u64 = 64;
+
+/// How many writes wait, and how many have ended in each way.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Calls {
+    /// They are in the queue now.
+    pub waiting: u64,
     /// They have a response.
     pub completed: u64,
     /// Their callers have stopped waiting.
@@ -59,8 +64,12 @@ impl Overload {
         if since + HORIZON <= now {
             let (completed, abandoned) =
                 (calls.completed - before.completed, calls.abandoned - before.abandoned);
+            let is_common = match completed {
+                0 => calls.waiting <= abandoned * WAITING_PER_ABANDONED,
+                _ => completed <= abandoned * COMPLETED_PER_ABANDONED,
+            };
             // One abandoned write is an ordinary cancellation.
-            self.loses_callers |= 1 < abandoned && completed <= abandoned * COMPLETED_PER_ABANDONED;
+            self.loses_callers |= 1 < abandoned && is_common;
             (self.start, self.is_lasting) = (Some((now, calls)), true);
         }
         Self { busy_at: now, ..self }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
+use crate::engine::PingLimit;
 use crate::message::{Between, Message};
 use crate::sync::lock;
 use crate::types::{GroupId, Recipient, TypeConfig};
@@ -19,6 +20,7 @@ pub(crate) struct HostState<C: TypeConfig> {
     pub(crate) stalled: Mutex<BTreeSet<GroupId>>,
     /// The log that the groups hold for slow peers and state machines.
     pub(crate) held_log_bytes: Arc<AtomicU64>,
+    pub(crate) ping_limit: Arc<PingLimit>,
 }
 
 /// A hosted node's id and group, and the state of its host.
@@ -35,6 +37,7 @@ impl<C: TypeConfig> HostState<C> {
             watchers: Watchers::default(),
             stalled: Mutex::default(),
             held_log_bytes: Arc::default(),
+            ping_limit: Arc::default(),
         })
     }
 

@@ -46,6 +46,8 @@ impl<C: TypeConfig> Replica<C> {
         if !self.has_writes && self.overload.is_none() {
             return None;
         }
+        // The writes that a former leader lost would fill the window until their deadlines.
+        self.pending.drop_outdated(self.engine.applied());
         self.overload = self.shared.writes.update(now, self.write_limit(now));
         self.window.call.is_needed |= self.overload.is_some_and(Overload::is_lasting);
         self.overload.map(|_| now + RESOLUTION)

@@ -5,10 +5,12 @@
 //! which needs no fsync. If that waits too, each follower times a ping with as many bytes as those entries.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::engine::{Dirty, Engine, millis};
 use crate::message::signal::LinkSignal;
+use crate::sync::lock;
 use crate::types::{Index, Term, TypeConfig};
 
 use super::speed::{FASTER_SECONDS, PERIODS, VALID_TIMEOUTS, is_clearly_faster};
@@ -17,13 +19,29 @@ use super::speed::{FASTER_SECONDS, PERIODS, VALID_TIMEOUTS, is_clearly_faster};
 const BYTES_MIN: u64 = 16 << 10;
 const PING_BYTES_MAX: u64 = 256 << 10;
 
+/// The earliest time for the next comparison on a host. Its groups share their links, so their pings would add up,
+/// and their leaders would all step down at once.
+#[derive(Debug, Default)]
+pub(crate) struct PingLimit(Mutex<Option<Instant>>);
+
+impl PingLimit {
+    fn admits(&self, now: Instant, interval: Duration) -> bool {
+        let mut next = lock(&self.0);
+        let is_due = *next <= Some(now);
+        if is_due {
+            *next = Some(now + interval);
+        }
+        is_due
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Links<C: TypeConfig> {
     term: Term,
     /// On a leader, an entry that has waited for its commit since then.
     pending: Option<(Index, Instant)>,
     ping: Option<Ping<C>>,
-    comparison: Option<Comparison>,
+    comparison: Option<Comparison<C::NodeId>>,
 }
 
 /// A ping in flight. It ends when a quorum has responded.
@@ -37,19 +55,28 @@ struct Ping<C: TypeConfig> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Comparison {
-    valid_until: Instant,
-    /// The size of the followers' pings, and the shortest of their times.
-    bytes: u64,
-    best: Option<Duration>,
+struct Comparison<I> {
+    /// It stays valid for one more stall timeout, so that a renewal leaves no gap.
+    renew_at: Instant,
+    /// The size of the followers' pings, until the first of them responds.
+    requested: Option<u64>,
+    best: Option<Measurement<I>>,
     /// Rises by the time of each ping that a follower clearly beats, and falls with each other ping.
     late: Duration,
 }
 
-impl Comparison {
+/// A ping of the follower with the fastest links.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::engine) struct Measurement<I> {
+    pub(in crate::engine) follower: I,
+    pub(in crate::engine) bytes: u64,
+    pub(in crate::engine) time: Duration,
+}
+
+impl<I> Measurement<I> {
     fn beats(self, bytes: u64, time: Duration) -> bool {
         // A short time does not show that a link sustains its rate.
-        let best = self.best.map_or(f64::INFINITY, |best| best.as_secs_f64().max(FASTER_SECONDS));
+        let best = self.time.as_secs_f64().max(FASTER_SECONDS);
         is_clearly_faster(best * (bytes as f64 / self.bytes as f64).max(1.0), time.as_secs_f64())
     }
 }
@@ -63,7 +90,7 @@ impl<C: TypeConfig> Links<C> {
     fn late_ping(&self, now: Instant) -> Option<Duration> {
         let ping = self.ping.as_ref()?;
         let time = now.saturating_duration_since(ping.sent_at);
-        self.comparison?.beats(ping.bytes, time).then_some(time)
+        self.comparison?.best?.beats(ping.bytes, time).then_some(time)
     }
 
     fn end_leader_ping(&mut self, now: Instant, stall_timeout: Duration) {
@@ -75,6 +102,10 @@ impl<C: TypeConfig> Links<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
+    pub(crate) fn limit_pings(&mut self, limit: Option<Arc<PingLimit>>) {
+        self.ping_limit = limit;
+    }
+
     /// Runs at each tick of a leader.
     pub(in crate::engine) fn watch_links(&mut self, now: Instant) {
         let (committed, last) = (self.log.committed(), self.log.last().index);
@@ -83,7 +114,7 @@ impl<C: TypeConfig> Engine<C> {
         let is_loaded = BYTES_MIN <= bytes && self.speeds.is_measured() && !self.is_witness();
         let links = self.links.take().filter(|links| links.term == self.term);
         let Some(mut links) = links.or_else(|| is_loaded.then(|| Links::new(self.term))) else { return };
-        links.comparison.take_if(|comparison| comparison.valid_until <= now);
+        links.comparison.take_if(|comparison| comparison.renew_at + self.config.stall_timeout() <= now);
         // A ping that outlasts the commit of the entries before it was lost.
         if links.pending.is_none_or(|(index, _)| index <= committed) {
             links.end_leader_ping(now, self.config.stall_timeout());
@@ -95,8 +126,8 @@ impl<C: TypeConfig> Engine<C> {
                     links.ping = Some(Ping { bytes, ..self.send_ping(now, 0) });
                     links.pending = Some((last, now));
                 }
-                Some(ping) if links.comparison.is_none() => {
-                    links.comparison = Some(self.ask_for_pings(now, ping.bytes));
+                Some(ping) if links.comparison.is_none_or(|comparison| comparison.renew_at <= now) => {
+                    self.ask_for_pings(now, ping.bytes, &mut links.comparison);
                 }
                 _ => {}
             }
@@ -104,12 +135,17 @@ impl<C: TypeConfig> Engine<C> {
         self.links = Some(links).filter(|links| links.pending.is_some() || links.comparison.is_some());
     }
 
-    fn ask_for_pings(&mut self, now: Instant, bytes: u64) -> Comparison {
+    fn ask_for_pings(&mut self, now: Instant, bytes: u64, comparison: &mut Option<Comparison<C::NodeId>>) {
+        if self.ping_limit.as_ref().is_some_and(|limit| !limit.admits(now, self.config.stall_timeout())) {
+            return;
+        }
         let bytes = bytes.min(self.config.tuning.append_bytes_max).min(PING_BYTES_MAX);
         let voters: Vec<_> = self.log.membership().full_voters().filter(|id| *id != self.id).collect();
         voters.into_iter().for_each(|id| self.send(id, LinkSignal::Request { bytes }.body()));
-        let valid_until = now + self.config.stall_timeout() * VALID_TIMEOUTS;
-        Comparison { valid_until, bytes, best: None, late: Duration::ZERO }
+        let renew_at = now + self.config.stall_timeout() * VALID_TIMEOUTS;
+        let (best, late) =
+            comparison.filter(|it| it.requested.is_none()).map(|it| (it.best, it.late)).unwrap_or_default();
+        *comparison = Some(Comparison { renew_at, requested: Some(bytes), best, late });
     }
 
     /// It goes to all members, as entries do, because they may share one uplink.
@@ -134,10 +170,10 @@ impl<C: TypeConfig> Engine<C> {
             }
             LinkSignal::Request { .. } => {}
             LinkSignal::Response { time } => {
-                if let Some(Links { comparison: Some(Comparison { best, .. }), .. }) =
-                    self.links.as_deref_mut()
+                if let Some(Links { comparison: Some(comparison), .. }) = self.links.as_deref_mut()
+                    && let Some(bytes) = comparison.requested.take()
                 {
-                    *best = Some(best.map_or(time, |best| best.min(time)));
+                    comparison.best = Some(Measurement { follower: from, bytes, time });
                 }
             }
         }
@@ -158,6 +194,10 @@ impl<C: TypeConfig> Engine<C> {
             self.links = None;
             self.send(leader, LinkSignal::Response { time }.body());
         }
+    }
+
+    pub(in crate::engine) fn fastest_links(&self) -> Option<Measurement<C::NodeId>> {
+        self.links.as_deref().filter(|links| links.term == self.term)?.comparison?.best
     }
 
     /// For how long a follower's links have been clearly faster than this leader's. `None` without a measurement.

@@ -98,6 +98,8 @@ struct Record {
     score: u32,
     /// Set at the highest score, and cleared at the lowest.
     is_slow: bool,
+    /// Some peers' speeds were known at the end of that period, and none was clearly higher.
+    kept_pace: bool,
 }
 
 impl Record {
@@ -219,7 +221,9 @@ impl<C: TypeConfig> Engine<C> {
         let speeds = self.log.membership().full_voters().filter_map(|id| Some(peers.get(&id)?.0));
         let record = if matches!(store, Store::Log) { log } else { &mut *machine };
         (record.amount, record.time) = (amount, time);
-        record.count(store, speeds.map(periods).max().unwrap_or(0));
+        let periods = speeds.map(periods).max();
+        record.kept_pace = periods == Some(0);
+        record.count(store, periods.unwrap_or(0));
         let needs_fixed_time = 0 < machine.score;
         if asks {
             self.ask_for_speeds(needs_fixed_time);
@@ -265,7 +269,8 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn keeps_pace(&self, now: Instant, fault: HealthFault) -> bool {
         self.speeds.comparison(now).is_some_and(|it| {
             let is_no_faster = |(speed, _): &(Speed, _)| {
-                !is_clearly_faster(speed.of_apply(it.machine.amount), it.machine.time)
+                // Since then the peer may have moved on to cheaper commands.
+                it.machine.kept_pace || !is_clearly_faster(speed.of_apply(it.machine.amount), it.machine.time)
             };
             let mut others = self.log.membership().full_voters().filter(|id| *id != self.id);
             // One long fsync proves nothing.

@@ -123,7 +123,8 @@ impl<C: TypeConfig> Engine<C> {
     /// A delay of commits or applies that only overload excuses renews that suspicion.
     pub(super) fn note_delay(&mut self, now: Instant, commit_delay: Duration) {
         let delay = commit_delay.max(self.apply_delay.current(now));
-        if (self.config.stall_timeout() <= delay || self.speeds.fault(now).is_some())
+        let is_outpaced = self.speeds.fault(now).is_some() || Some(Duration::ZERO) < self.links_late_for(now);
+        if (self.config.stall_timeout() <= delay || is_outpaced)
             && self.suspects_overload(now)
             && let Role::Leader(leader) = &mut self.role
         {

@@ -12,9 +12,9 @@ use super::decision::{Trouble, after_witness};
 /// The slowest assumed transfer rate, about 1 MiB/s. The time that entries take at this rate does not count as a delay.
 const SLOWEST_BYTES_PER_MS: u64 = 1 << 10;
 
-/// Once the links have been compared with a follower's, the watch only looks for broken ones. It then assumes a
-/// rate that is this many times lower.
-const COMPARED_CREDIT_FACTOR: u32 = 8;
+/// If no follower's links have twice that rate, the watch only looks for broken links. It then assumes a rate that
+/// is this many times lower.
+const THIN_CREDIT_FACTOR: u32 = 8;
 
 /// How many entries are timed at once, at equal intervals across the timeout.
 const SAMPLES_MAX: u32 = 8;
@@ -99,14 +99,15 @@ impl<C: TypeConfig> Engine<C> {
         let matched = leader.quorum_matched(&cx, Progress::matched);
         let reached = self.reached(now, matched);
         let trial = self.trial_timeout(now);
-        let link_factor = self.links_late_for(now).map_or(1, |_| COMPARED_CREDIT_FACTOR);
+        let time_of = |bytes| millis(bytes / SLOWEST_BYTES_PER_MS);
+        let all_are_thin = self.fastest_links().is_some_and(|best| time_of(best.bytes / 2) <= best.time);
+        let link_factor = if all_are_thin { THIN_CREDIT_FACTOR } else { 1 };
         // A trial may end before the comparison.
-        let credit_factor = trial.map_or(link_factor, |_| COMPARED_CREDIT_FACTOR);
+        let credit_factor = trial.map_or(link_factor, |_| THIN_CREDIT_FACTOR);
         let timeout = trial.unwrap_or_else(|| self.tolerance(now));
         let allowance = if self.is_witness() { Duration::ZERO } else { self.disk_allowance(now) };
         let Some((leader, cx)) = self.leading() else { return };
         let (watch, append_bytes_max) = (&mut leader.commit_watch, cx.config.tuning.append_bytes_max);
-        let time_of = |bytes| millis(bytes / SLOWEST_BYTES_PER_MS);
         // A large entry is acknowledged only once all of it has arrived.
         let next_append = |after: Index| {
             let unread = || append_bytes_max.min(cx.log.sizes().between(after, last));

@@ -39,6 +39,7 @@ impl State {
             _ if self.length < 1.0 => Usage::Busy,
             _ => Usage::Full,
         };
+        self.calls.waiting = self.writes as u64;
         self.overload = Overload::next(self.overload, now.into_std(), usage, self.calls);
     }
 }

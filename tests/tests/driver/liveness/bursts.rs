@@ -319,6 +319,24 @@ fn sudden_burst_on_a_fast_cluster_is_not_rejected() {
     });
 }
 
+#[test]
+fn few_cancellations_in_a_stall_reject_no_other_caller() {
+    with_defaults(async |fleet| {
+        let leader = fleet.bootstrap(1, &VOTERS).await;
+        let store = fleet.replica(1, 1).unwrap().apply_faults;
+        store.stall();
+        let cancel = async {
+            fleet.world.let_pass(ms(700)).await;
+            let impatient = join_all((0..3).map(|_| leader.write(1)));
+            futures::future::select(Box::pin(impatient), Box::pin(fleet.world.let_pass(ms(10)))).await;
+            fleet.world.let_pass(ms(1500)).await;
+            store.release();
+        };
+        let (results, ()) = join(join_all((0..1000).map(|_| leader.write(1))), cancel).await;
+        assert!(results.iter().all(Result::is_ok));
+    });
+}
+
 /// Callers that wait for their responses cannot build a backlog. They all call again when the stall ends.
 #[test]
 fn stall_after_prompt_writes_rejects_no_closed_loop_caller() {

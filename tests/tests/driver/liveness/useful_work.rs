@@ -78,7 +78,7 @@ fn check_rejections(plan: &Plan, outcome: &Outcome) {
 
 fn check_leadership(plan: &Plan, outcome: &Outcome) {
     let (leaders, slow) = (&outcome.leaders, plan.slow_node.map(|(id, _)| id));
-    let changes_max = usize::from(slow == Some(1));
+    let changes_max = usize::from(slow == Some(1) || plan.leaves_leader_behind());
     // The repair reaches each node only with its next call, so they are no longer equal then.
     let count = leaders.iter().filter(|(.., since)| *since < SLOW.end).count();
     assert!(count <= 1 + changes_max, "leadership moves: {leaders:.1?}; {plan:.4?}");
@@ -103,7 +103,7 @@ fn check_against_best_leader(plan: &Plan, outcome: &Outcome) {
     };
     let is_named = expected.iter().any(|fault| outcome.faults.contains(&(1, *fault)));
     assert!(
-        is_named || outcome.leaders.len() == 1,
+        is_named || outcome.leaders.len() == 1 || plan.leaves_leader_behind(),
         "a slow node is silent: {:?}; {plan:.4?}",
         outcome.faults
     );
@@ -147,13 +147,14 @@ fn overload_leaves_most_of_the_capacity_useful() {
     for_plans(Plan::overloaded, check_capacity);
 }
 
-/// These seeds have heavy tails of fsync, links that overflow, or a stall on all nodes.
+/// These seeds have heavy tails of fsync, links that overflow, rare costly commands, or a stall on all nodes.
 #[test]
 #[ignore = "needs a long run"]
 fn leadership_stays_among_equal_nodes_whose_times_vary_widely() {
     for seed in [940_248, 1_000_133] {
         check_seed(&Sim::new(seed), Plan::equally_slow, |_, _| {});
     }
+    check_seed(&Sim::new(1_100_089), Plan::one_slow, check_against_best_leader);
     for seed in [910_032, 940_004, 940_084, 960_055, 1_000_082] {
         check_seed(&Sim::new(seed), Plan::overloaded, check_capacity);
     }

@@ -27,7 +27,11 @@ impl<C: TypeConfig> WriteQueue<C> {
     pub(crate) fn update(&self, now: Instant, limit: Limit) -> Option<Overload> {
         let mut state = lock(&self.state);
         self.set_window(&mut state, limit);
-        let calls = Calls { completed: self.completed.load(Ordering::Acquire), abandoned: state.abandoned };
+        let calls = Calls {
+            waiting: state.queued.commands,
+            completed: self.completed.load(Ordering::Acquire),
+            abandoned: state.abandoned,
+        };
         let was_shedding = state.overload.is_some_and(Overload::loses_callers);
         state.overload = Overload::next(state.overload, now, self.usage(&state), calls);
         let overload = state.overload?;

@@ -79,6 +79,13 @@ fn leader_gives_way_only_if_its_links_are_thinner_than_the_others() {
 }
 
 #[test]
+fn writes_that_a_former_leader_lost_leave_the_window() {
+    let slow_node = Some((1, Speed { bandwidth: Some(365_000.0), ..FAST }));
+    let bursts = Plan { burst: 122, period: 1.57, bytes: 24_500, timeout: 1.3, ..PLAN };
+    check(Plan { slow_node, route: Route::Follower, ..bursts }, 9.0, 2);
+}
+
+#[test]
 fn bursts_through_a_follower_succeed_again_after_a_stall() {
     let stall = Some(Stall { at: 5.0, time: 2.5, is_of_log: true, node: None });
     let bursts = Plan { burst: 200, period: 1.0, timeout: 2.0, route: Route::Follower, ..PLAN };

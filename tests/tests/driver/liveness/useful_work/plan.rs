@@ -179,6 +179,13 @@ impl Plan {
         (0..4).map(move |_| Self { seed: random.u64(..), ..self })
     }
 
+    /// Whether only the leader's `apply` stalls, for so long and under such a load that its delay may reach the
+    /// stall timeout. It is then slower than the others.
+    pub(super) fn leaves_leader_behind(&self) -> bool {
+        let is_long = |stall: Stall| stall.node == Some(1) && !stall.is_of_log && 2.0 <= stall.time;
+        self.stall.is_some_and(is_long) && 1.0 <= self.speed.command * self.rate()
+    }
+
     /// The most load that the callers offer, in ordinary commands per second.
     fn rate(&self) -> f64 {
         let weight = if self.has_mixed_sizes { 2.0 - 1.0 / RARE as f64 } else { 1.0 };
