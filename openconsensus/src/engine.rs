@@ -64,7 +64,6 @@ use fingerprint::fingerprint;
 use forward::Forwarded;
 use health::apply_delay::ApplyDelay;
 use health::links::Links;
-pub(crate) use health::links::PingLimit;
 use health::report::SentReport;
 use health::speed::Speeds;
 pub(crate) use health::speed::{Period, Store};
@@ -118,7 +117,6 @@ pub struct Engine<C: TypeConfig> {
     apply_delay: ApplyDelay,
     speeds: Speeds<C>,
     links: Option<Box<Links<C>>>,
-    ping_limit: Option<std::sync::Arc<PingLimit>>,
     sent_report: SentReport,
     /// See [`Input::DiskFull`].
     is_disk_full: bool,
@@ -178,7 +176,7 @@ fingerprint! { Engine<C> {
     // health report may be lost, so it does not matter when the next one is due. Live peers only lengthen an election timeout,
     // and former leaders only choose among transfers that are all safe.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, sent_report, live_peers, former_leaders, speeds, links, ping_limit, defers_applies
+        schemas, codecs, sent_report, live_peers, former_leaders, speeds, links, defers_applies
 } }
 
 /// Why the driver should queue writes for now.
@@ -255,7 +253,6 @@ impl<C: TypeConfig> Engine<C> {
             apply_delay: ApplyDelay::default(),
             speeds: Speeds::default(),
             links: None,
-            ping_limit: None,
             sent_report: SentReport::none(now),
             is_disk_full: false,
             rehearsal: None,

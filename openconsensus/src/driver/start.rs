@@ -156,7 +156,6 @@ async fn start<C: TypeConfig>(
     engine.restore_log_sizes(&sizes);
     engine.restore_snapshot_size(snapshot_bytes);
     engine.enforce_schemas();
-    engine.limit_pings(context.as_ref().map(|context| context.host_state.ping_limit.clone()));
     let host_held = context.as_ref().map(|context| context.host_state.held_log_bytes.clone());
     let log_hold = LogHold::new(host_held, log.free_space());
     engine.limit_held_bytes(log_hold.bytes_max(&config));

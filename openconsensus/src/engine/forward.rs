@@ -10,7 +10,7 @@ use crate::entries::Entries;
 use crate::error::{ChangeMembershipError, JoinError};
 use crate::message::signal::Signal;
 use crate::message::{Body, WriteAnswer};
-use crate::types::{Commands, Condition, Term, TypeConfig};
+use crate::types::{Commands, Condition, LogId, Term, TypeConfig};
 
 /// A request that was forwarded to the leader of `term`, and awaits its response.
 #[derive(Clone, Debug)]
@@ -147,6 +147,13 @@ impl<C: TypeConfig> Engine<C> {
         if let Some(request) = self.take_forwarded(forwarded.number) {
             self.reply(request, reply);
         }
+    }
+
+    /// An entry of `term` that can never be committed, nor any after it, because an entry of a later term has been
+    /// applied at its index.
+    pub(crate) fn superseded_entry(&self, term: Term) -> Option<LogId> {
+        let applied = self.log.applied();
+        (term < applied.term).then_some(LogId { term, ..applied })
     }
 
     /// Expires the forwarded requests whose term has ended or whose deadline has passed.

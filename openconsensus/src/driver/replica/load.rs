@@ -47,10 +47,20 @@ impl<C: TypeConfig> Replica<C> {
             return None;
         }
         // The writes that a former leader lost would fill the window until their deadlines.
-        self.pending.drop_outdated(self.engine.applied());
+        if let Some(entry) = self.pending.oldest_term().and_then(|term| self.engine.superseded_entry(term)) {
+            self.pending.superseded(entry);
+        }
         self.overload = self.shared.writes.update(now, self.write_limit(now));
         self.window.call.is_needed |= self.overload.is_some_and(Overload::is_lasting);
         self.overload.map(|_| now + RESOLUTION)
+    }
+
+    #[inline(never)]
+    pub(super) fn compare_links(&mut self, now: Instant) {
+        let (host, interval) = (self.hosted.as_ref(), self.engine.config().stall_timeout());
+        self.engine.compare_links(now, || {
+            host.is_none_or(|(context, _)| context.host_state.permits_link_comparison(now, interval))
+        });
     }
 
     /// The most entries for the call of `apply` that begins now.

@@ -100,13 +100,9 @@ impl<C: TypeConfig> Pending<C> {
         self.leading.retain(Responder::is_pending);
     }
 
-    /// Terms never decrease along a log, so no entry of an earlier term can follow the `applied` one. Fails such
-    /// writes, one term per call.
-    pub(crate) fn drop_outdated(&mut self, applied: LogId) {
-        let oldest = self.orphans.first().map(|(responder, _)| responder.entry().term);
-        if let Some(term) = oldest.filter(|term| *term < applied.term) {
-            self.superseded(LogId { term, ..applied });
-        }
+    /// The term of the orphan that has waited longest.
+    pub(crate) fn oldest_term(&self) -> Option<Term> {
+        self.orphans.first().map(|(responder, _)| responder.entry().term)
     }
 
     /// Fails the writes up to `last`, whose entries a snapshot has replaced. The snapshot does not show whether it

@@ -5,12 +5,11 @@
 //! which needs no fsync. If that waits too, each follower times a ping with as many bytes as those entries.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::config::ValidConfig;
 use crate::engine::{Dirty, Engine, millis};
 use crate::message::signal::LinkSignal;
-use crate::sync::lock;
 use crate::types::{Index, Term, TypeConfig};
 
 use super::speed::{FASTER_SECONDS, PERIODS, VALID_TIMEOUTS, is_clearly_faster};
@@ -18,22 +17,6 @@ use super::speed::{FASTER_SECONDS, PERIODS, VALID_TIMEOUTS, is_clearly_faster};
 /// Fewer bytes show the length of a link, and not its bandwidth.
 const BYTES_MIN: u64 = 16 << 10;
 const PING_BYTES_MAX: u64 = 256 << 10;
-
-/// The earliest time for the next comparison on a host. Its groups share their links, so their pings would add up,
-/// and their leaders would all step down at once.
-#[derive(Debug, Default)]
-pub(crate) struct PingLimit(Mutex<Option<Instant>>);
-
-impl PingLimit {
-    fn admits(&self, now: Instant, interval: Duration) -> bool {
-        let mut next = lock(&self.0);
-        let is_due = *next <= Some(now);
-        if is_due {
-            *next = Some(now + interval);
-        }
-        is_due
-    }
-}
 
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Links<C: TypeConfig> {
@@ -86,6 +69,10 @@ impl<C: TypeConfig> Links<C> {
         Box::new(Self { term, pending: None, ping: None, comparison: None })
     }
 
+    fn is_overdue(&self, now: Instant, config: &ValidConfig) -> bool {
+        self.pending.is_some_and(|(_, since)| since + millis(config.election_timeout_ms) <= now)
+    }
+
     /// How long the leader's ping has waited, if a follower clearly beats that.
     fn late_ping(&self, now: Instant) -> Option<Duration> {
         let ping = self.ping.as_ref()?;
@@ -102,10 +89,6 @@ impl<C: TypeConfig> Links<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    pub(crate) fn limit_pings(&mut self, limit: Option<Arc<PingLimit>>) {
-        self.ping_limit = limit;
-    }
-
     /// Runs at each tick of a leader.
     pub(in crate::engine) fn watch_links(&mut self, now: Instant) {
         let (committed, last) = (self.log.committed(), self.log.last().index);
@@ -120,32 +103,28 @@ impl<C: TypeConfig> Engine<C> {
             links.end_leader_ping(now, self.config.stall_timeout());
             links.pending = is_loaded.then_some((last, now));
         }
-        if links.pending.is_some_and(|(_, since)| since + millis(self.config.election_timeout_ms) <= now) {
-            match &links.ping {
-                None if is_loaded => {
-                    links.ping = Some(Ping { bytes, ..self.send_ping(now, 0) });
-                    links.pending = Some((last, now));
-                }
-                Some(ping) if links.comparison.is_none_or(|comparison| comparison.renew_at <= now) => {
-                    self.ask_for_pings(now, ping.bytes, &mut links.comparison);
-                }
-                _ => {}
-            }
+        if is_loaded && links.ping.is_none() && links.is_overdue(now, &self.config) {
+            links.ping = Some(Ping { bytes, ..self.send_ping(now, 0) });
+            links.pending = Some((last, now));
         }
         self.links = Some(links).filter(|links| links.pending.is_some() || links.comparison.is_some());
     }
 
-    fn ask_for_pings(&mut self, now: Instant, bytes: u64, comparison: &mut Option<Comparison<C::NodeId>>) {
-        if self.ping_limit.as_ref().is_some_and(|limit| !limit.admits(now, self.config.stall_timeout())) {
-            return;
-        }
-        let bytes = bytes.min(self.config.tuning.append_bytes_max).min(PING_BYTES_MAX);
+    /// Asks the followers to time their pings, if this leader's is overdue and the driver `permits` it.
+    pub(crate) fn compare_links(&mut self, now: Instant, permits: impl FnOnce() -> bool) {
+        let term = self.leading_term();
+        let Some(links) = self.links.as_deref_mut().filter(|links| Some(links.term) == term) else { return };
+        let is_due =
+            links.is_overdue(now, &self.config) && links.comparison.is_none_or(|it| it.renew_at <= now);
+        let Some(ping) = links.ping.as_ref().filter(|_| is_due && permits()) else { return };
+        let bytes = ping.bytes.min(self.config.tuning.append_bytes_max).min(PING_BYTES_MAX);
+        let renew_at = now + self.config.stall_timeout() * VALID_TIMEOUTS;
+        let previous = links.comparison.filter(|it| it.requested.is_none());
+        let (best, late) = previous.map(|it| (it.best, it.late)).unwrap_or_default();
+        links.comparison = Some(Comparison { renew_at, requested: Some(bytes), best, late });
         let voters: Vec<_> = self.log.membership().full_voters().filter(|id| *id != self.id).collect();
         voters.into_iter().for_each(|id| self.send(id, LinkSignal::Request { bytes }.body()));
-        let renew_at = now + self.config.stall_timeout() * VALID_TIMEOUTS;
-        let (best, late) =
-            comparison.filter(|it| it.requested.is_none()).map(|it| (it.best, it.late)).unwrap_or_default();
-        *comparison = Some(Comparison { renew_at, requested: Some(bytes), best, late });
+        self.dirty = self.dirty.max(Dirty::Outbox);
     }
 
     /// It goes to all members, as entries do, because they may share one uplink.

@@ -328,7 +328,7 @@ fn few_cancellations_in_a_stall_reject_no_other_caller() {
         let cancel = async {
             fleet.world.let_pass(ms(700)).await;
             let impatient = join_all((0..3).map(|_| leader.write(1)));
-            futures::future::select(Box::pin(impatient), Box::pin(fleet.world.let_pass(ms(10)))).await;
+            select(Box::pin(impatient), Box::pin(fleet.world.let_pass(ms(10)))).await;
             fleet.world.let_pass(ms(1500)).await;
             store.release();
         };
