@@ -37,6 +37,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use openconsensus_network_grpc::Services;
+use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 
 use crate::http::Telling;
@@ -50,6 +51,9 @@ pub use leader::Leader;
 
 /// How long a stopping leader tries to transfer leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a stopping node waits for the queries that still run.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A program that runs nodes. Every [`Application`](crate::Application) is one. Implement it yourself only for a gRPC protocol that
 /// replaces the typed client.
@@ -70,6 +74,7 @@ pub type Types<P> = <<P as Service>::Store as Store>::Types;
 /// A running node. It dereferences to its [`NodeHandle`].
 ///
 /// Call [`shutdown`](Self::shutdown) to stop it. Dropping it closes its ports and ends its tasks, without a leadership transfer.
+/// A [`NodeHandle`] does not keep it running.
 #[must_use = "the node stops when this is dropped"]
 pub struct Node<P: Service> {
     handle: NodeHandle<P>,
@@ -117,6 +122,7 @@ impl<P: Service> Node<P> {
     }
 
     /// Transfers leadership if this node leads, responds to pending calls, closes the stores and frees the ports.
+    /// It waits up to 20 s for running queries, which may keep the stores locked.
     pub async fn shutdown(self) {
         self.running.shutdown().await;
     }
@@ -138,7 +144,8 @@ impl<P: Service> fmt::Debug for Node<P> {
 
 /// The parts of a node that do not depend on the application's types.
 struct Running {
-    raft: AnyRaft,
+    raft: StopOnDrop,
+    queries: Arc<RwLock<()>>,
     serving: ports::Serving,
     metrics: Option<Telling>,
     dashboard: Option<Telling>,
@@ -149,7 +156,7 @@ impl Running {
     fn shutdown(mut self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.supervisor.task.shutdown().await;
-            let raft = &self.raft;
+            let raft = &self.raft.0;
             if raft.latest_metrics().fatal.is_none()
                 && self.supervisor.failure.clone().now_or_never().is_none()
             {
@@ -160,7 +167,19 @@ impl Running {
             for page in [self.metrics, self.dashboard].into_iter().flatten() {
                 page.close().await;
             }
+            // After the timeout, the next start reports that the stores are in use.
+            drop(tokio::time::timeout(QUERY_TIMEOUT, self.queries.write()).await);
         })
+    }
+}
+
+/// A handle would otherwise keep a leader alive whose ports are closed.
+struct StopOnDrop(AnyRaft);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        // The first poll stops the node, and the rest only waits for its tasks.
+        self.0.shutdown().now_or_never();
     }
 }
 

@@ -40,8 +40,11 @@ impl<A: Application> NodeHandle<A> {
     /// No leader confirms the read, the state is unreadable, or the query fails or panics.
     pub async fn query(&self, query: A::Query) -> Result<A::Output, BoxError> {
         self.raft().read().await?;
-        let reader = self.reader().clone();
-        let evaluate = move || A::Store::read_slowly(&reader, |state| A::query(state, query));
+        let (reader, running) = (self.reader().clone(), self.begin_query().await);
+        let evaluate = move || {
+            let _running = running;
+            A::Store::read_slowly(&reader, |state| A::query(state, query))
+        };
         tokio::task::spawn_blocking(evaluate).await??.0
     }
 }

@@ -365,6 +365,7 @@ impl Progress {
         match self.state {
             // An earlier append was lost or reordered. Resend at once the first time, and back off if it recurs.
             // Each append starts where another ends, so a rejection at any other index predates the latest resend.
+            // If a transport has split the append instead, the next heartbeat finds it overdue.
             ProgressState::Replicate if self.inflight.appends.iter().any(|sent| sent.last == rejected) => {
                 if self.window == 1 {
                     self.back_off(now, retry_ms);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use openconsensus::Raft;
 use openconsensus_network_grpc::Services;
+use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
@@ -26,6 +27,8 @@ pub(super) struct Parts<P: Service> {
     pub(super) reader: <P::Store as Store>::Reader,
     pub(super) admin: Arc<AdminService<Types<P>>>,
     pub(super) frontend: Frontend,
+    /// Each running query holds a read lock.
+    pub(super) queries: Arc<RwLock<()>>,
 }
 
 /// What [`NodeHandle::manage`] puts before a service.
@@ -75,6 +78,11 @@ impl<P: Service> NodeHandle<P> {
     /// Reads the local state. For a linearizable read, call [`Raft::read`] first.
     pub fn reader(&self) -> &<P::Store as Store>::Reader {
         &self.0.reader
+    }
+
+    /// A shutdown waits until the result is dropped.
+    pub(crate) async fn begin_query(&self) -> OwnedRwLockReadGuard<()> {
+        self.0.queries.clone().read_owned().await
     }
 
     /// The administration service.

@@ -65,6 +65,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
         reader,
         admin: Arc::new(AdminService { raft: raft.clone(), calls }),
         frontend: Frontend::new(untyped.clone(), plan, &limits),
+        queries: Arc::default(),
     }));
     let usage = Usage::new(P::PROFILE, info, Box::new(network.clone()), handle.admin().outcomes().clone());
     let mut tasks = Tasks::default();
@@ -89,7 +90,8 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     match pages {
         Ok((metrics, dashboard)) => {
             let supervisor = Supervisor::start(untyped.clone(), tasks, must_restart);
-            Ok(Node { handle, running: Running { raft: untyped, serving, metrics, dashboard, supervisor } })
+            let (raft, queries) = (super::StopOnDrop(untyped), handle.0.queries.clone());
+            Ok(Node { handle, running: Running { raft, queries, serving, metrics, dashboard, supervisor } })
         }
         Err(failure) => {
             untyped.shutdown().await;

@@ -92,8 +92,9 @@ impl<A: Application> DataService<A> {
         let encoding = encoding(request.encoding)?;
         let freshness = request.freshness.map_or(Freshness::Latest, Freshness::from);
         self.node.raft().read_with(freshness).await.map_err(IntoFailure::into_failure)?;
-        let reader = self.node.reader().clone();
+        let (reader, running) = (self.node.reader().clone(), self.node.begin_query().await);
         let evaluate = move || {
+            let _running = running;
             let query = request.query.unwrap_or_default().parse(encoding);
             let query = query.map_err(|error| refused(format!("invalid query: {error}")))?;
             let (output, index) = <A as Application>::Store::read_slowly(&reader, |state| {

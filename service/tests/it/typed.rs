@@ -45,6 +45,8 @@ enum Query {
     Block,
     Panic,
     Echo(Echo),
+    /// Counts itself in `LINGERING` when it begins, and again when it ends half a second later.
+    Linger,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -68,6 +70,7 @@ enum Tagged {
 }
 
 static BLOCKED: Semaphore = Semaphore::const_new(0);
+static LINGERING: Semaphore = Semaphore::const_new(0);
 static RELEASED: (Mutex<bool>, Condvar) = (Mutex::new(false), Condvar::new());
 
 impl Application for Probe {
@@ -83,6 +86,12 @@ impl Application for Probe {
                 drop(
                     RELEASED.1.wait_timeout_while(RELEASED.0.lock().unwrap(), TIMEOUT, |released| !*released),
                 );
+                Ok(Echo::default())
+            }
+            Query::Linger => {
+                LINGERING.add_permits(1);
+                std::thread::park_timeout(Duration::from_millis(500));
+                LINGERING.add_permits(1);
                 Ok(Echo::default())
             }
             Query::Panic => panic!("query bug"),
@@ -291,6 +300,28 @@ async fn queries_that_panic_or_block_leave_the_node_running() {
     assert!(outputs.iter().all(Result::is_ok), "{outputs:?}");
     assert_eq!((requests("done"), requests("failed")), (65, 1));
     node.shutdown().await;
+}
+
+#[tokio::test]
+async fn shutdown_waits_for_a_query_whose_caller_has_left() {
+    let (_dir, node) = single::<Probe>().await;
+    client::<Probe>([node.address()]).write(&add("a", 1)).await.unwrap();
+    tokio::select! {
+        biased;
+        begun = LINGERING.acquire() => begun.unwrap().forget(),
+        output = node.query(Query::Linger) => panic!("{output:?}"),
+    }
+    node.shutdown().await;
+    assert_eq!(LINGERING.available_permits(), 1);
+}
+
+#[tokio::test]
+async fn dropped_node_stops_although_a_handle_exists() {
+    let (_dir, node) = single::<Probe>().await;
+    let handle = NodeHandle::clone(&node);
+    drop(node);
+    let read = handle.raft().read().await;
+    assert!(matches!(read, Err(openconsensus::ReadError::Fatal(_))), "{read:?}");
 }
 
 /// A tonic service as an application generates it: `Get` returns the counter that the request names.
