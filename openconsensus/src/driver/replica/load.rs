@@ -69,6 +69,8 @@ impl<C: TypeConfig> Replica<C> {
         let needs_cost = std::mem::take(&mut self.window.call.is_needed) || self.engine.is_speed_wanted();
         if needs_cost && self.window.call.begin_measurement(now) {
             1
+        } else if self.overload.is_some_and(Overload::is_lasting) {
+            self.window.short_call().min(self.engine.config().tuning.apply_entries_max)
         } else {
             self.engine.config().tuning.apply_entries_max
         }

@@ -26,6 +26,9 @@ const GAIN_STEADY: f64 = 2.0;
 /// A burst that waits for no earlier call of `apply` may use that time too.
 const GAIN_BURST: f64 = 2.0 * GAIN_STEADY;
 
+/// A call of `apply` that is cut short spends at most one part in this many on its fixed time.
+const TIME_PER_FIXED_TIME: f64 = 20.0;
+
 /// Times are in seconds.
 #[derive(Debug)]
 pub(crate) struct Window {
@@ -124,6 +127,13 @@ impl Window {
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
         Limit { load: Load { commands: commands as u64, bytes: bytes as u64 }.max(FLOOR), occupied }
+    }
+
+    /// The most entries for a call of `apply` under overload. All its callers wait for its end, so in one long
+    /// call they would all time out.
+    pub(crate) fn short_call(&self) -> u64 {
+        let time = GAIN_STEADY * HORIZON.as_secs_f64() + TIME_PER_FIXED_TIME * self.call.single();
+        (self.apply.within(time) as u64).max(FLOOR.commands)
     }
 
     #[inline]

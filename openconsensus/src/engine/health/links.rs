@@ -54,13 +54,19 @@ pub(in crate::engine) struct Measurement<I> {
     pub(in crate::engine) follower: I,
     pub(in crate::engine) bytes: u64,
     pub(in crate::engine) time: Duration,
+    /// This much of the time may not depend on the size.
+    round_trip_max: Duration,
 }
 
 impl<I> Measurement<I> {
     fn beats(self, bytes: u64, time: Duration) -> bool {
         // A short time does not show that a link sustains its rate.
         let best = self.time.as_secs_f64().max(FASTER_SECONDS);
-        is_clearly_faster(best * (bytes as f64 / self.bytes as f64).max(1.0), time.as_secs_f64())
+        let scaled = best * bytes as f64 / self.bytes as f64;
+        is_clearly_faster(
+            scaled.max(best.min(scaled + self.round_trip_max.as_secs_f64())),
+            time.as_secs_f64(),
+        )
     }
 }
 
@@ -152,7 +158,8 @@ impl<C: TypeConfig> Engine<C> {
                 if let Some(Links { comparison: Some(comparison), .. }) = self.links.as_deref_mut()
                     && let Some(bytes) = comparison.requested.take()
                 {
-                    comparison.best = Some(Measurement { follower: from, bytes, time });
+                    let round_trip_max = millis(self.config.election_timeout_ms / 2);
+                    comparison.best = Some(Measurement { follower: from, bytes, time, round_trip_max });
                 }
             }
         }

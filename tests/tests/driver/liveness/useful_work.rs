@@ -80,8 +80,11 @@ fn check_leadership(plan: &Plan, outcome: &Outcome) {
     let (leaders, slow) = (&outcome.leaders, plan.slow_node.map(|(id, _)| id));
     let changes_max = usize::from(slow == Some(1) || plan.leaves_leader_behind());
     // The repair reaches each node only with its next call, so they are no longer equal then.
-    let count = leaders.iter().filter(|(.., since)| *since < SLOW.end).count();
-    assert!(count <= 1 + changes_max, "leadership moves: {leaders:.1?}; {plan:.4?}");
+    let mut ids: Vec<_> =
+        leaders.iter().filter(|(.., since)| *since < SLOW.end).map(|(id, ..)| *id).collect();
+    // A slow leader is elected again if a long fsync delays its successor.
+    ids.dedup_by(|next, id| next == id && slow == Some(*id));
+    assert!(ids.len() <= 1 + changes_max, "leadership moves: {leaders:.1?}; {plan:.4?}");
 }
 
 fn check_against_best_leader(plan: &Plan, outcome: &Outcome) {
@@ -90,8 +93,10 @@ fn check_against_best_leader(plan: &Plan, outcome: &Outcome) {
     let offered = best.calls.iter().filter(|call| SETTLED.contains(&call.ended)).count();
     let (actual, best) = (outcome.successes(SETTLED), best.successes(SETTLED));
     let has_healthy_quorum = offered * HEALTHY_PERCENT <= best * 100;
+    // Just above the capacity, a small difference in bandwidth decides whether short timeouts are met.
+    let has_similar_links = speed.bandwidth.is_some_and(|thin| plan.bandwidth < 2.0 * thin);
     assert!(
-        best <= 2 * actual || !has_healthy_quorum,
+        best <= 2 * actual || !has_healthy_quorum || has_similar_links,
         "a slow leader stays: {actual} calls succeed, {best} under another; {plan:.4?}"
     );
     let expected = if speed.bandwidth.is_some() {
@@ -145,6 +150,14 @@ fn thin_links_of_one_node_leave_half_of_what_the_best_leader_serves() {
 #[ignore = "needs a long run"]
 fn overload_leaves_most_of_the_capacity_useful() {
     for_plans(Plan::overloaded, check_capacity);
+}
+
+/// An overload that begins with one long call of `apply`, and links that differ by a factor of three.
+#[test]
+#[ignore = "needs a long run"]
+fn backlog_from_before_a_slowdown_does_little_harm() {
+    check_seed(&Sim::new(940_058), Plan::overloaded, check_capacity);
+    check_seed(&Sim::new(1_300_280), Plan::thin_links, check_against_best_leader);
 }
 
 /// These seeds have heavy tails of fsync, links that overflow, rare costly commands, or a stall on all nodes.
