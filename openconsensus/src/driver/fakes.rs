@@ -400,6 +400,8 @@ pub(crate) struct FakeState {
     pub(crate) failing: Option<oneshot::Sender<io::Error>>,
     pub(crate) install_fault: Option<Fault>,
     pub(crate) build_fault: Option<Fault>,
+    /// What a build captures in place of the current applied state and sum.
+    pub(crate) view: Option<(AppliedState<U64>, u64)>,
     /// The data of the most recently installed snapshot.
     pub(crate) installed: Vec<u8>,
     pub(crate) snapshot_fault: Option<SnapshotFault>,
@@ -499,7 +501,8 @@ impl RaftStateMachine<U64> for FakeStateMachine {
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<U64>>> {
         let this = self.clone();
-        let (applied, sum) = self.with(|state| (state.applied.clone(), state.sum));
+        let (applied, sum) =
+            self.with(|state| state.view.clone().unwrap_or((state.applied.clone(), state.sum)));
         Box::pin(async move {
             match this.with(|state| state.build_fault) {
                 Some(Fault::Hangs) => std::future::pending().await,

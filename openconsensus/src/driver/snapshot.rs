@@ -274,7 +274,7 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
     }
 }
 
-/// Awaits a snapshot build and reports the result to the engine. `applied` is the state that the snapshot must capture.
+/// Awaits a snapshot build and reports the result to the engine. `applied` is the state at its start.
 pub(super) async fn build<C: TypeConfig>(
     id: SnapshotId,
     building: BoxFuture<'static, io::Result<SnapshotMeta<C>>>,
@@ -299,14 +299,22 @@ pub(super) async fn build<C: TypeConfig>(
             return Ok(());
         }
     };
-    if meta.last != applied.last_applied || meta.membership != applied.membership {
-        return Err(Fatal::StateMachine(AnyError::error(format!(
-            "build_snapshot returned a snapshot of entry {} with the membership of {}; it was asked for when {} was \
-             the last applied one, with the membership of {}",
-            meta.last, meta.membership.log_id, applied.last_applied, applied.membership.log_id
-        ))));
+    // The worker checks the rest against the log, which may have forgotten this membership by then.
+    let is_unchanged =
+        (applied.membership.log_id.index..=applied.last_applied.index).contains(&meta.last.index);
+    if !meta.agrees_with(&applied.membership) || is_unchanged && meta.membership != applied.membership {
+        return Err(never_applied(&meta));
     }
     tracing::info!(name: "raft.snapshot.built", node = %shared.id, last = %meta.last, "built a snapshot");
     let _ = shared.inbox.push(Event::input(Input::SnapshotBuilt { id, meta }));
     Ok(())
+}
+
+/// The error for a snapshot whose metadata describes no state that this node has had.
+pub(super) fn never_applied<C: TypeConfig>(meta: &SnapshotMeta<C>) -> Fatal {
+    Fatal::StateMachine(AnyError::error(format!(
+        "build_snapshot returned a snapshot of entry {} with the membership of {}, which no batch has had; read \
+         the applied state and the data from one view",
+        meta.last, meta.membership.log_id
+    )))
 }

@@ -627,5 +627,6 @@ mod latency;
 mod lossy_codecs;
 mod queue;
 mod sessions;
+mod snapshot_views;
 mod transfers;
 mod worker;

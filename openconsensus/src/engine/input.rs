@@ -183,7 +183,7 @@ pub enum Input<C: TypeConfig> {
     SnapshotBuilt {
         /// The effect id.
         id: SnapshotId,
-        /// What it covers.
+        /// What it covers: any applied entry, with the membership of that entry.
         meta: SnapshotMeta<C>,
     },
     /// Building a snapshot failed. The previous snapshot is intact.

@@ -132,6 +132,11 @@ impl<C: TypeConfig> Log<C> {
         &self.memberships[after.max(self.memberships.len() - 1).max(1) - 1]
     }
 
+    /// The applied membership, and all later ones.
+    pub(super) fn memberships(&self) -> &[MembershipAt<C>] {
+        &self.memberships
+    }
+
     /// Whether any membership that the log still tracks names this node id with this store.
     pub(super) fn has_named(&self, id: C::NodeId, store: StoreId) -> bool {
         self.memberships.iter().any(|at| at.membership.names(id, store))

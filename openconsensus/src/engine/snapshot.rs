@@ -40,6 +40,9 @@ pub(super) struct Snapshots<C: TypeConfig> {
     /// When the current snapshot was built or installed, or else when the node started.
     pub(super) since: Instant,
     pub(super) building: Option<Box<Building>>,
+    /// The applied index at the start of the latest build, or 0 if that has failed. The thresholds count from
+    /// here if the snapshot is of an earlier entry, or a state that rarely flushes would build without pause.
+    requested: Index,
     /// The number of failed builds and unreadable snapshots since a snapshot was last known to be intact.
     failures: u32,
     /// The end of the back-off for automatic builds.
@@ -56,8 +59,8 @@ fingerprint! { Snapshots<C> {
     past: since;
     deadline: not_before;
     parts: meta, installing;
-    // Only the built-in driver sets or reads it.
-    nothing: hold
+    // Only the built-in driver sets or reads `hold`. `requested` only delays an automatic build.
+    nothing: hold, requested
 } }
 
 #[derive(Clone, Debug, Hash)]
@@ -74,6 +77,7 @@ impl<C: TypeConfig> Snapshots<C> {
             size_bytes: 0,
             since: now,
             building: None,
+            requested: 0,
             failures: 0,
             not_before: None,
             seed,
@@ -110,6 +114,7 @@ impl<C: TypeConfig> Snapshots<C> {
         let doublings = self.failures.min(RETRY_DOUBLINGS_MAX);
         let wait = if is_at_once && self.failures == 0 { 0 } else { RETRY_MS_MIN << doublings };
         self.failures = doublings + 1;
+        self.requested = 0;
         self.not_before = Some(now + millis(wait));
     }
 }
@@ -154,8 +159,8 @@ impl<C: TypeConfig> Engine<C> {
 
     /// When the next automatic snapshot is due, given the current state.
     fn snapshot_due(&self, now: Instant) -> Option<Instant> {
-        let Snapshots { last, since, building, not_before, installing, .. } = &self.snapshots;
-        let (last, applied) = (last.index, self.log.applied().index);
+        let Snapshots { last, since, building, requested, not_before, installing, .. } = &self.snapshots;
+        let (last, applied) = (last.index.max(*requested), self.log.applied().index);
         if building.is_some() || installing.is_some() || applied <= last || self.has_only_log() {
             return None;
         }
@@ -184,6 +189,7 @@ impl<C: TypeConfig> Engine<C> {
     fn build_snapshot(&mut self, requests: Vec<RequestId>) {
         let id = SnapshotId(self.next_id());
         self.snapshots.building = Some(Box::new(Building { id, requests }));
+        self.snapshots.requested = self.log.applied().index;
         self.effects.snapshots.push(SnapshotEffect::Build { id });
     }
 
@@ -207,17 +213,40 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
+    /// Whether `meta` describes a state that the state machine has had, as far as the log still tells.
+    pub(crate) fn has_reached(&self, meta: &SnapshotMeta<C>) -> bool {
+        // A build may see the new state before the end of an installation is reported.
+        if let Some(installing) = &self.snapshots.installing
+            && installing.snapshot.meta.applied_state() == meta.applied_state()
+        {
+            return true;
+        }
+        meta.last.index <= self.log.dispatched()
+            && meta.membership.log_id.index <= meta.last.index
+            && !self.log.contradicts_committed(meta.last)
+            && self.log.memberships().iter().all(|known| meta.agrees_with(known))
+    }
+
     pub(super) fn on_snapshot_built(&mut self, now: Instant, id: SnapshotId, meta: &SnapshotMeta<C>) {
+        let purged = self.log.purged();
+        if self.snapshots.last.index.max(meta.last.index) < purged.index {
+            let error =
+                format!("it ends with {}, but the log is purged up to {purged}; flush the state", meta.last);
+            return self.on_snapshot_build_failed(now, id, &AnyError::error(error));
+        }
         let Some(building) = self.snapshots.building.take_if(|building| building.id == id) else { return };
         self.counters.snapshots_built += 1;
-        // A later one may have been installed meanwhile.
-        if self.snapshots.last.index <= meta.last.index {
+        // A later one may have been installed meanwhile. One that is being installed becomes current afterwards.
+        if self.snapshots.last.index <= meta.last.index && meta.last.index <= self.log.dispatched() {
             // The replacement for a corrupt snapshot may be corrupt too, so the back-off resets only once a peer has
             // installed the replacement.
             if self.snapshots.last != LogId::ZERO {
                 self.snapshots.failures = 0;
             }
             self.snapshots.replace(meta.clone(), now);
+        } else if meta.last.index < self.snapshots.requested {
+            // The state has no later view than the current snapshot, which is as good as a new one.
+            (self.snapshots.since, self.snapshots.not_before) = (now, None);
         }
         for request in building.requests {
             self.reply(request, Reply::SnapshotBuilt(meta.clone()));

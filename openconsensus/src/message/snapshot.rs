@@ -25,6 +25,14 @@ pub struct SnapshotMeta<C: TypeConfig> {
     pub size_bytes: Option<u64>,
 }
 
+impl<C: TypeConfig> SnapshotMeta<C> {
+    /// Whether its membership can be that of its last entry, in a log that contains `known`.
+    pub(crate) fn agrees_with(&self, known: &MembershipAt<C>) -> bool {
+        let index = known.log_id.index;
+        self.last.index < index || index < self.membership.log_id.index || self.membership == *known
+    }
+}
+
 /// The header that precedes the bytes of a snapshot (InstallSnapshot in section 7 of the Raft paper).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

@@ -119,7 +119,8 @@ impl<C: TypeConfig> Raft<C> {
     }
 
     /// Builds a snapshot on this node (Raft paper, section 7) and returns its metadata once it is durable. It joins a
-    /// build in progress, and reuses a snapshot from this run if nothing has been applied since.
+    /// build in progress, and reuses a snapshot from this run if nothing has been applied since. The state machine
+    /// [chooses the entry](crate::RaftStateMachine::build_snapshot) that it ends with.
     ///
     /// # Errors
     ///
@@ -140,7 +141,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// # Errors
     ///
-    /// As for [`snapshot`](Self::snapshot). Also [`SnapshotError::Failed`] if this node has not applied `upto`, or if
+    /// As for [`snapshot`](Self::snapshot). Also [`SnapshotError::Failed`] if this node has not applied and flushed `upto`, or if
     /// the snapshot is unreadable, in which case a retry builds another.
     pub async fn open_snapshot(&self, upto: Index) -> Result<Snapshot<C>, SnapshotError> {
         if self.is_witness() {
@@ -152,8 +153,9 @@ impl<C: TypeConfig> Raft<C> {
             last = self.snapshot().await?.last;
         }
         if last.index < upto {
-            let error =
-                AnyError::error(format!("entry {upto} was requested, but only {last} has been applied"));
+            let error = AnyError::error(format!(
+                "entry {upto} was requested, but only {last} has been applied and flushed"
+            ));
             return Err(SnapshotError::Failed(error));
         }
         let (reader, opened) = oneshot::channel();

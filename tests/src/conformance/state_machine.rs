@@ -39,6 +39,12 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
     /// A canonical dump of the application's state, such as its sorted keys and values, without the applied state.
     fn contents(&self, machine: &mut Self::Machine) -> impl Future<Output = io::Result<Vec<u8>>>;
 
+    /// Makes the next snapshot cover all applied entries. Implement it if snapshots are of the last flush: most
+    /// checks need one of a given entry. The default does nothing.
+    fn flush(&self, _machine: &mut Self::Machine) -> impl Future<Output = io::Result<()>> {
+        std::future::ready(Ok(()))
+    }
+
     /// Whether it rejects a corrupt or truncated snapshot. `false` skips that check.
     #[doc(alias = "detects_corruption")]
     fn detects_damage(&self) -> bool {
@@ -161,7 +167,7 @@ checks! {
         "`failed` never resolves while the state machine works.",
     ];
     snapshots::a_snapshot_is_of_the_moment_when_it_was_asked_for: [
-        "`build_snapshot` captures a consistent view, and writes it out concurrently with `apply`.",
+        "`build_snapshot` writes out a consistent view of any applied entry, concurrently with `apply`.",
     ];
     snapshots::a_snapshot_that_was_built_is_current: [
         "After a build, `current_snapshot` returns that snapshot or a later one, even after a restart.",

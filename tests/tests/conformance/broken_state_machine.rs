@@ -49,8 +49,14 @@ enum Fault {
     HalfABatch,
     /// `failed` resolves after the first snapshot is built.
     SpuriousFailure,
-    /// A snapshot reads the state when its future runs, instead of at the call.
+    /// No bug: a snapshot reads the state when its future runs, instead of at the call.
     ViewTakenLate,
+    /// No bug: a snapshot is of the last flush.
+    ViewOfLastFlush,
+    /// A snapshot reads its applied state at the call, and its data when its future runs.
+    DataTakenLate,
+    /// A snapshot has the current applied state, and the data of the last flush.
+    DataOfLastFlush,
     /// A snapshot records the membership at the end of the build.
     LaterMembership,
     /// A snapshot is lost on restart.
@@ -188,7 +194,14 @@ impl StateMachineFactory<Kv> for Machines {
             disk.lock().stored.snapshot = None;
         }
         let instance = self.instances.fetch_add(1, Ordering::Relaxed);
-        Ok(Broken { fault: self.fault, disk: disk.clone(), instance })
+        Ok(Broken { fault: self.fault, disk: disk.clone(), instance, flushed: Disk::default() })
+    }
+
+    async fn flush(&self, machine: &mut Broken) -> io::Result<()> {
+        if matches!(self.fault, Fault::ViewOfLastFlush | Fault::DataOfLastFlush) {
+            machine.flushed = Disk::of(machine.disk.lock().stored.clone());
+        }
+        Ok(())
     }
 
     async fn contents(&self, machine: &mut Broken) -> io::Result<Vec<u8>> {
@@ -268,6 +281,7 @@ struct Broken {
     fault: Fault,
     disk: Disk,
     instance: u64,
+    flushed: Disk,
 }
 
 struct Pairs<'a>(&'a mut Values);
@@ -385,7 +399,7 @@ impl RaftStateMachine<Kv> for Broken {
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Kv>>> {
-        let (fault, disk) = (self.fault, self.disk.clone());
+        let (fault, disk, flushed) = (self.fault, self.disk.clone(), self.flushed.clone());
         let take = |disk: &Disk| {
             let Stored { pairs, applied, .. } = disk.lock().stored.clone();
             let bytes = Bytes::from(encode(&pairs));
@@ -401,6 +415,9 @@ impl RaftStateMachine<Kv> for Broken {
             }
             match fault {
                 Fault::ViewTakenLate => view = take(&disk),
+                Fault::ViewOfLastFlush => view = take(&flushed),
+                Fault::DataTakenLate => (view.0.size_bytes, view.1) = (None, take(&disk).1),
+                Fault::DataOfLastFlush => (view.0.size_bytes, view.1) = (None, take(&flushed).1),
                 Fault::LaterMembership => view.0.membership = disk.lock().stored.applied.membership.clone(),
                 _ => {}
             }
@@ -506,6 +523,16 @@ fn correct_state_machine_passes_every_check() {
 }
 
 #[test]
+#[ignore = "needs a long run"]
+fn consistent_snapshot_of_any_applied_entry_passes() {
+    for fault in [Fault::ViewTakenLate, Fault::ViewOfLastFlush] {
+        let machines = Machines { fault, instances: AtomicU64::new(0) };
+        block_on(check_state_machine(&machines)).assert_passed_except(&[]);
+    }
+    assert_caught(Fault::DataOfLastFlush, "a_snapshot_is_of_the_moment_when_it_was_asked_for");
+}
+
+#[test]
 fn catches_bugs_despite_unlucky_samples() {
     assert_caught(Fault::MergedWithOneKey, "a_snapshot_replaces_everything");
     assert_caught(Fault::FirstWriteWinsWithUniqueKeys, "every_field_survives_restarts_and_snapshots");
@@ -551,7 +578,7 @@ fn catches_non_atomic_apply() {
 
 #[test]
 fn catches_wrong_snapshot_builds() {
-    assert_caught(Fault::ViewTakenLate, "a_snapshot_is_of_the_moment_when_it_was_asked_for");
+    assert_caught(Fault::DataTakenLate, "a_snapshot_is_of_the_moment_when_it_was_asked_for");
     assert_caught(Fault::LaterMembership, "a_snapshot_is_of_the_moment_when_it_was_asked_for");
     assert_caught(Fault::SnapshotNotDurable, "a_snapshot_that_was_built_is_current");
     assert_caught(Fault::CurrentTooEarly, "a_build_that_is_dropped_leaves_the_snapshot_before_it");

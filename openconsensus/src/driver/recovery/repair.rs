@@ -1,5 +1,7 @@
 //! Disaster recovery: creates a cluster from a survivor's stores or from a backup.
 
+use anyerror::AnyError;
+
 use crate::clock::Clock;
 use crate::codec::MembershipGuard;
 use crate::error::{RepairError, StartError};
@@ -207,11 +209,25 @@ pub(super) async fn cover_state<C: TypeConfig>(
     }
     // Recovery resets a log only to a snapshot, so the state needs one at its last entry.
     if snapshot != last {
-        let built = state_machine.build_snapshot().await;
-        built.map_err(state_machine_error("building a snapshot of the state"))?;
+        build_snapshot_of(last, state_machine).await?;
     }
     save_term(last.term, runtime, state, log).await?;
     Ok(last)
+}
+
+/// Builds a snapshot of the whole state, whose last entry is `last`.
+pub(super) async fn build_snapshot_of<C: TypeConfig>(
+    last: LogId,
+    state_machine: &mut impl RaftStateMachine<C>,
+) -> Result<(), StartError> {
+    let built = state_machine.build_snapshot().await;
+    let built = built.map_err(state_machine_error("building a snapshot of the state"))?.last;
+    if built == last {
+        return Ok(());
+    }
+    Err(StartError::StateMachine(AnyError::error(format!(
+        "the state has applied entry {last}, but its new snapshot ends with {built}; flush the state, and retry"
+    ))))
 }
 
 /// Saves the term of the restored state in an empty log. Recovery would otherwise see a state from a term that the log

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::driver::round::Round;
+use crate::driver::snapshot::never_applied;
 use crate::driver::state::event::Event;
 use crate::driver::stores::applier::Work;
 use crate::driver::stores::machine::Applied;
@@ -192,6 +193,11 @@ impl<C: TypeConfig> Replica<C> {
     fn accept_input(&mut self, round: &mut Round<C>, input: Input<C>) {
         if let Input::Unreachable { peer: host } = input {
             return self.host_unreachable(round.now, host);
+        }
+        if let Input::SnapshotBuilt { meta, .. } = &input
+            && !self.engine.has_reached(meta)
+        {
+            return self.shared.stop(never_applied(meta));
         }
         let is_installed = matches!(input, Input::SnapshotInstalled { installed: true, .. });
         self.engine.step(round.now, input);

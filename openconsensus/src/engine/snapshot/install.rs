@@ -11,7 +11,7 @@ use crate::types::TypeConfig;
 pub(in crate::engine) struct Installing<C: TypeConfig> {
     id: SnapshotId,
     pub(in crate::engine) request: RequestId,
-    snapshot: InstallSnapshot<C>,
+    pub(super) snapshot: InstallSnapshot<C>,
     /// The write that must be durable before the installation starts, or `None` once it has started. Entries that
     /// conflict with the snapshot must be gone before it becomes current, or a crash would bring them back.
     after: Option<WriteId>,

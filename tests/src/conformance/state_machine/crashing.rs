@@ -171,7 +171,10 @@ where
                 subject.machine().apply(scenario.batch(before, upto).0).await.map(drop)
             } else if upto < 60 && snapshots[1] == 10 {
                 snapshots[1] = upto;
-                subject.machine().build_snapshot().await.map(drop)
+                match factory.flush(subject.machine()).await {
+                    Ok(()) => subject.machine().build_snapshot().await.map(drop),
+                    Err(error) => Err(error),
+                }
             } else if upto < 60 {
                 (snapshots, upto) = ([snapshots[1], 60], 60);
                 subject.machine().install_snapshot(image.snapshot(4096)).await

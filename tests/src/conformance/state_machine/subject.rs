@@ -95,10 +95,22 @@ where
         Ok(())
     }
 
-    /// Builds a snapshot, which must cover exactly the applied entries.
+    pub(super) async fn flush(&mut self) -> Result<(), CheckError> {
+        let factory = self.factory;
+        ensure_ok("flushing the state", factory.flush(self.machine()).await)
+    }
+
+    /// Flushes the state and builds a snapshot, which must cover exactly the applied entries.
     pub(super) async fn build(&mut self) -> Result<Image<C>, CheckError> {
         let what = format!("a snapshot that was built at entry {}", self.scenario.log_id(self.at));
+        self.flush().await?;
         let meta = ensure_ok(&what, self.machine().build_snapshot().await)?;
+        if self.scenario.position(meta.last).is_some_and(|position| position < self.at) {
+            return fail(
+                format!("{what}: its `last.index` is {}", meta.last.index),
+                "that entry; if snapshots are of the last flush, implement `StateMachineFactory::flush`",
+            );
+        }
         ensure_same(&what, &meta.applied_state(), &self.scenario.applied[self.at as usize])?;
         let image = self.current(&what).await?;
         ensure_same(format!("{what}, the current snapshot"), &image.meta, &meta)?;

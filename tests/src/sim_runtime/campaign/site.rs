@@ -9,7 +9,7 @@ use openconsensus_memstore::{MemLog, MemWitnessStorage};
 
 use super::features::Features;
 use super::links::{Filtered, LinkFilter};
-use super::state::{Machine, RankedKv, Reader, Saved};
+use super::state::{Machine, RankedKv, Reader, Saved, View};
 use crate::cluster::StateKind;
 use crate::sim_runtime::hosts::lock;
 use crate::sim_runtime::many_groups::ObservedGroups;
@@ -140,7 +140,8 @@ impl Groups<RankedKv> for Stores {
         if self.site.features.witnesses.contains(&id) {
             return Ok((replica.log, OrWitness::Witness(Witness::new(replica.witness))));
         }
-        let machine = Machine::open(replica.saved, self.site.state);
+        let view = [View::AtCall, View::AtEnd, View::LastFlush][id as usize % 3];
+        let machine = Machine::open(replica.saved, self.site.state, view);
         lock(&self.readers).insert(group, machine.reader.clone());
         Ok((replica.log, OrWitness::Full(machine)))
     }

@@ -70,22 +70,36 @@ pub(super) struct Saved {
     snapshot: Option<State>,
 }
 
+/// The state that a snapshot shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum View {
+    AtCall,
+    AtEnd,
+    /// It may be empty, or older than the current snapshot.
+    LastFlush,
+}
+
+/// A flush precedes the first batch after this many entries.
+const FLUSH_ENTRIES: u64 = 16;
+
 pub(in crate::sim_runtime) struct Machine {
     pub(super) reader: Reader,
     saved: Arc<Mutex<Saved>>,
     /// By how many entries the saved state may lag. `None` if only snapshots are saved.
     lag_max: Option<u64>,
+    view: View,
+    flushed: State,
 }
 
 impl Machine {
-    pub(super) fn open(saved: Arc<Mutex<Saved>>, kind: StateKind) -> Self {
+    pub(super) fn open(saved: Arc<Mutex<Saved>>, kind: StateKind, view: View) -> Self {
         let lag_max = match kind {
             StateKind::Volatile => None,
             StateKind::Persistent => Some(0),
             StateKind::Lagging(entries) => Some(entries),
         };
         let reader = Reader(Arc::new(Mutex::new(lock(&saved).state.clone())));
-        Self { reader, saved, lag_max }
+        Self { reader, saved, lag_max, view, flushed: State::default() }
     }
 }
 
@@ -107,6 +121,9 @@ impl RaftStateMachine<RankedKv> for Machine {
         let state = &mut *lock(&self.reader.0);
         let next = state.applied.last_applied.index + 1;
         assert_eq!(batch.entries().range().start, next, "a batch must continue the state");
+        if self.view == View::LastFlush && self.flushed.applied.last_applied.index + FLUSH_ENTRIES < next {
+            self.flushed = state.clone();
+        }
         let responses = batch.commands().map(|(_, command)| kv::apply_command(state, command));
         let responses: Vec<Response> = responses.collect::<io::Result<_>>()?;
         for SessionRow { key, value } in batch.session_rows::<PostcardCodec>(&responses)? {
@@ -125,8 +142,14 @@ impl RaftStateMachine<RankedKv> for Machine {
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<RankedKv>>> {
-        let (state, saved) = (lock(&self.reader.0).clone(), self.saved.clone());
+        let (reader, saved) = (self.reader.clone(), self.saved.clone());
+        let state = match self.view {
+            View::AtCall => Some(lock(&reader.0).clone()),
+            View::AtEnd => None,
+            View::LastFlush => Some(self.flushed.clone()),
+        };
         Box::pin(async move {
+            let state = state.unwrap_or_else(|| lock(&reader.0).clone());
             let (meta, current) = (SnapshotMeta::of(&state.applied, None), &mut lock(&saved).snapshot);
             // A newer snapshot may have been installed during the build.
             if current.as_ref().is_none_or(|current| current.applied.last_applied <= meta.last) {
