@@ -169,7 +169,7 @@ fingerprint! { Engine<C> {
     part: role, log, clock, writes, snapshots, timers, activity, apply_delay;
     parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies;
     parts: final_commit, setback, rehearsal;
-    // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators.
+    // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, times stores, and defers applies. Any
     // health report may be lost, so it does not matter when the next one is due. Live peers only lengthen an election timeout,
     // and former leaders only choose among transfers that are all safe.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use openconsensus::{InitializeError, JoinError, Raft, TypeConfig};
 
-/// Called on the node with the lowest id, at every start.
+/// Called on one node or on all, with the same list, at every start.
 async fn bootstrap<C: TypeConfig>(
     raft: &Raft<C>,
     nodes: BTreeMap<C::NodeId, C::Node>,
@@ -12,7 +12,7 @@ async fn bootstrap<C: TypeConfig>(
     loop {
         match raft.initialize(nodes.clone()).await {
             // Some nodes are not up yet. The call has already waited, so retry at once.
-            Err(InitializeError::Join(JoinError::Silent { .. })) => {}
+            Err(InitializeError::Join(JoinError::Silent { .. } | JoinError::Founding { .. })) => {}
             // The cluster exists.
             Err(InitializeError::AlreadyInitialized { .. } | InitializeError::Incomplete { .. }) => return Ok(()),
             outcome => return outcome,

@@ -80,13 +80,13 @@ impl<C: TypeConfig> Engine<C> {
         match (Signal::of(&message.body), &message.body) {
             (Some(Signal::SupportProbe { id }), _) => self.on_identity_request(from, id, inviter, true),
             (Some(Signal::SupportLacking { id, who }), _) => {
-                self.on_identity_response(now, from, id, who, false)
+                self.on_identity_response(now, from, id, who, message.recipient, false)
             }
             (_, Body::IdentityRequest { question }) => {
                 self.on_identity_request(from, *question, inviter, false)
             }
             (_, Body::IdentityResponse { question, who }) => {
-                self.on_identity_response(now, from, *question, *who, true)
+                self.on_identity_response(now, from, *question, *who, message.recipient, true)
             }
             _ => {}
         }

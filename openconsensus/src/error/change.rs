@@ -372,7 +372,7 @@ mod tests {
                 ("cannot bootstrap another", "replace it, under a new id")
             }
             JoinError::NotEmpty { .. } => ("A node that joins must be empty", "check its address"),
-            JoinError::Founding { .. } => ("is bootstrapping a cluster itself", "on one of its nodes only"),
+            JoinError::Founding { .. } => ("is bootstrapping a cluster itself", "have the same list"),
             JoinError::IdUsed { .. } => ("was used before", "start the node under an id that was never used"),
         }
     }

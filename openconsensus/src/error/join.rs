@@ -49,7 +49,9 @@ pub enum JoinError<C: TypeConfig> {
         ours: ClusterId,
     },
     /// The node is bootstrapping its own cluster.
-    #[error("node {id} is bootstrapping a cluster itself; initialize a cluster on one of its nodes only")]
+    #[error(
+        "node {id} is bootstrapping a cluster itself; check that all nodes run and have the same list, and retry"
+    )]
     #[doc(alias = "Bootstrapping")]
     Founding {
         /// The node.

@@ -10,8 +10,8 @@ use crate::config::Config;
 use crate::driver::{Event, Request};
 use crate::engine::{Input, Reply, RequestId};
 use crate::error::{
-    ConfigError, Fatal, ForgetLeaderError, InitializeError, PurgeError, SnapshotError, TransferError,
-    WaitError,
+    ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError, PurgeError, SnapshotError,
+    TransferError, WaitError,
 };
 use crate::message::SnapshotMeta;
 use crate::metrics::RaftMetrics;
@@ -25,16 +25,19 @@ use super::Raft;
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<C: TypeConfig> Raft<C> {
-    /// Bootstraps a cluster whose voters are `nodes`, which must include this node. Call it on one node, while the
-    /// others are running with empty stores. It is safe to
-    /// [call at every start](crate::guide::getting_started#a-process-for-each-node).
+    /// Bootstraps a cluster whose voters are `nodes`, which must include this node. All of them must be running
+    /// with empty stores. Call it on one node, or with the same list on several, of which one then proceeds.
     ///
-    /// Returns when all nodes are voters, normally with this node as the leader. Writes wait until then.
+    /// It is safe at every start if `nodes` lists another member. With this node alone, a lost disk can lead to
+    /// [a second cluster](crate::guide::membership#bootstrap).
+    ///
+    /// Returns when all nodes are voters. Writes wait until then.
     ///
     /// # Errors
     ///
     /// * [`InitializeError::AlreadyInitialized`]: this node already belongs to a cluster.
-    /// * [`InitializeError::Join`]: another node is unreachable or cannot join. Nothing was written; fix it and retry.
+    /// * [`InitializeError::Join`]: another node is unreachable or cannot join, or a cluster is calling this node
+    ///   as a member. Nothing was written; fix it and retry.
     /// * [`InitializeError::Incomplete`]: the cluster exists, but some nodes are not voters after ten seconds.
     #[doc(alias = "bootstrap")]
     pub async fn initialize(&self, nodes: BTreeMap<C::NodeId, C::Node>) -> Result<(), InitializeError<C>> {
@@ -43,6 +46,9 @@ impl<C: TypeConfig> Raft<C> {
         let cluster = ClusterId::new(self.shared().clock.random_bits());
         match self.call_engine(Input::Initialize { request: UNASSIGNED_ID, cluster, nodes }).await? {
             Reply::Initialized => {}
+            Reply::InitializeFailed(InitializeError::Join(JoinError::Founding { id })) if id != self.id() => {
+                self.await_bootstrap_by(id, &voters).await?;
+            }
             Reply::InitializeFailed(error) => return Err(error),
             reply => unexpected(&reply),
         }
@@ -60,6 +66,32 @@ impl<C: TypeConfig> Raft<C> {
             }
             Err(WaitError::Fatal(fatal)) => Err(InitializeError::Fatal(fatal)),
         }
+    }
+
+    /// Waits for the first membership from node `id`, which is bootstrapping too.
+    async fn await_bootstrap_by(
+        &self,
+        id: C::NodeId,
+        voters: &BTreeSet<C::NodeId>,
+    ) -> Result<(), InitializeError<C>> {
+        // Two timeouts for its handshake, and as many for its election and first append.
+        let timeout = Duration::from_millis(4 * self.shared().config().election_timeout_ms_max());
+        let has_membership = |metrics: &RaftMetrics<C>| !metrics.membership.membership.is_empty();
+        match self.wait(timeout).until("the first membership", has_membership).await {
+            Ok(metrics) if metrics.membership.membership.nodes().keys().eq(voters) => Ok(()),
+            Ok(metrics) => Err(InitializeError::AlreadyInitialized { last: metrics.last }),
+            Err(WaitError::TimedOut { .. }) => Err(InitializeError::Join(JoinError::Founding { id })),
+            Err(WaitError::Fatal(fatal)) => Err(fatal.into()),
+        }
+    }
+
+    /// Whether this node has a log or follows a leader, so that [`initialize`](Self::initialize) would return
+    /// [`AlreadyInitialized`](InitializeError::AlreadyInitialized).
+    ///
+    /// `false` does not prove that there is no cluster: this node may have lost its disk.
+    pub fn is_initialized(&self) -> bool {
+        let metrics = self.metrics().latest();
+        metrics.last != LogId::ZERO || !metrics.membership.membership.is_empty() || metrics.leader.is_some()
     }
 
     /// Transfers leadership to `target` and returns the new leader (Raft thesis, 3.10). With `None`, the leader tries

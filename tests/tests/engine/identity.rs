@@ -443,7 +443,7 @@ fn bootstrap_node_with_lost_disk_does_not_bootstrap_again() {
 }
 
 #[test]
-fn concurrent_bootstraps_reject_each_other() {
+fn lowest_id_wins_concurrent_bootstraps() {
     let mut cluster = with_empty_stores(1..=2);
     let requests = [1, 2].map(|id| {
         let request = cluster.request();
@@ -452,8 +452,8 @@ fn concurrent_bootstraps_reject_each_other() {
         request
     });
     cluster.settle();
-    let errors = requests.map(|request| join_error(&cluster, request));
-    assert_eq!(errors, [JoinError::Founding { id: 2 }, JoinError::Founding { id: 1 }]);
+    assert!(matches!(cluster.reply(requests[0]), Some(Reply::Initialized)));
+    assert_eq!(join_error(&cluster, requests[1]), JoinError::Founding { id: 1 });
 }
 
 /// Two clusters with the same node ids can reach each other.

@@ -4,18 +4,21 @@
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-use crate::engine::Engine;
 use crate::engine::membership::Removal;
 use crate::engine::progress::WrongStore;
+use crate::engine::{Engine, millis};
 use crate::message::Message;
 use crate::metrics::Stranger;
-use crate::types::{Introduction, LogId, Membership, Recipient, TypeConfig};
+use crate::types::{ClusterId, Introduction, LogId, Membership, Recipient, TypeConfig};
 
 /// The minimum interval between log events about rejected senders.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long the metrics show a rejected sender after its last message.
 const REJECTION_SHOWN_FOR: Duration = Duration::from_secs(60);
+
+/// For how many maximum election timeouts after its last message a cluster counts as calling this node.
+const CALLING_TIMEOUTS: u64 = 10;
 
 impl<C: TypeConfig> Engine<C> {
     /// Whether a message is addressed to this store. `is_from_leader` is also true of a candidate's messages.
@@ -119,6 +122,13 @@ impl<C: TypeConfig> Engine<C> {
             .copied()
             .filter(|(_, at)| now < *at + REJECTION_SHOWN_FOR)
             .map(|(sender, _)| sender)
+    }
+
+    /// A node that has just addressed this node id in another store, and its cluster.
+    pub(super) fn calling_cluster(&self, now: Instant) -> Option<(C::NodeId, ClusterId)> {
+        let &(Stranger { id, recipient, .. }, at) = self.rejected_sender.as_deref()?;
+        let is_recent = now < at + millis(CALLING_TIMEOUTS * self.config.election_timeout_ms_max());
+        (is_recent && !recipient.cluster.is_none()).then_some((id, recipient.cluster))
     }
 
     /// Handles an unsolicited identity on the leader. A peer whose store is not the member's stops counting towards

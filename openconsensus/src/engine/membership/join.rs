@@ -16,7 +16,8 @@ use crate::error::{ChangeMembershipError, Fatal, InitializeError, JoinError};
 use crate::message::Body;
 use crate::message::signal::Signal;
 use crate::types::{
-    ClusterId, Entry, Introduction, LogId, Membership, MembershipChange, Payload, StoreId, TypeConfig,
+    ClusterId, Entry, Introduction, LogId, Membership, MembershipChange, Payload, Recipient, StoreId,
+    TypeConfig,
 };
 
 use super::support::{self, Support};
@@ -201,6 +202,15 @@ impl<C: TypeConfig> Engine<C> {
         if self.is_witness() && !has_support {
             return tracing::warn!(name: "raft.witness.unsupported", node = %self.id, %from, "a release without witnesses cannot add this node");
         }
+        // Of several nodes that bootstrap at once, the lowest id continues. This one gives up before it responds,
+        // so to the sender it is like any other empty node.
+        if let Some(Joining { purpose: Purpose::Bootstrap { nodes, .. }, .. }) = self.joining.as_deref()
+            && inviter.is_none()
+            && from < self.id
+            && nodes.contains_key(&from)
+        {
+            self.reject_join(JoinError::Founding { id: from });
+        }
         let mut who = self.introduction();
         if who.cluster == inviter && self.has_never_joined() {
             who.cluster = ClusterId::NONE;
@@ -236,6 +246,7 @@ impl<C: TypeConfig> Engine<C> {
         from: C::NodeId,
         question: u64,
         who: Introduction,
+        recipient: Recipient,
         has_support: bool,
     ) {
         let is_match = |joining: &&mut Joining<C>| joining.id == question;
@@ -248,6 +259,11 @@ impl<C: TypeConfig> Engine<C> {
         joining.support.record(from, has_support);
         if joining.support.asks_members {
             return self.advance_handshake(now);
+        }
+        // Another node has finished its handshake first, and the first entry is on its way here.
+        let is_listed = !who.cluster.is_none() && !self.store.is_none() && recipient.store == self.store;
+        if is_listed && matches!(joining.purpose, Purpose::Bootstrap { .. }) {
+            return self.reject_join(JoinError::Founding { id: from });
         }
         let membership = self.log.membership();
         let ours = membership.cluster();
@@ -340,6 +356,11 @@ impl<C: TypeConfig> Engine<C> {
         if !self.log.membership().is_empty() || self.leader().is_some() {
             let error = InitializeError::AlreadyInitialized { last };
             return self.reply(request, Reply::InitializeFailed(error));
+        }
+        // A member that has lost its disk, and lists none of the others, would create a second cluster.
+        if let Some((id, cluster)) = self.calling_cluster(now) {
+            let error = JoinError::NotEmpty { id, cluster, ours: ClusterId::NONE };
+            return self.reply(request, Reply::InitializeFailed(InitializeError::Join(error)));
         }
         // No leader is ever elected in term 1, because this node campaigns in a later one. So no other entry has this
         // log id.
