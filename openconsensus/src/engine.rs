@@ -181,6 +181,7 @@ fingerprint! { Engine<C> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteHold {
     /// A leadership transfer is due or in progress, a witness leads, or this node has woken from quiescence and awaits its leader.
+    /// Also while the only voter awaits its first election after a start.
     Transfer,
     /// The cluster is bootstrapping and its future voters are catching up, so a write would have fewer replicas than configured.
     /// The leader still accepts local writes, and rejects forwarded ones.

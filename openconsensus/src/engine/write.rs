@@ -6,7 +6,7 @@ use crate::message::{Body, WriteAnswer};
 use crate::types::{Commands, Condition, LogId, TypeConfig};
 
 use super::leader::Requester;
-use super::{Engine, Reply, RequestId, WriteHold};
+use super::{Engine, Reply, RequestId, Role, WriteHold};
 
 impl<C: TypeConfig> Engine<C> {
     /// Why the driver should queue writes for now, if it should. A write that it submits anyway gets `NotLeader` during
@@ -37,12 +37,28 @@ impl<C: TypeConfig> Engine<C> {
             let takes_writes = self.as_leader().is_some() || self.forwarding_target().is_some();
             return takes_writes.then_some(WriteHold::Founding);
         }
-        self.as_leader()?;
+        match self.role {
+            Role::Leader(_) => {}
+            Role::Follower(Some(_)) => return None,
+            Role::Follower(None) | Role::PreCandidate(_) | Role::Candidate(_) => {
+                return self.awaits_own_election().then_some(WriteHold::Transfer);
+            }
+        }
         if self.log.sizes().all() < self.config.uncommitted_bytes_max {
             return None;
         }
         let bytes = self.log.uncommitted_bytes();
         (self.config.uncommitted_bytes_max <= bytes).then_some(WriteHold::Uncommitted { bytes })
+    }
+
+    /// Whether this is the only voter, and has not led since its start. No other node could take its writes.
+    #[cold]
+    fn awaits_own_election(&self) -> bool {
+        let membership = self.log.membership();
+        self.counters.elections_won == 0
+            && !(self.elections_paused || self.failed || self.is_witness())
+            && membership.names(self.id, self.store)
+            && membership.is_quorum(|id| id == self.id)
     }
 
     pub(super) fn on_write(&mut self, now: Instant, request: RequestId, commands: Commands<C>) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use openconsensus::{InitializeError, JoinError};
+use openconsensus::{InitializeError, JoinError, WriteError};
 use openconsensus_tests::sim_runtime::{
     KvApplication, Sim, SimApplication, SimCluster, SimOptions, for_seeds,
 };
@@ -112,5 +112,22 @@ fn wiped_node_does_not_bootstrap_while_its_cluster_calls() {
         [2, 3].into_iter().for_each(|id| cluster.kill(id));
         sim.world().let_pass(Duration::from_secs(4)).await;
         cluster.raft(1).initialize(nodes([1])).await.unwrap();
+    });
+}
+
+#[test]
+fn first_write_of_a_restarted_sole_voter_waits_for_its_election() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let cluster = empty_nodes(&sim, 1).await;
+        cluster.raft(1).initialize(nodes([1])).await.unwrap();
+        for is_paused in [false, true] {
+            cluster.stop(1).await;
+            cluster.start(1).await;
+            assert!(cluster.raft(1).is_initialized());
+            cluster.raft(1).pause_elections(is_paused).unwrap();
+            let error = cluster.raft(1).write(put("k", "v")).await.err();
+            assert_eq!(error, is_paused.then_some(WriteError::NotLeader { leader: None }));
+        }
     });
 }
