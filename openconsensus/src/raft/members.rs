@@ -10,7 +10,7 @@ use crate::error::{ChangeMembershipError, LeaderHint, ReadError, WaitError, chec
 use crate::health::PeerCondition;
 use crate::metrics::{PeerMetrics, RaftMetrics, RoleName};
 use crate::runtime::MaybeSend;
-use crate::types::{LogId, MembershipAt, MembershipChange, TypeConfig, inserted};
+use crate::types::{Index, LogId, Membership, MembershipAt, MembershipChange, TypeConfig, inserted};
 
 use super::Raft;
 use super::admin::{UNASSIGNED_ID, unexpected};
@@ -21,6 +21,8 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// A change of more than one voter uses joint consensus (Raft paper, section 6). With `expected`, it fails unless
     /// the effective membership has that log id, which guards against concurrent operators.
+    ///
+    /// A change of members that already holds succeeds without a new entry, so it is safe to repeat.
     ///
     /// # Errors
     ///
@@ -33,15 +35,36 @@ impl<C: TypeConfig> Raft<C> {
         expected: Option<LogId>,
     ) -> Result<LogId, ChangeMembershipError<C>> {
         self.admit_change(&change).await?;
-        match self.call_engine(Input::ChangeMembership { request: UNASSIGNED_ID, change, expected }).await? {
-            Reply::MembershipChanged { log_id } => Ok(log_id),
-            Reply::ChangeMembershipFailed(error) => Err(error),
+        let input = Input::ChangeMembership { request: UNASSIGNED_ID, change: change.clone(), expected };
+        let error = match self.call_engine(input).await? {
+            Reply::MembershipChanged { log_id } => return Ok(log_id),
+            Reply::ChangeMembershipFailed(error) => error,
             reply => unexpected(&reply),
+        };
+        let may_hold = matches!(
+            error,
+            ChangeMembershipError::Empty
+                | ChangeMembershipError::AlreadyMember { .. }
+                | ChangeMembershipError::WrongRole { .. }
+                | ChangeMembershipError::UnknownNode { .. }
+        );
+        if !may_hold || change.concerns_zones() {
+            return Err(error);
+        }
+        // The leader that rejected the change may have been deposed, so only a read proves that it holds.
+        let (committed, metrics) = self.metrics_after_read().await?;
+        let MembershipAt { log_id, membership } = &metrics.membership;
+        if !holds(&change, membership) {
+            Err(error)
+        } else if committed < log_id.index || membership.is_joint() {
+            Err(ChangeMembershipError::InProgress { pending: *log_id })
+        } else {
+            Ok(*log_id)
         }
     }
 
     /// Adds a non-voting member and returns the log id of the membership. Repeating the call with the same address only
-    /// waits.
+    /// waits, also if the node has been promoted.
     ///
     /// With `wait`, it returns once the learner is
     /// [current](PeerCondition::is_current) and can be promoted. Only the
@@ -60,20 +83,9 @@ impl<C: TypeConfig> Raft<C> {
         if wait.is_some() {
             check_leads(&self.metrics().latest())?;
         }
-        let change = MembershipChange::AddLearners(inserted([(id, node.clone())]));
-        let log_id = match self.change_membership(change, None).await {
-            Ok(log_id) => log_id,
-            Err(error @ ChangeMembershipError::AlreadyMember { .. }) => {
-                let metrics = self.metrics_after_read().await?;
-                let membership = &metrics.membership.membership;
-                if membership.is_voter(id) || membership.node(id) != Some(&node) {
-                    return Err(error);
-                }
-                metrics.membership.log_id
-            }
-            Err(error) => return Err(error),
-        };
-        if let Some(timeout) = wait {
+        let log_id =
+            self.change_membership(MembershipChange::AddLearners(inserted([(id, node)])), None).await?;
+        if let Some(timeout) = wait.filter(|_| id != self.id()) {
             self.wait_for_learner(id, timeout).await.map_err(|error| match error {
                 // The learner has been added, so `NotLeader` would be misleading.
                 ChangeMembershipError::NotLeader { .. } => {
@@ -202,7 +214,7 @@ impl<C: TypeConfig> Raft<C> {
         new: C::NodeId,
         node: C::Node,
     ) -> Result<LogId, ChangeMembershipError<C>> {
-        let metrics = self.metrics_after_read().await?;
+        let (_, metrics) = self.metrics_after_read().await?;
         let (at, membership) = (&metrics.membership, &metrics.membership.membership);
         let stays = |id| membership.is_member(id) && !membership.retiring().contains(&id);
         let was_member = membership.store(old).is_some();
@@ -229,17 +241,43 @@ impl<C: TypeConfig> Raft<C> {
         self.change_membership(MembershipChange::Set { voters, nodes }, Some(at.log_id)).await
     }
 
-    /// Returns the metrics after a linearizable read, so that they include every committed membership change and none
-    /// that was truncated.
-    async fn metrics_after_read(&self) -> Result<Arc<RaftMetrics<C>>, ChangeMembershipError<C>> {
+    /// Returns the index of a linearizable read, and the metrics after it. They include every committed membership
+    /// change and none that was truncated.
+    async fn metrics_after_read(&self) -> Result<(Index, Arc<RaftMetrics<C>>), ChangeMembershipError<C>> {
         match self.catch_up().await {
             // A new membership is published at once, before it is applied, so these metrics have it.
-            Ok(_) => Ok(self.metrics().latest()),
+            Ok(index) => Ok((index, self.metrics().latest())),
             Err(ReadError::Fatal(fatal)) => Err(fatal.into()),
             Err(ReadError::NotConfirmed { .. } | ReadError::Behind { .. } | ReadError::Witness) => {
                 Err(not_leader(&self.metrics().latest()))
             }
         }
+    }
+}
+
+/// Whether `change` names a node, `membership` is what it asks for, and no pending step will undo that.
+fn holds<C: TypeConfig>(change: &MembershipChange<C>, membership: &Membership<C>) -> bool {
+    let (voters, goal) = (membership.voters(), membership.goal());
+    let goal = if goal.is_empty() { voters } else { goal };
+    let stays = |id: &C::NodeId| membership.is_member(*id) && !membership.retiring().contains(id);
+    match change {
+        MembershipChange::AddLearners(nodes) | MembershipChange::UpdateNodes(nodes) => {
+            !nodes.is_empty() && nodes.iter().all(|(id, node)| membership.node(*id) == Some(node))
+        }
+        MembershipChange::Promote(ids) => !ids.is_empty() && ids.is_subset(voters) && ids.is_subset(goal),
+        MembershipChange::Demote(ids) => {
+            !ids.is_empty() && ids.iter().all(stays) && ids.is_disjoint(voters) && ids.is_disjoint(goal)
+        }
+        // An id that was never a member is more likely a mistake than a repetition.
+        MembershipChange::Remove(ids) => {
+            !ids.is_empty()
+                && ids.iter().all(|id| !membership.is_member(*id) && membership.store(*id).is_some())
+        }
+        MembershipChange::SetVoters(ids) => ids == voters && ids == goal,
+        MembershipChange::Set { voters, nodes } => {
+            voters == goal && membership.nodes().iter().filter(|(id, _)| stays(id)).eq(nodes)
+        }
+        MembershipChange::SetZones(_) | MembershipChange::SetCommitZones(_) => false,
     }
 }
 

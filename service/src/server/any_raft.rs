@@ -147,7 +147,12 @@ impl<C: NodeTypes> UntypedRaft for Raft<C> {
     }
 
     fn add_learner(&self, id: u64, address: String, wait: Option<Duration>) -> BoxFuture<'_, Changed> {
-        Box::pin(async move { Ok(self.add_learner(id, address, wait).await?) })
+        Box::pin(async move {
+            let was_voter = self.metrics().latest().membership.membership.is_voter(id);
+            let added = self.add_learner(id, address, wait.filter(|_| !was_voter)).await?;
+            // Clients report a success as a learner.
+            if was_voter { Err(ChangeMembershipError::<C>::AlreadyMember { id }.into()) } else { Ok(added) }
+        })
     }
 
     fn replace(&self, old: u64, new: u64, address: String, wait: Duration) -> BoxFuture<'_, Changed> {

@@ -65,8 +65,7 @@ async fn rejects_empty_change() {
         MembershipChange::Promote([].into()),
         MembershipChange::Demote([].into()),
         MembershipChange::Remove([].into()),
-        MembershipChange::SetVoters([1, 2, 3].into()),
-        MembershipChange::UpdateNodes(BTreeMap::from([(1, Cluster::address(1))])),
+        MembershipChange::UpdateNodes(BTreeMap::new()),
     ] {
         assert_eq!(
             expect_rejection(&cluster, change.clone()).await,
@@ -74,6 +73,42 @@ async fn rejects_empty_change() {
             "{change:?}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_change_succeeds_without_a_new_entry() {
+    let cluster = Cluster::of_voters(3, options(|config| config.forward_writes = true)).await;
+    let (leader, wait) = (cluster.leader().await, Some(Duration::from_secs(60)));
+    let nodes = |ids: &[u64]| ids.iter().map(|id| (*id, Cluster::address(*id))).collect();
+    cluster.start(4).await;
+    let added = cluster.raft(leader).add_learner(4, Cluster::address(4), wait).await.unwrap();
+    for id in 1..=4 {
+        assert_eq!(cluster.raft(leader).add_learner(id, Cluster::address(id), wait).await, Ok(added));
+    }
+    expect_rejection(&cluster, MembershipChange::Promote([3, 4].into())).await;
+    expect_rejection(&cluster, MembershipChange::AddLearners([(4, "other".into())].into())).await;
+    for change in [
+        MembershipChange::Promote([4].into()),
+        MembershipChange::SetVoters([1, 2, 3, 4].into()),
+        MembershipChange::Demote([4].into()),
+        MembershipChange::UpdateNodes(nodes(&[4])),
+        MembershipChange::Remove([4].into()),
+        MembershipChange::Set { voters: [1, 2, 3].into(), nodes: nodes(&[1, 2, 3]) },
+    ] {
+        let first = cluster.raft(leader).change_membership(change.clone(), None).await.unwrap();
+        for id in 1..=3 {
+            assert_eq!(
+                cluster.raft(id).change_membership(change.clone(), None).await,
+                Ok(first),
+                "{change:?}"
+            );
+        }
+    }
+    // A leader without a quorum cannot know that the change still holds.
+    for id in (1..=3).filter(|id| *id != leader) {
+        cluster.crash(id).await;
+    }
+    cluster.raft(leader).promote([leader]).await.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]
