@@ -125,7 +125,8 @@ pub enum OpenError<C: TypeConfig> {
     Stopped,
 }
 
-/// An error from [`recover_cluster`](crate::recover_cluster) or [`restore_cluster`](crate::restore_cluster).
+/// An error from [`recover_cluster`](crate::recover_cluster), [`restore_cluster`](crate::restore_cluster) or
+/// [`import_cluster`](crate::import_cluster).
 #[derive(Clone, Debug, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
@@ -150,6 +151,15 @@ pub enum RepairError {
     /// The stores or the backup are unreadable, unwritable or corrupt.
     #[error(transparent)]
     Stores(#[from] StartError),
+    /// The stores to import have log entries or a membership. Nothing changed.
+    #[error(
+        "the stores belong to a cluster, and have entries up to {last}: start the node on them; an import needs \
+         an empty log and an empty membership"
+    )]
+    AlreadyInitialized {
+        /// Their last entry.
+        last: LogId,
+    },
 }
 
 /// An invalid setting.

@@ -73,8 +73,8 @@ pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownField
 pub use compare::{Comparison, NoDigest, StateDigest};
 pub use config::{Config, NodeOptions, Tuning, ValidConfig};
 pub use driver::repair::{
-    LatestLog, WitnessReplay, latest_log, recover_cluster, recover_cluster_with, replay_witness_log,
-    restore_cluster, restore_cluster_with,
+    LatestLog, WitnessReplay, import_cluster, latest_log, recover_cluster, recover_cluster_with,
+    replay_witness_log, restore_cluster, restore_cluster_with,
 };
 pub use entries::{EncodedEntries, Entries};
 pub use error::{

@@ -28,6 +28,11 @@ const RECOVERY: &[(&str, &str, &str)] = &[
     (REPLAY, ".save_hard_state(", "a survivor's term must cover a witness's entries, and no node runs"),
     (REPLAY, ".truncate(", "a witness's entries replace conflicting ones, and no node runs"),
     (REPLAY, ".append(", "a witness's entries continue a survivor's log, and no node runs"),
+    (
+        "openconsensus/src/driver/recovery/import.rs",
+        ".apply(",
+        "an import gives existing data its first entry, before any node runs",
+    ),
 ];
 const REPLAY: &str = "openconsensus/src/driver/recovery/replay.rs";
 const RECOVER: &str = "openconsensus/src/driver/recovery/recover.rs";

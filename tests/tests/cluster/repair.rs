@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openconsensus::{
-    HardState, LogId, LogState, MembershipChange, RaftLogStorage, RepairError, RoleName, latest_log,
-    recover_cluster, restore_cluster,
+    AppliedState, ApplyBatch, Entry, HardState, LogId, LogState, MembershipChange, Payload, RaftLogStorage,
+    RaftStateMachine, RepairError, RoleName, import_cluster, latest_log, recover_cluster, restore_cluster,
 };
 use openconsensus_memstore::MemStateMachine;
 use openconsensus_memstore::kv::Kv;
@@ -299,4 +299,26 @@ async fn recovery_rejects_empty_stores() {
     let rejected =
         recover_cluster(1, Cluster::address(1), CrashRuntime::new(7), cluster.log(1), state_machine);
     assert!(matches!(rejected.await, Err(RepairError::Empty)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn imported_data_reaches_every_member() {
+    let cluster = Cluster::new(ClusterOptions::default());
+    cluster.start(1).await;
+    cluster.stop(1).await;
+    let mut state = MemStateMachine::persistent(&cluster.machine_disk(1));
+    let row = Entry::new(LogId::new(1, 1), Payload::Command(put("old", "v")));
+    state.apply(ApplyBatch::new(&AppliedState::default(), vec![row].into())).await.unwrap();
+    import_cluster(1, Cluster::address(1), CrashRuntime::new(7), cluster.log(1), state).await.unwrap();
+    for id in 1..=3 {
+        cluster.start(id).await;
+    }
+    cluster.elect_among(&[1]).await;
+    set_voters(&cluster, 1, &[1, 2, 3]).await;
+    cluster.wait_equal(&[1, 2, 3]).await;
+    cluster.crash(1).await;
+    cluster.crash(2).await;
+    cluster.start(2).await;
+    cluster.elect_instead_of(1).await;
+    assert!([2, 3].iter().all(|id| cluster.reader(*id).get("old").is_some()));
 }

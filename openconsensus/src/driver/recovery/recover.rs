@@ -57,7 +57,13 @@ where
     if applied.first_hard_state(id, &state).is_none()
         && let Some(contradiction) = state.stale_hard_state(applied.last_applied)
     {
-        return Err(corruption(contradiction));
+        let is_foreign = is_new && applied.membership.membership.is_empty();
+        let hint = if is_foreign {
+            " (for data that no cluster of this library wrote, call `import_cluster`)"
+        } else {
+            ""
+        };
+        return Err(corruption(contradiction + hint));
     }
     if join_log_with_state(log, &mut reader, &mut state, applied.last_applied, snapshot).await? {
         reader.entries = Entries::empty();

@@ -12,6 +12,7 @@ use crate::types::{
     ClusterId, Entry, HardState, Index, LogId, Membership, Payload, StoreId, Term, TypeConfig, inserted,
 };
 
+pub use super::import::import_cluster;
 use super::recover::{load, log_error, recover, recover_state_machine, state_machine_error};
 pub use super::replay::{WitnessReplay, replay_witness_log};
 
@@ -164,6 +165,12 @@ where
     if last != LogId::ZERO {
         return Err(RepairError::NotEmpty { last });
     }
+    // Nothing would be purged, so new members would get the log and never the data.
+    if backup.meta.last.index == 0 {
+        let text =
+            "the backup covers no entry; to start from data that no cluster wrote, call `import_cluster`";
+        return Err(StartError::Incompatible(text.into()).into());
+    }
     save_term(backup.meta.last.term, &runtime, &mut state, &mut log).await?;
     state_machine.install_snapshot(backup).await.map_err(state_machine_error("restoring the backup"))?;
     bootstrap_new_cluster(id, node, runtime, term_min, state, log, state_machine).await
@@ -182,7 +189,7 @@ pub(super) fn check_full<C: TypeConfig>(
 }
 
 /// Fails if the log could not read the new membership back. It runs before any write, with ids that have all bits set.
-fn check_codec<C: TypeConfig>(
+pub(super) fn check_codec<C: TypeConfig>(
     id: C::NodeId,
     node: &C::Node,
     log: &impl RaftLogStorage<C>,
@@ -232,7 +239,7 @@ pub(super) async fn build_snapshot_of<C: TypeConfig>(
 
 /// Saves the term of the restored state in an empty log. Recovery would otherwise see a state from a term that the log
 /// has never reached, and report corruption.
-async fn save_term<C: TypeConfig>(
+pub(super) async fn save_term<C: TypeConfig>(
     term: Term,
     runtime: &impl AsyncRuntime,
     state: &mut LogState<C>,
@@ -244,7 +251,7 @@ async fn save_term<C: TypeConfig>(
 }
 
 /// Appends the new cluster's first membership after the existing log.
-async fn bootstrap_new_cluster<C, R, L, S>(
+pub(super) async fn bootstrap_new_cluster<C, R, L, S>(
     id: C::NodeId,
     node: C::Node,
     runtime: R,
