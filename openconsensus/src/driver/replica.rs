@@ -228,7 +228,9 @@ impl<C: TypeConfig> Replica<C> {
             self.engine.leading_term().filter(|_| !self.engine.is_commit_blocked()),
         );
         self.track_held_log(round.now);
-        self.peers.update(self.engine.membership_at());
+        if self.peers.update(self.engine.membership_at()) {
+            self.compare_newcomers();
+        }
         if is_due {
             self.pending.expire(round.now);
             self.requests.expire(round.now, &mut round.times);

@@ -50,6 +50,16 @@ impl<C: TypeConfig> Engine<C> {
         self.log.last()
     }
 
+    /// The last purged entry.
+    pub(crate) fn purged(&self) -> LogId {
+        self.log.purged()
+    }
+
+    /// The last index that the state machine has been given.
+    pub(crate) fn dispatched(&self) -> Index {
+        self.log.dispatched()
+    }
+
     /// The highest index that is durable on this node.
     pub fn stable(&self) -> Index {
         self.log.stable()

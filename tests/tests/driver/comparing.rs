@@ -27,9 +27,12 @@ struct Skewed {
     stores: KvApplication,
     /// The number of digests in progress across all nodes. Each holds a view of the state.
     views: Arc<AtomicU64>,
+    /// The node whose digests include a row from before the bootstrap.
+    filled: Option<u64>,
 }
 
 struct SkewedMachine {
+    is_filled: bool,
     machine: MemStateMachine,
     id: u64,
     views: Arc<AtomicU64>,
@@ -52,7 +55,11 @@ impl SimApplication for Skewed {
 
     fn open(&self, id: u64) -> (MemLog<Kv>, SkewedMachine, KvReader) {
         let (log, machine, reader) = self.stores.open(id);
-        (log, SkewedMachine { machine, id, views: self.views.clone() }, reader)
+        (
+            log,
+            SkewedMachine { is_filled: self.filled == Some(id), machine, id, views: self.views.clone() },
+            reader,
+        )
     }
 
     fn state(&self, _: &KvReader) {}
@@ -91,6 +98,7 @@ impl RaftStateMachine<Kv> for SkewedMachine {
         let (hangs, fails, panics, lacks) = (is("hang"), is("fail"), is("panic"), is("lack"));
         self.views.fetch_add(1, Ordering::Relaxed);
         let (digest, view) = (self.machine.state_digest(), View(self.views.clone()));
+        let is_filled = self.is_filled;
         Box::pin(async move {
             let _view = view;
             assert!(!panics, "a bug");
@@ -98,6 +106,10 @@ impl RaftStateMachine<Kv> for SkewedMachine {
                 () if hangs => std::future::pending().await,
                 () if fails => Err(io::Error::other("a bad sector")),
                 () if lacks => Err(io::ErrorKind::Unsupported.into()),
+                () if is_filled => digest.await.map(|mut digest| {
+                    digest.add_row(&[b"old"]);
+                    digest
+                }),
                 () => digest.await,
             }
         })
@@ -114,7 +126,8 @@ impl RaftStateMachine<Kv> for SkewedMachine {
 
 /// Starts a cluster with node 1 as its leader.
 async fn cluster(sim: &Sim, voters: u64) -> SimCluster<Skewed> {
-    let app = Skewed { stores: KvApplication::new(StateKind::Persistent), views: Arc::default() };
+    let app =
+        Skewed { stores: KvApplication::new(StateKind::Persistent), views: Arc::default(), filled: None };
     let mut options = SimOptions::default();
     // A snapshot from the leader would replace a diverged state.
     options.config.snapshot_after_entries = None;
@@ -153,6 +166,33 @@ fn diverged_nodes_are_reported_until_they_agree_again() {
         }
         let error = cluster.raft(2).compare_replicas(MINUTE).await.unwrap_err();
         assert!(matches!(error, CompareError::NotLeader { leader: Some(hint) } if hint.id == 1));
+    });
+}
+
+#[test]
+fn new_member_that_differs_is_reported_without_a_call() {
+    let sim = Sim::new(7);
+    sim.run(async {
+        let cluster = cluster(&sim, 1).await;
+        cluster.raft(1).write(put("skew", "3")).await.unwrap();
+        for (id, expected) in [(2, &[None, None][..]), (3, &[Some(false), Some(false), Some(true)])] {
+            cluster.start(id).await;
+            cluster.raft(1).add_learner(id, format!("node-{id}"), None).await.unwrap();
+            sim.world().let_pass(Duration::from_secs(1)).await;
+            assert_eq!(diverged_flags(&cluster), expected);
+        }
+    });
+}
+
+#[test]
+fn bootstrap_over_existing_data_is_reported() {
+    let sim = Sim::new(8);
+    sim.run(async {
+        let stores = KvApplication::new(StateKind::Persistent);
+        let app = Skewed { stores, views: Arc::default(), filled: Some(1) };
+        let cluster = SimCluster::of_voters(&sim, 3, SimOptions::default(), app).await;
+        sim.world().let_pass(Duration::from_secs(1)).await;
+        assert_eq!(diverged_flags(&cluster), [Some(false), Some(true), Some(true)]);
     });
 }
 

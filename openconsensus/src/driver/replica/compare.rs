@@ -3,6 +3,7 @@
 //! The state is volatile and belongs to one term. It affects no Raft rule, and wakes no quiesced group.
 
 mod coordinator;
+mod newcomers;
 
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -10,6 +11,7 @@ use std::time::Instant;
 use futures::FutureExt;
 use futures::channel::oneshot;
 
+use crate::compare::Comparison;
 use crate::driver::state::event::CompareCall;
 use crate::driver::stores::digest::Capture;
 use crate::error::CompareError;
@@ -31,6 +33,10 @@ pub(super) struct Comparisons<C: TypeConfig> {
     last_sent: u64,
     coordinator: Option<Coordinator<C>>,
     calls: Vec<CompareCall<C>>,
+    /// On a leader with [`newcomers`]: its own digest, which shows whether the state machine has any.
+    probe: Option<oneshot::Receiver<DigestStatus>>,
+    /// Keeps the call for them alive. It is then the only one in `calls`.
+    automatic: Option<oneshot::Receiver<Result<Comparison<C>, CompareError<C>>>>,
 }
 
 /// This node's work on the latest request.
@@ -52,6 +58,7 @@ impl<C: TypeConfig> Replica<C> {
 
     pub(super) fn on_compare_call(&mut self, call: CompareCall<C>) {
         let state = self.comparisons();
+        state.automatic = None;
         state.calls.retain(|call| !call.reply.is_canceled());
         if state.calls.is_empty() {
             // The new caller must not get the result of an abandoned comparison.
@@ -141,11 +148,12 @@ impl<C: TypeConfig> Replica<C> {
             return None;
         }
         self.advance_comparisons(now);
-        self.comparisons().next_deadline()
+        self.comparisons.as_ref()?.next_deadline()
     }
 
     #[cold]
     fn advance_comparisons(&mut self, now: Instant) {
+        self.poll_probe(now);
         self.poll_job(now);
         // The leader's messages to itself are delivered at once, and may allow the next step.
         loop {
@@ -155,6 +163,8 @@ impl<C: TypeConfig> Replica<C> {
             }
             out.into_iter().for_each(|(to, body)| self.send_compare(now, to, body));
         }
+        // A probe alone leaves nothing for later visits to check.
+        self.comparisons.take_if(|state| state.number == 0 && state.last_sent == 0 && !state.is_active());
     }
 
     fn poll_job(&mut self, now: Instant) {
@@ -192,6 +202,7 @@ impl<C: TypeConfig> Replica<C> {
         let begin =
             || Coordinator::new(now, self.shared.id, engine.membership(), engine.config(), state.last_sent);
         let coordinator = state.coordinator.get_or_insert_with(begin);
+        coordinator.is_quiet = state.automatic.is_some();
         if coordinator.is_unsupported() {
             state.fail(&CompareError::Unsupported);
             return out;
@@ -229,7 +240,10 @@ impl<C: TypeConfig> Comparisons<C> {
     }
 
     fn is_active(&self) -> bool {
-        self.coordinator.is_some() || !self.calls.is_empty() || self.running_job().is_some()
+        self.coordinator.is_some()
+            || !self.calls.is_empty()
+            || self.running_job().is_some()
+            || self.probe.is_some()
     }
 
     fn running_job(&self) -> Option<&Job<C>> {

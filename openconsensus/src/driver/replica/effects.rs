@@ -51,6 +51,10 @@ impl<C: TypeConfig> Replica<C> {
         self.stages.observe(&mut round.times, round.now, &self.engine);
         if !round.effects.leadership.is_empty() {
             let events = std::mem::take(&mut round.effects.leadership);
+            // The first membership precedes the first leadership.
+            if self.engine.membership_at().log_id.index == 1 {
+                self.compare_newcomers();
+            }
             // The application of a witness has nothing to lead.
             if !self.engine.is_witness() {
                 self.shared.leadership.publish_events(events);

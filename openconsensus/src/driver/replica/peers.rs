@@ -56,13 +56,16 @@ impl<C: TypeConfig> Peers<C> {
         engine.address(peer).or_else(|| self.known.membership.node(peer)).or_else(|| self.removed.get(&peer))
     }
 
+    /// Returns whether the membership has new nodes.
     #[inline]
-    pub(super) fn update(&mut self, at: &MembershipAt<C>) {
+    pub(super) fn update(&mut self, at: &MembershipAt<C>) -> bool {
         if self.known.log_id != at.log_id {
             let before = std::mem::replace(&mut self.known, at.clone()).membership;
             let removed = before.nodes().iter().filter(|(id, _)| !at.membership.is_member(**id));
             self.removed.extend(removed.map(|(id, node)| (*id, node.clone())));
+            return at.membership.nodes().keys().any(|id| !before.is_member(*id));
         }
+        false
     }
 }
 

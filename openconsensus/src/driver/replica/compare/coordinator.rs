@@ -38,6 +38,8 @@ pub(super) struct Coordinator<C: TypeConfig> {
     attempts: u32,
     /// Set in step 3.
     result: Option<Comparison<C>>,
+    /// Whether to skip step 3 and the log event, unless replicas differ.
+    pub(super) is_quiet: bool,
     /// The end of step 1.
     first_attempt: Instant,
     pub(super) next_poll: Instant,
@@ -74,6 +76,7 @@ impl<C: TypeConfig> Coordinator<C> {
             index: 0,
             attempts: 0,
             result: None,
+            is_quiet: false,
             first_attempt: now + Duration::from_millis(config.election_timeout_ms_max()),
             next_poll: now,
             poll_interval: Duration::from_millis(config.heartbeat_interval_ms()),
@@ -152,6 +155,11 @@ impl<C: TypeConfig> Coordinator<C> {
             return;
         }
         let result = self.comparison(now);
+        if self.is_quiet && result.diverged().is_empty() {
+            self.members.clear();
+            self.result = Some(result);
+            return;
+        }
         for id in self.members.keys() {
             if let Some(has_diverged) = result.verdict(*id) {
                 out.push((
