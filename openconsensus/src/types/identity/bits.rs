@@ -49,6 +49,14 @@ impl Visitor<'_> for Buffered {
         Ok(bits)
     }
 
+    /// `serde_json` buffers a number beyond 64 bits as a float, which loses digits.
+    fn visit_f64<E: Error>(self, _: f64) -> Result<u128, E> {
+        Err(E::custom(
+            "a 128-bit id was rounded to a float, as happens to JSON text under serde's `tag`, `untagged` and \
+             `flatten`; encode it with `serde_json::to_value` and print that value, which has ids as strings",
+        ))
+    }
+
     fn visit_str<E: Error>(self, digits: &str) -> Result<u128, E> {
         digits.parse().map_err(|_| E::invalid_value(Unexpected::Str(digits), &self))
     }
@@ -97,6 +105,15 @@ mod tests {
         for invalid in [json!(1.2e30), json!(-1), json!("x")] {
             assert!(serde_json::from_value::<StoreId>(invalid).is_err());
         }
+    }
+
+    #[test]
+    fn json_text_under_tag_needs_a_value_and_says_so() {
+        let tagged = Tagged::Flat { recipient: RECIPIENT };
+        let error = serde_json::from_str::<Tagged>(&serde_json::to_string(&tagged).unwrap()).unwrap_err();
+        assert!(error.to_string().contains("`serde_json::to_value`"), "{error}");
+        let text = serde_json::to_value(&tagged).unwrap().to_string();
+        assert_eq!(serde_json::from_str::<Tagged>(&text).unwrap(), tagged);
     }
 
     #[test]
