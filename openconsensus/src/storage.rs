@@ -283,8 +283,9 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// Returns a future that writes out a consistent view of the state, concurrently with `apply`. The call
     /// itself must be cheap.
     ///
-    /// The view may be of any applied entry: take it in this call or in the future, or use the last flush. The
-    /// metadata, the data and the session rows must all come from that view. It must not replace a later snapshot.
+    /// The view may be of any applied entry: take it in this call or in the future, or use the last flush.
+    /// The metadata, the data and the session rows must all come from that view. It must not replace a later
+    /// snapshot.
     ///
     /// Once the future succeeds, [`current_snapshot`](Self::current_snapshot) must return this snapshot or a later one,
     /// even after a restart, and the log may be purged up to it. A repeated call must write the snapshot again even if

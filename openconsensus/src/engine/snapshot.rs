@@ -236,7 +236,8 @@ impl<C: TypeConfig> Engine<C> {
         }
         let Some(building) = self.snapshots.building.take_if(|building| building.id == id) else { return };
         self.counters.snapshots_built += 1;
-        // A later one may have been installed meanwhile. One that is being installed becomes current afterwards.
+        // A later one may have been installed meanwhile. One that is being installed becomes current
+        // afterwards.
         if self.snapshots.last.index <= meta.last.index && meta.last.index <= self.log.dispatched() {
             // The replacement for a corrupt snapshot may be corrupt too, so the back-off resets only once a peer has
             // installed the replacement.

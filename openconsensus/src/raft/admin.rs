@@ -25,19 +25,20 @@ use super::Raft;
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<C: TypeConfig> Raft<C> {
-    /// Bootstraps a cluster whose voters are `nodes`, which must include this node. All of them must be running
-    /// with empty stores. Call it on one node, or with the same list on several, of which one then proceeds.
+    /// Bootstraps a cluster whose voters are `nodes`, which must include this node. All of them must be
+    /// running with empty stores. Call it on one node, or with the same list on several, of which one then
+    /// proceeds.
     ///
-    /// It is safe at every start if `nodes` lists another member. With this node alone, a lost disk can lead to
-    /// [a second cluster](crate::guide::membership#bootstrap).
+    /// It is safe at every start if `nodes` lists another member. With this node alone, a lost disk can lead
+    /// to [a second cluster](crate::guide::membership#bootstrap).
     ///
     /// Returns when all nodes are voters. Writes wait until then.
     ///
     /// # Errors
     ///
     /// * [`InitializeError::AlreadyInitialized`]: this node already belongs to a cluster.
-    /// * [`InitializeError::Join`]: another node is unreachable or cannot join, or a cluster is calling this node
-    ///   as a member. Nothing was written; fix it and retry.
+    /// * [`InitializeError::Join`]: another node is unreachable or cannot join, or a cluster is calling this
+    ///   node as a member. Nothing was written; fix it and retry.
     /// * [`InitializeError::Incomplete`]: the cluster exists, but some nodes are not voters after ten seconds.
     #[doc(alias = "bootstrap")]
     pub async fn initialize(&self, nodes: BTreeMap<C::NodeId, C::Node>) -> Result<(), InitializeError<C>> {
@@ -151,8 +152,8 @@ impl<C: TypeConfig> Raft<C> {
     }
 
     /// Builds a snapshot on this node (Raft paper, section 7) and returns its metadata once it is durable. It joins a
-    /// build in progress, and reuses a snapshot from this run if nothing has been applied since. The state machine
-    /// [chooses the entry](crate::RaftStateMachine::build_snapshot) that it ends with.
+    /// build in progress, and reuses a snapshot from this run if nothing has been applied since. The state
+    /// machine [chooses the entry](crate::RaftStateMachine::build_snapshot) that it ends with.
     ///
     /// # Errors
     ///
@@ -173,8 +174,8 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// # Errors
     ///
-    /// As for [`snapshot`](Self::snapshot). Also [`SnapshotError::Failed`] if this node has not applied and flushed `upto`, or if
-    /// the snapshot is unreadable, in which case a retry builds another.
+    /// As for [`snapshot`](Self::snapshot). Also [`SnapshotError::Failed`] if this node has not applied and
+    /// flushed `upto`, or if the snapshot is unreadable, in which case a retry builds another.
     pub async fn open_snapshot(&self, upto: Index) -> Result<Snapshot<C>, SnapshotError> {
         if self.is_witness() {
             return Err(SnapshotError::Failed(AnyError::error("this node is a witness, which has no state")));

@@ -241,8 +241,8 @@ impl<C: TypeConfig> Raft<C> {
         self.change_membership(MembershipChange::Set { voters, nodes }, Some(at.log_id)).await
     }
 
-    /// Returns the index of a linearizable read, and the metrics after it. They include every committed membership
-    /// change and none that was truncated.
+    /// Returns the index of a linearizable read, and the metrics after it. They include every committed
+    /// membership change and none that was truncated.
     async fn metrics_after_read(&self) -> Result<(Index, Arc<RaftMetrics<C>>), ChangeMembershipError<C>> {
         match self.catch_up().await {
             // A new membership is published at once, before it is applied, so these metrics have it.

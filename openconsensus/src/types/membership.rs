@@ -476,7 +476,8 @@ impl<C: TypeConfig> Default for MembershipAt<C> {
 )]
 #[non_exhaustive]
 pub enum MembershipChange<C: TypeConfig> {
-    /// Adds nodes that receive the log but do not vote. Unless the change is a repetition, none may be a member yet.
+    /// Adds nodes that receive the log but do not vote. Unless the change is a repetition, none may be a
+    /// member yet.
     AddLearners(BTreeMap<C::NodeId, C::Node>),
     /// Lets learners vote. Each must be a learner that has caught up.
     Promote(BTreeSet<C::NodeId>),

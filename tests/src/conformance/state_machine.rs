@@ -39,8 +39,8 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
     /// A canonical dump of the application's state, such as its sorted keys and values, without the applied state.
     fn contents(&self, machine: &mut Self::Machine) -> impl Future<Output = io::Result<Vec<u8>>>;
 
-    /// Makes the next snapshot cover all applied entries. Implement it if snapshots are of the last flush: most
-    /// checks need one of a given entry. The default does nothing.
+    /// Makes the next snapshot cover all applied entries. Implement it if snapshots are of the last flush:
+    /// most checks need one of a given entry. The default does nothing.
     fn flush(&self, _machine: &mut Self::Machine) -> impl Future<Output = io::Result<()>> {
         std::future::ready(Ok(()))
     }

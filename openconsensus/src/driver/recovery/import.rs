@@ -10,11 +10,11 @@ use super::recover::{load, recover_state_machine, state_machine_error};
 use super::repair::{bootstrap_new_cluster, build_snapshot_of, check_codec, check_full, save_term};
 
 /// Creates a cluster with the single member `id`, whose state is the data that `state_machine` already holds.
-/// Call it on one node, in place of [`Raft::initialize`](crate::Raft::initialize). Then reopen the stores, start
-/// the node, and add empty nodes, which receive the data as a snapshot.
+/// Call it on one node, in place of [`Raft::initialize`](crate::Raft::initialize). Then reopen the stores,
+/// start the node, and add empty nodes, which receive the data as a snapshot.
 ///
-/// The log and the applied membership must be empty. The state may report an applied entry, such as the last one
-/// of another Raft library, and the new log then continues after it. See
+/// The log and the applied membership must be empty. The state may report an applied entry, such as the last
+/// one of another Raft library, and the new log then continues after it. See
 /// [the guide](crate::guide::state_machine#existing-data).
 ///
 /// After an error or interruption, call this again.

@@ -202,8 +202,8 @@ impl<C: TypeConfig> Engine<C> {
         if self.is_witness() && !has_support {
             return tracing::warn!(name: "raft.witness.unsupported", node = %self.id, %from, "a release without witnesses cannot add this node");
         }
-        // Of several nodes that bootstrap at once, the lowest id continues. This one gives up before it responds,
-        // so to the sender it is like any other empty node.
+        // Of several nodes that bootstrap at once, the lowest id continues. This one gives up before it
+        // responds, so to the sender it is like any other empty node.
         if let Some(Joining { purpose: Purpose::Bootstrap { nodes, .. }, .. }) = self.joining.as_deref()
             && inviter.is_none()
             && from < self.id

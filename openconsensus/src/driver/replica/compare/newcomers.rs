@@ -1,6 +1,7 @@
 //! The comparison that a leader starts by itself when members join without a snapshot.
 //!
-//! They replay the log over whatever their state holds, so data from before the bootstrap makes replicas differ.
+//! They replay the log over whatever their state holds, so data from before the bootstrap makes replicas
+//! differ.
 
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -20,7 +21,8 @@ use crate::types::TypeConfig;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 impl<C: TypeConfig> Replica<C> {
-    /// Called when the membership has new nodes. A host does nothing, because it may open thousands of groups at once.
+    /// Called when the membership has new nodes. A host does nothing, because it may open thousands of groups
+    /// at once.
     #[cold]
     pub(in crate::driver::replica) fn compare_newcomers(&mut self) {
         let engine = &self.engine;
