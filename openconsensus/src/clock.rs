@@ -1,6 +1,7 @@
 //! A runtime's clock, for code that has no type parameter for the runtime.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -60,6 +61,16 @@ pub(crate) async fn reached(clock: &dyn Clock, deadline: Instant) {
         })
         .await;
     }
+}
+
+/// The output of `future`, or `None` if it takes longer than `timeout`.
+pub(crate) async fn within<F: Future>(clock: &dyn Clock, timeout: Duration, future: F) -> Option<F::Output> {
+    let (mut future, mut timer) = (pin!(future), pin!(reached(clock, deadline_after(clock, timeout))));
+    poll_fn(|cx| match future.as_mut().poll(cx) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending => timer.as_mut().poll(cx).map(|()| None),
+    })
+    .await
 }
 
 #[cfg(test)]

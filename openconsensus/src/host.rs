@@ -75,6 +75,7 @@ struct Inner<C: TypeConfig> {
     is_closed: AtomicBool,
     /// The heartbeat interval.
     interval: Duration,
+    election_timeout: Duration,
     /// The maximum election timeout.
     timeout: Duration,
     state: Arc<HostState<C>>,
@@ -171,6 +172,7 @@ impl<C: TypeConfig> Host<C> {
             opening: Mutex::default(),
             is_closed: AtomicBool::new(false),
             interval,
+            election_timeout: timeout,
             timeout: longest,
             state,
             workers,

@@ -25,6 +25,7 @@
 #![warn(missing_docs)]
 
 mod byte_form;
+mod byte_network;
 mod clock;
 mod codec;
 mod compare;
@@ -65,6 +66,7 @@ mod witness;
 
 pub use anyerror::AnyError;
 pub use byte_form::ByteForm;
+pub use byte_network::{ByteNetwork, ByteTransport};
 #[cfg(feature = "postcard")]
 pub use codec::PostcardCodec;
 pub use codec::{CommandGuard, EntryCodec};

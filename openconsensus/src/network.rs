@@ -48,7 +48,8 @@ pub trait RaftNetwork<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         None
     }
 
-    /// Why a peer is unreachable, if known. It appears in the error when adding that peer fails. The default is `None`.
+    /// Why a peer is unreachable, if known. It appears in the error when adding that peer fails, and in
+    /// [`network_failure`](crate::MetricsWatch::network_failure). Must not block. The default is `None`.
     fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
         let _ = peer;
         None

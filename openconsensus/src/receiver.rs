@@ -1,9 +1,10 @@
 //! The destination of incoming messages and snapshots.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::error::Fatal;
-use crate::host::Host;
+use crate::host::{Host, WeakHost};
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::raft::{Raft, WeakRaft};
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
@@ -26,6 +27,13 @@ pub trait Receiver<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 
     /// Reports that recent messages to `peer` may be lost. Must not block. See [`Raft::report_unreachable`].
     fn report_unreachable(&self, peer: C::NodeId);
+
+    /// The node's [election timeout](crate::Config::election_timeout_ms), from which a network derives the
+    /// timeouts of its calls. Called often, so it must be cheap. With the default, `None`, they are fixed. A
+    /// wrapper must forward it.
+    fn election_timeout(&self) -> Option<Duration> {
+        None
+    }
 }
 
 impl<C: TypeConfig> Receiver<C> for Raft<C> {
@@ -43,6 +51,10 @@ impl<C: TypeConfig> Receiver<C> for Raft<C> {
 
     fn report_unreachable(&self, peer: C::NodeId) {
         Self::report_unreachable(self, peer);
+    }
+
+    fn election_timeout(&self) -> Option<Duration> {
+        Some(Duration::from_millis(self.config().election_timeout_ms))
     }
 }
 
@@ -66,6 +78,10 @@ impl<C: TypeConfig> Receiver<C> for WeakRaft<C> {
             raft.report_unreachable(peer);
         }
     }
+
+    fn election_timeout(&self) -> Option<Duration> {
+        Receiver::election_timeout(&self.upgrade()?)
+    }
 }
 
 /// Routes each message to the node of its group.
@@ -88,6 +104,36 @@ impl<C: TypeConfig> Receiver<C> for Host<C> {
     fn report_unreachable(&self, host: C::NodeId) {
         Self::report_unreachable(self, host);
     }
+
+    fn election_timeout(&self) -> Option<Duration> {
+        Some(Self::election_timeout(self))
+    }
+}
+
+impl<C: TypeConfig> Receiver<C> for WeakHost<C> {
+    fn receive(&self, from: C::NodeId, messages: Vec<Message<C>>) -> BoxFuture<'_, Result<(), Fatal>> {
+        let host = self.upgrade().ok_or(Fatal::Stopped);
+        Box::pin(async move { Receiver::receive(&host?, from, messages).await })
+    }
+
+    fn receive_snapshot(
+        &self,
+        request: InstallSnapshot<C>,
+        data: SnapshotStream,
+    ) -> BoxFuture<'_, Result<InstallSnapshotResponse, Fatal>> {
+        let host = self.upgrade().ok_or(Fatal::Stopped);
+        Box::pin(async move { host?.receive_snapshot(request, data).await })
+    }
+
+    fn report_unreachable(&self, peer: C::NodeId) {
+        if let Some(host) = self.upgrade() {
+            host.report_unreachable(peer);
+        }
+    }
+
+    fn election_timeout(&self) -> Option<Duration> {
+        Some(self.upgrade()?.election_timeout())
+    }
 }
 
 impl<C: TypeConfig, R: Receiver<C> + ?Sized> Receiver<C> for Arc<R> {
@@ -105,5 +151,9 @@ impl<C: TypeConfig, R: Receiver<C> + ?Sized> Receiver<C> for Arc<R> {
 
     fn report_unreachable(&self, peer: C::NodeId) {
         (**self).report_unreachable(peer);
+    }
+
+    fn election_timeout(&self) -> Option<Duration> {
+        (**self).election_timeout()
     }
 }

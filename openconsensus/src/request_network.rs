@@ -1,27 +1,36 @@
 //! A network over any request/response transport, with queues, ordering, backoff and unreachable reports.
 
+mod delivery;
 mod lane;
+pub(crate) mod lanes;
 #[cfg(test)]
 mod tests;
+mod timeout;
+mod window;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::future::Future;
+use std::future::{Future, ready};
+use std::marker::PhantomData;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use crate::codec::CommandGuard;
+use crate::error::Fatal;
 use crate::host::Host;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::network::{NetworkError, RaftNetwork, no_schema_exchange};
 use crate::raft::Raft;
+use crate::receiver::Receiver;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::sync::lock;
 use crate::types::{Schema, TypeConfig};
 
-use lane::Lane;
+use lanes::{Batch, Capacity, Carrier, Lanes};
 
-/// A request/response transport, such as HTTP. [`RequestNetwork`] turns it into a [`RaftNetwork`].
+/// A request/response transport with its own encoding. [`RequestNetwork`] turns it into a [`RaftNetwork`].
+///
+/// A [`ByteTransport`](crate::ByteTransport) is less work, and has lower latency under load.
 pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// Delivers messages in order, and resolves when the peer's [`Raft::receive`] has returned.
     ///
@@ -52,7 +61,7 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         None
     }
 
-    /// See [`RaftNetwork::message_bytes_max`].
+    /// The size limit of one call of [`deliver`](Self::deliver). See [`RaftNetwork::message_bytes_max`].
     fn message_bytes_max(&self) -> Option<u64> {
         None
     }
@@ -64,19 +73,22 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         node: &C::Node,
     ) -> impl Future<Output = Result<Schema, NetworkError>> + MaybeSend {
         let _ = (peer, node);
-        std::future::ready(Err(no_schema_exchange()))
+        ready(Err(no_schema_exchange()))
     }
 }
 
-/// Limits of a [`RequestNetwork`].
+/// Limits of a [`RequestNetwork`] or a [`ByteNetwork`](crate::ByteNetwork).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestNetworkLimits {
     /// The maximum bytes queued per peer, separately for bulk and small messages. Further messages are dropped. Default
     /// 32 MiB.
     pub queue_bytes_max: u64,
-    /// The maximum bytes of messages per request. A larger message is sent alone. Default 4 MiB.
+    /// The maximum bytes of messages in flight per peer and class. A larger message is sent alone. The
+    /// transport's size limit and failed requests [lower it](crate::guide::network#sizes-and-timeouts).
+    /// Default 4 MiB.
     pub request_bytes_max: u64,
-    /// The request timeout. Default 5000.
+    /// The longest wait for a response. Most requests get [less](crate::guide::network#sizes-and-timeouts).
+    /// Default 5000.
     pub request_timeout_ms: u64,
     /// The maximum backoff after the first failure. Default 20.
     pub backoff_ms_min: u64,
@@ -110,7 +122,7 @@ impl Default for RequestNetworkLimits {
 /// ) -> Result<Raft<C>, StartError> {
 ///     let network = RequestNetwork::new(runtime.clone(), transport, RequestNetworkLimits::default());
 ///     let raft = Raft::start(id, Config::default(), runtime, network.clone(), log, state_machine).await?;
-///     // Report unreachable peers to the node.
+///     // Report unreachable peers to the node, and follow its election timeout.
 ///     network.attach(&raft);
 ///     Ok(raft)
 /// }
@@ -120,30 +132,12 @@ pub struct RequestNetwork<C: TypeConfig, R, T> {
 }
 
 struct Inner<C: TypeConfig, R, T> {
-    runtime: R,
     transport: Arc<T>,
-    limits: RequestNetworkLimits,
-    reporter: Arc<Reporter<C>>,
-    state: Mutex<State<C>>,
-}
-
-struct State<C: TypeConfig> {
-    lanes: BTreeMap<(C::NodeId, Kind), Arc<Lane<C>>>,
+    /// Its trait objects are `R` and `T`, which the other fields account for.
+    lanes: AssertUnwindSafe<Lanes<C>>,
     /// The addresses from [`RequestNetwork::remember`].
-    remembered: BTreeMap<C::NodeId, C::Node>,
-    seed: u64,
-}
-
-/// The traffic class of a lane.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
-    /// Small messages to a member.
-    Small,
-    /// Bulk data to a member.
-    Bulk,
-    /// Responses to an address from [`RequestNetwork::remember`]. The node there need not be the member with the same
-    /// id, so the member's messages must use other lanes.
-    Response,
+    remembered: Mutex<BTreeMap<C::NodeId, C::Node>>,
+    runtime: PhantomData<R>,
 }
 
 impl<C, R, T> RequestNetwork<C, R, T>
@@ -152,36 +146,37 @@ where
     R: AsyncRuntime,
     T: RequestTransport<C>,
 {
-    /// A network that delivers through `transport`. Its tasks run on `runtime`, up to three for each peer, and end when the
-    /// last clone is dropped.
+    /// A network that delivers through `transport`. Its tasks run on `runtime`, up to three for each peer,
+    /// and end when they are idle or the last clone is dropped.
     pub fn new(runtime: R, transport: T, limits: RequestNetworkLimits) -> Self {
-        let state = State { lanes: BTreeMap::new(), remembered: BTreeMap::new(), seed: runtime.seed() };
+        let transport = Arc::new(transport);
+        let lanes =
+            AssertUnwindSafe(Lanes::new(Arc::new(runtime), Arc::new(InOrder(transport.clone())), limits));
         Self {
-            inner: Arc::new(Inner {
-                runtime,
-                transport: Arc::new(transport),
-                limits,
-                reporter: Arc::default(),
-                state: Mutex::new(state),
-            }),
+            inner: Arc::new(Inner { transport, lanes, remembered: Mutex::default(), runtime: PhantomData }),
         }
     }
 
-    /// Reports unreachable peers to `raft`, which then sends them less. Does not keep the node alive.
+    /// Reports unreachable peers to `raft`, which then sends them less, and derives the timeouts of calls
+    /// from its election timeout. Does not keep the node alive.
     pub fn attach(&self, raft: &Raft<C>) {
-        let raft = raft.downgrade();
-        self.report_to(move |peer| raft.upgrade().iter().for_each(|raft| raft.report_unreachable(peer)));
+        self.attach_receiver(Arc::new(raft.downgrade()));
     }
 
     /// As [`attach`](Self::attach), for the host that this network was given to.
     pub fn attach_host(&self, host: &Host<C>) {
-        let host = host.downgrade();
-        self.report_to(move |peer| host.upgrade().iter().for_each(|host| host.report_unreachable(peer)));
+        self.attach_receiver(Arc::new(host.downgrade()));
     }
 
-    /// Reports unreachable peers to a callback instead, for a test or proxy. It must not block.
+    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive.
+    pub fn attach_receiver(&self, receiver: Arc<dyn Receiver<C>>) {
+        self.inner.lanes.attach(receiver);
+    }
+
+    /// Reports unreachable peers to a callback instead, which must not block. Every call then has the whole
+    /// [`request_timeout_ms`](RequestNetworkLimits::request_timeout_ms).
     pub fn report_to(&self, report: impl Fn(C::NodeId) + MaybeSend + MaybeSync + 'static) {
-        *lock(&self.inner.reporter.attached) = Some(Box::new(report));
+        self.attach_receiver(Arc::new(Callback(report)));
     }
 
     /// Sets the address for responses to a peer that the membership does not list, or that has moved. A joining node
@@ -190,34 +185,7 @@ where
     /// Take it from your configuration or from the peer's request. The latter also lets a node of another cluster,
     /// which may have a member's id, learn why it is rejected.
     pub fn remember(&self, peer: C::NodeId, node: C::Node) {
-        lock(&self.inner.state).remembered.insert(peer, node);
-    }
-
-    /// Queues messages of one kind for a peer. The first call for a lane spawns its delivery task.
-    fn queue(&self, peer: C::NodeId, node: &C::Node, kind: Kind, messages: Vec<Message<C>>) {
-        if messages.is_empty() {
-            return;
-        }
-        let inner = &self.inner;
-        let mut state = lock(&inner.state);
-        let lane = state.lanes.get(&(peer, kind)).cloned().unwrap_or_else(|| {
-            state.seed = state.seed.wrapping_add(1);
-            let lane = Arc::new(Lane::new());
-            state.lanes.insert((peer, kind), lane.clone());
-            let delivery = lane::Delivery {
-                peer,
-                lane: lane.clone(),
-                runtime: inner.runtime.clone(),
-                transport: inner.transport.clone(),
-                limits: inner.limits.clone(),
-                reporter: inner.reporter.clone(),
-                random: state.seed,
-            };
-            inner.runtime.spawn(delivery.run());
-            lane
-        });
-        drop(state);
-        lane.push(node, messages, inner.limits.queue_bytes_max);
+        lock(&self.inner.remembered).insert(peer, node);
     }
 }
 
@@ -229,18 +197,10 @@ where
 {
     fn send(&self, peer: C::NodeId, node: Option<&C::Node>, messages: Vec<Message<C>>) {
         if let Some(node) = node {
-            let (bulk, small) = messages.into_iter().partition(Message::is_bulk);
-            self.queue(peer, node, Kind::Small, small);
-            self.queue(peer, node, Kind::Bulk, bulk);
-            return;
+            return self.inner.lanes.send(peer, node, messages);
         }
-        let remembered = lock(&self.inner.state).remembered.get(&peer).cloned();
-        match remembered {
-            Some(node) => self.queue(peer, &node, Kind::Response, messages),
-            None => {
-                tracing::debug!(name: "raft.network.unknown", %peer, "the peer has no known address")
-            }
-        }
+        let remembered = lock(&self.inner.remembered).get(&peer).cloned();
+        self.inner.lanes.respond(peer, remembered, messages);
     }
 
     fn send_snapshot(
@@ -255,8 +215,7 @@ where
     }
 
     fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
-        let state = lock(&self.inner.state);
-        state.lanes.iter().filter(|((id, _), _)| *id == peer).find_map(|(_, lane)| lane.failure())
+        self.inner.lanes.failure(peer)
     }
 
     fn command_guard(&self) -> Option<CommandGuard<C>> {
@@ -285,51 +244,43 @@ impl<C: TypeConfig, R, T> Clone for RequestNetwork<C, R, T> {
 
 impl<C: TypeConfig, R, T> fmt::Debug for RequestNetwork<C, R, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RequestNetwork").field("limits", &self.inner.limits).finish_non_exhaustive()
+        f.debug_struct("RequestNetwork").field("limits", self.inner.lanes.limits()).finish_non_exhaustive()
     }
 }
 
-impl<C: TypeConfig, R, T> Drop for Inner<C, R, T> {
-    fn drop(&mut self) {
-        lock(&self.state).lanes.values().for_each(|lane| lane.close());
+/// Keeps messages in order by making one call at a time.
+struct InOrder<T>(Arc<T>);
+
+impl<C: TypeConfig, T: RequestTransport<C>> Carrier<C> for InOrder<T> {
+    fn capacity(&self) -> Capacity {
+        // The limit applies to an encoding that only the transport knows. JSON takes up to four characters
+        // for a byte.
+        let limit = self.0.message_bytes_max().unwrap_or(u64::MAX);
+        Capacity { calls_max: 1, batch_bytes_max: limit / 4, append_bytes_max: limit - limit / 16 }
+    }
+
+    fn carry(self: Arc<Self>, batch: Batch<C>) -> BoxFuture<'static, Result<(), NetworkError>> {
+        Box::pin(async move { self.0.deliver(batch.peer, &batch.node, batch.messages).await })
     }
 }
 
-/// The destination of unreachable reports.
-struct Reporter<C: TypeConfig> {
-    attached: Mutex<Option<Box<dyn Report<C>>>>,
-}
+/// A receiver of unreachable reports only.
+struct Callback<F>(F);
 
-/// A report callback, as a trait so that it can be boxed with or without `Send`.
-trait Report<C: TypeConfig>: MaybeSend + MaybeSync {
-    fn call(&self, peer: C::NodeId);
-}
-
-impl<C: TypeConfig, F: Fn(C::NodeId) + MaybeSend + MaybeSync> Report<C> for F {
-    fn call(&self, peer: C::NodeId) {
-        self(peer);
+impl<C: TypeConfig, F: Fn(C::NodeId) + MaybeSend + MaybeSync + 'static> Receiver<C> for Callback<F> {
+    fn receive(&self, _: C::NodeId, _: Vec<Message<C>>) -> BoxFuture<'_, Result<(), Fatal>> {
+        Box::pin(ready(Err(Fatal::Stopped)))
     }
-}
 
-impl<C: TypeConfig> Reporter<C> {
-    fn report(&self, peer: C::NodeId) {
-        if let Some(attached) = &*lock(&self.attached) {
-            attached.call(peer);
-        }
+    fn receive_snapshot(
+        &self,
+        _: InstallSnapshot<C>,
+        _: SnapshotStream,
+    ) -> BoxFuture<'_, Result<InstallSnapshotResponse, Fatal>> {
+        Box::pin(ready(Err(Fatal::Stopped)))
     }
-}
 
-impl<C: TypeConfig> Default for Reporter<C> {
-    fn default() -> Self {
-        Self { attached: Mutex::new(None) }
+    fn report_unreachable(&self, peer: C::NodeId) {
+        self.0(peer);
     }
-}
-
-/// The backoff after `failures` consecutive failures: it doubles each time, and `random` picks a point in its upper
-/// half, so that peers that failed together do not retry together.
-fn backoff(limits: &RequestNetworkLimits, failures: u32, random: u64) -> Duration {
-    let doubled = limits.backoff_ms_min.saturating_mul(1 << failures.saturating_sub(1).min(20));
-    let longest = Duration::from_millis(doubled.min(limits.backoff_ms_max));
-    let half = longest / 2;
-    half + half.mul_f64((random >> 11) as f64 / (1_u64 << 53) as f64)
 }

@@ -149,6 +149,7 @@ fn layers_import_only_from_lower_layers() {
         "host",
         "receiver",
         "request_network",
+        "byte_network",
         "export",
     ];
     fn rule(source: &Source, found: &mut Findings) {
@@ -600,7 +601,7 @@ fn functions_fit_a_screen() {
 fn generic_wrappers_implement_every_defaulted_method() {
     const LINT: &str = "#[deny(clippy::missing_trait_methods)]";
     const TRAITS: &str = "RaftLogStorage RaftLogReader RaftStateMachine RaftNetwork RequestTransport Groups \
-                          EntryCodec AsyncRuntime";
+                          EntryCodec AsyncRuntime ByteTransport";
     fn rule(source: &Source, found: &mut Findings) {
         for (at, _) in source.code.match_indices("\nimpl<").filter(|_| source.is_rust()) {
             let (before, item) = source.code.split_at(at);

@@ -34,6 +34,8 @@ pub(crate) enum Kind {
     Messages = 11,
     InstallSnapshot = 12,
     InstallSnapshotResponse = 13,
+    Request = 14,
+    Response = 15,
 }
 
 impl Kind {
@@ -345,7 +347,7 @@ fn take_length(bytes: &mut Bytes) -> Result<usize, CodecError> {
     }
 }
 
-fn take_flag(bytes: &mut Bytes) -> Result<bool, CodecError> {
+pub(crate) fn take_flag(bytes: &mut Bytes) -> Result<bool, CodecError> {
     match take_varint(bytes)? {
         0 => Ok(false),
         1 => Ok(true),

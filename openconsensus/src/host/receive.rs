@@ -80,6 +80,10 @@ impl<C: TypeConfig> Host<C> {
         raft.receive_snapshot(request, data).await
     }
 
+    pub(crate) fn election_timeout(&self) -> std::time::Duration {
+        self.inner.election_timeout
+    }
+
     /// Calls [`Raft::report_unreachable`](crate::Raft::report_unreachable) for `host` on all nodes that are not quiesced. For a few seconds, heartbeats also
     /// take that host's inbound route, in case it has moved.
     pub fn report_unreachable(&self, host: C::NodeId) {

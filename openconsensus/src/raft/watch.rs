@@ -8,6 +8,7 @@ use crate::clock::Clock;
 use crate::driver::{Published, Shared};
 use crate::health::Health;
 use crate::metrics::{Histograms, RaftMetrics};
+use crate::network::NetworkError;
 use crate::runtime::IfThreadSafe;
 use crate::sync::{Latest, Watch, lock};
 use crate::types::TypeConfig;
@@ -45,6 +46,13 @@ impl<C: TypeConfig> MetricsWatch<C> {
     /// for both.
     pub fn health(&self) -> Health<C> {
         self.watch.source.latest().health.clone()
+    }
+
+    /// Why [`health`](Self::health) shows `peer` as unreachable or lagging, if the network
+    /// [knows](crate::RaftNetwork::failure): for example, a size limit that an entry exceeds.
+    pub fn network_failure(&self, peer: C::NodeId) -> Option<NetworkError> {
+        let published = self.watch.source.latest();
+        published.network_failures.iter().find(|(id, _)| *id == peer).map(|(_, error)| error.clone())
     }
 
     /// Whether this node was among the [diverged](crate::Comparison::diverged) ones when it was last

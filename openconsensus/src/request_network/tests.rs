@@ -1,10 +1,12 @@
 //! Tests of `RequestNetwork` in virtual time.
 
 use std::io;
+use std::time::Duration;
 
 use anyerror::AnyError;
 use futures::channel::oneshot;
 
+use super::delivery::backoff;
 use super::*;
 use crate::driver::fakes::{FakeRuntime, entries};
 use crate::message::Body;
@@ -210,4 +212,17 @@ fn dropping_the_network_ends_its_tasks() {
     drop(fixture.network);
     fixture.runtime.run();
     assert_eq!(fixture.runtime.tasks(), 0);
+}
+
+#[test]
+fn idle_lanes_end_their_tasks_and_start_again() {
+    let fixture = Fixture::new(RequestNetworkLimits::default());
+    fixture.send([heartbeat(1), append(1)]);
+    fixture.complete_first(unreachable());
+    fixture.complete_first(Ok(()));
+    fixture.advance(1000);
+    fixture.advance(60_000);
+    assert_eq!(fixture.runtime.tasks(), 0);
+    fixture.send([heartbeat(2)]);
+    assert_eq!(fixture.in_flight(), [["h2"]]);
 }

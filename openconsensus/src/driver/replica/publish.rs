@@ -8,6 +8,7 @@ use tracing::field::Empty;
 use crate::driver::round::Round;
 use crate::driver::state::published::{Clocks, Published};
 use crate::engine::Engine;
+use crate::health::HealthFault;
 use crate::metrics::{RaftMetrics, RoleName, Standing};
 use crate::types::{LogId, StoreId, Term, TypeConfig};
 
@@ -93,7 +94,14 @@ impl<C: TypeConfig> Replica<C> {
         publisher.faults.log_changes(round.now, &health, &metrics, shared.is_hosted());
         let clocks =
             engine.log_time(round.now).map(|log| Clocks { at: round.now, log, wall: round.time_of_day() });
-        shared.watch.publish(Published::new(metrics, health, clocks, shared.is_hosted()));
+        let mut published = Published::new(metrics, health, clocks, shared.is_hosted());
+        published.network_failures = (published.health.peers())
+            .filter(|(_, peer)| {
+                matches!(peer.fault, Some(HealthFault::Unreachable | HealthFault::LogLagging))
+            })
+            .filter_map(|(id, _)| Some((id, round.environment.failure(C::host(id))?)))
+            .collect();
+        shared.watch.publish(published);
         if before != publisher.summary
             && let Some((context, _)) = &self.hosted
         {

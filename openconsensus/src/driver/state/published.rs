@@ -6,6 +6,7 @@ use std::time::Instant;
 use crate::clock::Clock;
 use crate::health::Health;
 use crate::metrics::{Histograms, PeerMetrics, RaftMetrics};
+use crate::network::NetworkError;
 use crate::types::{LogTime, TypeConfig};
 
 pub(crate) struct Published<C: TypeConfig> {
@@ -14,6 +15,8 @@ pub(crate) struct Published<C: TypeConfig> {
     /// The peers of a node on a host. Their map would take over 1 KiB for each idle leader.
     peers: Box<[(C::NodeId, PeerMetrics)]>,
     pub(crate) health: Health<C>,
+    /// The network's errors for unreachable and lagging peers.
+    pub(crate) network_failures: Box<[(C::NodeId, NetworkError)]>,
     /// `None` while the node does not know the current log time.
     clocks: Option<Clocks>,
 }
@@ -35,7 +38,7 @@ impl<C: TypeConfig> Published<C> {
     ) -> Self {
         let peers =
             if is_hosted { std::mem::take(&mut metrics.peers).into_iter().collect() } else { Box::default() };
-        Self { metrics: Arc::new(metrics), peers, health, clocks }
+        Self { metrics: Arc::new(metrics), peers, health, network_failures: Box::default(), clocks }
     }
 
     /// The wall clock minus log time. With a `clock` it is current, even if the node is quiesced and publishes nothing.

@@ -1,0 +1,277 @@
+//! A network over one function from bytes to bytes.
+
+mod client;
+mod inbound;
+#[cfg(test)]
+mod tests;
+mod upload;
+mod uploads;
+mod wire;
+
+use std::future::ready;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::Bytes;
+
+use crate::byte_form::ByteForm;
+use crate::codec::{CommandGuard, EntryCodec};
+use crate::host::Host;
+use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
+use crate::network::{NetworkError, RaftNetwork};
+use crate::owner::Owner;
+use crate::raft::Raft;
+use crate::receiver::Receiver;
+use crate::request_network::RequestNetworkLimits;
+use crate::request_network::lanes::{Executor, Lanes};
+use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
+use crate::types::{CodecError, Schema, TypeConfig};
+
+use client::Client;
+use inbound::{BATCH_BYTES_MAX, Inbound};
+use uploads::Uploads;
+use wire::{Header, Request, Response};
+
+/// For this long after a failed heartbeat, a query of the peer's schema fails without a call.
+const DOWN_FOR: Duration = Duration::from_millis(500);
+
+/// A call from bytes to bytes, such as an HTTP POST or a unary RPC. [`ByteNetwork`] turns it into a
+/// [`RaftNetwork`].
+pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
+    /// Passes `request` to [`ByteNetwork::handle`] on `peer`, whose address is `node`, and returns the
+    /// result.
+    ///
+    /// Calls run concurrently, and must not wait for each other: use a connection pool or a multiplexing
+    /// protocol. They may arrive in any order. Set no timeout and do not retry: the network drops the future
+    /// of a late call, and Raft retransmits after an error.
+    fn call(
+        &self,
+        peer: C::NodeId,
+        node: &C::Node,
+        request: Vec<u8>,
+    ) -> impl Future<Output = io::Result<Vec<u8>>> + MaybeSend;
+
+    /// The size of the largest request. Larger commands take several calls. It must leave room for an encoded
+    /// membership. Called once. The default is 1 MiB.
+    fn call_bytes_max(&self) -> u64 {
+        1 << 20
+    }
+
+    /// The limits of queues, timeouts and backoff. Called once.
+    fn limits(&self) -> RequestNetworkLimits {
+        RequestNetworkLimits::default()
+    }
+}
+
+/// A [`RaftNetwork`] on top of a [`ByteTransport`], with the codec `K`. Cheap to clone; all clones are one
+/// network.
+///
+/// It pipelines and orders messages, sends snapshots in chunks, learns return addresses, reports unreachable
+/// peers and exchanges schemas. It does not authenticate peers. See [the
+/// guide](crate::guide::network#a-transport-in-one-function).
+///
+/// ```
+/// # use openconsensus::*;
+/// async fn start<C: TypeConfig, K: EntryCodec<C>>(
+///     (id, address): (C::NodeId, C::Node),
+///     runtime: impl AsyncRuntime,
+///     transport: impl ByteTransport<C>,
+///     log: impl RaftLogStorage<C>,
+///     state_machine: impl RaftStateMachine<C>,
+/// ) -> Result<(Raft<C>, ByteNetwork<C, K>), StartError> {
+///     let network = ByteNetwork::new(runtime.clone(), transport, "orders", id, address);
+///     let raft = Raft::start(id, Config::default(), runtime, network.clone(), log, state_machine).await?;
+///     network.attach(&raft);
+///     // The server responds to each request with `network.handle(body).await`.
+///     Ok((raft, network))
+/// }
+/// ```
+pub struct ByteNetwork<C: TypeConfig, K> {
+    inner: Arc<Inner<C, K>>,
+}
+
+struct Inner<C: TypeConfig, K> {
+    client: Arc<Client<C, K>>,
+    lanes: Lanes<C>,
+    inbound: Inbound<C>,
+    uploads: Uploads,
+}
+
+impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
+    /// The network of node or host `id`, which peers reach at `node`. It rejects peers with another `cluster`
+    /// name. Its tasks run on `runtime`, and end when the last clone is dropped.
+    pub fn new(
+        runtime: impl AsyncRuntime,
+        transport: impl ByteTransport<C>,
+        cluster: impl Into<String>,
+        id: C::NodeId,
+        node: C::Node,
+    ) -> Self {
+        let (executor, limits): (Arc<dyn Executor>, _) = (Arc::new(runtime), transport.limits());
+        let timeout = Duration::from_millis(limits.request_timeout_ms);
+        let client = Arc::new(Client {
+            executor: executor.clone(),
+            call_bytes_max: transport.call_bytes_max().min(BATCH_BYTES_MAX as u64 / 4) as usize,
+            transport: Box::new(transport),
+            timeout,
+            cluster: cluster.into(),
+            id,
+            node,
+            codec: PhantomData,
+        });
+        let lanes = Lanes::new(executor.clone(), client.clone(), limits);
+        let (inbound, uploads) = (Inbound::new(executor.clone(), timeout), Uploads::new(executor, timeout));
+        Self { inner: Arc::new(Inner { client, lanes, inbound, uploads }) }
+    }
+
+    /// Connects the node that this network was given to. Until then, peers cannot reach it. Does not keep it
+    /// alive.
+    pub fn attach(&self, raft: &Raft<C>) {
+        self.attach_receiver(Arc::new(raft.downgrade()));
+    }
+
+    /// As [`attach`](Self::attach), for a host.
+    pub fn attach_host(&self, host: &Host<C>) {
+        self.attach_receiver(Arc::new(host.downgrade()));
+    }
+
+    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive.
+    pub fn attach_receiver(&self, receiver: Arc<dyn Receiver<C>>) {
+        self.inner.lanes.attach(receiver);
+    }
+
+    /// Handles the request of a peer's [`ByteTransport::call`], and returns the response for it.
+    ///
+    /// Run calls concurrently, because one may wait for an earlier one that it has overtaken. It is safe to
+    /// cancel.
+    ///
+    /// # Errors
+    ///
+    /// The bytes are not a request that this program can decode; the kinds are those of
+    /// [`ByteForm::from_bytes`]. Fail the peer's call in any way. Other failures, such as a stopped node,
+    /// travel in the response.
+    pub fn handle(&self, request: impl Into<Bytes>) -> BoxFuture<'static, io::Result<Vec<u8>>> {
+        let (inner, request) = (self.inner.clone(), request.into());
+        Box::pin(async move { Ok(inner.respond(request).await?.encode()) })
+    }
+}
+
+impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
+    async fn respond(&self, request: Bytes) -> io::Result<Response> {
+        let (header, request) = Request::decode(request)?;
+        if let Some(reason) = self.objection(&header).map_err(CodecError::into_unsupported)? {
+            return Ok(Response::Refused(reason));
+        }
+        let Some(receiver) = self.lanes.receiver() else {
+            return Ok(Response::Failed("its network is not attached to a node".into()));
+        };
+        Ok(match request {
+            Request::Schema => Response::Done(C::SCHEMA.to_string().into()),
+            Request::Messages(position, piece) => {
+                let from = K::decode_node_id(header.from).map_err(CodecError::into_unsupported)?;
+                // A slice would keep the whole request in memory.
+                let node =
+                    K::decode_node(header.node.to_vec().into()).map_err(CodecError::into_unsupported)?;
+                match self.inbound.accept(from, node, position, piece).await {
+                    Ok(Some(batch)) => {
+                        let result = receiver.receive(from, ByteForm::from_bytes::<K>(batch)?).await;
+                        self.inbound.delivered(from, position);
+                        result.map_or_else(|fatal| Response::Failed(fatal.to_string()), |()| Response::Ready)
+                    }
+                    Ok(None) => Response::Ready,
+                    Err(reason) => Response::Failed(reason),
+                }
+            }
+            Request::Begin(id, snapshot) => {
+                let snapshot = InstallSnapshot::from_bytes::<K>(snapshot)?;
+                let (chunks, data) = uploads::channel();
+                let install = async move {
+                    let response =
+                        receiver.receive_snapshot(snapshot, data).await.map_err(io::Error::other)?;
+                    ByteForm::<C>::to_bytes::<K>(&response)
+                };
+                self.uploads.begin(id, chunks, Box::pin(install))
+            }
+            Request::Chunk(id, piece) => self.uploads.accept(id, piece).await,
+            Request::Abort(id) => self.uploads.abort(id),
+        })
+    }
+
+    /// Why this node rejects a caller, in words for that caller's log.
+    fn objection(&self, header: &Header) -> Result<Option<String>, CodecError> {
+        let Client { cluster, id, .. } = &*self.client;
+        if header.cluster != *cluster {
+            return Ok(Some(format!("it belongs to cluster {cluster:?}, not {:?}", header.cluster)));
+        }
+        if header.codec != K::NAME {
+            return Ok(Some(format!("it has codec {}, not {}", K::NAME, header.codec)));
+        }
+        let to = K::decode_node_id(header.to.clone())?;
+        if to != *id && to != C::host(*id) {
+            return Ok(Some(format!("node {id} is at this address, not node {to}")));
+        }
+        Ok(header.schema.check_peer(&C::SCHEMA).err().map(|mismatch| mismatch.to_string()))
+    }
+}
+
+impl<C: TypeConfig, K: EntryCodec<C>> RaftNetwork<C> for ByteNetwork<C, K> {
+    fn send(&self, peer: C::NodeId, node: Option<&C::Node>, messages: Vec<Message<C>>) {
+        match node {
+            Some(node) => self.inner.lanes.send(peer, node, messages),
+            None => self.inner.lanes.respond(peer, self.inner.inbound.return_address(peer), messages),
+        }
+    }
+
+    fn send_snapshot(
+        &self,
+        peer: C::NodeId,
+        node: &C::Node,
+        request: InstallSnapshot<C>,
+        data: SnapshotStream,
+    ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend + 'static {
+        upload::send(self.inner.client.clone(), peer, node.clone(), request, data)
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        Some(Owner::new(&self.inner.client.cluster, self.inner.client.id).with_codec(K::NAME))
+    }
+
+    fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
+        self.inner.lanes.failure(peer)
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        Some(CommandGuard::of::<K>())
+    }
+
+    fn message_bytes_max(&self) -> Option<u64> {
+        Some(BATCH_BYTES_MAX as u64)
+    }
+
+    /// Nothing is cached: without a connection, nothing shows that the peer has restarted with another build.
+    fn peer_schema(
+        &self,
+        peer: C::NodeId,
+        node: &C::Node,
+    ) -> BoxFuture<'static, Result<Schema, NetworkError>> {
+        match self.inner.lanes.recent_failure(peer, node, DOWN_FOR) {
+            Some(error) => Box::pin(ready(Err(error))),
+            None => Box::pin(self.inner.client.clone().schema(peer, node.clone())),
+        }
+    }
+}
+
+impl<C: TypeConfig, K> Clone for ByteNetwork<C, K> {
+    fn clone(&self) -> Self {
+        Self { inner: self.inner.clone() }
+    }
+}
+
+impl<C: TypeConfig, K> fmt::Debug for ByteNetwork<C, K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Client { cluster, id, .. } = &*self.inner.client;
+        f.debug_struct("ByteNetwork").field("cluster", cluster).field("id", id).finish_non_exhaustive()
+    }
+}

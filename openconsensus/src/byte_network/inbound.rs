@@ -1,0 +1,149 @@
+//! `Inbound`: restores the order of incoming batches, joins their pieces, and keeps their return addresses.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+
+use crate::clock::within;
+use crate::request_network::lanes::{Executor, Position};
+use crate::sync::lock;
+use crate::types::TypeConfig;
+
+use super::wire::Piece;
+
+/// The largest encoded batch.
+pub(super) const BATCH_BYTES_MAX: usize = 64 << 20;
+
+/// The limit of all incomplete batches together.
+const PARTIAL_BYTES_MAX: usize = 4 * BATCH_BYTES_MAX;
+
+/// A peer has up to three.
+pub(super) const LANES_MAX: usize = 8192;
+
+/// The most batches that one may wait for.
+const PRECEDING_MAX: u64 = 64;
+
+/// Unused lanes and addresses are forgotten after one to two of these.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+pub(super) struct Inbound<C: TypeConfig> {
+    clock: Arc<dyn Executor>,
+    timeout: Duration,
+    state: Mutex<State<C>>,
+}
+
+struct State<C: TypeConfig> {
+    lanes: BTreeMap<(C::NodeId, u64), Lane>,
+    /// The latest address of each peer that has a lane.
+    addresses: BTreeMap<C::NodeId, C::Node>,
+    swept: Instant,
+}
+
+#[derive(Default)]
+struct Lane {
+    /// The first batch that has neither been delivered nor given up.
+    next: u64,
+    /// The pieces of that batch so far.
+    partial: Vec<u8>,
+    /// The later batches that have arrived. Dropping a sender releases one.
+    waiting: BTreeMap<u64, oneshot::Sender<()>>,
+    /// Whether a call has come since the last sweep.
+    is_used: bool,
+}
+
+impl<C: TypeConfig> Inbound<C> {
+    pub(super) fn new(clock: Arc<dyn Executor>, timeout: Duration) -> Self {
+        let state = State { lanes: BTreeMap::new(), addresses: BTreeMap::new(), swept: clock.now() };
+        Self { clock, timeout, state: Mutex::new(state) }
+    }
+
+    pub(super) fn return_address(&self, peer: C::NodeId) -> Option<C::Node> {
+        lock(&self.state).addresses.get(&peer).cloned()
+    }
+
+    /// Waits for the preceding batches, and returns this one if `piece` completes it. A batch that comes
+    /// after its turn is returned too, since Raft tolerates that.
+    pub(super) async fn accept(
+        &self,
+        from: C::NodeId,
+        node: C::Node,
+        position: Position,
+        piece: Piece,
+    ) -> Result<Option<Bytes>, String> {
+        let turn = lock(&self.state).arrive(self.clock.now(), from, node, position)?;
+        if let Some(turn) = turn
+            && within(&*self.clock, self.timeout, turn).await.is_none()
+        {
+            return Err("an earlier call was not delivered within request_timeout_ms".into());
+        }
+        if piece.offset == 0 && piece.is_last {
+            return Ok(Some(piece.data));
+        }
+        lock(&self.state).join(from, position, &piece)
+    }
+
+    /// Releases the batch after this one.
+    pub(super) fn delivered(&self, from: C::NodeId, position: Position) {
+        if let Some(lane) = lock(&self.state).lanes.get_mut(&(from, position.lane)) {
+            lane.advance(position.number.saturating_add(1));
+        }
+    }
+}
+
+impl<C: TypeConfig> State<C> {
+    /// Returns what the batch must wait for, if it is early.
+    fn arrive(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        node: C::Node,
+        Position { lane, number, preceding }: Position,
+    ) -> Result<Option<oneshot::Receiver<()>>, String> {
+        if self.swept + IDLE_MAX <= now {
+            self.swept = now;
+            self.lanes.retain(|_, lane| std::mem::take(&mut lane.is_used));
+            self.addresses
+                .retain(|peer, _| self.lanes.range((*peer, 0)..=(*peer, u64::MAX)).next().is_some());
+        }
+        if LANES_MAX <= self.lanes.len() && !self.lanes.contains_key(&(from, lane)) {
+            return Err(format!("it already receives {LANES_MAX} streams of messages"));
+        }
+        self.addresses.insert(from, node);
+        let lane = self.lanes.entry((from, lane)).or_default();
+        lane.is_used = true;
+        lane.advance(number.saturating_sub(preceding.min(PRECEDING_MAX)));
+        Ok((lane.next < number).then(|| {
+            let (release, turn) = oneshot::channel();
+            lane.waiting.insert(number, release);
+            turn
+        }))
+    }
+
+    fn join(&mut self, from: C::NodeId, position: Position, piece: &Piece) -> Result<Option<Bytes>, String> {
+        let total: usize = self.lanes.values().map(|lane| lane.partial.len()).sum();
+        let lane = (self.lanes.get_mut(&(from, position.lane)))
+            .filter(|lane| lane.next == position.number && lane.partial.len() as u64 == piece.offset)
+            .ok_or("a piece of a large message is missing or repeated")?;
+        let added = piece.data.len();
+        if BATCH_BYTES_MAX < lane.partial.len() + added || PARTIAL_BYTES_MAX < total + added {
+            lane.partial = Vec::new();
+            return Err(format!(
+                "it buffers {BATCH_BYTES_MAX} bytes of a message, and {PARTIAL_BYTES_MAX} in all"
+            ));
+        }
+        lane.partial.extend_from_slice(&piece.data);
+        Ok(piece.is_last.then(|| std::mem::take(&mut lane.partial).into()))
+    }
+}
+
+impl Lane {
+    fn advance(&mut self, next: u64) {
+        if self.next < next {
+            (self.next, self.partial) = (next, Vec::new());
+            self.waiting.retain(|number, _| next < *number);
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Tests of the handler of a `ByteNetwork` in virtual time, and of its wire format.
+
+use std::sync::Mutex;
+
+use futures::TryStreamExt;
+
+use super::inbound::LANES_MAX;
+use super::uploads::UPLOADS_MAX;
+use super::wire::Piece;
+use super::*;
+use crate::driver::fakes::FakeRuntime;
+use crate::error::Fatal;
+use crate::message::{Body, SnapshotMeta};
+use crate::request_network::lanes::Position;
+use crate::sync::lock;
+use crate::testing::{Plain, U64};
+use crate::types::LogId;
+
+/// `Plain`, with addresses and memberships.
+struct Codec;
+
+impl EntryCodec<U64> for Codec {
+    const NAME: &'static str = "test/1";
+
+    fn encode_command(command: &u64, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        Plain::encode_command(command, out)
+    }
+
+    fn decode_command(bytes: Bytes) -> Result<u64, CodecError> {
+        Plain::decode_command(bytes)
+    }
+
+    fn encode_node_id(id: &u64, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        Plain::encode_node_id(id, out)
+    }
+
+    fn decode_node_id(bytes: Bytes) -> Result<u64, CodecError> {
+        Plain::decode_node_id(bytes)
+    }
+
+    fn encode_node((): &(), _: &mut Vec<u8>) -> Result<(), CodecError> {
+        Ok(())
+    }
+
+    fn decode_node(_: Bytes) -> Result<(), CodecError> {
+        Ok(())
+    }
+}
+
+/// Records the terms of the messages that it gets. In a snapshot of term 0, it reads nothing.
+#[derive(Default)]
+struct Node(Mutex<Vec<u64>>);
+
+impl Receiver<U64> for Node {
+    fn receive(&self, _: u64, messages: Vec<Message<U64>>) -> BoxFuture<'_, Result<(), Fatal>> {
+        lock(&self.0).extend(messages.iter().map(|message| message.term));
+        Box::pin(ready(Ok(())))
+    }
+
+    fn receive_snapshot(
+        &self,
+        InstallSnapshot { term, .. }: InstallSnapshot<U64>,
+        data: SnapshotStream,
+    ) -> BoxFuture<'_, Result<InstallSnapshotResponse, Fatal>> {
+        Box::pin(async move {
+            if term == 0 {
+                std::future::pending::<()>().await;
+            }
+            data.try_collect::<Vec<_>>().await.map_err(|_| Fatal::Stopped)?;
+            Ok(InstallSnapshotResponse { term, installed: None, received: None })
+        })
+    }
+
+    fn report_unreachable(&self, _: u64) {}
+}
+
+/// Calls this network, or else a web server that knows nothing of Raft.
+struct Direct(Option<ByteNetwork<U64, Codec>>);
+
+impl ByteTransport<U64> for Direct {
+    async fn call(&self, _: u64, (): &(), request: Vec<u8>) -> io::Result<Vec<u8>> {
+        match &self.0 {
+            Some(network) => network.handle(request).await,
+            None => Ok(b"<html>It works!</html>".to_vec()),
+        }
+    }
+}
+
+/// Node 2, which node 1 calls.
+struct Fixture {
+    runtime: FakeRuntime,
+    node: Arc<Node>,
+    network: ByteNetwork<U64, Codec>,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let (runtime, node) = (FakeRuntime::new(), Arc::<Node>::default());
+        let network = ByteNetwork::new(runtime.clone(), Direct(None), "test", 2, ());
+        network.attach_receiver(node.clone());
+        Self { runtime, node, network }
+    }
+
+    /// `None` if the handler waits. It is then cancelled.
+    fn handle(&self, bytes: Vec<u8>) -> Option<io::Result<Response>> {
+        let result = self.runtime.run_until(self.network.handle(bytes))?;
+        Some(result.map(|response| Response::decode(response.into()).unwrap()))
+    }
+
+    fn call(&self, request: Request) -> Option<Response> {
+        self.handle(request.encode(&header())).map(Result::unwrap)
+    }
+
+    #[track_caller]
+    fn assert_fails(&self, request: Request, words: &str) {
+        let response = self.call(request);
+        assert!(matches!(&response, Some(Response::Failed(why)) if why.contains(words)), "{response:?}");
+    }
+
+    fn advance(&self, seconds: u64) {
+        self.runtime.advance(Duration::from_secs(seconds));
+        self.runtime.run();
+    }
+}
+
+fn id(id: u64) -> Bytes {
+    id.to_le_bytes().to_vec().into()
+}
+
+fn header() -> Header {
+    let (cluster, codec) = ("test".into(), Codec::NAME.into());
+    Header { cluster, codec, schema: U64::SCHEMA, from: id(1), node: Bytes::new(), to: id(2) }
+}
+
+/// A heartbeat whose term is `number`.
+fn batch(lane: u64, number: u64, preceding: u64) -> Request {
+    let body = Body::<U64>::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
+    let data = vec![Message::new(number, body)].to_bytes::<Codec>().unwrap().into();
+    Request::Messages(Position { lane, number, preceding }, Piece { offset: 0, is_last: true, data })
+}
+
+fn begin(id: u128, term: u64) -> Request {
+    let (recipient, part, applied) = Default::default();
+    let meta = SnapshotMeta::<U64>::of(&applied, None);
+    let snapshot = InstallSnapshot { recipient, term, leader: 1, meta, part };
+    Request::Begin(id, snapshot.to_bytes::<Codec>().unwrap().into())
+}
+
+fn chunk(id: u128, offset: u64, is_last: bool) -> Request {
+    Request::Chunk(id, Piece { offset, is_last, data: "x".into() })
+}
+
+#[test]
+fn bad_bytes_give_an_error() {
+    let fixture = Fixture::new();
+    for request in [Request::Schema, batch(1, 1, 0), begin(1, 1), chunk(1, 0, true), Request::Abort(1)] {
+        let good = request.encode(&header());
+        for at in 0..good.len() {
+            let mut flipped = good.clone();
+            flipped[at] ^= 0x81;
+            for mut bad in [flipped, good[..at].to_vec()] {
+                let error = fixture.handle(bad.clone()).unwrap().unwrap_err();
+                assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+                // With a right checksum, a changed byte may give another valid request.
+                if let Some((checksum, rest)) = bad.split_first_chunk_mut() {
+                    *checksum = crc32fast::hash(rest).to_le_bytes();
+                    let is_whole = bad.len() == good.len();
+                    assert!(matches!(fixture.handle(bad), Some(Err(_))) || is_whole);
+                }
+            }
+        }
+    }
+    let schema = fixture.runtime.run_until(fixture.network.peer_schema(1, &()));
+    assert!(matches!(schema, Some(Err(NetworkError::Aborted(_)))), "{schema:?}");
+}
+
+#[test]
+fn a_misconfigured_caller_is_told_what_differs() {
+    let fixture = Fixture::new();
+    for (header, words) in [
+        (Header { cluster: "staging".into(), ..header() }, "staging"),
+        (Header { codec: "other/1".into(), ..header() }, "other/1"),
+        (Header { schema: "orders/7-8".parse().unwrap(), ..header() }, "orders"),
+        (Header { to: id(3), ..header() }, "not node 3"),
+    ] {
+        let response = fixture.handle(batch(1, 1, 0).encode(&header)).unwrap().unwrap();
+        assert!(matches!(&response, Response::Refused(why) if why.contains(words)), "{words}: {response:?}");
+    }
+    assert!(lock(&fixture.node.0).is_empty());
+}
+
+#[test]
+fn peers_exchange_schemas() {
+    let Fixture { runtime, network, .. } = Fixture::new();
+    let caller = ByteNetwork::<U64, Codec>::new(runtime.clone(), Direct(Some(network)), "test", 1, ());
+    assert_eq!(runtime.run_until(caller.peer_schema(2, &())), Some(Ok(U64::SCHEMA)));
+}
+
+#[test]
+fn a_batch_waits_for_earlier_ones_that_are_in_flight() {
+    let fixture = Fixture::new();
+    let mut early = fixture.network.handle(batch(1, 2, 1).encode(&header()));
+    assert!(fixture.runtime.run_until(&mut early).is_none());
+    fixture.call(batch(1, 1, 0));
+    assert!(fixture.runtime.run_until(early).is_some());
+    // The sender has given up batch 3.
+    fixture.call(batch(1, 4, 0));
+    assert_eq!(*lock(&fixture.node.0), [1, 2, 4]);
+}
+
+#[test]
+fn incoming_lanes_are_bounded_and_expire() {
+    let fixture = Fixture::new();
+    for lane in 1..=LANES_MAX as u64 {
+        assert_eq!(fixture.call(batch(lane, 1, 0)), Some(Response::Ready));
+    }
+    for _ in 0..2 {
+        fixture.assert_fails(batch(0, 1, 0), "already receives");
+        fixture.advance(60);
+    }
+    assert_eq!(fixture.call(batch(0, 1, 0)), Some(Response::Ready));
+}
+
+#[test]
+fn abandoned_uploads_are_bounded_and_expire() {
+    let fixture = Fixture::new();
+    for id in 1..=UPLOADS_MAX as u128 {
+        assert_eq!(fixture.call(begin(id, 1)), Some(Response::Ready));
+    }
+    fixture.advance(14);
+    fixture.assert_fails(begin(0, 1), "already receives");
+    assert_eq!(fixture.call(chunk(1, 0, false)), Some(Response::Ready));
+    fixture.advance(1);
+    assert_eq!(fixture.runtime.tasks(), 1);
+    fixture.assert_fails(chunk(2, 0, true), "expired");
+    assert!(matches!(fixture.call(chunk(1, 1, true)), Some(Response::Done(_))));
+    assert_eq!(fixture.call(begin(0, 1)), Some(Response::Ready));
+    drop(fixture.network);
+    fixture.runtime.run();
+    assert_eq!(fixture.runtime.tasks(), 0);
+}
+
+#[test]
+fn an_upload_buffers_one_chunk_and_allows_no_gap() {
+    let fixture = Fixture::new();
+    fixture.call(begin(1, 0));
+    assert_eq!(fixture.call(chunk(1, 0, false)), None);
+    fixture.assert_fails(chunk(1, 1, false), "early");
+    fixture.call(begin(2, 1));
+    fixture.assert_fails(chunk(2, 1, true), "missing");
+}
+
+/// A changed encoding needs a new version of the byte form.
+#[test]
+fn version_1_of_the_wire_format_is_unchanged() {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let (cluster, codec, schema) = ("c".into(), "k".into(), "s/1-2".parse().unwrap());
+    let header = Header { cluster, codec, schema, from: "f".into(), node: "n".into(), to: "t".into() };
+    let piece = Piece { offset: 300, is_last: true, data: "d".into() };
+    for (request, golden) in [
+        (Request::Schema, "e61ddc45010e0163016b05732f312d320166016e017400"),
+        (
+            Request::Messages(Position { lane: 5, number: 6, preceding: 7 }, piece.clone()),
+            "625eedbf010e0163016b05732f312d320166016e017401050607ac02010164",
+        ),
+        (Request::Begin(8, "i".into()), "28f648ab010e0163016b05732f312d320166016e017402080169"),
+        (Request::Chunk(8, piece), "de9f1f63010e0163016b05732f312d320166016e01740308ac02010164"),
+        (Request::Abort(8), "eb3999f1010e0163016b05732f312d320166016e01740408"),
+    ] {
+        let bytes = request.encode(&header);
+        assert_eq!(hex(&bytes), golden);
+        assert_eq!(Request::decode(bytes.into()).unwrap(), (header.clone(), request));
+    }
+    for (response, golden) in [
+        (Response::Ready, "44ffa492010f0000"),
+        (Response::Busy, "05cebf8b010f0100"),
+        (Response::Done("d".into()), "958e61f3010f020164"),
+        (Response::Refused("r".into()), "f3517706010f030172"),
+        (Response::Failed("f".into()), "0b93e219010f040166"),
+    ] {
+        assert_eq!(hex(&response.encode()), golden);
+        assert_eq!(Response::decode(response.encode().into()).unwrap(), response);
+    }
+}

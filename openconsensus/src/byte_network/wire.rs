@@ -1,0 +1,174 @@
+//! The requests and responses of a `ByteNetwork`, in the byte form.
+//!
+//! The order of the fields and the numbers of the variants are the format. What the application's codec
+//! encodes stays opaque here, so that a peer with another codec can be told so.
+
+use std::io;
+
+use bytes::Bytes;
+
+use crate::codec::form::{Kind, put_bytes, put_varint, take_bytes, take_flag, take_varint};
+use crate::request_network::lanes::Position;
+use crate::types::{CodecError, Schema};
+
+/// An upper bound on what a request with a piece adds to its header and the piece's data.
+pub(super) const PIECE_OVERHEAD_BYTES: usize = 64;
+
+/// The caller and the intended peer. Every request has one, because there is no connection to make a
+/// handshake on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Header {
+    pub(super) cluster: String,
+    pub(super) codec: String,
+    pub(super) schema: Schema,
+    pub(super) from: Bytes,
+    /// The caller's address.
+    pub(super) node: Bytes,
+    pub(super) to: Bytes,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Request {
+    Schema,
+    /// A piece of an encoded batch of messages.
+    Messages(Position, Piece),
+    /// Begins the upload with this random id, given the encoded `InstallSnapshot`.
+    Begin(u128, Bytes),
+    /// Continues an upload. An empty piece that is not the last only asks for its state.
+    Chunk(u128, Piece),
+    Abort(u128),
+}
+
+/// A part of a batch or of a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Piece {
+    pub(super) offset: u64,
+    pub(super) is_last: bool,
+    pub(super) data: Bytes,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Response {
+    /// The request is handled, and more may follow.
+    Ready,
+    /// The upload takes no data now. Ask again.
+    Busy,
+    /// The schema as text, or the encoded `InstallSnapshotResponse`.
+    Done(Bytes),
+    /// The nodes are misconfigured.
+    Refused(String),
+    Failed(String),
+}
+
+impl Request {
+    pub(super) fn encode(&self, header: &Header) -> Vec<u8> {
+        encode(Kind::Request, &|out| {
+            let Header { cluster, codec, schema, from, node, to } = header;
+            [cluster, codec, &schema.to_string()].iter().for_each(|text| put_bytes(&[text], out));
+            [from, node, to].iter().for_each(|bytes| put_bytes(&[bytes], out));
+            match self {
+                Self::Schema => put_varint(0, out),
+                Self::Messages(Position { lane, number, preceding }, piece) => {
+                    put_numbers(&[1, *lane, *number, *preceding].map(u128::from), out);
+                    piece.put(out);
+                }
+                Self::Begin(id, snapshot) => {
+                    put_numbers(&[2, *id], out);
+                    put_bytes(&[snapshot], out);
+                }
+                Self::Chunk(id, piece) => {
+                    put_numbers(&[3, *id], out);
+                    piece.put(out);
+                }
+                Self::Abort(id) => put_numbers(&[4, *id], out),
+            }
+        })
+    }
+
+    pub(super) fn decode(bytes: Bytes) -> io::Result<(Header, Self)> {
+        Ok(Kind::Request.decode(bytes, |bytes| {
+            let header = Header {
+                cluster: take_text(bytes)?,
+                codec: take_text(bytes)?,
+                schema: take_text(bytes)?.parse()?,
+                from: take_bytes(bytes)?,
+                node: take_bytes(bytes)?,
+                to: take_bytes(bytes)?,
+            };
+            let request = match take_varint(bytes)? {
+                0 => Self::Schema,
+                1 => Self::Messages(
+                    Position {
+                        lane: take_u64(bytes)?,
+                        number: take_u64(bytes)?,
+                        preceding: take_u64(bytes)?,
+                    },
+                    Piece::take(bytes)?,
+                ),
+                2 => Self::Begin(take_varint(bytes)?, take_bytes(bytes)?),
+                3 => Self::Chunk(take_varint(bytes)?, Piece::take(bytes)?),
+                4 => Self::Abort(take_varint(bytes)?),
+                number => return Err(CodecError(format!("a request has no variant {number}"))),
+            };
+            Ok((header, request))
+        })?)
+    }
+}
+
+impl Response {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let (number, content): (_, &[u8]) = match self {
+            Self::Ready => (0, &[]),
+            Self::Busy => (1, &[]),
+            Self::Done(result) => (2, result),
+            Self::Refused(reason) => (3, reason.as_bytes()),
+            Self::Failed(reason) => (4, reason.as_bytes()),
+        };
+        encode(Kind::Response, &|out| {
+            put_varint(number, out);
+            put_bytes(&[content], out);
+        })
+    }
+
+    pub(super) fn decode(bytes: Bytes) -> io::Result<Self> {
+        Ok(Kind::Response.decode(bytes, |bytes| match take_varint(bytes)? {
+            0 => take_bytes(bytes).map(|_| Self::Ready),
+            1 => take_bytes(bytes).map(|_| Self::Busy),
+            2 => take_bytes(bytes).map(Self::Done),
+            3 => take_text(bytes).map(Self::Refused),
+            4 => take_text(bytes).map(Self::Failed),
+            number => Err(CodecError(format!("a response has no variant {number}"))),
+        })?)
+    }
+}
+
+impl Piece {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_numbers(&[self.offset.into(), self.is_last.into()], out);
+        put_bytes(&[&self.data], out);
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        Ok(Self { offset: take_u64(bytes)?, is_last: take_flag(bytes)?, data: take_bytes(bytes)? })
+    }
+}
+
+fn encode(kind: Kind, put: &dyn Fn(&mut Vec<u8>)) -> Vec<u8> {
+    let encoded = kind.encode(|out| {
+        put(out);
+        Ok(())
+    });
+    encoded.expect("only the application's codec can fail")
+}
+
+fn put_numbers(numbers: &[u128], out: &mut Vec<u8>) {
+    numbers.iter().for_each(|number| put_varint(*number, out));
+}
+
+fn take_u64(bytes: &mut Bytes) -> Result<u64, CodecError> {
+    take_varint(bytes)?.try_into().map_err(CodecError::new)
+}
+
+fn take_text(bytes: &mut Bytes) -> Result<String, CodecError> {
+    String::from_utf8(take_bytes(bytes)?.to_vec()).map_err(CodecError::new)
+}

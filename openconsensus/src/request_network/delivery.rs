@@ -1,0 +1,290 @@
+//! `Delivery`: the task that turns the queue of one lane into calls.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use anyerror::AnyError;
+use futures::FutureExt;
+use futures::future::{MaybeDone, maybe_done};
+
+use crate::clock::reached;
+use crate::message::Message;
+use crate::network::NetworkError;
+use crate::runtime::BoxFuture;
+use crate::sync::lock;
+use crate::types::TypeConfig;
+
+use super::RequestNetworkLimits;
+use super::lane::{Kind, Lane};
+use super::lanes::{Batch, Capacity, Position, Shared};
+use super::timeout::Timeout;
+use super::window::{BYTES_MIN, Window};
+
+/// A lane without messages for this long is removed. Its peer may have left the cluster.
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// How often a message that cannot be split must fail, between smaller ones that arrive, to count as too
+/// large.
+const OVERSIZED_FAILURES: u32 = 3;
+
+pub(super) struct Delivery<C: TypeConfig> {
+    shared: Arc<Shared<C>>,
+    peer: C::NodeId,
+    kind: Kind,
+    capacity: Capacity,
+    id: u64,
+    next_number: u64,
+    /// The calls in flight, oldest first.
+    calls: VecDeque<Call<C>>,
+    timeout: Timeout,
+    window: Window,
+    /// The number of consecutive failures.
+    failures: u32,
+    /// The size of a message that exceeds the window, and how often it has failed.
+    oversized: (u64, u32),
+    backoff_until: Option<Instant>,
+}
+
+struct Call<C: TypeConfig> {
+    response: MaybeDone<BoxFuture<'static, Result<(), NetworkError>>>,
+    node: C::Node,
+    began: Instant,
+    bytes: u64,
+    /// The most bytes that were in flight during this call. They share the link.
+    load_bytes: u64,
+    /// Whether it began before the end of an outage, and so is probably lost.
+    is_suspect: bool,
+}
+
+enum Event<C: TypeConfig> {
+    /// The oldest call has returned.
+    Returned(Result<(), NetworkError>),
+    Taken(C::Node, Vec<Message<C>>),
+    OutageEnded(Instant),
+    Deadline,
+    Closed,
+}
+
+impl<C: TypeConfig> Delivery<C> {
+    pub(super) fn new(shared: Arc<Shared<C>>, peer: C::NodeId, kind: Kind) -> Self {
+        Self {
+            peer,
+            kind,
+            capacity: shared.carrier.capacity(),
+            id: shared.executor.random_bits() as u64,
+            next_number: 0,
+            calls: VecDeque::new(),
+            timeout: Timeout::new(kind),
+            window: Window::new(),
+            failures: 0,
+            oversized: (0, 0),
+            backoff_until: None,
+            shared,
+        }
+    }
+
+    /// Runs until the lane is idle or the network is dropped.
+    pub(super) async fn run(mut self) {
+        let clock = self.shared.executor.clone();
+        loop {
+            let deadline = match self.calls.front() {
+                Some(call) => call.began + self.timeout_of(call),
+                None => self.backoff_until.unwrap_or_else(|| clock.now() + IDLE_MAX),
+            };
+            let mut timer = pin!(reached(&*clock, deadline));
+            let next = poll_fn(|cx| match self.poll_event(cx) {
+                Some(event) => Poll::Ready(event),
+                None => timer.as_mut().poll(cx).map(|()| Event::Deadline),
+            });
+            match (next.await, clock.now()) {
+                (Event::Returned(Ok(())), now) => self.on_response(now),
+                (Event::Returned(Err(error)), now) => self.on_error(now, error),
+                (Event::Taken(node, messages), now) => self.call(now, node, messages),
+                (Event::OutageEnded(at), _) => {
+                    self.calls.iter_mut().for_each(|call| call.is_suspect |= call.began < at);
+                }
+                (Event::Deadline, now) if !self.calls.is_empty() => self.on_timeout(now),
+                (Event::Deadline, _) => {
+                    if self.backoff_until.take().is_none() && self.remove_if_empty() {
+                        return;
+                    }
+                }
+                (Event::Closed, _) => return,
+            }
+        }
+    }
+
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Option<Event<C>> {
+        for call in &mut self.calls {
+            // The call keeps its result until it is the oldest.
+            let _ = call.response.poll_unpin(cx);
+        }
+        if let Some(result) =
+            self.calls.front_mut().and_then(|call| Pin::new(&mut call.response).take_output())
+        {
+            return Some(Event::Returned(result));
+        }
+        let mut lanes = lock(&self.shared.lanes);
+        let Some(lane) = lanes.get_mut(&(self.peer, self.kind)) else { return Some(Event::Closed) };
+        lane.task = Some(cx.waker().clone());
+        if let Some(at) = lane.outage_end.take() {
+            return Some(Event::OutageEnded(at));
+        }
+        self.take(lane).map(|messages| Event::Taken(lane.node.clone(), messages))
+    }
+
+    /// The messages of the next call, if one may begin.
+    fn take(&self, lane: &mut Lane<C>) -> Option<Vec<Message<C>>> {
+        let (next, window) = (lane.next_bytes()?, self.window.bytes());
+        let free = window.min(self.shared.limits.request_bytes_max).saturating_sub(self.bytes_in_flight());
+        let may_begin = self.calls.back().map_or(self.backoff_until.is_none(), |latest| {
+            self.calls.len() < self.capacity.calls_max
+                && self.failures == 0
+                && next <= free
+                && latest.node == lane.node
+        });
+        may_begin.then(|| {
+            let bytes_max = free.min(self.capacity.batch_bytes_max);
+            if window.min(self.capacity.append_bytes_max) < next {
+                lane.split_next(bytes_max);
+            }
+            lane.take(bytes_max)
+        })
+    }
+
+    fn call(&mut self, now: Instant, node: C::Node, messages: Vec<Message<C>>) {
+        let bytes = messages.iter().map(Message::size_bytes).sum();
+        let position =
+            Position { lane: self.id, number: self.next_number, preceding: self.calls.len() as u64 };
+        self.next_number += 1;
+        let batch = Batch { peer: self.peer, node: node.clone(), position, messages };
+        let carried = AssertUnwindSafe(self.shared.carrier.clone().carry(batch)).catch_unwind();
+        let panicked = |_| Err(NetworkError::Unreachable(AnyError::error("the transport has panicked")));
+        let response: BoxFuture<'static, _> =
+            Box::pin(carried.map(move |result| result.unwrap_or_else(panicked)));
+        let response = maybe_done(response);
+        self.calls.push_back(Call { response, node, began: now, bytes, load_bytes: 0, is_suspect: false });
+        let load_bytes = self.bytes_in_flight();
+        self.calls.iter_mut().for_each(|call| call.load_bytes = call.load_bytes.max(load_bytes));
+    }
+
+    fn on_response(&mut self, now: Instant) {
+        let call = self.calls.pop_front().expect("a call has returned");
+        self.timeout.on_response(call.load_bytes, now - call.began);
+        self.window.on_response(call.load_bytes, now - call.began, self.request_timeout());
+        if (1..=call.bytes).contains(&self.oversized.0) {
+            self.oversized = (0, 0);
+            self.update_lane(|lane| lane.oversized = None);
+        }
+        if 0 < std::mem::take(&mut self.failures) {
+            self.update_lane(|lane| lane.failure = None);
+            // Bulk data also fails for its size.
+            if self.kind != Kind::Bulk {
+                self.shared.end_outage(self.peer, now);
+            }
+        }
+    }
+
+    fn on_error(&mut self, now: Instant, error: NetworkError) {
+        self.give_up(now, error);
+        self.report();
+        let random = self.shared.executor.random_bits() as u64;
+        self.backoff_until = Some(now + backoff(&self.shared.limits, self.failures, random));
+    }
+
+    /// The wait has served as the backoff.
+    fn on_timeout(&mut self, now: Instant) {
+        let Call { began, load_bytes, is_suspect, .. } = self.calls[0];
+        let waited = now - began;
+        self.timeout.on_expiry(load_bytes);
+        let reason = format!("no response within {} ms", waited.as_millis());
+        self.give_up(now, NetworkError::Unreachable(AnyError::error(reason)));
+        // One late call has often arrived, and a report would make the leader send everything again.
+        if 1 < self.failures && !is_suspect || self.request_timeout() <= waited {
+            self.report();
+        } else if BYTES_MIN < load_bytes {
+            // The peer would reject the appends after the gap, and they would occupy a thin link.
+            self.update_lane(Lane::discard_appends);
+        }
+    }
+
+    /// Drops the oldest call, and the later ones, which wait for it at the peer.
+    fn give_up(&mut self, now: Instant, error: NetworkError) {
+        let (peer, &Call { bytes, load_bytes, .. }) = (self.peer, &self.calls[0]);
+        if self.failures == 0 {
+            tracing::info!(name: "raft.network.failed", %peer, %error, "peer not reached");
+            if self.window.bytes() < bytes {
+                self.on_oversized(now, bytes, &error);
+            }
+        }
+        self.window.on_failure(load_bytes);
+        self.calls.clear();
+        self.failures = self.failures.saturating_add(1);
+        self.update_lane(|lane| lane.failure = Some((now, error)));
+    }
+
+    /// Notes the failure of a message that cannot be split, just after a successful call.
+    fn on_oversized(&mut self, now: Instant, bytes: u64, error: &NetworkError) {
+        self.oversized = (bytes, self.oversized.1.saturating_add(1));
+        let reason = format!(
+            "a message of {bytes} bytes keeps failing while smaller ones arrive ({error}); raise the \
+             transport's size limit or request_timeout_ms"
+        );
+        if self.oversized.1 == OVERSIZED_FAILURES {
+            tracing::warn!(name: "raft.network.oversized", peer = %self.peer, bytes, "{reason}");
+        }
+        if OVERSIZED_FAILURES <= self.oversized.1 {
+            let error = NetworkError::Aborted(AnyError::error(reason));
+            self.update_lane(|lane| lane.oversized = Some((now, error)));
+        }
+    }
+
+    fn report(&self) {
+        if let Some(receiver) = self.shared.receiver() {
+            self.update_lane(Lane::discard_appends);
+            receiver.report_unreachable(self.peer);
+        }
+    }
+
+    fn timeout_of(&self, call: &Call<C>) -> Duration {
+        let derived = match self.shared.receiver().and_then(|receiver| receiver.election_timeout()) {
+            Some(election_timeout) if call.is_suspect => self.timeout.shortest(election_timeout),
+            Some(election_timeout) => self.timeout.of(call.load_bytes, election_timeout),
+            None => Duration::MAX,
+        };
+        derived.min(self.request_timeout())
+    }
+
+    fn request_timeout(&self) -> Duration {
+        Duration::from_millis(self.shared.limits.request_timeout_ms)
+    }
+
+    fn bytes_in_flight(&self) -> u64 {
+        self.calls.iter().map(|call| call.bytes).sum()
+    }
+
+    fn update_lane(&self, update: impl FnOnce(&mut Lane<C>)) {
+        if let Some(lane) = lock(&self.shared.lanes).get_mut(&(self.peer, self.kind)) {
+            update(lane);
+        }
+    }
+
+    fn remove_if_empty(&self) -> bool {
+        let (mut lanes, key) = (lock(&self.shared.lanes), (self.peer, self.kind));
+        lanes.get(&key).is_some_and(|lane| lane.next_bytes().is_none()) && lanes.remove(&key).is_some()
+    }
+}
+
+/// The backoff after `failures` consecutive failures: it doubles each time, and `random` picks a point in its
+/// upper half, so that peers that failed together do not retry together.
+pub(super) fn backoff(limits: &RequestNetworkLimits, failures: u32, random: u64) -> Duration {
+    let doubled = limits.backoff_ms_min.saturating_mul(1 << failures.saturating_sub(1).min(20));
+    let longest = Duration::from_millis(doubled.min(limits.backoff_ms_max));
+    let half = longest / 2;
+    half + half.mul_f64((random >> 11) as f64 / (1_u64 << 53) as f64)
+}

@@ -1,0 +1,189 @@
+//! `Lanes`: the outgoing queues of a network, by peer and traffic class.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use crate::clock::Clock;
+use crate::message::Message;
+use crate::network::NetworkError;
+use crate::receiver::Receiver;
+use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync};
+use crate::sync::lock;
+use crate::types::TypeConfig;
+
+use super::RequestNetworkLimits;
+use super::delivery::{Delivery, IDLE_MAX};
+use super::lane::{Kind, Lane};
+
+/// A runtime as a trait object.
+pub(crate) trait Executor: Clock {
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>);
+}
+
+impl<R: AsyncRuntime> Executor for R {
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
+        self.spawn(task);
+    }
+}
+
+/// Makes the calls of all lanes.
+pub(crate) trait Carrier<C: TypeConfig>: MaybeSend + MaybeSync {
+    fn capacity(&self) -> Capacity;
+
+    /// Resolves when the peer has received the batch.
+    fn carry(self: Arc<Self>, batch: Batch<C>) -> BoxFuture<'static, Result<(), NetworkError>>;
+}
+
+/// What a [`Carrier`] accepts from one lane. Sizes are those of [`Message::size_bytes`].
+#[derive(Clone, Copy)]
+pub(crate) struct Capacity {
+    /// The calls in flight.
+    pub(crate) calls_max: usize,
+    /// A larger message is sent alone.
+    pub(crate) batch_bytes_max: u64,
+    /// A larger append is split.
+    pub(crate) append_bytes_max: u64,
+}
+
+/// The messages of one call.
+pub(crate) struct Batch<C: TypeConfig> {
+    pub(crate) peer: C::NodeId,
+    pub(crate) node: C::Node,
+    pub(crate) position: Position,
+    pub(crate) messages: Vec<Message<C>>,
+}
+
+/// The place of a batch in its lane, from which a receiver can restore the order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Position {
+    /// The lane's random id.
+    pub(crate) lane: u64,
+    pub(crate) number: u64,
+    /// How many of the batches just before this one are in flight. Earlier ones have arrived or were given
+    /// up.
+    pub(crate) preceding: u64,
+}
+
+/// Each lane has a task, which ends when the lane is idle or this is dropped.
+pub(crate) struct Lanes<C: TypeConfig>(Arc<Shared<C>>);
+
+type Table<C> = BTreeMap<(<C as TypeConfig>::NodeId, Kind), Lane<C>>;
+
+pub(super) struct Shared<C: TypeConfig> {
+    pub(super) executor: Arc<dyn Executor>,
+    pub(super) carrier: Arc<dyn Carrier<C>>,
+    pub(super) limits: RequestNetworkLimits,
+    pub(super) lanes: Mutex<Table<C>>,
+    receiver: Mutex<Option<Arc<dyn Receiver<C>>>>,
+}
+
+impl<C: TypeConfig> Lanes<C> {
+    pub(crate) fn new(
+        executor: Arc<dyn Executor>,
+        carrier: Arc<dyn Carrier<C>>,
+        limits: RequestNetworkLimits,
+    ) -> Self {
+        Self(Arc::new(Shared {
+            executor,
+            carrier,
+            limits,
+            lanes: Mutex::default(),
+            receiver: Mutex::default(),
+        }))
+    }
+
+    pub(crate) fn limits(&self) -> &RequestNetworkLimits {
+        &self.0.limits
+    }
+
+    /// Sets the local node, which gets unreachable reports and supplies the election timeout.
+    pub(crate) fn attach(&self, receiver: Arc<dyn Receiver<C>>) {
+        let _previous = lock(&self.0.receiver).replace(receiver);
+    }
+
+    pub(crate) fn receiver(&self) -> Option<Arc<dyn Receiver<C>>> {
+        self.0.receiver()
+    }
+
+    /// Queues messages for a member.
+    pub(crate) fn send(&self, peer: C::NodeId, node: &C::Node, messages: Vec<Message<C>>) {
+        let (bulk, small) = messages.into_iter().partition(Message::is_bulk);
+        self.queue(peer, node, Kind::Small, small);
+        self.queue(peer, node, Kind::Bulk, bulk);
+    }
+
+    /// Queues messages for a return address, or drops them if there is none.
+    pub(crate) fn respond(&self, peer: C::NodeId, node: Option<C::Node>, messages: Vec<Message<C>>) {
+        match node {
+            Some(node) => self.queue(peer, &node, Kind::Response, messages),
+            None => tracing::debug!(name: "raft.network.unknown", %peer, "the peer has no known address"),
+        }
+    }
+
+    /// The error of a lane to `peer` whose latest call failed, or that cannot deliver a large message.
+    pub(crate) fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
+        let (now, lanes) = (self.0.executor.now(), lock(&self.0.lanes));
+        Kind::ALL.iter().find_map(|kind| {
+            let lane = lanes.get(&(peer, *kind))?;
+            let oversized = lane.oversized.as_ref().filter(|(at, _)| now < *at + IDLE_MAX);
+            oversized.or(lane.failure.as_ref()).map(|(_, error)| error.clone())
+        })
+    }
+
+    /// The error of the latest small call to `peer` at `node`, if it failed less than `age` ago.
+    pub(crate) fn recent_failure(
+        &self,
+        peer: C::NodeId,
+        node: &C::Node,
+        age: Duration,
+    ) -> Option<NetworkError> {
+        let (now, lanes) = (self.0.executor.now(), lock(&self.0.lanes));
+        let (at, error) =
+            lanes.get(&(peer, Kind::Small)).filter(|lane| lane.node == *node)?.failure.clone()?;
+        (now < at + age).then_some(error)
+    }
+
+    fn queue(&self, peer: C::NodeId, node: &C::Node, kind: Kind, messages: Vec<Message<C>>) {
+        if messages.is_empty() {
+            return;
+        }
+        let mut lanes = lock(&self.0.lanes);
+        let entry = lanes.entry((peer, kind));
+        let is_new = matches!(entry, Entry::Vacant(_));
+        let lane = entry.or_insert_with(|| Lane::new(node.clone()));
+        lane.push(node, messages, self.0.limits.queue_bytes_max);
+        let task = lane.task.take();
+        drop(lanes);
+        if is_new {
+            self.0.executor.spawn_boxed(Box::pin(Delivery::new(self.0.clone(), peer, kind).run()));
+        } else if let Some(task) = task {
+            task.wake();
+        }
+    }
+}
+
+impl<C: TypeConfig> Drop for Lanes<C> {
+    fn drop(&mut self) {
+        let lanes = std::mem::take(&mut *lock(&self.0.lanes));
+        lanes.into_values().filter_map(|lane| lane.task).for_each(|task| task.wake());
+    }
+}
+
+impl<C: TypeConfig> Shared<C> {
+    pub(super) fn receiver(&self) -> Option<Arc<dyn Receiver<C>>> {
+        lock(&self.receiver).clone()
+    }
+
+    /// Tells all lanes to `peer` that an outage has ended.
+    pub(super) fn end_outage(&self, peer: C::NodeId, now: Instant) {
+        let tasks = Kind::ALL.map(|kind| {
+            let mut lanes = lock(&self.lanes);
+            let lane = lanes.get_mut(&(peer, kind))?;
+            lane.outage_end = Some(now);
+            lane.task.take()
+        });
+        tasks.into_iter().flatten().for_each(|task| task.wake());
+    }
+}
