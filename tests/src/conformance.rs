@@ -68,6 +68,7 @@ mod network;
 mod report;
 mod runtime;
 mod samples;
+mod silence;
 mod state_machine;
 mod verdict;
 mod witness;

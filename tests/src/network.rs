@@ -1,5 +1,6 @@
 //! `MemNetwork`: an in-process network with fault injection.
 
+mod call;
 mod link;
 mod summary;
 mod transfer;

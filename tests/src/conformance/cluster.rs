@@ -20,8 +20,9 @@ use nodes::Cluster;
 /// Runs a cluster of up to five nodes on the parts that these factories create, and checks its history. See
 /// [`Report::assert_passed`].
 ///
-/// The cluster goes through a failover, restarts, retried session writes, a snapshot install, joint consensus, a zone rule and a restore
-/// that takes it past entry 1,000,000. Throughout:
+/// The cluster goes through a failover, restarts, retried session writes, a snapshot install, joint
+/// consensus, a zone rule, a restore that takes it past entry 1,000,000, unanswered calls and a large
+/// catch-up. Throughout:
 ///
 /// * Each acknowledged write is applied exactly once, and later reads see it.
 /// * All nodes apply the same entries, with the responses and contents of a state machine that never restarts.
@@ -65,6 +66,8 @@ where
         joint_consensus_survives_a_restart: "The outgoing voters count until joint consensus ends, also after a restart.",
         zones_survive_a_restart: "The zones of the members and the rule for commits hold after a restart.",
         a_restored_cluster_passes_a_million_entries: "A cluster works with a new store id, a high term and a high index.",
+        writes_resume_after_unanswered_calls: "Writes resume after an outage in which calls get no response.",
+        a_follower_catches_up_on_megabytes: "A follower that lacks megabytes of entries gets them from the leader's log.",
     }
     cluster.close().await;
     report

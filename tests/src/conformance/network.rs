@@ -6,6 +6,7 @@ mod member;
 mod messages;
 mod peers;
 mod recorder;
+mod recovery;
 mod snapshots;
 mod transfer;
 
@@ -62,6 +63,15 @@ pub trait NetworkFactory<C: TypeConfig>: Samples<C> {
     fn limits(&self) -> NetworkLimits {
         NetworkLimits::default()
     }
+
+    /// Whether the network gives up a call that gets no response, in a time that follows from
+    /// [`Receiver::election_timeout`]. `RequestNetwork` and `ByteNetwork` do after `attach_receiver`.
+    ///
+    /// If so, the suites leave some calls unanswered for good, and expect a quick recovery. With the default,
+    /// `false`, those calls only return late, because a stream must wait for its receiver.
+    fn abandons_calls(&self) -> bool {
+        false
+    }
 }
 
 /// A network's limits and capabilities. The defaults suit most.
@@ -81,6 +91,13 @@ pub struct NetworkLimits {
     /// The timeout for each expected event. Allow for a busy machine. Default 20 seconds.
     #[doc(alias = "timeout")]
     pub patience: Duration,
+}
+
+impl NetworkLimits {
+    /// The election timeout of the suites.
+    pub(super) fn election_timeout(&self) -> Duration {
+        (self.patience / 40).clamp(Duration::from_millis(50), Duration::from_secs(5))
+    }
 }
 
 impl Default for NetworkLimits {
@@ -204,6 +221,12 @@ checks! {
     ];
     peers::an_answer_to_a_stranger_does_not_move_the_member_with_its_id: [
         "They do not change a member's route: a node of another cluster may have the same id.",
+    ];
+    recovery::a_lagging_peer_gets_megabytes_of_entries: [
+        "The network delivers messages and snapshots to peers.",
+    ];
+    recovery::messages_flow_again_after_unanswered_calls: [
+        "Messages may be lost, duplicated or reordered.",
     ];
     snapshots::a_snapshot_arrives_whole: [
         "`send_snapshot` resolves when the peer has installed or rejected the snapshot.",

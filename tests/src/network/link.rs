@@ -61,7 +61,7 @@ async fn deliver_loop<C: TypeConfig>(
     }
 }
 
-async fn deliver<C: TypeConfig>(hub: &Hub<C>, link: LinkId<C>, messages: Vec<Message<C>>) {
+pub(super) async fn deliver<C: TypeConfig>(hub: &Hub<C>, link: LinkId<C>, messages: Vec<Message<C>>) {
     let (from, to) = link;
     let count = messages.len() as u64;
     let (receiver, sender) = {
@@ -90,6 +90,16 @@ async fn deliver<C: TypeConfig>(hub: &Hub<C>, link: LinkId<C>, messages: Vec<Mes
         }
         None => {}
     }
+}
+
+pub(super) fn size_bytes<C: TypeConfig>(messages: &[Message<C>]) -> u64 {
+    let size = |message: &Message<C>| match &message.body {
+        Body::Append { entries, .. } | Body::WriteRequest { commands: entries, .. } => {
+            HEADER_BYTES + entries.size_bytes()
+        }
+        _ => HEADER_BYTES,
+    };
+    messages.iter().map(size).sum()
 }
 
 /// The messages in flight, ordered by arrival time.
@@ -132,14 +142,7 @@ impl<C: TypeConfig> Queue<C> {
         if now + BACKLOG_MAX <= self.busy_until {
             return None;
         }
-        let size = |message: &Message<C>| match &message.body {
-            Body::Append { entries, .. } | Body::WriteRequest { commands: entries, .. } => {
-                HEADER_BYTES + entries.size_bytes()
-            }
-            _ => HEADER_BYTES,
-        };
-        let bytes: u64 = messages.iter().map(size).sum();
-        self.busy_until = self.busy_until.max(now) + byte_time.mul_f64(bytes as f64);
+        self.busy_until = self.busy_until.max(now) + byte_time.mul_f64(size_bytes(messages) as f64);
         Some(self.busy_until)
     }
 

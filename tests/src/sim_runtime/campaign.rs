@@ -1,5 +1,6 @@
 //! `KvCampaign` and `FeatureCampaign`: randomized tests of a key-value cluster under load and faults.
 
+mod endpoint;
 mod features;
 mod forming;
 mod links;
@@ -73,8 +74,8 @@ pub struct CampaignReport {
     pub operations: Counts,
 }
 
-/// A [`KvCampaign`] whose seed also draws witnesses, zones, priorities, hosts, learners, batching, full disks, old nodes and lasting faults, each
-/// independently of the others.
+/// A [`KvCampaign`] whose seed also draws witnesses, zones, priorities, hosts, learners, batching, full
+/// disks, old nodes, a `RequestNetwork` and lasting faults, each independently of the others.
 ///
 /// Lasting faults follow the transient ones, or replace them. They heal only at the end, and meanwhile the cluster must keep its
 /// [promise](openconsensus::guide::health#the-promise).
@@ -143,6 +144,7 @@ impl FeatureCampaign {
         if features.is_hosted && random.bool() {
             base.workload.pause_max = Duration::from_millis(random.u64(300..3000));
         }
+        features.has_requests = random.u8(..4) == 0;
         Self { base, features }
     }
 
@@ -159,6 +161,7 @@ impl FeatureCampaign {
             ("batching", features.has_batching),
             ("full disks", features.has_full_disks),
             ("old nodes", !features.old_nodes.is_empty()),
+            ("requests", features.has_requests),
             ("transient faults", features.faults != Phases::Lasting),
             ("lasting faults", features.faults != Phases::Transient),
         ]

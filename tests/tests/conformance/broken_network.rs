@@ -39,6 +39,8 @@ enum Fault {
     LosesLarge,
     /// Messages above 5 MiB are lost, although the network advertises 64 MiB.
     OverstatesLimit,
+    /// The messages of one `send` are lost if together they exceed 5 MiB.
+    LosesLargeBatches,
     /// Messages from node 0 are dropped, as if they had no sender.
     ZeroIsNoSender,
     /// Every message is attributed to its receiver.
@@ -159,6 +161,9 @@ impl RaftNetwork<Kv> for Sending {
             }
             Fault::LosesLarge => messages.retain(|message| message.size_bytes() < 1 << 20),
             Fault::OverstatesLimit => messages.retain(|message| message.size_bytes() < 5 << 20),
+            Fault::LosesLargeBatches if 5 << 20 < messages.iter().map(Message::size_bytes).sum::<u64>() => {
+                return;
+            }
             Fault::DropsCommitIndex => messages.iter_mut().for_each(|message| {
                 if let Body::Heartbeat { commit, .. } = &mut message.body {
                     *commit = LogId::ZERO;
@@ -315,6 +320,7 @@ async fn catches_reordered_duplicated_and_lost_messages() {
 #[ignore = "needs a long run"]
 async fn catches_altered_messages() {
     assert_caught(Fault::LosesLarge, "large_messages_arrive").await;
+    assert_caught(Fault::LosesLargeBatches, "a_lagging_peer_gets_megabytes_of_entries").await;
     assert_caught(Fault::DropsCommitIndex, "every_message_arrives_as_it_was_sent").await;
     assert_caught(Fault::WrongSender, "nodes_that_speak_at_once_are_told_apart").await;
 }

@@ -38,6 +38,7 @@ enum Bug {
     NetworkLosesReadIndex,
     NetworkNeedsAddress,
     NetworkDropsChanges,
+    NetworkDropsLargeAppends,
 }
 
 /// A part of a membership that an encoding loses, and a word that the report must have.
@@ -158,4 +159,10 @@ fn cluster_suite_catches_bugs_of_the_network() {
     assert_caught(Bug::NetworkLosesReadIndex, &["stale read"]);
     assert_caught(Bug::NetworkNeedsAddress, &["without an address"]);
     assert_caught(Bug::NetworkDropsChanges, &["the membership change"]);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn cluster_suite_catches_a_size_limit_of_the_network() {
+    assert_caught(Bug::NetworkDropsLargeAppends, &["catching up"]);
 }

@@ -1,165 +1,264 @@
-//! `RequestNetwork`, over an in-process transport.
+//! `RequestNetwork` and `ByteNetwork` with their defaults, over simulated calls.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+mod wire;
 
-use bytes::Bytes;
-use futures::{StreamExt, stream};
-use openconsensus::{
-    AnyError, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, Receiver, RequestNetwork,
-    RequestNetworkLimits, RequestTransport, SnapshotStream, TokioRuntime, snapshot_stream,
-};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{Either, LocalBoxFuture, join_all, select};
+use futures::{FutureExt, join};
+use openconsensus::{Config, MembershipChange, Raft, RoleName};
 use openconsensus_memstore::kv::{Command, Kv};
-use openconsensus_tests::conformance::{KvSamples, NetworkFactory, Samples, Started, check_network};
-use tokio::sync::{mpsc, oneshot, watch};
+use openconsensus_memstore::{MemLog, MemStateMachine};
+use openconsensus_tests::conformance::check_network;
+use openconsensus_tests::sim_runtime::{Sim, for_seeds};
 
-use crate::memstore::kv_samples;
+use wire::{Api, Endpoint, Wire};
 
-/// The listening nodes, by address.
-#[derive(Clone, Default)]
-struct Table {
-    listening: Arc<Mutex<BTreeMap<String, Listening>>>,
-    addresses: Arc<AtomicU64>,
+const ELECTION_TIMEOUT: Duration = ms(150);
+
+const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
 }
 
-#[derive(Clone)]
-struct Listening {
-    id: u64,
-    receiver: Arc<dyn Receiver<Kv>>,
-    /// Closed when the node stops.
-    alive: watch::Receiver<()>,
+#[test]
+fn request_network_conforms() {
+    let sim = Sim::new(1);
+    sim.run(check_network(&Wire::new(&sim, Api::Requests))).assert_passed_except(&[]);
 }
 
-/// The transport of node `from`.
-struct Calls {
-    from: u64,
-    table: Table,
+#[test]
+#[ignore = "needs a long run"]
+fn byte_network_conforms_over_limited_calls_that_overtake_each_other() {
+    let sim = Sim::new(1);
+    let wire = Wire::new(&sim, Api::Bytes);
+    wire.set(|link| (link.jitter, link.bytes_max) = (ms(3), Some(1 << 20)));
+    sim.run(check_network(&wire)).assert_passed_except(&[]);
+    assert_eq!(wire.link().oversized, 0);
 }
 
-impl Calls {
-    fn find(&self, peer: u64, node: &str) -> Result<Listening, NetworkError> {
-        let found = self.table.listening.lock().unwrap().get(node).filter(|found| found.id == peer).cloned();
-        found.ok_or_else(|| NetworkError::Unreachable(AnyError::error(format!("no node {peer} at {node}"))))
-    }
+#[test]
+#[ignore = "needs a long run"]
+fn suite_catches_fixed_timeouts() {
+    let sim = Sim::new(1);
+    let report = sim.run(check_network(&Wire::new(&sim, Api::FixedTimeouts)));
+    assert_eq!(report.failed(), ["messages_flow_again_after_unanswered_calls"], "{report}");
 }
 
-fn aborted(why: &str) -> NetworkError {
-    NetworkError::Aborted(AnyError::error(why))
-}
-
-impl RequestTransport<Kv> for Calls {
-    async fn deliver(
-        &self,
-        peer: u64,
-        node: &String,
-        messages: Vec<Message<Kv>>,
-    ) -> Result<(), NetworkError> {
-        let receiver = self.find(peer, node)?.receiver;
-        receiver
-            .receive(self.from, messages)
-            .await
-            .map_err(|fatal| NetworkError::Unreachable(AnyError::new(&fatal)))
-    }
-
-    async fn deliver_snapshot(
-        &self,
-        peer: u64,
-        node: &String,
-        request: InstallSnapshot<Kv>,
-        mut data: SnapshotStream,
-    ) -> Result<InstallSnapshotResponse, NetworkError> {
-        let Listening { receiver, mut alive, .. } = self.find(peer, node)?;
-        // `None` marks the end of the data. A channel that closes without it simulates a broken connection.
-        let (chunks, arriving) = mpsc::channel::<Option<Bytes>>(1);
-        let (response_sender, mut response) = oneshot::channel();
-        let mut stopped = alive.clone();
-        tokio::spawn(async move {
-            tokio::select! {
-                response = receiver.receive_snapshot(request, stream_of(arriving)) => drop(response_sender.send(response)),
-                _ = stopped.changed() => {}
+#[test]
+fn one_unanswered_call_causes_no_election() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            // With two voters, either direction can cost the quorum.
+            let cluster = Cluster::of(&wire, 2).await;
+            for pause in 0..8 {
+                wire.world.let_pass(ms(400 + pause)).await;
+                wire.set(|link| link.lost_call = Some(link.calls + 1 + pause % 2));
             }
-        });
-        let sending = async {
-            while let Some(chunk) = data.next().await {
-                let chunk = chunk.map_err(|error| aborted(&error.to_string()))?;
-                if chunks.send(Some(chunk)).await.is_err() {
-                    break;
+            wire.world.let_pass(ms(1000)).await;
+            assert_eq!((wire.link().lost, cluster.term()), (8, cluster.first_term));
+        })
+    });
+}
+
+#[test]
+fn writes_resume_within_three_election_timeouts_after_an_outage() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            let cluster = Cluster::of(&wire, 3).await;
+            for (outage_ms, bytes) in [(50, 10), (400, 10), (100, 200_000), (2700, 10), (6000, 10)] {
+                wire.set(|link| link.is_down = true);
+                join!(cluster.try_write(bytes, ms(10)), wire.world.let_pass(ms(outage_ms)));
+                wire.set(|link| link.is_down = false);
+                let end = wire.world.elapsed();
+                while !cluster.try_write(10, ms(20)).await {
+                    let waited = wire.world.elapsed() - end;
+                    assert!(waited < 3 * ELECTION_TIMEOUT, "{:?} after {outage_ms} ms", wire.api);
+                    wire.world.let_pass(ms(5)).await;
                 }
+                wire.world.let_pass(ms(500)).await;
             }
-            // The receiver may have responded without reading to the end. Its response is the result.
-            let _ = chunks.send(None).await;
-            std::future::pending::<()>().await;
-            Ok(())
+        })
+    });
+}
+
+#[test]
+fn a_follower_catches_up_within_a_declared_limit_and_past_an_undeclared_one() {
+    for is_declared in [true, false] {
+        on_both(&|wire| {
+            Box::pin(async move {
+                wire.set(|link| (link.bytes_max, link.is_declared) = (Some(100_000), is_declared));
+                let took = Cluster::of(&wire, 1).await.catch_up(60, 10_000).await;
+                assert!(took < ms(1500), "{:?}: {took:?}", wire.api);
+                assert_eq!(wire.link().oversized == 0, is_declared);
+            })
+        });
+    }
+}
+
+#[test]
+fn health_names_an_undeclared_limit_that_one_command_exceeds() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            let mut cluster = Cluster::of(&wire, 1).await;
+            cluster.catch_up(0, 0).await;
+            wire.set(|link| link.bytes_max = Some(10_000));
+            assert!(cluster.try_write(20_000, ms(100)).await);
+            let metrics = cluster.nodes[0].0.metrics();
+            wire.world.let_pass(ms(1000)).await;
+            for _ in 0..10 {
+                wire.world.let_pass(ms(17)).await;
+                let cause = format!("{:?}, {:?}", metrics.network_failure(2), metrics.health());
+                assert!(cause.contains("size limit") && cause.contains("413 Payload"), "{cause}");
+            }
+            wire.set(|link| link.bytes_max = None);
+            wire.world.let_pass(ms(1000)).await;
+            assert_eq!((metrics.network_failure(2), metrics.health().peer(2).unwrap().fault), (None, None));
+        })
+    });
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn a_catch_up_fills_a_thin_link() {
+    for (bytes_per_second, count, bytes) in [(625_000, 2000, 10_000), (50_000, 30, 100_000)] {
+        on_both(&|wire| {
+            Box::pin(async move {
+                wire.set(|link| link.bytes_per_second = Some(bytes_per_second));
+                let took = Cluster::of(&wire, 1).await.catch_up(count, bytes).await;
+                let ideal = ms(1000 * count * bytes as u64 / bytes_per_second);
+                println!("{:?}: {took:?}, ideally {ideal:?}", wire.api);
+                assert!(took < 2 * ideal);
+            })
+        });
+    }
+}
+
+#[test]
+fn a_learner_beyond_the_election_timeout_is_reached() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            let mut cluster = Cluster::of(&wire, 1).await;
+            wire.set(|link| link.delay = ms(100));
+            cluster.catch_up(3, 10).await;
+            // Now a call that is given up in time for an election has not even arrived.
+            wire.set(|link| link.delay = ms(600));
+            assert!(cluster.try_write(10, ms(100)).await);
+            let last = cluster.nodes[0].0.read().await.unwrap();
+            cluster.nodes[1].0.wait(ms(20_000)).applied(last).await.unwrap();
+        })
+    });
+}
+
+#[test]
+fn a_snapshot_arrives_despite_unanswered_calls() {
+    let sim = Sim::new(1);
+    let wire = Wire::new(&sim, Api::Bytes);
+    wire.set(|link| (link.bytes_max, link.is_declared) = (Some(2000), true));
+    sim.run(async {
+        let mut cluster = Cluster::of(&wire, 1).await;
+        assert!(cluster.try_write(300_000, ms(100)).await);
+        let leader = &cluster.nodes[0].0;
+        leader.purge_log(leader.snapshot().await.unwrap().last.index).await.unwrap();
+        let outage = async {
+            while wire.link().calls < 80 {
+                wire.world.let_pass(ms(1)).await;
+            }
+            wire.set(|link| link.is_down = true);
+            wire.world.let_pass(ms(100)).await;
+            wire.set(|link| link.is_down = false);
         };
-        tokio::select! {
-            biased;
-            result = &mut response => match result {
-                Ok(Ok(response)) => Ok(response),
-                Ok(Err(fatal)) => Err(aborted(&fatal.to_string())),
-                Err(_) => Err(aborted("the receiver was dropped")),
-            },
-            _ = alive.changed() => Err(aborted("the receiver has stopped")),
-            Err(error) = sending => Err(error),
+        join!(cluster.catch_up(0, 0), outage);
+        assert!(wire.link().large_calls < 170, "the transfer resumes");
+    });
+}
+
+#[test]
+fn eight_writers_wait_one_round_trip_over_bytes() {
+    for pause_ms_max in [0, 40] {
+        let sim = Sim::new(1);
+        let wire = Wire::new(&sim, Api::Bytes);
+        wire.set(|link| (link.delay, link.jitter) = (ms(9), ms(2)));
+        sim.run(async {
+            let cluster = Cluster::of(&wire, 3).await;
+            let writer = async |number: u64| {
+                wire.world.let_pass(ms(3 * number)).await;
+                let mut times = Vec::new();
+                for _ in 0..15 {
+                    wire.world.let_pass(ms(wire.world.random() % (pause_ms_max + 1))).await;
+                    let began = wire.world.elapsed();
+                    assert!(cluster.try_write(10, ms(1000)).await);
+                    times.push(wire.world.elapsed() - began);
+                }
+                times
+            };
+            let mut times = join_all((0..8).map(writer)).await.concat();
+            times.sort();
+            let round_trips = times[times.len() / 2].div_duration_f64(ms(20));
+            println!("the median write takes {round_trips:.2} round trips");
+            assert!(round_trips <= 1.2);
+        });
+    }
+}
+
+fn on_both(test: &dyn Fn(Wire) -> LocalBoxFuture<'static, ()>) {
+    for api in [Api::Requests, Api::Bytes] {
+        let repeat = "cargo test -p openconsensus-tests --test conformance requests -- --include-ignored";
+        for_seeds(repeat, 1, |sim| sim.run(test(Wire::new(sim, api))));
+    }
+}
+
+struct Cluster {
+    wire: Wire,
+    nodes: Vec<(Raft<Kv>, Endpoint)>,
+    first_term: u64,
+}
+
+impl Cluster {
+    async fn of(wire: &Wire, voters: u64) -> Self {
+        let mut cluster = Self { wire: wire.clone(), nodes: Vec::new(), first_term: 0 };
+        for id in 1..=voters {
+            cluster.start(id).await;
         }
+        cluster.nodes[0].0.initialize((1..=voters).map(|id| (id, id.to_string())).collect()).await.unwrap();
+        wire.world.let_pass(ms(300)).await;
+        cluster.first_term = cluster.term();
+        cluster
     }
-}
 
-fn stream_of(arriving: mpsc::Receiver<Option<Bytes>>) -> SnapshotStream {
-    let step = |arriving: Option<mpsc::Receiver<Option<Bytes>>>| async {
-        let mut arriving = arriving?;
-        match arriving.recv().await {
-            Some(Some(chunk)) => Some((Ok(chunk), Some(arriving))),
-            Some(None) => None,
-            None => Some((Err(io::ErrorKind::ConnectionReset.into()), None)),
+    async fn start(&mut self, id: u64) {
+        let (network, runtime) = (self.wire.network(id, &id.to_string()), self.wire.world.clone());
+        let (log, machine) = (MemLog::new(), MemStateMachine::default());
+        let raft = Raft::start(id, Config::default(), runtime, network.clone(), log, machine).await.unwrap();
+        let endpoint = self.wire.listen(id, id.to_string(), network, Arc::new(raft.downgrade()));
+        self.nodes.push((raft, endpoint));
+    }
+
+    fn term(&self) -> u64 {
+        self.nodes.iter().map(|(raft, _)| raft.metrics().latest().term).max().unwrap()
+    }
+
+    /// Whether the latest leader acknowledges a write in time.
+    async fn try_write(&self, bytes: usize, timeout: Duration) -> bool {
+        let rank = |raft: &&Raft<Kv>| {
+            (raft.metrics().latest().role == RoleName::Leader, raft.metrics().latest().term)
+        };
+        let leader = self.nodes.iter().map(|(raft, _)| raft).max_by_key(rank).unwrap();
+        let write = leader.write(Command::Put { key: "key".into(), value: vec![7; bytes] });
+        let first = select(write.boxed_local(), self.wire.world.let_pass(timeout).boxed_local()).await;
+        matches!(first, Either::Left((Ok(_), _)))
+    }
+
+    /// Writes on a sole voter, and returns how long a new learner then takes to catch up.
+    async fn catch_up(&mut self, count: u64, bytes: usize) -> Duration {
+        for _ in 0..count {
+            assert!(self.try_write(bytes, ms(1000)).await);
         }
-    };
-    snapshot_stream(stream::unfold(Some(arriving), step))
-}
-
-struct Requests {
-    table: Table,
-}
-
-kv_samples!(Requests);
-
-/// The address, and a sender that is dropped when the node stops.
-type Endpoint = (String, watch::Sender<()>);
-
-impl NetworkFactory<Kv> for Requests {
-    type Runtime = TokioRuntime;
-    type Network = RequestNetwork<Kv, TokioRuntime, Calls>;
-    type Endpoint = Endpoint;
-
-    fn runtime(&self) -> TokioRuntime {
-        TokioRuntime
+        self.start(2).await;
+        let (leader, began) = (&self.nodes[0].0, self.wire.world.elapsed());
+        let change = MembershipChange::AddLearners([(2, "2".into())].into());
+        leader.change_membership(change, None).await.unwrap();
+        self.nodes[1].0.wait(ms(300_000)).applied(leader.read().await.unwrap()).await.unwrap();
+        self.wire.world.elapsed() - began
     }
-
-    async fn start(
-        &self,
-        id: u64,
-        place: Option<&String>,
-        receiver: Arc<dyn Receiver<Kv>>,
-    ) -> Started<Kv, Self::Network, Endpoint> {
-        let number = self.table.addresses.fetch_add(1, Ordering::SeqCst);
-        let node = place.cloned().unwrap_or_else(|| format!("place-{number}"));
-        let (stop, alive) = watch::channel(());
-        let listening = Listening { id, receiver: receiver.clone(), alive };
-        self.table.listening.lock().unwrap().insert(node.clone(), listening);
-        let calls = Calls { from: id, table: self.table.clone() };
-        let network = RequestNetwork::new(TokioRuntime, calls, RequestNetworkLimits::default());
-        network.report_to(move |peer| receiver.report_unreachable(peer));
-        Started { network, node: node.clone(), endpoint: (node, stop) }
-    }
-
-    async fn stop(&self, (node, stop): Endpoint) {
-        self.table.listening.lock().unwrap().remove(&node);
-        drop(stop);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn request_network_conforms() {
-    check_network(&Requests { table: Table::default() }).await.assert_passed_except(&[]);
 }

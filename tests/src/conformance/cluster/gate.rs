@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -13,6 +14,7 @@ use openconsensus::{
 
 use super::Comparable;
 use super::history::History;
+use crate::conformance::silence::Silence;
 
 /// What the gates withhold from their nodes.
 pub(super) enum Fault<C: TypeConfig> {
@@ -40,6 +42,7 @@ pub(super) struct Gate<C: Comparable> {
     pub(super) raft: Shared<oneshot::Receiver<WeakRaft<C>>>,
     pub(super) history: History<C>,
     pub(super) fault: SharedFault<C>,
+    pub(super) silence: Silence,
 }
 
 impl<C: Comparable> Gate<C> {
@@ -69,6 +72,9 @@ impl<C: Comparable> Gate<C> {
 
 impl<C: Comparable> Receiver<C> for Gate<C> {
     fn receive(&self, from: C::NodeId, mut messages: Vec<Message<C>>) -> BoxFuture<'_, Result<(), Fatal>> {
+        if let Some(unanswered) = self.silence.swallow() {
+            return unanswered;
+        }
         messages.retain_mut(|message| self.admits(from, message));
         Box::pin(async move { self.raft().await?.receive(from, messages).await })
     }
@@ -81,6 +87,10 @@ impl<C: Comparable> Receiver<C> for Gate<C> {
         let what = format!("the network delivered a snapshot to node {}", self.node);
         self.history.check(|events| events.check_applied_state(what, &request.meta.applied_state()));
         Box::pin(async move { self.raft().await?.receive_snapshot(request, data).await })
+    }
+
+    fn election_timeout(&self) -> Option<Duration> {
+        self.raft.clone().now_or_never()?.ok()?.election_timeout()
     }
 
     fn report_unreachable(&self, peer: C::NodeId) {

@@ -15,6 +15,7 @@ use super::observed::{Lent, Observed};
 use super::reference::Reference;
 use super::waiting::Running;
 use crate::AnyRuntime;
+use crate::conformance::silence::Silence;
 use crate::conformance::verdict::{CheckError, ensure_ok};
 use crate::conformance::{LogStorageFactory, NetworkFactory, Started, StateMachineFactory};
 
@@ -27,9 +28,10 @@ where
 {
     logs: &'a L,
     machines: &'a M,
-    network: &'a N,
+    pub(super) network: &'a N,
     pub(super) history: History<C>,
     pub(super) fault: SharedFault<C>,
+    pub(super) silence: Silence,
     pub(super) running: Running<C>,
     pub(super) addresses: BTreeMap<C::NodeId, C::Node>,
     /// A stopped node keeps its endpoint until it restarts, or another process could take its port.
@@ -56,6 +58,7 @@ where
             running: Running { runtime, patience, history: history.clone(), nodes: BTreeMap::new() },
             history,
             fault: SharedFault::default(),
+            silence: Silence::default(),
             addresses: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             lent: BTreeMap::new(),
@@ -89,8 +92,13 @@ where
                 .await?;
         }
         let (started, raft) = oneshot::channel();
-        let gate =
-            Gate { node: id, raft: raft.shared(), history: self.history.clone(), fault: self.fault.clone() };
+        let gate = Gate {
+            node: id,
+            raft: raft.shared(),
+            history: self.history.clone(),
+            fault: self.fault.clone(),
+            silence: self.silence.clone(),
+        };
         let Started { network, node, endpoint } =
             self.network.start(id, self.addresses.get(&id), Arc::new(gate)).await;
         self.addresses.insert(id, node);
@@ -172,7 +180,7 @@ where
     }
 
     fn config(&self) -> Config {
-        let election_timeout_ms = (self.running.patience.as_millis() / 40).clamp(50, 5000) as u64;
+        let election_timeout_ms = self.network.limits().election_timeout().as_millis() as u64;
         let tuning = Tuning {
             heartbeat_interval_ms: Some(election_timeout_ms / 10),
             // A request that is lost must leave time for several retries.

@@ -16,6 +16,10 @@ use crate::conformance::{LogStorageFactory, NetworkFactory, StateMachineFactory}
 /// A few commands of this size make a snapshot of several chunks.
 const LARGE_COMMAND_BYTES: usize = 24_000;
 
+/// A follower lags by this many commands of this size: more than the usual body limits of 2 and 4 MiB.
+const BACKLOG_COMMANDS: usize = 20;
+const BACKLOG_COMMAND_BYTES: u64 = 250_000;
+
 /// How long a read has to return too early.
 const LAG: Duration = Duration::from_millis(100);
 
@@ -153,7 +157,41 @@ where
         self.clients().change(RoleName::Leader, self.change_to([1, 2, 3])).await?;
         self.until_voters([1, 2, 3]).await?;
         self.clients().use_all_nodes().await?;
-        self.restart_all().await?;
+        self.restart_all().await
+    }
+
+    pub(super) async fn writes_resume_after_unanswered_calls(&mut self) -> Result<(), CheckError> {
+        let (election_timeout, patience) = (self.network.limits().election_timeout(), self.running.patience);
+        let (clients, leader) = (self.clients(), self.running.find(RoleName::Leader).await?);
+        let interrupted = clients.submit(leader, clients.prepare(0, None)?);
+        self.silence.begin();
+        let outage = self.running.runtime.let_pass(election_timeout / 2);
+        alongside(interrupted.map(|_outcome| Ok(())), outage.map(Ok)).await?;
+        self.silence.end(self.network.abandons_calls());
+        if self.network.abandons_calls() {
+            // Three would do, but the stores may be slow.
+            self.running.patience = 8 * election_timeout;
+        }
+        let written = self.clients().write(leader, 0).await;
+        self.running.patience = patience;
+        self.silence.release();
+        written?;
+        self.clients().use_all_nodes().await
+    }
+
+    /// It comes last, because its commands would slow down every restart.
+    pub(super) async fn a_follower_catches_up_on_megabytes(&mut self) -> Result<(), CheckError> {
+        let lagging = self.running.find(RoleName::Follower).await?;
+        self.stop(lagging).await?;
+        let bytes = BACKLOG_COMMAND_BYTES.min(self.network.limits().message_bytes / 2);
+        for _ in 0..BACKLOG_COMMANDS {
+            self.clients().write(self.running.find(RoleName::Leader).await?, bytes as usize).await?;
+        }
+        self.start(lagging).await?;
+        let acknowledged = self.history.lock().acknowledged;
+        let has_applied = || acknowledged <= self.running.nodes[&lagging].metrics().latest().applied.index;
+        let what = format!("catching up node {lagging} on {BACKLOG_COMMANDS} commands of {bytes} bytes");
+        self.running.until(&what, &has_applied).await?;
         self.stop_all().await.map(drop)
     }
 

@@ -54,6 +54,10 @@ impl<C: TypeConfig, F: NetworkFactory<C>> NetworkFactory<C> for Impatient<'_, F>
         self.factory.stop(endpoint)
     }
 
+    fn abandons_calls(&self) -> bool {
+        self.factory.abandons_calls()
+    }
+
     fn limits(&self) -> NetworkLimits {
         let mut limits = self.factory.limits();
         if self.has_failed.load(Ordering::Relaxed) {

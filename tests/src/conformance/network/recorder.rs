@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::poll_fn;
@@ -10,6 +11,8 @@ use openconsensus::{
     Body, BoxFuture, Fatal, InstallSnapshot, InstallSnapshotResponse, Message, Receiver, SnapshotStream,
     TypeConfig,
 };
+
+use crate::conformance::silence::Silence;
 
 /// Takes the place of a node. Clones share their state.
 pub(super) struct Recorder<C: TypeConfig> {
@@ -40,6 +43,9 @@ pub(super) struct Received<C: TypeConfig> {
     pub(super) snapshots_begun: usize,
     /// The snapshot transfers that have ended.
     pub(super) snapshots: Vec<FinishedTransfer<C>>,
+    /// `None` in the checks that allow no loss, so that no call times out early on a busy machine.
+    pub(super) election_timeout: Option<Duration>,
+    pub(super) silence: Silence,
     /// While `false`, the delivery of appends blocks.
     accepts_bulk: bool,
     /// While `false`, snapshot data is not read.
@@ -64,6 +70,8 @@ impl<C: TypeConfig> Recorder<C> {
             snapshot_bytes: 0,
             snapshots_begun: 0,
             snapshots: Vec::new(),
+            election_timeout: None,
+            silence: Silence::default(),
             accepts_bulk: true,
             accepts_snapshots: true,
             snapshot_response: None,
@@ -113,6 +121,9 @@ impl<C: TypeConfig> Recorder<C> {
 
 impl<C: TypeConfig> Receiver<C> for Recorder<C> {
     fn receive(&self, from: C::NodeId, messages: Vec<Message<C>>) -> BoxFuture<'_, Result<(), Fatal>> {
+        if let Some(unanswered) = self.received().silence.swallow() {
+            return unanswered;
+        }
         Box::pin(async move {
             for message in messages {
                 if message.is_bulk() {
@@ -173,6 +184,10 @@ impl<C: TypeConfig> Receiver<C> for Recorder<C> {
 
     fn report_unreachable(&self, peer: C::NodeId) {
         self.received().unreachable.push(peer);
+    }
+
+    fn election_timeout(&self) -> Option<Duration> {
+        self.received().election_timeout
     }
 }
 

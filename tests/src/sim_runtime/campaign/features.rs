@@ -26,6 +26,8 @@ pub(in crate::sim_runtime) struct Features {
     pub(in crate::sim_runtime) has_full_disks: bool,
     /// The nodes whose links lose what release 0.1.3 neither sends nor understands.
     pub(in crate::sim_runtime) old_nodes: BTreeSet<u64>,
+    /// Whether messages travel in the calls of a `RequestNetwork`.
+    pub(super) has_requests: bool,
     pub(super) faults: Phases,
 }
 
@@ -54,6 +56,7 @@ impl Features {
             priorities: (0..machines).map(|_| random.u32(..=priority_max)).collect(),
             node_options: NodeOptions::default().follower_batching_ms(batching_ms),
             has_batching,
+            has_requests: false,
             has_full_disks: random.u8(..4) == 0,
             faults: match random.u8(..5) {
                 0 | 1 => Phases::Transient,

@@ -42,6 +42,17 @@ pub(super) struct Filtered {
 }
 
 impl Filtered {
+    /// Keeps what the link to `peer` carries.
+    pub(super) fn retain(&self, peer: u64, messages: &mut Vec<Message<RankedKv>>) {
+        if [self.host, peer].iter().any(|id| self.features.old_nodes.contains(id)) {
+            self.downgrade(messages);
+        }
+        if self.filter.loses_entries(self.host, peer) {
+            messages
+                .retain(|sent| !matches!(&sent.body, Body::Append { entries, .. } if !entries.is_empty()));
+        }
+    }
+
     /// Removes what release 0.1.3 lacks: a leader's invitations, its requests for the commit index of its predecessor, a witness's report
     /// of its log, reports of a full disk, and speeds.
     fn downgrade(&self, messages: &mut Vec<Message<RankedKv>>) {
@@ -70,13 +81,7 @@ impl Filtered {
 
 impl RaftNetwork<RankedKv> for Filtered {
     fn send(&self, peer: u64, node: Option<&u32>, mut messages: Vec<Message<RankedKv>>) {
-        if [self.host, peer].iter().any(|id| self.features.old_nodes.contains(id)) {
-            self.downgrade(&mut messages);
-        }
-        if self.filter.loses_entries(self.host, peer) {
-            messages
-                .retain(|sent| !matches!(&sent.body, Body::Append { entries, .. } if !entries.is_empty()));
-        }
+        self.retain(peer, &mut messages);
         if !messages.is_empty() {
             self.inner.send(peer, node, messages);
         }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use openconsensus::{BoxFuture, GroupId, Groups, Host, HostOptions, OrWitness, Raft, StartError, Witness};
 use openconsensus_memstore::{MemLog, MemWitnessStorage};
 
+use super::endpoint::Endpoint;
 use super::features::Features;
 use super::links::{Filtered, LinkFilter};
 use super::state::{Machine, RankedKv, Reader, Saved, View};
@@ -75,13 +76,15 @@ impl Program<RankedKv, Stores> for Site {
         let stores = Stores { site: self.clone(), host: id, readers: Arc::default() };
         let watched =
             ObservedGroups { host: id, inner: stores.clone(), disks, groups, runtime: runtime.clone() };
-        let network = Filtered {
+        let links = Filtered {
             host: id,
             inner: network,
             filter: self.filter.clone(),
             features: self.features.clone(),
             led: Mutex::default(),
         };
+        let network = Endpoint::new(links, &runtime);
+        let endpoint = network.clone();
         let (options, is_hosted) = (self.features.node_options.clone(), self.features.is_hosted);
         let start = async move {
             if is_hosted {
@@ -93,7 +96,7 @@ impl Program<RankedKv, Stores> for Site {
             let (log, machine) = watched.open(ONLY_GROUP, id).await.expect("stores in memory always open");
             Raft::start_with(id, config, runtime, network, log, machine, options).await.map(Process::Node)
         };
-        (stores, Box::pin(start))
+        (stores, Box::pin(async move { start.await.inspect(|process| endpoint.attach(process)) }))
     }
 
     fn address(&self, host: u64) -> u32 {

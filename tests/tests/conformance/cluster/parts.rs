@@ -186,6 +186,11 @@ impl RaftNetwork<Kv> for Broken<MemNetworkNode<Kv>> {
             match (self.0, &mut message.body) {
                 (Bug::NetworkNeedsAddress, _) if node.is_none() => return,
                 (Bug::NetworkDropsChanges, Body::ChangeRequest { .. }) => return,
+                (Bug::NetworkDropsLargeAppends, Body::Append { entries, .. })
+                    if 800_000 < entries.size_bytes() =>
+                {
+                    return;
+                }
                 (Bug::AppendLoses(loss), Body::Append { entries, .. }) => {
                     alter(entries, &|payload| loss.apply_to_payload(payload));
                 }

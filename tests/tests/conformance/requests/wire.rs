@@ -1,0 +1,334 @@
+//! `Wire`: simulated calls between nodes, as a `RequestTransport` and as a `ByteTransport`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, stream};
+use openconsensus::{
+    AnyError, AsyncRuntime, ByteNetwork, ByteTransport, InstallSnapshot, InstallSnapshotResponse, Message,
+    NetworkError, PostcardCodec, RaftNetwork, Receiver, RequestNetwork, RequestNetworkLimits,
+    RequestTransport, SnapshotStream, snapshot_stream,
+};
+use openconsensus_memstore::kv::{Command, Kv};
+use openconsensus_tests::conformance::{KvSamples, NetworkFactory, Samples, Started};
+use openconsensus_tests::sim_runtime::{Sim, SimRuntime};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::memstore::kv_samples;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Api {
+    Requests,
+    /// A `RequestNetwork` that does not know the election timeout.
+    FixedTimeouts,
+    Bytes,
+}
+
+/// Clones share the data.
+#[derive(Clone)]
+pub(super) struct Wire {
+    pub(super) api: Api,
+    pub(super) world: SimRuntime,
+    link: Arc<Mutex<Link>>,
+    /// The listening nodes, by address.
+    listening: Arc<Mutex<BTreeMap<String, Listening>>>,
+}
+
+/// The faults and counters of all calls.
+#[derive(Default)]
+pub(super) struct Link {
+    /// The least latency in each direction, and the most that is added to it.
+    pub(super) delay: Duration,
+    pub(super) jitter: Duration,
+    /// The large calls share it equally.
+    pub(super) bytes_per_second: Option<u64>,
+    uploading: Arc<()>,
+    pub(super) bytes_max: Option<u64>,
+    /// Whether the transport declares `bytes_max`.
+    pub(super) is_declared: bool,
+    /// Whether new calls go unanswered.
+    pub(super) is_down: bool,
+    /// The value of `calls` at which one goes unanswered.
+    pub(super) lost_call: Option<u64>,
+    pub(super) calls: u64,
+    pub(super) large_calls: u64,
+    pub(super) lost: u64,
+    pub(super) oversized: u64,
+}
+
+#[derive(Clone)]
+struct Listening {
+    id: u64,
+    network: Network,
+    receiver: Arc<dyn Receiver<Kv>>,
+    /// Closed when the node stops.
+    alive: watch::Receiver<()>,
+}
+
+/// The address, and a sender that is dropped when the node stops.
+pub(super) type Endpoint = (String, watch::Sender<()>);
+
+impl Wire {
+    pub(super) fn new(sim: &Sim, api: Api) -> Self {
+        let link = Link { delay: Duration::from_millis(1), ..Link::default() };
+        Self { api, world: sim.world(), link: Arc::new(Mutex::new(link)), listening: Arc::default() }
+    }
+
+    pub(super) fn link(&self) -> MutexGuard<'_, Link> {
+        self.link.lock().unwrap()
+    }
+
+    pub(super) fn set(&self, change: impl FnOnce(&mut Link)) {
+        change(&mut self.link());
+    }
+
+    pub(super) fn network(&self, id: u64, node: &str) -> Network {
+        let (runtime, calls) =
+            (self.world.clone(), Calls { from: id, node: node.into(), wire: self.clone() });
+        match self.api {
+            Api::Requests | Api::FixedTimeouts => {
+                Network::Requests(RequestNetwork::new(runtime, calls, RequestNetworkLimits::default()))
+            }
+            Api::Bytes => Network::Bytes(ByteNetwork::new(runtime, calls, "test", id, node.into())),
+        }
+    }
+
+    pub(super) fn listen(
+        &self,
+        id: u64,
+        node: String,
+        network: Network,
+        receiver: Arc<dyn Receiver<Kv>>,
+    ) -> Endpoint {
+        match (&network, receiver.clone()) {
+            (Network::Requests(network), receiver) if self.api == Api::FixedTimeouts => {
+                network.report_to(move |peer| receiver.report_unreachable(peer));
+            }
+            (Network::Requests(network), receiver) => network.attach_receiver(receiver),
+            (Network::Bytes(network), receiver) => network.attach_receiver(receiver),
+        }
+        let (stop, alive) = watch::channel(());
+        self.listening.lock().unwrap().insert(node.clone(), Listening { id, network, receiver, alive });
+        (node, stop)
+    }
+
+    /// Carries a request to its peer.
+    async fn upload(&self, bytes: u64) -> io::Result<()> {
+        let (is_lost, is_oversized, rate) = {
+            let mut link = self.link();
+            link.calls += 1;
+            let is_lost = link.is_down || link.lost_call == Some(link.calls);
+            let is_oversized = link.bytes_max.is_some_and(|max| max < bytes);
+            let is_large = 1500 < bytes;
+            link.lost += u64::from(is_lost);
+            link.oversized += u64::from(is_oversized);
+            link.large_calls += u64::from(is_large);
+            (is_lost, is_oversized, link.bytes_per_second.filter(|_| is_large))
+        };
+        if is_lost {
+            std::future::pending::<()>().await;
+        }
+        if let Some(rate) = rate {
+            let (uploading, mut sent) = (self.link().uploading.clone(), 0);
+            while sent < bytes {
+                self.world.let_pass(Duration::from_millis(10)).await;
+                sent += rate / 100 / (Arc::strong_count(&uploading) as u64 - 1);
+            }
+        }
+        self.travel().await;
+        if is_oversized { Err(io::Error::other("413 Payload Too Large")) } else { Ok(()) }
+    }
+
+    async fn travel(&self) {
+        let Link { delay, jitter, .. } = *self.link();
+        self.world.let_pass(delay + jitter.mul_f64(self.world.generator().f64())).await;
+    }
+}
+
+/// The transport of node `from`, which listens at `node`.
+pub(super) struct Calls {
+    from: u64,
+    node: String,
+    wire: Wire,
+}
+
+impl Calls {
+    fn find(&self, peer: u64, node: &str) -> Result<Listening, NetworkError> {
+        let found = self.wire.listening.lock().unwrap().get(node).filter(|found| found.id == peer).cloned();
+        found.ok_or_else(|| NetworkError::Unreachable(AnyError::error(format!("no node {peer} at {node}"))))
+    }
+}
+
+fn aborted(why: &str) -> NetworkError {
+    NetworkError::Aborted(AnyError::error(why))
+}
+
+impl ByteTransport<Kv> for Calls {
+    async fn call(&self, _: u64, node: &String, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        self.wire.upload(request.len() as u64).await?;
+        let found = self.wire.listening.lock().unwrap().get(node).map(|found| found.network.clone());
+        let Some(Network::Bytes(network)) = found else {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        };
+        let response = network.handle(request).await;
+        self.wire.travel().await;
+        response
+    }
+
+    fn call_bytes_max(&self) -> u64 {
+        self.message_bytes_max().unwrap_or(1 << 20)
+    }
+}
+
+impl RequestTransport<Kv> for Calls {
+    async fn deliver(
+        &self,
+        peer: u64,
+        node: &String,
+        messages: Vec<Message<Kv>>,
+    ) -> Result<(), NetworkError> {
+        let bytes = messages.iter().map(Message::size_bytes).sum();
+        self.wire.upload(bytes).await.map_err(|error| aborted(&error.to_string()))?;
+        let Listening { receiver, network, .. } = self.find(peer, node)?;
+        if let Network::Requests(network) = network {
+            network.remember(self.from, self.node.clone());
+        }
+        let response = receiver.receive(self.from, messages).await;
+        self.wire.travel().await;
+        response.map_err(|fatal| NetworkError::Unreachable(AnyError::new(&fatal)))
+    }
+
+    fn message_bytes_max(&self) -> Option<u64> {
+        let link = self.wire.link();
+        link.bytes_max.filter(|_| link.is_declared)
+    }
+
+    async fn deliver_snapshot(
+        &self,
+        peer: u64,
+        node: &String,
+        request: InstallSnapshot<Kv>,
+        mut data: SnapshotStream,
+    ) -> Result<InstallSnapshotResponse, NetworkError> {
+        let Listening { receiver, mut alive, .. } = self.find(peer, node)?;
+        // `None` marks the end of the data. A channel that closes without it simulates a broken connection.
+        let (chunks, arriving) = mpsc::channel::<Option<Bytes>>(1);
+        let (response_sender, mut response) = oneshot::channel();
+        let mut stopped = alive.clone();
+        self.wire.world.spawn(async move {
+            tokio::select! {
+                biased;
+                response = receiver.receive_snapshot(request, stream_of(arriving)) => drop(response_sender.send(response)),
+                _ = stopped.changed() => {}
+            }
+        });
+        let sending = async {
+            while let Some(chunk) = data.next().await {
+                let chunk = chunk.map_err(|error| aborted(&error.to_string()))?;
+                if chunks.send(Some(chunk)).await.is_err() {
+                    break;
+                }
+            }
+            // The receiver may have responded without reading to the end. Its response is the result.
+            let _ = chunks.send(None).await;
+            std::future::pending::<()>().await;
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            result = &mut response => match result {
+                Ok(Ok(response)) => Ok(response),
+                Ok(Err(fatal)) => Err(aborted(&fatal.to_string())),
+                Err(_) => Err(aborted("the receiver was dropped")),
+            },
+            _ = alive.changed() => Err(aborted("the receiver has stopped")),
+            Err(error) = sending => Err(error),
+        }
+    }
+}
+
+fn stream_of(arriving: mpsc::Receiver<Option<Bytes>>) -> SnapshotStream {
+    let step = |arriving: Option<mpsc::Receiver<Option<Bytes>>>| async {
+        let mut arriving = arriving?;
+        match arriving.recv().await {
+            Some(Some(chunk)) => Some((Ok(chunk), Some(arriving))),
+            Some(None) => None,
+            None => Some((Err(io::ErrorKind::ConnectionReset.into()), None)),
+        }
+    };
+    snapshot_stream(stream::unfold(Some(arriving), step))
+}
+
+/// One type for both networks, so that the suite and the driver are compiled once.
+#[derive(Clone)]
+pub(super) enum Network {
+    Requests(RequestNetwork<Kv, SimRuntime, Calls>),
+    Bytes(ByteNetwork<Kv, PostcardCodec>),
+}
+
+macro_rules! either {
+    ($self:ident.$($call:tt)+) => {
+        match $self {
+            Self::Requests(network) => network.$($call)+,
+            Self::Bytes(network) => network.$($call)+,
+        }
+    };
+}
+
+impl RaftNetwork<Kv> for Network {
+    fn send(&self, peer: u64, node: Option<&String>, messages: Vec<Message<Kv>>) {
+        either!(self.send(peer, node, messages));
+    }
+
+    fn send_snapshot(
+        &self,
+        peer: u64,
+        node: &String,
+        request: InstallSnapshot<Kv>,
+        data: SnapshotStream,
+    ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + Send + 'static {
+        either!(self.send_snapshot(peer, node, request, data).boxed())
+    }
+
+    fn failure(&self, peer: u64) -> Option<NetworkError> {
+        either!(self.failure(peer))
+    }
+
+    fn message_bytes_max(&self) -> Option<u64> {
+        either!(self.message_bytes_max())
+    }
+}
+
+kv_samples!(Wire);
+
+impl NetworkFactory<Kv> for Wire {
+    type Runtime = SimRuntime;
+    type Network = Network;
+    type Endpoint = Endpoint;
+
+    fn runtime(&self) -> SimRuntime {
+        self.world.clone()
+    }
+
+    async fn start(
+        &self,
+        id: u64,
+        place: Option<&String>,
+        receiver: Arc<dyn Receiver<Kv>>,
+    ) -> Started<Kv, Network, Endpoint> {
+        let node = place.cloned().unwrap_or_else(|| format!("place-{}", self.world.random()));
+        let network = self.network(id, &node);
+        Started { endpoint: self.listen(id, node.clone(), network.clone(), receiver), network, node }
+    }
+
+    async fn stop(&self, (node, _stop): Endpoint) {
+        self.listening.lock().unwrap().remove(&node);
+    }
+
+    fn abandons_calls(&self) -> bool {
+        true
+    }
+}
