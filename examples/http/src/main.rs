@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use http_cluster::{Http, serve};
-use openconsensus::{Config, Raft, RequestNetwork, RequestNetworkLimits, TokioRuntime};
+use openconsensus::{ByteNetwork, Config, PostcardCodec, Raft, TokioRuntime};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{MemLog, MemStateMachine};
 use tokio::net::TcpListener;
@@ -19,15 +19,14 @@ async fn main() -> anyhow::Result<()> {
     }
     let mut running: Vec<(Raft<Kv>, _)> = Vec::new();
     for (id, listener) in listeners {
-        let network =
-            RequestNetwork::new(TokioRuntime, Http::new("example", id), RequestNetworkLimits::default());
-        nodes.iter().for_each(|(peer, address)| network.remember(*peer, address.clone()));
+        let network: ByteNetwork<Kv, PostcardCodec> =
+            ByteNetwork::new(TokioRuntime, Http::default(), "example", id, nodes[&id].clone());
         let machine = MemStateMachine::default();
         let reader = machine.reader();
         let raft =
             Raft::start(id, Config::default(), TokioRuntime, network.clone(), MemLog::new(), machine).await?;
         network.attach(&raft);
-        tokio::spawn(serve(listener, "example".to_owned(), id, raft.clone()));
+        tokio::spawn(serve(listener, network));
         running.push((raft, reader));
     }
     running[0].0.initialize(nodes.clone()).await?;

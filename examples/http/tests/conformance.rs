@@ -4,13 +4,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http_cluster::{Http, serve};
-use openconsensus::{Receiver, RequestNetwork, RequestNetworkLimits, TokioRuntime};
+use openconsensus::{ByteNetwork, ByteTransport, Config, PostcardCodec, Raft, Receiver, TokioRuntime};
 use openconsensus_memstore::kv::{Command, Kv};
+use openconsensus_memstore::{MemLog, MemStateMachine};
 use openconsensus_tests::conformance::{
     KvSamples, NetworkFactory, NetworkLimits, Samples, Started, check_network,
 };
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
+
+type Network = ByteNetwork<Kv, PostcardCodec>;
+
+async fn listen(id: u64, address: Option<&String>) -> Started<Kv, Network, JoinHandle<()>> {
+    let listener = TcpListener::bind(address.map_or("127.0.0.1:0", String::as_str)).await.unwrap();
+    let node = listener.local_addr().unwrap().to_string();
+    let network = Network::new(TokioRuntime, Http::default(), "test", id, node.clone());
+    Started { endpoint: tokio::spawn(serve(listener, network.clone())), network, node }
+}
 
 struct Over;
 
@@ -30,7 +40,7 @@ impl Samples<Kv> for Over {
 
 impl NetworkFactory<Kv> for Over {
     type Runtime = TokioRuntime;
-    type Network = RequestNetwork<Kv, TokioRuntime, Http>;
+    type Network = Network;
     type Endpoint = JoinHandle<()>;
 
     fn runtime(&self) -> TokioRuntime {
@@ -43,20 +53,18 @@ impl NetworkFactory<Kv> for Over {
         place: Option<&String>,
         receiver: Arc<dyn Receiver<Kv>>,
     ) -> Started<Kv, Self::Network, Self::Endpoint> {
-        let listener = TcpListener::bind(place.map_or("127.0.0.1:0", String::as_str)).await.unwrap();
-        let node = listener.local_addr().unwrap().to_string();
-        // On a busy machine, a debug build needs many seconds for the largest messages.
-        let limits = RequestNetworkLimits { request_timeout_ms: 30_000, ..RequestNetworkLimits::default() };
-        let network = RequestNetwork::new(TokioRuntime, Http::new("test", id), limits);
-        let reports = receiver.clone();
-        network.report_to(move |peer| reports.report_unreachable(peer));
-        let endpoint = tokio::spawn(serve(listener, "test".to_owned(), id, receiver));
-        Started { network, node, endpoint }
+        let started = listen(id, place).await;
+        started.network.attach_receiver(receiver);
+        started
     }
 
     async fn stop(&self, endpoint: JoinHandle<()>) {
         endpoint.abort();
         let _ended = endpoint.await;
+    }
+
+    fn abandons_calls(&self) -> bool {
+        true
     }
 
     fn limits(&self) -> NetworkLimits {
@@ -66,5 +74,41 @@ impl NetworkFactory<Kv> for Over {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_network_over_http_conforms() {
-    check_network(&Over).await.assert_passed();
+    check_network(&Over).await.assert_passed_except(&[]);
+}
+
+#[tokio::test]
+async fn bad_and_oversized_bodies_give_an_error() {
+    let (server, client) = (listen(1, None).await, Http::default());
+    for (bytes, words) in [(0, "checksum"), (2 << 20, "checksum"), ((2 << 20) + 1, "length limit")] {
+        let error = ByteTransport::<Kv>::call(&client, 1, &server.node, vec![7; bytes]).await.unwrap_err();
+        assert!(error.to_string().contains(words), "{bytes} bytes: {error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
+async fn a_snapshot_of_200_megabytes_passes_the_body_limit() {
+    let start = async |id| {
+        let (Started { network, node, .. }, machine) = (listen(id, None).await, MemStateMachine::default());
+        let reader = machine.reader();
+        let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), MemLog::new(), machine);
+        let raft = raft.await.unwrap();
+        network.attach(&raft);
+        (raft, node, reader)
+    };
+    let (patience, value) = (Duration::from_secs(300), |key: u8| vec![key; 1_000_000]);
+    let (leader, node, _) = start(1).await;
+    leader.initialize([(1, node)].into()).await.unwrap();
+    for key in 0..200_u8 {
+        leader.write(Command::Put { key: key.to_string(), value: value(key) }).await.unwrap();
+    }
+    let last = leader.snapshot().await.unwrap().last.index;
+    leader.purge_log(last).await.unwrap();
+
+    let (learner, node, reader) = start(2).await;
+    leader.add_learner(2, node, Some(patience)).await.unwrap();
+    learner.wait(patience).applied(last).await.unwrap();
+    assert_eq!(learner.metrics().latest().snapshot.index, last);
+    assert!((0..200_u8).all(|key| reader.get(&key.to_string()) == Some(value(key))));
 }
