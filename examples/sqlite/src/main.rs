@@ -1,10 +1,10 @@
 //! One node, which executes the commands on its standard input and exits when that ends.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, time::Duration};
 
 use anyhow::{Context, Result, bail};
-use openconsensus::{Config, Raft, Session, TokioRuntime};
-use sqlite_cluster::tcp::{Network, Tcp, serve};
+use openconsensus::{ByteNetwork, Config, Raft, Session, TokioRuntime};
+use sqlite_cluster::tcp::{Tcp, serve};
 use sqlite_cluster::{App, Put, log::Log, state::State};
 
 #[tokio::main]
@@ -15,10 +15,10 @@ async fn main() -> Result<()> {
     let id = id.parse().context("ID must be a number")?;
     let listener = tokio::net::TcpListener::bind(address).await?;
     let (log, state) = (Log::open(dir.as_ref())?, State::open(dir.as_ref())?);
-    let network = Network::new(TokioRuntime, Tcp::new(id, address.clone()), Default::default());
+    let network = ByteNetwork::new(TokioRuntime, Tcp::default(), "example", id, address.clone());
     let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state.clone()).await?;
     network.attach(&raft);
-    tokio::spawn(serve(listener, id, network, Arc::new(raft.clone())));
+    tokio::spawn(serve(listener, network));
     let session = raft.session();
     // This blocks only the main thread, which runs no task of the node.
     for line in io::stdin().lines() {

@@ -80,17 +80,14 @@ impl RaftStateMachine<App> for State {
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<App>>> {
-        let database = self.0.clone();
-        // Queued now, before any later `apply`.
-        let view = database.run(|db| {
+        let work = |db: &Connection| {
             let mut data = Dump(pairs(db)?, sessions(db)?).encode_to_vec();
             data.extend(crc32fast::hash(&data).to_le_bytes());
-            Ok((SnapshotMeta::of(&load(db, "applied")?, Some(data.len() as u64)), data))
-        });
-        Box::pin(async move {
-            let (meta, data) = view.await?;
-            database.run(move |db| store_snapshot(db, &meta, &data).map(|()| meta)).await
-        })
+            let meta = SnapshotMeta::of(&load(db, "applied")?, Some(data.len() as u64));
+            store_snapshot(db, &meta, &data).map(|()| meta)
+        };
+        let database = self.0.clone();
+        Box::pin(async move { database.run(work).await })
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<App>>> {
@@ -135,7 +132,7 @@ fn sessions(db: &Connection) -> Result<Vec<Session>> {
     query.query_and_then([], |row| Ok(Session(row.get(0)?, row.get(1)?)))?.collect()
 }
 
-/// Keeps only the latest snapshot: a build may end after a later snapshot was installed.
+/// Keeps only the latest snapshot.
 fn store_snapshot(db: &Connection, meta: &SnapshotMeta<App>, data: &[u8]) -> Result<()> {
     db.execute("REPLACE INTO snapshot VALUES (?, ?, ?)", (meta.last.index, meta.to_bytes::<Proto>()?, data))?;
     Ok(db.execute_batch("DELETE FROM snapshot WHERE last < (SELECT max(last) FROM snapshot)")?)

@@ -3,13 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
-use openconsensus::{Receiver, TokioRuntime};
+use openconsensus::{ByteNetwork, Receiver, TokioRuntime};
 use openconsensus_tests::conformance::{
     LogStorageFactory, NetworkFactory, Samples, Started, StateMachineFactory, check_cluster, check_codec,
     check_log_storage, check_network, check_state_machine,
 };
 use openconsensus_tests::directory;
-use sqlite_cluster::tcp::{Network, Tcp, serve};
+use sqlite_cluster::tcp::{Tcp, serve};
 use sqlite_cluster::{App, Proto, Put, log::Log, state::State};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -94,7 +94,7 @@ impl StateMachineFactory<App> for Parts {
 
 impl NetworkFactory<App> for Parts {
     type Runtime = TokioRuntime;
-    type Network = Network;
+    type Network = ByteNetwork<App, Proto>;
     type Endpoint = JoinHandle<()>;
 
     fn runtime(&self) -> TokioRuntime {
@@ -106,14 +106,18 @@ impl NetworkFactory<App> for Parts {
         id: u64,
         address: Option<&String>,
         receiver: Arc<dyn Receiver<App>>,
-    ) -> Started<App, Network, JoinHandle<()>> {
+    ) -> Started<App, Self::Network, JoinHandle<()>> {
         let free = || openconsensus_harness::free_addresses(1).unwrap()[0].to_string();
         let node = address.cloned().unwrap_or_else(free);
         let listener = TcpListener::bind(&node).await.unwrap();
-        let network = Network::new(TokioRuntime, Tcp::new(id, node.clone()), Default::default());
-        let endpoint = tokio::spawn(serve(listener, id, network.clone(), receiver.clone()));
-        network.report_to(move |peer| receiver.report_unreachable(peer));
+        let network = ByteNetwork::new(TokioRuntime, Tcp::default(), "test", id, node.clone());
+        network.attach_receiver(receiver);
+        let endpoint = tokio::spawn(serve(listener, network.clone()));
         Started { network, node, endpoint }
+    }
+
+    fn abandons_calls(&self) -> bool {
+        true
     }
 
     async fn stop(&self, endpoint: JoinHandle<()>) {
