@@ -34,12 +34,9 @@ impl<C: TypeConfig> Raft<C> {
         change: MembershipChange<C>,
         expected: Option<LogId>,
     ) -> Result<LogId, ChangeMembershipError<C>> {
-        self.admit_change(&change).await?;
-        let input = Input::ChangeMembership { request: UNASSIGNED_ID, change: change.clone(), expected };
-        let error = match self.call_engine(input).await? {
-            Reply::MembershipChanged { log_id } => return Ok(log_id),
-            Reply::ChangeMembershipFailed(error) => error,
-            reply => unexpected(&reply),
+        let error = match self.change_membership_once(change.clone(), expected).await {
+            Ok(log_id) => return Ok(log_id),
+            Err(error) => error,
         };
         let may_hold = matches!(
             error,
@@ -60,6 +57,22 @@ impl<C: TypeConfig> Raft<C> {
             Err(ChangeMembershipError::InProgress { pending: *log_id })
         } else {
             Ok(*log_id)
+        }
+    }
+
+    /// Like [`change_membership`](Self::change_membership), but rejects a change that already holds. The exit
+    /// codes of the service's commands depend on that.
+    #[doc(hidden)]
+    pub async fn change_membership_once(
+        &self,
+        change: MembershipChange<C>,
+        expected: Option<LogId>,
+    ) -> Result<LogId, ChangeMembershipError<C>> {
+        self.admit_change(&change).await?;
+        match self.call_engine(Input::ChangeMembership { request: UNASSIGNED_ID, change, expected }).await? {
+            Reply::MembershipChanged { log_id } => Ok(log_id),
+            Reply::ChangeMembershipFailed(error) => Err(error),
+            reply => unexpected(&reply),
         }
     }
 

@@ -284,7 +284,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` when one of them is not a member, or only some are learners.
+    /// See [`ClientError`]; `Refused` when one of them is not a learner or not a member.
     pub async fn member_promote(&self, ids: &[u64]) -> Result<MemberChange, ClientError> {
         let response = self
             .admin_call::<proto::MemberResponse>(
@@ -300,8 +300,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` when one of them is not a member, or no voter would be left. Repeating
-    /// a removal succeeds.
+    /// See [`ClientError`]; `Refused` when one of them is not a member, or no voter would be left.
     pub async fn member_remove(&self, ids: &[u64]) -> Result<MemberChange, ClientError> {
         let response = self
             .admin_call::<proto::MemberResponse>(
@@ -317,8 +316,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` when one of them is not a member, only some are voters, or no voter
-    /// would be left.
+    /// See [`ClientError`]; `Refused` when one of them is not a voter, or no voter would be left.
     pub async fn member_demote(&self, ids: &[u64]) -> Result<MemberChange, ClientError> {
         let response = self
             .admin_call::<proto::MemberResponse>(
@@ -334,9 +332,8 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` when it is not a member. Also when another member has that address, and
-    /// one of the two is running where the membership says: only members that have swapped addresses may
-    /// share one.
+    /// See [`ClientError`]; `Refused` when it is not a member, or already has that address. Also when another member has it, and one
+    /// of the two is running where the membership says: only members that have swapped addresses may share one.
     pub async fn member_move(&self, id: u64, address: &str) -> Result<MemberChange, ClientError> {
         self.check_swap(id, address).await?;
         let response = self

@@ -143,7 +143,7 @@ impl<C: NodeTypes> UntypedRaft for Raft<C> {
         change: MembershipChange<Untyped>,
         expected: Option<LogId>,
     ) -> BoxFuture<'_, Changed> {
-        Box::pin(async move { Ok(self.change_membership(change.retype(), expected).await?) })
+        Box::pin(async move { Ok(self.change_membership_once(change.retype(), expected).await?) })
     }
 
     fn add_learner(&self, id: u64, address: String, wait: Option<Duration>) -> BoxFuture<'_, Changed> {
