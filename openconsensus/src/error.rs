@@ -236,7 +236,8 @@ pub enum WriteError<C: TypeConfig> {
     #[error("superseded by an entry of another leader; certainly not committed")]
     Dropped,
     /// Not applied by this request: the [session](crate::Sessions) expired or was evicted, has too many open writes, or
-    /// has already released this sequence number. A retry also gets this if its stored response is unreadable.
+    /// has already released this sequence number. A retry also gets this if its stored response is
+    /// discarded or unreadable.
     ///
     /// If an earlier attempt may have committed, check the state. Otherwise retry in a new session.
     #[error("session expired: this request did not apply the command")]

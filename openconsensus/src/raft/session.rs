@@ -93,8 +93,8 @@ impl<C: TypeConfig> Session<C> {
     ///
     /// As for [`write`](Raft::write), except `Busy`, `Transferring` and `Dropped`. [`WriteError::Unknown`] means that
     /// an attempt may have committed and no retry can tell: this node stopped, the session expired, or its stored
-    /// response is unreadable. With [`forward_writes`](crate::Config::forward_writes) off, another node taking over
-    /// also causes `Unknown` or `NotLeader`.
+    /// response is discarded or unreadable. With [`forward_writes`](crate::Config::forward_writes) off,
+    /// another node taking over also causes `Unknown` or `NotLeader`.
     pub async fn write(&self, command: &C::Command) -> Result<C::Response, WriteError<C>>
     where
         C::Command: Clone,

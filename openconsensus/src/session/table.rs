@@ -1,19 +1,27 @@
 //! `Sessions`: the replicated table that deduplicates retried writes (Raft thesis, 6.3).
 
+mod large;
 mod rows;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::entries::Entries;
 use crate::error::WriteError;
+use crate::sync::lock;
 use crate::types::{Index, LogTime, Payload, SessionId, SessionWrite, Stamp, TypeConfig};
+
+use large::LargeResponses;
 
 /// The session table: recent sessions and the responses that their clients may request again.
 ///
 /// It is replicated state, so its limits are constants. The driver owns it. The state machine stores its
 /// [rows](SessionRow) with each batch and loads them after a restart.
+///
+/// Responses of over 256 encoded bytes share 32 MiB. Beyond that, the oldest are discarded. Their writes stay
+/// deduplicated, and a retry gets [`WriteError::SessionOver`].
 #[derive(Clone, Debug)]
 pub struct Sessions<C: TypeConfig> {
     sessions: BTreeMap<SessionId, Session<C::Response>>,
@@ -26,6 +34,8 @@ pub struct Sessions<C: TypeConfig> {
     expired_below: Index,
     /// The highest schema version among the applied commands. It is kept here because every store persists and snapshots these rows.
     schema_version: u32,
+    /// `None` if there are none, and while the [`Decisions`] of a batch have them.
+    large: Option<Box<LargeResponses>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -55,7 +65,8 @@ enum Slot<R> {
     Known(R),
     /// The command is being applied. Its response will be at this position among the batch's responses.
     Pending(usize),
-    /// The write was applied, but its response cannot be decoded. Stored bytes are kept for a build that can.
+    /// The write was applied, but its response was discarded or cannot be decoded. Stored bytes are kept for a
+    /// build that can.
     Unreadable(Option<Box<[u8]>>),
 }
 
@@ -73,9 +84,11 @@ pub struct SessionRow {
 pub(crate) struct Decisions<C: TypeConfig> {
     /// The entries whose commands must not be applied, in order.
     pub(crate) skipped: Vec<(Index, SessionWrite)>,
-    /// The changed blocks, in their state after the batch.
+    /// The changed blocks, in their state after the batch, sorted by id.
     stored: Vec<(BlockId, Block<C::Response>)>,
-    removed: BTreeSet<BlockId>,
+    steps: Vec<Step>,
+    /// Borrowed from the table, because only the state machine's codec can tell the size of a response.
+    large: Mutex<Option<Box<LargeResponses>>>,
     /// The new [`Sessions::expired_below`], if the batch evicts a session.
     expired_below: Option<Index>,
     /// The schema version in use, if the batch raises it.
@@ -85,21 +98,45 @@ pub(crate) struct Decisions<C: TypeConfig> {
 /// A session and the number of one of its blocks.
 type BlockId = (SessionId, u64);
 
-/// The blocks that the current batch has changed so far.
+/// A change to one block.
+#[derive(Debug)]
+enum Step {
+    /// `write` has the session's `oldest_open`, and its response is at `position` among the batch's.
+    Write { write: SessionWrite, time: LogTime, position: usize },
+    /// A removed block never returns: its writes are released, or its session has expired.
+    Remove(BlockId),
+}
+
+/// What the current batch has changed so far, in order.
 #[derive(Debug, Default)]
 struct Changes {
-    stored: BTreeSet<BlockId>,
-    removed: BTreeSet<BlockId>,
+    steps: Vec<Step>,
     has_evictions: bool,
 }
 
 impl Changes {
     fn remove<R>(&mut self, session: SessionId, blocks: BTreeMap<u64, Block<R>>) {
-        for block in blocks.into_keys() {
-            self.stored.remove(&(session, block));
-            self.removed.insert((session, block));
-        }
+        self.steps.extend(blocks.into_keys().map(|block| Step::Remove((session, block))));
     }
+
+    fn written(&self) -> Vec<BlockId> {
+        let mut blocks = Vec::new();
+        for step in &self.steps {
+            if let Step::Write { write, .. } = step
+                && blocks.last() != Some(&block_of(write))
+            {
+                blocks.push(block_of(write));
+            }
+        }
+        blocks.sort_unstable();
+        blocks.dedup();
+        blocks
+    }
+}
+
+#[inline]
+fn block_of(write: &SessionWrite) -> BlockId {
+    (write.session, write.number / BLOCK_WRITES)
 }
 
 /// The number of sequence numbers per block.
@@ -116,6 +153,7 @@ impl<C: TypeConfig> Default for Sessions<C> {
             slots: 0,
             expired_below: 0,
             schema_version: 1,
+            large: None,
         }
     }
 }
@@ -158,6 +196,7 @@ impl<C: TypeConfig> Sessions<C> {
         let schema_version = (self.schema_version < version).then_some(version);
         self.schema_version = self.schema_version.max(version);
         let (mut skipped, mut changes) = (Vec::new(), Changes::default());
+        changes.steps.reserve(entries.len());
         let mut position = 0;
         for entry in entries.iter() {
             let is_applied = match &entry.payload {
@@ -173,11 +212,11 @@ impl<C: TypeConfig> Sessions<C> {
             };
             position += usize::from(is_applied);
         }
-        let Changes { stored, removed, has_evictions } = changes;
         let block = |id: BlockId| Some((id, self.sessions.get(&id.0)?.blocks.get(&id.1)?.clone()));
-        let stored = stored.into_iter().filter_map(block).collect();
-        let expired_below = has_evictions.then_some(self.expired_below);
-        Decisions { skipped, stored, removed, expired_below, schema_version }
+        let stored = changes.written().into_iter().filter_map(block).collect();
+        let expired_below = changes.has_evictions.then_some(self.expired_below);
+        let large = Mutex::new(self.large.take());
+        Decisions { skipped, stored, steps: changes.steps, large, expired_below, schema_version }
     }
 
     /// Whether to apply `write`. If so, reserves a slot for its response, which will be at `position` among the batch's
@@ -218,7 +257,6 @@ impl<C: TypeConfig> Sessions<C> {
         session.slots -= own.slots.len();
         own.reserve(at.time, oldest_open, write.number, position);
         session.slots += own.slots.len();
-        changes.stored.insert((id, block));
         self.slots = self.slots + session.slots - before;
         let last_used = std::mem::replace(&mut session.last_used, at.time);
         self.by_last_use.remove(&(last_used, id));
@@ -229,6 +267,8 @@ impl<C: TypeConfig> Sessions<C> {
         }
         // Only after the eviction above, which must not pick this session: its response has yet to be stored.
         self.by_last_use.insert((at.time, id));
+        let write = SessionWrite { oldest_open, ..*write };
+        changes.steps.push(Step::Write { write, time: at.time, position });
         true
     }
 
@@ -252,7 +292,7 @@ impl<C: TypeConfig> Sessions<C> {
         let mut responses = responses.into_iter();
         let mut skipped = decisions.skipped.iter().peekable();
         let commands = entries.iter().filter(|entry| entry.payload.command().is_some());
-        commands
+        let outcomes = commands
             .map(|entry| match skipped.next_if(|(index, _)| *index == entry.log_id.index) {
                 Some((_, write)) => match self.sessions.get(&write.session)?.slot(write.number)? {
                     Slot::Known(response) => Some(response.clone()),
@@ -260,7 +300,11 @@ impl<C: TypeConfig> Sessions<C> {
                 },
                 None => responses.next(),
             })
-            .collect()
+            .collect();
+        if let Some(large) = lock(&decisions.large).take() {
+            self.discard(large);
+        }
+        outcomes
     }
 
     /// Fills the reserved slots with the responses of the applied commands.

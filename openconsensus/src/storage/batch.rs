@@ -157,7 +157,8 @@ impl<C: TypeConfig> ApplyBatch<C> {
     ///
     /// # Errors
     ///
-    /// None at present. A response that the codec cannot read back is marked as not stored.
+    /// None at present. A response that the codec cannot read back, or that exceeds the table's
+    /// [byte limit](Sessions), is marked as not stored.
     pub fn session_rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> io::Result<Vec<SessionRow>> {
         Ok(self.decisions.as_ref().map_or_else(Vec::new, |decisions| decisions.rows::<K>(responses)))
     }

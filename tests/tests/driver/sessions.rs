@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use openconsensus::{Config, SessionNumbers, Sessions, Tuning};
+use openconsensus::{
+    AppliedState, ApplyBatch, Config, Entry, LogId, Payload, PostcardCodec, SessionCommand, SessionId,
+    SessionNumbers, SessionWrite, Sessions, Tuning,
+};
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_tests::sim_runtime::{KvApplication, Sim, SimCluster, SimOptions};
 use openconsensus_tests::{StateKind, put};
@@ -68,4 +71,20 @@ fn session_works_right_after_long_downtime() {
             assert_eq!(written, Ok(Response::Previous(Some(b"first".to_vec()))));
         });
     }
+}
+
+#[test]
+fn responses_to_short_lived_clients_take_at_most_32_mib() {
+    let write = |random| SessionWrite { session: SessionId { after: 0, random }, number: 1, oldest_open: 1 };
+    let entry = |index| {
+        let command = SessionCommand { write: write(index), command: put("key", "value") };
+        Entry::new(LogId::new(1, index), Payload::InSession(Box::new(command)))
+    };
+    let (mut sessions, entries) = (Sessions::<Kv>::default(), Vec::from_iter((1..=40).map(entry)));
+    let batch = ApplyBatch::in_sessions(&AppliedState::default(), entries.into(), &mut sessions);
+    let responses = vec![Response::Previous(Some(vec![0; 1_000_000])); 40];
+    let rows = batch.session_rows::<PostcardCodec>(&responses).unwrap();
+    assert!(rows.iter().flat_map(|row| &row.value).map(Vec::len).sum::<usize>() <= 32 << 20);
+    assert!(sessions.outcomes(&batch, responses).iter().all(Option::is_some));
+    assert!(sessions.recall(&write(7)).is_err() && sessions.recall(&write(8)).unwrap().is_some());
 }

@@ -13,15 +13,20 @@ use std::sync::Once;
 use bytes::{Buf, Bytes};
 
 use crate::codec::EntryCodec;
+use crate::sync::lock;
 use crate::types::{CodecError, Index, LogTime, SessionId, TypeConfig};
 
-use super::{Block, BlockId, Decisions, SessionRow, Sessions, Slot};
+use super::large::SMALL_BYTES_MAX;
+use super::{Block, BlockId, Decisions, SessionRow, Sessions, Slot, Step};
 
 const FORMAT_1: u8 = 1;
 const FORMAT_2: u8 = 2;
 
-/// The length of a response that the codec could not store.
+/// The length of a response that the codec could not store, or that was discarded.
 const NOT_STORED: u64 = u64::MAX;
+
+/// The format, the last use and the oldest open write of a block.
+const BLOCK_HEADER_BYTES: usize = 17;
 
 // Rows that belong to no session: their last number is 0.
 const EXPIRED_BELOW: [u8; 24] = [0; 24];
@@ -46,7 +51,8 @@ impl<C: TypeConfig> Sessions<C> {
     ) -> io::Result<Self> {
         let mut sessions = Self::default();
         for row in rows {
-            let (key, mut value) = row?;
+            let (key, row) = row?;
+            let mut value = row.clone();
             match value.try_get_u8() {
                 Ok(FORMAT_1 | FORMAT_2) => {}
                 Ok(0) | Err(_) => return Err(corrupt("it has no format")),
@@ -62,7 +68,15 @@ impl<C: TypeConfig> Sessions<C> {
                     sessions.schema_version = u32::try_from(number(&mut value)?).unwrap_or(u32::MAX);
                     C::SCHEMA.check_reads(sessions.schema_version).map_err(CodecError::into_unsupported)?;
                 }
-                key => sessions.insert(block_id(key)?, decode_block::<C, K>(value)?),
+                key => {
+                    let (id, block) = (block_id(key)?, decode_block::<C, K>(value)?);
+                    if slots(&row)
+                        .any(|(_, response)| response.is_some_and(|bytes| SMALL_BYTES_MAX < bytes.len()))
+                    {
+                        sessions.large.get_or_insert_default().load(id, block.last_used, &row);
+                    }
+                    sessions.insert(id, block);
+                }
             }
         }
         sessions.by_last_use =
@@ -83,12 +97,31 @@ impl<C: TypeConfig> Sessions<C> {
 impl<C: TypeConfig> Decisions<C> {
     /// The rows that the batch changes.
     pub(crate) fn rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> Vec<SessionRow> {
-        let mut rows: Vec<_> =
-            self.removed.iter().map(|id| SessionRow { key: key(*id), value: None }).collect();
+        let mut rows = Vec::with_capacity(self.stored.len());
+        for step in &self.steps {
+            if let Step::Remove(id) = step {
+                rows.push(SessionRow { key: key(*id), value: None });
+            }
+        }
         rows.extend(self.expired_below.map(|index| single(EXPIRED_BELOW, FORMAT_1, index)));
         rows.extend(self.schema_version.map(|version| single(SCHEMA_VERSION, FORMAT_2, version.into())));
+        let (start, mut has_large) = (rows.len(), false);
         for (id, block) in &self.stored {
-            rows.push(SessionRow { key: key(*id), value: Some(encode_block::<C, K>(block, responses)) });
+            let value = encode_block::<C, K>(block, responses, &mut has_large);
+            rows.push(SessionRow { key: key(*id), value: Some(value) });
+        }
+        let mut large = lock(&self.large);
+        if has_large || large.is_some() {
+            let measure = |position: usize| {
+                let mut bytes = Vec::new();
+                if append_response::<C, K>(&responses[position], &mut bytes) { bytes.len() } else { 0 }
+            };
+            let values = rows.drain(start..).filter_map(|row| row.value);
+            let mut blocks = self.stored.iter().map(|(id, _)| *id).zip(values).collect();
+            large.get_or_insert_default().limit(&self.steps, &mut blocks, &measure);
+            rows.extend(
+                blocks.into_iter().map(|(id, value)| SessionRow { key: key(id), value: Some(value) }),
+            );
         }
         rows
     }
@@ -111,6 +144,7 @@ fn single(key: [u8; 24], format: u8, number: u64) -> SessionRow {
 fn encode_block<C: TypeConfig, K: EntryCodec<C>>(
     block: &Block<C::Response>,
     responses: &[C::Response],
+    has_large: &mut bool,
 ) -> Vec<u8> {
     let mut value = Vec::with_capacity(32 + 32 * block.slots.len());
     value.push(FORMAT_1);
@@ -129,6 +163,7 @@ fn encode_block<C: TypeConfig, K: EntryCodec<C>>(
         };
         if is_stored {
             let length = (value.len() - start) as u64;
+            *has_large |= (SMALL_BYTES_MAX as u64) < length;
             value[start - 8..start].copy_from_slice(&length.to_le_bytes());
         } else {
             value.truncate(start);
@@ -165,6 +200,31 @@ fn decode_block<C: TypeConfig, K: EntryCodec<C>>(mut value: Bytes) -> io::Result
         slots.push((write, slot));
     }
     Ok(Block { last_used, oldest_open, slots })
+}
+
+/// The writes in the intact row of a block, each with its response if that is stored.
+pub(super) fn slots(row: &[u8]) -> impl Iterator<Item = (u64, Option<&[u8]>)> {
+    let mut rest = &row[BLOCK_HEADER_BYTES..];
+    std::iter::from_fn(move || {
+        let (write, length) = (rest.try_get_u64_le().ok()?, rest.get_u64_le());
+        Some((write, if length == NOT_STORED { None } else { rest.split_off(..length as usize) }))
+    })
+}
+
+/// The intact row of a block, with all its writes, but without the responses to some.
+pub(super) fn without_responses(row: &[u8], is_discarded: impl Fn(u64) -> bool) -> Vec<u8> {
+    let mut value = row[..BLOCK_HEADER_BYTES].to_vec();
+    for (write, response) in slots(row) {
+        value.extend(write.to_le_bytes());
+        if let Some(response) = response.filter(|_| !is_discarded(write)) {
+            value.extend((response.len() as u64).to_le_bytes());
+            value.extend_from_slice(response);
+        } else {
+            value.extend(NOT_STORED.to_le_bytes());
+            value[0] = FORMAT_2;
+        }
+    }
+    value
 }
 
 /// The cause is the response type, so every write would repeat the warning.
