@@ -150,6 +150,7 @@ gate_service() { # The service crate builds without its features, and with the c
 gate_single_threaded() { # A node runs on one thread with stores that are neither Send nor Sync.
   cargo test -p openconsensus --features single-threaded,smol,tokio
   cargo check -p openconsensus-memstore --features single-threaded
+  cargo check -p openconsensus-tests --lib --features openconsensus/single-threaded
   cargo run -p openconsensus-tests --features single-threaded --bin check_runtimes
   # With gRPC, the build fails with one error, which names the feature.
   local errors

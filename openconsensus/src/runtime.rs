@@ -23,6 +23,15 @@ mod mode {
         ($($items:tt)*) => { $($items)* };
     }
 
+    /// Expands to the first expression, or to the second with the feature `single-threaded`.
+    #[doc(hidden)]
+    #[macro_export]
+    macro_rules! send_or_local {
+        ($send:expr, $local:expr) => {
+            $send
+        };
+    }
+
     /// [`Send`], or nothing with the feature `single-threaded`.
     pub trait MaybeSend: Send {}
     impl<T: Send + ?Sized> MaybeSend for T {}
@@ -72,6 +81,15 @@ mod mode {
                 " needs Send and does not support the feature `single-threaded` of openconsensus; ",
                 "`cargo tree -e features -i openconsensus` shows what enables it"
             ));
+        };
+    }
+
+    /// Expands to the first expression, or to the second with the feature `single-threaded`.
+    #[doc(hidden)]
+    #[macro_export]
+    macro_rules! send_or_local {
+        ($send:expr, $local:expr) => {
+            $local
         };
     }
 
@@ -129,6 +147,9 @@ where
 pub trait AsyncRuntime: Clone + MaybeSend + MaybeSync + 'static {
     /// Runs `task` to completion, concurrently with the caller. Called a few times at start, and for background work
     /// such as snapshots. Dropping a node's tasks stops the node.
+    ///
+    /// A task that wakes itself must let other ready tasks run, as a busy node yields that way. The supplied
+    /// stores also wake tasks from other threads.
     fn spawn(&self, task: impl Future<Output = ()> + MaybeSend + 'static);
 
     /// The time on a monotonic clock.

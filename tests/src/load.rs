@@ -38,10 +38,7 @@ impl Load {
                     writes.record(&key, &outcome);
                 }
             };
-            #[cfg(not(feature = "single-threaded"))]
-            load.writers.spawn(writer);
-            #[cfg(feature = "single-threaded")]
-            load.writers.spawn_local(writer);
+            openconsensus::send_or_local!(load.writers.spawn(writer), load.writers.spawn_local(writer));
         }
         load
     }

@@ -58,10 +58,7 @@ impl AsyncRuntime for CrashRuntime {
             return;
         }
         tasks.running.retain(|task| !task.is_finished());
-        #[cfg(not(feature = "single-threaded"))]
-        tasks.running.push(tokio::spawn(task));
-        #[cfg(feature = "single-threaded")]
-        tasks.running.push(tokio::task::spawn_local(task));
+        tasks.running.push(openconsensus::send_or_local!(tokio::spawn(task), tokio::task::spawn_local(task)));
     }
 
     fn wall_clock(&self) -> std::time::SystemTime {

@@ -4,12 +4,13 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
+use std::time::Instant;
 
 use futures::channel::{mpsc, oneshot};
 use futures::{SinkExt, StreamExt};
 use openconsensus::AsyncRuntime;
 
-use super::super::verdict::{CheckError, ensure_eq, yield_now};
+use super::super::verdict::{CheckError, ensure_eq, fail, yield_now};
 use super::{Subject, within};
 
 /// The number of concurrent tasks, far more than a node needs.
@@ -76,8 +77,11 @@ where
     let is_done = Arc::new(AtomicBool::new(false));
     let polls = Arc::new(AtomicU64::new(0));
     let (task_is_done, task_polls) = (is_done.clone(), polls.clone());
+    let (start, patience) = (Instant::now(), subject.limits().patience);
     runtime.spawn(async move {
         while !task_is_done.load(Ordering::SeqCst) {
+            // If it starves the other tasks, it also starves the timeout of this check.
+            task_is_done.fetch_or(patience <= start.elapsed(), Ordering::SeqCst);
             task_polls.fetch_add(1, Ordering::SeqCst);
             yield_now().await;
         }
@@ -102,7 +106,10 @@ where
         number
     };
     let number = within(subject, "two tasks communicate while a third is always ready", ping_pong).await;
-    is_done.store(true, Ordering::SeqCst);
+    if is_done.swap(true, Ordering::SeqCst) {
+        let seen = format!("a task that wakes itself kept two others from finishing for {patience:?}");
+        return fail(seen, "it goes to the back of the run queue; `spawn` may have to wrap tasks for that");
+    }
     ensure_eq("the count that the two tasks reached", number?, 100)?;
     ensure_eq("whether the third task has run", 0 < polls.load(Ordering::SeqCst), true)
 }
@@ -127,6 +134,11 @@ where
             thread.join().map_or(Poll::Ready(()), |()| Poll::Pending)
         })
         .await;
+        // The waker has panicked, so no other thread can end the next wait, nor its timeout.
+        if polls < 5 {
+            let _ = respond.send((polls, false));
+            return;
+        }
         // The wake-up may arrive while the executor is idle.
         let (wake, woken) = oneshot::channel();
         let thread = std::thread::spawn(move || wake.send(()));

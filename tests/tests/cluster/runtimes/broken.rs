@@ -1,7 +1,8 @@
 //! Runtimes with one deliberate defect each. The suite must name the check that the defect violates.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use futures::future::{Either, pending, ready};
@@ -17,6 +18,8 @@ enum Fault {
     DropsTasks,
     /// Every hundredth task is dropped.
     DropsSomeTasks,
+    /// A task that wakes itself is polled again before all others, as on monoio.
+    Unfair,
     /// The clock occasionally goes back by a millisecond.
     ClockGoesBack,
     /// The clock never advances.
@@ -71,6 +74,7 @@ impl AsyncRuntime for BrokenRuntime {
         match self.fault {
             Fault::DropsTasks => drop(task),
             Fault::DropsSomeTasks if self.count().is_multiple_of(100) => drop(task),
+            Fault::Unfair => self.inner.spawn(without_yields(task)),
             _ => self.inner.spawn(task),
         }
     }
@@ -126,7 +130,29 @@ async fn first_waker_only(timer: impl Future<Output = ()>) {
     let mut first = None;
     std::future::poll_fn(|context| {
         let waker = first.get_or_insert_with(|| context.waker().clone());
-        timer.as_mut().poll(&mut std::task::Context::from_waker(waker))
+        timer.as_mut().poll(&mut Context::from_waker(waker))
+    })
+    .await;
+}
+
+/// Polls `task` again at once if it was woken during its poll.
+async fn without_yields(task: impl Future<Output = ()>) {
+    struct Noting(AtomicBool, Waker);
+    impl Wake for Noting {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::SeqCst);
+            self.1.wake_by_ref();
+        }
+    }
+    let mut task = std::pin::pin!(task);
+    std::future::poll_fn(|context| {
+        let noting = Arc::new(Noting(AtomicBool::new(false), context.waker().clone()));
+        loop {
+            let poll = task.as_mut().poll(&mut Context::from_waker(&noting.clone().into()));
+            if poll.is_ready() || !noting.0.swap(false, Ordering::SeqCst) {
+                return poll;
+            }
+        }
     })
     .await;
 }
@@ -161,6 +187,11 @@ fn correct_runtime_passes() {
 fn detects_dropped_tasks() {
     assert_detected(Fault::DropsTasks, "a_task_runs_beside_its_caller");
     assert_detected(Fault::DropsSomeTasks, "every_task_runs_to_its_end");
+}
+
+#[test]
+fn detects_starvation_without_hanging() {
+    assert_detected(Fault::Unfair, "a_task_that_is_never_idle_lets_others_run");
 }
 
 #[test]
