@@ -5,6 +5,8 @@
 #![forbid(unsafe_code)]
 
 pub mod load;
+#[cfg(test)]
+mod migration;
 pub mod openraft_nodes;
 pub mod openraft_store;
 pub mod ours;

@@ -20,36 +20,37 @@ use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse, WriteOption,
 };
+use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, Config, EmptyNode, OptionalSend, RaftNetworkFactory, ServerState, SnapshotPolicy};
 
 use crate::load::{Client, Cluster, Payload, payload};
 use crate::openraft_store::{Counter, Log, Types};
 
-type Raft = openraft::Raft<Types, Counter>;
-type All = Arc<OnceLock<BTreeMap<u64, Raft>>>;
+type Raft<S = Counter> = openraft::Raft<Types, S>;
+type All<S> = Arc<OnceLock<BTreeMap<u64, Raft<S>>>>;
 
 /// Makes connections to other nodes.
 #[derive(Clone)]
-struct Connections {
-    nodes: All,
+pub(crate) struct Connections<S: RaftStateMachine<Types>> {
+    pub(crate) nodes: All<S>,
 }
 
-impl RaftNetworkFactory<Types> for Connections {
-    type Network = Connection;
+impl<S: RaftStateMachine<Types>> RaftNetworkFactory<Types> for Connections<S> {
+    type Network = Connection<S>;
 
-    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Connection {
+    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Connection<S> {
         Connection { target, nodes: self.nodes.clone() }
     }
 }
 
 /// Calls the other node.
-struct Connection {
+pub(crate) struct Connection<S: RaftStateMachine<Types>> {
     target: u64,
-    nodes: All,
+    nodes: All<S>,
 }
 
-impl Connection {
-    fn target(&self) -> Result<&Raft, Unreachable<Types>> {
+impl<S: RaftStateMachine<Types>> Connection<S> {
+    fn target(&self) -> Result<&Raft<S>, Unreachable<Types>> {
         let node = self.nodes.get().and_then(|nodes| nodes.get(&self.target));
         node.ok_or_else(|| unreachable(&AnyError::error("the nodes are still being started")))
     }
@@ -59,20 +60,20 @@ fn unreachable(error: &(impl std::error::Error + 'static)) -> Unreachable<Types>
     Unreachable::new(error)
 }
 
-impl NetBackoff<Types> for Connection {
+impl<S: RaftStateMachine<Types>> NetBackoff<Types> for Connection<S> {
     fn backoff(&self) -> Option<Backoff> {
         None
     }
 }
 
-impl NetStreamAppend<Types> for Connection {
-    fn stream_append<'s, S>(
+impl<S: RaftStateMachine<Types>> NetStreamAppend<Types> for Connection<S> {
+    fn stream_append<'s, I>(
         &'s mut self,
-        input: S,
+        input: I,
         _option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
-        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+        I: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
             let responses = self.target()?.stream_append(input);
@@ -82,7 +83,7 @@ impl NetStreamAppend<Types> for Connection {
     }
 }
 
-impl NetVote<Types> for Connection {
+impl<S: RaftStateMachine<Types>> NetVote<Types> for Connection<S> {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
@@ -92,7 +93,7 @@ impl NetVote<Types> for Connection {
     }
 }
 
-impl NetSnapshot<Types> for Connection {
+impl<S: RaftStateMachine<Types>> NetSnapshot<Types> for Connection<S> {
     type SnapshotData = ();
 
     async fn full_snapshot(
@@ -106,7 +107,7 @@ impl NetSnapshot<Types> for Connection {
     }
 }
 
-impl NetTransferLeader<Types> for Connection {
+impl<S: RaftStateMachine<Types>> NetTransferLeader<Types> for Connection<S> {
     async fn transfer_leader(
         &mut self,
         _request: TransferLeaderRequest<Types>,

@@ -35,9 +35,9 @@ impl TypeConfig for Types {
 
 /// Delivers messages synchronously in `send`.
 #[derive(Clone)]
-struct Direct {
-    id: u64,
-    nodes: Arc<OnceLock<BTreeMap<u64, Raft<Types>>>>,
+pub(crate) struct Direct {
+    pub(crate) id: u64,
+    pub(crate) nodes: Arc<OnceLock<BTreeMap<u64, Raft<Types>>>>,
 }
 
 impl RaftNetwork<Types> for Direct {
@@ -49,12 +49,14 @@ impl RaftNetwork<Types> for Direct {
 
     fn send_snapshot(
         &self,
-        _peer: u64,
+        peer: u64,
         _node: &(),
-        _request: InstallSnapshot<Types>,
-        _data: SnapshotStream,
+        request: InstallSnapshot<Types>,
+        data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + Send + 'static {
-        ready(Err(NetworkError::Unreachable(AnyError::error("this benchmark sends no snapshots"))))
+        let raft = self.nodes.get().and_then(|nodes| nodes.get(&peer)).cloned();
+        let stopped = || NetworkError::Unreachable(AnyError::error("the node is not running"));
+        async move { raft.ok_or_else(stopped)?.receive_snapshot(request, data).await.map_err(|_| stopped()) }
     }
 }
 
