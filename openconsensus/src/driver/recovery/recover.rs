@@ -59,7 +59,8 @@ where
     {
         let is_foreign = is_new && applied.membership.membership.is_empty();
         let hint = if is_foreign {
-            " (for data that no cluster of this library wrote, call `import_cluster`)"
+            " (for data that no cluster of this library wrote, call `import_cluster` on one node, and \
+             start the others empty)"
         } else {
             ""
         };
