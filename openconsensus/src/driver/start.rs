@@ -98,6 +98,8 @@ impl<C: TypeConfig> Workers<C> {
 
     /// Queues messages for their groups, then waits until the host's backlog is within its limit.
     pub(crate) async fn receive(&self, messages: Vec<Message<C>>) {
+        let bytes = messages.iter().map(Message::size_bytes).sum();
+        poll_fn(|cx| self.budgets.received.poll_admission(bytes, cx)).await;
         if let [only] = &self.handles[..] {
             self.deliver(only, messages);
         } else {

@@ -18,7 +18,8 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// The messages are queued at once, but the call waits until at most
     /// [`receive_bytes_max`](crate::Tuning::receive_bytes_max) is unprocessed. For backpressure, read nothing more from
-    /// the peer until it returns.
+    /// the peer until it returns. Beyond that limit, messages that would exceed it by half also wait to be
+    /// queued, and are lost if the call is dropped.
     ///
     /// # Errors
     ///
@@ -27,7 +28,9 @@ impl<C: TypeConfig> Raft<C> {
         if messages.is_empty() {
             return Ok(());
         }
-        let counted = self.shared().received.count(messages.iter().map(Message::size_bytes).sum());
+        let bytes = messages.iter().map(Message::size_bytes).sum();
+        poll_fn(|cx| self.shared().received.poll_admission(bytes, cx)).await;
+        let counted = self.shared().received.count(bytes);
         self.push(Event::Receive { from, messages, counted })?;
         poll_fn(|cx| self.shared().received.poll_capacity(cx)).await;
         Ok(())

@@ -35,8 +35,20 @@ impl Backlog {
 
     /// Ready when the backlog is within its limit.
     pub(crate) fn poll_capacity(&self, cx: &Context<'_>) -> Poll<()> {
+        self.poll_at_most(self.bytes_max.load(Ordering::Relaxed), cx)
+    }
+
+    /// Ready when `bytes` may be added: within the limit, or up to one and a half times the limit. A peer
+    /// that gives up late calls keeps making new ones, so the wait after each call does not bound the
+    /// backlog.
+    pub(crate) fn poll_admission(&self, bytes: u64, cx: &Context<'_>) -> Poll<()> {
+        let bytes_max = self.bytes_max.load(Ordering::Relaxed);
+        self.poll_at_most(bytes_max + (bytes_max / 2).saturating_sub(bytes), cx)
+    }
+
+    fn poll_at_most(&self, bytes_max: u64, cx: &Context<'_>) -> Poll<()> {
         let (bytes, wakers) = &mut *lock(&self.state);
-        if *bytes <= self.bytes_max.load(Ordering::Relaxed) {
+        if *bytes <= bytes_max {
             return Poll::Ready(());
         }
         if !wakers.iter().any(|waker| waker.will_wake(cx.waker())) {

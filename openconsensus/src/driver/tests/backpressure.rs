@@ -192,6 +192,20 @@ fn entries_of_earlier_term_count_as_uncommitted() {
 }
 
 #[test]
+fn abandoned_calls_do_not_grow_the_backlog() {
+    let config =
+        Config { tuning: Tuning { receive_bytes_max: 1 << 10, ..Tuning::default() }, ..Config::default() };
+    let node = Node::start_with(config, &FakeLog::default(), &FakeStateMachine::default());
+    // The worker does not run, so the messages stay in the inbox.
+    for round in 1..100 {
+        let heartbeat = Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO };
+        drop(node.raft.receive(2, vec![node.message(1, heartbeat)]).now_or_never());
+    }
+    node.runtime.run();
+    assert_eq!(node.metrics().counters.received.bytes, 1536);
+}
+
+#[test]
 fn receive_backpressure_delays_no_heartbeat() {
     let config =
         Config { tuning: Tuning { receive_bytes_max: 1 << 10, ..Tuning::default() }, ..Config::default() };
