@@ -175,7 +175,9 @@ impl<C: TypeConfig> Delivery<C> {
 
     fn on_response(&mut self, now: Instant) {
         let call = self.calls.pop_front().expect("a call has returned");
-        self.timeout.on_response(call.load_bytes, now - call.began);
+        // A response after the timeout shows a pause of this process, and not the link's latency.
+        let latency = (now - call.began).min(self.timeout_of(&call));
+        self.timeout.on_response(call.load_bytes, latency);
         self.window.on_response(call.load_bytes, now - call.began, self.request_timeout());
         if (1..=call.bytes).contains(&self.oversized.0) {
             self.oversized = (0, 0);

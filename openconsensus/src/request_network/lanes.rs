@@ -101,6 +101,9 @@ impl<C: TypeConfig> Lanes<C> {
     /// Sets the local node, which gets unreachable reports and supplies the election timeout.
     pub(crate) fn attach(&self, receiver: Arc<dyn Receiver<C>>) {
         let _previous = lock(&self.0.receiver).replace(receiver);
+        // A node sends while it starts, and those calls must not keep the whole request timeout.
+        let peers: Vec<_> = lock(&self.0.lanes).keys().map(|(peer, _)| *peer).collect();
+        peers.into_iter().for_each(|peer| self.0.end_outage(peer, self.0.executor.now()));
     }
 
     pub(crate) fn receiver(&self) -> Option<Arc<dyn Receiver<C>>> {

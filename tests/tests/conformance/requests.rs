@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::{Either, LocalBoxFuture, join_all, select};
 use futures::{FutureExt, join};
-use openconsensus::{Config, MembershipChange, Raft, RoleName};
+use openconsensus::{Body, Config, LogId, MembershipChange, Message, Raft, RaftNetwork, RoleName};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{MemLog, MemStateMachine};
 use openconsensus_tests::conformance::check_network;
@@ -57,6 +57,23 @@ fn one_unanswered_call_causes_no_election() {
             }
             wire.world.let_pass(ms(1000)).await;
             assert_eq!((wire.link().lost, cluster.term()), (8, cluster.first_term));
+        })
+    });
+}
+
+#[test]
+fn attach_shortens_the_timeout_of_earlier_calls() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            let (cluster, network) = (Cluster::of(&wire, 1).await, wire.network(2, "2"));
+            wire.set(|link| link.is_down = true);
+            let heartbeat = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
+            network.send(3, Some(&"3".to_owned()), vec![Message::new(1, heartbeat)]);
+            wire.world.let_pass(ms(1)).await;
+            let _endpoint =
+                wire.listen(2, "2".into(), network.clone(), Arc::new(cluster.nodes[0].0.downgrade()));
+            wire.world.let_pass(2 * ELECTION_TIMEOUT).await;
+            assert!(network.failure(3).is_some());
         })
     });
 }
