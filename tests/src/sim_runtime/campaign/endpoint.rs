@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::Either;
 use openconsensus::{
     BoxFuture, InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message, NetworkError, RaftNetwork,
-    RequestNetwork, RequestNetworkLimits, RequestTransport, Schema, SnapshotStream,
+    RequestNetwork, RequestNetworkLimits, RequestTransport, Schema, SnapshotStream, Tuning,
 };
 
 use super::links::Filtered;
@@ -21,11 +21,14 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn new(links: Filtered, runtime: &SimRuntime) -> Self {
+    pub(super) fn new(links: Filtered, runtime: &SimRuntime, tuning: &Tuning) -> Self {
+        // A call counts against the receiver's memory, so it shrinks with the node's other limits.
+        let mut limits = RequestNetworkLimits::default();
+        limits.request_bytes_max =
+            limits.request_bytes_max.min(tuning.inflight_bytes_max + tuning.append_bytes_max);
         let links = Arc::new(links);
-        let requests = (links.features.has_requests).then(|| {
-            RequestNetwork::new(runtime.clone(), Calls(links.clone()), RequestNetworkLimits::default())
-        });
+        let requests = (links.features.has_requests)
+            .then(|| RequestNetwork::new(runtime.clone(), Calls(links.clone()), limits));
         Self { links, requests }
     }
 

@@ -83,7 +83,7 @@ impl Program<RankedKv, Stores> for Site {
             features: self.features.clone(),
             led: Mutex::default(),
         };
-        let network = Endpoint::new(links, &runtime);
+        let network = Endpoint::new(links, &runtime, &config.tuning);
         let endpoint = network.clone();
         let (options, is_hosted) = (self.features.node_options.clone(), self.features.is_hosted);
         let start = async move {
