@@ -104,7 +104,8 @@ async fn scale_down_removes_dead_voters_only_above_the_target() {
 async fn flapping_learner_is_promoted_only_once_it_is_stable() {
     let mut world = World::new(1, 2, 3).await;
     add_learner(&mut world).await;
-    flap(&mut world, 3, SECOND, STABLE_TIME - SECOND / 2).await.unwrap();
+    // The learner still looks healthy for up to 600 ms of each partition: the maximum election timeout.
+    flap(&mut world, 3, SECOND, STABLE_TIME - SECOND * 7 / 10).await.unwrap();
     assert_members(&world, &[1, 2], &[3]);
     world.run_for(STABLE_TIME).await.unwrap();
     assert_members(&world, &[1, 2, 3], &[]);
