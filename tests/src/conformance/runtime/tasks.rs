@@ -120,6 +120,16 @@ where
     S: Subject<R>,
 {
     let runtime = subject.runtime();
+    // If wakers panic on other threads, no watchdog could end the waits below.
+    let ((start, started), (wake, woken)) = (oneshot::channel(), oneshot::channel());
+    runtime.spawn(async move {
+        let _ = start.send(());
+        let _ = woken.await;
+    });
+    let _ = within(subject, "a task starts", started).await?;
+    if std::thread::spawn(move || wake.send(())).join().is_err() {
+        return fail("a waker panics on another thread", "any thread can wake a task");
+    }
     let (respond, response) = oneshot::channel();
     runtime.spawn(async move {
         // A task that is woken during its own poll must be polled again.
@@ -134,11 +144,6 @@ where
             thread.join().map_or(Poll::Ready(()), |()| Poll::Pending)
         })
         .await;
-        // The waker has panicked, so no other thread can end the next wait, nor its timeout.
-        if polls < 5 {
-            let _ = respond.send((polls, false));
-            return;
-        }
         // The wake-up may arrive while the executor is idle.
         let (wake, woken) = oneshot::channel();
         let thread = std::thread::spawn(move || wake.send(()));

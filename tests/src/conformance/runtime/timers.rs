@@ -170,7 +170,18 @@ where
         timer.await;
         let _ = fired.send(());
     });
-    let fired = within(subject, "a timer wakes the task that polled it last", firing).await?;
+    // This ends the check even on a runtime that the watchdog's thread cannot wake.
+    let too_late = deadline + subject.limits().lateness_max;
+    let overdue = Box::pin(async {
+        while runtime.now() <= too_late {
+            runtime.sleep_until(runtime.now() + ms(100)).await;
+            yield_now().await;
+        }
+    });
+    let expected = "a timer wakes the task that polled it last";
+    let Either::Left((fired, _)) = within(subject, expected, select(firing, overdue)).await? else {
+        return fail("that task still waits", expected);
+    };
     ensure(fired.is_ok(), "the task with the timer was dropped", "it runs to completion")?;
     not_late(deadline, runtime.now(), subject.limits().lateness_max)
 }
