@@ -171,7 +171,7 @@ fingerprint! { Engine<C> {
     part: role, log, clock, writes, snapshots, timers, activity, apply_delay;
     parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies;
     parts: final_commit, setback, rehearsal;
-    // After start-up, randomness only sets election timeouts. Rejected senders matter only to operators.
+    // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, times stores and links, and defers applies. Any
     // health report may be lost, so it does not matter when the next one is due. Live peers only lengthen an election timeout,
     // and former leaders only choose among transfers that are all safe.
@@ -183,6 +183,7 @@ fingerprint! { Engine<C> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteHold {
     /// A leadership transfer is due or in progress, a witness leads, or this node has woken from quiescence and awaits its leader.
+    /// Also while the only voter awaits its first election after a start.
     Transfer,
     /// The cluster is bootstrapping and its future voters are catching up, so a write would have fewer replicas than configured.
     /// The leader still accepts local writes, and rejects forwarded ones.

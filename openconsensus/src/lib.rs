@@ -25,6 +25,7 @@
 #![warn(missing_docs)]
 
 mod byte_form;
+mod byte_network;
 mod clock;
 mod codec;
 mod compare;
@@ -65,6 +66,7 @@ mod witness;
 
 pub use anyerror::AnyError;
 pub use byte_form::ByteForm;
+pub use byte_network::{ByteNetwork, ByteTransport};
 #[cfg(feature = "postcard")]
 pub use codec::PostcardCodec;
 pub use codec::{CommandGuard, EntryCodec};
@@ -73,8 +75,8 @@ pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownField
 pub use compare::{Comparison, NoDigest, StateDigest};
 pub use config::{Config, NodeOptions, Tuning, ValidConfig};
 pub use driver::repair::{
-    LatestLog, WitnessReplay, latest_log, recover_cluster, recover_cluster_with, replay_witness_log,
-    restore_cluster, restore_cluster_with,
+    LatestLog, WitnessReplay, import_cluster, latest_log, recover_cluster, recover_cluster_with,
+    replay_witness_log, restore_cluster, restore_cluster_with,
 };
 pub use entries::{EncodedEntries, Entries};
 pub use error::{

@@ -28,6 +28,11 @@ const RECOVERY: &[(&str, &str, &str)] = &[
     (REPLAY, ".save_hard_state(", "a survivor's term must cover a witness's entries, and no node runs"),
     (REPLAY, ".truncate(", "a witness's entries replace conflicting ones, and no node runs"),
     (REPLAY, ".append(", "a witness's entries continue a survivor's log, and no node runs"),
+    (
+        "openconsensus/src/driver/recovery/import.rs",
+        ".apply(",
+        "an import gives existing data its first entry, before any node runs",
+    ),
 ];
 const REPLAY: &str = "openconsensus/src/driver/recovery/replay.rs";
 const RECOVER: &str = "openconsensus/src/driver/recovery/recover.rs";
@@ -144,6 +149,7 @@ fn layers_import_only_from_lower_layers() {
         "host",
         "receiver",
         "request_network",
+        "byte_network",
         "export",
     ];
     fn rule(source: &Source, found: &mut Findings) {
@@ -595,7 +601,7 @@ fn functions_fit_a_screen() {
 fn generic_wrappers_implement_every_defaulted_method() {
     const LINT: &str = "#[deny(clippy::missing_trait_methods)]";
     const TRAITS: &str = "RaftLogStorage RaftLogReader RaftStateMachine RaftNetwork RequestTransport Groups \
-                          EntryCodec AsyncRuntime";
+                          EntryCodec AsyncRuntime ByteTransport";
     fn rule(source: &Source, found: &mut Findings) {
         for (at, _) in source.code.match_indices("\nimpl<").filter(|_| source.is_rust()) {
             let (before, item) = source.code.split_at(at);

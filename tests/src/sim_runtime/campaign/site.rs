@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex};
 use openconsensus::{BoxFuture, GroupId, Groups, Host, HostOptions, OrWitness, Raft, StartError, Witness};
 use openconsensus_memstore::{MemLog, MemWitnessStorage};
 
+use super::endpoint::Endpoint;
 use super::features::Features;
 use super::links::{Filtered, LinkFilter};
-use super::state::{Machine, RankedKv, Reader, Saved};
+use super::state::{Machine, RankedKv, Reader, Saved, View};
 use crate::cluster::StateKind;
 use crate::sim_runtime::hosts::lock;
 use crate::sim_runtime::many_groups::ObservedGroups;
@@ -75,13 +76,15 @@ impl Program<RankedKv, Stores> for Site {
         let stores = Stores { site: self.clone(), host: id, readers: Arc::default() };
         let watched =
             ObservedGroups { host: id, inner: stores.clone(), disks, groups, runtime: runtime.clone() };
-        let network = Filtered {
+        let links = Filtered {
             host: id,
             inner: network,
             filter: self.filter.clone(),
             features: self.features.clone(),
             led: Mutex::default(),
         };
+        let network = Endpoint::new(links, &runtime, &config.tuning);
+        let endpoint = network.clone();
         let (options, is_hosted) = (self.features.node_options.clone(), self.features.is_hosted);
         let start = async move {
             if is_hosted {
@@ -93,7 +96,7 @@ impl Program<RankedKv, Stores> for Site {
             let (log, machine) = watched.open(ONLY_GROUP, id).await.expect("stores in memory always open");
             Raft::start_with(id, config, runtime, network, log, machine, options).await.map(Process::Node)
         };
-        (stores, Box::pin(start))
+        (stores, Box::pin(async move { start.await.inspect(|process| endpoint.attach(process)) }))
     }
 
     fn address(&self, host: u64) -> u32 {
@@ -140,7 +143,8 @@ impl Groups<RankedKv> for Stores {
         if self.site.features.witnesses.contains(&id) {
             return Ok((replica.log, OrWitness::Witness(Witness::new(replica.witness))));
         }
-        let machine = Machine::open(replica.saved, self.site.state);
+        let view = [View::AtCall, View::AtEnd, View::LastFlush][id as usize % 3];
+        let machine = Machine::open(replica.saved, self.site.state, view);
         lock(&self.readers).insert(group, machine.reader.clone());
         Ok((replica.log, OrWitness::Full(machine)))
     }
