@@ -239,7 +239,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftNetwork<C> for ByteNetwork<C, K> {
     }
 
     fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
-        self.inner.lanes.failure(peer)
+        let lanes = &self.inner.lanes;
+        let detached =
+            || client::aborted("this node is not attached to its network, so it receives no responses");
+        lanes.failure(peer).or_else(|| lanes.receiver().is_none().then(detached))
     }
 
     fn command_guard(&self) -> Option<CommandGuard<C>> {

@@ -208,9 +208,6 @@ impl<C: TypeConfig> Replica<C> {
         let is_due =
             self.timeout.is_some_and(|timeout| timeout <= round.started) && !self.defers_timeout(round);
         self.take_inputs(round, reasons, is_due, messages)?;
-        if is_due {
-            self.compare_links(round.now);
-        }
         round.upcoming.step();
         self.start_schema_checks(round);
         let comparison_deadline = self.poll_comparisons(round.now);

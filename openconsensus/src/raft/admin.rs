@@ -29,7 +29,7 @@ impl<C: TypeConfig> Raft<C> {
     /// running with empty stores. Call it on one node, or with the same list on several, of which one then
     /// proceeds.
     ///
-    /// It is safe at every start if `nodes` lists another member. With this node alone, a lost disk can lead
+    /// It is safe at every start while another of the `nodes` keeps its data. Otherwise a lost disk can lead
     /// to [a second cluster](crate::guide::membership#bootstrap).
     ///
     /// Returns when all nodes are voters. Writes wait until then.

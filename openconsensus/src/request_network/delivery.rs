@@ -235,7 +235,7 @@ impl<C: TypeConfig> Delivery<C> {
         self.oversized = (bytes, self.oversized.1.saturating_add(1));
         let reason = format!(
             "a message of {bytes} bytes keeps failing while smaller ones arrive ({error}); raise the \
-             transport's size limit or request_timeout_ms"
+             transport's size limit or request_timeout_ms, or lower a ByteTransport's call_bytes_max"
         );
         if self.oversized.1 == OVERSIZED_FAILURES {
             tracing::warn!(name: "raft.network.oversized", peer = %self.peer, bytes, "{reason}");

@@ -59,8 +59,8 @@ where
     {
         let is_foreign = is_new && applied.membership.membership.is_empty();
         let hint = if is_foreign {
-            " (for data that no cluster of this library wrote, call `import_cluster` on one node, and \
-             start the others empty)"
+            " (for data that no cluster of this library wrote: if another node has imported it, start this one \
+             empty; otherwise call `import_cluster` on one node)"
         } else {
             ""
         };
