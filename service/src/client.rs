@@ -22,6 +22,7 @@ mod parts;
 mod program;
 mod routing;
 mod rpc;
+mod runtime;
 mod session;
 pub mod status;
 mod subscription;

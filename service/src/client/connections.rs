@@ -23,6 +23,7 @@ use super::errors::is_broken;
 use super::lease::{Lease, Metadata, Wire};
 use super::link::{Time, Timing, View};
 use super::routing::{Action, LinkId, Need, Outcome, Router};
+use super::runtime::Runtimes;
 use super::{ClientOptions, send_unary};
 use crate::Profile;
 use crate::address::for_clients;
@@ -58,6 +59,17 @@ struct State {
     wires: BTreeMap<LinkId, (Wire, JoinSet<()>)>,
     /// The task that polls the router next, and when. With it, a judgement needs no call in flight.
     timer: Option<(JoinHandle<()>, Time)>,
+    runtimes: Runtimes,
+}
+
+impl State {
+    /// Call it before using a task or connection, which may belong to a runtime that has stopped.
+    fn enter_runtime(&mut self) {
+        if self.runtimes.enter() {
+            self.router.disconnect_all();
+            self.timer.take().into_iter().for_each(|(task, _)| task.abort());
+        }
+    }
 }
 
 impl Connections {
@@ -74,7 +86,8 @@ impl Connections {
             link_age_max: tls.map_or(Duration::MAX, |tls| tls::connection_age_max(tls) / 2),
         };
         let addresses = endpoints.iter().map(|endpoint| for_clients(endpoint).to_owned()).collect();
-        let state = State { router: Router::new(addresses, timing), wires: BTreeMap::new(), timer: None };
+        let router = Router::new(addresses, timing);
+        let state = State { router, wires: BTreeMap::new(), timer: None, runtimes: Runtimes::default() };
         Self(Arc::new(Pool {
             endpoints,
             profile,
@@ -131,10 +144,18 @@ impl Connections {
         instant.saturating_duration_since(self.0.epoch)
     }
 
+    /// The runtime for the client's tasks, unless that is the caller's.
+    pub(super) fn background(&self) -> Option<&'static Handle> {
+        let mut state = self.state();
+        state.enter_runtime();
+        state.runtimes.background()
+    }
+
     /// The link for an attempt at `address`. `is_named` if the caller has chosen the address.
     pub(super) fn lease(&self, address: &str, need: Need, is_named: bool) -> Lease {
         let (mut state, address) = (self.state(), for_clients(address));
         let now = self.time(Instant::now());
+        state.enter_runtime();
         let link = state.router.acquire(address, need, now);
         let wire = self.wire(&mut state, link, address).0.clone();
         if need != Need::Connection && !state.router.is_open(link) {
@@ -172,6 +193,7 @@ impl Connections {
             return;
         }
         let Some(due) = state.router.next_poll(now).filter(|due| !fires_by(*due)) else { return };
+        let _entered = state.runtimes.background().map(Handle::enter);
         let Ok(runtime) = Handle::try_current() else { return };
         let (pool, instant) = (Arc::downgrade(&self.0), self.0.epoch + due);
         let task = runtime.spawn(async move {
@@ -187,6 +209,7 @@ impl Connections {
     }
 
     fn poll(&self, state: &mut State, now: Time) {
+        let _entered = state.runtimes.background().map(Handle::enter);
         for action in state.router.poll(now) {
             match action {
                 Action::Probe(link, address) => {
@@ -200,10 +223,11 @@ impl Connections {
     }
 
     fn wire<'a>(&self, state: &'a mut State, link: LinkId, address: &str) -> &'a mut (Wire, JoinSet<()>) {
-        state.wires.entry(link).or_insert_with(|| (self.dial(address), JoinSet::new()))
+        let background = state.runtimes.background();
+        state.wires.entry(link).or_insert_with(|| (self.dial(address, background), JoinSet::new()))
     }
 
-    fn dial(&self, address: &str) -> Wire {
+    fn dial(&self, address: &str, background: Option<&'static Handle>) -> Wire {
         let (counts, timeout, address) = (ByteCounts::default(), self.0.dial_timeout, address.to_owned());
         let dialer = self.0.dialer.clone().with_byte_counts(counts.clone());
         let dial = async move {
@@ -213,6 +237,11 @@ impl Connections {
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
                 .connect_timeout(timeout);
             dialer.connect(endpoint).await.map_err(|error| Status::from_error(Box::new(error)))
+        };
+        // A connection belongs to the runtime that opens it.
+        let dial = async move {
+            let Some(runtime) = background else { return dial.await };
+            runtime.spawn(dial).await.unwrap_or_else(|error| Err(Status::from_error(Box::new(error))))
         };
         Wire::new(dial.boxed().shared(), counts)
     }

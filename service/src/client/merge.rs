@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -75,8 +76,9 @@ pub struct Merger<P: WriteProtocol>(Arc<Shared<P>>);
 struct Shared<P: WriteProtocol> {
     callers: AtomicUsize,
     backlog: Arc<Backlog>,
-    /// The input of the task that owns the stream. It is closed once that task has ended.
-    queue: Mutex<Option<mpsc::Sender<Queued<P>>>>,
+    /// The input of the task that owns the stream, and whether that runs in the background runtime. It is closed
+    /// once that task has ended.
+    queue: Mutex<Option<(mpsc::Sender<Queued<P>>, bool)>>,
 }
 
 /// Counts a call of [`Merger::write`] until it ends or is cancelled.
@@ -173,8 +175,15 @@ impl<P: WriteProtocol> Merger<P> {
     /// The input of the stream's task, which this starts if none runs.
     fn queue(&self, connection: &Connection) -> mpsc::Sender<Queued<P>> {
         let mut queue = self.0.queue.lock().unwrap_or_else(PoisonError::into_inner);
-        queue.take_if(|queue| queue.is_closed());
-        queue.get_or_insert_with(|| task::spawn(connection.clone(), self.0.backlog.clone())).clone()
+        let background = connection.connections.background();
+        queue.take_if(|(queue, is_in_background)| {
+            queue.is_closed() || *is_in_background != background.is_some()
+        });
+        let spawn = || {
+            let _entered = background.map(Handle::enter);
+            (task::spawn(connection.clone(), self.0.backlog.clone()), background.is_some())
+        };
+        queue.get_or_insert_with(spawn).0.clone()
     }
 }
 

@@ -155,6 +155,11 @@ impl Router {
         self.links.values_mut().for_each(|link| link.is_retired |= link.address == address);
     }
 
+    /// Makes the next call to any address reconnect.
+    pub(super) fn disconnect_all(&mut self) {
+        self.links.values_mut().for_each(|link| link.is_retired = true);
+    }
+
     /// The link for an attempt at `address`. It stays open until [`release`](Self::release).
     pub(super) fn acquire(&mut self, address: &str, need: Need, now: Time) -> LinkId {
         let id = self.link_to(address, now).unwrap_or_else(|| self.open(address, now));

@@ -324,6 +324,22 @@ async fn dropped_node_stops_although_a_handle_exists() {
     assert!(matches!(read, Err(openconsensus::ReadError::Fatal(_))), "{read:?}");
 }
 
+#[test]
+fn client_serves_other_runtimes_while_that_of_its_first_caller_is_idle() {
+    let servers = tokio::runtime::Runtime::new().unwrap();
+    let (_dir, node) = servers.block_on(single::<Probe>());
+    let (client, command) = (client::<Probe>([node.address()]), add("a", 1));
+    let new_runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtimes = [new_runtime(), new_runtime(), new_runtime()];
+    for runtime in runtimes.iter().chain(&runtimes) {
+        // All but the first of concurrent writes use the stream.
+        let outcomes = runtime.block_on(join_all((0..3).map(|_| client.write(&command))));
+        assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
+    }
+    assert_eq!(client.unknown_attempts(), 0);
+    servers.block_on(node.shutdown());
+}
+
 /// A tonic service as an application generates it: `Get` returns the counter that the request names.
 #[derive(Clone)]
 struct Own(NodeHandle<Counters>);
