@@ -97,7 +97,7 @@ impl<C: TypeConfig> From<Busy> for WriteError<C> {
 
 /// A window is submitted in this many parts. As one message it would complete at once, and the links would idle
 /// until the next.
-const PARTS: u64 = 4;
+const PARTS: u64 = 8;
 
 /// Each node of a host may use the host's budget divided by this, until all together hold twice the budget.
 const RESERVE_DIVISOR: u64 = 1024;

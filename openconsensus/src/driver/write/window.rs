@@ -123,7 +123,9 @@ impl Window {
         // A forwarded write crosses two links in turn, and gets a horizon for each. So does a burst.
         let needs_one = situation.is_leader && situation.overload.is_some_and(Overload::is_lasting);
         let second_horizon = if needs_one { 0.0 } else { HORIZON.as_secs_f64() };
-        let bytes = replication.limit(second_horizon + gain.min(GAIN_STEADY) * situation.commit.usual);
+        // Bytes stay in flight until they are applied.
+        let fixed = gain.min(GAIN_STEADY) * (situation.commit.usual + self.call.fixed());
+        let bytes = replication.limit(second_horizon + fixed);
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
         Limit { load: Load { commands: commands as u64, bytes: bytes as u64 }.max(FLOOR), occupied }

@@ -12,7 +12,7 @@ use crate::engine::{Dirty, Engine, millis};
 use crate::message::signal::LinkSignal;
 use crate::types::{Index, Term, TypeConfig};
 
-use super::speed::{FASTER_SECONDS, PERIODS, VALID_TIMEOUTS, is_clearly_faster};
+use super::speed::{FASTER_SECONDS, VALID_TIMEOUTS, is_clearly_faster};
 
 /// Fewer bytes show the length of a link, and not its bandwidth.
 const BYTES_MIN: u64 = 16 << 10;
@@ -23,6 +23,8 @@ pub(in crate::engine) struct Links<C: TypeConfig> {
     term: Term,
     /// On a leader, an entry that has waited for its commit since then.
     pending: Option<(Index, Instant)>,
+    /// On a leader, the last entry before its latest ping.
+    pinged: Index,
     ping: Option<Ping<C>>,
     comparison: Option<Comparison<C::NodeId>>,
 }
@@ -44,7 +46,7 @@ struct Comparison<I> {
     /// The size of the followers' pings, until the first of them responds.
     requested: Option<u64>,
     best: Option<Measurement<I>>,
-    /// Rises by the time of each ping that a follower clearly beats, and falls with each other ping.
+    /// Rises by the time that entries wait if a follower clearly beats their ping, and otherwise falls by it.
     late: Duration,
 }
 
@@ -72,7 +74,7 @@ impl<I> Measurement<I> {
 
 impl<C: TypeConfig> Links<C> {
     fn new(term: Term) -> Box<Self> {
-        Box::new(Self { term, pending: None, ping: None, comparison: None })
+        Box::new(Self { term, pending: None, pinged: 0, ping: None, comparison: None })
     }
 
     fn is_overdue(&self, now: Instant, config: &ValidConfig) -> bool {
@@ -86,10 +88,11 @@ impl<C: TypeConfig> Links<C> {
         self.comparison?.best?.beats(ping.bytes, time).then_some(time)
     }
 
-    fn end_leader_ping(&mut self, now: Instant, stall_timeout: Duration) {
-        let time = self.late_ping(now);
-        if let (Some(_), Some(Comparison { late, .. })) = (self.ping.take(), &mut self.comparison) {
-            *late = time.map_or(late.saturating_sub(stall_timeout / PERIODS), |time| *late + time);
+    fn end_leader_ping(&mut self, now: Instant, config: &ValidConfig) {
+        let is_late = self.late_ping(now).is_some();
+        if let (Some(ping), Some(Comparison { late, .. })) = (self.ping.take(), &mut self.comparison) {
+            let waited = millis(config.election_timeout_ms) + now.saturating_duration_since(ping.sent_at);
+            *late = if is_late { *late + waited } else { late.saturating_sub(waited) };
         }
     }
 }
@@ -106,12 +109,13 @@ impl<C: TypeConfig> Engine<C> {
         links.comparison.take_if(|comparison| comparison.renew_at + self.config.stall_timeout() <= now);
         // A ping that outlasts the commit of the entries before it was lost.
         if links.pending.is_none_or(|(index, _)| index <= committed) {
-            links.end_leader_ping(now, self.config.stall_timeout());
+            links.end_leader_ping(now, &self.config);
             links.pending = is_loaded.then_some((last, now));
         }
-        if is_loaded && links.ping.is_none() && links.is_overdue(now, &self.config) {
+        // Entries that a ping has followed have left the links. If they still wait, then for a disk.
+        if is_loaded && links.ping.is_none() && links.pinged < last && links.is_overdue(now, &self.config) {
             links.ping = Some(Ping { bytes, ..self.send_ping(now, 0) });
-            links.pending = Some((last, now));
+            (links.pending, links.pinged) = (Some((last, now)), last);
         }
         self.links = Some(links).filter(|links| links.pending.is_some() || links.comparison.is_some());
     }
@@ -173,7 +177,7 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         if leader == self.id {
-            links.end_leader_ping(now, self.config.stall_timeout());
+            links.end_leader_ping(now, &self.config);
             links.pending = Some((self.log.last().index, now));
         } else {
             let time = now.saturating_duration_since(ping.sent_at);

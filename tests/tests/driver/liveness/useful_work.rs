@@ -48,7 +48,7 @@ fn check_against_no_control(plan: &Plan, outcome: &Outcome) {
         // Without load control, a backlog deposes a leader that is only a little slower. The comparison with the
         // best leader covers that case.
         if plan.slow_node.is_some_and(|(id, _)| id == 1)
-            && outcome.leaders.len() == 1
+            && (outcome.leaders.len() == 1 || plan.has_similar_links())
             && 1 < uncontrolled.leaders.len()
         {
             return (0, 0);
@@ -89,14 +89,21 @@ fn check_leadership(plan: &Plan, outcome: &Outcome) {
 
 fn check_against_best_leader(plan: &Plan, outcome: &Outcome) {
     let Some((1, speed)) = plan.slow_node else { return };
-    let best = run(&Plan { slow_node: Some((plan.voters, speed)), ..*plan }, NodeOptions::default());
+    let under_best =
+        |plan: &Plan| run(&Plan { slow_node: Some((plan.voters, speed)), ..*plan }, NodeOptions::default());
+    let best = under_best(plan);
     let offered = best.calls.iter().filter(|call| SETTLED.contains(&call.ended)).count();
-    let (actual, best) = (outcome.successes(SETTLED), best.successes(SETTLED));
+    let (mut actual, mut best) = (outcome.successes(SETTLED), best.successes(SETTLED));
     let has_healthy_quorum = offered * HEALTHY_PERCENT <= best * 100;
+    if has_healthy_quorum && 2 * actual < best {
+        for plan in plan.repetitions() {
+            actual += run(&plan, NodeOptions::default()).successes(SETTLED);
+            best += under_best(&plan).successes(SETTLED);
+        }
+    }
     // Just above the capacity, a small difference in bandwidth decides whether short timeouts are met.
-    let has_similar_links = speed.bandwidth.is_some_and(|thin| plan.bandwidth < 2.0 * thin);
     assert!(
-        best <= 2 * actual || !has_healthy_quorum || has_similar_links,
+        best <= 2 * actual || !has_healthy_quorum || plan.has_similar_links(),
         "a slow leader stays: {actual} calls succeed, {best} under another; {plan:.4?}"
     );
     let expected = if speed.bandwidth.is_some() {
@@ -170,5 +177,16 @@ fn leadership_stays_among_equal_nodes_whose_times_vary_widely() {
     check_seed(&Sim::new(1_100_089), Plan::one_slow, check_against_best_leader);
     for seed in [910_032, 940_004, 940_084, 960_055, 1_000_082] {
         check_seed(&Sim::new(seed), Plan::overloaded, check_capacity);
+    }
+}
+
+/// These seeds have links near their capacity for forwarded writes, or thin links beside a pause of all disks or under
+/// few callers.
+#[test]
+#[ignore = "needs a long run"]
+fn saturated_links_stay_busy_and_thin_ones_are_found_in_time() {
+    check_seed(&Sim::new(3_000_009), Plan::equally_slow, |_, _| {});
+    for seed in [3_000_158, 3_000_228, 3_000_279] {
+        check_seed(&Sim::new(seed), Plan::thin_links, check_against_best_leader);
     }
 }

@@ -186,6 +186,11 @@ impl Plan {
         self.stall.is_some_and(is_long) && 1.0 <= self.speed.command * self.rate()
     }
 
+    /// Whether one node has thinner links, but the others are not twice as fast. It may then keep leading.
+    pub(super) fn has_similar_links(&self) -> bool {
+        self.slow_node.and_then(|(_, speed)| speed.bandwidth).is_some_and(|thin| self.bandwidth < 2.0 * thin)
+    }
+
     /// The most load that the callers offer, in ordinary commands per second.
     fn rate(&self) -> f64 {
         let weight = if self.has_mixed_sizes { 2.0 - 1.0 / RARE as f64 } else { 1.0 };
