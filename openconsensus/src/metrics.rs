@@ -243,11 +243,13 @@ pub struct RaftMetrics<C: TypeConfig> {
 impl<C: TypeConfig> RaftMetrics<C> {
     /// Whether this node is a voter in the effective membership.
     pub fn is_voter(&self) -> bool {
-        self.membership.membership.is_voter(self.id)
+        // An outsider may be replaying a membership in which a former member had its id.
+        self.standing != Standing::Outsider && self.membership.membership.is_voter(self.id)
     }
 
     /// Whether this node knows that the removal of node `id`, which may be itself, is committed. Only then may the stores of `id` be
-    /// [deleted](crate::guide::membership#removing-a-node). `false` proves nothing: this node may lag.
+    /// [deleted](crate::guide::membership#removing-a-node). `false` proves nothing: this node may lag. For the same
+    /// reason, `true` may concern the former member of an id that has [returned](crate::guide::membership#reusing-a-node-id).
     pub fn is_removed(&self, id: C::NodeId) -> bool {
         if id == self.id {
             return self.standing == Standing::Removed;

@@ -37,10 +37,7 @@ impl<C: TypeConfig> Leader<C> {
         let current = cx.log.membership();
         let mut newcomers = self.plan(cx, now, change)?.nodes().clone();
         newcomers.retain(|id, _| !current.is_member(*id));
-        match newcomers.keys().find(|id| current.store(**id).is_some()) {
-            Some(id) => Err(ChangeMembershipError::Join(JoinError::IdUsed { id: *id })),
-            None => Ok(newcomers),
-        }
+        Ok(newcomers)
     }
 
     /// Appends the first membership of `change`, and returns its log id. `stores` has the store ids of the new members.
@@ -520,7 +517,7 @@ impl<C: TypeConfig> Engine<C> {
     /// committed entry, so it could not win an election, and the leader's next message revokes the notice.
     pub(super) fn on_removed(&mut self, now: Instant, from: C::NodeId, campaign: u64, membership: LogId) {
         let has_asked = campaign == NO_CAMPAIGN && self.never_campaigns() && self.leader().is_none();
-        // An id with a store is never added again, so any committed membership after one that names it is proof. The effective
+        // A member's store is never added again, so any committed membership after one that names it is proof. The effective
         // membership may be an uncommitted entry of a later term than that proof.
         let committed = self.log.committed_membership();
         let is_final = !self.store.is_none() && committed.membership.names(self.id, self.store);

@@ -30,11 +30,16 @@ const PROBE_BYTES_MAX: u64 = 64 << 10;
 ///                  Replicate ◀──────────────────── installed ──────────┘
 /// ```
 ///
-/// Invariant: `matched < next`, and `matched` never decreases.
+/// Invariant: `matched < next`, and [`proven`](Self::proven) never decreases.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
     matched: Index,
     next: Index,
+    /// If this leader has added the peer under a former member's id: that entry. Otherwise 0. The former member
+    /// was sent only earlier entries, so an acknowledgement of less may be its own, and only guides flow control.
+    returned_at: Index,
+    /// Likewise, the last heartbeat round that the former member may have received.
+    pub(super) returned_in: u64,
     state: ProgressState,
     /// Appends that await a response.
     inflight: Inflight,
@@ -87,7 +92,7 @@ pub(super) struct Progress {
 fingerprint! { Progress {
     value: matched, next, sent, state, inflight, window, oldest, log_read, failures;
     value: acked_round, commit_sent, is_unreachable, election_timeout_ms, wrong_store;
-    value: presence, commit_acked, commit_awaited;
+    value: presence, commit_acked, commit_awaited, returned_at, returned_in;
     past: contact, host_alive_until, snapshot_delayed_since;
     deadline: lease_until, not_before, removal_deadline;
     parts: report;
@@ -167,8 +172,19 @@ impl Progress {
         Self { next: last + 1, sent, window: u64::MAX, ..Self::default() }
     }
 
+    /// The progress of a peer that `entry` adds under a former member's id, after the heartbeat `round`.
+    pub(super) fn of_returned(entry: Index, last: Index, round: u64) -> Self {
+        Self { returned_at: entry, returned_in: round, ..Self::new(last, last) }
+    }
+
     pub(super) fn matched(&self) -> Index {
         self.matched
+    }
+
+    /// Like [`matched`](Self::matched), but 0 while that may stem from a former member with the peer's id. The
+    /// two are equal for every voter.
+    pub(super) fn proven(&self) -> Index {
+        if self.matched < self.returned_at { 0 } else { self.matched }
     }
 
     pub(super) fn next(&self) -> Index {
@@ -359,10 +375,15 @@ impl Progress {
     /// further back, which it need not for a stale rejection.
     pub(super) fn on_conflict(&mut self, now: Instant, rejected: Index, retry_ms: u64) -> bool {
         // The rejection is stale, or the peer has lost data. The next heartbeat detects the latter.
-        if rejected <= self.matched {
+        if rejected <= self.proven() {
             return false;
         }
         match self.state {
+            // The acknowledgement may have been the former member's.
+            ProgressState::Replicate | ProgressState::Probe if rejected <= self.matched => {
+                self.matched = 0;
+                true
+            }
             // An earlier append was lost or reordered. Resend at once the first time, and back off if it recurs.
             // Each append starts where another ends, so a rejection at any other index predates the latest resend.
             // If a transport has split the append instead, the next heartbeat finds it overdue.

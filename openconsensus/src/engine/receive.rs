@@ -76,17 +76,17 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Any node handles these, whatever the sender's cluster and term.
     fn on_identity_message(&mut self, now: Instant, from: C::NodeId, message: &Message<C>) {
-        let inviter = message.recipient.cluster;
+        let recipient = message.recipient;
         match (Signal::of(&message.body), &message.body) {
-            (Some(Signal::SupportProbe { id }), _) => self.on_identity_request(from, id, inviter, true),
+            (Some(Signal::SupportProbe { id }), _) => self.on_identity_request(from, id, recipient, true),
             (Some(Signal::SupportLacking { id, who }), _) => {
-                self.on_identity_response(now, from, id, who, message.recipient, false)
+                self.on_identity_response(now, from, id, who, recipient, false)
             }
             (_, Body::IdentityRequest { question }) => {
-                self.on_identity_request(from, *question, inviter, false)
+                self.on_identity_request(from, *question, recipient, false)
             }
             (_, Body::IdentityResponse { question, who }) => {
-                self.on_identity_response(now, from, *question, *who, message.recipient, true)
+                self.on_identity_response(now, from, *question, *who, recipient, true)
             }
             _ => {}
         }

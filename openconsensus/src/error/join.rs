@@ -57,9 +57,12 @@ pub enum JoinError<C: TypeConfig> {
         /// The node.
         id: C::NodeId,
     },
-    /// The id belonged to an earlier member, or its node lost its data. Ids are never reused, because peers may still
-    /// address the old node.
-    #[error("the id {id} was used before in this cluster; start the node under an id that was never used")]
+    /// The id belongs to a member that has lost its data, or to a former member and this node cannot
+    /// [take it](crate::guide::membership#reusing-a-node-id).
+    #[error(
+        "the id {id} was used before in this cluster; start the node under an id that was never used. To reuse \
+         the id, remove it first, and start the node with empty stores, on release 0.1.5 or later and not on a host"
+    )]
     IdUsed {
         /// The id.
         id: C::NodeId,

@@ -44,7 +44,7 @@ impl<C: TypeConfig> Raft<C> {
     pub async fn initialize(&self, nodes: BTreeMap<C::NodeId, C::Node>) -> Result<(), InitializeError<C>> {
         self.shared().admission.admit_nodes(&nodes).map_err(InitializeError::Join)?;
         let voters: BTreeSet<_> = nodes.keys().copied().collect();
-        let cluster = ClusterId::new(self.shared().clock.random_bits());
+        let cluster = ClusterId::generate(self.shared().clock.random_bits());
         match self.call_engine(Input::Initialize { request: UNASSIGNED_ID, cluster, nodes }).await? {
             Reply::Initialized => {}
             Reply::InitializeFailed(InitializeError::Join(JoinError::Founding { id })) if id != self.id() => {

@@ -79,6 +79,8 @@ impl<C: TypeConfig> Raft<C> {
     /// Adds a non-voting member and returns the log id of the membership. Repeating the call with the same address only
     /// waits, also if the node has been promoted.
     ///
+    /// The node must be running with empty stores. Its id may be [that of a removed member](crate::guide::membership#reusing-a-node-id).
+    ///
     /// With `wait`, it returns once the learner is
     /// [current](PeerCondition::is_current) and can be promoted. Only the
     /// leader accepts `wait`.

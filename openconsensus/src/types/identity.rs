@@ -112,6 +112,14 @@ random_bits!(ClusterId);
 random_bits!(StoreId);
 random_bits!(DeploymentId);
 
+impl ClusterId {
+    /// A new id. It differs from a store id with the same `random` bits, which a runtime with a fixed seed gives,
+    /// because equal ids mark a split-off group.
+    pub(crate) fn generate(random: u128) -> Self {
+        Self::new(!random)
+    }
+}
+
 impl DeploymentId {
     /// Whether both ids are known and differ.
     pub fn conflicts_with(self, other: Self) -> bool {
@@ -170,6 +178,15 @@ pub struct Introduction {
     pub store: StoreId,
     /// The node's cluster, or [`ClusterId::NONE`] if it has joined none.
     pub cluster: ClusterId,
-    /// Whether it is bootstrapping a cluster.
+    /// Whether it is bootstrapping a cluster. Together with the sender's own `cluster`, it instead marks an empty
+    /// node that was asked under the id of a former member, and can take that id.
     pub is_founding: bool,
+}
+
+impl Introduction {
+    /// The response of an empty node that can take a former member's id in `cluster`. Releases before 0.1.5 cannot,
+    /// and never send it: a node that bootstraps has no cluster.
+    pub(crate) fn of_returning(store: StoreId, cluster: ClusterId) -> Self {
+        Self { store, cluster, is_founding: true }
+    }
 }

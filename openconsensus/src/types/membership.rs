@@ -39,7 +39,7 @@ struct Parts<C: TypeConfig> {
     incoming: BTreeSet<C::NodeId>,
     /// The members to remove when joint consensus ends or the goal is reached.
     retiring: BTreeSet<C::NodeId>,
-    /// The store of every current and former member. Keeping former members prevents the reuse of a node id.
+    /// The latest store of every current and former node id. A former member's keeps its data from joining again.
     stores: BTreeMap<C::NodeId, StoreId>,
     /// The target voters, which take effect once all of them have caught up. Empty unless some of them are still
     /// learners.
@@ -231,7 +231,7 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.cluster
     }
 
-    /// The store of a node that is or was a member. An id is never used again for another store.
+    /// The store of a node that is or was a member; the latest one, if its id has returned.
     #[inline]
     pub fn store(&self, id: C::NodeId) -> Option<StoreId> {
         self.member(id).map_or_else(|| self.parts.stores.get(&id).copied(), |(_, store)| *store)

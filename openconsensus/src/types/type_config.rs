@@ -36,7 +36,7 @@ pub trait TypeConfig: Copy + Debug + Default + Eq + Ord + MaybeSend + MaybeSync 
     /// to a few KiB and evolve their encoding as carefully as that of commands.
     type Response: Clone + Debug + MaybeSend + MaybeSync + 'static;
 
-    /// A node's id: unique in the cluster and never reused.
+    /// A node's id: unique in the cluster. A removed id can [return](crate::guide::membership#reusing-a-node-id), except on a host.
     type NodeId: Copy + Debug + Display + Eq + Ord + Hash + MaybeSend + MaybeSync + 'static;
 
     /// A node's address, or other contact details. Stored in the membership and passed to the network.

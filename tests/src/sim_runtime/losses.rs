@@ -155,7 +155,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.observed.logs.memberships(&self.observed.oracle)
     }
 
-    /// Acts as an operator: replaces each member that the leader reports as having lost its data, under a new id.
+    /// Acts as an operator: replaces each member that the leader reports as having lost its data. An
+    /// even id returns if its removal succeeds, and the others get a new id.
     async fn replace_members(self) {
         let mut random = self.world().generator();
         while self.has_lost_disks() {
@@ -175,6 +176,9 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             let Some((&old, _)) = peers.find(|(id, peer)| peer.replaced && !leaving.contains(id)) else {
                 continue;
             };
+            if old.is_multiple_of(2) && self.remove_and_add(leader, old).await {
+                continue;
+            }
             let new = self.new_node().await;
             let address = self.shared.program.address(new);
             let replace = async move { raft.replace(old, new, address, REPLACE_TIMEOUT).await };
@@ -182,6 +186,22 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
                 self.observed.oracle.count(|coverage| coverage.members_replaced += 1);
             }
         }
+    }
+
+    /// Removes member `id`, and tries to give its new store the same role. Returns whether it was removed.
+    async fn remove_and_add(&self, leader: u64, id: u64) -> bool {
+        let (raft, address) = (self.raft(leader), self.shared.program.address(id));
+        let was_voter = raft.metrics().latest().membership.membership.is_voter(id);
+        let change = async move {
+            raft.change_membership(MembershipChange::Remove([id].into()), None).await.ok()?;
+            let is_added = raft.add_learner(id, address, Some(REPLACE_TIMEOUT)).await.is_ok();
+            Some(is_added && (!was_voter || raft.promote([id]).await.is_ok()))
+        };
+        let has_returned = self.request_within(2 * REPLACE_TIMEOUT, change).await.flatten();
+        self.observed
+            .oracle
+            .count(|coverage| coverage.members_replaced += u64::from(has_returned == Some(true)));
+        has_returned.is_some()
     }
 
     /// Finds or starts a node whose id no membership has used.

@@ -302,6 +302,29 @@ async fn node_removed_while_down_learns_it_and_cannot_rejoin() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn each_node_in_turn_returns_under_its_id_with_empty_stores() {
+    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
+    for id in 1..=3 {
+        cluster.client().must_write(put(&format!("k{id}"), "v")).await;
+        cluster.crash(id).await;
+        cluster.wipe(id);
+        cluster.start(id).await;
+        let others: Vec<_> = (1..=3).filter(|other| *other != id).collect();
+        let leader = cluster.raft(cluster.leader_among(&others).await);
+        change(&cluster, MembershipChange::Remove([id].into())).await;
+        // The first node replays the log, and the others need a snapshot.
+        if 1 < id {
+            let last = leader.snapshot().await.unwrap().last;
+            leader.purge_log(last.index).await.unwrap();
+        }
+        leader.add_learner(id, Cluster::address(id), LONG).await.unwrap();
+        leader.promote([id]).await.unwrap();
+        cluster.wait_equal(&[1, 2, 3]).await;
+        assert_eq!(cluster.metrics(id).standing, Standing::Voter);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn set_applies_any_change_to_expected_membership() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;

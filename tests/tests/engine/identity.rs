@@ -1,4 +1,4 @@
-//! Cluster and store identity: nodes of another cluster, nodes that lost their disk, and reused node ids.
+//! Cluster and store identity: nodes of another cluster, and nodes that lost their disk.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -40,7 +40,7 @@ pub(super) fn initialize(
 }
 
 /// Three voters, bootstrapped through `Input::Initialize`.
-fn bootstrapped() -> Cluster {
+pub(super) fn bootstrapped() -> Cluster {
     let mut cluster = with_empty_stores(1..=3);
     let request = initialize(&mut cluster, 1, 70, 1..=3);
     assert!(matches!(cluster.reply(request), Some(Reply::Initialized)));
@@ -49,14 +49,14 @@ fn bootstrapped() -> Cluster {
 }
 
 /// Adds a learner as the driver does: the harness does not respond to the identity request on the new node's behalf.
-fn add(cluster: &mut Cluster, leader: u64, id: u64) -> RequestId {
+pub(super) fn add(cluster: &mut Cluster, leader: u64, id: u64) -> RequestId {
     let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([id])));
     cluster.step(leader, Input::ChangeMembership { request, change, expected: None });
     cluster.run(3 * ELECTION_TIMEOUT_MS);
     request
 }
 
-fn join_error(cluster: &Cluster, request: RequestId) -> JoinError<Test> {
+pub(super) fn join_error(cluster: &Cluster, request: RequestId) -> JoinError<Test> {
     match cluster.reply(request) {
         Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Join(error))) => error.clone(),
         Some(Reply::InitializeFailed(InitializeError::Join(error))) => error.clone(),
@@ -404,19 +404,6 @@ fn removal_does_not_cancel_pending_identity_check() {
     cluster.run(3 * ELECTION_TIMEOUT_MS);
     assert!(matches!(cluster.reply(removal), Some(Reply::MembershipChanged { .. })));
     assert_eq!(join_error(&cluster, request), JoinError::Silent { nodes: BTreeSet::from([4]), reason: None });
-}
-
-/// Peers may still address the old node, and mistake its responses for those of the new one.
-#[test]
-fn node_id_is_never_reused() {
-    let mut cluster = bootstrapped();
-    let removal = cluster.change(1, MembershipChange::Remove(BTreeSet::from([3])));
-    cluster.settle();
-    assert!(matches!(cluster.reply(removal), Some(Reply::MembershipChanged { .. })));
-    cluster.crash(3);
-    place_store(&mut cluster, 3, 30);
-    let request = add(&mut cluster, 1, 3);
-    assert_eq!(join_error(&cluster, request), JoinError::IdUsed { id: 3 });
 }
 
 /// Delivers the in-flight messages for node `id` of cluster `from` to the node with that id in cluster `to`.

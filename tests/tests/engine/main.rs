@@ -27,6 +27,7 @@ mod placement;
 mod priority;
 mod quiescence;
 mod reconfigure;
+mod returning_ids;
 mod scenarios;
 mod simulation;
 mod snapshots;

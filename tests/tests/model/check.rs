@@ -51,6 +51,7 @@ impl System {
             return;
         }
         self.note_rejoined(state, id);
+        self.check_return(state);
         self.check_leader(state, id, before);
         self.check_log(state, id);
         self.check_committed(state, id);
@@ -157,7 +158,8 @@ impl System {
             let is_membership = entry.payload.membership().is_some();
             let membership = node.engine.membership().clone();
             let term = node.engine.term();
-            if !membership.is_quorum(|voter| state.node(voter).has_durably(log_id)) {
+            if !membership.is_quorum(|voter| state.node(self.member(&membership, voter)).has_durably(log_id))
+            {
                 state.violate(Rule::CommittedIsDurable, || {
                     format!("node {id} commits {log_id}, which no quorum of {membership} has on its disk")
                 });
@@ -226,7 +228,8 @@ impl System {
     ) {
         let node = state.node(id);
         let snapshot = node.snapshot.as_ref().map_or(0, |image| image.applied.last_applied.index);
-        if let Err(violation) = check(Durable { id, disk: &node.disk, view: &node.view, snapshot })
+        if let Err(violation) =
+            check(Durable { id: self.engine_id(id), disk: &node.disk, view: &node.view, snapshot })
             && !self.ignored_rules.contains(&Rule::DurableBeforeSent)
         {
             state.violate(Rule::DurableBeforeSent, || violation);

@@ -69,7 +69,7 @@ impl System {
                         Input::Receive { from, message: Message { body, ..message.clone() } },
                     );
                 }
-                let input = Input::Receive { from, message };
+                let input = Input::Receive { from: self.engine_id(from), message };
                 if late {
                     self.step_late(state, to, input);
                 } else {
@@ -170,7 +170,8 @@ impl System {
             config = without.validate().expect("leases are optional");
         }
         let disk = Arc::make_mut(&mut node.disk);
-        let recovered = recover(id, node.starts, disk, &node.machine, node.snapshot.as_deref());
+        let recovered =
+            recover(self.engine_id(id), node.starts, disk, &node.machine, node.snapshot.as_deref());
         let recovered = Recovered { is_watched: self.may_quiesce, ..recovered };
         match Engine::new(config, recovered, node.now) {
             Ok(engine) => node.engine = engine,
@@ -228,6 +229,9 @@ impl System {
             for (to, message) in messages {
                 self.check_durable(state, id, |durable| durable.check_message(to, &message));
                 if !self.is_dropped(&message) {
+                    if let Some(twin) = self.twin_of(to) {
+                        self.send(state, id, twin, Packet::Message(message.clone()));
+                    }
                     self.send(state, id, to, Packet::Message(message));
                 }
             }

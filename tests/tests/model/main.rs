@@ -60,6 +60,7 @@ mod node;
 mod placement;
 mod priority;
 mod quiesce;
+mod returning;
 mod run;
 mod state;
 mod system;
@@ -107,6 +108,9 @@ explore! {
     repeating_a_truncated_addition_is_safe: repeated_addition;
     newcomer_of_another_cluster_is_rejected: newcomer_of_another_cluster;
     member_of_a_copied_cluster_is_rejected: member_of_a_copied_cluster;
+    returning_id_is_not_credited_with_old_responses: return_after_delays;
+    returned_id_is_elected_by_a_member_that_missed_the_removal: return_unseen;
+    returned_id_is_elected_by_a_member_that_has_seen_only_the_removal: return_half_seen;
     promoting_a_learner_is_safe: promote;
     demoting_a_voter_is_safe: demote;
     removing_the_leader_is_safe: remove_leader;

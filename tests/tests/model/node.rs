@@ -65,7 +65,7 @@ fn fold(one: u64, other: u64) -> u64 {
 }
 
 /// A permutation of the nodes, indexed by node id.
-pub(crate) type Permutation = [u64; 5];
+pub(crate) type Permutation = [u64; 6];
 
 /// A received snapshot that has not been installed or rejected yet.
 #[derive(Clone, Debug)]
@@ -87,6 +87,7 @@ pub(crate) struct Installation {
 /// A node. It is never marked as down, because that is equivalent to taking no steps.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
+    /// Its number in the model. That is the id of its engine, unless it has taken the id of a former member.
     pub id: u64,
     pub engine: Engine<Test>,
     /// The node's clock.

@@ -11,7 +11,7 @@ use crate::system::System;
 use crate::systems::Bound;
 
 /// The names of the events, in the order of `Event`.
-const EVENTS: [&str; 14] = [
+const EVENTS: [&str; 16] = [
     "elections",
     "commits",
     "truncations",
@@ -26,6 +26,8 @@ const EVENTS: [&str; 14] = [
     "repeated additions",
     "rejected additions",
     "reads at an inherited index",
+    "steps of a returned id as a member",
+    "steps of a returned id as the leader",
 ];
 
 /// The result of an exploration.

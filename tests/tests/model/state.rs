@@ -27,6 +27,7 @@ pub(crate) enum Rule {
     RespondsInTime,
     YieldsToPriority,
     AdditionIsRepeatable,
+    ReturnedIdIsNew,
 }
 
 /// An event that must occur at least once, so that a vacuous exploration fails. Each is a bit of [`State::events`] and
@@ -49,6 +50,9 @@ pub(crate) enum Event {
     JoinRejected,
     /// A leader has confirmed a read before it has committed an entry of its term.
     ReadInherited,
+    /// The node that has taken a former member's id is a member.
+    Returned,
+    ReturnedLeads,
 }
 
 /// How many more actions of each kind may occur. This bounds the exploration.

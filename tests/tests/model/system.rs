@@ -16,6 +16,7 @@ use stateright::{Model, Property};
 use crate::envelope::{Envelope, Packet};
 use crate::join::Newcomer;
 use crate::node::{Node, Permutation};
+use crate::returning::Return;
 use crate::state::{Budget, Event, History, Rule, State};
 use openconsensus_tests::panics;
 
@@ -76,6 +77,8 @@ pub(crate) struct System {
     pub loses_disk: bool,
     /// The last node has entries before it is added. The cluster is bootstrapped as in production.
     pub newcomer: Option<Newcomer>,
+    /// The last node is empty, and has the id of node 3, which still runs. The cluster is bootstrapped as in production.
+    pub returning: Option<Return>,
     /// The group has just been split off from another, with node 1 as its leader.
     pub is_split_off: bool,
     /// Hosts monitor each other, and all nodes start quiesced.
@@ -112,22 +115,29 @@ pub(crate) struct System {
     /// Set after the exploration. It lifts the limits, so that the checker can reconstruct whole paths.
     pub is_explored: AtomicBool,
     /// How often each event occurred.
-    pub counts: [AtomicU64; 14],
+    pub counts: [AtomicU64; 16],
 }
 
 /// All permutations of three nodes.
 pub(crate) fn permute_all() -> Vec<Permutation> {
-    vec![[0, 1, 2, 3, 4], [0, 1, 3, 2, 4], [0, 2, 1, 3, 4], [0, 2, 3, 1, 4], [0, 3, 1, 2, 4], [0, 3, 2, 1, 4]]
+    vec![
+        [0, 1, 2, 3, 4, 5],
+        [0, 1, 3, 2, 4, 5],
+        [0, 2, 1, 3, 4, 5],
+        [0, 2, 3, 1, 4, 5],
+        [0, 3, 1, 2, 4, 5],
+        [0, 3, 2, 1, 4, 5],
+    ]
 }
 
 /// Nodes 2 and 3 are interchangeable, while node 1 has a distinct role.
 pub(crate) fn permute_followers() -> Vec<Permutation> {
-    vec![[0, 1, 2, 3, 4], [0, 1, 3, 2, 4]]
+    vec![[0, 1, 2, 3, 4, 5], [0, 1, 3, 2, 4, 5]]
 }
 
 /// No nodes are interchangeable.
 pub(crate) fn permute_none() -> Vec<Permutation> {
-    vec![[0, 1, 2, 3, 4]]
+    vec![[0, 1, 2, 3, 4, 5]]
 }
 
 /// Widely separated timeouts: the heartbeat interval is a millisecond, and all others are minutes.
@@ -206,6 +216,7 @@ impl System {
             torn_writes: false,
             loses_disk: false,
             newcomer: None,
+            returning: None,
             is_split_off: false,
             may_quiesce: false,
             volatile_machine: false,
@@ -246,7 +257,8 @@ impl System {
 
     /// The initial state.
     fn first_state(&self) -> State {
-        let has_store_ids = self.loses_disk || self.newcomer.is_some() || self.has_placement();
+        let has_store_ids =
+            self.loses_disk || self.newcomer.is_some() || self.returning.is_some() || self.has_placement();
         let split = self.is_split_off.then(|| split_off(self.size));
         let node = |id: u64| {
             let is_member = self.voters.contains(&id) || self.learners.contains(&id);
@@ -290,6 +302,8 @@ impl System {
             self.initialize_with_placement(&mut state);
         } else if let Some(newcomer) = self.newcomer {
             self.prepare_newcomer(&mut state, newcomer);
+        } else if let Some(returning) = self.returning {
+            self.prepare_return(&mut state, returning);
         } else if let Some(leader) = self.led_by {
             self.step_late(&mut state, leader, Input::Timeout);
             self.settle(&mut state);
@@ -493,7 +507,8 @@ impl System {
         let membership = node.engine.membership();
 
         if 0 < left.timeouts
-            && (!is_leader && membership.is_voter(id) || is_leader && self.config.tuning.check_quorum)
+            && (!is_leader && membership.is_voter(self.engine_id(id))
+                || is_leader && self.config.tuning.check_quorum)
         {
             actions.push(Action::Timeout(id));
             if self.shared_clock {
@@ -652,6 +667,9 @@ impl Model for System {
             Property::always("an addition is repeatable", |_, state: &State| {
                 state.keeps(Rule::AdditionIsRepeatable)
             }),
+            Property::always("a returned id is a new member", |_, state: &State| {
+                state.keeps(Rule::ReturnedIdIsNew)
+            }),
         ];
         let mut may = |is_possible: bool, property| properties.extend(is_possible.then_some(property));
         let budget = &self.budget;
@@ -704,6 +722,7 @@ impl Model for System {
             }),
         );
         properties.extend(self.newcomer.map(Newcomer::expected_outcome));
+        properties.extend(self.returning.map(Return::expected_outcome));
         properties
     }
 }

@@ -10,6 +10,7 @@ pub(crate) use crate::placement::{
     reads_without_zones, relaxed_zones, witness_ahead, witness_and_joint_consensus, witness_and_lease,
     witness_and_lost_disk, witness_and_quiescence, witness_snapshot, zones,
 };
+pub(crate) use crate::returning::{return_after_delays, return_half_seen, return_unseen};
 use crate::state::{Budget, Rule};
 use crate::system::{Fault, System, config, permute_all, permute_followers, permute_none};
 

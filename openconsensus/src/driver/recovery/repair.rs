@@ -274,7 +274,7 @@ where
     let (term, store) = (first_term(term, term_min), StoreId::new(runtime.random_bits()));
     let hard_state = HardState { term, commit, store, ..HardState::default() };
     log.save_hard_state(hard_state).await.map_err(log_error("saving the store id"))?;
-    let cluster = ClusterId::new(runtime.random_bits());
+    let cluster = ClusterId::generate(runtime.random_bits());
     let stores = inserted([(id, store)]);
     let membership = Membership::founded(cluster, id, inserted([(id, node)]), stores);
     let log_id = LogId { term, index: recovered.last.index + 1 };

@@ -31,7 +31,7 @@ impl<C: TypeConfig> View<'_, C> {
         let (report, lag_bytes) =
             (peer.report.map(|received| received.report), self.lag_bytes(peer.matched()));
         let lag_entries = self.log.committed().saturating_sub(peer.matched());
-        let holds = match peer.matched() {
+        let holds = match peer.proven() {
             0 => Holds::Unknown,
             matched if matched == self.log.last().index => Holds::All,
             _ if lag_entries == 0 => Holds::Committed,

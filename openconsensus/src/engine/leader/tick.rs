@@ -79,7 +79,7 @@ impl<C: TypeConfig> Leader<C> {
         self.rounds.begin(self.round, now, millis(cx.config.election_timeout_ms_max()));
         let (round, commit) = (self.round, cx.commit());
         for (peer, progress) in self.peers.iter_mut() {
-            let matched = cx.log.log_id_at(progress.matched()).unwrap_or_default();
+            let matched = cx.log.log_id_at(progress.proven()).unwrap_or_default();
             let body = if may_quiesce && commit.index <= matched.index {
                 progress.commit_sent = commit.index;
                 Body::Rest(Rest::Offered { round, last: commit })
@@ -103,6 +103,9 @@ impl<C: TypeConfig> Leader<C> {
         election_timeout_ms: u64,
     ) {
         let Some(progress) = self.peers.get_mut(&from).filter(|_| round <= self.round) else { return };
+        if round <= progress.returned_in {
+            return;
+        }
         let sent = self.rounds.sent_at(round);
         progress.is_unreachable = false;
         progress.election_timeout_ms = (0 < election_timeout_ms).then_some(election_timeout_ms);

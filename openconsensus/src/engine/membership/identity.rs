@@ -35,7 +35,12 @@ impl<C: TypeConfig> Engine<C> {
             return store == self.store && (cluster == own || !membership.names(self.id, self.store));
         }
         // The sender of a response may not know its cluster yet, or this node's store.
-        (cluster == own || cluster.is_none()) && (store == self.store || store.is_none())
+        if (cluster == own || cluster.is_none()) && (store == self.store || store.is_none()) {
+            return true;
+        }
+        // A lagging member may still record a former member under this node's id, and its vote may be needed.
+        // Responses to the former member match no campaign, request or leadership of this one.
+        cluster == own && membership.store(self.id) == Some(self.store)
     }
 
     /// Fills in the recipient of each outgoing message.

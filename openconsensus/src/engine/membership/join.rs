@@ -4,7 +4,7 @@
 //! check its schema. Only after that is the membership appended, with the store ids in it.
 //!
 //! A leader change can discard that entry after the new node has received entries. The addition can then be repeated:
-//! `openconsensus/guide/identity.md` explains why that is safe.
+//! `openconsensus/guide/identity.md` explains why that is safe, and how a removed id can return with another store.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -139,12 +139,24 @@ impl<C: TypeConfig> Engine<C> {
             }),
             None => Err(ChangeMembershipError::NotLeader { leader: self.leader_hint() }),
         };
+        let planned = planned.and_then(|newcomers| match newcomers.keys().find(|id| self.is_spent(**id)) {
+            Some(id) => Err(ChangeMembershipError::Join(JoinError::IdUsed { id: *id })),
+            None => Ok(newcomers),
+        });
         match planned {
             Ok(newcomers) => {
                 self.start_handshake(now, Purpose::Change { requester, change, expected }, newcomers);
             }
             Err(error) => self.respond_to_change(requester, Err(error)),
         }
+    }
+
+    /// Whether `id` belongs to a former member for good. A host deletes replicas by their ids, and a split-off
+    /// group is recognized by the store of its first leader.
+    fn is_spent(&self, id: C::NodeId) -> bool {
+        let membership = self.log.membership();
+        let is_first_leader = |store: StoreId| store.bits() == membership.cluster().bits();
+        membership.store(id).is_some_and(|store| self.activity.is_watched || is_first_leader(store))
     }
 
     /// The address of a member, or of a node that is about to join.
@@ -190,15 +202,16 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.set(Timer::Join, next.min(deadline));
     }
 
-    /// Responds to a node of the cluster `inviter`. If this node's entries stem from an unfinished addition to that same cluster, it
-    /// reports no cluster, so that a leader of any version can repeat the addition.
+    /// Responds to a node of the cluster that `recipient` names. If this node's entries stem from an unfinished
+    /// addition to that same cluster, it reports no cluster, so that a leader of any version can repeat the addition.
     pub(in crate::engine) fn on_identity_request(
         &mut self,
         from: C::NodeId,
         question: u64,
-        inviter: ClusterId,
+        recipient: Recipient,
         has_support: bool,
     ) {
+        let inviter = recipient.cluster;
         if self.is_witness() && !has_support {
             return tracing::warn!(name: "raft.witness.unsupported", node = %self.id, %from, "a release without witnesses cannot add this node");
         }
@@ -216,6 +229,12 @@ impl<C: TypeConfig> Engine<C> {
             who.cluster = ClusterId::NONE;
             // The stores are needed again, so the application must not delete them.
             self.removal.revoke();
+        }
+        let replaces_store = [recipient.store, self.store].iter().all(|store| !store.is_none())
+            && recipient.store != self.store;
+        // The invitation of a host names its deployment instead of a store.
+        if replaces_store && !self.activity.is_watched && who.cluster.is_none() && !who.is_founding {
+            who = Introduction::of_returning(self.store, inviter);
         }
         // The store id may go into a membership, so it must survive a crash.
         self.send_after(self.writes.of_hard_state(), from, Body::IdentityResponse { question, who });
@@ -269,7 +288,13 @@ impl<C: TypeConfig> Engine<C> {
         let ours = membership.cluster();
         // A copy of a member that is still catching up does not know yet that its store is recorded.
         let is_recorded = !who.store.is_none() && membership.stores().any(|store| store == who.store);
-        if !who.cluster.is_none() {
+        if membership.store(from).is_some() && [ours, ClusterId::NONE].contains(&who.cluster) {
+            if is_recorded || who != Introduction::of_returning(who.store, ours) {
+                return self.reject_join(JoinError::IdUsed { id: from });
+            }
+            joining.stores.insert(from, who.store);
+            self.advance_handshake(now);
+        } else if !who.cluster.is_none() {
             self.reject_join(JoinError::NotEmpty { id: from, cluster: who.cluster, ours });
         } else if is_recorded {
             self.reject_join(JoinError::NotEmpty { id: from, cluster: ours, ours });

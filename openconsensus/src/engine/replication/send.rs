@@ -28,7 +28,16 @@ impl<C: TypeConfig> Leader<C> {
             // Responses to appends for the node's earlier incarnation, or from earlier leaders, may still arrive.
             let last = cx.log.last().index;
             let sent = if is_readded { last } else { self.term_start - 1 };
-            self.peers.insert_if_new(*id, Progress::new(last, sent));
+            let former_store = cx.log.committed_membership().membership.store(*id);
+            let has_returned = self.term_start <= at.log_id.index
+                && former_store.is_some_and(|store| Some(store) != at.membership.store(*id));
+            if has_returned {
+                // These were meant for the former member, but would be addressed to the new store.
+                cx.effects.messages.retain(|(peer, _)| peer != id);
+                self.peers.insert_if_new(*id, Progress::of_returned(at.log_id.index, last, self.round));
+            } else {
+                self.peers.insert_if_new(*id, Progress::new(last, sent));
+            }
         }
         // Keep replicating to a removed node for a while, so that it learns of its removal.
         let removal_deadline = now + 4 * millis(cx.config.election_timeout_ms_max());
