@@ -41,6 +41,10 @@ pub struct ConfigArgs {
     /// Maximum bytes of uncommitted commands on the leader; further writes wait
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().uncommitted_bytes, value_name = "BYTES"))]
     uncommitted_bytes: u64,
+    /// Maximum entries in one call of the state machine. Set it to 1 to find an entry that fails
+    #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().apply_entries, value_name = "ENTRIES"))]
+    #[serde(default = "default_apply_entries")]
+    apply_entries: u64,
     /// Maximum lag at which a learner can be promoted
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().promotion_lag, value_name = "ENTRIES"))]
     promotion_lag: u64,
@@ -56,6 +60,10 @@ pub struct ConfigArgs {
     lease_drift_ppm: Option<u64>,
 }
 
+fn default_apply_entries() -> u64 {
+    Tuning::default().apply_entries_max
+}
+
 impl Default for ConfigArgs {
     fn default() -> Self {
         let library = Config::default();
@@ -68,6 +76,7 @@ impl Default for ConfigArgs {
             log_hold_entries: 1_000_000,
             command_bytes: 4 << 20,
             uncommitted_bytes: 64 << 20,
+            apply_entries: default_apply_entries(),
             promotion_lag: 1000,
             read_timeout_ms: 5000,
             write_stall_timeout_ms: Tuning::default().write_stall_timeout_ms,
@@ -89,6 +98,7 @@ impl ConfigArgs {
             log_hold_entries: tuning.log_hold_entries_max,
             command_bytes: config.command_bytes_max,
             uncommitted_bytes: config.uncommitted_bytes_max,
+            apply_entries: tuning.apply_entries_max,
             promotion_lag: tuning.promotion_lag_entries_max,
             read_timeout_ms: tuning.read_timeout_ms,
             write_stall_timeout_ms: tuning.write_stall_timeout_ms,
@@ -124,6 +134,7 @@ impl ConfigArgs {
                     .max(election.saturating_mul(2))
                     .min(600_000),
                 log_hold_entries_max: self.log_hold_entries.max(self.log_keep_entries),
+                apply_entries_max: self.apply_entries,
                 promotion_lag_entries_max: self.promotion_lag,
                 read_timeout_ms: self.read_timeout_ms,
                 write_stall_timeout_ms: self.write_stall_timeout_ms,
