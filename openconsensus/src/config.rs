@@ -247,6 +247,9 @@ impl Config {
 }
 
 /// A validated configuration, from [`Config::validate`] or [`change`](Self::change). Cheap to clone.
+///
+/// Only a program that drives the [`engine`](crate::engine) itself needs to create one. A node takes a
+/// [`Config`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidConfig(Arc<Settings>);
 

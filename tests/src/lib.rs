@@ -1,28 +1,28 @@
 //! Test harness for openconsensus: in-process clusters with fault injection, simulators and history checkers.
 //!
+//! - [`conformance`] checks an application's own stores, network, codec and runtime, alone and in a cluster.
 //! - [`MemNetwork`] carries messages and snapshots in memory. It can partition nodes, and delay, drop, duplicate and
 //!   reorder messages.
 //! - [`FaultyLog`] and [`FaultyStateMachine`] fail, stall or delay writes, controlled by a [`StoreFaults`] handle.
 //! - [`CrashRuntime`] runs a node on tokio and can crash it at any await point.
 //! - [`Cluster`] combines these with `openconsensus-memstore`. [`Client`] and [`Load`] write to it; [`Writes`] and
 //!   [`Register`] check the outcomes.
-//! - [`engines`] runs sans-I/O engines in virtual time; [`scenario`] drives them from scripts.
-//! - [`simulation`] injects seeded faults into engines, and shrinks a violation to the events that cause it.
 //! - [`sim_runtime`] runs whole nodes reproducibly, on one thread in virtual time. It tests the driver, and an
 //!   application's own state machine and store.
-//! - [`conformance`] checks an application's own stores, network, codec and runtime, alone and in a cluster.
 //! - [`everywhere`] is a cluster test that runs on any runtime.
 //! - [`linearizability`] checks client histories against a sequential model.
-//! - [`snapshot_isolation`] checks transaction histories.
 //! - [`directory`] reads and copies the files of a store.
 
 #![forbid(unsafe_code)]
 
+// The hidden modules test the library itself. What they have released keeps working, and what they add may
+// change.
 mod any_runtime;
 mod client;
 mod cluster;
 pub mod conformance;
 pub mod directory;
+#[doc(hidden)]
 pub mod engines;
 mod eventually;
 pub mod everywhere;
@@ -38,9 +38,12 @@ mod network;
 pub mod panics;
 mod register;
 mod runtime;
+#[doc(hidden)]
 pub mod scenario;
 pub mod sim_runtime;
+#[doc(hidden)]
 pub mod simulation;
+#[doc(hidden)]
 pub mod snapshot_isolation;
 mod store_faults;
 mod writes;

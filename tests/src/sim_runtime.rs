@@ -1,7 +1,7 @@
 //! The driver simulator: real [`Raft`](openconsensus::Raft) nodes and hosts on a deterministic executor, in virtual
 //! time.
 //!
-//! Unlike [`engines`](crate::engines) and [`simulation`](crate::simulation), which step bare engines, it runs the
+//! Unlike the library's own engine simulators, which step bare engines, it runs the
 //! driver, the handles and an application's own stores. Everything runs on one thread, and a seed chooses the order of
 //! tasks.
 //!

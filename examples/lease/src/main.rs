@@ -38,7 +38,9 @@ impl State for Leases {
 
 impl Application for Leases {
     const NAME: &str = "lease";
-    const PRELUDE: Option<Command> = Some(Command::Expire); // Precedes each write, so expired leases are free.
+    // Precedes each write, so expired leases are free. It is deprecated, and stays here because stored logs
+    // must replay as they were applied. A new service compares `expires_ms` with `time` in `apply` instead.
+    const PRELUDE: Option<Command> = Some(Command::Expire);
     type Store = InMemory<Self>;
     type Query = String;
     type Output = Option<Lease>;

@@ -11,6 +11,7 @@ impl<C: TypeConfig> Raft<C> {
     /// # Errors
     ///
     /// As for [`read_with`](Self::read_with).
+    #[doc(hidden)]
     #[deprecated(note = "use `read_with(Freshness::LatestByLease)`")]
     pub async fn read_by_lease(&self) -> Result<Index, ReadError<C>> {
         self.read_with(Freshness::LatestByLease).await

@@ -14,6 +14,9 @@ use super::{Freshness, Raft};
 impl<C: TypeConfig> Raft<C> {
     /// Replicates a command and returns its response once this node has applied it.
     ///
+    /// This is one attempt, whose errors the caller handles. Prefer
+    /// [`Session::write`](crate::Session::write), which retries and applies the command exactly once.
+    ///
     /// A follower forwards it to the leader unless [`forward_writes`](crate::Config::forward_writes) is off, and
     /// returns [`Unknown`](crate::WriteError::Unknown) if that exceeds
     /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms).

@@ -39,7 +39,9 @@ pub fn check_upgrade<Old: Application, New: Application>(
         }
         send::<New, Old>(&replayed).map_err(|error| stops("old", &replayed, &error))?;
     }
-    for command in new.iter().chain(&New::PRELUDE) {
+    #[expect(deprecated, reason = "released applications define it")]
+    let prelude = New::PRELUDE;
+    for command in new.iter().chain(&prelude) {
         send::<New, New>(command).map_err(|error| stops("new", command, &error))?;
         if TypesOf::<New>::command_version(command) <= old_schema.newest() {
             send::<New, Old>(command).map_err(|error| needs_version(stops("old", command, &error)))?;

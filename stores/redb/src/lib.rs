@@ -1,7 +1,10 @@
 //! Durable Raft stores on [redb]: a state machine for any [`Application`], and a log.
 //!
-//! - [`StoresBuilder`] opens all that a node needs in one directory: the state machine and a write-ahead log. It takes any
-//!   [`EntryCodec`](openconsensus::EntryCodec). The default, here and in every function without a codec, is postcard.
+//! Implement [`Application`], and open a node's stores with
+//! `StoresBuilder::new(dir, &identity).codec(MessagePackCodec).open(application)`.
+//!
+//! - [`StoresBuilder`] opens all that a node needs in one directory: the state machine and a write-ahead log.
+//!   It takes any [`EntryCodec`](openconsensus::EntryCodec). Without one, it uses postcard.
 //! - [`RedbStateMachine`] runs an [`Application`], and provides transactions, sessions, snapshots and recovery.
 //! - [`RedbGroups`] runs it for thousands of Raft groups on one log and one database. [`group_commit`] is its writer.
 //! - [`RedbLog`] is a slower log in a single file. [`StoresBuilder::open_in_redb`] opens it together with the state machine.
@@ -72,6 +75,7 @@ mod verified;
 
 pub use application::{Application, StateTable, Transaction};
 pub use compact::{Compaction, compact};
+#[doc(hidden)]
 #[expect(deprecated, reason = "released API")]
 pub use deprecated::{
     open, open_in_redb, open_in_redb_with_codec, open_with, open_with_codec, open_with_codec_and_options,

@@ -42,17 +42,14 @@ pub struct RedbLog<C: SendConfig> {
 }
 
 impl<C: StoredConfig> RedbLog<C> {
-    /// Opens or creates the log in the file `path`, with postcard and the default [`Options`]. Blocks while it verifies every page and
-    /// entry, the format and the owner.
-    ///
-    /// # Errors
-    ///
-    /// See [`OpenError`]. An unreadable file is never treated as an empty log.
+    /// As [`open_with_codec`](Self::open_with_codec), with postcard and the default [`Options`].
+    #[doc(hidden)]
     pub fn open(path: impl AsRef<Path>, identity: &Identity) -> Result<Self, OpenError> {
         Self::open_with(path, identity, &Options::default())
     }
 
-    /// As [`open`](Self::open), with options.
+    /// As [`open_with_codec`](Self::open_with_codec), with postcard.
+    #[doc(hidden)]
     pub fn open_with(
         path: impl AsRef<Path>,
         identity: &Identity,
@@ -61,7 +58,8 @@ impl<C: StoredConfig> RedbLog<C> {
         Self::open_with_codec(path, identity, PostcardCodec, options)
     }
 
-    /// Opens or creates the log on a custom backend, such as a simulated disk. `name` identifies it in errors.
+    /// As [`open_on_with_codec`](Self::open_on_with_codec), with postcard.
+    #[doc(hidden)]
     pub fn open_on(
         name: impl AsRef<Path>,
         backend: impl StorageBackend,
@@ -73,7 +71,15 @@ impl<C: StoredConfig> RedbLog<C> {
 }
 
 impl<C: SendConfig> RedbLog<C> {
-    /// As [`open_with`](Self::open_with), with any codec. The log records the codec, and opens with no other.
+    /// Opens or creates only the log, in the file `path`, for use with a state machine of your own. Otherwise
+    /// use [`StoresBuilder`](crate::StoresBuilder).
+    ///
+    /// Blocks while it verifies every page and entry, the format and the owner. The log records the codec,
+    /// and opens with no other.
+    ///
+    /// # Errors
+    ///
+    /// See [`OpenError`]. An unreadable file is never treated as an empty log.
     pub fn open_with_codec<K: EntryCodec<C>>(
         path: impl AsRef<Path>,
         identity: &Identity,
@@ -84,7 +90,8 @@ impl<C: SendConfig> RedbLog<C> {
         Self::start(CheckedLog::open(location, identity, Codec::of::<K>(), options.log_cache_bytes)?)
     }
 
-    /// As [`open_on`](Self::open_on), with any codec.
+    /// Opens or creates the log on a custom backend, such as a simulated disk. `name` identifies it in
+    /// errors.
     pub fn open_on_with_codec<K: EntryCodec<C>>(
         name: impl AsRef<Path>,
         backend: impl StorageBackend,

@@ -49,18 +49,8 @@ pub struct RedbStateMachine<C: SendConfig, A: Application<C>> {
 }
 
 impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
-    /// Opens or creates the state in the file `path` and the directory `snapshots`, with postcard and the default [`Options`].
-    ///
-    /// Blocks while it verifies pages, format, owner, tables and sessions. A corrupt or missing snapshot is only logged: the node
-    /// builds a new one.
-    ///
-    /// # Errors
-    ///
-    /// See [`OpenError`].
-    ///
-    /// # Panics
-    ///
-    /// If a table name is declared twice.
+    /// As [`open_with_codec`](Self::open_with_codec), with postcard and the default [`Options`].
+    #[doc(hidden)]
     pub fn open(
         path: impl AsRef<Path>,
         snapshots: impl AsRef<Path>,
@@ -70,7 +60,8 @@ impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
         Self::open_with(path, snapshots, identity, application, &Options::default())
     }
 
-    /// As [`open`](Self::open), with options.
+    /// As [`open_with_codec`](Self::open_with_codec), with postcard.
+    #[doc(hidden)]
     pub fn open_with(
         path: impl AsRef<Path>,
         snapshots: impl AsRef<Path>,
@@ -81,7 +72,8 @@ impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
         Self::open_with_codec(path, snapshots, identity, application, PostcardCodec, options)
     }
 
-    /// Opens or creates the state on a custom backend, such as a simulated disk. `name` identifies it in errors.
+    /// As [`open_on_with_codec`](Self::open_on_with_codec), with postcard.
+    #[doc(hidden)]
     pub fn open_on(
         name: impl AsRef<Path>,
         backend: impl StorageBackend,
@@ -95,8 +87,20 @@ impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
 }
 
 impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
-    /// As [`open_with`](Self::open_with), with any codec for memberships and session responses. The state and its snapshots record
-    /// the codec, and open with no other.
+    /// Opens or creates only the state, in the file `path` and the directory `snapshots`, for use with a log
+    /// of your own. Otherwise use [`StoresBuilder`](crate::StoresBuilder).
+    ///
+    /// Blocks while it verifies pages, format, owner, tables and sessions. A corrupt or missing snapshot is
+    /// only logged: the node builds a new one. The codec encodes memberships and session responses. The state
+    /// and its snapshots record it, and open with no other.
+    ///
+    /// # Errors
+    ///
+    /// See [`OpenError`].
+    ///
+    /// # Panics
+    ///
+    /// If a table name is declared twice.
     pub fn open_with_codec<K: EntryCodec<C>>(
         path: impl AsRef<Path>,
         snapshots: impl AsRef<Path>,
@@ -109,7 +113,8 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         Self::start(CheckedState::open(location, snapshots.as_ref(), identity, application, codec, options)?)
     }
 
-    /// As [`open_on`](Self::open_on), with any codec.
+    /// Opens or creates the state on a custom backend, such as a simulated disk. `name` identifies it in
+    /// errors.
     pub fn open_on_with_codec<K: EntryCodec<C>>(
         name: impl AsRef<Path>,
         backend: impl StorageBackend,
