@@ -3,7 +3,7 @@
 # Cargo recompiles a dependency for each set of features. These gates select the whole workspace and a test or example target,
 # which always resolves to the same set.
 
-readonly TEST_GATES=(unit power_loss runbook alerts python compat samples nemesis)
+readonly TEST_GATES=(unit readme power_loss runbook alerts python compat samples nemesis)
 # These run beside `test`, which leaves them little CPU time.
 readonly QUICK_GATES=(lock fmt no_tokio)
 # These run beside the other tests, which mostly wait. They must not build in target/debug.
@@ -52,6 +52,16 @@ gate_tidy() { # Architecture rules, size limits and links. Part of `test`; liste
 
 gate_unit() { # The unit tests that `test` omits: those of the service, kv and the harness.
   cargo test --workspace --no-fail-fast --lib --config "target.'cfg(all())'.runner = '.ci/opt-in-lib'"
+}
+
+gate_readme() { # The README's program runs, and finds its write again in a second run.
+  local program=$PWD/target/debug/map directory=target/ci/readme previous
+  build_binaries map
+  rm -rf "$directory" && mkdir -p "$directory"
+  for previous in None 'Some("world")'; do
+    (cd "$directory" && "$program") >"$directory/output"
+    diff "$directory/output" <(echo "replaced $previous" && printf 'node %s reads Some("world")\n' 1 2 3)
+  done
 }
 
 gate_power_loss() { # Every store survives a kill at one point and then a power loss, and notices lost files.

@@ -1,15 +1,55 @@
 //! Raft consensus: a replicated log that applies the same commands, in the same order, on every node of a cluster.
 //!
-//! Implement [`RaftStateMachine`], and take a [`RaftLogStorage`] and a [`RaftNetwork`] from the companion crates or
-//! write your own. [`Raft::start`] returns the handle for writes, linearizable reads, membership changes and metrics.
+//! A node is a [`Raft<C>`](Raft), where the [`TypeConfig`] `C` names your command, response, node id and
+//! address. [`Raft::start`] assembles it from three parts. Take each from a companion crate, or write your
+//! own and check it with its [conformance suite](guide::testing):
+//!
+//! | trait | supplied by | your own |
+//! | --- | --- | --- |
+//! | [`RaftStateMachine`] | `openconsensus-snapshot-store`, `-redb` and `-fjall`, around your `apply` | [step 2](guide::own_state_machine) |
+//! | [`RaftLogStorage`] | `openconsensus-wal`, which those three open for you | [step 3](guide::own_log) |
+//! | [`RaftNetwork`] | `openconsensus-network-grpc` | [step 4](guide::own_transport), with [`ByteTransport`] |
+//!
+//! Start with the [tutorial](guide::getting_started). The [`guide`] also has a [FAQ](guide::faq), and a
+//! [glossary](guide::glossary) that maps standard Raft terms to this API.
+//!
+//! # The recommended way for each job
+//!
+//! | job | use |
+//! | --- | --- |
+//! | Change a setting | A [`Config`]: `Config { election_timeout_ms: 500, ..Config::default() }`. Few programs need [the others](guide::settings#where-settings-go) |
+//! | Open the stores | One call, which returns the log and the state machine: [that of your store](guide::state_machine#opening-a-supplied-store) |
+//! | Encode commands | `MessagePackCodec` |
+//! | Create a cluster | [`Raft::initialize`], or [`import_cluster`] if there is data already |
+//! | Write | [`Session::write`], on a [`Raft::session`]. It retries, and applies the command exactly once. [The other calls](guide::writes#which-call) are for special needs |
+//! | Read | [`Raft::read`], and then query your own state |
+//! | Add a node | [`Raft::add_learner`], and then [`Raft::promote`] |
+//! | Shut down | [`Raft::leave`] |
+//!
+//! ```no_run
+//! use openconsensus::{
+//!     AsyncRuntime, Config, Raft, RaftLogStorage, RaftNetwork, RaftStateMachine, TypeConfig,
+//! };
+//!
+//! async fn run<C: TypeConfig<Command = String, NodeId = u64>>(
+//!     runtime: impl AsyncRuntime,
+//!     network: impl RaftNetwork<C>,
+//!     log: impl RaftLogStorage<C>,
+//!     state_machine: impl RaftStateMachine<C>,
+//! ) -> Result<(), Box<dyn std::error::Error>> {
+//!     let raft = Raft::start(1, Config::default(), runtime, network, log, state_machine).await?;
+//!     // Connect the network's receiving side to `raft` here. A new cluster also needs `initialize`.
+//!     let session = raft.session();
+//!     let response = session.write(&"command".to_owned()).await?; // durable on a quorum, and applied here
+//!     println!("{response:?}");
+//!     raft.read().await?; // the local state now has every acknowledged write
+//!     raft.leave().await?;
+//!     Ok(())
+//! }
+//! ```
+//!
 //! [`Host`] runs many groups in one process (Multi-Raft). The sans-I/O [`engine`] is also usable on its own.
-//!
-//! The [`guide`] has a [tutorial](guide::getting_started), a [FAQ](guide::faq) and a [glossary](guide::glossary) that
-//! maps standard Raft terms to this API.
-//!
-//! [`Raft::write`] returns once the command is durable on a quorum and applied on this node.
-//! After [`WriteError::Unknown`] a command may still commit, so a retry can apply it twice. A [`Session`] makes writes
-//! exactly-once.
+//! The crate `openconsensus-service` is a [short cut](guide::first_service) to a complete server.
 //!
 //! # Features
 //!

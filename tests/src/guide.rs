@@ -19,9 +19,10 @@ macro_rules! listings {
 listings! { alerts backup bootstrap idempotency locks own_parts stock visits }
 
 chapters! {
-    choosing getting_started openraft
-    service clients python service_testing changing state_machine large_state serialization writes reads time
-    groups log_storage network testing embedding
+    choosing openraft
+    getting_started own_state_machine own_log own_transport existing_data
+    state_machine large_state serialization writes reads time groups log_storage network testing embedding
+    first_service service clients python service_testing changing
     deploying operating membership autopilot zones tls stores disk upgrades failures recovery health observing
     comparing
     commands settings limits errors names faq glossary

@@ -90,11 +90,35 @@ fn every_listing_is_a_doctest() {
 
 /// The service crate's doc test compiles the program.
 #[test]
-fn the_tutorial_has_the_program_of_the_service_readme() {
+fn the_first_service_is_the_program_of_the_service_readme() {
     let readme = read("service/README.md");
     let block = readme.split("```").find(|block| block.starts_with("rust")).expect("a program");
     let (_, program) = block.split_once('\n').unwrap();
-    assert!(chapter("getting_started").contains(&format!("```rust,ignore\n{program}```")));
+    assert!(chapter("first_service").contains(&format!("```rust,ignore\n{program}```")));
+}
+
+/// A reader builds `examples/sqlite` from the tutorial alone.
+#[test]
+fn the_tutorial_has_every_file_dependency_and_feature_of_its_example() {
+    let tutorial = ["own_state_machine", "own_log", "own_transport", "existing_data"].map(chapter).concat();
+    for file in files(&root().join("examples/sqlite")) {
+        let path = file.strip_prefix(root()).unwrap().to_str().unwrap();
+        let is_listed = tutorial.contains(&format!("<!-- listing: {path} -->"));
+        assert!(is_listed || !path.ends_with(".rs") || path.ends_with("/processes.rs"), "{path}");
+    }
+    let manifest = read("examples/sqlite/Cargo.toml");
+    let tables = manifest.split("dependencies]\n").skip(1);
+    let dependencies: Vec<_> =
+        tables.flat_map(|table| table.lines().take_while(|line| !line.is_empty())).collect();
+    assert!(10 < dependencies.len(), "{dependencies:?}");
+    // Only `processes.rs` needs the harness.
+    for dependency in dependencies.iter().filter(|line| !line.starts_with("openconsensus-harness")) {
+        let name = dependency.split(['.', ' ']).next().unwrap();
+        let shown = tutorial.lines().find(|line| line.starts_with(&format!("{name} = ")));
+        let shown = shown.unwrap_or_else(|| panic!("the tutorial lacks the dependency {name}"));
+        let features = dependency.split_once("features = [").map_or("", |(_, features)| features);
+        assert!(shown.contains(features), "the tutorial has `{shown}`, and the example `{dependency}`");
+    }
 }
 
 #[test]

@@ -829,16 +829,53 @@ fn the_readme_has_two_commands() {
     );
 }
 
-/// The README's program is compiled and run as an example.
+/// The gate `readme` runs that program.
 #[test]
-fn the_readme_program_is_the_lease_example() {
-    let example = read("examples/lease/src/main.rs");
+fn the_readme_program_is_the_map_example() {
+    let example = read("examples/counter/src/bin/map.rs");
     assert!(
-        fenced(&read("README.md"), "rust") == [example.as_str()],
-        "the program in README.md differs from examples/lease/src/main.rs: copy it again"
+        fenced(&read("README.md"), "rust") == [listing(&example)],
+        "the program in README.md differs from examples/counter/src/bin/map.rs: copy it again"
     );
     let lines = example.lines().count();
-    assert!(lines <= 60, "the README's program has {lines} lines, at most 60");
+    assert!(lines <= 45, "the README's program has {lines} lines, at most 45");
+}
+
+/// A source file as a document shows it: without its opening comment and its declarations of modules.
+fn listing(file: &str) -> String {
+    const HEAD: &[&str] = &["//!", "mod ", "pub mod ", "#[path"];
+    let is_head = |line: &&str| line.is_empty() || HEAD.iter().any(|start| line.starts_with(start));
+    file.lines().skip_while(is_head).map(|line| format!("{line}\n")).collect()
+}
+
+/// No doc test compiles a block that is marked `<!-- listing: PATH -->`, so it must equal that file.
+#[test]
+fn listings_equal_their_files() {
+    fn rule(source: &Source, found: &mut Findings) {
+        let mut lines = source.lines(&source.text).filter(|_| source.path.ends_with(".md"));
+        while let Some((line, text)) = lines.next() {
+            let Some(path) = text.strip_prefix("<!-- listing: ").and_then(|rest| rest.strip_suffix(" -->"))
+            else {
+                continue;
+            };
+            let block = lines.by_ref().skip(1).take_while(|(_, text)| *text != "```");
+            let block: String = block.map(|(_, text)| format!("{text}\n")).collect();
+            if !fs::read_to_string(root().join(path)).is_ok_and(|file| listing(&file) == block) {
+                found.add(source, line, format!("the listing differs from {path}: copy it again"));
+            }
+        }
+    }
+    let path = "examples/sqlite/src/lib.rs";
+    let right = format!("<!-- listing: {path} -->\n```rust,ignore\n{}```\n", listing(&read(path)));
+    check(
+        rule,
+        &[
+            ("a.md", &right.replace("u64", "u32")),
+            ("a.md", &right.replace("use bytes::Bytes;\n", "")),
+            ("a.md", &right.replace("lib.rs", "nowhere.rs")),
+        ],
+        &[("a.md", &right)],
+    );
 }
 
 #[test]

@@ -6,11 +6,12 @@ use anyhow::Result;
 use openconsensus::{BoxFuture, ByteForm};
 use rusqlite::{Connection, OptionalExtension};
 
-use crate::{App, Proto};
+use crate::{App, Codec};
 
 /// Every commit is fsynced, and the exclusive lock keeps a second process out.
 const SETUP: &str = "
-    PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;
+    PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL;
+    PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;
     CREATE TABLE IF NOT EXISTS records (name TEXT PRIMARY KEY, bytes BLOB);";
 
 type Job = Box<dyn FnOnce(&mut Connection) + Send>;
@@ -27,7 +28,8 @@ impl Database {
         Ok(Self(jobs))
     }
 
-    /// Runs `work` in one transaction. It is queued before the future is polled, so transactions keep the order of the calls.
+    /// Runs `work` in one transaction. It is queued before the future is polled, so transactions keep the
+    /// order of the calls.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T> + Send + 'static,
@@ -45,12 +47,14 @@ impl Database {
     }
 }
 
+/// Stores one of the library's values under `name`.
 pub(crate) fn save(db: &Connection, name: &str, value: &impl ByteForm<App>) -> Result<()> {
-    Ok(db.execute("REPLACE INTO records VALUES (?, ?)", (name, value.to_bytes::<Proto>()?)).map(drop)?)
+    Ok(db.execute("REPLACE INTO records VALUES (?, ?)", (name, value.to_bytes::<Codec>()?)).map(drop)?)
 }
 
+/// The value under `name`, or its default if there is none.
 pub(crate) fn load<T: ByteForm<App> + Default>(db: &Connection, name: &str) -> Result<T> {
     let row = db.query_row("SELECT bytes FROM records WHERE name = ?", [name], |row| row.get(0));
     let bytes: Option<Vec<u8>> = row.optional()?;
-    Ok(bytes.map(T::from_bytes::<Proto>).transpose()?.unwrap_or_default())
+    Ok(bytes.map(T::from_bytes::<Codec>).transpose()?.unwrap_or_default())
 }

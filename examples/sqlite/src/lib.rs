@@ -1,9 +1,10 @@
 //! The types of a key-value store, and their protobuf codec. The library encodes its own types with [`openconsensus::ByteForm`].
 
 mod database;
+#[path = "../../http/src/lib.rs"]
+pub mod http;
 pub mod log;
 pub mod state;
-pub mod tcp;
 
 use bytes::Bytes;
 use openconsensus::{CodecError, EntryCodec, TypeConfig};
@@ -37,7 +38,7 @@ impl TypeConfig for App {
 }
 
 /// Encodes the four types with prost.
-pub struct Proto;
+pub struct Codec;
 
 macro_rules! with_prost {
     ($encode:ident, $decode:ident, $type:ty) => {
@@ -51,7 +52,7 @@ macro_rules! with_prost {
     };
 }
 
-impl EntryCodec<App> for Proto {
+impl EntryCodec<App> for Codec {
     const NAME: &'static str = "sqlite-example/1";
 
     with_prost!(encode_command, decode_command, Put);

@@ -7,7 +7,7 @@ use openconsensus::{RaftLogReader, RaftLogStorage};
 use rusqlite::{Connection, Row};
 
 use crate::database::{Database, load, save};
-use crate::{App, Proto};
+use crate::{App, Codec};
 
 /// The log and the hard state. A clone is a reader.
 #[derive(Clone)]
@@ -29,7 +29,7 @@ impl RaftLogStorage<App> for Log {
     }
 
     fn command_guard(&self) -> Option<CommandGuard<App>> {
-        Some(CommandGuard::of::<Proto>())
+        Some(CommandGuard::of::<Codec>())
     }
 
     async fn load(&mut self) -> io::Result<LogState<App>> {
@@ -50,7 +50,7 @@ impl RaftLogStorage<App> for Log {
         let work = move |db: &Connection| {
             let mut insert = db.prepare("INSERT INTO entries VALUES (?, ?)")?;
             for entry in entries.iter() {
-                insert.execute((entry.log_id.index, entry.to_bytes::<Proto>()?))?;
+                insert.execute((entry.log_id.index, entry.to_bytes::<Codec>()?))?;
             }
             Ok(())
         };
@@ -91,5 +91,5 @@ impl RaftLogReader<App> for Log {
 }
 
 fn decode(row: &Row<'_>) -> anyhow::Result<Entry<App>> {
-    Ok(Entry::from_bytes::<Proto>(row.get::<_, Vec<u8>>(0)?)?)
+    Ok(Entry::from_bytes::<Codec>(row.get::<_, Vec<u8>>(0)?)?)
 }

@@ -1,24 +1,45 @@
 //! One node, which executes the commands on its standard input and exits when that ends.
 
-use std::{io, time::Duration};
+use std::{io, path::Path, time::Duration};
 
-use anyhow::{Context, Result, bail};
-use openconsensus::{ByteNetwork, Config, Raft, Session, TokioRuntime};
-use sqlite_cluster::tcp::{Tcp, serve};
-use sqlite_cluster::{App, Put, log::Log, state::State};
+use anyhow::{Context, Result, bail, ensure};
+use openconsensus::{ByteNetwork, Config, Fatal, Raft, Session, TokioRuntime, import_cluster};
+use sqlite_cluster::http::{Http, serve};
+use sqlite_cluster::{App, Codec, Put, log::Log, state::State};
+
+const USAGE: &str = "usage: sqlite-cluster ID ADDRESS DIRECTORY [import]";
 
 #[tokio::main]
 async fn main() -> Result<()> {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
-    let args: Vec<_> = std::env::args().collect();
-    let [_, id, address, dir] = &args[..] else { bail!("usage: sqlite-cluster ID ADDRESS DIRECTORY") };
+    let args: Vec<_> = std::env::args().skip(1).collect();
+    let [id, address, dir, rest @ ..] = &args[..] else { bail!(USAGE) };
     let id = id.parse().context("ID must be a number")?;
+    match rest {
+        [] => run(id, address, dir.as_ref()).await,
+        [word] if word == "import" => import(id, address, dir.as_ref()).await,
+        _ => bail!(USAGE),
+    }
+}
+
+/// Creates a cluster of one node, whose state is the existing database in `dir`.
+async fn import(id: u64, address: &str, dir: &Path) -> Result<()> {
+    ensure!(dir.join("state.db").exists(), "there is no state.db in {}", dir.display());
+    import_cluster(id, address.to_owned(), TokioRuntime, Log::open(dir)?, State::open(dir)?).await?;
+    println!("imported");
+    Ok(())
+}
+
+async fn run(id: u64, address: &str, dir: &Path) -> Result<()> {
     let listener = tokio::net::TcpListener::bind(address).await?;
-    let (log, state) = (Log::open(dir.as_ref())?, State::open(dir.as_ref())?);
-    let network = ByteNetwork::new(TokioRuntime, Tcp::default(), "example", id, address.clone());
+    let (log, state) = (Log::open(dir)?, State::open(dir)?);
+    let network: ByteNetwork<App, Codec> =
+        ByteNetwork::new(TokioRuntime, Http::default(), "example", id, address.to_owned());
     let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state.clone()).await?;
     network.attach(&raft);
     tokio::spawn(serve(listener, network));
+    tokio::spawn(exit_on_failure(raft.stopped()));
+
     let session = raft.session();
     // This blocks only the main thread, which runs no task of the node.
     for line in io::stdin().lines() {
@@ -27,16 +48,21 @@ async fn main() -> Result<()> {
             Err(_) => println!("error: timed out; the outcome is unknown"),
         }
     }
-    raft.shutdown().await;
+    raft.leave().await?;
     Ok(())
+}
+
+/// A node stops by itself if one of its stores fails.
+async fn exit_on_failure(stopped: impl Future<Output = Fatal>) {
+    let reason = stopped.await;
+    if !matches!(reason, Fatal::Stopped) {
+        eprintln!("{reason}");
+        std::process::exit(1);
+    }
 }
 
 async fn execute(raft: &Raft<App>, session: &Session<App>, state: &State, line: &str) -> Result<String> {
     Ok(match line.split_whitespace().collect::<Vec<_>>()[..] {
-        ["init", ref addresses @ ..] => {
-            raft.initialize((1..).zip(addresses.iter().map(ToString::to_string)).collect()).await?;
-            "initialized".into()
-        }
         ["put", key, value] => {
             format!("version {}", session.write(&Put { key: key.into(), value: value.into() }).await?)
         }
@@ -45,7 +71,23 @@ async fn execute(raft: &Raft<App>, session: &Session<App>, state: &State, line: 
             let (value, version) = state.get(key.into()).await?.context("no such key")?;
             format!("{value}, version {version}")
         }
+        ["init", ref addresses @ ..] => {
+            raft.initialize((1..).zip(addresses.iter().map(ToString::to_string)).collect()).await?;
+            "initialized".into()
+        }
+        ["add", id, address] => {
+            let id = id.parse()?;
+            raft.read().await?; // waits for the election after a start
+            raft.add_learner(id, address.into(), Some(Duration::from_secs(20))).await?;
+            raft.promote([id]).await?;
+            format!("node {id} votes")
+        }
+        ["compare"] => {
+            format!("equal: {}", raft.compare_replicas(Duration::from_secs(20)).await?.is_consistent())
+        }
         ["snapshot"] => format!("snapshot at {}", raft.snapshot().await?.last),
-        _ => bail!("the commands are: init ADDRESS..., put KEY VALUE, get KEY, snapshot"),
+        _ => bail!(
+            "the commands are: put KEY VALUE, get KEY, init ADDRESS..., add ID ADDRESS, compare, snapshot"
+        ),
     })
 }

@@ -10,7 +10,7 @@ use prost::Message;
 use rusqlite::{Connection, OptionalExtension};
 
 use crate::database::{Database, load, save};
-use crate::{App, Proto};
+use crate::{App, Codec};
 
 const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS pairs (key TEXT PRIMARY KEY, value TEXT, version INTEGER);
@@ -51,7 +51,7 @@ impl RaftStateMachine<App> for State {
 
     async fn sessions(&mut self) -> io::Result<Option<Sessions<App>>> {
         let row = |Session(key, value)| Ok((key[..].try_into().map_err(io::Error::other)?, value.into()));
-        Sessions::load::<Proto>(self.0.run(sessions).await?.into_iter().map(row)).map(Some)
+        Sessions::load::<Codec>(self.0.run(sessions).await?.into_iter().map(row)).map(Some)
     }
 
     async fn apply(&mut self, batch: ApplyBatch<App>) -> io::Result<Vec<u64>> {
@@ -60,7 +60,7 @@ impl RaftStateMachine<App> for State {
             for (_, put) in batch.commands() {
                 versions.push(upsert.query_row((&put.key, &put.value), |row| row.get(0))?);
             }
-            for SessionRow { key, value } in batch.session_rows::<Proto>(&versions)? {
+            for SessionRow { key, value } in batch.session_rows::<Codec>(&versions)? {
                 match value {
                     Some(value) => db.execute("REPLACE INTO sessions VALUES (?, ?)", (key, value))?,
                     None => db.execute("DELETE FROM sessions WHERE key = ?", [key])?,
@@ -97,7 +97,7 @@ impl RaftStateMachine<App> for State {
             verify(&data)?;
             let chunks: Vec<_> = data.chunks(64 << 10).map(|chunk| Ok(chunk.to_vec().into())).collect();
             let data = snapshot_stream(stream::iter(chunks));
-            Ok(Some(Snapshot { meta: SnapshotMeta::from_bytes::<Proto>(meta)?, data }))
+            Ok(Some(Snapshot { meta: SnapshotMeta::from_bytes::<Codec>(meta)?, data }))
         };
         self.0.run(work).await
     }
@@ -134,7 +134,7 @@ fn sessions(db: &Connection) -> Result<Vec<Session>> {
 
 /// Keeps only the latest snapshot.
 fn store_snapshot(db: &Connection, meta: &SnapshotMeta<App>, data: &[u8]) -> Result<()> {
-    db.execute("REPLACE INTO snapshot VALUES (?, ?, ?)", (meta.last.index, meta.to_bytes::<Proto>()?, data))?;
+    db.execute("REPLACE INTO snapshot VALUES (?, ?, ?)", (meta.last.index, meta.to_bytes::<Codec>()?, data))?;
     Ok(db.execute_batch("DELETE FROM snapshot WHERE last < (SELECT max(last) FROM snapshot)")?)
 }
 

@@ -21,18 +21,6 @@ fn lines_of_code(file: &str) -> usize {
 }
 
 #[test]
-fn a_durable_map_needs_at_most_45_lines_of_any_kind() {
-    let lines = include_str!("../../src/bin/map.rs").lines().count();
-    assert!(lines <= 45, "{lines} lines");
-}
-
-#[test]
-fn the_guide_starts_with_the_map_program() {
-    let (_header, program) = include_str!("../../src/bin/map.rs").split_once("\n\n").unwrap();
-    assert!(include_str!("../../../../openconsensus/guide/getting_started.md").contains(program));
-}
-
-#[test]
 fn a_durable_counter_needs_less_than_60_lines() {
     let lines = lines_of_code("main.rs");
     assert!(lines < 60, "{lines} lines");

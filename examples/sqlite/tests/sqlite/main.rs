@@ -1,4 +1,42 @@
-//! The example's parts pass the conformance suites, and its processes survive kills.
+//! The example's parts pass the conformance suites, and its processes import data and survive kills.
 
-mod conformance;
-mod kills;
+mod http;
+mod log;
+mod processes;
+mod state;
+
+use openconsensus_tests::conformance::{Samples, check_codec};
+use openconsensus_tests::directory;
+use sqlite_cluster::{App, Codec, Put};
+use tempfile::TempDir;
+
+const KEYS: u64 = 20;
+
+/// Supplies the suites with sample values, and opens the parts for them.
+struct Parts;
+
+impl Samples<App> for Parts {
+    fn command(&self, number: u64, bytes: usize) -> Put {
+        Put { key: (number % KEYS).to_string(), value: number.to_string() + &".".repeat(bytes) }
+    }
+
+    fn node_id(&self, number: u64) -> u64 {
+        number
+    }
+
+    fn node(&self, number: u64) -> String {
+        format!("node-{number}.invalid:7000")
+    }
+}
+
+/// The files as a killed process leaves them.
+fn killed(disk: &TempDir) -> TempDir {
+    let copy = TempDir::new().unwrap();
+    directory::copy(disk.path(), copy.path(), &[]).unwrap();
+    copy
+}
+
+#[test]
+fn codec_conforms() {
+    check_codec::<App, Codec>(&Parts, &[0, 1, u64::MAX]).assert_passed_except(&[]);
+}

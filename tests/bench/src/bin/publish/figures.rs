@@ -12,6 +12,8 @@ pub(crate) struct Figure {
     pub(crate) peer: Option<&'static str>,
     /// Whether the README shows it.
     pub(crate) is_headline: bool,
+    /// Its label among the adverse results of the README, if it is one.
+    pub(crate) adverse: Option<&'static str>,
     /// Whether other modes of the first contender, named `NAME, MODE`, get rows too.
     pub(crate) shows_modes: bool,
     /// Whether to show the highest value of all rounds instead of the median.
@@ -27,6 +29,7 @@ impl Figure {
             metric,
             peer: None,
             is_headline: false,
+            adverse: None,
             shows_modes: false,
             shows_max: false,
         }
@@ -46,6 +49,10 @@ impl Figure {
 
     fn headline(self) -> Self {
         Self { is_headline: true, ..self }
+    }
+
+    fn adverse(self, label: Option<&'static str>) -> Self {
+        Self { adverse: label, ..self }
     }
 }
 
@@ -105,7 +112,8 @@ fn end_to_end() -> Vec<Figure> {
             1,
             "p50_us",
             "median put latency in µs with a 2 ms round trip (lower is better)",
-        ),
+        )
+        .adverse(Some("median put latency with a 2 ms round trip between the nodes")),
         failover("without_writes_ms", "ms from the kill to the next acknowledged write"),
         failover("restart_to_caught_up_ms", "ms from the restart until the node has caught up"),
     ]
@@ -122,7 +130,9 @@ fn hard_loads() -> Vec<Figure> {
         ] {
             let (case, label) =
                 (parameters! { offered_factor: factor }, format!("{factor} × offered: {what}"));
-            figures.push(Figure::new("overload", case, metric, label));
+            let adverse = (factor == 10 && metric == "useful_percent")
+                .then_some("successful puts at tenfold overload, in % of the capacity");
+            figures.push(Figure::new("overload", case, metric, label).adverse(adverse));
         }
     }
     let label = "MB written on a state of 300 MB (lower is better)".into();
@@ -152,8 +162,11 @@ fn logs() -> Vec<Figure> {
     for batch in [1, 256] {
         for peer in ["raw file", "raft-engine", "fjall", "openconsensus on redb"] {
             let label = format!("WAL entries/s, batch size {batch}");
+            let adverse = (batch == 1 && peer == "raft-engine").then_some("log entries/s, one per fsync");
             figures.push(
-                Figure::new("log_stores", parameters! { batch: batch }, "entries_per_s", label).against(peer),
+                Figure::new("log_stores", parameters! { batch: batch }, "entries_per_s", label)
+                    .against(peer)
+                    .adverse(adverse),
             );
         }
     }

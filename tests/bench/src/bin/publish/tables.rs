@@ -114,6 +114,18 @@ fn headlines(reports: &[Report]) -> Result<String, Failure> {
             text += &format!("| {} | {} × | {peer} |\n", figure.label, number(comparison.ratio.median));
         }
     }
+    text += "\n| where else it does not win | result |\n| --- | --: |\n";
+    for figure in figures::all() {
+        if let Some(label) = figure.adverse
+            && let Some(report) = reports.iter().find(|report| report.benchmark == figure.benchmark)
+        {
+            let result = match row(report, &figure, "")? {
+                Row { comparison: Some(it), .. } => format!("{} × {}", number(it.ratio.median), it.peer),
+                Row { ours, comparison: None } => number(ours.median),
+            };
+            text += &format!("| {label} | {result} |\n");
+        }
+    }
     Ok(text)
 }
 
