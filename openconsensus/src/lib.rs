@@ -6,9 +6,9 @@
 //!
 //! | trait | supplied by | your own |
 //! | --- | --- | --- |
-//! | [`RaftStateMachine`] | `openconsensus-snapshot-store`, `-redb` and `-fjall`, around your `apply` | [step 2](guide::own_state_machine) |
-//! | [`RaftLogStorage`] | `openconsensus-wal`, which those three open for you | [step 3](guide::own_log) |
-//! | [`RaftNetwork`] | `openconsensus-network-grpc` | [step 4](guide::own_transport), with [`ByteTransport`] |
+//! | [`RaftStateMachine`] | `openconsensus-snapshot-store`, `-redb` and `-fjall`, around your `apply` | [tutorial, step 2](guide::own_state_machine) |
+//! | [`RaftLogStorage`] | `openconsensus-wal`, which those three open for you | [tutorial, step 3](guide::own_log) |
+//! | [`RaftNetwork`] | `openconsensus-network-grpc` | [tutorial, step 4](guide::own_transport), with [`ByteTransport`] |
 //!
 //! Start with the [tutorial](guide::getting_started). The [`guide`] also has a [FAQ](guide::faq), and a
 //! [glossary](guide::glossary) that maps standard Raft terms to this API.
@@ -38,9 +38,9 @@
 //!     state_machine: impl RaftStateMachine<C>,
 //! ) -> Result<(), Box<dyn std::error::Error>> {
 //!     let raft = Raft::start(1, Config::default(), runtime, network, log, state_machine).await?;
-//!     // Connect the network's receiving side to `raft` here. A new cluster also needs `initialize`.
+//!     // Here, connect the network's server to `raft`, and initialize a new cluster.
 //!     let session = raft.session();
-//!     let response = session.write(&"command".to_owned()).await?; // durable on a quorum, and applied here
+//!     let response = session.write(&"command".to_owned()).await?; // committed and applied
 //!     println!("{response:?}");
 //!     raft.read().await?; // the local state now has every acknowledged write
 //!     raft.leave().await?;

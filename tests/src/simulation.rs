@@ -9,7 +9,7 @@
 //!
 //! A run has a *fault phase*, and then a *calm phase* in which every fault is healed. The *planner* turns the seed into
 //! [`Event`]s, and the *world* applies them. The events of the fault phase are recorded, so that [`replay`] can repeat
-//! them and [`minimise`] can drop those that a violation does not need.
+//! them and `minimise` can drop those that a violation does not need.
 //!
 //! | oracle | checks | when |
 //! | --- | --- | --- |

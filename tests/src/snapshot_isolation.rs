@@ -5,7 +5,7 @@
 //! called *strong* snapshot isolation. Write skew is allowed: two transactions may each read what the other writes.
 //!
 //! Clients append to lists and read them, because a list reveals the order of its writes. They record this in
-//! [`Transactions`], and [`check`] reports each anomaly with the appends and reads that prove it.
+//! [`Transactions`], and `check` reports each anomaly with the appends and reads that prove it.
 //!
 //! ```
 //! use openconsensus_tests::snapshot_isolation::{Transactions, check};
