@@ -36,6 +36,8 @@ struct Ping<C: TypeConfig> {
     sent_at: Instant,
     /// On a follower its size. On a leader the uncommitted bytes, which may all be ahead of it.
     bytes: u64,
+    /// An earlier ping has followed the same entries. They have left the links, and wait for a disk.
+    is_repeated: bool,
     responders: BTreeSet<C::NodeId>,
 }
 
@@ -90,7 +92,8 @@ impl<C: TypeConfig> Links<C> {
 
     fn end_leader_ping(&mut self, now: Instant, config: &ValidConfig) {
         let is_late = self.late_ping(now).is_some();
-        if let (Some(ping), Some(Comparison { late, .. })) = (self.ping.take(), &mut self.comparison) {
+        let ping = self.ping.take().filter(|ping| !ping.is_repeated);
+        if let (Some(ping), Some(Comparison { late, .. })) = (ping, &mut self.comparison) {
             let waited = millis(config.election_timeout_ms) + now.saturating_duration_since(ping.sent_at);
             *late = if is_late { *late + waited } else { late.saturating_sub(waited) };
         }
@@ -112,9 +115,8 @@ impl<C: TypeConfig> Engine<C> {
             links.end_leader_ping(now, &self.config);
             links.pending = is_loaded.then_some((last, now));
         }
-        // Entries that a ping has followed have left the links. If they still wait, then for a disk.
-        if is_loaded && links.ping.is_none() && links.pinged < last && links.is_overdue(now, &self.config) {
-            links.ping = Some(Ping { bytes, ..self.send_ping(now, 0) });
+        if is_loaded && links.ping.is_none() && links.is_overdue(now, &self.config) {
+            links.ping = Some(Ping { bytes, is_repeated: links.pinged == last, ..self.send_ping(now, 0) });
             (links.pending, links.pinged) = (Some((last, now)), last);
         }
         self.links = Some(links).filter(|links| links.pending.is_some() || links.comparison.is_some());
@@ -143,7 +145,7 @@ impl<C: TypeConfig> Engine<C> {
         let peers: Vec<_> =
             self.log.membership().nodes().keys().copied().filter(|id| *id != self.id).collect();
         peers.into_iter().for_each(|peer| self.send(peer, LinkSignal::Ping { id, bytes }.body()));
-        Ping { id, sent_at: now, bytes, responders: [self.id].into() }
+        Ping { id, sent_at: now, bytes, is_repeated: false, responders: [self.id].into() }
     }
 
     #[cold]

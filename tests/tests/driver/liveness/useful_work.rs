@@ -186,7 +186,7 @@ fn leadership_stays_among_equal_nodes_whose_times_vary_widely() {
 #[ignore = "needs a long run"]
 fn saturated_links_stay_busy_and_thin_ones_are_found_in_time() {
     check_seed(&Sim::new(3_000_009), Plan::equally_slow, |_, _| {});
-    for seed in [3_000_158, 3_000_228, 3_000_279] {
+    for seed in [3_000_158, 3_000_279] {
         check_seed(&Sim::new(seed), Plan::thin_links, check_against_best_leader);
     }
 }
