@@ -153,8 +153,8 @@ pub enum RepairError {
     Stores(#[from] StartError),
     /// The stores to import have log entries or a membership. Nothing changed.
     #[error(
-        "the stores belong to a cluster, and have entries up to {last}: start the node on them; an import needs \
-         an empty log and an empty membership"
+        "the stores belong to a cluster, and have entries up to {last}: if they are intact, start the node on them; \
+         an import needs an empty log and an empty membership"
     )]
     AlreadyInitialized {
         /// Their last entry.

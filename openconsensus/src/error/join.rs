@@ -61,7 +61,8 @@ pub enum JoinError<C: TypeConfig> {
     /// [take it](crate::guide::membership#reusing-a-node-id).
     #[error(
         "the id {id} was used before in this cluster; start the node under an id that was never used. To reuse \
-         the id, remove it first, and start the node with empty stores, on release 0.1.5 or later and not on a host"
+         the id, remove it from the cluster, and start the node with newly created stores; see \"Reusing a node id\" \
+         in the book"
     )]
     IdUsed {
         /// The id.

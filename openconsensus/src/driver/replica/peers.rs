@@ -9,7 +9,7 @@ use crate::driver::round::environment::Environment;
 use crate::driver::round::outbox::Outbox;
 use crate::engine::Engine;
 use crate::error::JoinError;
-use crate::message::Message;
+use crate::message::{Body, Message};
 use crate::network::NetworkError;
 use crate::sync::lock;
 use crate::types::{MembershipAt, TypeConfig};
@@ -41,7 +41,11 @@ impl<C: TypeConfig> Peers<C> {
         let node = self.address(engine, peer).filter(|_| !message.needs_return_route());
         // An unreachable peer may have moved, so send a copy on its inbound route. For example, if node 1 moves while
         // node 3 is down, node 2's vote must reach node 1, or no leader can record the new address.
-        if node.is_some() && self.unreachable.get(&peer).is_some_and(|until| now < *until) {
+        // The handshake with a new member must prove its address, though.
+        if node.is_some()
+            && self.unreachable.get(&peer).is_some_and(|until| now < *until)
+            && (engine.membership().is_member(peer) || !matches!(message.body, Body::IdentityRequest { .. }))
+        {
             outbox.batch(C::host(peer), None).push(message.clone());
         }
         outbox.batch(C::host(peer), node)

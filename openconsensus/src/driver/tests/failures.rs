@@ -193,3 +193,17 @@ fn stopped_leader_reports_follower_role() {
     let metrics = node.raft.metrics().latest();
     assert_eq!((metrics.role, metrics.leader), (RoleName::Follower, None));
 }
+
+/// The leader may still have a route to an earlier node with that id, which would hide a wrong address.
+#[test]
+fn handshake_with_an_unreachable_newcomer_uses_only_its_address() {
+    let node = Node::leader(Config::default());
+    let mut adding = Box::pin(node.raft.add_learner(2, (), None));
+    assert!(node.runtime.run_until(adding.as_mut()).is_none());
+    node.raft.report_unreachable(2);
+    node.runtime.run();
+    node.network.with(|state| state.sent.clear());
+    node.runtime.advance(Duration::from_millis(100));
+    node.runtime.run();
+    node.network.with(|state| assert!(!state.sent.is_empty() && state.without_address.is_empty()));
+}

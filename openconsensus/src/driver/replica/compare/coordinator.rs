@@ -171,7 +171,11 @@ impl<C: TypeConfig> Coordinator<C> {
         if result.diverged().is_empty() {
             tracing::info!(name: "raft.compare", node = %self.id, %result, "compared the replicas");
         } else {
-            tracing::error!(name: "raft.compare", node = %self.id, %result, "the replicas have diverged");
+            tracing::error!(
+                name: "raft.compare", node = %self.id, %result,
+                "the replicas have diverged; keep the data of all. If a new member differs, a state may have had data \
+                 before `initialize`, which only `import_cluster` replicates"
+            );
         }
         self.result = Some(result);
     }
