@@ -50,6 +50,18 @@ pub struct Report {
     /// The number of voters that its autopilot keeps; 0 without autopilot.
     #[prost(uint64, tag = "16")]
     pub voters_target: u64,
+    /// Random for each start, so it tells a node from a copy of it. This field and the next three are unset before 0.1.5.
+    #[prost(uint64, tag = "20")]
+    pub run_id: u64,
+    /// The voters of its latest membership.
+    #[prost(uint64, repeated, tag = "21")]
+    pub voters: ::prost::alloc::vec::Vec<u64>,
+    /// That membership has another address for it.
+    #[prost(bool, tag = "22")]
+    pub has_moved: bool,
+    /// It rejects clients, or has yet to decide.
+    #[prost(bool, tag = "23")]
+    pub is_suspended: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Ancestor {
@@ -79,6 +91,9 @@ pub struct JoinRequest {
     pub zone: ::prost::alloc::string::String,
     #[prost(bool, tag = "6")]
     pub is_witness: bool,
+    /// The caller's address is not among its expected addresses. Unset before 0.1.5.
+    #[prost(bool, tag = "7")]
+    pub is_unlisted: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinResponse {

@@ -16,10 +16,11 @@ use std::path::PathBuf;
 use openconsensus::{
     ClusterId, RepairOptions, TokioRuntime, WitnessReplay, recover_cluster_with, restore_cluster_with,
 };
+use openconsensus_network_grpc::cluster::format_id;
 
 use crate::Store;
 use crate::address::parse_reachable;
-use crate::node::fencing::{NO_ADDRESS, Targets};
+use crate::node::fencing::{NO_ADDRESS, Restored, Targets};
 use crate::node::id_file;
 use crate::process::data_dir::check_outside;
 use crate::process::new_directory::NewDirectory;
@@ -71,10 +72,12 @@ impl Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OldNodes {
-    /// It stops each one that it reaches, and keeps it from restarting.
+    /// It stops each one that it reaches, and keeps it from restarting. But its node does not start while they have a quorum.
     Fence,
     /// It leaves them alone: for a rehearsal on a copy of a live cluster's data.
     Ignore,
+    /// As [`Fence`](Self::Fence), but it also stops a quorum that serves, whose later writes are then lost.
+    ReplaceLive,
 }
 
 /// A cluster with one member, which is ready to start.
@@ -126,14 +129,12 @@ pub async fn restore_with<S: Store>(
     let ancestor = snapshot.meta.membership.membership.cluster();
     let restored = restore_cluster_with(id, address, TokioRuntime, log, state, snapshot, options).await;
     let cluster_id = restored.map_err(Failure::refused)?;
-    if old_nodes == OldNodes::Fence && !ancestor.is_none() {
+    if old_nodes != OldNodes::Ignore && !ancestor.is_none() {
         let mut targets = Targets::load(new.path())?;
         targets.nodes.insert((ancestor, NO_ADDRESS.into()));
         targets.save_in(new.path())?;
     }
-    id_file::write(new.path(), id)?;
-    new.finish()?;
-    Ok(NewCluster { cluster, cluster_id, id })
+    finish(new, old_nodes, NewCluster { cluster, cluster_id, id })
 }
 
 /// Creates a cluster from a copy of `survivor`, whose id its node keeps. It replays the logs of the witnesses that the survey has
@@ -169,7 +170,7 @@ pub async fn recover<S: Store>(
     let recovered = recover_cluster_with(*id, address, TokioRuntime, log, state, options).await;
     let cluster_id = recovered.map_err(Failure::refused)?;
 
-    if old_nodes == OldNodes::Fence {
+    if old_nodes != OldNodes::Ignore {
         // The survivor may itself be fencing an even older cluster.
         let mut targets = Targets::load(dir)?;
         let (_, memberships) = survey::read::<S>(copy::reopen(store, survivor, &new, target)?).await?;
@@ -178,7 +179,14 @@ pub async fn recover<S: Store>(
         }
         targets.save_in(new.path())?;
     }
-    id_file::write(new.path(), *id)?;
-    new.finish()?;
-    Ok(NewCluster { cluster: cluster.clone(), cluster_id, id: *id })
+    finish(new, old_nodes, NewCluster { cluster: cluster.clone(), cluster_id, id: *id })
+}
+
+fn finish(dir: NewDirectory, old_nodes: OldNodes, new: NewCluster) -> Result<NewCluster> {
+    if old_nodes != OldNodes::ReplaceLive {
+        Restored { cluster_id: format_id(new.cluster_id), checked: String::new() }.save_in(dir.path())?;
+    }
+    id_file::write(dir.path(), new.id)?;
+    dir.finish()?;
+    Ok(new)
 }

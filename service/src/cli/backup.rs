@@ -6,13 +6,13 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::ClientArgs;
-use super::new_cluster::{TermArgs, print_next_steps, to_json, with_progress};
+use super::new_cluster::{FenceArgs, TermArgs, print_next_steps, to_json, with_progress};
 use super::values::trimmed;
 use crate::address::{parse_address, parse_reachable};
 use crate::client::ClientError;
 use crate::process::outcome::{Exit, Failure, Result, say};
 use crate::process::progress::Progress;
-use crate::repair::{self, BackupFile, BackupInfo, OldNodes};
+use crate::repair::{self, BackupFile, BackupInfo};
 use crate::{Profile, Program, Store};
 
 /// `backup`.
@@ -42,7 +42,7 @@ pub struct RestoreArgs {
     /// A file from `backup`
     file: PathBuf,
     /// Only verify and describe the file
-    #[arg(long, conflicts_with_all = ["id", "address", "data_dir"])]
+    #[arg(long, conflicts_with_all = ["id", "address", "data_dir", "no_fence", "replace_live"])]
     check: bool,
     /// The id of the first node of the new cluster; by default a random one
     #[arg(long)]
@@ -53,9 +53,8 @@ pub struct RestoreArgs {
     /// Its new data directory
     #[arg(long, value_name = "DIR", required_unless_present = "check")]
     data_dir: Option<PathBuf>,
-    /// Do not stop the nodes of the backup's cluster that the new cluster finds at the addresses of its --peers
-    #[arg(long, conflicts_with = "check")]
-    no_fence: bool,
+    #[command(flatten)]
+    fence: FenceArgs,
     #[command(flatten)]
     term: TermArgs,
     /// Print JSON
@@ -102,7 +101,7 @@ pub async fn backup<P: Program, S: Store>(args: BackupArgs<P>) -> Result<Exit> {
 ///
 /// The backup is invalid, or the data directory is not empty. Nothing is created.
 pub async fn restore<S: Store>(args: RestoreArgs, program: &Profile, store: &S) -> Result<Exit> {
-    let RestoreArgs { file, id, address, data_dir, no_fence, term, json, .. } = args;
+    let RestoreArgs { file, id, address, data_dir, fence, term, json, .. } = args;
     let backup =
         Progress::during("verifying the backup", async |_| BackupFile::<S>::open(&file, program)).await?;
     let (Some(address), Some(data_dir)) = (address, data_dir) else {
@@ -114,22 +113,17 @@ pub async fn restore<S: Store>(args: RestoreArgs, program: &Profile, store: &S) 
         return Ok(Exit::Done);
     };
     let target = term.target(data_dir, address);
-    let old_nodes = if no_fence { OldNodes::Ignore } else { OldNodes::Fence };
     let restored = Progress::during("creating the store", async |progress| {
-        repair::restore_with(store, &backup, id, old_nodes, &with_progress(&target, progress)).await
+        repair::restore_with(store, &backup, id, fence.old_nodes(), &with_progress(&target, progress)).await
     });
     let new = restored.await?;
     if json {
         let mut output = to_json(&new, &target);
         output["backup"] = info_json(&file, backup.info());
-        output["fencing"] = (!no_fence).into();
+        output["fencing"] = (!fence.no_fence).into();
         say!("{output}")?;
     } else {
-        if !no_fence {
-            say!(
-                "Once started, the new cluster stops the backup's cluster at the addresses in its --peers. For a rehearsal, pass --no-fence."
-            )?;
-        }
+        fence.warning().map_or(Ok(()), |warning| say!("{warning}"))?;
         print_next_steps(program, &new, &target)?;
     }
     Ok(Exit::Done)

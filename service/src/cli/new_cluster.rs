@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::Profile;
 use crate::process::outcome::{Result, say};
 use crate::process::progress::Progress;
-use crate::repair::{NewCluster, Target};
+use crate::repair::{NewCluster, OldNodes, Target};
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct TermArgs {
@@ -22,6 +22,36 @@ impl TermArgs {
     pub(super) fn target(&self, data_dir: PathBuf, address: String) -> Target {
         let target = Target::new(data_dir, address);
         Target { options: target.options.after_term(self.after_term.unwrap_or(0)), ..target }
+    }
+}
+
+#[derive(Clone, Debug, Args)]
+pub(super) struct FenceArgs {
+    /// Do not stop the old cluster's nodes. Use this for a rehearsal on a copy of a live cluster's data
+    #[arg(long)]
+    pub(super) no_fence: bool,
+    /// Stop the old cluster even if it still serves, and lose the writes that only it has. Without this flag, the new node does
+    /// not start beside a cluster that has a quorum
+    #[arg(long, conflicts_with = "no_fence")]
+    replace_live: bool,
+}
+
+impl FenceArgs {
+    pub(super) fn old_nodes(&self) -> OldNodes {
+        match (self.no_fence, self.replace_live) {
+            (true, _) => OldNodes::Ignore,
+            (false, true) => OldNodes::ReplaceLive,
+            (false, false) => OldNodes::Fence,
+        }
+    }
+
+    pub(super) fn warning(&self) -> Option<&'static str> {
+        (!self.no_fence).then_some(if self.replace_live {
+            "Once started, the new cluster stops every old node that it reaches, even if the old cluster is serving."
+        } else {
+            "The new cluster starts only if the old one has no quorum, and then stops every old node that it reaches. For a \
+             rehearsal, pass --no-fence."
+        })
     }
 }
 

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::new_cluster::{TermArgs, print_next_steps, to_json, with_progress};
+use super::new_cluster::{FenceArgs, TermArgs, print_next_steps, to_json, with_progress};
 use super::values::trimmed;
 use crate::address::parse_reachable;
 use crate::node::fencing;
 use crate::process::outcome::{Exit, Failure, Result, say};
 use crate::process::progress::Progress;
-use crate::repair::{self, Choice, Inspection, OldNodes, Survey, Survivor};
+use crate::repair::{self, Choice, Inspection, Survey, Survivor};
 use crate::{NodeTypes, Profile, Store};
 
 /// `recover`.
@@ -30,9 +30,8 @@ pub struct RecoverArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Do not stop the old cluster's nodes. Use this for a rehearsal on a copy of a live cluster's data
-    #[arg(long)]
-    no_fence: bool,
+    #[command(flatten)]
+    fence: FenceArgs,
     #[command(flatten)]
     term: TermArgs,
     /// Print the result as JSON, and all other text on standard error
@@ -69,9 +68,8 @@ pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) 
     let Choice { survivor, last, beyond_gap, complete_upto, .. } = choice;
     let fenced = args.warn_of_successors()?;
     args.confirm(&survivor.dir)?;
-    let old_nodes = if args.no_fence { OldNodes::Ignore } else { OldNodes::Fence };
     let recovered = Progress::during("recovering", async |progress| {
-        repair::recover(store, survivor, old_nodes, &with_progress(&target, progress)).await
+        repair::recover(store, survivor, args.fence.old_nodes(), &with_progress(&target, progress)).await
     });
     let new = recovered.await?;
     if args.json {
@@ -82,7 +80,7 @@ pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) 
         output["replayed"] = survivor.replays.iter().map(|(dir, _)| dir.to_string_lossy()).collect();
         output["beyond_gap"] = beyond_gap.map(survivor_json).into();
         output["fenced"] = fenced.into();
-        output["fencing"] = (!args.no_fence).into();
+        output["fencing"] = (!args.fence.no_fence).into();
         output["survivors"] = survey.inspections().iter().map(inspection_json).collect();
         say!("{output}")?;
     } else {
@@ -116,11 +114,7 @@ impl RecoverArgs {
     }
 
     fn confirm(&self, source: &Path) -> Result<()> {
-        if !self.no_fence {
-            self.print(
-                "Once started, the new cluster stops every old node that it reaches. For a rehearsal, pass --no-fence.",
-            )?;
-        }
+        self.fence.warning().map_or(Ok(()), |warning| self.print(warning))?;
         if self.yes {
             return Ok(());
         }

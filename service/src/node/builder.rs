@@ -229,7 +229,8 @@ impl<P: Service> NodeBuilder<P> {
     ///
     /// # Errors
     ///
-    /// A setting is invalid, a port is in use, or the data directory is foreign, corrupt, locked or fenced.
+    /// A setting is invalid, a port is in use, or the data directory is foreign, corrupt, locked or fenced. Or it was
+    /// restored or recovered, and another cluster serves where the new one would take its place.
     pub async fn start(&self) -> Result<Node<P>> {
         start::start(self).await
     }

@@ -3,6 +3,7 @@
 mod calls;
 mod facts;
 mod ready;
+mod restored;
 mod rivals;
 mod rules;
 mod server;
@@ -32,12 +33,14 @@ use self::proto::{Ancestor, Report};
 use self::rules::{Bootstrap, Members};
 use super::fencing::Targets;
 use super::gate::Gate;
-use super::plan::{Origin, Plan};
+use super::id_file;
+use super::plan::Plan;
 use crate::NodeTypes;
 use crate::grpc::raw::RawServer;
 use crate::server::AnyRaft;
 use crate::store::Untyped;
 
+pub(super) use restored::check_restored;
 pub(super) use task::Task;
 
 /// The schema as an encoded `FileDescriptorSet`.
@@ -102,11 +105,7 @@ impl Discovery {
         abandoned: Vec<String>,
         is_new: bool,
     ) -> Self {
-        let mut peers = match &plan.origin {
-            Origin::Peers(peers) => peers.clone(),
-            Origin::First(_) | Origin::Joins | Origin::Restarts => Vec::new(),
-        };
-        peers.sort();
+        let peers = plan.peers();
         let gate = Gate::undecided();
         if peers.is_empty() {
             gate.set(None);
@@ -120,6 +119,7 @@ impl Discovery {
             abandoned,
             forbids_bootstrap: plan.forbids_bootstrap,
             voters_target: plan.voters_target,
+            run_id: id_file::generate(),
             ..Report::default()
         };
         Self {
@@ -172,9 +172,7 @@ impl Discovery {
     async fn report_with_ancestors(&self) -> Report {
         let dir = self.data_dir.clone();
         let targets = tokio::task::spawn_blocking(move || Targets::load(&dir)).await;
-        let targets = targets.ok().and_then(Result::ok).into_iter().flat_map(|targets| targets.nodes);
-        let ancestors =
-            targets.map(|(id, address)| Ancestor { cluster_id: format_id(id), address }).collect();
+        let ancestors = targets.ok().and_then(Result::ok).as_ref().map(ancestors).unwrap_or_default();
         Report { ancestors, ..self.report(&self.raft.latest_metrics()) }
     }
 
@@ -188,6 +186,9 @@ impl Discovery {
             is_bootstrapping: bootstrap(metrics).is_some(),
             is_leader: metrics.role == RoleName::Leader,
             leader: metrics.leader.and_then(|id| membership.node(id)).cloned(),
+            voters: membership.voters().iter().copied().collect(),
+            has_moved: membership.node(metrics.id).is_some_and(|known| *known != self.constant.address),
+            is_suspended: self.gate.check().is_err(),
             ..self.constant.clone()
         }
     }
@@ -251,6 +252,11 @@ fn bootstrap(metrics: &RaftMetrics<Untyped>) -> Option<Bootstrap> {
     let founder = membership.node(*founders.first()?)?.clone();
     // An outsider may be replaying the first entries of a cluster that has long finished its bootstrap.
     (metrics.standing != Standing::Outsider).then_some(Bootstrap { stores, founder, is_joint })
+}
+
+fn ancestors(targets: &Targets) -> Vec<Ancestor> {
+    let ancestor = |(id, at): &(_, String)| Ancestor { cluster_id: format_id(*id), address: at.clone() };
+    targets.nodes.iter().map(ancestor).collect()
 }
 
 fn format_store(id: StoreId) -> String {

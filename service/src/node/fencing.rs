@@ -26,6 +26,8 @@ pub(crate) const TARGETS: &str = "fence-targets";
 pub(crate) const NO_ADDRESS: &str = "restored.invalid:1";
 /// In a fenced node's data directory: the successor's cluster id.
 pub(crate) const MARKER: &str = "fenced";
+/// In the directory that a restore or recovery has created, unless it was told to replace a live cluster: a [`Restored`].
+pub(crate) const RESTORED: &str = "fence-check";
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,6 +65,27 @@ impl Targets {
     }
 }
 
+/// The record of a node that must not start beside a serving cluster. Its file has a line for each field.
+pub(crate) struct Restored {
+    /// The id of the new cluster.
+    pub(crate) cluster_id: String,
+    /// The node's own and expected addresses when it last found no serving cluster. Empty before its first start.
+    pub(crate) checked: String,
+}
+
+impl Restored {
+    pub(super) fn load(data_dir: &Path) -> Result<Option<Self>> {
+        Ok(read(&data_dir.join(RESTORED))?.map(|text| {
+            let (cluster_id, checked) = text.split_once('\n').unwrap_or((&text, ""));
+            Self { cluster_id: cluster_id.trim().into(), checked: checked.trim().into() }
+        }))
+    }
+
+    pub(crate) fn save_in(&self, data_dir: &Path) -> io::Result<()> {
+        write(&data_dir.join(RESTORED), &format!("{}\n{}\n", self.cluster_id, self.checked))
+    }
+}
+
 /// Fences `targets`, and those of the other members, until the operator deletes the file. Never resolves.
 ///
 /// An ancestor's node may also return at an expected address. A node that is not in its own list fences none of those: it may be a
@@ -74,10 +97,8 @@ pub(super) fn run(
     address: &str,
     plan: &Plan,
 ) -> impl Future<Output = Infallible> + use<> {
-    let expected = match &plan.origin {
-        Origin::Peers(peers) if peers.iter().any(|peer| peer == address) => peers.clone(),
-        Origin::Peers(_) | Origin::First(_) | Origin::Joins | Origin::Restarts => Vec::new(),
-    };
+    let expected =
+        Some(plan.peers()).filter(|peers| peers.iter().any(|peer| peer == address)).unwrap_or_default();
     let fencer = Fencer {
         expected,
         own: address.to_owned(),
@@ -185,8 +206,8 @@ pub(super) fn mark_fenced(data_dir: &Path, successor: &str) -> Failure {
 fn fenced(marker: &Path, successor: &str) -> Failure {
     Failure::refused(format!(
         "this node is fenced: its cluster was restored or recovered as cluster {successor}. Keep its data, which may have writes \
-         that the other lacks. To join that cluster, start with a new, empty directory. To return to this one, stop all nodes of the \
-         other, move their directories aside, and delete {}",
+         that the other lacks. To return to this cluster, stop all nodes of the other, move their directories aside, and delete {}. \
+         Only if the other is meant to replace it, join that one with a new, empty directory",
         marker.display()
     ))
 }

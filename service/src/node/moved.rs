@@ -6,37 +6,24 @@ use openconsensus::{RaftMetrics, RoleName};
 
 use super::plan::Plan;
 use crate::client::{Admin, ClientOptions, Connection};
-use crate::process::outcome::{Failure, Result};
 use crate::server::AnyRaft;
 use crate::store::Untyped;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Fails if the same node responds at that address: two processes with one id could vote twice, and lose writes. The original may
-/// start later.
-///
-/// If the node does not respond there, it gives up leadership. The other members would send all clients to that address, including
-/// the operator who wants to correct it.
-pub(super) fn watch(raft: AnyRaft, address: String, plan: &Plan) -> impl Future<Output = Result<()>> + use<> {
+/// Gives up leadership, unless that address is another name of this node. The other members would send all clients there,
+/// including the operator who wants to correct it.
+pub(super) fn watch(raft: AnyRaft, address: String, plan: &Plan) -> impl Future<Output = ()> + use<> {
     let options = ClientOptions { tls: plan.tls.clone(), ..ClientOptions::default() };
     let admin = Admin::from(Connection::new(plan.profile, Vec::new(), options));
-    let dir = plan.data_dir.display().to_string();
     async move {
         loop {
             let metrics = raft.latest_metrics();
-            let id = metrics.id;
-            let known = metrics.membership.membership.node(id);
-            let Some(known) = known.filter(|known| **known != address) else { return Ok(()) };
-            match advertised(&admin, &metrics, id).await {
-                // It is this node, under another name.
-                Some(found) if found == address => {}
-                Some(_) => {
-                    return Err(Failure::refused(format!(
-                        "node {id} is running at {known}, and {dir} is a copy of its directory: start this node on its own \
-                         directory, or on an empty one"
-                    )));
-                }
-                None => hand_over(&raft, &admin).await,
+            if metrics.membership.membership.node(metrics.id).is_none_or(|known| *known == address) {
+                return;
+            }
+            if advertised(&admin, &metrics, metrics.id).await.as_ref() != Some(&address) {
+                hand_over(&raft, &admin).await;
             }
             tokio::time::sleep(INTERVAL).await;
         }

@@ -1,5 +1,6 @@
 //! The settings of a node, and the checks that need no change to its files.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ pub(crate) const FIRST_START: &str = "first-start";
 const FIRST_FILES: &[&str] = &[
     "state.redb.new",
     fencing::TARGETS,
+    fencing::RESTORED,
     "reserve",
     "snapshots",
     "log",
@@ -116,6 +118,12 @@ impl Plan {
             zone: None,
             compresses: false,
         }
+    }
+
+    /// The expected addresses, sorted.
+    pub(super) fn peers(&self) -> Vec<String> {
+        let Origin::Peers(peers) = &self.origin else { return Vec::new() };
+        BTreeSet::from_iter(peers).into_iter().cloned().collect()
     }
 
     /// The TLS settings towards peers. A certificate cannot name a generated id, and with expected addresses any peer may have one.

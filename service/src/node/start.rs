@@ -37,25 +37,25 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let limits = Limits::new(plan)?;
     fencing::check_not_fenced(&plan.data_dir)?;
     let targets = fencing::Targets::load(&plan.data_dir)?;
+    let checked = discovery::check_restored(plan, advertise.as_deref(), &targets).await?;
     // The ports come first, so that a second start of the same node does not touch its files.
     let ports = Ports::bind(plan, |path| access::is_exempt_from_limit(&P::PROFILE, path)).await?;
     let (metrics, dashboard) = bind_pages(plan).await?;
     let address = advertise.unwrap_or_else(|| ports.address().to_owned());
 
     let ((stores, reader), reserve, id, is_new) = stores::open(builder.store.clone(), plan).await?;
+    checked.map_or(Ok(()), |restored| restored.save_in(&plan.data_dir))?;
     lease_promise::keep(&plan.data_dir, &plan.config).await?;
     let abandoned = retired::abandoned(&plan.data_dir)?;
     let transport = limits.transport(&plan.cluster);
     let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;
     let lost_files = stores.watch();
     let raft = stores.start(id, plan, network.clone()).await.map_err(start_failure)?;
-
     let network = ports::skip_replaced_peers(network, plan, raft.metrics());
     let untyped: AnyRaft = Arc::new(raft.clone());
     let discovery =
         Discovery::new(untyped.clone(), Box::new(network.clone()), plan, address.clone(), abandoned, is_new);
     let discovery = Arc::new(discovery);
-
     let info = node_info(plan, address, reserve);
     let (gate, status) = (discovery.gate().clone(), Box::new(network.clone()));
     let calls = AdminCalls::new(P::PROFILE, untyped.clone(), status, info.clone(), builder.settings());
@@ -176,9 +176,9 @@ fn fence_service(guard: &ClusterGuard, plan: &Plan, tasks: &mut Tasks) -> Servic
 /// Returns the flag with which discovery requests a restart.
 fn spawn_discovery(plan: &Plan, discovery: &Arc<Discovery>, tasks: &mut Tasks) -> Arc<AtomicBool> {
     let must_restart = Arc::<AtomicBool>::default();
+    tasks.spawn(discovery.clone().watch_rivals());
     if discovery.is_enabled() {
         tasks.spawn(discovery::Task::new(discovery.clone(), plan, must_restart.clone()).run());
-        tasks.spawn(discovery.clone().watch_rivals());
         tasks.spawn(discovery.clone().await_leader().map(Ok));
     }
     must_restart
@@ -196,7 +196,7 @@ fn spawn_tasks(
     tasks.spawn(
         fencing::run(targets, guard, discovery.clone(), &info.address, plan).map(|never| match never {}),
     );
-    tasks.spawn(moved::watch(raft.clone(), info.address.clone(), plan));
+    tasks.spawn(moved::watch(raft.clone(), info.address.clone(), plan).map(Ok));
     if let Some(name) = &plan.zone {
         let (recorded, discovery) = (zone::record(raft.clone(), name.clone(), plan), discovery.clone());
         tasks.spawn(recorded.map(move |()| discovery.on_zone_recorded()).map(Ok));

@@ -142,6 +142,7 @@ async fn scales_from_three_to_five_to_three_to_five() {
 #[ignore = "needs some seconds"]
 async fn demoted_node_stays_a_learner_also_after_a_lost_volume() {
     let mut pods = Pods::new(4);
+    pods.expected = 4;
     pods.start(0..4).await;
     pods.await_voters().await;
     let id = pods.node(3).id();

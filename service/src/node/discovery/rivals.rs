@@ -1,7 +1,8 @@
-//! Decides which of several clusters at the expected addresses serves clients. `openconsensus/guide/discovery.md` gives the reasons.
+//! Decides which of several clusters, or copies of one node, serves clients. `openconsensus/guide/discovery.md` gives the reasons.
 //!
 //! The models in `tests/it/discovery` compile this file too, so it imports only its siblings.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::proto::Report;
@@ -25,11 +26,19 @@ pub(super) struct Rivals(BTreeMap<String, String>);
 impl Rivals {
     /// Records a round of `probes`, and decides for the node `own`. `is_majority` is the result of [`quorums_are_majorities`].
     pub(super) fn judge(&mut self, own: &Report, is_majority: bool, probes: &Probes) -> Verdict {
+        if own.is_suspended
+            && let Some((address, _)) = rules::responses(probes).find(|(_, other)| is_twin(own, other))
+        {
+            return Verdict::Suspend(format!(
+                "this node serves no clients until its copy at {address} has stopped"
+            ));
+        }
         if !is_member(own) {
             return Verdict::Serve;
         }
         let (mut occupied, mut ancestor) = (usize::from(own.peers.contains(&own.address)), None);
-        for (address, probe) in probes.iter().filter(|(address, _)| **address != own.address) {
+        for (address, probe) in probes.iter().filter(|(at, _)| **at != own.address && own.peers.contains(at))
+        {
             let Probe::Up(other) = probe else { continue };
             self.0.remove(address);
             // A stale name can lead to any node.
@@ -54,11 +63,6 @@ impl Rivals {
         }
         let is_minority = !is_majority && 2 * occupied <= own.peers.len();
         match self.0.first_key_value().filter(|_| is_minority) {
-            Some((address, cluster)) if !own.peers.contains(&own.address) => Verdict::Suspend(format!(
-                "this node serves no clients: its --peers lacks its own address, and has {address}, which is in another \
-                 cluster, {cluster}. Correct --peers. For a rehearsal, list none of the live nodes: adding a restored or recovered \
-                 node to their list would stop them"
-            )),
             Some((address, cluster)) => Verdict::Suspend(format!(
                 "this node serves no clients: its cluster {} lacks a majority of the addresses in --peers, and {address} is \
                  in cluster {cluster}. Either may have writes that the other lacks, so back up both. Then choose one, and restart \
@@ -68,6 +72,79 @@ impl Rivals {
             None => Verdict::Serve,
         }
     }
+}
+
+/// Fails if `probes` show that the node `own` runs on a copy of a directory, and must exit.
+pub(super) fn check_copies(own: &Report, probes: &Probes) -> Result<(), String> {
+    for (address, other) in rules::responses(probes) {
+        if is_twin(own, other) && yields(own, other) {
+            return Err(format!(
+                "node {} is running at {address}, and --data-dir is a copy of its directory: start this node on its own \
+                 directory, or on an empty one. Keep the copy if it has served clients",
+                own.id
+            ));
+        }
+        let is_led_by_other = other.is_leader && other.cluster_id == own.cluster_id && other.id != own.id;
+        // The first round may fall into an election. That leader's calls then reach only a node that has not moved.
+        if is_led_by_other && (own.is_suspended || own.has_moved) && own.voters == [own.id] {
+            return Err(format!(
+                "this node's directory names it as the only voter, but {address} leads its cluster, so one of the two is an \
+                 old copy: keep this directory, and start this node on its current one, or on an empty one"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Whether `other` is another process with the identity of `own`. A member's store id changes when it loses data.
+fn is_twin(own: &Report, other: &Report) -> bool {
+    let are_members = is_member(own) && is_member(other);
+    let is_same =
+        if are_members { other.cluster_id == own.cluster_id } else { other.store_id == own.store_id };
+    is_same && other.id == own.id && other.run_id != own.run_id
+}
+
+/// Whether `own` must make way for `twin`. Of two nodes that both see the other, at least one does.
+fn yields(own: &Report, twin: &Report) -> bool {
+    // Only among sole voters does no quorum say where the node belongs.
+    let are_sole_voters = own.voters == [own.id] && twin.voters == [own.id];
+    let rank = |node: &Report, is_reachable: bool| {
+        let serves = rules::has_leader(node) && !node.is_suspended;
+        let (is_quorum, is_home) =
+            (serves && are_sole_voters, is_reachable && is_member(node) && !node.has_moved);
+        // Two quorums tie, because the twin may not be probing this node.
+        (is_quorum, is_home, serves, (!is_quorum).then(|| Reverse(node.address.clone())))
+    };
+    rank(own, own.address != twin.address) <= rank(twin, true)
+}
+
+/// How a restored or recovered node knows that another cluster may be serving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Evidence {
+    /// One of its members runs, and may be in an election with others at unknown addresses.
+    Member,
+    /// One of its nodes knows a leader, which may have failed a moment ago.
+    Leader,
+    /// A majority of its voters responds, so it has a leader or will elect one.
+    Quorum,
+}
+
+/// The strongest evidence that another cluster than that of `own` serves at an expected address, or an ancestor at any. It comes
+/// with the address and the report that give it.
+pub(super) fn find_serving<'a>(own: &Report, probes: &'a Probes) -> Option<(Evidence, &'a str, &'a Report)> {
+    let counts = |at: &str, node: &Report| {
+        node.cluster_id != own.cluster_id && own.peers.iter().any(|peer| peer == at)
+            || own.ancestors.iter().any(|old| old.cluster_id == node.cluster_id)
+    };
+    let members = || rules::responses(probes).filter(|(at, node)| is_member(node) && counts(at, node));
+    let found = members().map(|(address, node)| {
+        let responds =
+            |id: &&u64| members().any(|(_, other)| other.id == **id && other.cluster_id == node.cluster_id);
+        let has_quorum = node.voters.len() < 2 * node.voters.iter().filter(responds).count();
+        let weaker = if node.leader.is_some() { Evidence::Leader } else { Evidence::Member };
+        (if has_quorum { Evidence::Quorum } else { weaker }, address, node)
+    });
+    found.max_by_key(|(evidence, ..)| *evidence)
 }
 
 /// Whether every quorum of `members` has a majority of the `expected` addresses. Such a cluster has no rival while it has a leader.

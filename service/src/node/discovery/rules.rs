@@ -68,7 +68,7 @@ pub(super) fn decide(own: &Report, bootstrap: Option<&Bootstrap>, probes: &Probe
     }
 }
 
-fn responses(probes: &Probes) -> impl Iterator<Item = (&str, &Report)> {
+pub(super) fn responses(probes: &Probes) -> impl Iterator<Item = (&str, &Report)> {
     probes.iter().filter_map(|(address, probe)| match probe {
         Probe::Up(report) => Some((address.as_str(), report)),
         Probe::Down(_) | Probe::Silent(_) | Probe::Rejected(_) => None,
@@ -133,11 +133,13 @@ fn find_misconfiguration(own: &Report, reports: &BTreeMap<&str, &Report>) -> Opt
                 "the lists of --peers differ: this node has {list}, and {address} has {theirs}"
             ));
         }
-        if let Some((other, _)) = reports
+        if let Some((other, twin)) = reports
             .iter()
             .find(|(other, twin)| *other != address && twin.id == report.id && **other == twin.address)
         {
-            return Some(format!("{address} and {other} both have the id {}: omit --id", report.id));
+            let is_copy = twin.store_id == report.store_id;
+            let remedy = if is_copy { "replace the copied directory with an empty one" } else { "omit --id" };
+            return Some(format!("{address} and {other} both have the id {}: {remedy}", report.id));
         }
     }
     (!own.peers.contains(&own.address)).then(|| {
@@ -274,7 +276,8 @@ pub(super) enum Admission {
     Reject(String),
 }
 
-/// Admits `joiner`, which is a member or has never been one. With `promote`, a node that replaces no member becomes a voter.
+/// Admits `joiner`, which is a member or has never been one. With `promote`, a node that replaces no member becomes a voter, if
+/// its own list has its address: that is the operator's request for one.
 pub(super) fn admit(members: &Members, joiner: &JoinRequest, promote: bool) -> Admission {
     let id = joiner.id;
     let Members { nodes, voters, goal, retiring, active, .. } = members;
@@ -298,7 +301,7 @@ pub(super) fn admit(members: &Members, joiner: &JoinRequest, promote: bool) -> A
     if let Some(problem) = replaced.iter().find_map(check) {
         return Admission::Reject(problem);
     }
-    if replaced.is_empty() && !promote {
+    if replaced.is_empty() && (!promote || joiner.is_unlisted) {
         return Admission::AddLearner;
     }
     // The leader promotes all of a goal at once, and a change by an operator cancels it. So new voters join one at a time.

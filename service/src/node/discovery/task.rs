@@ -56,12 +56,10 @@ impl Task {
     pub(in crate::node) async fn run(mut self) -> Result<()> {
         let Report { address, peers, .. } = &self.node.constant;
         if !peers.contains(address) {
-            let danger = if self.node.report_with_ancestors().await.ancestors.is_empty() {
-                ""
-            } else {
-                ". Its cluster was restored or recovered, so adding it to the list would stop the old cluster's nodes there"
-            };
-            tracing::warn!("this node's address {address} is not in --peers {}{danger}", peers.join(","));
+            tracing::warn!(
+                "this node's address {address} is not in --peers {}, so it joins only as a learner, unless it replaces a voter",
+                peers.join(",")
+            );
         }
         let mut would_abandon = false;
         while !self.is_settled().await {
@@ -135,12 +133,11 @@ impl Task {
 
     /// Returns why this node's stores can never take part again, if they cannot.
     async fn join(&mut self, leader: &str, own: Report) -> Option<Reason> {
+        let is_unlisted = !own.peers.contains(&own.address);
         let Report { id, address, store_id, cluster_id, .. } = own;
         let (zone, is_witness) = (self.zone.clone(), self.node.raft.is_witness());
-        let response = self
-            .caller
-            .join(leader, JoinRequest { id, address, store_id, cluster_id, zone, is_witness })
-            .await;
+        let request = JoinRequest { id, address, store_id, cluster_id, zone, is_witness, is_unlisted };
+        let response = self.caller.join(leader, request).await;
         if response.as_ref().is_ok_and(|response| response.replaces_member) {
             self.node.may_be_misplaced.store(false, Ordering::Relaxed);
         }

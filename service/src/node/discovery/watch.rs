@@ -1,30 +1,37 @@
-//! The tasks that watch for other clusters, and that learn the ancestors of the node's own.
+//! The tasks that watch for other clusters and for copies of the node, and that learn the ancestors of the node's own.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use openconsensus_network_grpc::cluster::{format_id, parse_id};
 
-use super::rivals::{Rivals, Verdict, quorums_are_majorities};
-use super::rules::Probe;
+use super::rivals::{Rivals, Verdict, check_copies, quorums_are_majorities};
+use super::rules::{Probe, Probes};
 use super::{Discovery, members};
 use crate::node::fencing::{self, Targets};
 use crate::node::readiness::is_current;
-use crate::process::outcome::Result;
+use crate::process::outcome::{Failure, Result};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 impl Discovery {
-    /// Opens and closes the gate. Fails when a cluster responds that was restored or recovered from this one.
+    /// Opens and closes the gate. Fails when the node must yield to a copy of itself, or to a cluster that was restored or
+    /// recovered from its own.
     ///
-    /// After the first round, a cluster whose voters are the expected addresses needs no probes.
+    /// After the first round, a cluster whose voters are the expected addresses needs no probes. A node that has moved keeps
+    /// probing its former address, because the original may start later.
     pub(in crate::node) async fn watch_rivals(self: Arc<Self>) -> Result<()> {
-        let mut rivals = Rivals::default();
-        let is_majority =
-            || quorums_are_majorities(&members(&self.raft.latest_metrics()), &self.constant.peers);
+        let (mut rivals, peers) = (Rivals::default(), &self.constant.peers);
+        let is_majority = || quorums_are_majorities(&members(&self.raft.latest_metrics()), peers);
         loop {
-            if self.gate.check().is_err() || !is_majority() {
-                let probes = self.caller.fork().probe_all(&self.others()).await;
+            let known = self.raft.latest_metrics().membership.membership.node(self.constant.id).cloned();
+            let former = known.filter(|known| *known != self.constant.address);
+            if former.is_none() && peers.is_empty() {
+                return Ok(());
+            }
+            if former.is_some() || self.gate.check().is_err() || !is_majority() {
+                let probes = self.probe_for_copies(peers.iter().cloned().chain(former).collect()).await?;
                 let own = self.report_with_ancestors().await;
                 match rivals.judge(&own, is_majority(), &probes) {
                     Verdict::Serve if self.gate.set(None).is_some() => {
@@ -45,6 +52,18 @@ impl Discovery {
             }
             tokio::time::sleep(INTERVAL).await;
         }
+    }
+
+    /// Checks each response at once: while it waits for a silent address, a copy could vote a second time.
+    async fn probe_for_copies(&self, addresses: Vec<String>) -> Result<Probes> {
+        let caller = &self.caller.fork();
+        let probes = addresses.into_iter().map(|address| async move {
+            let probe = caller.probe_all(&[address]).await;
+            check_copies(&self.report(&self.raft.latest_metrics()), &probe).map(|()| probe)
+        });
+        let probes =
+            try_join_all(probes).await.inspect_err(|reason| drop(self.gate.set(Some(reason.clone()))));
+        Ok(probes.map_err(Failure::refused)?.into_iter().flatten().collect())
     }
 
     /// Adds the targets of the other members to `targets`, so that fencing outlasts the node that was restored or recovered.

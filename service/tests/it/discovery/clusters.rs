@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openconsensus_harness::poll;
 use openconsensus_service::client::status::cluster_status;
-use openconsensus_service::{Admin, Client, ClientOptions, Exit};
+use openconsensus_service::{Admin, Client, ClientOptions, Exit, NodeBuilder};
 
 use super::pods::Pods;
 use crate::common::{Counters, INTERVAL, TIMEOUT, add, options};
@@ -28,10 +28,18 @@ async fn backed_up(count: usize) -> Pods {
 }
 
 async fn restore(pods: &Pods, pod: usize, address: usize) {
+    restore_with(pods, pod, address, &[]).await;
+}
+
+async fn restore_with(pods: &Pods, pod: usize, address: usize, flags: &[&str]) {
     let (backup, dir) = (pods.dir(BACKUP), pods.dir(pod));
-    run(&["restore", text(&backup), "--address", &pods.addresses[address], "--data-dir", text(&dir)])
-        .await
-        .unwrap();
+    let line = ["restore", text(&backup), "--address", &pods.addresses[address], "--data-dir", text(&dir)];
+    run(&[&line, flags].concat()).await.unwrap();
+}
+
+async fn assert_does_not_start(node: NodeBuilder<Counters>) {
+    let error = node.start().await.unwrap_err();
+    assert!(error.exit == Exit::Refused && error.text.contains("is serving at"), "{error}");
 }
 
 /// Stops the nodes, and exchanges their directories with those that are set aside.
@@ -67,8 +75,9 @@ async fn assert_rejects_clients(pods: &Pods, pod: usize) {
 async fn restore_on_every_node_serves_nothing_until_one_cluster_is_left() {
     let mut pods = backed_up(3).await;
     swap_volumes(&mut pods, 0..3).await;
+    // With the flag, each starts unchecked, as nodes do that start at the same moment.
     for pod in 0..3 {
-        restore(&pods, pod, pod).await;
+        restore_with(&pods, pod, pod, &["--replace-live"]).await;
     }
     pods.start([0]).await;
     let (early, zero) = (client(&pods, 0), add("n", 0));
@@ -144,16 +153,92 @@ async fn rehearsal_with_the_list_of_the_live_cluster_fences_nothing() {
     let mut pods = backed_up(4).await;
     // Even its --address is that of a live node.
     restore(&pods, 3, 0).await;
+    assert_does_not_start(pods.builder(3)).await;
+
+    pods.stop(0..3).await;
     pods.start([3]).await;
-    pods.await_text(3, "/readyz", "to their list would stop them").await;
-    await_warning("adding it to the list would stop the old cluster").await;
+    pods.await_status(3, "/health", 200).await;
+    pods.start(0..3).await;
     assert_rejects_clients(&pods, 3).await;
-    pods.await_text(3, "/readyz", "Correct --peers").await;
     // Fencing makes an attempt each second.
     tokio::time::sleep(Duration::from_millis(2500)).await; // paces
     pods.stop([3]).await;
     assert_eq!(pods.add("n", 1).await, 8);
+
+    // It has served, but not with this list.
+    assert_does_not_start(pods.builder(3).peers(&pods.addresses)).await;
     pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn restore_on_one_node_stops_the_quorum_only_with_the_flag() {
+    let mut pods = backed_up(3).await;
+    assert_eq!(pods.add("n", 1).await, 8);
+    for flags in [&[][..], &["--no-fence"]] {
+        pods.wipe(2).await;
+        restore_with(&pods, 2, 2, flags).await;
+        for _ in 0..2 {
+            assert_does_not_start(pods.builder(2)).await;
+        }
+    }
+    pods.wipe(2).await;
+    pods.start([2]).await;
+    pods.await_voters().await;
+    assert_eq!(client(&pods, 2).write(&add("n", 1)).await.unwrap(), 9);
+
+    pods.wipe(2).await;
+    restore_with(&pods, 2, 2, &["--replace-live"]).await;
+    pods.start([2]).await;
+    for pod in 0..2 {
+        assert!(pods.await_failure(pod).await.text.contains("is fenced"));
+    }
+    assert_eq!(pods.add("n", 0).await, 7);
+    pods.stop([2]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn recovered_node_starts_once_the_quorum_is_gone_and_then_fences_for_good() {
+    let mut pods = backed_up(4).await;
+    pods.await_status(2, "/readyz", 200).await;
+    pods.stop([2]).await;
+    let (survivor, dir, address) = (pods.dir(2), pods.dir(3), pods.addresses[3].clone());
+    run(&["recover", text(&survivor), "--data-dir", text(&dir), "--address", &address, "--yes"])
+        .await
+        .unwrap();
+    let recovered = |pods: &Pods| pods.builder(3).peers([&address]);
+    assert_does_not_start(recovered(&pods)).await;
+
+    // Node 0 may still know a leader.
+    pods.stop([1]).await;
+    pods.spawn(3, recovered(&pods));
+    assert!(pods.await_failure(0).await.text.contains("is fenced"));
+    let record = format!("{:032x}\n{address} {address}\n", pods.membership(3).cluster().bits());
+    assert_eq!(fs::read_to_string(dir.join("fence-check")).unwrap(), record);
+
+    pods.stop([3]).await;
+    pods.start(1..3).await;
+    pods.add("n", 1).await;
+    pods.spawn(3, recovered(&pods));
+    for pod in 1..3 {
+        assert!(pods.await_failure(pod).await.text.contains("is fenced"));
+    }
+    pods.stop([3]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn second_restored_node_does_not_start_beside_the_first() {
+    let mut pods = backed_up(3).await;
+    swap_volumes(&mut pods, 0..3).await;
+    for pod in 0..2 {
+        restore(&pods, pod, pod).await;
+    }
+    pods.start([0]).await;
+    assert_does_not_start(pods.builder(1)).await;
+    assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 8);
+    pods.stop([0]).await;
 }
 
 #[tokio::test]

@@ -69,6 +69,111 @@ async fn node_on_a_copy_of_a_running_member_stops() {
     pods.stop([0]).await;
 }
 
+/// Leaves a stopped single node in directory 3, and copies of it in the directories 0 to 2.
+async fn copies_of_a_single_node() -> Pods {
+    let mut pods = Pods::new(4);
+    pods.spawn(3, pods.builder(3).peers([&pods.addresses[3]]));
+    pods.add("n", 1).await;
+    pods.stop([3]).await;
+    (0..3).for_each(|pod| copy_directory(&pods.dir(3), &pods.dir(pod)));
+    pods
+}
+
+async fn assert_stops_as_a_copy(pods: &mut Pods, pod: usize) {
+    let error = pods.await_failure(pod).await;
+    assert!(error.text.contains("is a copy of its directory"), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn copy_of_a_single_node_that_serves_first_stays() {
+    let mut pods = copies_of_a_single_node().await;
+    pods.start([2]).await;
+    pods.await_status(2, "/health", 200).await;
+    // Neither a lower address wins, nor the one in the membership.
+    pods.expected = 4;
+    for pod in [0, 1, 3] {
+        pods.spawn(pod, pods.builder(pod));
+        assert_stops_as_a_copy(&mut pods, pod).await;
+    }
+    assert_eq!(pods.get(2, "/health").await, 200);
+    pods.stop([2]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn copy_of_a_member_with_all_its_flags_stops() {
+    let mut pods = Pods::new(4);
+    pods.start(0..3).await;
+    pods.await_voters().await;
+    pods.stop([2]).await;
+    copy_directory(&pods.dir(2), &pods.dir(3));
+    pods.start([2]).await;
+    pods.spawn(3, pods.builder(3).advertise(&pods.addresses[2]));
+    assert_stops_as_a_copy(&mut pods, 3).await;
+    pods.await_status(2, "/readyz", 200).await;
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn copy_from_before_the_cluster_grew_stops() {
+    let mut pods = copies_of_a_single_node().await;
+    pods.expected = 4;
+    for pod in 0..2 {
+        pods.wipe(pod).await;
+    }
+    pods.start([0, 1, 3]).await;
+    pods.await_voters().await;
+    pods.stop([3]).await;
+    pods.add("n", 1).await;
+    pods.spawn(2, pods.builder(2));
+    assert!(pods.await_failure(2).await.text.contains("names it as the only voter"));
+    pods.stop(0..2).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn copy_of_an_empty_node_stops_and_names_its_directory() {
+    let mut pods = Pods::new(3);
+    pods.start([0]).await;
+    pods.stop([0]).await;
+    copy_directory(&pods.dir(0), &pods.dir(1));
+    pods.start([0]).await;
+    pods.spawn(1, pods.builder(1));
+    assert_stops_as_a_copy(&mut pods, 1).await;
+    pods.wipe(1).await;
+    pods.start(1..3).await;
+    pods.await_voters().await;
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn node_that_is_not_in_its_list_stays_a_learner() {
+    let mut pods = Pods::new(4);
+    pods.start(0..3).await;
+    pods.await_voters().await;
+    pods.start([3]).await;
+    await_warning(&format!("{} is not in --peers", pods.addresses[3])).await;
+    pods.await_status(3, "/health", 200).await;
+    let members = pods.membership(3);
+    assert!(members.learners().eq([pods.node(3).id()]) && members.goal().is_empty(), "{members}");
+    pods.stop(2..4).await;
+    pods.add("n", 1).await;
+
+    // At a voter's address, it adds no voter.
+    pods.wipe(2).await;
+    pods.spawn(2, pods.builder(2).peers(&pods.addresses[..2]));
+    pods.await_status(2, "/health", 200).await;
+    let id = pods.node(2).id();
+    let wait = pods.node(0).raft().wait(TIMEOUT);
+    wait.membership("the replacement", |members| members.is_voter(id) && members.voters().len() == 3)
+        .await
+        .unwrap();
+    pods.stop(0..3).await;
+}
+
 #[tokio::test]
 #[ignore = "needs some seconds"]
 async fn node_that_has_bootstrapped_alone_stops_a_rollout_and_serves_nothing_with_the_full_list() {

@@ -17,6 +17,7 @@ mod rules;
 
 mod clusters;
 mod rollout;
+mod strays;
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};

@@ -99,6 +99,8 @@ async fn replacement_at_a_new_address_is_ready_once_its_predecessor_is_removed()
         let old = pods.node(2).id();
         pods.stop([2]).await;
         pods.await_status(0, "/readyz", 200).await;
+        // Only autopilot promotes a node that is not in its list.
+        pods.expected = if has_autopilot { 3 } else { 4 };
         pods.spawn(3, configure(3, pods.builder(3)));
         pods.await_text(3, "/readyz", if has_autopilot { "is a learner" } else { "`member remove`" }).await;
 
@@ -137,6 +139,7 @@ async fn wrong_zone_is_not_recorded_if_one_failure_would_then_stop_writes() {
 async fn replacement_in_the_zone_of_another_member_is_not_ready_once_its_predecessor_has_left() {
     let mut pods = cluster(4, |pod, builder| builder.zone(["a", "b", "c"][pod])).await;
     pods.change(SetCommitZones(2), |members| members.commit_zones() == 2).await;
+    pods.expected = 4;
     pods.spawn(3, pods.builder(3).zone("a"));
     pods.await_status(3, "/readyz", 200).await;
     let old = pods.node(2).id();

@@ -322,9 +322,10 @@ impl State {
                 }
                 Step::Join(_) if machine.connects_to(leader) && leader.connects_to(machine) => {
                     let (zone, is_witness) = (machine.zone.clone(), machine.is_witness);
+                    let is_unlisted = !machine.peers.contains(&address);
                     rules::admit(
                         &members,
-                        &JoinRequest { zone, is_witness, ..joiner(id, &address) },
+                        &JoinRequest { zone, is_witness, is_unlisted, ..joiner(id, &address) },
                         !self.has_autopilot,
                     )
                 }
