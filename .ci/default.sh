@@ -101,7 +101,7 @@ gate_samples() { # A few seeds of the engine and driver simulators, beyond those
   target/debug/simulate_driver --seeds 10
 }
 
-gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program, and two wrong rollouts.
+gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program, two wrong rollouts, and a wrong restore.
   local program
   build_binaries openconsensus-nemesis lease
   for program in kv kv-witness lease shards; do
@@ -109,4 +109,6 @@ gate_nemesis() { # A few seconds of kills, pauses and partitions on the processe
   done
   # One wipes the nodes and turns TLS on, and one restarts them in a cut network.
   target/debug/openconsensus-nemesis rollouts 1 6 --stall-seconds 4
+  # A backup is restored on the machine of a failed member.
+  target/debug/openconsensus-nemesis strays 0 --stall-seconds 2
 }

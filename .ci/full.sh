@@ -10,6 +10,8 @@ readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 USEFUL_WORK_SEEDS=12 CLUSTER_SE
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 # That many consecutive seeds have each mistake once. The listed seeds have found bugs.
 readonly ROLLOUTS=17 ROLLOUT_SEEDS=(41 56 175 279)
+# That many consecutive seeds have each kind of directory in each place.
+readonly STRAYS=20
 # Every nth mutant of tests/tools/mutation/breaks is applied.
 readonly EVERY_BREAK=24
 # The release from which a rolling upgrade must work. For an older one: PREVIOUS_RELEASE=ab677ea .ci/run upgrade
@@ -102,6 +104,7 @@ run_nemesis() {
   target/debug/openconsensus-nemesis --against shards --seconds "$SHARDS_SECONDS" --seed "$1"
   target/debug/openconsensus-nemesis --against lease --seconds "$LEASE_SECONDS" --seed "$1"
   target/debug/openconsensus-nemesis rollouts "$1" --count "$ROLLOUTS"
+  target/debug/openconsensus-nemesis strays "$1" --count "$STRAYS"
 }
 
 gate_processes() { # Five processes each of kv, shards and lease stay linearizable under kills, pauses and partitions. Rollouts keep the quorum.

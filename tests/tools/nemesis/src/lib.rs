@@ -9,7 +9,8 @@
 //! Clients of `lease` acquire, release and read leases: each has one holder at a time, and its fencing tokens grow.
 //!
 //! - [`Campaign`] holds the settings of a run, and [`Campaign::run`] returns a [`Summary`].
-//! - [`Rollout`] replaces the faults with an orchestrator that obeys the readiness route, and starts nodes with mistakes.
+//! - [`Rollout`] replaces the faults with an orchestrator that obeys the readiness route, and starts nodes with mistakes,
+//!   or with stray processes that start beside the cluster.
 //! - [`Fault`] lists the faults that apply to all programs.
 //! - [`Link`] is the proxy that carries the messages from one node to another.
 //!

@@ -43,13 +43,15 @@ struct Args {
 enum Command {
     /// Let an orchestrator that obeys the readiness route replace the nodes of lease, with mistakes in their flags or network
     Rollouts(RolloutArgs),
+    /// Start processes with restored, recovered, cloned, rolled-back or empty directories beside a serving cluster of lease
+    Strays(RolloutArgs),
 }
 
 #[derive(Debug, clap::Args)]
 struct RolloutArgs {
     /// The seeds: each is one rollout on a new cluster. By default a random one
     seeds: Vec<u64>,
-    /// How many consecutive seeds to run from each of those; 102 pair every move with every mistake
+    /// How many consecutive seeds to run from each of those; 102 pair every move with every mistake, and 20 cover the strays
     #[arg(long, default_value_t = 1, value_name = "N")]
     count: u64,
     /// The executable of lease; by default the one beside the nemesis
@@ -58,7 +60,7 @@ struct RolloutArgs {
     /// The readiness route
     #[arg(long, default_value = "/readyz", value_name = "PATH")]
     route: String,
-    /// How long to wait for readiness before the mistake is corrected
+    /// How long to wait for readiness before the mistake is corrected, or how long the strays run
     #[arg(long, default_value_t = 5, value_name = "SECONDS")]
     stall_seconds: u64,
 }
@@ -75,7 +77,8 @@ fn main() -> ExitCode {
     }
     let args = Args::parse();
     let result = match (&args.command, &args.check) {
-        (Some(Command::Rollouts(args)), _) => rollouts(args),
+        (Some(Command::Rollouts(args)), _) => rollouts(args, "rollouts"),
+        (Some(Command::Strays(args)), _) => rollouts(args, "strays"),
         (None, Some(path)) => args.against.recheck(path).and_then(|report| match report.is_linearizable() {
             true => Ok(report.to_string()),
             false => Err(report.to_string()),
@@ -110,7 +113,7 @@ fn node_program(against: Against, nemesis: &Path) -> Result<PathBuf, String> {
 }
 
 /// Runs all seeds, even after a failure.
-fn rollouts(args: &RolloutArgs) -> Result<String, String> {
+fn rollouts(args: &RolloutArgs, command: &str) -> Result<String, String> {
     let nemesis =
         std::env::current_exe().map_err(|error| format!("cannot find the current executable: {error}"))?;
     let program = args.program.clone().map_or_else(|| node_program(Against::Lease, &nemesis), Ok)?;
@@ -125,6 +128,7 @@ fn rollouts(args: &RolloutArgs) -> Result<String, String> {
             program: program.clone(),
             route: args.route.clone(),
             seed,
+            has_strays: command == "strays",
             stall_time: Duration::from_secs(args.stall_seconds),
             folder: dir.path().to_owned(),
         };
@@ -140,10 +144,10 @@ fn rollouts(args: &RolloutArgs) -> Result<String, String> {
         }
     }
     if failed.is_empty() {
-        return Ok("all rollouts kept the quorum and every acknowledged write".into());
+        return Ok("all runs kept the quorum and every acknowledged write".into());
     }
     Err(format!(
-        "to try again: {} rollouts --program {} --route {} --stall-seconds {} {}",
+        "to try again: {} {command} --program {} --route {} --stall-seconds {} {}",
         nemesis.display(),
         program.display(),
         args.route,

@@ -1,11 +1,12 @@
 //! A rollout under load: an orchestrator that obeys the readiness route must lose neither a write nor the quorum, whatever is wrong
-//! with the nodes that it starts.
+//! with the nodes that it starts. Nor may stray processes that start beside the cluster.
 
 mod clients;
 mod fleet;
 mod network;
 mod orchestrator;
 mod scenario;
+mod strays;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -34,7 +35,9 @@ pub struct Rollout {
     pub route: String,
     /// Chooses the cluster, the move and the mistake. Any 102 consecutive seeds pair each move with each mistake.
     pub seed: u64,
-    /// How long the orchestrator waits for readiness before the operator steps in.
+    /// Whether stray processes start instead of a rollout. Any 20 consecutive seeds pair each of their directories with each place.
+    pub has_strays: bool,
+    /// How long the orchestrator waits for readiness before the operator steps in, or how long the strays run.
     pub stall_time: Duration,
     /// An empty directory for data, logs and the history.
     pub folder: PathBuf,
@@ -51,7 +54,11 @@ impl Rollout {
             return Err("rollouts need the loopback addresses and the /proc of Linux".into());
         }
         let mut rng = fastrand::Rng::with_seed(self.seed);
-        let scenario = Scenario::draw(self.seed, &mut rng);
+        let scenario = if self.has_strays {
+            Scenario::without_rollout(self.seed, &mut rng)
+        } else {
+            Scenario::draw(self.seed, &mut rng)
+        };
         progress(&format!("seed {}: {scenario:?}", self.seed));
         let fleet = Fleet::new(self, scenario)?;
         let mut orchestrator = Orchestrator {
@@ -74,7 +81,11 @@ impl Rollout {
         let writers =
             (0..CLIENTS).map(|_| orchestrator.endpoints.client(&options, options.timeout)).collect();
         let mut load = Load::<LeaseModel>::start(writers, Vec::new(), self.seed);
-        let mut result = orchestrator.roll_out(&load).await;
+        let mut result = if self.has_strays {
+            orchestrator.start_strays(self.seed, &load).await
+        } else {
+            orchestrator.roll_out(&load).await
+        };
         if result.is_ok() {
             load.stop().await;
             let options = ClientOptions { timeout: FINAL_READ_TIMEOUT, ..options };
@@ -99,9 +110,6 @@ impl Rollout {
             return Err("a node has panicked".into());
         }
         let ending = if orchestrator.stalls == 0 { "completed" } else { "stalled and was corrected" };
-        Ok(format!(
-            "seed {}: the rollout {ending}; {} operations are linearizable",
-            self.seed, counts.returned
-        ))
+        Ok(format!("seed {}: the run {ending}; {} operations are linearizable", self.seed, counts.returned))
     }
 }

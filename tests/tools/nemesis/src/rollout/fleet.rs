@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -42,8 +42,10 @@ pub(super) struct Node {
     pub(super) is_marked: bool,
     /// Whether it has been ready since its last start.
     pub(super) was_ready: bool,
+    /// The machine that it advertises and those in its list, if it is a stray.
+    pub(super) claims: Option<(Ipv4Addr, Vec<Ipv4Addr>)>,
+    pub(super) volume: PathBuf,
     is_witness: bool,
-    volume: PathBuf,
     process: Process,
     proxy: JoinSet<()>,
 }
@@ -88,6 +90,7 @@ impl<'a> Fleet<'a> {
             mistake: None,
             is_marked: false,
             was_ready: false,
+            claims: None,
             is_witness: false,
             volume: self.rollout.folder.join(machine.to_string()),
             process: Process::new(&self.rollout.program, log),
@@ -132,6 +135,12 @@ impl<'a> Fleet<'a> {
             Some(Mistake::PeersSelf | Mistake::PeersSelfAndCut) => vec![own],
             _ => self.nodes.iter().map(|node| address(node.machine)).collect(),
         };
+        let (advertise, peers) = match &self.nodes[index].claims {
+            Some((advertised, listed)) => {
+                (address(*advertised), listed.iter().copied().map(address).collect())
+            }
+            None => (advertise, peers),
+        };
         let mut line = format!(
             "serve --listen {machine}:{LISTEN_PORT} --metrics {machine}:{METRICS_PORT} --advertise {advertise} --peers {} \
              --cluster {} {SETTINGS} {} {}",
@@ -147,13 +156,27 @@ impl<'a> Fleet<'a> {
         args.extend(["--data-dir".into(), self.nodes[index].volume.clone().into()]);
         if self.scenario.has_tls != (mistake == Some(Mistake::Tls)) {
             let certs = if mistake == Some(Mistake::OtherCa) { "other-certs" } else { "certs" };
-            for (flag, file) in
-                [("--tls-cert", "node.pem"), ("--tls-key", "node-key.pem"), ("--tls-ca", "ca.pem")]
-            {
-                args.extend([flag.into(), self.rollout.folder.join(certs).join(file).into()]);
-            }
+            args.extend(self.tls_flags(certs));
         }
         args
+    }
+
+    fn tls_flags(&self, certs: &str) -> impl Iterator<Item = OsString> {
+        let files = [("--tls-cert", "node.pem"), ("--tls-key", "node-key.pem"), ("--tls-ca", "ca.pem")];
+        let certs = self.folder().join(certs);
+        files.into_iter().flat_map(move |(flag, file)| [flag.into(), certs.join(file).into()])
+    }
+
+    pub(super) fn folder(&self) -> &Path {
+        &self.rollout.folder
+    }
+
+    /// Runs a command of the program to its end. It gets a certificate if it `is_client` of a cluster with TLS.
+    pub(super) fn run(&self, args: &[&str], is_client: bool) -> Result<(), Error> {
+        let tls = self.tls_flags("certs").filter(|_| is_client && self.scenario.has_tls);
+        // The proxies run on other threads of the runtime meanwhile.
+        let output = Command::new(&self.rollout.program).args(args).args(tls).output().map_err(message)?;
+        if output.status.success() { Ok(()) } else { Err(format!("{args:?} has failed: {output:?}")) }
     }
 
     pub(super) fn client_options(&self) -> Result<ClientOptions, Error> {

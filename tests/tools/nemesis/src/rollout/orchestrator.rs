@@ -17,9 +17,9 @@ use crate::load::Load;
 /// How long a write may take to commit. Shorter than a client's timeout, so that the history has no unknown outcome yet.
 const WRITE_DEADLINE: Duration = Duration::from_secs(20);
 /// How long the nodes may take to become ready if nothing is wrong.
-const READY_DEADLINE: Duration = Duration::from_secs(45);
+pub(super) const READY_DEADLINE: Duration = Duration::from_secs(45);
 /// Each probe makes the node call the others, so faster ones would overload a small machine.
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 pub(super) struct Orchestrator<'a> {
     pub(super) fleet: Fleet<'a>,
@@ -135,7 +135,7 @@ impl Orchestrator<'_> {
     }
 
     /// Stops a node while all are ready, so the others must keep serving.
-    async fn stop(&mut self, index: usize, load: &Load<LeaseModel>) -> Result<(), Error> {
+    pub(super) async fn stop(&mut self, index: usize, load: &Load<LeaseModel>) -> Result<(), Error> {
         // A write in flight could otherwise lose the only node that it knows, and its outcome.
         let is_adopted = async || {
             self.endpoints.is_adopted().then_some(()).ok_or("a client hangs while all nodes are ready")
@@ -152,7 +152,7 @@ impl Orchestrator<'_> {
         self.require_write(load, &format!("after {machine} was stopped while all nodes were ready")).await
     }
 
-    async fn start(
+    pub(super) async fn start(
         &mut self,
         index: usize,
         mistake: Option<Mistake>,
@@ -175,12 +175,12 @@ impl Orchestrator<'_> {
         self.start(index, None, load).await
     }
 
-    async fn require_write(&self, load: &Load<LeaseModel>, when: &str) -> Result<(), Error> {
+    pub(super) async fn require_write(&self, load: &Load<LeaseModel>, when: &str) -> Result<(), Error> {
         let is_acknowledged = load.wait_for_write(load.now(), WRITE_DEADLINE).await;
         is_acknowledged.then_some(()).ok_or(format!("no write commits within {WRITE_DEADLINE:?} {when}"))
     }
 
-    async fn require_ready(&mut self, when: &str) -> Result<(), Error> {
+    pub(super) async fn require_ready(&mut self, when: &str) -> Result<(), Error> {
         let ready = self.await_ready(READY_DEADLINE, true).await;
         ready.map_err(|last| format!("the nodes do not become ready {when}: {last}"))
     }
@@ -205,7 +205,7 @@ impl Orchestrator<'_> {
     }
 
     /// Runs `member address` for a node that has moved, and `member remove` for a member at an address that has no node.
-    async fn update_members(&self, admin: &Admin) -> Result<(), Error> {
+    pub(super) async fn update_members(&self, admin: &Admin) -> Result<(), Error> {
         let nodes = &self.fleet.nodes;
         let update = async {
             let members = admin.member_list().await?.members;
@@ -230,11 +230,11 @@ impl Orchestrator<'_> {
             .map_err(|error: openconsensus_service::ClientError| format!("membership change: {error}"))
     }
 
-    fn admin(&self) -> Admin {
+    pub(super) fn admin(&self) -> Admin {
         Admin::new(self.endpoints.list(), self.options.clone())
     }
 
-    fn say(&mut self, load: &Load<LeaseModel>, what: &str) {
+    pub(super) fn say(&mut self, load: &Load<LeaseModel>, what: &str) {
         (self.progress)(&format!("{:7.3} s  {what}", load.now().as_secs_f32()));
     }
 }

@@ -126,6 +126,17 @@ impl Scenario {
             cut_hangs: rng.bool(),
         }
     }
+
+    /// A cluster of full replicas, for a run that has strays instead of a rollout. Autopilot alternates once the seeds have
+    /// reached each kind of stray.
+    pub(super) fn without_rollout(seed: u64, rng: &mut fastrand::Rng) -> Self {
+        Self {
+            has_autopilot: seed / 20 % 2 == 1,
+            has_witness: false,
+            forbids_bootstrap: true,
+            ..Self::draw(0, rng)
+        }
+    }
 }
 
 impl Mistake {
