@@ -24,6 +24,15 @@ groups:
         annotations:
           summary: No node of %name% can be scraped
           description: All nodes are down, or Prometheus cannot reach their metrics ports. Start them on their data directories, and check `%name% status`.
+      - alert: %Name%NoNodeServes
+        # A node of an earlier release lacks the series, and may be serving.
+        expr: sum by (job) (%prefix%_serves_clients == bool 0) >= count by (job) (%prefix%_build_info)
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: No node of %name% serves clients
+          description: Every node that can be scraped fails /health. `%name% status`, and /readyz on each node, give the reason.
       - alert: %Name%NoLeader
         expr: openconsensus_condition{condition="leaderless"} == 1 and on (job, instance, node) %prefix%_build_info
         for: 30s
@@ -48,6 +57,14 @@ groups:
         annotations:
           summary: Node {{ $labels.peer }} has lost some or all of its data
           description: It was started with an empty directory, or from an old copy of it. It counts toward no quorum. Restart it on the right volume if that still exists. Otherwise replace it under a new id with `%name% member replace`.
+      - alert: %Name%HistoryConflict
+        expr: %prefix%_peer_history_conflict == 1
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: Node {{ $labels.peer }} has stopped, because it has committed entries that the leader lacks
+          description: The other nodes have lost acknowledged writes, for example in a rollback of their volumes. Keep the data of this node, which may be the only copy. Its log has the next steps.
       - alert: %Name%WitnessLogRunsOut
         # A share of the log that a witness retains. The rest is the time that an operator has to respond.
         expr: openconsensus_peer_witness_log_used_ratio >= 0.25 and on (job, instance, node) %prefix%_build_info

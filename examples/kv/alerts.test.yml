@@ -19,6 +19,39 @@ tests:
         eval_time: 30s
         exp_samples:
           - { labels: '{alertname="KvNoLeader", severity="critical", node="1"}', value: 1 }
+  # Job b has a node that serves, and job c one of an earlier release.
+  - name: KvNoNodeServes
+    interval: 30s
+    input_series:
+      - { series: 'kv_build_info{job="a", node="1"}', values: 1x2 }
+      - { series: 'kv_build_info{job="a", node="2"}', values: 1x2 }
+      - { series: 'kv_serves_clients{job="a", node="1"}', values: 0x2 }
+      - { series: 'kv_serves_clients{job="a", node="2"}', values: 0x2 }
+      - { series: 'kv_build_info{job="b", node="1"}', values: 1x2 }
+      - { series: 'kv_build_info{job="b", node="2"}', values: 1x2 }
+      - { series: 'kv_serves_clients{job="b", node="1"}', values: 0x2 }
+      - { series: 'kv_serves_clients{job="b", node="2"}', values: 1x2 }
+      - { series: 'kv_build_info{job="c", node="1"}', values: 1x2 }
+      - { series: 'kv_build_info{job="c", node="2"}', values: 1x2 }
+      - { series: 'kv_serves_clients{job="c", node="1"}', values: 0x2 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0s, exp_samples: [] }
+      - expr: count by (alertname, severity, job) (ALERTS{alertstate="firing"})
+        eval_time: 30s
+        exp_samples:
+          - { labels: '{alertname="KvNoNodeServes", severity="critical", job="a"}', value: 1 }
+  - name: KvHistoryConflict
+    interval: 30s
+    input_series:
+      - *node1
+      - *node2
+      - { series: 'kv_peer_history_conflict{node="1", peer="3"}', values: _ 1 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0s, exp_samples: [] }
+      - expr: *firing
+        eval_time: 30s
+        exp_samples:
+          - { labels: '{alertname="KvHistoryConflict", severity="critical", node="1"}', value: 1 }
   - name: KvMemberSilent
     interval: 30s
     input_series:

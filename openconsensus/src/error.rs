@@ -30,8 +30,25 @@ pub enum Fatal {
     #[error("state machine failed: {0}")]
     StateMachine(AnyError),
     /// A task of the node panicked, from a bug in this crate or in a trait implementation. A panic in `apply` names the entry.
+    /// A [conflict of histories](Self::history_conflict) stops the node in the same way.
     #[error("the node panicked: {0}")]
     Panicked(String),
+}
+
+/// How the text of a panic begins if a leader has contradicted a committed entry.
+pub(crate) const HISTORY_CONFLICT: &str = "conflicting histories";
+
+impl Fatal {
+    /// The details, if the node has stopped because its leader contradicts an entry that is committed here.
+    ///
+    /// Other nodes have then lost data, and this one may have the only copy of acknowledged writes. Keep its
+    /// stores, and do not restart it: it may forget what was committed, and let the leader overwrite that.
+    pub fn history_conflict(&self) -> Option<&str> {
+        match self {
+            Self::Panicked(text) => text.starts_with(HISTORY_CONFLICT).then_some(text),
+            Self::Stopped | Self::LogStorage(_) | Self::StateMachine(_) => None,
+        }
+    }
 }
 
 /// A leader and how to reach it, as far as this node knows.

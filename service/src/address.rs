@@ -119,6 +119,12 @@ pub fn has_any_port(address: &str) -> bool {
     address.split('/').any(|part| part.ends_with(":0"))
 }
 
+/// Whether only its own machine can reach `address`.
+pub(crate) fn is_loopback(address: &str) -> bool {
+    address.starts_with("localhost:")
+        || split(address).0.parse().is_ok_and(|address: std::net::SocketAddr| address.ip().is_loopback())
+}
+
 /// Whether `address` has a wildcard host: `0.0.0.0` or `[::]`.
 pub fn is_any_host(address: &str) -> bool {
     address.split('/').any(|part| {

@@ -1,6 +1,6 @@
 //! `Application`: the state, commands and queries from which the crate builds a service.
 
-use openconsensus::TypeConfig;
+use openconsensus::{LogTime, TypeConfig};
 use openconsensus_store_state::StoredConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -38,6 +38,21 @@ pub trait Application: Sized + 'static {
     ///
     /// The client gets the text of an error or panic, and the node keeps running.
     fn query(state: &<Self::Store as Queryable>::View, query: Self::Query) -> Result<Self::Output, BoxError>;
+
+    /// Takes the place of [`query`](Self::query) while the node knows the current log time, `now`. Compare
+    /// the times of [`Stamp`](crate::Stamp)s with that: the wall clock may differ from them by any amount.
+    ///
+    /// # Errors
+    ///
+    /// Those of `query`, which the default calls.
+    fn query_at(
+        state: &<Self::Store as Queryable>::View,
+        query: Self::Query,
+        now: LogTime,
+    ) -> Result<Self::Output, BoxError> {
+        let _ = now;
+        Self::query(state, query)
+    }
 
     /// Checks a client's command on the leader, before it is written. It must not block. The default accepts all.
     ///

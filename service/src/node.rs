@@ -206,7 +206,12 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    fn start(raft: AnyRaft, mut tasks: Tasks, must_restart: Arc<AtomicBool>) -> Self {
+    fn start(
+        raft: AnyRaft,
+        node: Arc<discovery::Discovery>,
+        mut tasks: Tasks,
+        must_restart: Arc<AtomicBool>,
+    ) -> Self {
         let is_restarting = must_restart.clone();
         let (report, failure) = tokio::sync::oneshot::channel();
         let mut task = JoinSet::new();
@@ -222,6 +227,7 @@ impl Supervisor {
                 },
             };
             drop(tasks);
+            let failure = node.record_conflict().await.unwrap_or(failure);
             // Before the shutdown, which a stalled disk can block.
             let _ = report.send(failure);
             raft.shutdown().await;

@@ -39,6 +39,7 @@ pub use intake::{Guarded, Intake};
 pub use outcomes::Outcomes;
 #[doc(hidden)]
 pub use status::DiskBytes;
+pub(crate) use status::Findings;
 pub use streams::serve_stream;
 
 /// The facts about a node that its status reports in addition to its metrics.

@@ -7,8 +7,9 @@ mod recorded;
 use std::io;
 
 use self::data::DataService;
+use crate::metrics::clock::now_ms;
 use crate::store::Queryable;
-use crate::{Application, BoxError, NodeHandle, Service, Services, proto};
+use crate::{Application, BoxError, LogTime, NodeHandle, Service, Services, proto};
 
 pub use recorded::{Recorded, RecordedMachine, RecordedReader};
 
@@ -41,10 +42,26 @@ impl<A: Application> NodeHandle<A> {
     pub async fn query(&self, query: A::Query) -> Result<A::Output, BoxError> {
         self.raft().read().await?;
         let (reader, running) = (self.reader().clone(), self.begin_query().await);
+        let now = self.log_time();
         let evaluate = move || {
             let _running = running;
-            A::Store::read_slowly(&reader, |state| A::query(state, query))
+            A::Store::read_slowly(&reader, |state| evaluate_at::<A>(state, query, now))
         };
         tokio::task::spawn_blocking(evaluate).await??.0
+    }
+
+    fn log_time(&self) -> Option<LogTime> {
+        now_ms().checked_sub_signed(self.raft().metrics().clock_skew_ms()?).map(LogTime::from_millis)
+    }
+}
+
+fn evaluate_at<A: Application>(
+    state: &<A::Store as Queryable>::View,
+    query: A::Query,
+    now: Option<LogTime>,
+) -> Result<A::Output, BoxError> {
+    match now {
+        Some(now) => A::query_at(state, query, now),
+        None => A::query(state, query),
     }
 }

@@ -1,6 +1,6 @@
 //! A lease service: each name has at most one holder, until the lease is released or expires.
-use openconsensus_service::{Application, BoxError, InMemory, Leader, Stamp, State};
-use std::{collections::BTreeMap, process::ExitCode, time::Duration, time::UNIX_EPOCH};
+use openconsensus_service::{Application, BoxError, InMemory, Leader, LogTime, Stamp, State};
+use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Leases(BTreeMap<String, Lease>);
@@ -43,8 +43,10 @@ impl Application for Leases {
     type Query = String;
     type Output = Option<Lease>;
     fn query(leases: &Self, name: String) -> Result<Option<Lease>, BoxError> {
-        let now_ms = UNIX_EPOCH.elapsed()?.as_millis(); // A query may read the clock, unlike `apply`.
-        Ok(leases.0.get(&name).filter(|lease| now_ms < lease.expires_ms.into()).cloned())
+        Ok(leases.0.get(&name).cloned())
+    }
+    fn query_at(leases: &Self, name: String, now: LogTime) -> Result<Option<Lease>, BoxError> {
+        Ok(Self::query(leases, name)?.filter(|lease| now.as_millis() < lease.expires_ms))
     }
 }
 

@@ -23,6 +23,8 @@ pub struct PeerCondition {
     pub(crate) apply_timeouts: u64,
     /// See [`NodeHealth::is_only_outpaced`].
     pub(crate) is_outpaced: bool,
+    /// Its election would move log time forward.
+    pub(crate) is_clock_ahead: bool,
     pub(crate) priority: u32,
     pub(crate) is_witness: bool,
     /// The last entry that a witness has purged, if it has reported that.
@@ -175,7 +177,8 @@ impl PeerCondition {
     /// How well it could lead. Greater is better, and earlier parts weigh more.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
         let is_ready = (!self.is_witness, self.can_take_over(), self.is_reachable());
-        let keeps_up = (self.is_prompt(), self.is_healthy(), self.lag == Lag::None, !self.is_outpaced);
+        let is_healthy = (self.is_prompt(), self.is_healthy(), !self.is_clock_ahead);
+        let keeps_up = (is_healthy, self.lag == Lag::None, !self.is_outpaced);
         (is_ready, keeps_up, Reverse(self.apply_timeouts), self.priority, self.report.is_some(), self.matched)
     }
 }
@@ -199,6 +202,7 @@ impl PeerCondition {
             apply_timeouts,
             priority,
             is_outpaced: false,
+            is_clock_ahead: false,
             is_witness: false,
             purged: None,
         };

@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | 63, 62 | `0b10` |
 //! | 61 to 40 | from a witness, the number of applied entries in its log plus 1, saturating; otherwise 0 |
-//! | 39 to 32 | the fault, as its position in `FAULTS` plus 1, or 0 |
+//! | 39 to 32 | the fault, as its position in `FAULTS` plus 1; else 255 if its clock is ahead, or 0 |
 //! | 31 to 0 | the apply delay in milliseconds |
 //!
 //! A speed is three times in seconds, each as the 31 bits of an `f32` without its sign. The `index` is the
@@ -32,6 +32,8 @@ const TOP: u64 = 1 << 63;
 const RETAINED_SHIFT: u32 = 40;
 const RETAINED_MAX: u64 = (1 << 22) - 1;
 const FAULT_SHIFT: u32 = 32;
+/// Earlier releases take an unknown fault for none.
+const CLOCK_AHEAD: u8 = u8::MAX;
 const SPEED: u64 = 0b11 << 62;
 const SPEED_REQUEST: u64 = u64::MAX - 1;
 const TIME_BITS: u32 = 31;
@@ -101,6 +103,8 @@ pub(crate) struct Report {
     pub(crate) health: NodeHealth,
     /// On a witness, its log has at least the entries after this one.
     pub(crate) purged: Option<Index>,
+    /// It has no fault, but its election would move log time forward.
+    pub(crate) is_clock_ahead: bool,
 }
 
 /// How many seconds a node's stores take.
@@ -205,6 +209,7 @@ impl Report {
     fn encode(self) -> u64 {
         let retained = self.purged.map_or(0, |purged| (self.applied() - purged + 1).min(RETAINED_MAX));
         let fault = FAULTS.iter().position(|fault| Some(*fault) == self.health.fault).map_or(0, |at| at + 1);
+        let fault = if self.is_clock_ahead { CLOCK_AHEAD.into() } else { fault };
         let delay_ms = self.health.apply_delay_ms.min(u32::MAX.into());
         TOP | retained << RETAINED_SHIFT | (fault as u64) << FAULT_SHIFT | delay_ms
     }
@@ -219,6 +224,7 @@ impl Report {
                 fault: fault.copied(),
             },
             purged: retained.and_then(|retained| applied.checked_sub(retained)),
+            is_clock_ahead: (bits >> FAULT_SHIFT) as u8 == CLOCK_AHEAD,
         }
     }
 }
@@ -261,7 +267,8 @@ mod tests {
         fault: Option<HealthFault>,
         purged: Option<Index>,
     ) -> Report {
-        Report { health: NodeHealth { applied: Some(applied), apply_delay_ms, fault }, purged }
+        let health = NodeHealth { applied: Some(applied), apply_delay_ms, fault };
+        Report { health, purged, is_clock_ahead: false }
     }
 
     #[test]
@@ -270,7 +277,7 @@ mod tests {
         let (last, kind, answer) = (LogId::new(1, 2), VoteKind::Pre, TransferAnswer::Begun { target: 3 });
         let error = Box::new(ChangeMembershipError::Empty);
         let who = Introduction { store: StoreId::NONE, cluster: ClusterId::NONE, is_founding: false };
-        let rows: [(Signal<U64>, Body<U64>); 14] = [
+        let rows: [(Signal<U64>, Body<U64>); 15] = [
             (
                 Signal::SpeedRequest { needs_fixed_time: true },
                 Body::ReadResponse { read: 0xFFFF_FFFF_FFFF_FFFE, index: 1 },
@@ -286,6 +293,10 @@ mod tests {
             (
                 Signal::Report(report(7, 0, Some(HealthFault::DiskFull), Some(3))),
                 Body::ReadResponse { read: 0x8000_0507_0000_0000, index: 7 },
+            ),
+            (
+                Signal::Report(Report { is_clock_ahead: true, ..report(7, 0, None, None) }),
+                Body::ReadResponse { read: 0x8000_00FF_0000_0000, index: 7 },
             ),
             (Signal::ComparisonPoll, Body::ReadResponse { read: u64::MAX, index: 0 }),
             (Signal::TransferNotice(answer.clone()), Body::TransferResponse { transfer: 0, answer }),

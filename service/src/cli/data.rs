@@ -138,6 +138,14 @@ impl Input {
                 return Err(Failure::refused(format!("the {what} is too large: --stdin-bytes is {limit}")));
             }
         }
+        // Windows tools begin a file with a byte-order mark.
+        match data[..] {
+            [0xEF, 0xBB, 0xBF, ..] => drop(data.drain(..3)),
+            [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => {
+                return Err(Failure::usage(format!("the {what} is in UTF-16: save it as UTF-8")));
+            }
+            _ => {}
+        }
         let payload = Payload { data: data.into(), ..Payload::default() };
         payload.check_json::<T>().map_err(|error| Failure::usage(format!("invalid {what}: {error}")))?;
         Ok(payload)

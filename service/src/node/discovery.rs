@@ -1,6 +1,7 @@
 //! Bootstraps or joins a cluster, given only the expected addresses of its nodes.
 
 mod calls;
+mod conflict;
 mod facts;
 mod ready;
 mod rivals;
@@ -14,7 +15,7 @@ mod proto {
     include!("../../proto/openconsensus.discovery.v1.rs");
 }
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -29,15 +30,17 @@ use tokio::time::Instant;
 
 use self::calls::Caller;
 use self::proto::{Ancestor, Report};
-use self::rules::{Bootstrap, Members};
+use self::rules::{Bootstrap, Members, Probe};
 use super::fencing::Targets;
 use super::gate::Gate;
 use super::plan::{Origin, Plan};
 use crate::NodeTypes;
 use crate::grpc::raw::RawServer;
-use crate::server::AnyRaft;
+use crate::metrics::clock::now_ms;
+use crate::server::{AnyRaft, Findings};
 use crate::store::Untyped;
 
+pub(super) use conflict::check_no_conflict;
 pub(super) use task::Task;
 
 /// The schema as an encoded `FileDescriptorSet`.
@@ -73,6 +76,11 @@ pub(super) struct Discovery {
     waits_for: Mutex<Option<String>>,
     /// By then, the leader of any cluster that has a member at this address has called it.
     called_by: Instant,
+    started_ms: u64,
+    /// The latest completed probe of each other voter.
+    voters: Arc<Mutex<BTreeMap<u64, Probe>>>,
+    /// The members that have stopped, because their committed entries conflict with this cluster's.
+    conflicts: Mutex<BTreeSet<u64>>,
 }
 
 /// What discovery asks the transport to the peers.
@@ -136,6 +144,9 @@ impl Discovery {
             may_be_misplaced: (is_new && is_unlisted).into(),
             waits_for: Mutex::default(),
             called_by: Instant::now() + CALL_INTERVAL_MAX,
+            started_ms: now_ms(),
+            voters: Arc::default(),
+            conflicts: Mutex::default(),
         }
     }
 
@@ -153,8 +164,12 @@ impl Discovery {
         &self.gate
     }
 
+    pub(super) fn findings(&self) -> Findings {
+        Findings { other_cluster: self.gate.reason(), conflicts: self.conflicts() }
+    }
+
     pub(super) fn waits_for(&self) -> MutexGuard<'_, Option<String>> {
-        self.waits_for.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waits_for)
     }
 
     /// The recent calls that the node has rejected, once a leader has had the time to make one.
@@ -251,6 +266,10 @@ fn bootstrap(metrics: &RaftMetrics<Untyped>) -> Option<Bootstrap> {
     let founder = membership.node(*founders.first()?)?.clone();
     // An outsider may be replaying the first entries of a cluster that has long finished its bootstrap.
     (metrics.standing != Standing::Outsider).then_some(Bootstrap { stores, founder, is_joint })
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn format_store(id: StoreId) -> String {

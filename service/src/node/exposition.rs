@@ -31,7 +31,14 @@ impl Pages for Exposition {
     async fn at(&self, path: &str) -> Reply {
         match path {
             "/metrics" => {
-                let mut scrape = self.collect(self.usage.disk().await);
+                let (disk, health) = tokio::join!(self.usage.disk(), self.check_health());
+                let mut scrape = self.collect(disk);
+                self.usage.add_service(
+                    &mut scrape,
+                    self.raft.id(),
+                    health.is_ready(),
+                    &self.discovery.conflicts(),
+                );
                 if let Some(tls) = &self.tls {
                     self.usage.add_tls(&mut scrape, self.raft.id(), &tls.status().await);
                 }
@@ -82,8 +89,12 @@ impl Exposition {
         }
     }
 
+    async fn check_health(&self) -> Health {
+        Health::check(self.raft.clone(), self.discovery.gate().clone(), self.tls.clone()).await
+    }
+
     async fn health(&self) -> Reply {
-        let health = Health::check(self.raft.clone(), self.discovery.gate().clone(), self.tls.clone()).await;
+        let health = self.check_health().await;
         let status = if health.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         reply(status, "application/json", format!("{}\n", json!(health)))
     }

@@ -48,8 +48,9 @@ impl Limits {
     pub(super) fn transport(&self, cluster: &str) -> GrpcConfig {
         let client_connections_max = open_files::client_connections_max(self.client_connections);
         let default = GrpcConfig::new(cluster);
-        // Peers must be able to replicate every command that a client may send. The transport allows 1 GiB.
-        let message_bytes_max = (self.request_bytes_max as u64).clamp(default.message_bytes_max, 1 << 30);
+        // Peers must also replicate a command that a higher limit has admitted, earlier or on the leader. So
+        // only the memory budget bounds their messages. The transport allows 1 GiB.
+        let message_bytes_max = (self.request_bytes as u64).clamp(default.message_bytes_max, 1 << 30);
         GrpcConfig { client_connections_max, message_bytes_max, ..default }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::discovery::Discovery;
 use super::gate::Gate;
@@ -14,6 +15,9 @@ use crate::tls::Tls;
 
 /// A healthy node confirms a read in one or two round trips.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a check of readiness waits for its leader and the other voters. Orchestrators allow a second.
+const READY_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The body of `/health`.
 #[derive(Serialize)]
@@ -34,7 +38,7 @@ impl Health {
     pub(super) async fn check(raft: AnyRaft, gate: Gate, tls: Option<Tls>) -> Self {
         let tls_error = tls_error(tls.as_ref()).await;
         let suspended = gate.check().err();
-        let serves_reads = suspended.is_none() && !raft.is_witness() && catches_up(&raft).await;
+        let serves_reads = suspended.is_none() && !raft.is_witness() && is_current(&raft).await;
         let metrics = raft.latest_metrics();
         let lives = metrics.fatal.is_none();
         Self { has_leader: lives && metrics.leader.is_some(), lives, serves_reads, tls_error, suspended }
@@ -74,12 +78,18 @@ pub(super) async fn check_ready(
     if let Some(fatal) = &raft.latest_metrics().fatal {
         return Err(format!("the node has stopped: {fatal}"));
     }
-    if let Some(error) = tls_error(tls).await {
-        return Err(error);
-    }
     discovery.gate().check()?;
-    let ready = if is_current(raft).await {
-        discovery.check_ready(route).await
+    let deadline = Instant::now() + READY_TIMEOUT;
+    let (tls_error, is_current, links) = tokio::join!(
+        timeout_at(deadline, tls_error(tls)),
+        timeout_at(deadline, is_current(raft)),
+        discovery.survey(deadline)
+    );
+    tls_error
+        .unwrap_or_else(|_| Some("the node cannot read its TLS files in time".into()))
+        .map_or(Ok(()), Err)?;
+    let ready = if is_current == Ok(true) {
+        discovery.check_ready(route, links, deadline).await
     } else {
         let reason =
             discovery.waits_for().clone().unwrap_or_else(|| "see `status` and the node's log".into());
@@ -96,11 +106,7 @@ pub(super) async fn check_ready(
 
 /// Whether the node has a leader, and has applied all that was committed before this call.
 pub(super) async fn is_current(raft: &AnyRaft) -> bool {
-    raft.latest_metrics().leader.is_some() && catches_up(raft).await
-}
-
-async fn catches_up(raft: &AnyRaft) -> bool {
-    tokio::time::timeout(READ_TIMEOUT, raft.catches_up()).await == Ok(true)
+    raft.latest_metrics().leader.is_some() && timeout(READ_TIMEOUT, raft.catches_up()).await == Ok(true)
 }
 
 async fn tls_error(tls: Option<&Tls>) -> Option<String> {

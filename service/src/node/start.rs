@@ -36,6 +36,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let advertise = plan.check(|dir| witness::has_stores(&*builder.store, plan.is_witness, dir))?;
     let limits = Limits::new(plan)?;
     fencing::check_not_fenced(&plan.data_dir)?;
+    discovery::check_no_conflict(&plan.data_dir)?;
     let targets = fencing::Targets::load(&plan.data_dir)?;
     // The ports come first, so that a second start of the same node does not touch its files.
     let ports = Ports::bind(plan, |path| access::is_exempt_from_limit(&P::PROFILE, path)).await?;
@@ -57,13 +58,13 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let discovery = Arc::new(discovery);
 
     let info = node_info(plan, address, reserve);
-    let (gate, status) = (discovery.gate().clone(), Box::new(network.clone()));
+    let (node, status) = (discovery.clone(), Box::new(network.clone()));
     let calls = AdminCalls::new(P::PROFILE, untyped.clone(), status, info.clone(), builder.settings());
-    let calls = Arc::new(calls.with_tls(plan.tls.clone()).with_other_cluster(move || gate.reason()));
+    let calls = calls.with_tls(plan.tls.clone()).with_findings(move || node.findings());
     let handle = NodeHandle::<P>(Arc::new(Parts {
         store: builder.store.clone(),
         reader,
-        admin: Arc::new(AdminService { raft: raft.clone(), calls }),
+        admin: Arc::new(AdminService { raft: raft.clone(), calls: Arc::new(calls) }),
         frontend: Frontend::new(untyped.clone(), plan, &limits),
         queries: Arc::default(),
     }));
@@ -82,14 +83,14 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
         for task in &builder.leader_tasks {
             tasks.spawn(leader::run(handle.clone(), task.clone()).map(Ok));
         }
-        let metrics =
-            metrics.map(|port| Exposition::serve(port, untyped.clone(), discovery, usage, plan.tls.clone()));
+        let (raft, node) = (untyped.clone(), discovery.clone());
+        let metrics = metrics.map(|port| Exposition::serve(port, raft, node, usage, plan.tls.clone()));
         let dashboard = dashboard.map(|port| serve_dashboard(port, plan, &handle, &mut tasks));
         Ok((metrics.transpose()?, dashboard.transpose()?))
     })();
     match pages {
         Ok((metrics, dashboard)) => {
-            let supervisor = Supervisor::start(untyped.clone(), tasks, must_restart);
+            let supervisor = Supervisor::start(untyped.clone(), discovery, tasks, must_restart);
             let (raft, queries) = (super::StopOnDrop(untyped), handle.0.queries.clone());
             Ok(Node { handle, running: Running { raft, queries, serving, metrics, dashboard, supervisor } })
         }

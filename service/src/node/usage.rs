@@ -72,6 +72,17 @@ impl Usage {
         self.outcomes.add_to(scrape, node);
     }
 
+    /// Adds whether the node serves clients, and the peers that have stopped for a conflict of histories.
+    pub(super) fn add_service(&self, scrape: &mut Scrape, node: u64, serves: bool, conflicts: &[u64]) {
+        let help = "1 while the node passes /health, else 0";
+        add_gauges(scrape, node, &[(self.name("serves_clients"), help, Some(serves.into()))]);
+        let help = "1 for a peer that has stopped, because it has committed entries that this leader lacks";
+        for peer in conflicts {
+            let labels = [("node", &*node.to_string()), ("peer", &*peer.to_string())];
+            scrape.gauge(&self.name("peer_history_conflict"), help, &labels, 1.0);
+        }
+    }
+
     fn name(&self, suffix: &str) -> String {
         format!("{}_{suffix}", self.profile.prefix())
     }

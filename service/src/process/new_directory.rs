@@ -90,7 +90,8 @@ impl NewDirectory {
         Ok(())
     }
 
-    /// Publishes the content, whose files the caller has fsynced and closed.
+    /// Publishes the content, whose files the caller has fsynced and closed. If root has written it into the
+    /// directory of another user, that user gets it.
     ///
     /// # Errors
     ///
@@ -104,10 +105,41 @@ impl NewDirectory {
         file.write_all(names.as_bytes())?;
         file.sync_all()?;
         drop(file);
+        #[cfg(unix)]
+        self.give_to_owner();
         files::sync_dir(&self.staging)?;
         files::rename(&self.staging, &self.target.join(COMPLETE))?;
         self.has_created_target = false;
         Ok(move_up(&self.target)?)
+    }
+}
+
+#[cfg(unix)]
+impl NewDirectory {
+    /// The files are private, so a service that runs as that user could not open those of root.
+    fn give_to_owner(&self) {
+        use std::os::unix::fs::{MetadataExt as _, lchown};
+
+        fn give(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
+            if path.symlink_metadata()?.is_dir() {
+                fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), owner))?;
+            }
+            lchown(path, Some(owner.uid()), Some(owner.gid()))
+        }
+        let attempt = || {
+            let (new, home) = if self.has_created_target {
+                (&self.target, self.target.join("..").metadata()?)
+            } else {
+                (&self.staging, self.target.metadata()?)
+            };
+            if new.metadata()?.uid() == 0 && home.uid() != 0 { give(new, &home) } else { Ok(()) }
+        };
+        if let Err(error) = attempt() {
+            super::outcome::warn(format_args!(
+                "cannot change the owner of {}: {error}",
+                self.target.display()
+            ));
+        }
     }
 }
 
@@ -251,6 +283,25 @@ mod tests {
         fs::rename(dir.join("state"), dir.join("log")).unwrap();
         check_complete(dir).unwrap();
         assert_eq!(names(dir), ["log", "state"]);
+    }
+
+    /// Any other user may not give files away, and keeps them.
+    #[test]
+    #[cfg(unix)]
+    fn content_belongs_to_the_owner_of_the_directory_that_it_is_written_into() {
+        use std::os::unix::fs::{MetadataExt as _, chown};
+
+        for name in ["", "new"] {
+            let home = tempfile::tempdir().unwrap();
+            drop(chown(&home, Some(1234), Some(1234)));
+            let target = home.path().join(name);
+            let new = NewDirectory::create(&target).unwrap();
+            fs::create_dir(new.path().join("log")).unwrap();
+            fs::write(new.path().join("log/segment"), "").unwrap();
+            new.finish().unwrap();
+            let owner = |path: &Path| path.metadata().unwrap().uid();
+            assert_eq!(["", "log", "log/segment"].map(|it| owner(&target.join(it))), [owner(home.path()); 3]);
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::any_raft::{ChangeError, ChangeErrorKind, Changed};
 use super::failures::{IntoFailure, refused};
 use super::health::HealthTracker;
 use super::outgoing::{ResponseStream, only};
-use super::status::{Layout, Sources};
+use super::status::{Findings, Layout, Sources};
 use super::{ConcurrencyLimit, NodeInfo, Outcomes, backup, control, status};
 use crate::NodeTypes;
 use crate::Profile;
@@ -89,7 +89,7 @@ pub(crate) struct AdminCalls {
     pub(super) scan_limit: ConcurrencyLimit,
     health: Arc<HealthTracker>,
     tls: Option<Tls>,
-    other_cluster: Box<dyn Fn() -> Option<String> + Send + Sync>,
+    findings: Box<dyn Fn() -> Findings + Send + Sync>,
 }
 
 impl AdminCalls {
@@ -111,7 +111,7 @@ impl AdminCalls {
             outcomes: Outcomes::new(profile),
             scan_limit: ConcurrencyLimit::default(),
             tls: None,
-            other_cluster: Box::new(|| None),
+            findings: Box::new(Findings::default),
         }
     }
 
@@ -120,12 +120,9 @@ impl AdminCalls {
         Self { tls, ..self }
     }
 
-    /// Reports a fault in the node's status while `reason` says why another cluster keeps it from serving clients.
-    pub(crate) fn with_other_cluster(
-        self,
-        reason: impl Fn() -> Option<String> + Send + Sync + 'static,
-    ) -> Self {
-        Self { other_cluster: Box::new(reason), ..self }
+    /// Reports `findings` as faults in the node's status.
+    pub(crate) fn with_findings(self, findings: impl Fn() -> Findings + Send + Sync + 'static) -> Self {
+        Self { findings: Box::new(findings), ..self }
     }
 
     fn counted<R: Fallible>(&self, call: &'static str, response: R) -> R {
@@ -180,7 +177,7 @@ impl AdminCalls {
             profile: &self.profile,
             network: &*self.network,
             tls: self.tls.as_ref(),
-            other_cluster: (self.other_cluster)(),
+            findings: (self.findings)(),
         }))
     }
 

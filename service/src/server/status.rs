@@ -30,12 +30,20 @@ pub(super) struct Sources<'a> {
     pub(super) profile: &'a Profile,
     pub(super) network: &'a dyn NetworkStatus,
     pub(super) tls: Option<&'a Tls>,
+    pub(super) findings: Findings,
+}
+
+/// The faults that a node learns of through discovery.
+#[derive(Default)]
+pub(crate) struct Findings {
     /// Why the node serves no clients, if it sees another cluster.
-    pub(super) other_cluster: Option<String>,
+    pub(crate) other_cluster: Option<String>,
+    /// The peers that have stopped, because their committed entries conflict with this leader's.
+    pub(crate) conflicts: Vec<u64>,
 }
 
 pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
-    let Sources { raft, health, info, layout, profile, network, tls, other_cluster } = sources;
+    let Sources { raft, health, info, layout, profile, network, tls, findings } = sources;
     let (disk, of_tls) = tokio::join!(layout.measure(info), tls_conditions(tls));
     let (metrics, has_diverged) = (raft.latest_metrics(), raft.has_diverged());
     let (membership, of_peers) = (&metrics.membership.membership, raft.health());
@@ -46,8 +54,11 @@ pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
     let mut status = node_status(&metrics, info, profile, network);
     status.conditions = conditions.iter().map(|condition| condition.text.clone()).collect();
     health.add_to(&mut status);
+    for peer in status.peers.iter_mut().filter(|peer| findings.conflicts.contains(&peer.id)) {
+        peer.health.get_or_insert_default().fault = Some(faults::history_conflict());
+    }
 
-    let mut faults = Vec::from_iter(other_cluster.map(faults::other_cluster));
+    let mut faults = Vec::from_iter(findings.other_cluster.map(faults::other_cluster));
     faults.extend((has_diverged == Some(true)).then(|| faults::diverged(profile)));
     match &disk {
         Ok(disk) => {

@@ -3,11 +3,13 @@
 
 use openconsensus::engine::Input;
 use openconsensus::{
-    AppendResult, Body, Config, Entries, Entry, Index, InstallSnapshot, LogId, MembershipAt, Message,
-    Payload, RoleName, SnapshotMeta, Term,
+    AppendResult, Body, Config, Entries, Entry, Fatal, Index, InstallSnapshot, LogId, MembershipAt, Message,
+    Payload, Rest, RoleName, SnapshotMeta, Term,
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Test};
 use openconsensus_tests::panics;
+
+use super::known_bugs::common::append_response;
 
 /// A node that adopted `u64::MAX` would overflow in its next campaign, so one faulty peer could stop every node it
 /// reaches.
@@ -77,7 +79,11 @@ fn leader_contradicting_committed_entry_stops_node() {
         Body::Append { prev, entries: entries.into(), commit: 3 }
     };
     // The committed entries are 1(t1), 2(t2) and 3(t2).
-    let contradictions: [(Body<Test>, LogId); 9] = [
+    let contradictions: [(Body<Test>, LogId); 12] = [
+        // The leader counts on entries that this node lacks, but the loss is not this node's.
+        (Body::Heartbeat { round: 1, commit: id(3, 9), matched: id(3, 3) }, id(3, 3)),
+        (Body::Heartbeat { round: 1, commit: id(3, 3), matched: id(3, 9) }, id(3, 3)),
+        (Body::Rest(Rest::Offered { round: 1, last: id(3, 3) }), id(3, 3)),
         (Body::Heartbeat { round: 1, commit: id(1, 3), matched: LogId::ZERO }, id(1, 3)),
         (Body::Commit { commit: id(1, 2) }, id(1, 2)),
         // An older term follows a newer one.
@@ -101,7 +107,21 @@ fn leader_contradicting_committed_entry_stops_node() {
         let expected =
             format!("node 2 leads in term 3 and says that its log has {contradicting}, which contradicts");
         assert!(message.contains(&expected), "{text}: {message}");
+        assert!(Fatal::Panicked(message).history_conflict().is_some());
     }
+}
+
+/// A leader that has lost later entries would count this node as a copy of its own.
+#[test]
+fn probe_below_the_commit_index_is_acknowledged_only_as_far_as_it_was_compared() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    cluster.write_many(1, &[7, 8, 9]);
+    cluster.settle();
+    assert_eq!(cluster.committed(3), 5);
+    let probe = Body::Append { prev: LogId::new(2, 2), entries: Entries::empty(), commit: 2 };
+    let response = append_response(&mut cluster, 3, 2, Message::new(3, probe));
+    assert_eq!(response, AppendResult::Matched { matched: 2 });
 }
 
 /// Purged entries cannot be compared, and a correct leader's delayed append may start among them.

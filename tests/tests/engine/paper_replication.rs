@@ -136,8 +136,8 @@ fn delayed_append_does_not_truncate() {
     let empty = append(term, 1, &[1], 1);
     assert_eq!(
         append_response(&mut cluster, 2, 1, empty),
-        AppendResult::Matched { matched: 7 },
-        "the whole log is committed"
+        AppendResult::Matched { matched: 1 },
+        "only that entry was compared"
     );
     assert_eq!(cluster.terms(2), log);
     assert_eq!(cluster.metrics(2).counters.truncations, 0);

@@ -186,6 +186,41 @@ rules_fire! {
         }
         watch.until_it_fires();
     };
+    fires_while_a_leader_serves_no_client: "KvNoNodeServes" => |rule| {
+        let cluster = with_tls();
+        let mut watch = Watch::new(rule, &[&cluster.nodes[0]]);
+        std::fs::write(cluster.folder.path().join("ca.pem"), "-----BEGIN X509 CRL-----").unwrap();
+        watch.until_it_fires();
+    };
+    fires_after_a_majority_is_rolled_back: "KvHistoryConflict" => |rule| {
+        let mut cluster = cluster(&[]);
+        let backups = [0, 1].map(|index| cluster.folder.path().join(format!("backup-{index}")));
+        cluster.nodes.iter_mut().for_each(Node::kill);
+        cluster.nodes.iter().zip(&backups).for_each(|(node, backup)| copy(&node.dir, backup));
+        cluster.nodes.iter_mut().for_each(|node| node.start(&METRICS));
+        cluster.elect_first();
+        cluster.kv(&["put", "later", "than the backups"]).ok();
+        until("node 3 to have the write", || {
+            let result = cluster.nodes[2].kv(&["get", "later", "--local"]);
+            if result.code == Some(0) { Ok(()) } else { Err(format!("{result:?}")) }
+        });
+        let term = |cluster: &Cluster| cluster.status_of(1)["status"]["term"].as_u64().unwrap();
+        let lost_term = term(&cluster);
+        cluster.nodes.iter_mut().rev().for_each(|node| assert!(node.terminate().success()));
+        for (node, backup) in cluster.nodes.iter_mut().zip(&backups) {
+            std::fs::remove_dir_all(&node.dir).unwrap();
+            copy(backup, &node.dir);
+            node.start(&METRICS);
+        }
+        // Entries of equal terms would look equal.
+        cluster.elect_first();
+        while term(&cluster) <= lost_term {
+            cluster.transfer(&[]);
+        }
+        let mut watch = Watch::new(rule, &[&cluster.nodes[0], &cluster.nodes[1]]);
+        cluster.nodes[2].start(&[]);
+        watch.until_it_fires();
+    };
     fires_on_dead_member: "KvMemberSilent" => |rule| {
         let mut cluster = cluster(&[]);
         let (leader, [one, _]) = cluster.roles();

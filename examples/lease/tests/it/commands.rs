@@ -47,6 +47,47 @@ fn an_expired_lease_is_free_at_once() {
     }
 }
 
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "needs a C compiler"]
+fn query_shows_a_held_lease_after_the_clock_has_stepped() {
+    let mut nodes = Nodes::new(1);
+    let (source, library, step) = (nodes.path("clock.c"), nodes.path("clock.so"), nodes.path("step"));
+    let code = r#"
+        #include <stdlib.h>
+        #include <sys/syscall.h>
+        #include <time.h>
+        #include <unistd.h>
+        int clock_gettime(clockid_t clock, struct timespec *time) {
+            int result = syscall(SYS_clock_gettime, clock, time);
+            if (clock == CLOCK_REALTIME && access(getenv("STEP"), F_OK) == 0) time->tv_sec += 86400;
+            return result;
+        }
+    "#;
+    std::fs::write(&source, code).unwrap();
+    run(Command::new("cc").args(["-shared", "-fPIC", "-o", &library, &source]));
+    let (address, mut serve) = (nodes.address(0), Command::new(LEASE));
+    serve.args(["serve", "--listen", &address, "--peers", &address, "--data-dir", &nodes.data_dir(0)]);
+    nodes.start_with(0, serve.env("LD_PRELOAD", &library).env("STEP", &step));
+    let lease = nodes.cli.grant("n");
+    std::fs::write(&step, "").unwrap();
+    assert_eq!(nodes.cli.query("n"), lease);
+}
+
+#[test]
+fn byte_order_mark_is_skipped_or_named() {
+    let (nodes, command) = (Nodes::new(1), format!("\u{feff}{}", acquire("n", "a", 60)));
+    let utf_16: Vec<u8> = command.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    // No node runs, so a valid command ends as unavailable.
+    for (input, code, text) in [(command.into_bytes(), 3, "no node"), (utf_16, 2, "UTF-16")] {
+        std::fs::write(nodes.path("input"), input).unwrap();
+        let mut write = nodes.cli.command("client", &["write", "-", "--timeout=0.05"]);
+        let done = output(write.stdin(std::fs::File::open(nodes.path("input")).unwrap()));
+        assert_eq!(done.status.code(), Some(code), "{done:?}");
+        assert!(String::from_utf8_lossy(&done.stderr).contains(text), "{done:?}");
+    }
+}
+
 /// A regression would take 70 times the input.
 #[test]
 #[cfg(target_os = "linux")]

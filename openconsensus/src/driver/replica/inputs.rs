@@ -10,7 +10,7 @@ use crate::driver::stores::machine::Applied;
 use crate::driver::write::queue::Taken;
 use crate::engine::{Input, WriteHold, WriteId};
 use crate::error::{Fatal, WriteError};
-use crate::message::{Body, Message};
+use crate::message::{Body, Message, Rest};
 use crate::metrics::record;
 use crate::sync::Reasons;
 use crate::types::TypeConfig;
@@ -80,7 +80,9 @@ impl<C: TypeConfig> Replica<C> {
     #[inline]
     fn receive(&mut self, round: &mut Round<C>, from: C::NodeId, message: Message<C>) {
         let now = round.now;
-        if matches!(message.body, Body::WriteRequest { .. }) || self.engine.is_clock_ahead() {
+        // A follower reports a wrong clock along with its response.
+        let is_heartbeat = matches!(message.body, Body::Heartbeat { .. } | Body::Rest(Rest::Offered { .. }));
+        if matches!(message.body, Body::WriteRequest { .. }) || is_heartbeat || self.engine.is_clock_ahead() {
             self.read_wall_clock(round);
         }
         if message.body.is_comparison() {

@@ -55,12 +55,15 @@ impl<C: TypeConfig> Engine<C> {
     /// Reports to `leader` at once if the fault, the term or the log start of a witness has changed, and otherwise at most once per election timeout.
     pub(in crate::engine) fn report_health(&mut self, now: Instant, leader: C::NodeId) {
         let (health, sent) = (self.own_health(now), self.sent_report);
-        let report = Report { health, purged: self.is_witness().then(|| self.log.purged().index) };
+        let purged = self.is_witness().then(|| self.log.purged().index);
+        let report =
+            Report { health, purged, is_clock_ahead: health.fault.is_none() && self.clock.is_skewed };
         let timeout = millis(self.config.election_timeout_ms);
         let is_unwell = health.fault.is_some() || timeout <= self.apply_delay.current(now);
         let has_news = !self.is_resting() || report != sent.report || 0 < sent.repeats;
         let is_urgent = health.fault != sent.report.health.fault
             || report.purged != sent.report.purged
+            || report.is_clock_ahead != sent.report.is_clock_ahead
             || self.term != sent.term;
         self.sent_report.refresh_at = now + self.config.stall_timeout();
         if is_urgent || has_news && sent.not_before <= now {

@@ -12,6 +12,10 @@ use crate::types::{LogTime, Term, TypeConfig};
 /// How far a leader's wall clock may be ahead of log time. It covers the drift of hours, and the steps of routine synchronization.
 const AHEAD_MAX: Duration = Duration::from_millis(500);
 
+/// How far a follower's wall clock may be ahead of log time before its leader prefers other successors. A
+/// follower's reading of log time lags by the delay of a message.
+const SKEW_MAX: Duration = Duration::from_secs(3);
+
 /// The monotonic clocks of two nodes are assumed to drift apart by at most one part in this many.
 const DRIFT_PARTS: u32 = 1000;
 
@@ -41,15 +45,18 @@ pub(in crate::engine) struct LogClock {
     sample: Option<(Term, Reading)>,
     /// The wall clock got ahead of log time while this node led, and still is.
     is_ahead: bool,
+    /// At its latest reading, the wall clock was more than [`SKEW_MAX`] ahead of log time.
+    pub(in crate::engine) is_skewed: bool,
 }
 
 // Timestamps affect no other decision.
-fingerprint!(LogClock { value: is_ahead; nothing: now, wall, log, sample });
+fingerprint!(LogClock { value: is_ahead, is_skewed; nothing: now, wall, log, sample });
 
 impl LogClock {
     pub(in crate::engine) fn new(now: Instant, log_time: LogTime) -> Self {
         let reading = |time| Reading { time, at: now };
-        Self { now, wall: reading(LogTime::ZERO), log: reading(log_time), sample: None, is_ahead: false }
+        let (wall, log) = (reading(LogTime::ZERO), reading(log_time));
+        Self { now, wall, log, sample: None, is_ahead: false, is_skewed: false }
     }
 
     /// Records the time of the current call to the engine.
@@ -121,6 +128,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn on_time_of_day(&mut self, time: LogTime) {
         // A witness appends no command.
         let timestamps_commands = self.as_leader().is_some() && !self.is_witness();
+        self.clock.is_skewed = self.log_time(self.clock.now).is_some_and(|log| log + SKEW_MAX < time);
         let clock = &mut self.clock;
         let was_ahead = clock.is_ahead;
         clock.wall = Reading { time, at: clock.now };

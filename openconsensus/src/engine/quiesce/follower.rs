@@ -20,6 +20,7 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(super) fn on_quiesce_request(&mut self, now: Instant, from: C::NodeId, round: u64, last: LogId) {
         self.record_leader_contact(now, from);
+        self.check_history(from, last);
         if self.log.lacks(last) {
             // A quiesce request names only an entry that this node has acknowledged, so it has lost data.
             self.wake(now, false);

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use crate::engine::{Engine, LeaderContact, Role};
 use crate::entries::Entries;
+use crate::error::HISTORY_CONFLICT;
 use crate::message::{AppendResult, Body};
 use crate::types::{Index, LogId, TypeConfig};
 
@@ -56,8 +57,9 @@ impl<C: TypeConfig> Engine<C> {
         committed_prefix.for_each(|entry| self.check_history(from, entry.log_id));
         let last_sent = prev.index + entries.len() as u64;
         if last_sent <= committed {
-            // All these entries are committed here, so the two logs match up to the commit index.
-            return self.acknowledge(from, committed, commit);
+            // A leader that has lost data may differ in later entries, so it must send those that this node
+            // can still compare.
+            return self.acknowledge(from, last_sent.max(self.log.purged().index), commit);
         }
         if committed < prev.index && !self.log.contains(prev) {
             let hint = self.log.last_not_above(prev.index, prev.term).unwrap_or_else(|| self.log.purged());
@@ -81,11 +83,12 @@ impl<C: TypeConfig> Engine<C> {
     /// own log. A contradiction therefore means that one of the two nodes has lost data, or that they belong to
     /// different clusters. Following that leader would undo acknowledged writes, and ignoring it would let it continue
     /// with other followers.
-    fn check_history(&self, leader: C::NodeId, named: LogId) {
+    pub(in crate::engine) fn check_history(&self, leader: C::NodeId, named: LogId) {
         assert!(
             !self.log.contradicts_committed(named),
-            "node {leader} leads in term {} and says that its log has {named}, which contradicts what is committed here, up \
-             to index {}: one of the two nodes has lost data, or they belong to different clusters",
+            "{HISTORY_CONFLICT}: node {leader} leads in term {} and says that its log has {named}, which \
+             contradicts what is committed here, up to index {}. Keep this node's data: it may have \
+             acknowledged writes that the other nodes have lost",
             self.term,
             self.log.committed()
         );
@@ -128,6 +131,9 @@ impl<C: TypeConfig> Engine<C> {
         matched: LogId,
     ) {
         self.record_leader_contact(now, from);
+        // Only a node whose committed entries the leader has may conclude that the loss is its own.
+        self.check_history(from, commit);
+        self.check_history(from, matched);
         if self.log.lacks(matched) {
             return self.disown_store(from, matched);
         }

@@ -114,7 +114,7 @@ impl Report {
         faults
     }
 
-    /// `ok`, `stopped` or the name of the member's first fault. `None` if that is unknown.
+    /// `ok`, `stopped`, `moved` or the name of the member's first fault. `None` if that is unknown.
     pub(crate) fn health<'a>(&'a self, one: &'a MemberReport) -> Option<&'a str> {
         if one.status.as_ref().is_some_and(|status| status.fatal.is_some()) {
             return Some("stopped");
@@ -122,6 +122,7 @@ impl Report {
         // An outsider may be joining, or have lost its data. Only a leader can tell.
         let is_known = |status: &NodeStatus| status.health.is_some() && status.standing != "outsider";
         let fault = self.faults_of(one).first().map(|fault| fault.name.as_str());
+        let fault = fault.or((one.cause() == Some(Cause::Moved)).then_some("moved"));
         fault.or(one.status.as_ref().is_some_and(is_known).then_some("ok"))
     }
 

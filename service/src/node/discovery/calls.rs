@@ -1,7 +1,7 @@
 //! The calling side of `discovery.proto`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tonic::{Code, Request, Status};
 
 use super::SERVICE;
-use super::proto::{JoinRequest, JoinResponse, ProbeRequest, Report};
+use super::proto::{ConflictRequest, JoinRequest, JoinResponse, ProbeRequest, Report};
 use super::rules::{Probe, Probes};
 use crate::address::for_clients;
 use crate::client::{Connection, Target, describe, is_untrusted, send_unary};
@@ -54,12 +54,13 @@ impl Caller {
     }
 
     pub(super) async fn probe_all(&self, addresses: &[String]) -> Probes {
-        let probes = join_all(addresses.iter().map(|address| self.probe(address))).await;
+        let probes =
+            join_all(addresses.iter().map(|address| self.probe(address, ProbeRequest::default()))).await;
         addresses.iter().cloned().zip(probes).collect()
     }
 
-    async fn probe(&self, address: &str) -> Probe {
-        match self.report(address, ProbeRequest::default()).await {
+    pub(super) async fn probe(&self, address: &str, request: ProbeRequest) -> Probe {
+        match self.report(address, request).await {
             Ok(report) if report.cluster_name == self.cluster_name => Probe::Up(report),
             Ok(Report { cluster_name, .. }) => {
                 Probe::Rejected(format!("its --cluster is {cluster_name:?}, not {:?}", self.cluster_name))
@@ -73,9 +74,9 @@ impl Caller {
         }
     }
 
-    /// The report of whichever node responds at `address`, with its links.
-    pub(super) async fn probe_links(&self, address: &str) -> Result<Report, Status> {
-        self.report(address, ProbeRequest { links: true }).await
+    /// A member that misses the call still reports the caller as unreachable.
+    pub(super) async fn report_conflict(&self, address: &str, request: &ConflictRequest) {
+        drop(self.call(address, "ReportConflict", request.encode_to_vec().into(), PROBE_TIMEOUT).await);
     }
 
     async fn report(&self, address: &str, request: ProbeRequest) -> Result<Report, Status> {
@@ -117,7 +118,7 @@ impl Caller {
     }
 
     fn connections(&self) -> MutexGuard<'_, BTreeMap<String, Connection>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        super::lock(&self.connections)
     }
 }
 

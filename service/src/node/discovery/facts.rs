@@ -1,26 +1,49 @@
 //! Gathers the facts for the rule of readiness.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::proto::Links;
+use super::proto::{Links, ProbeRequest, Report, Start};
 use super::ready::{self, Facts, Unready};
-use super::{Discovery, bootstrap, is_settled, members};
+use super::rules::Probe;
+use super::{Discovery, bootstrap, is_settled, lock, members};
 use crate::node::readiness::Route;
 
 /// The transport responds at once, except while its first attempt to connect is in flight.
-const LINK_TIMEOUT: Duration = Duration::from_secs(1);
+const LINK_TIMEOUT: Duration = Duration::from_millis(400);
 
 impl Discovery {
-    /// Applies the rule to a node that has just caught up with its leader.
-    pub(in crate::node) async fn check_ready(&self, route: Route) -> Result<(), String> {
+    /// Probes the other voters, and returns this node's links. A probe that misses the `deadline` continues,
+    /// and serves the next check.
+    pub(in crate::node) async fn survey(&self, deadline: Instant) -> Links {
+        let mut members = members(&self.raft.latest_metrics());
+        members.nodes.retain(|id, _| *id != self.constant.id && members.voters.contains(id));
+        lock(&self.voters).retain(|id, _| members.nodes.contains_key(id));
+        let probes = members.nodes.into_iter().map(|(id, address)| {
+            let (caller, voters) = (self.caller.fork(), self.voters.clone());
+            tokio::spawn(async move {
+                let probe = caller.probe(&address, ProbeRequest { links: true }).await;
+                lock(&voters).insert(id, probe);
+            })
+        });
+        join(timeout_at(deadline, join_all(probes)), self.links()).await.1
+    }
+
+    /// Applies the rule to a node that has just caught up with its leader, and made a [survey](Self::survey).
+    pub(in crate::node) async fn check_ready(
+        &self,
+        route: Route,
+        links: Links,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        const PENDING: &str = "the node is checking its connections";
         // With the list and certificates of another live cluster, an empty node joins that one, and its own misses it.
         if self.may_be_misplaced.load(Ordering::Relaxed)
-            && let Some(call) = self.rejections().await.last
+            && let Some(call) = timeout_at(deadline, self.rejections()).await.or(Err(PENDING))?.last
         {
             return Err(format!(
                 "this node is not in its --peers, and may have joined the wrong cluster: {}",
@@ -28,23 +51,18 @@ impl Discovery {
             ));
         }
         let metrics = self.raft.latest_metrics();
-        let leader = metrics.leader.ok_or("the node has no leader")?;
-        let (mut own, mut members) = (self.report(&metrics), members(&metrics));
-        let caller = self.caller.fork();
-        let voters = members.nodes.iter().filter(|(id, _)| **id != own.id && members.voters.contains(id));
-        let reports = voters.map(async |(id, address)| Some((*id, caller.probe_links(address).await.ok()?)));
-        let (reports, links) = join(join_all(reports), self.links()).await;
-        members.active = BTreeSet::from_iter(links.reached.iter().copied());
-        own.links = Some(links);
         let facts = Facts {
-            own,
-            leader,
-            members,
+            own: Report { links: Some(links), ..self.report(&metrics) },
+            leader: metrics.leader.ok_or("the node has no leader")?,
+            members: members(&metrics),
             is_settled: is_settled(&metrics),
             awaits_zone: self.awaits_zone.load(Ordering::Relaxed),
             first_zones: self.first_zones.get().cloned().unwrap_or_default(),
-            reports: reports.into_iter().flatten().collect(),
+            probes: lock(&self.voters).clone(),
         };
+        if facts.members.voters.iter().any(|id| *id != metrics.id && !facts.probes.contains_key(id)) {
+            return Err(PENDING.into());
+        }
         let counts = |objection: &Unready| route == Route::Readyz || !facts.awaits_last_node(objection);
         if let Some(objection) = facts.objections().into_iter().find(counts) {
             return Err(objection.to_string());
@@ -62,12 +80,17 @@ impl Discovery {
         let links = metrics.membership.membership.nodes().iter().map(async |(id, address)| {
             let is_reached = *id == metrics.id
                 || health.condition(*id).is_none_or(|peer| peer.is_reachable())
-                    && tokio::time::timeout(LINK_TIMEOUT, self.transport.connects(*id, address.clone()))
-                        .await
-                        == Ok(true);
+                    && timeout(LINK_TIMEOUT, self.transport.connects(*id, address.clone())).await == Ok(true);
             is_reached.then_some(*id)
         });
-        Links { reached: join_all(links).await.into_iter().flatten().collect() }
+        let reached = join_all(links).await.into_iter().flatten().collect();
+        let mut starts = vec![Start { id: metrics.id, time_ms: self.started_ms }];
+        for (id, probe) in &*lock(&self.voters) {
+            if let Probe::Up(Report { links: Some(links), .. }) = probe {
+                starts.extend(links.starts.iter().find(|start| start.id == *id));
+            }
+        }
+        Links { reached, starts }
     }
 
     /// Whether an ordered start needs this node to count as ready.

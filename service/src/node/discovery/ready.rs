@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::proto::Report;
+use super::proto::{Links, Report};
 use super::rules::{self, Members, Probe, Probes};
 
 /// The fewest voters that tolerate a failure.
@@ -16,7 +16,6 @@ const TOLERANT_VOTERS_MIN: usize = 3;
 pub(super) struct Facts {
     pub(super) own: Report,
     pub(super) leader: u64,
-    /// Its `active` members are those to which this node has a peer connection, and the node itself.
     pub(super) members: Members,
     /// Whether the membership is committed, and neither joint nor that of a bootstrap.
     pub(super) is_settled: bool,
@@ -24,14 +23,13 @@ pub(super) struct Facts {
     pub(super) awaits_zone: bool,
     /// The counted zones when the node was first ready, if it has joined since its start.
     pub(super) first_zones: BTreeMap<u64, String>,
-    /// The response at the address of each other voter, which may come from any node.
-    pub(super) reports: BTreeMap<u64, Report>,
+    /// The result at the address of each other voter, where any node may respond.
+    pub(super) probes: BTreeMap<u64, Probe>,
 }
 
 /// Why an orchestrator must not stop another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Unready {
-    Joining,
     Changing,
     Moved { known: String },
     AwaitsZone,
@@ -40,15 +38,13 @@ pub(super) enum Unready {
     Learner,
     Witness,
     Unlinked { voter: u64 },
-    Displaced { voter: u64 },
-    Forgotten { voters: Vec<u64> },
+    NoSpare { missing: Vec<u64> },
 }
 
 impl fmt::Display for Unready {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Joining => f.write_str("the node has not finished joining, or is being removed"),
-            Self::Changing => f.write_str("a membership change is in progress"),
+            Self::Changing => f.write_str("a membership change is in progress, or the node is no member"),
             Self::Moved { known } => write!(
                 f,
                 "the members know this node at {known}: correct its --advertise, or run `member address`"
@@ -67,18 +63,12 @@ impl fmt::Display for Unready {
             Self::Witness => f.write_str(
                 "the node is a witness beside only one full voter, whose loss the cluster would not survive: add a full replica",
             ),
-            Self::Unlinked { voter } => write!(
+            Self::Unlinked { voter } => write!(f, "this node and node {voter} cannot connect to each other"),
+            Self::NoSpare { missing } => write!(
                 f,
-                "node {voter} responds to other members, but it and this node cannot connect to each other"
-            ),
-            Self::Displaced { voter } => write!(
-                f,
-                "the node at the address of node {voter} is in another cluster: restart it with the right --peers and a new, \
-                 empty directory"
-            ),
-            Self::Forgotten { voters } => write!(
-                f,
-                "the voters {voters:?} do not respond, so the cluster tolerates no failure: start them, or run `member remove`"
+                "the voters {missing:?} do not respond, so the cluster tolerates no failure: start them, \
+                 or run `member remove`. If the node at such an address is in another cluster, restart it with \
+                 the right --peers and an empty directory"
             ),
         }
     }
@@ -88,35 +78,40 @@ impl Facts {
     /// The reasons why the node is not ready, the most basic one first.
     pub(super) fn objections(&self) -> Vec<Unready> {
         let (id, members) = (self.own.id, &self.members);
-        let Some(known) = members.nodes.get(&id) else { return vec![Unready::Joining] };
+        let Some(known) = members.nodes.get(&id) else { return vec![Unready::Changing] };
         let (is_voter, is_witness) = (members.voters.contains(&id), members.witnesses.contains(&id));
-        let is_joining = !is_voter && members.goal.contains(&id)
+        let is_changing = !self.is_settled
+            || !is_voter && members.goal.contains(&id)
             || members.retiring.contains(&id)
             || rules::others_at(&members.nodes, id, known).next().is_some();
         let could_be_tolerant = TOLERANT_VOTERS_MIN <= members.nodes.len();
-        let live = self.live_voters();
-        let is_tolerant = members.voters.len() / 2 + 1 < live.len();
-        let silent: Vec<u64> = members.voters.difference(&live).copied().collect();
-        // A replacement whose predecessor stays a voter adds one to the count, so the last spare voter goes at an even count.
-        let has_surplus = members.voters.len().is_multiple_of(2) && TOLERANT_VOTERS_MIN <= live.len();
+        let live = self.live_members();
+        let (responding, missing): (Vec<u64>, Vec<u64>) =
+            members.voters.iter().partition(|id| live.contains(id));
+        // The orchestrator stops no further node while it sees one that is not ready.
+        let lacks_spare = responding.len() <= members.voters.len() / 2 + 1
+            && !missing.iter().any(|voter| self.occupant_is_ready(*voter) == Some(false));
+        let displaced = missing.iter().filter(|voter| self.occupant_is_ready(**voter) == Some(true));
+        let looks_tolerant = TOLERANT_VOTERS_MIN <= responding.len() + displaced.count();
 
-        let unlinked = live.iter().copied().find(|voter| *voter != id && !self.is_linked(*voter));
-        let displaced = silent.iter().copied().find(|voter| self.is_displaced(*voter));
+        let is_later = |voter: &u64| live.contains(voter) && self.start(id) < self.start(*voter);
+        let is_last_witness = is_witness && !members.voters.intersection(&members.witnesses).any(is_later);
+        let unlinked = self.unlinked(id).find(|voter| self.blame(*voter) < self.blame(id));
         let objections = [
-            is_joining.then_some(Unready::Joining),
-            (!self.is_settled).then_some(Unready::Changing),
+            is_changing.then_some(Unready::Changing),
             (*known != self.own.address).then(|| Unready::Moved { known: known.clone() }),
             self.awaits_zone.then_some(Unready::AwaitsZone),
             (1 < members.commit_zones && is_voter && !is_witness && !members.zones.contains_key(&id))
                 .then_some(Unready::HasNoZone),
             self.has_replaced_another_zone(&live).then_some(Unready::AddsNoZone),
-            (!is_voter && could_be_tolerant && (!is_tolerant || self.autopilot_would_promote()))
+            (!is_voter && could_be_tolerant && (lacks_spare || self.autopilot_would_promote()))
                 .then_some(Unready::Learner),
-            (is_witness && could_be_tolerant && members.voters.difference(&members.witnesses).count() < 2)
+            (is_last_witness
+                && could_be_tolerant
+                && members.voters.difference(&members.witnesses).count() < 2)
                 .then_some(Unready::Witness),
             unlinked.map(|voter| Unready::Unlinked { voter }),
-            displaced.map(|voter| Unready::Displaced { voter }),
-            (has_surplus && !is_tolerant).then_some(Unready::Forgotten { voters: silent }),
+            (lacks_spare && looks_tolerant).then_some(Unready::NoSpare { missing }),
         ];
         objections.into_iter().flatten().collect()
     }
@@ -124,46 +119,73 @@ impl Facts {
     /// The other exception of `/ready`: an ordered start of four nodes needs three to be ready, although they have a leader.
     pub(super) fn awaits_last_node(&self, objection: &Unready) -> bool {
         let voters = self.members.voters.iter().filter_map(|id| self.members.nodes.get(id));
-        matches!(objection, Unready::Forgotten { .. })
+        let is_absent = |voter: &u64| self.occupant_is_ready(*voter).is_none();
+        matches!(objection, Unready::NoSpare { missing } if missing.iter().all(is_absent))
             && voters.collect::<BTreeSet<_>>() == self.own.peers.iter().collect()
     }
 
-    /// The response of `voter`, unless another node has given it.
-    fn report(&self, voter: u64) -> Option<&Report> {
-        let is_it = |report: &&Report| report.id == voter && report.cluster_id == self.own.cluster_id;
-        if voter == self.own.id { Some(&self.own) } else { self.reports.get(&voter).filter(is_it) }
+    /// The response of `member`, unless another node has given it.
+    fn report(&self, member: u64) -> Option<&Report> {
+        match self.probes.get(&member) {
+            _ if member == self.own.id => Some(&self.own),
+            Some(Probe::Up(it)) if it.id == member && it.cluster_id == self.own.cluster_id => Some(it),
+            _ => None,
+        }
     }
 
-    /// The voters that this node or the leader reaches. Without the leader's report, any voter may be among them.
-    fn live_voters(&self) -> BTreeSet<u64> {
-        let leader_reaches = |voter: &u64| match self.report(self.leader) {
-            Some(leader) => leader.links.as_ref().is_some_and(|links| links.reached.contains(voter)),
-            None => true,
-        };
-        let is_live = |voter: &u64| self.members.active.contains(voter) || leader_reaches(voter);
-        self.members.voters.iter().copied().filter(is_live).collect()
+    fn links(&self, member: u64) -> Option<&Links> {
+        self.report(member)?.links.as_ref()
     }
 
-    /// Whether this node and `voter` could elect a leader together.
-    fn is_linked(&self, voter: u64) -> bool {
-        let links = self.report(voter).and_then(|report| report.links.as_ref());
-        self.members.active.contains(&voter) && links.is_none_or(|links| links.reached.contains(&self.own.id))
+    /// The leader, and the members that it or this node reaches.
+    fn live_members(&self) -> BTreeSet<u64> {
+        let links = [self.own.id, self.leader].into_iter().filter_map(|id| self.links(id));
+        links.flat_map(|links| links.reached.iter().copied()).chain([self.leader]).collect()
     }
 
-    /// Whether the node at the address of `voter` is in another cluster, and reports itself ready because it does not list this one.
-    fn is_displaced(&self, voter: u64) -> bool {
-        self.reports.get(&voter).is_some_and(|other| {
-            rules::has_leader(other)
-                && other.cluster_id != self.own.cluster_id
-                && self.members.nodes.get(&voter) == Some(&other.address)
-                && !other.peers.contains(&self.own.address)
-        })
+    /// The voters that are known not to reach `member`, or not to be reached by it.
+    fn unlinked(&self, member: u64) -> impl Iterator<Item = u64> {
+        let fails = |from, to| self.links(from).is_some_and(|links| !links.reached.contains(&to));
+        self.members
+            .voters
+            .iter()
+            .copied()
+            .filter(move |voter| fails(member, *voter) || fails(*voter, member))
+    }
+
+    /// A broken link is charged to the end with the greater value: it has more of them, or does not lead, or
+    /// has started later. Missing reports only lower the value of the other end, so one end always objects.
+    fn blame(&self, member: u64) -> impl Ord + use<> {
+        (self.unlinked(member).count(), member != self.leader, self.start(member))
+    }
+
+    /// The latest known start of `member`, and its id to break ties.
+    fn start(&self, member: u64) -> (Option<u64>, u64) {
+        let starts =
+            self.members.nodes.keys().filter_map(|id| self.links(*id)).flat_map(|links| &links.starts);
+        (starts.filter(|start| start.id == member).map(|start| start.time_ms).max(), member)
+    }
+
+    /// Whether another node at the address of the missing `voter` reports itself ready, if one runs there.
+    /// Only one of another cluster does, which does not list this node.
+    fn occupant_is_ready(&self, voter: u64) -> Option<bool> {
+        match self.probes.get(&voter)? {
+            // That probe may be from before it stopped.
+            Probe::Up(_) if self.report(voter).is_some() => None,
+            Probe::Up(other) if self.members.nodes.get(&voter) == Some(&other.address) => Some(
+                rules::has_leader(other)
+                    && other.cluster_id != self.own.cluster_id
+                    && !other.peers.contains(&self.own.address),
+            ),
+            Probe::Rejected(_) => Some(false),
+            Probe::Up(_) | Probe::Down(_) | Probe::Silent(_) => None,
+        }
     }
 
     /// Whether this node adds no zone, and members have left or stopped without which the zone rule tolerates no failure. With fewer
     /// than three left, the orchestrator sees a node that is not ready anyway.
-    fn has_replaced_another_zone(&self, live_voters: &BTreeSet<u64>) -> bool {
-        let (live, mut now) = (live_voters | &self.members.active, self.members.counted_zones());
+    fn has_replaced_another_zone(&self, live: &BTreeSet<u64>) -> bool {
+        let mut now = self.members.counted_zones();
         now.retain(|id, _| live.contains(id));
         let before = self.first_zones.clone().into_iter().chain(now.clone()).collect();
         let adds_zone = now.values().filter(|zone| now.get(&self.own.id) == Some(zone)).count() == 1;

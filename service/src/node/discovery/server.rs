@@ -5,10 +5,10 @@ use openconsensus::{Freshness, JoinError, MembershipChange, RaftMetrics, RoleNam
 use openconsensus_network_grpc::cluster::format_id;
 use tonic::Status;
 
-use super::proto::{JoinRequest, JoinResponse, Outcome, ProbeRequest, Report};
+use super::proto::{ConflictResponse, JoinRequest, JoinResponse, Outcome, ProbeRequest, Report};
 use super::rules::{self, Admission};
 use super::{Discovery, SERVICE, bootstrap, format_store, members};
-use crate::address::parse_reachable;
+use crate::address::{is_loopback, parse_reachable};
 use crate::grpc::raw::{Methods, Responses, decode, unary, unknown_method};
 use crate::server::ChangeErrorKind;
 use crate::store::Untyped;
@@ -26,6 +26,10 @@ impl Methods for Discovery {
                 let replaces_member = rules::others_at(nodes, request.id, &request.address).next().is_some();
                 unary(&JoinResponse { outcome: self.join(request).await?.into(), replaces_member })
             }
+            "ReportConflict" => {
+                self.on_conflict(decode(request)?);
+                unary(&ConflictResponse {})
+            }
             _ => return Err(unknown_method(method)),
         })
     }
@@ -35,6 +39,21 @@ impl Discovery {
     async fn probe(&self, request: ProbeRequest) -> Report {
         let links = if request.links { Some(self.links().await) } else { None };
         Report { links, ..self.report_with_ancestors().await }
+    }
+
+    /// Fails if this node is the only member, and one at `joiner` could not reach it at the recorded address.
+    fn check_reachable(&self, metrics: &RaftMetrics<Untyped>, joiner: &str) -> Result<(), Status> {
+        match Vec::from_iter(metrics.membership.membership.nodes())[..] {
+            [(id, known)]
+                if *known != self.constant.address || is_loopback(known) && !is_loopback(joiner) =>
+            {
+                Err(Status::failed_precondition(format!(
+                    "the membership has the address {known} for node {id}: restart that node with an --advertise \
+                     that other nodes can reach, and store it with `member address`"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn join(&self, request: JoinRequest) -> Result<Outcome, Status> {
@@ -48,6 +67,7 @@ impl Discovery {
         if let Some(outcome) = former_member(&metrics, &request)? {
             return Ok(outcome);
         }
+        self.check_reachable(&metrics, &request.address)?;
         let admission = rules::admit(&members(&metrics), &request, self.constant.voters_target == 0);
         let JoinRequest { id, address, .. } = request;
         let change = match admission {

@@ -19,6 +19,16 @@ pub(super) fn diverged(profile: &Profile) -> Fault {
     }
 }
 
+pub(super) fn history_conflict() -> Fault {
+    Fault {
+        name: "history_conflict".into(),
+        cause: "it has stopped, because it has committed entries that the leader lacks".into(),
+        remedy:
+            "keep its data, which may be the only copy of acknowledged writes; its log has the next steps"
+                .into(),
+    }
+}
+
 pub(super) fn files_unreadable(error: &io::Error) -> Fault {
     Fault {
         name: "files_unreadable".into(),

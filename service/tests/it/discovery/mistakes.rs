@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use openconsensus_service::Admin;
+use openconsensus::{Config, MembershipChange};
+use openconsensus_service::{Admin, Exit};
 
 use super::copy_directory;
 use super::pods::Pods;
@@ -86,7 +87,7 @@ async fn node_that_has_bootstrapped_alone_stops_a_rollout_and_serves_nothing_wit
     pods.await_status(0, "/health", 200).await;
     pods.expected = 3;
     pods.start(1..3).await;
-    pods.await_text(1, "/readyz", "is in another cluster: restart it").await;
+    pods.await_text(1, "/readyz", "is in another cluster, restart it").await;
     pods.stop([0]).await;
 
     pods.expected = 3;
@@ -166,4 +167,80 @@ async fn status_names_a_member_that_advertises_another_address() {
     let remarks = pods.remarks().await;
     assert!(remarks.contains(&format!("it runs at {alias}, but the membership has")), "{remarks}");
     pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn single_node_admits_no_other_until_its_address_is_corrected() {
+    let mut pods = Pods::new(3);
+    pods.expected = 1;
+    pods.start([0]).await;
+    pods.await_status(0, "/health", 200).await;
+    pods.stop([0]).await;
+    fs::rename(pods.dir(0), pods.dir(1)).unwrap();
+    (1..3).for_each(|pod| pods.spawn(pod, pods.builder(pod).peers(&pods.addresses[1..])));
+    await_warning(&format!("the membership has the address {} for node", pods.addresses[0])).await;
+    let moved = [(pods.node(1).id(), pods.addresses[1].clone())].into();
+    pods.change(MembershipChange::UpdateNodes(moved), |members| {
+        members.nodes().values().all(|address| *address != pods.addresses[0])
+    })
+    .await;
+    pods.await_voters().await;
+    pods.stop(1..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn only_good_copy_stays_stopped_and_is_named_after_the_others_are_rolled_back() {
+    let mut pods = Pods::new(5);
+    pods.start(0..3).await;
+    pods.await_voters().await;
+    let id = pods.node(2).id();
+    pods.stop(0..3).await;
+    (0..2).for_each(|pod| copy_directory(&pods.dir(pod), &pods.dir(3 + pod)));
+    pods.start(0..3).await;
+    // The log stores the commit index along with later entries.
+    for _ in 0..5 {
+        pods.add("lost", 1).await;
+        pods.await_status(2, "/readyz", 200).await;
+    }
+    let lost_term = pods.node(2).raft().metrics().latest().term;
+    pods.stop([2, 1, 0]).await;
+    for pod in 0..2 {
+        fs::remove_dir_all(pods.dir(pod)).unwrap();
+        fs::rename(pods.dir(3 + pod), pods.dir(pod)).unwrap();
+    }
+    pods.start(0..2).await;
+    // Entries of equal terms would look equal.
+    while pods.node(0).raft().metrics().latest().term <= lost_term {
+        pods.await_status(0, "/readyz", 200).await;
+        drop(Admin::new(pods.addresses[..2].to_vec(), options()).transfer(None).await);
+    }
+
+    pods.spawn(2, pods.builder(2));
+    let error = pods.await_failure(2).await;
+    assert!(error.exit == Exit::Refused && error.text.contains("Keep this node's data"), "{error}");
+    assert_eq!(pods.builder(2).start().await.unwrap_err(), error);
+    assert!(!pods.dir(2).join("retired").exists());
+    let is_named = async || {
+        let remarks = pods.remarks().await;
+        let text = format!("node {id} is unhealthy: it has stopped, because it has committed entries");
+        if remarks.contains(&text) { Ok(()) } else { Err(remarks) }
+    };
+    openconsensus_harness::poll(TIMEOUT, crate::common::INTERVAL, is_named).await.unwrap();
+    pods.stop(0..2).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn new_node_gets_a_command_from_before_the_limit_was_lowered() {
+    let mut pods = Pods::new(2);
+    pods.expected = 1;
+    pods.spawn(0, pods.builder(0).config(Config { command_bytes_max: 32 << 20, ..Config::default() }));
+    pods.add(&"x".repeat(17 << 20), 1).await;
+    pods.stop([0]).await;
+    pods.expected = 2;
+    pods.start(0..2).await;
+    pods.await_voters().await;
+    pods.stop(0..2).await;
 }

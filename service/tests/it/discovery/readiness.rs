@@ -1,5 +1,7 @@
 //! Real nodes that must not count as ready. `model/rollout.rs` checks that the rule suffices.
 
+use std::time::{Duration, Instant};
+
 use openconsensus::MembershipChange::{Remove, SetCommitZones};
 use openconsensus_harness::poll;
 use openconsensus_service::autopilot::Autopilot;
@@ -59,10 +61,27 @@ async fn voter_that_reaches_only_the_leader_is_not_ready() {
     pods.stop([2]).await;
     pods.spawn(2, pods.builder(2).peer_addresses([(other, addresses(1).remove(0))]));
     Admin::new(pods.addresses.clone(), options()).transfer(Some(leader)).await.unwrap();
-    pods.await_text(2, "/readyz", &format!("node {other} responds to other members")).await;
-    pods.await_text(1, "/readyz", "cannot connect to each other").await;
+    pods.await_text(2, "/readyz", &format!("and node {other} cannot connect to each other")).await;
+    pods.await_status(1, "/readyz", 200).await;
     pods.await_status(2, "/health", 200).await;
     pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn hung_voter_neither_delays_the_others_nor_makes_them_unready() {
+    let mut pods = cluster(3, |_, builder| builder).await;
+    pods.stop([2]).await;
+    let _never_accepts = TcpListener::bind(&pods.addresses[2]).await.unwrap();
+    for pod in 0..2 {
+        let attempt = async || {
+            let began = Instant::now();
+            let outcome = (pods.get(pod, "/readyz").await, began.elapsed());
+            if outcome.0 == 200 && outcome.1 < Duration::from_secs(1) { Ok(()) } else { Err(outcome) }
+        };
+        poll(TIMEOUT, INTERVAL, attempt).await.unwrap();
+    }
+    pods.stop(0..2).await;
 }
 
 #[tokio::test]

@@ -119,6 +119,20 @@ fn leader_whose_clock_steps_does_not_return_before_it_is_corrected() {
     });
 }
 
+#[test]
+fn leader_that_shuts_down_passes_over_a_follower_whose_clock_is_ahead() {
+    for ahead in [2, 3] {
+        in_both_modes(async |fleet| {
+            let group = Group::boot(fleet, [0; 3], 0).await;
+            group.set_clocks(&[ahead], HOURS_MS);
+            group.assert_writes_at(1, 0).await;
+            group.idle().await;
+            assert_eq!(fleet.leading(1).unwrap().leave().await.unwrap(), Some(5 - ahead));
+            group.assert_writes_at(ahead, 0).await;
+        });
+    }
+}
+
 /// The clock skew of each voter, in whole seconds.
 fn skews(fleet: &Fleet) -> [Option<i64>; 3] {
     let skew_ms = |machine| fleet.live(1, machine).unwrap().metrics().clock_skew_ms();

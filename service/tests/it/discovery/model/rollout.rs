@@ -9,7 +9,7 @@ use std::time::Duration;
 use openconsensus_service::autopilot::{Autopilot, Decision, Status, View};
 
 use super::joiner;
-use super::proto::{JoinRequest, Links, Report};
+use super::proto::{JoinRequest, Links, Report, Start};
 use super::ready::{self, Facts, Unready};
 use super::rules::{self, Admission, Members, Probe, Probes, Step};
 
@@ -32,15 +32,14 @@ fn exception_for_ordered_starts_would_break_the_promise() {
 /// The others overlap with these. They name the cause, and hold beside nodes of releases that report no links.
 #[test]
 #[ignore = "needs some seconds"]
-fn seven_objections_are_each_needed() {
-    let objections: [fn(&Unready) -> bool; 7] = [
+fn six_objections_are_each_needed() {
+    let objections: [fn(&Unready) -> bool; 6] = [
         |found| matches!(found, Unready::AddsNoZone),
         |found| matches!(found, Unready::HasNoZone),
         |found| matches!(found, Unready::Learner),
         |found| matches!(found, Unready::Witness),
         |found| matches!(found, Unready::Unlinked { .. }),
-        |found| matches!(found, Unready::Displaced { .. }),
-        |found| matches!(found, Unready::Forgotten { .. }),
+        |found| matches!(found, Unready::NoSpare { .. }),
     ];
     let mut redundant = Vec::new();
     for (number, ignores) in objections.into_iter().enumerate() {
@@ -48,6 +47,62 @@ fn seven_objections_are_each_needed() {
         redundant.extend(outcome.is_ok().then_some(number));
     }
     assert!(redundant.is_empty(), "the objections {redundant:?} are not needed");
+}
+
+/// The readiness of each of `count` voters under leader 0, if only the calls for which `connects` holds work.
+fn readiness(count: u64, connects: &impl Fn(u64, u64) -> bool) -> Vec<bool> {
+    let reached = |from| (0..count).filter(move |to| from == *to || connects(from, *to));
+    let report = |id| {
+        let starts = reached(id).map(|id| Start { id, time_ms: count - id }).collect();
+        let links = Some(Links { reached: reached(id).collect(), starts });
+        Report { id, address: id.to_string(), links, ..Report::default() }
+    };
+    let nodes = (0..count).map(|id| (id, id.to_string())).collect();
+    let members = Members { nodes, voters: (0..count).collect(), ..Members::default() };
+    let facts = |id| Facts {
+        own: report(id),
+        leader: 0,
+        members: members.clone(),
+        is_settled: true,
+        awaits_zone: false,
+        first_zones: BTreeMap::new(),
+        probes: reached(id).map(|to| (to, Probe::Up(report(to)))).collect(),
+    };
+    (0..count).map(|id| facts(id).objections().is_empty()).collect()
+}
+
+#[test]
+fn one_end_of_each_broken_link_is_not_ready() {
+    for pattern in 0..1 << 9 {
+        let connects = |from, to| pattern & 1 << (3 * from + to) != 0;
+        let ready = readiness(3, &connects);
+        for (a, b) in [(0, 1), (0, 2), (1, 2)] {
+            let is_linked = connects(a, b) && connects(b, a);
+            assert!(is_linked || !ready[a as usize] || !ready[b as usize], "{pattern:09b}: {ready:?}");
+        }
+    }
+}
+
+#[test]
+fn only_the_voter_that_cannot_call_or_be_called_is_not_ready_even_if_it_leads() {
+    for (count, bad) in [3, 5].into_iter().flat_map(|count| (0..count).map(move |bad| (count, bad))) {
+        let expected: Vec<bool> = (0..count).map(|id| id != bad).collect();
+        assert_eq!(readiness(count, &|from, _| from != bad), expected);
+        assert_eq!(readiness(count, &|_, to| to != bad), expected);
+    }
+}
+
+#[test]
+fn voters_are_not_ready_if_they_are_three_or_more_and_none_is_spare() {
+    for (count, running, expected) in
+        [(3, 2, true), (4, 3, false), (5, 3, false), (5, 4, true), (7, 4, false)]
+    {
+        let ready = readiness(count, &|from, to| from < running && to < running);
+        assert!(
+            ready[..running as usize].iter().all(|it| *it == expected),
+            "{running} of {count}: {ready:?}"
+        );
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -112,6 +167,8 @@ struct Machine {
     id: u64,
     data: Data,
     mistake: Mistake,
+    /// The step that has started it.
+    started: u8,
     /// The one machine that a partial network links it with.
     neighbour: String,
     peers: Vec<String>,
@@ -154,6 +211,7 @@ impl State {
             id,
             data: Data::Log,
             mistake: Mistake::None,
+            started: 0,
             neighbour: String::new(),
             peers: peers.clone(),
             is_witness: witness == Some(id),
@@ -230,6 +288,8 @@ impl State {
             Data::Log => ("old".into(), self.follows(machine, leader).then_some(leader)),
             Data::Foreign => (machine.id.to_string(), Some(machine)),
         };
+        let probed = self.machines.iter().filter(|other| machine.connects_to(other));
+        let starts = probed.map(|other| Start { id: other.id, time_ms: other.started.into() }).collect();
         Report {
             id: machine.id,
             address: machine.advertised(),
@@ -241,18 +301,18 @@ impl State {
             is_leader: followed.is_some_and(|leader| leader.id == machine.id),
             leader: followed.map(Machine::advertised),
             forbids_bootstrap: machine.forbids_bootstrap,
-            links: Some(Links { reached: self.reached(machine).into_iter().collect() }),
+            links: Some(Links { reached: self.reached(machine).into_iter().collect(), starts }),
             voters_target: if self.has_autopilot { 3 } else { 0 },
             ..Report::default()
         }
     }
 
+    fn probe(&self, from: &Machine, address: &str, leader: &Machine) -> Probe {
+        self.dial(from, address).map_or(Probe::Down(String::new()), |to| Probe::Up(self.report(to, leader)))
+    }
+
     fn probes(&self, from: &Machine, leader: &Machine) -> Probes {
-        let probe = |address: &String| match self.dial(from, address) {
-            Some(machine) => Probe::Up(self.report(machine, leader)),
-            None => Probe::Down(String::new()),
-        };
-        from.peers.iter().map(|address| (address.clone(), probe(address))).collect()
+        from.peers.iter().map(|address| (address.clone(), self.probe(from, address, leader))).collect()
     }
 
     fn is_ready(&self, machine: &Machine, leader: &Machine, bounds: Bounds) -> bool {
@@ -263,21 +323,37 @@ impl State {
         if !self.follows(machine, leader) {
             return bounds.has_exception && ready::awaits_other_nodes(&own, &self.probes(machine, leader));
         }
-        let report =
-            |id: &u64| Some((*id, self.report(self.dial(machine, &self.members.nodes[id])?, leader)));
+        let probe = |id: &u64| (*id, self.probe(machine, &self.members.nodes[id], leader));
         let facts = Facts {
             own,
             leader: leader.id,
-            members: Members { active: self.reached(machine), ..self.members.clone() },
+            members: self.members.clone(),
             is_settled: true,
             awaits_zone: machine.awaits_zone,
             first_zones: machine.first_zones.clone().unwrap_or_default(),
-            reports: self.members.voters.iter().filter_map(report).collect(),
+            probes: self.members.voters.iter().map(probe).collect(),
         };
         let is_waived = |objection| {
             (bounds.ignores)(objection) || bounds.has_exception && facts.awaits_last_node(objection)
         };
         facts.objections().iter().all(is_waived)
+    }
+
+    /// The second oracle: a node that is restarted or wiped with a mistake leaves the others ready. It may
+    /// not if it leads, is ready as a cluster of its own, or has joined beside its predecessor as a voter.
+    fn check_others_are_ready(&self, leader: &Machine, bounds: Bounds) -> Result<(), String> {
+        let (new, others) = self.machines.split_last().unwrap();
+        let is_exempt = self.steps != 1
+            || new.address != "a"
+            || new.id == leader.id
+            || new.data == Data::Foreign
+            || 3 < self.members.voters.len();
+        match others.iter().find(|other| !is_exempt && !self.is_ready(other, leader, bounds)) {
+            Some(other) => {
+                Err(format!("node {} is not ready under leader {}: {self:?}", other.id, leader.id))
+            }
+            None => Ok(()),
+        }
     }
 
     fn with(&self, change: impl FnOnce(&mut Self)) -> Self {
@@ -399,7 +475,7 @@ impl State {
                 new.is_witness |= mistake == Mistake::Witness;
             }
             let last = next.machines.last().unwrap();
-            (new.mistake, new.neighbour) = (mistake, last.address.clone());
+            (new.mistake, new.neighbour, new.started) = (mistake, last.address.clone(), next.steps);
             new.peers = next.machines.iter().chain([&new]).map(|machine| machine.address.clone()).collect();
             match mistake {
                 // The other nodes cannot see a cluster of one at a new address. Only the flag prevents it.
@@ -449,6 +525,7 @@ fn explore(start: &State, choices: &[(Move, Mistake)], bounds: Bounds) -> Result
         let mut next = Vec::new();
         let leaders = || state.leaders().filter(|leader| state.has_zones(leader));
         for leader in leaders() {
+            state.check_others_are_ready(leader, bounds)?;
             next.extend((0..state.machines.len()).filter_map(|index| state.node_step(index, leader)));
             next.extend(state.leader_step(leader).into_iter().chain(state.operator_steps()));
         }
