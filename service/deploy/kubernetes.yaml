@@ -74,6 +74,9 @@ spec:
             - { name: LEASE_TLS_CERT, value: /etc/lease/node.pem }
             - { name: LEASE_TLS_KEY, value: /etc/lease/node-key.pem }
             - { name: LEASE_TLS_CA, value: /etc/lease/ca.pem }
+          # Size these for your state and load. Set no CPU limit: a throttled leader misses its heartbeats.
+          resources:
+            requests: { cpu: 500m, memory: 1Gi }
           ports:
             - { name: grpc, containerPort: 7000 }
             - { name: metrics, containerPort: 9000 }

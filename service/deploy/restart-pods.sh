@@ -21,8 +21,21 @@ namespace=$(kubectl get pdb $name -o 'jsonpath={.metadata.namespace}')
 # The list is part of a selector, so it starts with a placeholder.
 evicted=none rejections=0
 while true; do
+    remaining="app=$name,statefulset.kubernetes.io/pod-name notin ($evicted)"
+    # A pod whose container cannot start runs no node. It may go even while the budget admits no eviction.
+    pods=$(kubectl get pods -l "$remaining" \
+        -o 'jsonpath={range .items[*]}{.metadata.name} {..state.waiting.reason}{"\n"}{end}')
+    broken=$(echo "$pods" | awk '$2 ~ /BackOff|Err/ { print $1 }')
+    if [ -n "$broken" ]; then
+        for pod in $broken; do
+            kubectl delete pod "$pod" --timeout "${TIMEOUT:-15m}"
+            evicted=$evicted,$pod
+        done
+        wait_until_all_are_ready
+        continue
+    fi
     # A pod that is not ready comes first, since the new template may repair it.
-    pods=$(kubectl get pods -l "app=$name,statefulset.kubernetes.io/pod-name notin ($evicted)" \
+    pods=$(kubectl get pods -l "$remaining" \
         --sort-by '.status.conditions[?(@.type=="Ready")].status' -o 'jsonpath={.items[*].metadata.name}')
     pod=${pods%% *}
     [ -n "$pod" ] || break

@@ -153,14 +153,23 @@ class Deployment:
         yield
         self.kubelet.down -= names
 
+    def destroy_machines(self, pods: Sequence[int]) -> None:
+        """Kills the processes of these pods, and loses their machines and volumes for good."""
+        with self.machines_down(pods):
+            for pod in pods:
+                for path in (f"pods/lease-{pod}", f"persistentvolumeclaims/data-lease-{pod}"):
+                    self.kubelet.destroyed.add(self.kubelet.get(path)["metadata"]["uid"])
+
     def delete_pods(self, pods: Iterable[int]) -> None:
+        """Forces the deletion if their machines are down."""
         names = [f"lease-{pod}" for pod in pods]
 
         def uids() -> set[str]:
             return {pod["metadata"]["uid"] for name, pod in self.pods().items() if name in names}
 
         old = uids()
-        self.shell(f"kubectl delete pod {' '.join(names)} --wait=false")
+        is_down = set(names) <= self.kubelet.down
+        self.shell(f"kubectl delete pod {' '.join(names)} --force={is_down} --wait=false")
         eventually("the pods are deleted", lambda: not old & uids())
 
     def lose_volumes(self, pods: Sequence[int]) -> None:

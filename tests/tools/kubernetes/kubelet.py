@@ -30,8 +30,11 @@ class Kubelet:
         self.api, self.path = api, f"/api/v1/namespaces/{namespace}"
         self.directory, self.images = directory, images
         self.hosts, self.launchers = directory / "hosts", directory / "launchers"
-        # The pods whose machines are down: their processes are killed, and do not start.
+        # The pods whose machines are down: their processes are killed, and do not start. No kubelet confirms
+        # their deletion, so they stay terminating unless it is forced.
         self.down: set[str] = set()
+        # The ids of the pods and claims whose machines are gone for good. Successors get other machines.
+        self.destroyed: set[str] = set()
         # ("ready", pod) when a process is first ready, and ("deleted", pod) when a deletion begins.
         self.events: list[tuple[str, str]] = []
         # Processes that ended by themselves or uncleanly, and errors of this stand-in.
@@ -62,8 +65,10 @@ class Kubelet:
             raise
 
     def _sync(self) -> None:
-        running = []
-        for item in self.get("pods")["items"]:
+        running, items = [], self.get("pods")["items"]
+        for uid in self._pods.keys() - {item["metadata"]["uid"] for item in items}:
+            self._pods[uid].is_deleted = self._pods[uid].is_gone = True
+        for item in items:
             uid, is_deleted = item["metadata"]["uid"], "deletionTimestamp" in item["metadata"]
             if uid not in self._pods and self._schedule(item):
                 self._pods[uid] = Pod(self, item, str(IPv4Address("127.0.1.1") + len(self._pods)))
@@ -81,10 +86,8 @@ class Kubelet:
         claims = [volume["persistentVolumeClaim"] for volume in volumes if "persistentVolumeClaim" in volume]
         try:
             for claim in claims:
-                if (
-                    "deletionTimestamp"
-                    in self.get(f"persistentvolumeclaims/{claim['claimName']}")["metadata"]
-                ):
+                metadata = self.get(f"persistentvolumeclaims/{claim['claimName']}")["metadata"]
+                if "deletionTimestamp" in metadata or metadata["uid"] in self.destroyed:
                     return False
             binding = {"metadata": {"name": name, "uid": pod["metadata"]["uid"]}, "target": {"name": name}}
             self.api.call("POST", f"{self.path}/pods/{name}/binding", binding)
@@ -121,7 +124,7 @@ class Pod(threading.Thread):
         super().__init__(name=pod["metadata"]["name"])
         self.metadata: Json = pod["metadata"]
         self.spec: Json = pod["spec"]
-        self.ip, self.is_deleted, self.is_ready = ip, False, False
+        self.ip, self.is_deleted, self.is_gone, self.is_ready = ip, False, False, False
         (self._container,) = self.spec["containers"]
         self._kubelet, self._path = kubelet, f"{kubelet.path}/pods/{self.name}"
 
@@ -129,18 +132,34 @@ class Pod(threading.Thread):
         kubelet, starts = self._kubelet, 0
         try:
             while not self.is_deleted and not kubelet.is_stopping:
-                # A pod whose image cannot be pulled stays pending.
-                if self._container["image"] in kubelet.images and self.name not in kubelet.down:
+                if self._container["image"] not in kubelet.images:
+                    self._report(is_ready=False, waits_for="ImagePullBackOff")
+                elif not self._is_down():
                     starts += 1
                     self._run_container(kubelet.directory / f"{self.name}-{self.ip}-{starts}")
                 if not self.is_deleted:
                     time.sleep(RESTART_SECONDS)
-            if self.is_deleted:
+            while self._is_down() and not self.is_gone and not kubelet.is_stopping:
+                time.sleep(SYNC_SECONDS)
+            if self.is_deleted and not self._is_down():
                 time.sleep(TEARDOWN_SECONDS)
-                kubelet.api.call("DELETE", self._path, {"gracePeriodSeconds": 0})
+                self._call(
+                    "DELETE", "", {"gracePeriodSeconds": 0, "preconditions": {"uid": self.metadata["uid"]}}
+                )
         except Exception as error:
             kubelet.failures.append(f"{self.name}: {error!r}")
             raise
+
+    def _is_down(self) -> bool:
+        return self.name in self._kubelet.down or self.metadata["uid"] in self._kubelet.destroyed
+
+    def _call(self, method: str, suffix: str, body: Json) -> None:
+        """Does nothing if a forced deletion has removed this pod."""
+        try:
+            self._kubelet.api.call(method, self._path + suffix, body)
+        except ApiError as error:
+            if error.status not in (404, 409):
+                raise
 
     def _run_container(self, directory: Path) -> None:
         kubelet, container, env = self._kubelet, self._container, self._environment()
@@ -195,7 +214,7 @@ class Pod(threading.Thread):
             Probe(self._container, kind, self.ip)
             for kind in ("startupProbe", "livenessProbe", "readinessProbe")
         )
-        while not kubelet.is_stopping and self.name not in kubelet.down:
+        while not kubelet.is_stopping and not self._is_down():
             if process.poll() is not None:
                 kubelet.failures.append(f"{self.name} exited with {process.returncode}")
                 return
@@ -216,11 +235,15 @@ class Pod(threading.Thread):
                 self._report(is_ready)
             time.sleep(SYNC_SECONDS)
 
-    def _report(self, is_ready: bool) -> None:
+    def _report(self, is_ready: bool, waits_for: str | None = None) -> None:
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         condition = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}
-        status = {"phase": "Running", "conditions": [condition]}
-        self._kubelet.api.call("PATCH", f"{self._path}/status", {"status": status})
+        status: Json = {"phase": "Pending" if waits_for else "Running", "conditions": [condition]}
+        if waits_for:
+            status["containerStatuses"] = [
+                {"name": self._container["name"], "state": {"waiting": {"reason": waits_for}}}
+            ]
+        self._call("PATCH", "/status", {"status": status})
         self.is_ready = is_ready
 
 

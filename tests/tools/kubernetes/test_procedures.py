@@ -123,14 +123,28 @@ class Procedures(unittest.TestCase):
         self.assertEqual(lease.images(), [IMAGE] * 3)
         lease.voters(3)
 
+    def test_broken_pod_of_four_is_replaced_although_no_pod_is_ready(self) -> None:
+        lease = self.lease
+        lease.edit_manifest("replicas: 3", "replicas: 4")
+        lease.edit_manifest(address(2), f"{address(2)},{address(3)}")
+        lease.follow("First start")
+        with lease.writes():
+            lease.edit_manifest(IMAGE, "lease:missing")
+            lease.shell("kubectl apply -f kubernetes.yaml; kubectl delete pod lease-2")
+            lease.wait_ready([])
+            lease.edit_manifest("lease:missing", NEXT_IMAGE)
+            with self.one_pod_at_a_time(4):
+                lease.follow("Updates")
+        self.assertEqual(lease.images(), [NEXT_IMAGE] * 4)
+
     def test_lost_volumes_are_replaced(self) -> None:
         lease = self.lease
         lease.follow("First start")
         first = lease.voters(3)
         with lease.writes():
             # Only readiness separates these two losses.
-            with lease.machines_down([2]):
-                lease.lose_volumes([2])
+            lease.destroy_machines([2])
+            lease.shell(f"dead=lease-2\n{procedure('A dead machine')}")
             lease.wait_ready(range(3))
             lease.follow("A lost volume")
             second = lease.voters(3)
@@ -187,13 +201,18 @@ class Procedures(unittest.TestCase):
             last = lease.grant("last")
             applied = "kubectl exec lease-4 -- lease query '\"last\"' --local --endpoints lease-4.lease:7000"
             eventually("lease-4 has the write", lambda: "holder" in lease.shell(applied))
-            with lease.machines_down([0, 2, 3, 4]):
-                lease.lose_volumes([0, 2, 3])
-        lease.assert_none_becomes_ready()
-        lease.follow("Stop the nodes")
+            with lease.machines_down([4]):
+                lease.destroy_machines([0, 2, 3])
+        # The pods of dead machines stay terminating, and leave the StatefulSet scaled to 0.
+        stopped = lease.try_shell(procedure("Stop the nodes").replace("--timeout 1m", "--timeout 5s"))
+        self.assertIn("timed out waiting for the condition on pods/lease-0", stopped.stderr)
+        for _ in range(2):
+            lease.shell(f"dead='lease-0 lease-2 lease-3'\n{procedure('A dead machine')}")
+            lease.follow("Stop the nodes")
         # Without a new cluster, the last step must leave the data where it is.
         self.assertNotEqual(lease.try_shell(procedure("Start the new cluster")).returncode, 0)
-        lease.shell(f"survivors='lease-1 lease-4'\n{procedure('Recover from quorum loss')}")
+        for _ in range(2):
+            lease.shell(f"survivors='lease-1 lease-4'\n{procedure('Recover from quorum loss')}")
         lease.follow("Start the new cluster")
         lease.voters(5)
         self.assertEqual(lease.query("last"), last)
