@@ -249,7 +249,8 @@ pub enum VoteKind {
 pub enum AppendResult {
     /// The receiver's log durably matches the leader's up to `matched`.
     Matched {
-        /// The request's `prev.index` plus its number of entries, or the receiver's commit index if that is higher.
+        /// The request's `prev.index` plus its number of entries, or the last entry that the receiver has purged if
+        /// that is higher. Releases before 0.1.5 report their commit index instead.
         matched: Index,
     },
     /// The receiver has no entry `prev`.
