@@ -305,7 +305,7 @@ async fn node_removed_while_down_learns_it_and_cannot_rejoin() {
 async fn each_node_in_turn_returns_under_its_id_with_empty_stores() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     for id in 1..=3 {
-        cluster.client().must_write(put(&format!("k{id}"), "v")).await;
+        cluster.client().must_write(put(format!("k{id}"), "v")).await;
         cluster.crash(id).await;
         cluster.wipe(id);
         cluster.start(id).await;

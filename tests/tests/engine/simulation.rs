@@ -21,7 +21,7 @@ fn seeds() -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|value| value.parse().expect("a seed is a number"));
     match (number("SEED"), number("SEEDS")) {
         (Some(seed), _) => seed..seed + 1,
-        (None, count) => 0..count.unwrap_or(40),
+        (None, count) => 0..count.unwrap_or(80),
     }
 }
 

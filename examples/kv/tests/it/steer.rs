@@ -323,7 +323,7 @@ fn config_changes_at_runtime() {
         ("command-bytes=10001", "restart it for longer ones"),
         ("read-timeout-ms=soon", "a whole number is expected"),
         ("read-timeout-ms=", "read-timeout-ms is empty"),
-        ("threads=2", "there is no threads to be changed, only command-bytes"),
+        ("threads=2", "there is no threads to be changed, only apply-entries, command-bytes"),
         ("log=kv=loud", "no filter"),
         // If these were accepted as module names, they would turn off all logging.
         ("log=inof", "\"inof\" is no level"),
