@@ -3,7 +3,7 @@
 mod access;
 mod builder;
 mod compare;
-mod discovery;
+pub(crate) mod discovery;
 mod disk_full;
 mod exposition;
 #[doc(hidden)]

@@ -127,6 +127,10 @@ pub async fn restore_with<S: Store>(
     let (address, options) = (target.address.clone(), target.options.clone());
     let snapshot = backup.snapshot(target.progress.clone())?;
     let ancestor = snapshot.meta.membership.membership.cluster();
+    let mut former_members = Vec::from_iter(snapshot.meta.membership.membership.nodes().values().cloned());
+    if !former_members.contains(&address) {
+        former_members.clear();
+    }
     let restored = restore_cluster_with(id, address, TokioRuntime, log, state, snapshot, options).await;
     let cluster_id = restored.map_err(Failure::refused)?;
     if old_nodes != OldNodes::Ignore && !ancestor.is_none() {
@@ -134,7 +138,7 @@ pub async fn restore_with<S: Store>(
         targets.nodes.insert((ancestor, NO_ADDRESS.into()));
         targets.save_in(new.path())?;
     }
-    finish(new, old_nodes, NewCluster { cluster, cluster_id, id })
+    finish(new, old_nodes, former_members, NewCluster { cluster, cluster_id, id })
 }
 
 /// Creates a cluster from a copy of `survivor`, whose id its node keeps. It replays the logs of the witnesses that the survey has
@@ -179,12 +183,18 @@ pub async fn recover<S: Store>(
         }
         targets.save_in(new.path())?;
     }
-    finish(new, old_nodes, NewCluster { cluster: cluster.clone(), cluster_id, id: *id })
+    finish(new, old_nodes, Vec::new(), NewCluster { cluster: cluster.clone(), cluster_id, id: *id })
 }
 
-fn finish(dir: NewDirectory, old_nodes: OldNodes, new: NewCluster) -> Result<NewCluster> {
+fn finish(
+    dir: NewDirectory,
+    old_nodes: OldNodes,
+    former_members: Vec<String>,
+    new: NewCluster,
+) -> Result<NewCluster> {
     if old_nodes != OldNodes::ReplaceLive {
-        Restored { cluster_id: format_id(new.cluster_id), checked: String::new() }.save_in(dir.path())?;
+        Restored { cluster_id: format_id(new.cluster_id), checked: String::new(), former_members }
+            .save_in(dir.path())?;
     }
     id_file::write(dir.path(), new.id)?;
     dir.finish()?;

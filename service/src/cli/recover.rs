@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::new_cluster::{FenceArgs, TermArgs, print_next_steps, to_json, with_progress};
 use super::values::trimmed;
 use crate::address::parse_reachable;
-use crate::node::fencing;
+use crate::node::{discovery, fencing};
 use crate::process::outcome::{Exit, Failure, Result, say};
 use crate::process::progress::Progress;
 use crate::repair::{self, Choice, Inspection, Survey, Survivor};
@@ -143,11 +143,15 @@ fn explain<C: NodeTypes>(choice: &Choice<'_, C>) -> Vec<String> {
             log.last
         )
     }));
+    let advice = if discovery::has_conflict(&survivor.dir) {
+        "Its history conflicts with that of the other nodes: the writes that they have acknowledged since are lost."
+    } else {
+        "Name every directory that survives, also that of a witness. If a majority of the old cluster can still be \
+         started, start it instead: nothing is lost then."
+    };
     lines.push(format!(
         "Node {id} is the most up-to-date. The new cluster has everything up to its entry {last}, and up to entry {complete_upto} \
-         nothing is missing. Writes are lost that were acknowledged and are on lost nodes only. Name every directory that \
-         survives, also that of a witness. If a majority of the old cluster can \
-         still be started, start it instead: nothing is lost then."
+         nothing is missing. Writes are lost that were acknowledged and are on lost nodes only. {advice}"
     ));
     lines.extend((survivor.log_lost.is_some() && survivor.replays.is_empty()).then(|| {
         format!(

@@ -43,6 +43,7 @@ use crate::server::{AnyRaft, Findings};
 use crate::store::Untyped;
 
 pub(super) use conflict::check_no_conflict;
+pub(crate) use conflict::has_conflict;
 pub(super) use restored::check_restored;
 pub(super) use task::Task;
 

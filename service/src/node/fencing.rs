@@ -65,24 +65,29 @@ impl Targets {
     }
 }
 
-/// The record of a node that must not start beside a serving cluster. Its file has a line for each field.
+/// The record of a node that must not start beside a serving cluster. Its file has a line for each field and address.
 pub(crate) struct Restored {
     /// The id of the new cluster.
     pub(crate) cluster_id: String,
-    /// The node's own and expected addresses when it last found no serving cluster. Empty before its first start.
+    /// The node's own and expected addresses at its last check, after `refused` if that found a serving cluster. Empty
+    /// before its first start.
     pub(crate) checked: String,
+    /// The addresses of the backup's members, if this node has taken one of them. They are probed, but not fenced.
+    pub(crate) former_members: Vec<String>,
 }
 
 impl Restored {
     pub(super) fn load(data_dir: &Path) -> Result<Option<Self>> {
         Ok(read(&data_dir.join(RESTORED))?.map(|text| {
-            let (cluster_id, checked) = text.split_once('\n').unwrap_or((&text, ""));
-            Self { cluster_id: cluster_id.trim().into(), checked: checked.trim().into() }
+            let mut lines = text.lines().map(|line| line.trim().to_owned());
+            let (cluster_id, checked) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+            Self { cluster_id, checked, former_members: lines.filter(|line| !line.is_empty()).collect() }
         }))
     }
 
     pub(crate) fn save_in(&self, data_dir: &Path) -> io::Result<()> {
-        write(&data_dir.join(RESTORED), &format!("{}\n{}\n", self.cluster_id, self.checked))
+        let lines = [&self.cluster_id, &self.checked].into_iter().chain(&self.former_members);
+        write(&data_dir.join(RESTORED), &String::from_iter(lines.flat_map(|line| [line.as_str(), "\n"])))
     }
 }
 

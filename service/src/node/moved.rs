@@ -6,10 +6,30 @@ use openconsensus::{RaftMetrics, RoleName};
 
 use super::plan::Plan;
 use crate::client::{Admin, ClientOptions, Connection};
+use crate::process::outcome::{Failure, Result};
 use crate::server::AnyRaft;
 use crate::store::Untyped;
 
 const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Stops the node unless its list says that the move is meant. A copy of a stopped member's directory would
+/// otherwise vote and acknowledge writes in that member's place.
+pub(super) async fn check_listed(raft: &AnyRaft, address: &str, plan: &Plan) -> Result<()> {
+    let (metrics, peers) = (raft.latest_metrics(), plan.peers());
+    let (id, nodes) = (metrics.id, metrics.membership.membership.nodes());
+    let is_unlisted = 1 < nodes.len() && !peers.is_empty() && peers.iter().all(|peer| peer != address);
+    let Some(known) =
+        nodes.get(&id).filter(|known| is_unlisted && ![address, &plan.listen].contains(&known.as_str()))
+    else {
+        return Ok(());
+    };
+    raft.shutdown().await;
+    Err(Failure::refused(format!(
+        "the members know node {id} at {known}, and --peers lacks its present address {address}. If --data-dir is a \
+         copy of its directory, start on an empty one. If you have moved the node, list it in --peers. Otherwise \
+         correct --advertise"
+    )))
+}
 
 /// Gives up leadership, unless that address is another name of this node. The other members would send all clients there,
 /// including the operator who wants to correct it.

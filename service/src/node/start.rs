@@ -54,6 +54,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let raft = stores.start(id, plan, network.clone()).await.map_err(start_failure)?;
     let network = ports::skip_replaced_peers(network, plan, raft.metrics());
     let untyped: AnyRaft = Arc::new(raft.clone());
+    moved::check_listed(&untyped, &address, plan).await?;
     let discovery =
         Discovery::new(untyped.clone(), Box::new(network.clone()), plan, address.clone(), abandoned, is_new);
     let discovery = Arc::new(discovery);

@@ -10,6 +10,7 @@ use openconsensus_wal::inspect;
 
 use super::copy::Source;
 use super::{Target, witnesses};
+use crate::node::discovery::has_conflict;
 use crate::node::{id_file, witness};
 use crate::process::outcome::{Failure, Result};
 use crate::process::{data_dir, new_directory};
@@ -46,9 +47,19 @@ impl<C: NodeTypes> Survey<C> {
     ///
     /// # Errors
     ///
-    /// A directory is in use, unreadable or of another format. It may hold the latest writes, so it is not skipped.
+    /// A directory is in use, unreadable or of another format. It may hold the latest writes, so it is not skipped. Or
+    /// only some have stopped for a conflict of histories, so that no directory has all writes.
     pub async fn take<S: Store<Types = C>>(store: &S, dirs: &[PathBuf], target: &Target) -> Result<Self> {
         data_dir::check_outside(&target.data_dir, dirs)?;
+        if let Some(dir) = dirs.iter().find(|dir| has_conflict(dir))
+            && !dirs.iter().all(|dir| has_conflict(dir))
+        {
+            return Err(Failure::refused(format!(
+                "{} has committed writes that the other nodes have lost, and they may have later ones. Choose one \
+                 history: name only this directory, or only the others, and keep all",
+                dir.display()
+            )));
+        }
         let mut inspections = Vec::new();
         for dir in dirs {
             if new_directory::is_partly_moved(dir) {

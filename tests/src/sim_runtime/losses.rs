@@ -34,12 +34,14 @@ struct LogHistory<C: TypeConfig> {
     holders: BTreeSet<(LogId, u64)>,
     /// The nodes that have saved a term.
     participants: BTreeSet<u64>,
+    /// A member has lost its disk, and has yet to get its role back under the same id.
+    is_returning: bool,
 }
 
 impl<C: TypeConfig> Default for Logs<C> {
     fn default() -> Self {
-        let (stores, memberships, holders, participants) = Default::default();
-        Self(Arc::new(Mutex::new(LogHistory { stores, memberships, holders, participants })))
+        let (stores, memberships, holders, participants, is_returning) = Default::default();
+        Self(Arc::new(Mutex::new(LogHistory { stores, memberships, holders, participants, is_returning })))
     }
 }
 
@@ -88,15 +90,20 @@ impl<C: TypeConfig> LogHistory<C> {
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimGroup<C, S> {
     /// Kills node `id` and restarts it with an empty disk, or with a copy of that of `other`. Does nothing if the
-    /// cluster could not survive the loss.
+    /// cluster could not survive the loss. An even id returns if it can, and the others are replaced.
     pub(super) fn lose_disk(&self, id: u64, other: Option<u64>) {
         let memberships = self.memberships();
         if !memberships.iter().all(|membership| self.keeps_state_without(id, membership)) {
             return;
         }
+        let is_settled = matches!(&memberships[..], [only] if only.goal().is_empty() && !only.is_joint()
+            && only.nodes().keys().all(|id| !only.is_witness(*id)));
+        let returns = id.is_multiple_of(2) && other.is_none() && is_settled && !self.has_lost_disks();
+        let was_voter = memberships.iter().any(|membership| membership.is_voter(id));
         let mut observed = self.observed.logs.lock();
         let is_member = memberships.iter().any(|membership| membership.is_member(id));
         if !is_member
+            || observed.is_returning
             || self.is_starting_or_stopping(id)
             || !can_do_without(id, &memberships, |id| observed.store_of(id))
         {
@@ -108,6 +115,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             |store| observed.memberships.values().any(|membership| membership.store(id) == Some(store));
         let other = other.filter(|other| !was_own(observed.store_of(*other)));
         observed.stores.remove(&id);
+        observed.is_returning = returns;
         drop(observed);
         if self.running_node(id).is_some() {
             self.kill(id);
@@ -120,7 +128,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.world().spawn(async move {
             cluster.world().let_pass(PAUSE_MAX.mul_f64(cluster.world().generator().f64())).await;
             (*cluster).clone().start_detached(id).await;
-            cluster.replace_members().await;
+            if returns { cluster.return_member(id, was_voter).await } else { cluster.replace_members().await }
         });
     }
 
@@ -147,7 +155,11 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         let lost = |membership: &Membership<C>| {
             membership.nodes().keys().any(|id| has_lost_store(membership, *id, |id| observed.store_of(id)))
         };
-        memberships.iter().any(lost)
+        observed.is_returning || memberships.iter().any(lost)
+    }
+
+    pub(super) fn is_returning(&self) -> bool {
+        self.observed.logs.lock().is_returning
     }
 
     /// The committed membership, and all later ones that may still commit.
@@ -155,8 +167,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.observed.logs.memberships(&self.observed.oracle)
     }
 
-    /// Acts as an operator: replaces each member that the leader reports as having lost its data. An
-    /// even id returns if its removal succeeds, and the others get a new id.
+    /// Acts as an operator: replaces each member that the leader reports as having lost its data, under a new id.
     async fn replace_members(self) {
         let mut random = self.world().generator();
         while self.has_lost_disks() {
@@ -176,9 +187,6 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             let Some((&old, _)) = peers.find(|(id, peer)| peer.replaced && !leaving.contains(id)) else {
                 continue;
             };
-            if old.is_multiple_of(2) && self.remove_and_add(leader, old).await {
-                continue;
-            }
             let new = self.new_node().await;
             let address = self.shared.program.address(new);
             let replace = async move { raft.replace(old, new, address, REPLACE_TIMEOUT).await };
@@ -188,20 +196,32 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         }
     }
 
-    /// Removes member `id`, and tries to give its new store the same role. Returns whether it was removed.
-    async fn remove_and_add(&self, leader: u64, id: u64) -> bool {
-        let (raft, address) = (self.raft(leader), self.shared.program.address(id));
-        let was_voter = raft.metrics().latest().membership.membership.is_voter(id);
-        let change = async move {
-            raft.change_membership(MembershipChange::Remove([id].into()), None).await.ok()?;
-            let is_added = raft.add_learner(id, address, Some(REPLACE_TIMEOUT)).await.is_ok();
-            Some(is_added && (!was_voter || raft.promote([id]).await.is_ok()))
+    /// Acts as an operator: removes member `id`, adds its empty store, and restores its role.
+    async fn return_member(self, id: u64, was_voter: bool) {
+        let mut random = self.world().generator();
+        let next_step = |membership: &Membership<C>| {
+            let is_lost = has_lost_store(membership, id, |id| self.observed.logs.lock().store_of(id));
+            if 1 < membership.commit_zones() {
+                Some(MembershipChange::SetCommitZones(1))
+            } else if !membership.is_member(id) {
+                Some(MembershipChange::AddLearners([(id, self.shared.program.address(id))].into()))
+            } else if is_lost {
+                Some(MembershipChange::Remove([id].into()))
+            } else {
+                (was_voter && !membership.is_voter(id)).then(|| MembershipChange::Promote([id].into()))
+            }
         };
-        let has_returned = self.request_within(2 * REPLACE_TIMEOUT, change).await.flatten();
-        self.observed
-            .oracle
-            .count(|coverage| coverage.members_replaced += u64::from(has_returned == Some(true)));
-        has_returned.is_some()
+        while self.memberships().iter().any(|membership| next_step(membership).is_some()) {
+            self.world().let_pass(PAUSE_MAX.mul_f64(random.f64())).await;
+            let Some(raft) = self.some_leader().map(|leader| self.raft(leader)) else { continue };
+            let at = raft.metrics().latest().membership.clone();
+            let Some(change) = next_step(&at.membership) else { continue };
+            let request = async move { raft.change_membership(change, Some(at.log_id)).await };
+            self.request_within(REPLACE_TIMEOUT, request).await;
+        }
+        self.observed.logs.lock().is_returning = false;
+        self.observed.oracle.count(|coverage| coverage.members_replaced += 1);
+        self.world().note(format_args!("n{id} has returned"));
     }
 
     /// Finds or starts a node whose id no membership has used.

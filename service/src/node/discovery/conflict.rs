@@ -49,6 +49,11 @@ impl Discovery {
     }
 }
 
+/// Whether the node of `data_dir` has stopped for a conflict.
+pub(crate) fn has_conflict(data_dir: &Path) -> bool {
+    data_dir.join(MARKER).exists()
+}
+
 /// Fails if the node has stopped for a conflict before.
 pub(in crate::node) fn check_no_conflict(data_dir: &Path) -> Result<()> {
     let marker = data_dir.join(MARKER);
@@ -61,8 +66,9 @@ pub(in crate::node) fn check_no_conflict(data_dir: &Path) -> Result<()> {
 
 fn failure(details: &str, marker: &Path) -> Failure {
     Failure::refused(format!(
-        "{details}, for example in a rollback of their volumes. To continue from this data, stop all \
-         nodes, and run `recover` on this directory alone. To give up those writes, start with a new, empty \
+        "{details}, for example in a rollback of their volumes. To continue from this data, and lose \
+         the writes since the rollback, take a backup, stop all nodes, and run `recover` on this directory alone. To \
+         give up this node's writes instead, start with a new, empty \
          directory. If the other nodes have their data back, delete {}",
         marker.display()
     ))

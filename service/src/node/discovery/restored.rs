@@ -11,7 +11,7 @@ use super::calls::Caller;
 use super::proto::Report;
 use super::rivals::{Evidence, find_serving};
 use super::rules::Probe;
-use crate::node::fencing::{NO_ADDRESS, Restored, Targets};
+use crate::node::fencing::{NO_ADDRESS, RESTORED, Restored, Targets};
 use crate::node::plan::Plan;
 use crate::process::outcome::{Failure, Result};
 
@@ -21,6 +21,8 @@ const LEADER_TIMEOUTS: u64 = 4;
 
 /// Fails if another cluster serves at the expected addresses, or an ancestor at those of `targets`. Otherwise it returns the
 /// record to save once the node has its stores, with which later starts at the same addresses skip this check.
+///
+/// A failure is final for these addresses too. Otherwise a restart loop would fence that cluster at its next outage.
 pub(in crate::node) fn check_restored<'a>(
     plan: &'a Plan,
     address: Option<&'a str>,
@@ -30,10 +32,19 @@ pub(in crate::node) fn check_restored<'a>(
         let (address, peers) = (address.unwrap_or(&plan.listen), plan.peers());
         let checked = [address, &peers.join(",")].join(" ").trim().to_owned();
         let unchecked = Restored::load(&plan.data_dir)?.filter(|restored| restored.checked != checked);
-        let Some(Restored { cluster_id, .. }) = unchecked else { return Ok(None) };
+        let Some(restored) = unchecked else { return Ok(None) };
+        let refused = format!("refused {checked}");
+        if restored.checked == refused {
+            return Err(refusal(
+                plan,
+                "an earlier start has found that another cluster is serving at its addresses",
+            ));
+        }
 
+        let cluster_id = restored.cluster_id.clone();
         let own = Report { cluster_id, peers, ancestors: ancestors(targets), ..Report::default() };
-        let all: BTreeSet<_> = own.peers.iter().chain(targets.nodes.iter().map(|(_, at)| at)).collect();
+        let old = targets.nodes.iter().map(|(_, at)| at).chain(&restored.former_members);
+        let all: BTreeSet<_> = own.peers.iter().chain(old).collect();
         let addresses = Vec::from_iter(all.into_iter().filter(|at| *at != NO_ADDRESS).cloned());
         // A node that rejects this one's certificate may accept that of the next start. A proxy may accept calls for this one.
         let is_unknown = |(at, probe): (&String, &Probe)| {
@@ -48,22 +59,27 @@ pub(in crate::node) fn check_restored<'a>(
                     tokio::time::sleep(INTERVAL).await;
                 }
                 Some((Evidence::Leader | Evidence::Quorum, at, node)) => {
-                    return Err(refusal(at, &node.cluster_id));
+                    // A node that has served stays able to start with its former addresses.
+                    if restored.checked.is_empty() || restored.checked.starts_with("refused") {
+                        Restored { checked: refused, ..restored }.save_in(&plan.data_dir)?;
+                    }
+                    return Err(refusal(plan, &format!("cluster {} is serving at {at}", node.cluster_id)));
                 }
                 Some((Evidence::Member, ..)) | None => {
                     let is_conclusive = !probes.iter().any(is_unknown);
-                    return Ok(is_conclusive.then_some(Restored { cluster_id: own.cluster_id, checked }));
+                    return Ok(is_conclusive.then_some(Restored { checked, ..restored }));
                 }
             }
         }
     })
 }
 
-fn refusal(address: &str, cluster: &str) -> Failure {
+fn refusal(plan: &Plan, finding: &str) -> Failure {
     Failure::refused(format!(
-        "this directory was restored or recovered, but cluster {cluster} is serving at {address}, and stays untouched. To replace \
-         a damaged node or to join that cluster, move this directory aside, and start with an empty one. For a rehearsal, restore \
-         or recover with --no-fence, and list no live node in --peers. To give up that cluster and the writes that only it has, \
-         stop its nodes first, or restore or recover with --replace-live"
+        "this directory was restored or recovered, but {finding}, and stays untouched. To replace a damaged node or to \
+         join that cluster, move this directory aside, and start with an empty one. A rehearsal needs --no-fence, an \
+         address of its own, and no live node in --peers. To give up that cluster and the writes that only it has, \
+         delete {}, which has the effect of --replace-live",
+        plan.data_dir.join(RESTORED).display()
     ))
 }

@@ -155,7 +155,11 @@ async fn rehearsal_with_the_list_of_the_live_cluster_fences_nothing() {
     restore(&pods, 3, 0).await;
     assert_does_not_start(pods.builder(3)).await;
 
+    // A restart loop must not succeed at the next outage.
     pods.stop(0..3).await;
+    assert_does_not_start(pods.builder(3)).await;
+    pods.wipe(3).await;
+    restore(&pods, 3, 0).await;
     pods.start([3]).await;
     pods.await_status(3, "/health", 200).await;
     pods.start(0..3).await;
@@ -182,6 +186,10 @@ async fn restore_on_one_node_stops_the_quorum_only_with_the_flag() {
             assert_does_not_start(pods.builder(2)).await;
         }
     }
+    // The backup names the other members, if the list does not.
+    pods.wipe(2).await;
+    restore(&pods, 2, 2).await;
+    assert_does_not_start(pods.builder(2).peers([&pods.addresses[2]])).await;
     pods.wipe(2).await;
     pods.start([2]).await;
     pods.await_voters().await;
@@ -204,11 +212,12 @@ async fn recovered_node_starts_once_the_quorum_is_gone_and_then_fences_for_good(
     pods.await_status(2, "/readyz", 200).await;
     pods.stop([2]).await;
     let (survivor, dir, address) = (pods.dir(2), pods.dir(3), pods.addresses[3].clone());
-    run(&["recover", text(&survivor), "--data-dir", text(&dir), "--address", &address, "--yes"])
-        .await
-        .unwrap();
+    let recover = ["recover", text(&survivor), "--data-dir", text(&dir), "--address", &address, "--yes"];
+    run(&recover).await.unwrap();
     let recovered = |pods: &Pods| pods.builder(3).peers([&address]);
     assert_does_not_start(recovered(&pods)).await;
+    pods.wipe(3).await;
+    run(&recover).await.unwrap();
 
     // Node 0 may still know a leader.
     pods.stop([1]).await;
@@ -246,7 +255,7 @@ async fn second_restored_node_does_not_start_beside_the_first() {
 async fn node_that_restarts_beside_a_clone_without_a_list_is_not_fenced() {
     let mut pods = backed_up(3).await;
     swap_volumes(&mut pods, [0]).await;
-    restore(&pods, 0, 0).await;
+    restore_with(&pods, 0, 0, &["--replace-live"]).await;
     pods.spawn(0, pods.builder(0).wait_to_be_added());
     pods.await_status(0, "/health", 200).await;
     pods.stop([1]).await;
@@ -305,4 +314,20 @@ async fn volume_that_returns_to_an_empty_cluster_is_kept() {
     pods.start(0..2).await;
     assert_eq!(pods.add("n", 1).await, 8);
     pods.stop(0..3).await;
+}
+
+#[tokio::test]
+async fn recovery_does_not_choose_between_conflicting_histories() {
+    let mut pods = Pods::new(3);
+    pods.expected = 1;
+    pods.start([0]).await;
+    pods.add("n", 1).await;
+    pods.stop([0]).await;
+    let [stopped, other, new] = [0, 1, 2].map(|pod| pods.dir(pod));
+    super::copy_directory(&stopped, &other);
+    fs::write(stopped.join("history-conflict"), "").unwrap();
+    let target = ["--data-dir", text(&new), "--address", &pods.addresses[2], "--yes"];
+    let error = run(&[&["recover", text(&other), text(&stopped)][..], &target].concat()).await.unwrap_err();
+    assert!(error.to_string().contains("Choose one history"), "{error}");
+    run(&[&["recover", text(&stopped)][..], &target].concat()).await.unwrap();
 }

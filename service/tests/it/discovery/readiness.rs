@@ -91,7 +91,10 @@ async fn moved_voter_is_ready_once_the_members_know_its_address() {
     let id = pods.node(2).id();
     pods.stop([2]).await;
     std::fs::rename(pods.dir(2), pods.dir(3)).unwrap();
-    pods.start([3]).await;
+    // With the old list it may be a copy.
+    let error = pods.builder(3).start().await.unwrap_err();
+    assert!(error.text.contains("list it in --peers"), "{error}");
+    pods.spawn(3, pods.builder(3).peers([0, 1, 3].map(|pod| &pods.addresses[pod])));
     pods.await_text(3, "/readyz", "the members know this node at").await;
     assert_eq!(pods.get(3, "/ready").await, 503);
 
