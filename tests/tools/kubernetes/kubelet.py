@@ -71,7 +71,8 @@ class Kubelet:
         for item in items:
             uid, is_deleted = item["metadata"]["uid"], "deletionTimestamp" in item["metadata"]
             if uid not in self._pods and self._schedule(item):
-                self._pods[uid] = Pod(self, item, str(IPv4Address("127.0.1.1") + len(self._pods)))
+                name, ip = item["metadata"]["name"], str(IPv4Address("127.0.1.1") + len(self._pods))
+                self._pods[uid] = Pod(self, item, ip, [it for it in self._pods.values() if it.name == name])
                 self._pods[uid].start()
             if pod := self._pods.get(uid):
                 if is_deleted and not pod.is_deleted:
@@ -120,16 +121,20 @@ class Kubelet:
 class Pod(threading.Thread):
     """Runs, probes and restarts the one container of a pod, until the pod is deleted."""
 
-    def __init__(self, kubelet: Kubelet, pod: Json, ip: str) -> None:
+    def __init__(self, kubelet: Kubelet, pod: Json, ip: str, predecessors: list[threading.Thread]) -> None:
         super().__init__(name=pod["metadata"]["name"])
         self.metadata: Json = pod["metadata"]
         self.spec: Json = pod["spec"]
         self.ip, self.is_deleted, self.is_gone, self.is_ready = ip, False, False, False
         (self._container,) = self.spec["containers"]
+        self._predecessors = predecessors
         self._kubelet, self._path = kubelet, f"{kubelet.path}/pods/{self.name}"
 
     def run(self) -> None:
         kubelet, starts = self._kubelet, 0
+        # After a forced deletion, the process of an earlier pod may still be using the volume.
+        for predecessor in self._predecessors:
+            predecessor.join()
         try:
             while not self.is_deleted and not kubelet.is_stopping:
                 if self._container["image"] not in kubelet.images:
