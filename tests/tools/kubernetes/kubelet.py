@@ -139,7 +139,7 @@ class Pod(threading.Thread):
             while not self.is_deleted and not kubelet.is_stopping:
                 if self._container["image"] not in kubelet.images:
                     self._report(is_ready=False, waits_for="ImagePullBackOff")
-                elif not self._is_down():
+                elif not self._is_down() and self._exists():
                     starts += 1
                     self._run_container(kubelet.directory / f"{self.name}-{self.ip}-{starts}")
                 if not self.is_deleted:
@@ -157,6 +157,12 @@ class Pod(threading.Thread):
 
     def _is_down(self) -> bool:
         return self.name in self._kubelet.down or self.metadata["uid"] in self._kubelet.destroyed
+
+    def _exists(self) -> bool:
+        """A forced deletion may have come after the kubelet's last sync."""
+        return any(
+            pod["metadata"]["uid"] == self.metadata["uid"] for pod in self._kubelet.get("pods")["items"]
+        )
 
     def _call(self, method: str, suffix: str, body: Json) -> None:
         """Does nothing if a forced deletion has removed this pod."""
