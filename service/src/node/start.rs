@@ -35,8 +35,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let plan = &builder.plan;
     let advertise = plan.check(|dir| witness::has_stores(&*builder.store, plan.is_witness, dir))?;
     let limits = Limits::new(plan)?;
-    fencing::check_not_fenced(&plan.data_dir)?;
-    discovery::check_no_conflict(&plan.data_dir)?;
+    check_markers(plan)?;
     let targets = fencing::Targets::load(&plan.data_dir)?;
     let checked = discovery::check_restored(plan, advertise.as_deref(), &targets).await?;
     // The ports come first, so that a second start of the same node does not touch its files.
@@ -101,6 +100,12 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
             Err(failure)
         }
     }
+}
+
+/// Fails if an earlier run has ended for a reason that needs an operator's decision.
+fn check_markers(plan: &Plan) -> Result<()> {
+    fencing::check_not_fenced(&plan.data_dir)?;
+    discovery::check_no_conflict(&plan.data_dir)
 }
 
 /// The ports of the metrics and of the dashboard.
