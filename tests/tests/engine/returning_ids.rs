@@ -170,6 +170,10 @@ fn id_does_not_return_on_a_host() {
     initialize(&mut cluster, 1, 70, 1..=3);
     remove(&mut cluster, 3, 4 * ELECTION_TIMEOUT_MS);
     cluster.crash(3);
+    // The leader rejects the id without a response from the node.
+    let request = add(&mut cluster, 1, 3);
+    assert_eq!(join_error(&cluster, request), JoinError::IdUsed { id: 3 });
+
     place_store(&mut cluster, 3, NEW_STORE);
     let request = add(&mut cluster, 1, 3);
     assert_eq!(join_error(&cluster, request), JoinError::IdUsed { id: 3 });
