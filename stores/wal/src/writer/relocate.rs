@@ -31,6 +31,8 @@ pub(crate) struct Relocation {
     last_done_group: Option<u64>,
     /// A read failed, so the segment stays until its entries are purged.
     is_stuck: bool,
+    /// The segment that was active when relocation began to wait for a spare.
+    waits_since: Option<u64>,
 }
 
 impl Writer {
@@ -66,6 +68,18 @@ impl Writer {
         (is_too_large && !is_stuck).then(|| oldest.clone())
     }
 
+    /// Relocation uses space before it frees any. Without a spare segment the disk may be full, so it leaves the
+    /// space to callers. But if writes take each spare as soon as it is ready, the log would grow without bound. So
+    /// after waiting for a whole segment, the writer prepares a spare itself.
+    fn has_space_to_relocate(&mut self) -> bool {
+        let active = self.active.id.number;
+        let since = self.relocation.waits_since.unwrap_or(active);
+        while since < active && !self.pool.has_spare() && self.pool.run_once() {}
+        let has_spare = self.pool.has_spare();
+        self.relocation.waits_since = (!has_spare).then_some(since);
+        has_spare
+    }
+
     fn next_group_to_relocate(&self) -> Option<Arc<Group>> {
         let from = self.relocation.last_done_group.map_or(Bound::Unbounded, Bound::Excluded);
         lock(&self.shared.groups).range((from, Bound::Unbounded)).next().map(|(_, group)| group.clone())
@@ -81,9 +95,7 @@ impl Writer {
     ) -> io::Result<bool> {
         let mut next = 0;
         while 0 < *budget {
-            // Relocation uses space before it frees any. Without a spare segment the disk may be full, so leave the
-            // space to callers.
-            if !self.pool.has_spare() {
+            if !self.has_space_to_relocate() {
                 return Ok(false);
             }
             let run = lock(&group.state).run_in(segment.id.number, next);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use openconsensus_wal::{HostLog, OpenError, WalLog};
 
 use crate::disk::{CrashPoint, SimDisk, Survival};
 use crate::explore::for_seeds;
-use crate::helpers::{Raw, execute, identity, options, within_a_minute};
+use crate::helpers::{Raw, block_on_without_idle_writer, execute, identity, options, within_a_minute};
 use crate::model::{Call, History, Model, command};
 use crate::workload::Workload;
 
@@ -193,17 +193,29 @@ fn entries(range: std::ops::Range<Index>, bytes: usize) -> Entries<Kv> {
 /// Without relocation, one group that never purges would make the log grow until the disk is full.
 #[test]
 fn lagging_group_does_not_pin_segments() {
+    write_beside_lagging_group(|writes| block_on(writes));
+}
+
+/// Such a writer leaves housekeeping no time to prepare a spare segment, which relocation needs.
+#[test]
+fn lagging_group_does_not_pin_segments_of_a_writer_that_is_never_idle() {
+    write_beside_lagging_group(block_on_without_idle_writer);
+}
+
+fn write_beside_lagging_group(run: fn(Pin<&mut dyn Future<Output = ()>>)) {
     let disk = SimDisk::default();
     let log = open_log(&disk).unwrap();
     let mut lagging = block_on(log.group(1)).unwrap();
     block_on(lagging.append(entries(1..21, 1000), 0)).unwrap();
     let mut busy = block_on(log.group(2)).unwrap();
-    for index in 1..400 {
-        block_on(busy.append(entries(index..index + 1, 10_000), 0)).unwrap();
-        block_on(busy.purge(LogId::new(1, index))).unwrap();
-        let segments = disk.names().len();
-        assert!(segments < 20, "after {index} entries there are {segments} files");
-    }
+    run(pin!(async {
+        for index in 1..400 {
+            busy.append(entries(index..index + 1, 10_000), 0).await.unwrap();
+            busy.purge(LogId::new(1, index)).await.unwrap();
+            let segments = disk.names().len();
+            assert!(segments < 20, "after {index} entries there are {segments} files");
+        }
+    }));
     let found = block_on(lagging.reader().read(1..Index::MAX, u64::MAX)).unwrap();
     assert_eq!(found, entries(1..21, 1000));
     drop((lagging, busy, log));

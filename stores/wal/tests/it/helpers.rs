@@ -2,7 +2,10 @@
 
 use std::io;
 use std::ops::ControlFlow;
-use std::sync::mpsc::RecvTimeoutError;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -107,7 +110,7 @@ pub(crate) struct Opened {
 
 /// Runs `work` with a one-minute timeout, so that a deadlock fails the test instead of hanging it.
 pub(crate) fn within_a_minute<T: Send + 'static>(what: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
-    let (sender, receiver) = std::sync::mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let thread = std::thread::spawn(move || {
         let _ = sender.send(work());
     });
@@ -173,4 +176,26 @@ pub(crate) fn wait_for_mark(disk: &SimDisk) {
         is_marked
     };
     openconsensus_tests::eventually_blocking("the idle mark", || is_marked().then_some(()).ok_or(()));
+}
+
+/// Runs `calls`, and pauses the writer thread at each completion until the next call is in its queue.
+pub(crate) fn block_on_without_idle_writer(mut calls: Pin<&mut dyn Future<Output = ()>>) {
+    /// Each wake sends a guard, and returns once that is dropped.
+    struct PausingWaker(mpsc::Sender<mpsc::Sender<()>>);
+
+    impl Wake for PausingWaker {
+        fn wake(self: Arc<Self>) {
+            let (guard, dropped) = mpsc::channel();
+            drop(self.0.send(guard));
+            let _ = dropped.recv();
+        }
+    }
+
+    let (sender, guards) = mpsc::channel();
+    let waker = Waker::from(Arc::new(PausingWaker(sender)));
+    let mut guard = None;
+    while calls.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
+        drop(guard);
+        guard = guards.recv().ok();
+    }
 }
