@@ -20,7 +20,8 @@ use openconsensus_network_grpc::cluster::format_id;
 
 use crate::Store;
 use crate::address::parse_reachable;
-use crate::node::fencing::{NO_ADDRESS, Restored, Targets};
+use crate::node::fencing::check_file::CheckFile;
+use crate::node::fencing::{NO_ADDRESS, Targets};
 use crate::node::id_file;
 use crate::process::data_dir::check_outside;
 use crate::process::new_directory::NewDirectory;
@@ -193,8 +194,7 @@ fn finish(
     new: NewCluster,
 ) -> Result<NewCluster> {
     if old_nodes != OldNodes::ReplaceLive {
-        Restored { cluster_id: format_id(new.cluster_id), checked: String::new(), former_members }
-            .save_in(dir.path())?;
+        CheckFile::new(format_id(new.cluster_id), former_members).save_in(dir.path())?;
     }
     id_file::write(dir.path(), new.id)?;
     dir.finish()?;

@@ -1,5 +1,7 @@
 //! Fencing after a restore or recovery: the new cluster stops the nodes of its ancestors, and they do not restart.
 
+pub(crate) mod check_file;
+
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::{self, Write as _};
@@ -26,8 +28,6 @@ pub(crate) const TARGETS: &str = "fence-targets";
 pub(crate) const NO_ADDRESS: &str = "restored.invalid:1";
 /// In a fenced node's data directory: the successor's cluster id.
 pub(crate) const MARKER: &str = "fenced";
-/// In the directory that a restore or recovery has created, unless it was told to replace a live cluster: a [`Restored`].
-pub(crate) const RESTORED: &str = "fence-check";
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,32 +62,6 @@ impl Targets {
     pub fn save_in(&self, data_dir: &Path) -> io::Result<()> {
         let lines = self.nodes.iter().map(|(id, address)| format!("{} {address}\n", format_id(*id)));
         write(&data_dir.join(TARGETS), &lines.collect::<String>())
-    }
-}
-
-/// The record of a node that must not start beside a serving cluster. Its file has a line for each field and address.
-pub(crate) struct Restored {
-    /// The id of the new cluster.
-    pub(crate) cluster_id: String,
-    /// The node's own and expected addresses at its last check, after `refused` if that found a serving cluster. Empty
-    /// before its first start.
-    pub(crate) checked: String,
-    /// The addresses of the backup's members, if this node has taken one of them. They are probed, but not fenced.
-    pub(crate) former_members: Vec<String>,
-}
-
-impl Restored {
-    pub(super) fn load(data_dir: &Path) -> Result<Option<Self>> {
-        Ok(read(&data_dir.join(RESTORED))?.map(|text| {
-            let mut lines = text.lines().map(|line| line.trim().to_owned());
-            let (cluster_id, checked) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
-            Self { cluster_id, checked, former_members: lines.filter(|line| !line.is_empty()).collect() }
-        }))
-    }
-
-    pub(crate) fn save_in(&self, data_dir: &Path) -> io::Result<()> {
-        let lines = [&self.cluster_id, &self.checked].into_iter().chain(&self.former_members);
-        write(&data_dir.join(RESTORED), &String::from_iter(lines.flat_map(|line| [line.as_str(), "\n"])))
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) const FIRST_START: &str = "first-start";
 const FIRST_FILES: &[&str] = &[
     "state.redb.new",
     fencing::TARGETS,
-    fencing::RESTORED,
+    fencing::check_file::NAME,
     "reserve",
     "snapshots",
     "log",

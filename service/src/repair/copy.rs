@@ -22,7 +22,7 @@ const NODE_FILES: &[&str] = &[
     LOST_AND_FOUND,
     "reserve",
     fencing::MARKER,
-    fencing::RESTORED,
+    fencing::check_file::NAME,
     fencing::TARGETS,
     id_file::FILE,
     id_file::LOCK,

@@ -27,6 +27,15 @@ pub(super) struct Facts {
     pub(super) probes: BTreeMap<u64, Probe>,
 }
 
+/// Another node at the address of a missing voter.
+#[derive(PartialEq)]
+enum Occupant {
+    Absent,
+    Unready,
+    /// It is in another cluster, and does not list this node.
+    Ready,
+}
+
 /// Why an orchestrator must not stop another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Unready {
@@ -90,8 +99,8 @@ impl Facts {
             members.voters.iter().partition(|id| live.contains(id));
         // The orchestrator stops no further node while it sees one that is not ready.
         let lacks_spare = responding.len() <= members.voters.len() / 2 + 1
-            && !missing.iter().any(|voter| self.occupant_is_ready(*voter) == Some(false));
-        let displaced = missing.iter().filter(|voter| self.occupant_is_ready(**voter) == Some(true));
+            && !missing.iter().any(|voter| self.occupant(*voter) == Occupant::Unready);
+        let displaced = missing.iter().filter(|voter| self.occupant(**voter) == Occupant::Ready);
         let looks_tolerant = TOLERANT_VOTERS_MIN <= responding.len() + displaced.count();
 
         let is_later = |voter: &u64| live.contains(voter) && self.start(id) < self.start(*voter);
@@ -119,7 +128,7 @@ impl Facts {
     /// The other exception of `/ready`: an ordered start of four nodes needs three to be ready, although they have a leader.
     pub(super) fn awaits_last_node(&self, objection: &Unready) -> bool {
         let voters = self.members.voters.iter().filter_map(|id| self.members.nodes.get(id));
-        let is_absent = |voter: &u64| self.occupant_is_ready(*voter).is_none();
+        let is_absent = |voter: &u64| self.occupant(*voter) == Occupant::Absent;
         matches!(objection, Unready::NoSpare { missing } if missing.iter().all(is_absent))
             && voters.collect::<BTreeSet<_>>() == self.own.peers.iter().collect()
     }
@@ -166,19 +175,18 @@ impl Facts {
         (starts.filter(|start| start.id == member).map(|start| start.time_ms).max(), member)
     }
 
-    /// Whether another node at the address of the missing `voter` reports itself ready, if one runs there.
-    /// Only one of another cluster does, which does not list this node.
-    fn occupant_is_ready(&self, voter: u64) -> Option<bool> {
-        match self.probes.get(&voter)? {
+    fn occupant(&self, voter: u64) -> Occupant {
+        match self.probes.get(&voter) {
             // That probe may be from before it stopped.
-            Probe::Up(_) if self.report(voter).is_some() => None,
-            Probe::Up(other) if self.members.nodes.get(&voter) == Some(&other.address) => Some(
-                rules::has_leader(other)
+            Some(Probe::Up(_)) if self.report(voter).is_some() => Occupant::Absent,
+            Some(Probe::Up(other)) if self.members.nodes.get(&voter) == Some(&other.address) => {
+                let is_ready = rules::has_leader(other)
                     && other.cluster_id != self.own.cluster_id
-                    && !other.peers.contains(&self.own.address),
-            ),
-            Probe::Rejected(_) => Some(false),
-            Probe::Up(_) | Probe::Down(_) | Probe::Silent(_) => None,
+                    && !other.peers.contains(&self.own.address);
+                if is_ready { Occupant::Ready } else { Occupant::Unready }
+            }
+            Some(Probe::Rejected(_)) => Occupant::Unready,
+            Some(Probe::Up(_) | Probe::Down(_) | Probe::Silent(_)) | None => Occupant::Absent,
         }
     }
 

@@ -11,7 +11,8 @@ use super::calls::Caller;
 use super::proto::Report;
 use super::rivals::{Evidence, find_serving};
 use super::rules::Probe;
-use crate::node::fencing::{NO_ADDRESS, RESTORED, Restored, Targets};
+use crate::node::fencing::check_file::{self, Check, CheckFile};
+use crate::node::fencing::{NO_ADDRESS, Targets};
 use crate::node::plan::Plan;
 use crate::process::outcome::{Failure, Result};
 
@@ -27,23 +28,23 @@ pub(in crate::node) fn check_restored<'a>(
     plan: &'a Plan,
     address: Option<&'a str>,
     targets: &'a Targets,
-) -> BoxFuture<'a, Result<Option<Restored>>> {
+) -> BoxFuture<'a, Result<Option<CheckFile>>> {
     Box::pin(async move {
         let (address, peers) = (address.unwrap_or(&plan.listen), plan.peers());
-        let checked = [address, &peers.join(",")].join(" ").trim().to_owned();
-        let unchecked = Restored::load(&plan.data_dir)?.filter(|restored| restored.checked != checked);
-        let Some(restored) = unchecked else { return Ok(None) };
-        let refused = format!("refused {checked}");
-        if restored.checked == refused {
-            return Err(refusal(
-                plan,
-                "an earlier start has found that another cluster is serving at its addresses",
-            ));
+        let checked = [&[address.to_owned()], &peers[..]].concat();
+        let Some(mut file) = CheckFile::load(&plan.data_dir)? else { return Ok(None) };
+        match &file.last_check {
+            Check::Passed(addresses) if *addresses == checked => return Ok(None),
+            Check::Refused(addresses) if *addresses == checked => {
+                let finding = "an earlier start has found that another cluster is serving at its addresses";
+                return Err(refusal(plan, finding));
+            }
+            Check::Pending | Check::Passed(_) | Check::Refused(_) => {}
         }
 
-        let cluster_id = restored.cluster_id.clone();
+        let cluster_id = file.cluster_id.clone();
         let own = Report { cluster_id, peers, ancestors: ancestors(targets), ..Report::default() };
-        let old = targets.nodes.iter().map(|(_, at)| at).chain(&restored.former_members);
+        let old = targets.nodes.iter().map(|(_, at)| at).chain(&file.former_members);
         let all: BTreeSet<_> = own.peers.iter().chain(old).collect();
         let addresses = Vec::from_iter(all.into_iter().filter(|at| *at != NO_ADDRESS).cloned());
         // A node that rejects this one's certificate may accept that of the next start. A proxy may accept calls for this one.
@@ -60,14 +61,16 @@ pub(in crate::node) fn check_restored<'a>(
                 }
                 Some((Evidence::Leader | Evidence::Quorum, at, node)) => {
                     // A node that has served stays able to start with its former addresses.
-                    if restored.checked.is_empty() || restored.checked.starts_with("refused") {
-                        Restored { checked: refused, ..restored }.save_in(&plan.data_dir)?;
+                    if !matches!(file.last_check, Check::Passed(_)) {
+                        file.last_check = Check::Refused(checked);
+                        file.save_in(&plan.data_dir)?;
                     }
                     return Err(refusal(plan, &format!("cluster {} is serving at {at}", node.cluster_id)));
                 }
                 Some((Evidence::Member, ..)) | None => {
                     let is_conclusive = !probes.iter().any(is_unknown);
-                    return Ok(is_conclusive.then_some(Restored { checked, ..restored }));
+                    file.last_check = Check::Passed(checked);
+                    return Ok(is_conclusive.then_some(file));
                 }
             }
         }
@@ -80,6 +83,6 @@ fn refusal(plan: &Plan, finding: &str) -> Failure {
          join that cluster, move this directory aside, and start with an empty one. A rehearsal needs --no-fence, an \
          address of its own, and no live node in --peers. To give up that cluster and the writes that only it has, \
          delete {}, which has the effect of --replace-live",
-        plan.data_dir.join(RESTORED).display()
+        plan.data_dir.join(check_file::NAME).display()
     ))
 }

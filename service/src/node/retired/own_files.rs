@@ -20,7 +20,7 @@ const NODE_FILES: &[&str] = &[
     id_file::FILE,
     id_file::TEMPORARY,
     fencing::MARKER,
-    fencing::RESTORED,
+    fencing::check_file::NAME,
     lease_promise::FILE,
     lease_promise::TEMPORARY,
 ];

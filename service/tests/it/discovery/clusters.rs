@@ -223,8 +223,10 @@ async fn recovered_node_starts_once_the_quorum_is_gone_and_then_fences_for_good(
     pods.stop([1]).await;
     pods.spawn(3, recovered(&pods));
     assert!(pods.await_failure(0).await.text.contains("is fenced"));
-    let record = format!("{:032x}\n{address} {address}\n", pods.membership(3).cluster().bits());
-    assert_eq!(fs::read_to_string(dir.join("fence-check")).unwrap(), record);
+    let record: serde_json::Value =
+        serde_json::from_slice(&fs::read(dir.join("fence-check")).unwrap()).unwrap();
+    assert_eq!(record["cluster_id"], format!("{:032x}", pods.membership(3).cluster().bits()));
+    assert_eq!(record["last_check"], serde_json::json!({ "passed": [address, address] }));
 
     pods.stop([3]).await;
     pods.start(1..3).await;

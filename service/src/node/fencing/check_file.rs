@@ -1,0 +1,100 @@
+//! The file `fence-check`, which marks a node that must not start beside a serving cluster. A restore or
+//! recovery creates it, unless it was told to replace a live cluster.
+
+use std::io;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::process::outcome::{Failure, Result};
+
+pub(crate) const NAME: &str = "fence-check";
+const VERSION: u32 = 1;
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct CheckFile {
+    version: u32,
+    /// The id of the new cluster.
+    pub(crate) cluster_id: String,
+    /// The addresses of the backup's members, if this node has taken one of them. They are probed, but not
+    /// fenced.
+    pub(crate) former_members: Vec<String>,
+    pub(crate) last_check: Check,
+}
+
+/// An outcome holds for the addresses of its check: the node's own, followed by those that it expects.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Check {
+    Pending,
+    Passed(Vec<String>),
+    /// Another cluster was serving.
+    Refused(Vec<String>),
+}
+
+impl CheckFile {
+    pub(crate) fn new(cluster_id: String, former_members: Vec<String>) -> Self {
+        Self { version: VERSION, cluster_id, former_members, last_check: Check::Pending }
+    }
+
+    pub(crate) fn load(data_dir: &Path) -> Result<Option<Self>> {
+        let path = data_dir.join(NAME);
+        let unusable = |reason| {
+            Failure::refused(format!(
+                "cannot use {}: {reason}. Without it, this node stops the cluster that it was restored or \
+                 recovered from, so delete it only if that is intended",
+                path.display()
+            ))
+        };
+        super::read(&path)?.map(|text| Self::parse(&text).map_err(unusable)).transpose()
+    }
+
+    pub(crate) fn save_in(&self, data_dir: &Path) -> io::Result<()> {
+        super::write(&data_dir.join(NAME), &(serde_json::to_string(self)? + "\n"))
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let corrupt = |error| format!("it is corrupt ({error})");
+        let fields: serde_json::Value =
+            serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(corrupt)?;
+        match fields["version"].as_u64() {
+            Some(version) if version != u64::from(VERSION) => {
+                Err(format!("it has version {version}, and this release reads only {VERSION}"))
+            }
+            _ => serde_json::from_value(fields).map_err(corrupt),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_keeps_its_bytes() {
+        let directory = tempfile::tempdir().unwrap();
+        let addresses = || vec!["a:1".to_owned(), "b:1".to_owned()];
+        for (last_check, golden) in [
+            (Check::Pending, r#""pending""#),
+            (Check::Passed(addresses()), r#"{"passed":["a:1","b:1"]}"#),
+            (Check::Refused(addresses()), r#"{"refused":["a:1","b:1"]}"#),
+        ] {
+            let file = CheckFile { last_check, ..CheckFile::new("07".into(), vec!["c:1".into()]) };
+            file.save_in(directory.path()).unwrap();
+            let fields = r#""version":1,"cluster_id":"07","former_members":["c:1"],"last_check""#;
+            let text = std::fs::read_to_string(directory.path().join(NAME)).unwrap();
+            assert_eq!(text, format!("{{{fields}:{golden}}}\n"));
+            assert_eq!(CheckFile::load(directory.path()).unwrap(), Some(file));
+        }
+    }
+
+    #[test]
+    fn corrupt_or_newer_file_is_an_error() {
+        for (text, reason) in
+            [("", "corrupt"), (r#"{"version":1}"#, "corrupt"), (r#"{"version":2}"#, "version 2")]
+        {
+            let error = CheckFile::parse(text).unwrap_err();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}
