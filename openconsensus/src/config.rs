@@ -3,12 +3,14 @@
 mod check;
 mod memory;
 mod options;
+mod snapshot_policy;
 
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use options::NodeOptions;
+pub use snapshot_policy::SnapshotPolicy;
 
 /// A node's timeouts and limits. Advanced settings are in [`tuning`](Self::tuning) and [`NodeOptions`].
 ///
@@ -56,11 +58,10 @@ pub struct Config {
     /// Builds a snapshot after this many applied entries, unless `snapshot_after_bytes` or `snapshot_after_ms` triggers
     /// one first. `None` disables this trigger. At least 1; default 100,001.
     ///
-    /// The default is [proportional](crate::guide::disk#when-a-node-builds-a-snapshot): it also waits until the applied entries are as
-    /// large as the latest snapshot. Every other value, such as 100,000, triggers a snapshot of any size.
+    /// If you change it, also choose a [`snapshot_policy`](NodeOptions::snapshot_policy).
     pub snapshot_after_entries: Option<u64>,
     /// Builds a snapshot after about this many applied bytes. The size of a recovered log is estimated. `None`
-    /// disables this trigger. At least 1; default 256 MiB and one byte, which is proportional like that of `snapshot_after_entries`.
+    /// disables this trigger. At least 1; default 256 MiB and one byte. The same policy applies.
     pub snapshot_after_bytes: Option<u64>,
     /// How many entries that the snapshot covers are retained for lagging peers. Any number; default 10,000.
     pub log_keep_entries: u64,
@@ -180,11 +181,6 @@ const TIB: u64 = 1 << 40;
 
 const SNAPSHOT_AFTER_BYTES: u64 = 256 * MIB;
 
-/// The default snapshot triggers, which alone are proportional. [`Config`] is exhaustive and cannot get a field that says so. The odd
-/// values tell them from the round numbers that programs set.
-pub(crate) const PROPORTIONAL_ENTRIES: u64 = 100_001;
-pub(crate) const PROPORTIONAL_BYTES: u64 = SNAPSHOT_AFTER_BYTES + 1;
-
 impl Default for Config {
     fn default() -> Self {
         Self {
@@ -193,8 +189,8 @@ impl Default for Config {
             command_bytes_max: 4 * MIB,
             uncommitted_bytes_max: 64 * MIB,
             forward_writes: true,
-            snapshot_after_entries: Some(PROPORTIONAL_ENTRIES),
-            snapshot_after_bytes: Some(PROPORTIONAL_BYTES),
+            snapshot_after_entries: Some(snapshot_policy::DEFAULT_ENTRIES),
+            snapshot_after_bytes: Some(snapshot_policy::DEFAULT_BYTES),
             log_keep_entries: 10_000,
             tuning: Tuning::default(),
         }

@@ -113,7 +113,7 @@ pub use codec::{CommandGuard, EntryCodec};
 #[cfg(feature = "msgpack")]
 pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
 pub use compare::{Comparison, NoDigest, StateDigest};
-pub use config::{Config, NodeOptions, Tuning, ValidConfig};
+pub use config::{Config, NodeOptions, SnapshotPolicy, Tuning, ValidConfig};
 pub use driver::repair::{
     LatestLog, WitnessReplay, import_cluster, latest_log, recover_cluster, recover_cluster_with,
     replay_witness_log, restore_cluster, restore_cluster_with,

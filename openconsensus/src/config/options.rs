@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Config, SNAPSHOT_AFTER_BYTES, Settings, ValidConfig};
+use super::{Config, SNAPSHOT_AFTER_BYTES, Settings, SnapshotPolicy, ValidConfig};
 
 /// Without a report of the free space, a node may hold this many snapshot intervals.
 const HELD_INTERVALS: u64 = 4;
@@ -23,6 +23,7 @@ const HELD_INTERVALS: u64 = 4;
 pub struct NodeOptions {
     pub(crate) log_hold_bytes_max: Option<u64>,
     pub(crate) follower_batching_ms: Option<u64>,
+    pub(super) snapshot_policy: Option<SnapshotPolicy>,
     pub(crate) lacks_load_control: bool,
 }
 
@@ -54,6 +55,15 @@ impl NodeOptions {
     #[must_use]
     pub fn follower_batching_ms(mut self, ms: u64) -> Self {
         self.follower_batching_ms = Some(ms);
+        self
+    }
+
+    /// Sets the policy of both snapshot triggers, by entries and by bytes. Without one, a trigger is
+    /// [`Proportional`](SnapshotPolicy::Proportional) at its default, and [`Fixed`](SnapshotPolicy::Fixed) at any
+    /// other value, so raising it may then build more snapshots of a large state.
+    #[must_use]
+    pub fn snapshot_policy(mut self, policy: SnapshotPolicy) -> Self {
+        self.snapshot_policy = Some(policy);
         self
     }
 

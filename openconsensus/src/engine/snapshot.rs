@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use anyerror::AnyError;
 
-use crate::config::{PROPORTIONAL_BYTES, PROPORTIONAL_ENTRIES, ValidConfig};
+use crate::config::{SnapshotPolicy, ValidConfig};
 use crate::error::{Fatal, PurgeError, SnapshotError};
 use crate::message::{InstallSnapshotResponse, SnapshotMeta};
 use crate::types::{Index, LogId, TypeConfig};
@@ -170,11 +170,13 @@ impl<C: TypeConfig> Engine<C> {
         let has_bytes = |limit| jittered(limit) <= self.log.sizes().between(last, applied);
         // A snapshot then costs no more than the writes since the previous one (thesis 5.1.2), unless the disk lacks room for them.
         let proportional_bytes = self.snapshots.size_bytes.min(self.held_bytes_max());
-        let is_proportional = || proportional_bytes == 0 || has_bytes(proportional_bytes);
+        let permits = |policy| match policy {
+            SnapshotPolicy::Proportional => proportional_bytes == 0 || has_bytes(proportional_bytes),
+            SnapshotPolicy::Fixed => true,
+        };
         let has_grown =
-            |limit| jittered(limit) <= applied - last && (limit != PROPORTIONAL_ENTRIES || is_proportional());
-        let has_grown_in_bytes =
-            |limit| has_bytes(limit) && (limit != PROPORTIONAL_BYTES || is_proportional());
+            |limit| jittered(limit) <= applied - last && permits(self.config.snapshot_policy_for_entries());
+        let has_grown_in_bytes = |limit| has_bytes(limit) && permits(self.config.snapshot_policy_for_bytes());
         let due = if is_missing
             || self.config.snapshot_after_entries.is_some_and(has_grown)
             || self.config.snapshot_after_bytes.is_some_and(has_grown_in_bytes)

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
-use clap::builder::{BoolishValueParser, StringValueParser};
-use openconsensus::NodeOptions;
+use clap::builder::{BoolishValueParser, PossibleValuesParser, StringValueParser, TypedValueParser};
+use openconsensus::{NodeOptions, SnapshotPolicy};
 use tokio::runtime::Runtime;
 
 use super::values::{Variable, trimmed};
@@ -104,6 +104,10 @@ pub struct ServeArgs<P: Service> {
     json: bool,
     #[command(flatten, next_help_heading = "Timeouts and limits")]
     config: ConfigArgs,
+    /// Whether `--snapshot-after` and `--snapshot-after-bytes` also wait until the entries are as large as the latest
+    /// snapshot (proportional), or not (fixed). Default: proportional for a trigger at its default, otherwise fixed
+    #[arg(long, help_heading = "Timeouts and limits", value_name = "POLICY", value_parser = snapshot_policy_parser())]
+    snapshot_policy: Option<SnapshotPolicy>,
     /// Maximum client connections, lowered to fit the open-file limit. Peers, probes and admin calls do not count
     #[arg(
         long,
@@ -147,6 +151,7 @@ impl<P: Service> ServeArgs<P> {
     pub fn builder(&self, store: impl Into<P::Store>) -> Result<NodeBuilder<P>> {
         let options =
             self.log_hold_bytes.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max);
+        let options = self.snapshot_policy.into_iter().fold(options, NodeOptions::snapshot_policy);
         let mut builder = NodeBuilder::new(store, &self.cluster, &self.data_dir, &self.listen)
             .config_args(self.config.clone())
             .node_options(options)
@@ -245,4 +250,9 @@ impl<P: Service> ServeArgs<P> {
             )
         });
     }
+}
+
+fn snapshot_policy_parser() -> impl TypedValueParser<Value = SnapshotPolicy> {
+    PossibleValuesParser::new(["proportional", "fixed"])
+        .map(|name| if name == "fixed" { SnapshotPolicy::Fixed } else { SnapshotPolicy::Proportional })
 }

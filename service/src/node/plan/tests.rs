@@ -3,6 +3,7 @@
 use std::fs;
 
 use clap::Parser;
+use openconsensus::SnapshotPolicy;
 use tokio::runtime::RuntimeFlavor;
 
 use super::*;
@@ -139,6 +140,17 @@ fn log_is_limited_in_bytes_by_default() {
     let bytes = (256 << 20) + 1;
     assert_eq!((limited.snapshot_after_bytes, limited.tuning.log_keep_bytes), (Some(bytes), bytes));
     assert_eq!(config("--snapshot-after-bytes 0").snapshot_after_bytes, None);
+}
+
+#[test]
+fn snapshot_policy_is_set_by_its_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let plan = |name| plan(dir.path(), &format!("--id 1 --listen h:1 --join --snapshot-policy {name}"));
+    for (name, policy) in [("proportional", SnapshotPolicy::Proportional), ("fixed", SnapshotPolicy::Fixed)] {
+        assert_eq!(plan(name).unwrap().node_options, NodeOptions::default().snapshot_policy(policy));
+    }
+    let error = plan("often").unwrap_err();
+    assert!(error.text.contains("possible values: proportional, fixed"), "{error}");
 }
 
 #[test]

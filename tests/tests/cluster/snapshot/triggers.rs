@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use futures::stream;
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Config, Entry, FreeSpace, Raft, RaftStateMachine, Snapshot,
-    SnapshotMeta, TokioRuntime, TypeConfig, snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, Config, Entry, FreeSpace, NodeOptions, Raft, RaftStateMachine,
+    Snapshot, SnapshotMeta, SnapshotPolicy, TokioRuntime, TypeConfig, snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
 use openconsensus_tests::MemNetwork;
@@ -83,17 +83,22 @@ struct Node {
 
 impl Node {
     async fn new(config: Config, state_bytes: u64) -> Self {
+        Self::with_options(config, NodeOptions::default(), state_bytes).await
+    }
+
+    async fn with_options(config: Config, options: NodeOptions, state_bytes: u64) -> Self {
         let state = State { bytes: state_bytes, disk: Arc::default() };
-        let node = Self::start(config, MemLog::new(), state).await;
+        let node = Self::start(config, options, MemLog::new(), state).await;
         node.raft.initialize([(1, ())].into()).await.unwrap();
         node.raft.snapshot().await.unwrap();
         node
     }
 
-    async fn start(config: Config, log: MemLog<Sizes>, state: State) -> Self {
+    async fn start(config: Config, options: NodeOptions, log: MemLog<Sizes>, state: State) -> Self {
         let (network, free) = (MemNetwork::new(1).node(1), FreeSpace::new(u64::MAX));
         let gauged = Gauged(log.clone(), free.clone());
-        let raft = Raft::start(1, config, TokioRuntime, network, gauged, state.clone()).await.unwrap();
+        let raft =
+            Raft::start_with(1, config, TokioRuntime, network, gauged, state.clone(), options).await.unwrap();
         run_for_ms(1000).await;
         Self { raft, log, free, state }
     }
@@ -121,7 +126,7 @@ async fn large_state_waits_for_a_log_of_its_size_also_after_a_restart() {
     let node = Node::new(Config::default(), 2000 * MB).await;
     assert_eq!(node.builds_for(110_000, 10_000).await, 0, "both thresholds are exceeded");
     node.raft.shutdown().await;
-    let node = Node::start(Config::default(), node.log, node.state).await;
+    let node = Node::start(Config::default(), NodeOptions::default(), node.log, node.state).await;
     assert_eq!(node.builds_for(500, MB).await, 0);
     assert_eq!(node.builds_for(500, MB).await, 1);
     assert_eq!(node.state.disk.lock().unwrap().builds, 2);
@@ -142,4 +147,28 @@ async fn explicit_thresholds_ignore_the_size_of_the_state() {
     assert_eq!(Node::new(by_entries, 2000 * MB).await.builds_for(101_000, 100).await, 1);
     let by_bytes = Config { snapshot_after_bytes: Some(256 << 20), ..Config::default() };
     assert_eq!(Node::new(by_bytes, 2000 * MB).await.builds_for(270, MB).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn proportional_policy_holds_for_any_threshold() {
+    let options = NodeOptions::default().snapshot_policy(SnapshotPolicy::Proportional);
+    let config = Config {
+        snapshot_after_entries: Some(200),
+        snapshot_after_bytes: Some(512 << 20),
+        ..Config::default()
+    };
+    let large = Node::with_options(config.clone(), options.clone(), 2000 * MB).await;
+    assert_eq!(large.builds_for(1500, MB).await, 0, "both thresholds are exceeded");
+    assert_eq!(large.builds_for(600, MB).await, 1);
+    let small = Node::with_options(config, options, MB).await;
+    assert_eq!(small.builds_for(170, MB).await, 0);
+    assert_eq!(small.builds_for(40, MB).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn fixed_policy_holds_for_the_default_thresholds() {
+    let options = NodeOptions::default().snapshot_policy(SnapshotPolicy::Fixed);
+    let node = Node::with_options(Config::default(), options, 2000 * MB).await;
+    assert_eq!(node.builds_for(101_000, 100).await, 1);
+    assert_eq!(node.builds_for(270, MB).await, 1);
 }
