@@ -8,6 +8,7 @@
 
 mod apply;
 mod collect;
+mod condition;
 mod deprecated;
 mod driver_messages;
 pub mod driving;
@@ -17,7 +18,6 @@ pub mod etcd;
 mod failure;
 mod fingerprint;
 mod forward;
-mod health;
 mod input;
 mod invariants;
 mod leader;
@@ -25,6 +25,7 @@ mod log;
 mod membership;
 mod memory;
 mod policy;
+mod policy_steps;
 mod progress;
 mod quiesce;
 mod read;
@@ -39,7 +40,6 @@ mod witness;
 mod write;
 mod zones;
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 pub use effects::{Apply, Effects, LogRead, LogReadId, LogWrite, Reply, SnapshotEffect, SnapshotId, WriteId};
@@ -57,16 +57,9 @@ use crate::types::{HardState, Index, Membership, StoreId, Term, TypeConfig};
 
 use collect::{Dirty, Outbox};
 use election::Campaign;
-use election::priority::Priorities;
-use election::rehearsal::Rehearsal;
 use election::transfer::awaited::AwaitedTransfer;
 use fingerprint::fingerprint;
 use forward::Forwarded;
-use health::apply_delay::ApplyDelay;
-use health::links::Links;
-use health::report::SentReport;
-use health::speed::Speeds;
-pub(crate) use health::speed::{Period, Store};
 use leader::Leader;
 use log::Log;
 use log::clock::LogClock;
@@ -75,7 +68,8 @@ use membership::Removal;
 use membership::change::PendingChange;
 use membership::join::Joining;
 use membership::lossy::CodecGate;
-use policy::backoff::Setback;
+use policy::Policy;
+pub(crate) use policy::{Period, Store};
 use quiesce::Activity;
 use read::PendingRead;
 use read::inherited::FinalCommit;
@@ -109,26 +103,13 @@ pub struct Engine<C: TypeConfig> {
     promise: Option<Box<Promise<C>>>,
     /// What this node committed in its latest leadership, if that required zones.
     final_commit: Option<Box<FinalCommit>>,
-    setback: Option<Box<Setback>>,
-    /// On a witness: the voters that it has followed, the latest last.
-    former_leaders: Vec<C::NodeId>,
-    /// The peers that have responded to a heartbeat, or taken part in an election, since this node last stopped leading.
-    live_peers: BTreeSet<C::NodeId>,
-    apply_delay: ApplyDelay,
-    speeds: Speeds<C>,
-    links: Option<Box<Links<C>>>,
-    sent_report: SentReport,
-    /// See [`Input::DiskFull`].
-    is_disk_full: bool,
-    rehearsal: Option<Box<Rehearsal<C>>>,
+    policy: Policy<C>,
     /// Writes and membership changes that were forwarded to the leader and await its response.
     forwarded: Vec<Forwarded<C>>,
     /// Membership changes that have started, and whose outcome local clients await.
     changes: Vec<PendingChange>,
     /// Leadership transfers whose outcome this node awaits while it is not the leader.
     awaited_transfers: Vec<AwaitedTransfer<C>>,
-    /// `None` in a group without election priorities.
-    priorities: Option<Box<Priorities<C>>>,
     removal: Removal,
     /// The identity handshake with prospective members, if one is in progress.
     joining: Option<Box<Joining<C>>>,
@@ -166,17 +147,14 @@ pub struct Engine<C: TypeConfig> {
 }
 
 fingerprint! { Engine<C> {
-    value: store, term, last_id, is_disk_full, removal, elections_paused, heartbeats_paused, failed;
+    value: store, term, last_id, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
-    part: role, log, clock, writes, snapshots, timers, activity, apply_delay;
-    parts: reads, promise, forwarded, changes, awaited_transfers, priorities, joining, held_replies;
-    parts: final_commit, setback, rehearsal;
+    part: role, log, clock, writes, snapshots, timers, activity, policy;
+    parts: reads, promise, forwarded, changes, awaited_transfers, joining, held_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
-    // Ids count up from `process`. Only the driver checks schemas and codecs, times stores and links, and defers applies. Any
-    // health report may be lost, so it does not matter when the next one is due. Live peers only lengthen an election timeout,
-    // and former leaders only choose among transfers that are all safe.
+    // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, sent_report, live_peers, former_leaders, speeds, links, defers_applies
+        schemas, codecs, defers_applies
 } }
 
 /// Why the driver should queue writes for now.
@@ -205,6 +183,18 @@ enum Role<C: TypeConfig> {
     PreCandidate(Box<Campaign<C>>),
     Candidate(Box<Campaign<C>>),
     Leader(Box<Leader<C>>),
+}
+
+impl<C: TypeConfig> Role<C> {
+    /// The leader of the current term, as far as the node `own` knows.
+    #[inline]
+    fn leader(&self, own: C::NodeId) -> Option<C::NodeId> {
+        match self {
+            Self::Follower(contact) => contact.map(|contact| contact.leader),
+            Self::PreCandidate(_) | Self::Candidate(_) => None,
+            Self::Leader(_) => Some(own),
+        }
+    }
 }
 
 /// A follower's latest contact with its leader.
@@ -248,19 +238,10 @@ impl<C: TypeConfig> Engine<C> {
             reads: Vec::new(),
             promise,
             final_commit: None,
-            setback: None,
-            former_leaders: Vec::new(),
-            live_peers: BTreeSet::new(),
-            apply_delay: ApplyDelay::default(),
-            speeds: Speeds::default(),
-            links: None,
-            sent_report: SentReport::none(now),
-            is_disk_full: false,
-            rehearsal: None,
+            policy: Policy::new(now),
             forwarded: Vec::new(),
             changes: Vec::new(),
             awaited_transfers: Vec::new(),
-            priorities: None,
             removal: Removal::default(),
             joining: None,
             schemas: SchemaGate::default(),
@@ -348,7 +329,7 @@ impl<C: TypeConfig> Engine<C> {
             Input::ClockJumped => self.on_clock_jump(),
             Input::PauseElections { paused } => self.on_pause_elections(now, paused),
             Input::PauseHeartbeats { paused } => self.heartbeats_paused = paused,
-            Input::DiskFull { is_full } => self.is_disk_full = is_full,
+            Input::DiskFull { is_full } => self.policy.on_disk_full(is_full),
             Input::Reconfigure { config } => self.on_reconfigure(now, *config),
             Input::ForgetLeader { request } => self.on_forget_leader(request),
             Input::Unreachable { peer } => {

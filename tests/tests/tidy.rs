@@ -107,6 +107,67 @@ fn the_engine_imports_nothing_of_the_driver_and_no_runtime() {
     );
 }
 
+/// A module can reach the private fields of its ancestors. So a heuristic is kept from Raft's state only as
+/// long as it gets no engine, and no mutable reference to a part of one.
+#[test]
+fn heuristics_cannot_change_the_state_of_raft() {
+    const HEURISTICS: &[&str] = &["openconsensus/src/engine/policy/"];
+    const UNNAMED: &[&str] = &["Engine", "Context", "Outbox", "Timers", "Cell", "RefCell", "type"];
+    const READ_ONLY: &[&str] = &[
+        "Role",
+        "Leader",
+        "Campaign",
+        "Log",
+        "LogClock",
+        "Writes",
+        "Snapshots",
+        "Peers",
+        "Progress",
+        "Term",
+        "Index",
+        "Option",
+        "Box",
+    ];
+    fn rule(source: &Source, found: &mut Findings) {
+        if !source.is_rust() || !HEURISTICS.iter().any(|directory| source.is_under(directory)) {
+            return;
+        }
+        source.words(&source.code, UNNAMED, |word, line| {
+            found.add(source, line, format!("`{word}` in a heuristic, which gets only a view"));
+        });
+        for (line, text) in source.lines(&source.code) {
+            for (_, name) in identifiers(text).filter(|(_, name)| READ_ONLY.contains(name)) {
+                if text.starts_with("impl") || is_mutable(text, name) {
+                    found.add(source, line, format!("a heuristic may only read `{name}`"));
+                }
+            }
+        }
+    }
+    /// Whether the type `name`, with any path, follows `mut`.
+    fn is_mutable(text: &str, name: &str) -> bool {
+        text.split("mut ").skip(1).any(|after| {
+            let path = after.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').next();
+            path.and_then(|path| path.rsplit("::").next()) == Some(name)
+        })
+    }
+    let path = "openconsensus/src/engine/policy/backoff.rs";
+    check(
+        rule,
+        &[
+            (path, "//! A.\nimpl<C: TypeConfig> Engine<C> {}\n"),
+            (path, "//! A.\nimpl<C: TypeConfig> Leader<C> {}\n"),
+            (path, "//! A.\nfn f(&mut self, log: &mut Log<C>) {}\n"),
+            (path, "//! A.\nstruct View<'a> { leader: &'a mut leader::Leader<C> }\n"),
+            (path, "//! A.\nfn f(voted_for: &mut Option<C::NodeId>) {}\n"),
+            ("openconsensus/src/engine/policy.rs", "//! A.\nfn f(cx: Context<'_, C>) {}\n"),
+        ],
+        &[
+            (path, "//! The Engine.\nfn f(&mut self, log: &Log<C>) {}\n"),
+            ("openconsensus/src/engine/policy_steps.rs", "//! A.\nimpl<C: TypeConfig> Engine<C> {}\n"),
+        ],
+    );
+}
+
 #[test]
 fn layers_import_only_from_lower_layers() {
     const LAYERS: &[&str] = &[

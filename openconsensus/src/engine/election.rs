@@ -1,7 +1,5 @@
 //! Leader election: the election timeout, pre-vote, voting and stepping down.
 
-pub(super) mod priority;
-pub(super) mod rehearsal;
 pub(super) mod transfer;
 
 use std::collections::BTreeSet;
@@ -64,7 +62,7 @@ impl<C: TypeConfig> Campaign<C> {
 impl<C: TypeConfig> Engine<C> {
     pub(super) fn restart_election_timer(&mut self, now: Instant) {
         // This node has recently stepped down for slow commits. If its successor fails too, a healthy voter should win first.
-        if self.has_committed_slowly(now) {
+        if self.policy.has_committed_slowly(now, &self.config) {
             self.defer_campaign(now)
         } else {
             self.draw_election_timeout(now)
@@ -302,7 +300,7 @@ impl<C: TypeConfig> Engine<C> {
         last: LogId,
     ) {
         self.notify_if_removed(from, campaign);
-        self.note_live_voter(from);
+        self.note_live_voter(now, from);
         let rejection = Body::VoteResponse { kind, campaign, granted: false };
         // An empty store never votes: it may replace a wiped one that had voted and acknowledged entries.
         if self.log.membership().is_empty() {
@@ -382,7 +380,7 @@ impl<C: TypeConfig> Engine<C> {
         campaign_id: u64,
         granted: bool,
     ) {
-        self.note_live_voter(from);
+        self.note_live_voter(now, from);
         // A pre-vote changes neither term, vote nor log, so this is as safe as a longer election timeout.
         if let Role::PreCandidate(pre_vote) = &mut self.role
             && let Some(campaign) =
@@ -488,8 +486,7 @@ impl<C: TypeConfig> Engine<C> {
         if let Role::Leader(_) = self.role {
             self.end_leadership();
         }
-        self.cancel_probation();
-        self.rehearsal = None;
+        self.policy.on_role_ended();
         // Forwarded reads will be sent again, to the next leader.
         self.reads.iter_mut().for_each(|read| read.sent = None);
     }

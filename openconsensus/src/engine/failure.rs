@@ -5,15 +5,14 @@ use std::time::Instant;
 use crate::message::{Body, Message};
 use crate::types::TypeConfig;
 
-use super::policy::decision::heir;
+use super::policy::heir;
 use super::{Engine, Input, Reply};
 
 impl<C: TypeConfig> Engine<C> {
     /// Whether the oldest log write in flight has exceeded `write_stall_timeout_ms`. In that state a leader would keep
     /// its clients waiting, and a candidate could not win.
     pub(crate) fn is_disk_stalled(&self, now: Instant) -> bool {
-        let timeout = self.config.stall_timeout();
-        self.writes.busy_since().is_some_and(|since| since + timeout <= now)
+        self.writes.is_stalled(now, &self.config)
     }
 
     /// Logs the end of a disk stall. Call it after a write has completed, with the state from before.

@@ -11,17 +11,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use crate::config::ValidConfig;
+use crate::engine::condition::View;
 use crate::engine::election::transfer::{RejectedTransfer, Transfer};
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
 use crate::engine::forward::ForwardedSeen;
-use crate::engine::health::apply_delay::ApplyDelay;
-use crate::engine::health::condition::View;
 use crate::engine::log::Log;
 use crate::engine::log::clock::LogClock;
 use crate::engine::membership::change::DeferredChange;
 use crate::engine::membership::lossy::CodecGate;
-use crate::engine::policy::backoff::Succession;
-use crate::engine::policy::commit_watch::CommitWatch;
+use crate::engine::policy::ApplyDelay;
 use crate::engine::progress::peers::Peers;
 use crate::engine::progress::{Progress, ProgressState};
 use crate::engine::quiesce::Checkpoint;
@@ -52,17 +50,12 @@ pub(super) struct Leader<C: TypeConfig> {
     pub(super) rounds: RoundTimes,
     /// When this leadership began, or its timeouts were last reconfigured.
     pub(super) since: Instant,
-    pub(super) succession: Succession<C>,
-    pub(super) commit_watch: CommitWatch,
     pub(super) inherited: Inherited,
     /// Reads that await confirmation, in the order of their heartbeat rounds.
     pub(super) reads: VecDeque<LeaderRead<C>>,
     /// `TimeoutNow` was sent in this term. That election overrides the voters' promises, so the lease is void.
     pub(super) is_lease_revoked: bool,
     pub(super) transfer: Option<Transfer<C>>,
-    /// The earliest time for another transfer of its own accord.
-    pub(super) hand_over_not_before: Option<Instant>,
-    pub(super) invite_not_before: Option<Instant>,
     /// The latest rejected transfer request of each peer.
     pub(super) rejected_transfers: BTreeMap<C::NodeId, RejectedTransfer<C>>,
     /// Deduplicates the requests that peers forward.
@@ -78,8 +71,7 @@ pub(super) struct Leader<C: TypeConfig> {
 fingerprint! { Leader<C> {
     value: term_start, round, is_lease_revoked, peers_membership, woken_in, inherited;
     past: since;
-    deadline: hand_over_not_before, invite_not_before;
-    part: peers, rounds, succession, commit_watch;
+    part: peers, rounds;
     parts: reads, transfer, checkpoint, deferred_changes;
     by_node: rejected_transfers, forwarded_seen
 } }
@@ -168,21 +160,17 @@ impl<C: TypeConfig> Context<'_, C> {
 }
 
 impl<C: TypeConfig> Leader<C> {
-    fn new(term_start: Index, now: Instant, predecessor: Option<C::NodeId>, inherited: Inherited) -> Self {
+    fn new(term_start: Index, now: Instant, inherited: Inherited) -> Self {
         Self {
             peers: Peers::new(),
             term_start,
             round: 0,
             rounds: RoundTimes::default(),
             since: now,
-            succession: Succession::new(now, predecessor),
-            commit_watch: CommitWatch::default(),
             inherited,
             reads: VecDeque::new(),
             is_lease_revoked: false,
             transfer: None,
-            hand_over_not_before: None,
-            invite_not_before: None,
             rejected_transfers: BTreeMap::new(),
             forwarded_seen: BTreeMap::new(),
             peers_membership: LogId::ZERO,
@@ -227,7 +215,7 @@ impl<C: TypeConfig> Engine<C> {
             config: &self.config,
             log: &mut self.log,
             clock: &self.clock,
-            apply_delay: &self.apply_delay,
+            apply_delay: self.policy.apply_delay(),
             snapshots: &self.snapshots,
             counters: &mut self.counters,
             effects: &mut self.effects,
@@ -245,6 +233,12 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
+    /// This node's knowledge of its peers, if it leads.
+    #[inline]
+    pub(super) fn view(&self, now: Instant) -> Option<View<'_, C>> {
+        Some(View { leader: self.as_leader()?, config: &self.config, log: &self.log, now })
+    }
+
     pub(super) fn become_leader(&mut self, now: Instant) {
         let Role::Candidate(campaign) = &self.role else { panic!("only a candidate can be elected") };
         let (started_at, voters, predecessor) =
@@ -253,7 +247,8 @@ impl<C: TypeConfig> Engine<C> {
         let term_start = self.log.last().index + 1;
         self.clock.lead(self.term);
         let inherited = self.inherit();
-        self.role = Role::Leader(Box::new(Leader::new(term_start, now, predecessor, inherited)));
+        self.role = Role::Leader(Box::new(Leader::new(term_start, now, inherited)));
+        self.policy.on_elected(now, predecessor);
         self.effects.leadership.push(LeadershipEvent::Started { term: self.term, ready_at: term_start });
         self.timers.stop(Timer::Election);
         self.timers.stop(Timer::Tick);
@@ -284,7 +279,6 @@ impl<C: TypeConfig> Engine<C> {
         // Peers no longer hold back a purge.
         self.dirty = Dirty::All;
         self.timers.stop(Timer::Commit);
-        self.live_peers.clear();
         self.final_commit = leader.final_commit(self.term, &self.log);
         self.abort_join();
         self.reset_schema_gate();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
 use crate::engine::effects::{LogReadId, SnapshotId};
-use crate::engine::health::report::ReceivedReport;
+use crate::engine::policy::ReceivedReport;
 use crate::engine::{fingerprint, millis};
 use crate::metrics::ProgressName;
 use crate::prefetch::prefetch_ends;

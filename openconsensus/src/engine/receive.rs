@@ -96,7 +96,7 @@ impl<C: TypeConfig> Engine<C> {
         match signal {
             Signal::Report(report) => self.on_health_report(now, from, report),
             Signal::SpeedRequest { needs_fixed_time } => self.on_speed_request(now, from, needs_fixed_time),
-            Signal::Speed(speed) => self.on_speed(from, speed),
+            Signal::Speed(speed) => self.policy.on_speed(from, speed),
             Signal::Link(signal) => self.on_link_signal(now, from, signal),
             Signal::TransferNotice(answer) => self.on_transfer_notice(now, from, &answer),
             Signal::WriteRejected { number, error } => self.on_write_rejected(number, *error),

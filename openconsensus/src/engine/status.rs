@@ -33,11 +33,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The leader of the current term, if known.
     pub fn leader(&self) -> Option<C::NodeId> {
-        match &self.role {
-            Role::Follower(contact) => contact.map(|contact| contact.leader),
-            Role::PreCandidate(_) | Role::Candidate(_) => None,
-            Role::Leader(_) => Some(self.id),
-        }
+        self.role.leader(self.id)
     }
 
     /// The effective membership and its entry.

@@ -7,7 +7,7 @@ use std::time::Instant;
 use crate::error::ChangeMembershipError;
 use crate::types::{Index, Membership, TypeConfig};
 
-use super::health::condition::View;
+use super::condition::View;
 use super::leader::{Context, Leader, Requester};
 use super::{Engine, Reply};
 
@@ -53,10 +53,10 @@ impl<C: TypeConfig> View<'_, C> {
         self.condition(id).is_none_or(|peer| peer.can_acknowledge() && (is_advanced || peer.is_prompt()))
     }
 
-    /// Whether this leader reaches too few zones, but another might reach enough. Once commits have stalled, only members that
+    /// Whether this leader reaches too few zones, but another might reach enough. Once commits have stalled at an index, only members that
     /// [serve their zone](Self::serves_zone) count.
-    pub(super) fn may_be_cut_off_from_zones(self) -> bool {
-        let (membership, stalled_at) = (self.log.membership(), self.leader.commit_watch.stalled_at());
+    pub(super) fn may_be_cut_off_from_zones(self, stalled_at: Option<Index>) -> bool {
+        let membership = self.log.membership();
         let serves = |id| stalled_at.map_or_else(|| self.is_up(id), |matched| self.serves_zone(id, matched));
         let may_serve = |id| serves(id) || self.condition(id).is_some_and(|peer| peer.may_be_cut_off());
         !membership.spans_commit_zones(serves) && membership.spans_commit_zones(may_serve)

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
 use crate::engine::leader::{Context, Leader, Requester};
-use crate::engine::policy::decision::ranked;
+use crate::engine::policy::ranked;
 use crate::engine::{Engine, Reply, RequestId, millis};
 use crate::error::TransferError;
 use crate::message::{Body, TransferAnswer, TransferRefusal};
@@ -358,9 +358,9 @@ impl<C: TypeConfig> Engine<C> {
         if leader.try_fallback(&mut cx, now) {
             return;
         }
-        // The writes that the transfer has held get a turn before the leader tries again by itself.
-        leader.hand_over_not_before = Some(now + millis(cx.config.election_timeout_ms_max()));
-        if leader.end_transfer(&mut cx, rejection) {
+        let must_step_down = leader.end_transfer(&mut cx, rejection);
+        self.policy.on_transfer_failed(now, &self.config);
+        if must_step_down {
             self.step_down(now);
         }
     }

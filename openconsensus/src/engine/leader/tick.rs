@@ -14,11 +14,7 @@ use super::{Context, Leader};
 impl<C: TypeConfig> Engine<C> {
     /// Runs once per heartbeat interval on a leader. Other traffic never postpones it.
     pub(in crate::engine) fn tick(&mut self, now: Instant) {
-        if !self.is_resting() {
-            self.note_own_leadership(now);
-        }
-        self.watch_links(now);
-        self.watch_commits(now);
+        self.tick_policy(now);
         let Some((leader, cx)) = self.leading() else { return };
         let (last, timeout) = (cx.log.last().index, millis(cx.config.election_timeout_ms_max()));
         leader.peers.values_mut().for_each(|peer| peer.time_acknowledgements(now, last, timeout));

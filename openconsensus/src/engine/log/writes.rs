@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use crate::config::ValidConfig;
 use crate::engine::effects::{LogWrite, WriteId};
 use crate::engine::log::Log;
 use crate::engine::{Reply, RequestId, fingerprint};
@@ -155,6 +156,12 @@ impl<C: TypeConfig> Writes<C> {
     /// When the oldest write in flight reached the head of the queue.
     pub(in crate::engine) fn busy_since(&self) -> Option<Instant> {
         self.busy_since
+    }
+
+    /// Whether that write has exceeded the stall timeout.
+    #[inline]
+    pub(in crate::engine) fn is_stalled(&self, now: Instant, config: &ValidConfig) -> bool {
+        self.busy_since.is_some_and(|since| since + config.stall_timeout() <= now)
     }
 
     /// Holds `message` until the write `until` is durable, or returns it if that is already so.

@@ -5,10 +5,13 @@
 
 use std::time::{Duration, Instant};
 
+use crate::config::ValidConfig;
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
-use crate::engine::{Engine, Role, millis};
+use crate::engine::millis;
 use crate::health::{HealthFault, NodeHealth};
 use crate::types::{Term, TypeConfig};
+
+use super::{NodeView, Policy};
 
 /// The timeout doubles at most this many times: by default from 5 to 320 seconds.
 const DOUBLINGS_MAX: u32 = 6;
@@ -22,14 +25,14 @@ const SUSPICION_TIMEOUTS: u32 = 4;
 /// For how many maximum election timeouts a node reports [`HealthFault::CommitSlow`]. That covers the election of its successor.
 const COMMIT_SLOW_TIMEOUTS: u64 = 10;
 
-/// See [`Engine::trial_timeout`]. In maximum election timeouts.
+/// See [`Policy::trial_timeout`]. In maximum election timeouts.
 const TRIAL_TIMEOUTS: u64 = 4;
 
 /// How a leader came to lead.
 #[derive(Clone, Debug)]
-pub(in crate::engine) struct Succession<C: TypeConfig> {
+pub(super) struct Succession<C: TypeConfig> {
     /// The leader that transferred leadership to it.
-    pub(in crate::engine) predecessor: Option<C::NodeId>,
+    pub(super) predecessor: Option<C::NodeId>,
     elected_at: Instant,
     /// If it has replaced a slow leader: its election, or the latest time at which it tolerated a delay.
     overloaded_at: Option<Instant>,
@@ -45,17 +48,12 @@ impl<C: TypeConfig> Fingerprinted<C> for Succession<C> {
 }
 
 impl<C: TypeConfig> Succession<C> {
-    pub(in crate::engine) fn new(now: Instant, predecessor: Option<C::NodeId>) -> Self {
+    pub(super) fn new(now: Instant, predecessor: Option<C::NodeId>) -> Self {
         Self { predecessor, elected_at: now, overloaded_at: None, is_on_trial: false }
     }
 
     /// Handles the first health report of `peer` in this term.
-    pub(in crate::engine) fn on_first_report(
-        &mut self,
-        peer: C::NodeId,
-        health: NodeHealth,
-        stall_timeout_ms: u64,
-    ) {
+    pub(super) fn on_first_report(&mut self, peer: C::NodeId, health: NodeHealth, stall_timeout_ms: u64) {
         let fault = health.fault;
         // A leader that commits slowly steps down at once, so an ordinary election may follow.
         let has_led = self.predecessor == Some(peer) || fault == Some(HealthFault::CommitSlow);
@@ -68,7 +66,7 @@ impl<C: TypeConfig> Succession<C> {
 
 /// The latest time that this node gave way to a voter that might do no better.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::engine) struct Setback {
+pub(super) struct Setback {
     term: Term,
     at: Instant,
     /// How many earlier ones were in vain, in a row.
@@ -82,27 +80,27 @@ pub(in crate::engine) struct Setback {
 
 fingerprint!(Setback { value: term, count, commands, is_commit_slow, may_return; past: at });
 
-impl<C: TypeConfig> Engine<C> {
+impl<C: TypeConfig> Policy<C> {
     /// How long this leader may delay its writes.
-    pub(super) fn tolerance(&self, now: Instant) -> Duration {
-        self.config.stall_timeout() * (1 << self.setbacks(now).min(DOUBLINGS_MAX))
+    pub(super) fn tolerance(&self, node: &NodeView<'_, C>) -> Duration {
+        node.config.stall_timeout() * (1 << self.setbacks(node).min(DOUBLINGS_MAX))
     }
 
     /// How often in a row this leader has given way in vain.
-    pub(super) fn setbacks(&self, now: Instant) -> u32 {
-        let Some((last, leader)) =
-            self.setback.as_deref().filter(|it| it.term < self.term).zip(self.as_leader())
+    pub(super) fn setbacks(&self, node: &NodeView<'_, C>) -> u32 {
+        let Some((last, tenure)) =
+            self.setback.as_deref().filter(|it| it.term < node.term).zip(self.tenure.as_ref())
         else {
             return 0;
         };
-        let timeout = self.config.stall_timeout();
+        let timeout = node.config.stall_timeout();
         let has_returned = last.may_return
-            && leader.succession.elected_at
+            && tenure.succession.elected_at
                 < last.at + timeout * (SUSPICION_TIMEOUTS << last.count.min(DOUBLINGS_MAX));
-        let is_remembered = now < last.at + timeout * MEMORY_TIMEOUTS;
-        if self.commands() <= last.commands || has_returned && is_remembered {
+        let is_remembered = node.now < last.at + timeout * MEMORY_TIMEOUTS;
+        if commands(node) <= last.commands || has_returned && is_remembered {
             last.count.saturating_add(1)
-        } else if self.suspects_overload(now) && is_remembered {
+        } else if self.suspects_overload(node) && is_remembered {
             last.count
         } else {
             0
@@ -112,52 +110,56 @@ impl<C: TypeConfig> Engine<C> {
     /// A shorter limit on the time to commit, for a leader that has just replaced a slow one while a third could do better.
     ///
     /// Nothing shows a fault of its outgoing links before it leads. Clients have already waited for the stall timeout by then.
-    pub(super) fn trial_timeout(&self, now: Instant) -> Option<Duration> {
-        let view = self.view(now).filter(|_| self.suspects_overload(now) && self.setbacks(now) == 0)?;
-        let view = view.leader.succession.is_on_trial.then_some(view)?;
-        let stall_timeout = self.config.stall_timeout();
-        (now < view.leader.succession.elected_at + stall_timeout && view.has_quorum_elsewhere())
-            .then(|| stall_timeout.min(millis(TRIAL_TIMEOUTS * self.config.election_timeout_ms_max())))
+    pub(super) fn trial_timeout(&self, node: &NodeView<'_, C>) -> Option<Duration> {
+        let view = node.peers().filter(|_| self.suspects_overload(node) && self.setbacks(node) == 0)?;
+        let succession = self.tenure.as_ref().map(|tenure| &tenure.succession).filter(|it| it.is_on_trial)?;
+        let stall_timeout = node.config.stall_timeout();
+        (node.now < succession.elected_at + stall_timeout && view.has_quorum_elsewhere())
+            .then(|| stall_timeout.min(millis(TRIAL_TIMEOUTS * node.config.election_timeout_ms_max())))
     }
 
     /// A delay of commits or applies that only overload excuses renews that suspicion.
-    pub(super) fn note_delay(&mut self, now: Instant, commit_delay: Duration) {
-        let delay = commit_delay.max(self.apply_delay.current(now));
-        let is_outpaced = self.speeds.fault(now).is_some() || Some(Duration::ZERO) < self.links_late_for(now);
-        if (self.config.stall_timeout() <= delay || is_outpaced)
-            && self.suspects_overload(now)
-            && let Role::Leader(leader) = &mut self.role
+    pub(super) fn note_delay(&mut self, node: &NodeView<'_, C>, commit_delay: Duration) {
+        let delay = commit_delay.max(self.apply_delay.current(node.now));
+        let is_outpaced =
+            self.speeds.fault(node.now).is_some() || Some(Duration::ZERO) < self.links_late_for(node);
+        if (node.config.stall_timeout() <= delay || is_outpaced)
+            && self.suspects_overload(node)
+            && let Some(tenure) = &mut self.tenure
         {
-            leader.succession.overloaded_at = Some(now);
+            tenure.succession.overloaded_at = Some(node.now);
         }
     }
 
     /// Records that this leader gives way. Repeated attempts in one term count once.
-    pub(super) fn note_setback(&mut self, now: Instant, is_commit_slow: bool, may_return: bool) {
+    pub(super) fn note_setback(&mut self, node: &NodeView<'_, C>, is_commit_slow: bool, may_return: bool) {
         let count = match self.setback.as_deref() {
-            Some(last) if last.term == self.term => last.count,
+            Some(last) if last.term == node.term => last.count,
             // Being slow after a slow predecessor is a failed change of leader too, unless `setbacks` has counted that change.
             last => {
-                let (count, before) = (self.setbacks(now), last.map_or(0, |last| last.count));
-                count.saturating_add((self.suspects_overload(now) && count <= before).into())
+                let (count, before) = (self.setbacks(node), last.map_or(0, |last| last.count));
+                count.saturating_add((self.suspects_overload(node) && count <= before).into())
             }
         };
-        let (term, commands) = (self.term, self.commands());
-        self.setback = Some(Box::new(Setback { term, at: now, count, commands, is_commit_slow, may_return }));
+        let (term, commands) = (node.term, commands(node));
+        self.setback =
+            Some(Box::new(Setback { term, at: node.now, count, commands, is_commit_slow, may_return }));
     }
 
-    pub(in crate::engine) fn has_committed_slowly(&self, now: Instant) -> bool {
-        let period = millis(COMMIT_SLOW_TIMEOUTS * self.config.election_timeout_ms_max());
+    /// Whether this node has recently stepped down for slow commits.
+    #[inline]
+    pub(in crate::engine) fn has_committed_slowly(&self, now: Instant, config: &ValidConfig) -> bool {
+        let period = millis(COMMIT_SLOW_TIMEOUTS * config.election_timeout_ms_max());
         self.setback.as_ref().is_some_and(|last| last.is_commit_slow && now < last.at + period)
     }
 
     /// Whether this leader has replaced a slow one, and has seen a recent sign that it is slow too.
-    fn suspects_overload(&self, now: Instant) -> bool {
-        let overloaded_at = self.as_leader().and_then(|leader| leader.succession.overloaded_at);
-        overloaded_at.is_some_and(|at| now < at + self.config.stall_timeout() * SUSPICION_TIMEOUTS)
+    fn suspects_overload(&self, node: &NodeView<'_, C>) -> bool {
+        let overloaded_at = self.tenure.as_ref().and_then(|tenure| tenure.succession.overloaded_at);
+        overloaded_at.is_some_and(|at| node.now < at + node.config.stall_timeout() * SUSPICION_TIMEOUTS)
     }
+}
 
-    fn commands(&self) -> i64 {
-        self.log.committed().cast_signed() - self.term.cast_signed()
-    }
+fn commands<C: TypeConfig>(node: &NodeView<'_, C>) -> i64 {
+    node.log.committed().cast_signed() - node.term.cast_signed()
 }

@@ -4,10 +4,11 @@
 use std::time::{Duration, Instant};
 
 use crate::engine::progress::Progress;
-use crate::engine::{Engine, fingerprint, millis};
+use crate::engine::{fingerprint, millis};
 use crate::types::{Index, TypeConfig};
 
 use super::decision::{Trouble, after_witness};
+use super::{NodeView, Policy};
 
 /// The slowest assumed transfer rate, about 1 MiB/s. The time that entries take at this rate does not count as a delay.
 const SLOWEST_BYTES_PER_MS: u64 = 1 << 10;
@@ -20,7 +21,7 @@ const THIN_CREDIT_FACTOR: u32 = 8;
 const SAMPLES_MAX: u32 = 8;
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::engine) struct CommitWatch {
+pub(super) struct CommitWatch {
     /// The index that replication had reached at the previous tick.
     reached: Index,
     /// The entries that are being timed, oldest first.
@@ -46,7 +47,7 @@ fingerprint!(Sample { value: index; past: at });
 impl CommitWatch {
     /// The index that is durable on a quorum and in the required zones, if pending entries have not advanced it for the stall timeout.
     #[inline]
-    pub(in crate::engine) fn stalled_at(&self) -> Option<Index> {
+    pub(super) fn stalled_at(&self) -> Option<Index> {
         self.is_stalled.then_some(self.matched)
     }
 
@@ -79,56 +80,52 @@ impl CommitWatch {
     }
 }
 
-impl<C: TypeConfig> Engine<C> {
-    /// Whether this node leads, and none of its pending entries has reached a quorum and the required zones for the
-    /// [stall timeout](crate::Tuning::write_stall_timeout_ms). That may last, so a driver should not let its callers wait without a deadline.
-    #[inline]
-    pub fn is_commit_blocked(&self) -> bool {
-        self.as_leader().is_some_and(|leader| leader.commit_watch.is_stalled)
-    }
-
-    /// Runs at each tick of a leader.
-    pub(in crate::engine) fn watch_commits(&mut self, now: Instant) {
-        let Some((leader, cx)) = self.leading() else { return };
-        let last = cx.log.last().index;
-        if last <= cx.log.committed() && !cx.log.membership().is_witness(cx.id) {
-            leader.commit_watch = CommitWatch { reached: last, matched: last, ..CommitWatch::default() };
+impl<C: TypeConfig> Policy<C> {
+    /// Runs at each tick of a leader. `matched` is durable on a quorum and in the required zones.
+    pub(in crate::engine) fn watch_commits(&mut self, node: &NodeView<'_, C>, matched: Index) {
+        let Some(tenure) = &mut self.tenure else { return };
+        let last = node.log.last().index;
+        if last <= node.log.committed() && !node.log.membership().is_witness(node.id) {
+            tenure.commit_watch = CommitWatch { reached: last, matched: last, ..CommitWatch::default() };
+            self.is_commit_blocked = false;
             // The state machine may still be late.
-            return self.note_delay(now, Duration::ZERO);
+            return self.note_delay(node, Duration::ZERO);
         }
-        let matched = leader.quorum_matched(&cx, Progress::matched);
-        let reached = self.reached(now, matched);
-        let trial = self.trial_timeout(now);
+        let reached = self.reached(node, matched);
+        let trial = self.trial_timeout(node);
         let time_of = |bytes| millis(bytes / SLOWEST_BYTES_PER_MS);
-        let all_are_thin = self.fastest_links().is_some_and(|best| time_of(best.bytes / 2) <= best.time);
+        let all_are_thin = self.fastest_links(node).is_some_and(|best| time_of(best.bytes / 2) <= best.time);
         let link_factor = if all_are_thin { THIN_CREDIT_FACTOR } else { 1 };
         // A trial may end before the comparison.
         let credit_factor = trial.map_or(link_factor, |_| THIN_CREDIT_FACTOR);
-        let timeout = trial.unwrap_or_else(|| self.tolerance(now));
-        let allowance = if self.is_witness() { Duration::ZERO } else { self.disk_allowance(now) };
-        let Some((leader, cx)) = self.leading() else { return };
-        let (watch, append_bytes_max) = (&mut leader.commit_watch, cx.config.tuning.append_bytes_max);
+        let timeout = trial.unwrap_or_else(|| self.tolerance(node));
+        let allowance = if node.is_witness { Duration::ZERO } else { self.disk_allowance(node) };
+        let Some(tenure) = &mut self.tenure else { return };
+        let (watch, append_bytes_max) = (&mut tenure.commit_watch, node.config.tuning.append_bytes_max);
         // A large entry is acknowledged only once all of it has arrived.
         let next_append = |after: Index| {
-            let unread = || append_bytes_max.min(cx.log.sizes().between(after, last));
-            time_of(cx.log.recent(after + 1, append_bytes_max).map_or_else(unread, |next| next.size_bytes()))
+            let unread = || append_bytes_max.min(node.log.sizes().between(after, last));
+            time_of(
+                node.log.recent(after + 1, append_bytes_max).map_or_else(unread, |next| next.size_bytes()),
+            )
         };
-        let credit = credit_factor * time_of(cx.log.sizes().between(watch.reached, reached));
-        let waited = watch.observe(now, reached, credit, last, timeout);
-        let since = watch.since.filter(|_| watch.matched == matched && matched < last).unwrap_or(now);
+        let credit = credit_factor * time_of(node.log.sizes().between(watch.reached, reached));
+        let waited = watch.observe(node.now, reached, credit, last, timeout);
+        let since = watch.since.filter(|_| watch.matched == matched && matched < last).unwrap_or(node.now);
         (watch.matched, watch.since) = (matched, Some(since));
-        let stall_timeout = cx.config.stall_timeout();
+        let stall_timeout = node.config.stall_timeout();
         watch.is_stalled =
-            since + stall_timeout <= now && since + stall_timeout + next_append(matched) <= now;
+            since + stall_timeout <= node.now && since + stall_timeout + next_append(matched) <= node.now;
         let blamed = if watch.is_stalled { waited } else { waited.saturating_sub(allowance) };
         watch.is_late = timeout <= blamed && timeout + link_factor * next_append(reached) <= blamed;
-        self.note_delay(now, waited);
+        self.is_commit_blocked = watch.is_stalled;
+        self.note_delay(node, waited);
     }
 
     /// The index that counts as replicated, given the one that is durable on a quorum.
-    fn reached(&self, now: Instant, matched: Index) -> Index {
-        let Some(view) = self.view(now) else { return matched };
-        let membership = self.log.membership();
+    fn reached(&self, node: &NodeView<'_, C>, matched: Index) -> Index {
+        let Some(view) = node.peers() else { return matched };
+        let membership = node.log.membership();
         let is_awaited = |id| view.leader.peers.get(&id).is_some_and(Progress::awaits_snapshot);
         let is_advanced = |id| view.leader.peers.get(&id).is_none_or(|peer| matched < peer.matched());
         // Another leader would wait too: for zones that are down or sick, or for the snapshot that completes the quorum.
@@ -136,12 +133,18 @@ impl<C: TypeConfig> Engine<C> {
             || membership.all_voters().any(is_awaited)
                 && membership.is_quorum(|id| is_awaited(id) || is_advanced(id))
                 && !view.has_quorum_elsewhere();
-        let reached = if is_excused { self.log.last().index } else { matched.max(self.log.committed()) };
+        let reached = if is_excused { node.log.last().index } else { matched.max(node.log.committed()) };
         // A witness that bootstraps a cluster is its only voter at first.
-        if !self.is_witness() || membership.full_voters().next().is_none() {
+        if !node.is_witness || membership.full_voters().next().is_none() {
             return reached;
         }
-        let successors = after_witness(&view.successors(), view.leader.succession.predecessor);
-        reached.min(successors.into_iter().filter_map(|id| self.matched(id)).max().unwrap_or(0))
+        let successors = after_witness(&view.successors(), self.predecessor());
+        reached.min(
+            successors
+                .into_iter()
+                .filter_map(|id| view.leader.peers.get(&id).map(Progress::proven))
+                .max()
+                .unwrap_or(0),
+        )
     }
 }

@@ -1,16 +1,17 @@
 //! Who should lead: a pure function from a leader's troubles and the conditions of its voters to one decision.
 //!
 //! A leader gives way only to a voter that can do better. If it sees none, it may be the one that is cut off. It then invites the voters
-//! that it does see to show their reach in a [rehearsal](crate::engine::election::rehearsal).
+//! that it does see to show their reach in a [rehearsal](super::rehearsal).
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use crate::engine::election::rehearsal::Purpose;
 use crate::engine::millis;
 use crate::health::condition::{Holds, Lag, Reach};
 use crate::health::{HealthFault, PeerCondition};
 use crate::types::Index;
+
+use super::rehearsal::Purpose;
 
 /// A reason to give up leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

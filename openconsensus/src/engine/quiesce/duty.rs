@@ -65,7 +65,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let Some(leader) = self.as_leader() else { return Duty::Nothing };
         let last = self.log.last().index;
-        if leader.has_requests(self.log.membership()) || self.apply_delay.backlog().is_some() {
+        if leader.has_requests(self.log.membership()) || self.policy.apply_delay().backlog().is_some() {
             return Duty::Work;
         }
         let duty = leader.peers.values().map(|peer| leader.duty_to(peer, &self.config, now, last));

@@ -28,7 +28,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         self.adopt_commit(from, last);
         self.advance_probation(now, from, last.index);
-        let probation_end = self.probation_end();
+        let probation_end = self.policy.probation_end();
         // The driver may still hold writes for which it woke this node.
         let is_quiet = self.activity.last_local + millis(self.config.heartbeat_interval_ms()) <= now;
         let is_idle = !self.has_local_work() && self.log.last() == last;
@@ -39,7 +39,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         if !self.is_resting() {
             // Spares a timer and a later message.
-            self.sent_report.lift_rate_limit(now);
+            self.policy.lift_report_rate_limit(now);
         }
         self.activity.set_quiesced(true);
         if is_idle {

@@ -21,10 +21,10 @@ impl<C: TypeConfig> Engine<C> {
             Role::Follower(Some(LeaderContact { leader: known, .. })) => {
                 assert!(*known == leader, "nodes {known} and {leader} both lead in term {}", self.term);
             }
-            Role::Follower(None) => self.note_leader(leader),
+            Role::Follower(None) => self.note_leader(now, leader),
             Role::PreCandidate(_) | Role::Candidate(_) => {
                 self.step_down(now);
-                self.note_leader(leader);
+                self.note_leader(now, leader);
             }
         }
         if self.is_resting() {

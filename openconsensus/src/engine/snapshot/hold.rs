@@ -51,7 +51,7 @@ impl<C: TypeConfig> Engine<C> {
     /// A follower that catches up can receive any amount in that time, so more than the configured limits counts at once.
     #[inline(always)]
     fn overdue_bytes(&self, now: Instant) -> u64 {
-        let Some(backlog) = self.apply_delay.backlog() else { return 0 };
+        let Some(backlog) = self.policy.apply_delay().backlog() else { return 0 };
         let is_late = backlog.has_waited(now, millis(self.config.election_timeout_ms));
         if !is_late && self.log.sizes().all() <= self.config.uncommitted_bytes_max {
             return 0;

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::engine::{Dirty, Engine, millis};
+use crate::engine::millis;
+use crate::engine::policy::{Action, NodeView, Policy, PolicySignal};
 use crate::health::HealthFault;
-use crate::message::signal::{Signal, Speed};
+use crate::message::signal::Speed;
 use crate::types::TypeConfig;
 
 /// A peer is clearly faster if it beats a call by both. The factor is below 2, so that a leader that stays
@@ -68,7 +69,7 @@ impl Period {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::engine) struct Speeds<C: TypeConfig> {
+pub(in crate::engine::policy) struct Speeds<C: TypeConfig> {
     /// This node's latest periods, and their moving average.
     latest: Speed,
     average: Speed,
@@ -182,33 +183,38 @@ impl<C: TypeConfig> Speeds<C> {
         self.average.fsync
     }
 
-    pub(in crate::engine) fn fault(&self, now: Instant) -> Option<HealthFault> {
+    pub(in crate::engine::policy) fn fault(&self, now: Instant) -> Option<HealthFault> {
         let Comparison { log, machine, .. } = self.comparison(now)?;
         log.is_slow.then_some(HealthFault::DiskSlow).or(machine.is_slow.then_some(HealthFault::ApplySlow))
     }
 }
 
-impl<C: TypeConfig> Engine<C> {
+impl<C: TypeConfig> Policy<C> {
     /// Judges a period that has ended. An overloaded node always asks for speeds, because the disks of its
     /// peers are a part of its fixed latency.
     #[cold]
-    pub(crate) fn on_period(&mut self, now: Instant, store: Store, period: Period, is_overloaded: bool) {
+    pub(in crate::engine) fn on_period(
+        &mut self,
+        node: &NodeView<'_, C>,
+        store: Store,
+        period: Period,
+        is_overloaded: bool,
+    ) -> Option<Action<C>> {
         let [amount, time] =
             [period.amount as f64, period.nanos as f64 / 1e9].map(|sum| sum / period.calls as f64);
         self.speeds.update(store, amount, time);
-        self.speeds.comparison.take_if(|comparison| comparison.valid_until <= now);
+        self.speeds.comparison.take_if(|comparison| comparison.valid_until <= node.now);
         let asks = FASTER_SECONDS <= time || is_overloaded && matches!(store, Store::Log);
         if asks {
-            let (valid_until, none) = (now + self.config.stall_timeout() * VALID_TIMEOUTS, Record::default());
+            let (valid_until, none) =
+                (node.now + node.config.stall_timeout() * VALID_TIMEOUTS, Record::default());
             let new =
                 || Box::new(Comparison { valid_until, peers: BTreeMap::new(), log: none, machine: none });
             self.speeds.comparison.get_or_insert_with(new).valid_until = valid_until;
         }
-        let Some(Comparison { peers, log, machine, .. }) = self.speeds.comparison.as_deref_mut() else {
-            return;
-        };
-        peers.retain(|_, (_, valid_until)| now < *valid_until);
-        let length = (self.config.stall_timeout() / PERIODS).as_secs_f64();
+        let Comparison { peers, log, machine, .. } = self.speeds.comparison.as_deref_mut()?;
+        peers.retain(|_, (_, valid_until)| node.now < *valid_until);
+        let length = (node.config.stall_timeout() / PERIODS).as_secs_f64();
         let periods = |speed: Speed| match store {
             // The times of fsync have heavy tails, so a long one counts only once.
             Store::Log => is_clearly_faster(speed.of_append(amount), time).into(),
@@ -218,45 +224,41 @@ impl<C: TypeConfig> Engine<C> {
             }
             Store::Machine { .. } => 0,
         };
-        let speeds = self.log.membership().full_voters().filter_map(|id| Some(peers.get(&id)?.0));
+        let speeds = node.log.membership().full_voters().filter_map(|id| Some(peers.get(&id)?.0));
         let record = if matches!(store, Store::Log) { log } else { &mut *machine };
         (record.amount, record.time) = (amount, time);
         let periods = speeds.map(periods).max();
         record.kept_pace = periods == Some(0);
         record.count(store, periods.unwrap_or(0));
         let needs_fixed_time = 0 < machine.score;
-        if asks {
-            self.ask_for_speeds(needs_fixed_time);
-        }
+        asks.then(|| Self::ask_for_speeds(node, needs_fixed_time))
     }
 
     /// A leader asks the other voters, and a follower its leader.
-    fn ask_for_speeds(&mut self, needs_fixed_time: bool) {
-        let peers: Vec<_> = match self.as_leader() {
-            Some(_) => self.log.membership().all_voters().filter(|id| *id != self.id).collect(),
-            None => self.leader().into_iter().collect(),
+    fn ask_for_speeds(node: &NodeView<'_, C>, needs_fixed_time: bool) -> Action<C> {
+        let peers = match node.as_leader() {
+            Some(_) => node.log.membership().all_voters().filter(|id| *id != node.id).collect(),
+            None => node.leader().into_iter().collect(),
         };
-        peers.into_iter().for_each(|peer| self.send(peer, Signal::SpeedRequest { needs_fixed_time }.into()));
-        self.dirty = self.dirty.max(Dirty::Outbox);
+        Action::Broadcast(peers, PolicySignal::SpeedRequest { needs_fixed_time })
     }
 
     pub(in crate::engine) fn on_speed_request(
         &mut self,
-        now: Instant,
+        node: &NodeView<'_, C>,
         from: C::NodeId,
         needs_fixed_time: bool,
-    ) {
+    ) -> Option<Action<C>> {
         self.speeds.is_wanted |= needs_fixed_time;
         // A stalled store ends no period, so its speed is out of date.
-        let fault = self.own_health(now).fault;
-        if self.speeds.is_measured
-            && !matches!(fault, Some(HealthFault::DiskStalled | HealthFault::ApplyStalled))
-        {
+        let fault = self.own_health(node).fault;
+        let is_stalled = matches!(fault, Some(HealthFault::DiskStalled | HealthFault::ApplyStalled));
+        (self.speeds.is_measured && !is_stalled).then(|| {
             // A long call that is still in flight shows only in the delay.
-            let (own, delay) = (self.speeds.own(), self.apply_delay.current(now).as_secs_f32());
-            let expected = own.entry * self.log.committed().saturating_sub(self.log.applied().index) as f32;
-            self.send(from, Signal::Speed(Speed { call: own.call.max(delay - expected), ..own }).into());
-        }
+            let (own, delay) = (self.speeds.own(), self.apply_delay.current(node.now).as_secs_f32());
+            let expected = own.entry * node.log.committed().saturating_sub(node.log.applied().index) as f32;
+            Action::Send(from, PolicySignal::Speed(Speed { call: own.call.max(delay - expected), ..own }))
+        })
     }
 
     pub(in crate::engine) fn on_speed(&mut self, from: C::NodeId, speed: Speed) {
@@ -266,13 +268,13 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Whether all other full voters have shown that they would have `fault` too.
-    pub(in crate::engine) fn keeps_pace(&self, now: Instant, fault: HealthFault) -> bool {
-        self.speeds.comparison(now).is_some_and(|it| {
+    pub(in crate::engine::policy) fn keeps_pace(&self, node: &NodeView<'_, C>, fault: HealthFault) -> bool {
+        self.speeds.comparison(node.now).is_some_and(|it| {
             let is_no_faster = |(speed, _): &(Speed, _)| {
                 // Since then the peer may have moved on to cheaper commands.
                 it.machine.kept_pace || !is_clearly_faster(speed.of_apply(it.machine.amount), it.machine.time)
             };
-            let mut others = self.log.membership().full_voters().filter(|id| *id != self.id);
+            let mut others = node.log.membership().full_voters().filter(|id| *id != node.id);
             // One long fsync proves nothing.
             let may_be_equal =
                 fault == HealthFault::ApplySlow || fault == HealthFault::DiskSlow && it.log.score <= 1;
@@ -281,8 +283,8 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The peers that would shorten this node's writes, with both stores counted.
-    pub(in crate::engine) fn faster_peers(&self, now: Instant) -> Vec<C::NodeId> {
-        let Some(Comparison { peers, log, machine, .. }) = self.speeds.comparison(now) else {
+    pub(in crate::engine::policy) fn faster_peers(&self, node: &NodeView<'_, C>) -> Vec<C::NodeId> {
+        let Some(Comparison { peers, log, machine, .. }) = self.speeds.comparison(node.now) else {
             return Vec::new();
         };
         let faster = peers.iter().filter(|(_, (speed, _))| {
@@ -293,25 +295,25 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Whether an election could succeed. Without pre-vote, it needs two fsyncs in a row within its timeout.
-    pub(in crate::engine) fn can_elect(&self, now: Instant) -> bool {
+    pub(in crate::engine::policy) fn can_elect(&self, node: &NodeView<'_, C>) -> bool {
         let is_fast =
-            |id| 2.0 * self.fsync_of(now, id) <= millis(self.config.election_timeout_ms).as_secs_f32();
+            |id| 2.0 * self.fsync_of(node, id) <= millis(node.config.election_timeout_ms).as_secs_f32();
         let responds =
-            |id| self.view(now).and_then(|view| view.condition(id)).is_none_or(|peer| peer.is_active());
-        self.config.tuning.pre_vote
-            || self.log.membership().all_voters().all(is_fast)
-            || self.log.membership().is_quorum(|id| is_fast(id) && responds(id))
+            |id| node.peers().and_then(|view| view.condition(id)).is_none_or(|peer| peer.is_active());
+        node.config.tuning.pre_vote
+            || node.log.membership().all_voters().all(is_fast)
+            || node.log.membership().is_quorum(|id| is_fast(id) && responds(id))
     }
 
     /// Zero if it is unknown, or no call has been long.
-    pub(super) fn fsync_of(&self, now: Instant, id: C::NodeId) -> f32 {
-        let Some(comparison) = self.speeds.comparison(now) else { return 0.0 };
-        let own = (id == self.id).then(|| self.speeds.own());
+    pub(super) fn fsync_of(&self, node: &NodeView<'_, C>, id: C::NodeId) -> f32 {
+        let Some(comparison) = self.speeds.comparison(node.now) else { return 0.0 };
+        let own = (id == node.id).then(|| self.speeds.own());
         own.or_else(|| Some(comparison.peers.get(&id)?.0)).map_or(0.0, |speed| speed.fsync)
     }
 
     #[inline]
-    pub(crate) fn is_speed_wanted(&self) -> bool {
+    pub(in crate::engine) fn is_speed_wanted(&self) -> bool {
         self.speeds.is_wanted
     }
 }

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::engine::{Dirty, Engine, millis};
+use crate::engine::millis;
+use crate::engine::policy::{Action, NodeView, Policy, PolicySignal};
 use crate::message::signal::LinkSignal;
 use crate::types::{Index, Term, TypeConfig};
 
@@ -19,7 +20,7 @@ const BYTES_MIN: u64 = 16 << 10;
 const PING_BYTES_MAX: u64 = 256 << 10;
 
 #[derive(Clone, Debug)]
-pub(in crate::engine) struct Links<C: TypeConfig> {
+pub(in crate::engine::policy) struct Links<C: TypeConfig> {
     term: Term,
     /// On a leader, an entry that has waited for its commit since then.
     pending: Option<(Index, Instant)>,
@@ -54,10 +55,10 @@ struct Comparison<I> {
 
 /// A ping of the follower with the fastest links.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::engine) struct Measurement<I> {
-    pub(in crate::engine) follower: I,
-    pub(in crate::engine) bytes: u64,
-    pub(in crate::engine) time: Duration,
+pub(in crate::engine::policy) struct Measurement<I> {
+    pub(in crate::engine::policy) follower: I,
+    pub(in crate::engine::policy) bytes: u64,
+    pub(in crate::engine::policy) time: Duration,
     /// This much of the time may not depend on the size.
     round_trip_max: Duration,
 }
@@ -71,6 +72,19 @@ impl<I> Measurement<I> {
             scaled.max(best.min(scaled + self.round_trip_max.as_secs_f64())),
             time.as_secs_f64(),
         )
+    }
+}
+
+impl<C: TypeConfig> Ping<C> {
+    /// The record of an [`Action::Ping`].
+    fn new(node: &NodeView<'_, C>, bytes: u64) -> Self {
+        Self {
+            id: node.next_id as u16,
+            sent_at: node.now,
+            bytes,
+            is_repeated: false,
+            responders: [node.id].into(),
+        }
     }
 }
 
@@ -100,102 +114,114 @@ impl<C: TypeConfig> Links<C> {
     }
 }
 
-impl<C: TypeConfig> Engine<C> {
+impl<C: TypeConfig> Policy<C> {
     /// Runs at each tick of a leader.
-    pub(in crate::engine) fn watch_links(&mut self, now: Instant) {
-        let (committed, last) = (self.log.committed(), self.log.last().index);
-        let bytes = self.log.sizes().between(committed, last);
+    pub(in crate::engine) fn watch_links(&mut self, node: &NodeView<'_, C>) -> Option<Action<C>> {
+        let (committed, last) = (node.log.committed(), node.log.last().index);
+        let bytes = node.log.sizes().between(committed, last);
         // A driver that does not time its stores has no load control either.
-        let is_loaded = BYTES_MIN <= bytes && self.speeds.is_measured() && !self.is_witness();
-        let links = self.links.take().filter(|links| links.term == self.term);
-        let Some(mut links) = links.or_else(|| is_loaded.then(|| Links::new(self.term))) else { return };
-        links.comparison.take_if(|comparison| comparison.renew_at + self.config.stall_timeout() <= now);
+        let is_loaded = BYTES_MIN <= bytes && self.speeds.is_measured() && !node.is_witness;
+        let links = self.links.take().filter(|links| links.term == node.term);
+        let mut links = links.or_else(|| is_loaded.then(|| Links::new(node.term)))?;
+        links.comparison.take_if(|comparison| comparison.renew_at + node.config.stall_timeout() <= node.now);
         // A ping that outlasts the commit of the entries before it was lost.
         if links.pending.is_none_or(|(index, _)| index <= committed) {
-            links.end_leader_ping(now, &self.config);
-            links.pending = is_loaded.then_some((last, now));
+            links.end_leader_ping(node.now, node.config);
+            links.pending = is_loaded.then_some((last, node.now));
         }
-        if is_loaded && links.ping.is_none() && links.is_overdue(now, &self.config) {
-            links.ping = Some(Ping { bytes, is_repeated: links.pinged == last, ..self.send_ping(now, 0) });
-            (links.pending, links.pinged) = (Some((last, now)), last);
+        let pings = is_loaded && links.ping.is_none() && links.is_overdue(node.now, node.config);
+        if pings {
+            links.ping = Some(Ping { bytes, is_repeated: links.pinged == last, ..Ping::new(node, 0) });
+            (links.pending, links.pinged) = (Some((last, node.now)), last);
         }
         self.links = Some(links).filter(|links| links.pending.is_some() || links.comparison.is_some());
+        pings.then_some(Action::Ping { bytes: 0 })
+    }
+
+    #[inline]
+    pub(in crate::engine) fn is_watching_links(&self) -> bool {
+        self.links.is_some()
     }
 
     /// Asks the followers to time their pings, if this leader's is overdue and the driver `permits` it.
-    pub(crate) fn compare_links(&mut self, now: Instant, permits: impl FnOnce() -> bool) {
-        let term = self.leading_term();
-        let Some(links) = self.links.as_deref_mut().filter(|links| Some(links.term) == term) else { return };
-        let is_due =
-            links.is_overdue(now, &self.config) && links.comparison.is_none_or(|it| it.renew_at <= now);
-        let Some(ping) = links.ping.as_ref().filter(|_| is_due && permits()) else { return };
-        let bytes = ping.bytes.min(self.config.tuning.append_bytes_max).min(PING_BYTES_MAX);
-        let renew_at = now + self.config.stall_timeout() * VALID_TIMEOUTS;
+    pub(in crate::engine) fn compare_links(
+        &mut self,
+        node: &NodeView<'_, C>,
+        permits: impl FnOnce() -> bool,
+    ) -> Option<Action<C>> {
+        let term = node.as_leader().map(|_| node.term);
+        let links = self.links.as_deref_mut().filter(|links| Some(links.term) == term)?;
+        let is_due = links.is_overdue(node.now, node.config)
+            && links.comparison.is_none_or(|it| it.renew_at <= node.now);
+        let ping = links.ping.as_ref().filter(|_| is_due && permits())?;
+        let bytes = ping.bytes.min(node.config.tuning.append_bytes_max).min(PING_BYTES_MAX);
+        let renew_at = node.now + node.config.stall_timeout() * VALID_TIMEOUTS;
         let previous = links.comparison.filter(|it| it.requested.is_none());
         let (best, late) = previous.map(|it| (it.best, it.late)).unwrap_or_default();
         links.comparison = Some(Comparison { renew_at, requested: Some(bytes), best, late });
-        let voters: Vec<_> = self.log.membership().full_voters().filter(|id| *id != self.id).collect();
-        voters.into_iter().for_each(|id| self.send(id, LinkSignal::Request { bytes }.body()));
-        self.dirty = self.dirty.max(Dirty::Outbox);
-    }
-
-    /// It goes to all members, as entries do, because they may share one uplink.
-    fn send_ping(&mut self, now: Instant, bytes: u64) -> Ping<C> {
-        let id = self.next_id() as u16;
-        let peers: Vec<_> =
-            self.log.membership().nodes().keys().copied().filter(|id| *id != self.id).collect();
-        peers.into_iter().for_each(|peer| self.send(peer, LinkSignal::Ping { id, bytes }.body()));
-        Ping { id, sent_at: now, bytes, is_repeated: false, responders: [self.id].into() }
+        let voters = node.log.membership().full_voters().filter(|id| *id != node.id).collect();
+        Some(Action::Broadcast(voters, PolicySignal::Link(LinkSignal::Request { bytes })))
     }
 
     #[cold]
-    pub(in crate::engine) fn on_link_signal(&mut self, now: Instant, from: C::NodeId, signal: LinkSignal) {
-        self.links.take_if(|links| links.term != self.term);
-        self.dirty = self.dirty.max(Dirty::Outbox);
+    pub(in crate::engine) fn on_link_signal(
+        &mut self,
+        node: &NodeView<'_, C>,
+        from: C::NodeId,
+        signal: LinkSignal,
+    ) -> Option<Action<C>> {
+        self.links.take_if(|links| links.term != node.term);
         match signal {
-            LinkSignal::Ping { id, .. } => self.send(from, LinkSignal::Pong { id }.body()),
-            LinkSignal::Pong { id } => self.on_pong(now, from, id),
-            LinkSignal::Request { bytes } if self.leader() == Some(from) && bytes <= PING_BYTES_MAX => {
-                let ping = self.send_ping(now, bytes);
-                self.links.insert(Links::new(self.term)).ping = Some(ping);
+            LinkSignal::Ping { id, .. } => {
+                Some(Action::Send(from, PolicySignal::Link(LinkSignal::Pong { id })))
             }
-            LinkSignal::Request { .. } => {}
+            LinkSignal::Pong { id } => self.on_pong(node, from, id),
+            LinkSignal::Request { bytes } if node.leader() == Some(from) && bytes <= PING_BYTES_MAX => {
+                self.links.insert(Links::new(node.term)).ping = Some(Ping::new(node, bytes));
+                Some(Action::Ping { bytes })
+            }
+            LinkSignal::Request { .. } => None,
             LinkSignal::Response { time } => {
                 if let Some(Links { comparison: Some(comparison), .. }) = self.links.as_deref_mut()
                     && let Some(bytes) = comparison.requested.take()
                 {
-                    let round_trip_max = millis(self.config.election_timeout_ms / 2);
+                    let round_trip_max = millis(node.config.election_timeout_ms / 2);
                     comparison.best = Some(Measurement { follower: from, bytes, time, round_trip_max });
                 }
+                None
             }
         }
     }
 
-    fn on_pong(&mut self, now: Instant, from: C::NodeId, id: u16) {
-        let (Some(leader), Some(links)) = (self.leader(), &mut self.links) else { return };
-        let Some(ping) = links.ping.as_mut().filter(|ping| ping.id == id) else { return };
+    fn on_pong(&mut self, node: &NodeView<'_, C>, from: C::NodeId, id: u16) -> Option<Action<C>> {
+        let (leader, links) = (node.leader()?, self.links.as_mut()?);
+        let ping = links.ping.as_mut().filter(|ping| ping.id == id)?;
         ping.responders.insert(from);
-        if !self.log.membership().is_quorum(|id| ping.responders.contains(&id)) {
-            return;
+        if !node.log.membership().is_quorum(|id| ping.responders.contains(&id)) {
+            return None;
         }
-        if leader == self.id {
-            links.end_leader_ping(now, &self.config);
-            links.pending = Some((self.log.last().index, now));
+        if leader == node.id {
+            links.end_leader_ping(node.now, node.config);
+            links.pending = Some((node.log.last().index, node.now));
+            None
         } else {
-            let time = now.saturating_duration_since(ping.sent_at);
+            let time = node.now.saturating_duration_since(ping.sent_at);
             self.links = None;
-            self.send(leader, LinkSignal::Response { time }.body());
+            Some(Action::Send(leader, PolicySignal::Link(LinkSignal::Response { time })))
         }
     }
 
-    pub(in crate::engine) fn fastest_links(&self) -> Option<Measurement<C::NodeId>> {
-        self.links.as_deref().filter(|links| links.term == self.term)?.comparison?.best
+    pub(in crate::engine::policy) fn fastest_links(
+        &self,
+        node: &NodeView<'_, C>,
+    ) -> Option<Measurement<C::NodeId>> {
+        self.links.as_deref().filter(|links| links.term == node.term)?.comparison?.best
     }
 
     /// For how long a follower's links have been clearly faster than this leader's. `None` without a measurement.
-    pub(in crate::engine) fn links_late_for(&self, now: Instant) -> Option<Duration> {
-        let links = self.links.as_deref().filter(|links| links.term == self.term)?;
+    pub(in crate::engine::policy) fn links_late_for(&self, node: &NodeView<'_, C>) -> Option<Duration> {
+        let links = self.links.as_deref().filter(|links| links.term == node.term)?;
         let comparison = links.comparison.filter(|comparison| comparison.best.is_some())?;
-        Some(comparison.late + links.late_ping(now).unwrap_or_default())
+        Some(comparison.late + links.late_ping(node.now).unwrap_or_default())
     }
 }

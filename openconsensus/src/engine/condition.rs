@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::engine::election::priority::priority_in;
 use crate::engine::leader::Leader;
 use crate::engine::log::Log;
 use crate::engine::millis;
+use crate::engine::policy::priority_in;
 use crate::engine::progress::{Progress, ProgressState};
 use crate::health::condition::{Holds, Lag, Reach};
 use crate::health::{HealthFault, PeerCondition};

@@ -12,8 +12,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::engine::{Engine, fingerprint, millis};
+use crate::engine::{fingerprint, millis};
 use crate::types::{Membership, TypeConfig};
+
+use super::{Action, NodeView, Policy};
 
 use probation::Probation;
 
@@ -26,7 +28,7 @@ const DOUBLINGS_MAX: u32 = 5;
 
 /// The state of a node that has a priority, or has seen a leader with one.
 #[derive(Clone, Debug)]
-pub(in crate::engine) struct Priorities<C: TypeConfig> {
+pub(super) struct Priorities<C: TypeConfig> {
     /// The latest known leader, or the voter whose request this leader is granting.
     incumbent: C::NodeId,
     since: Instant,
@@ -72,7 +74,7 @@ impl<C: TypeConfig> Priorities<C> {
     }
 }
 
-impl<C: TypeConfig> Engine<C> {
+impl<C: TypeConfig> NodeView<'_, C> {
     fn priority(&self, id: C::NodeId) -> u32 {
         priority_in(self.log.membership(), id)
     }
@@ -81,17 +83,23 @@ impl<C: TypeConfig> Engine<C> {
     fn outranks(&self, id: C::NodeId, other: C::NodeId) -> bool {
         self.priority(other) < self.priority(id) && self.log.membership().voters().contains(&id)
     }
+}
+
+impl<C: TypeConfig> Policy<C> {
+    pub(in crate::engine) fn has_priorities(&self) -> bool {
+        self.priorities.is_some()
+    }
 
     fn backoff_end(&self, id: C::NodeId) -> Option<Instant> {
         Some(self.priorities.as_ref()?.backoffs.get(&id)?.until)
     }
 
     /// Records the leader. Its predecessor backs off, unless it has yielded to a higher priority.
-    fn note_incumbent(&mut self, now: Instant, leader: C::NodeId) {
+    pub(in crate::engine) fn note_incumbent(&mut self, node: &NodeView<'_, C>, leader: C::NodeId) {
         let Some(previous) = self.priorities.as_ref().map(|state| state.incumbent) else {
-            if 0 < self.priority(leader) || 0 < self.priority(self.id) {
+            if 0 < node.priority(leader) || 0 < node.priority(node.id) {
                 let backoffs = BTreeMap::new();
-                let state = Priorities { incumbent: leader, since: now, backoffs, probation: None };
+                let state = Priorities { incumbent: leader, since: node.now, backoffs, probation: None };
                 self.priorities = Some(Box::new(state));
             }
             return;
@@ -99,52 +107,49 @@ impl<C: TypeConfig> Engine<C> {
         if previous == leader {
             return;
         }
-        let has_failed = 0 < self.priority(previous) && !self.outranks(leader, previous);
+        let has_failed = 0 < node.priority(previous) && !node.outranks(leader, previous);
         let Some(state) = &mut self.priorities else { return };
-        state.backoffs.retain(|id, _| self.log.membership().is_member(*id));
+        state.backoffs.retain(|id, _| node.log.membership().is_member(*id));
         if has_failed {
-            let backoff_ms = state.back_off(&self.config, now).as_millis() as u64;
+            let backoff_ms = state.back_off(node.config, node.now).as_millis() as u64;
             tracing::info!(
-                name: "raft.priority.backoff", node = %self.id, voter = %previous, backoff_ms,
+                name: "raft.priority.backoff", node = %node.id, voter = %previous, backoff_ms,
                 "a voter with a priority lost leadership or failed to take it; it may ask again after a back-off"
             );
         }
-        (state.incumbent, state.since) = (leader, now);
+        (state.incumbent, state.since) = (leader, node.now);
     }
 
     /// Records that this node leads. If it had granted a request, that transfer has failed.
-    pub(in crate::engine) fn note_own_leadership(&mut self, now: Instant) {
-        if self.transfer_target().is_none() {
-            self.note_incumbent(now, self.id);
+    pub(in crate::engine) fn note_own_leadership(&mut self, node: &NodeView<'_, C>) {
+        if node.as_leader().is_some_and(|leader| leader.transfer.is_none()) {
+            self.note_incumbent(node, node.id);
         }
     }
 
     /// Handles the request of a voter that has passed its probation. A rejection needs no response: the voter asks
-    /// again after another probation.
-    pub(in crate::engine) fn on_priority_request(&mut self, now: Instant, from: C::NodeId) {
-        if self.as_leader().is_none() {
-            return;
+    /// again after another probation. `may_change` says whether this leader could start a membership change.
+    pub(in crate::engine) fn on_priority_request(
+        &mut self,
+        node: &NodeView<'_, C>,
+        from: C::NodeId,
+        may_change: bool,
+    ) -> Option<Action<C>> {
+        self.note_own_leadership(node);
+        let is_backing_off = self.backoff_end(from).is_some_and(|end| node.now < end);
+        if is_backing_off || !node.outranks(from, node.id) || !may_change || !self.may_yield(node) {
+            return None;
         }
-        self.note_own_leadership(now);
-        let is_backing_off = self.backoff_end(from).is_some_and(|end| now < end);
-        if is_backing_off || !self.outranks(from, self.id) || !self.may_yield(now) {
-            return;
-        }
-        self.yield_to(now, from);
-        if self.transfer_target() == Some(from) {
-            self.note_incumbent(now, from);
-        }
+        self.yield_to(node, from).inspect(|_| self.note_incumbent(node, from))
     }
 
     /// Whether this leader can yield without undoing a recent transfer, or disturbing a transfer, a membership change or reads in a zone outage.
-    fn may_yield(&mut self, now: Instant) -> bool {
-        let is_joining = self.joining.is_some();
-        let Some((leader, cx)) = self.leading() else { return false };
+    fn may_yield(&self, node: &NodeView<'_, C>) -> bool {
+        let Some(view) = node.peers() else { return false };
         let is_recent =
-            leader.succession.predecessor.is_some() && now < leader.since + backoff_period(cx.config, 0);
+            self.predecessor().is_some() && node.now < view.leader.since + backoff_period(node.config, 0);
         let is_changing =
-            is_joining || !leader.deferred_changes.is_empty() || !cx.log.membership().goal().is_empty();
-        let has_zones = leader.view(&cx, now).zone_shortage().is_none();
-        !is_recent && !is_changing && has_zones && leader.may_change(&cx, None).is_ok()
+            !view.leader.deferred_changes.is_empty() || !node.log.membership().goal().is_empty();
+        !is_recent && !is_changing && view.zone_shortage().is_none()
     }
 }

@@ -1,0 +1,116 @@
+//! When a follower reports its health, and how the leader records that.
+//!
+//! An awake follower reports along with its heartbeat responses. A quiesced one gets no heartbeats, so it reports on a timer, and
+//! only while it has news. A report does not wake the group: one stalled host would otherwise wake all its groups on the healthy
+//! hosts.
+
+use std::time::Instant;
+
+use crate::config::ValidConfig;
+use crate::engine::log::Log;
+use crate::engine::policy::{Action, NodeView, Policy, PolicySignal};
+use crate::engine::{fingerprint, millis};
+use crate::message::signal::Report;
+use crate::types::{Term, TypeConfig};
+
+/// How many times a quiesced follower reports its recovery, since reports are not acknowledged.
+const RECOVERY_REPORTS: u8 = 3;
+
+/// For at most how many stall timeouts a follower's past apply delay excuses that of its leader.
+const EXCUSE_TIMEOUTS: u32 = 2;
+
+/// A follower's latest report.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::engine::policy) struct SentReport {
+    report: Report,
+    term: Term,
+    /// The earliest time for the next report with the same fault.
+    not_before: Instant,
+    /// When a quiesced follower that still gets entries looks for news again.
+    refresh_at: Instant,
+    /// How many more reports follow even without news.
+    repeats: u8,
+}
+
+impl SentReport {
+    pub(in crate::engine::policy) fn none(now: Instant) -> Self {
+        Self { report: Report::default(), term: 0, not_before: now, refresh_at: now, repeats: 0 }
+    }
+}
+
+/// A peer's latest report, on the leader.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::engine) struct ReceivedReport {
+    pub(in crate::engine) report: Report,
+    pub(in crate::engine) at: Instant,
+    /// Each reported apply delay fades until then, in as much time as it took.
+    pub(in crate::engine) delayed_until: Instant,
+}
+
+fingerprint!(ReceivedReport { value: report; past: at; nothing: delayed_until });
+
+impl<C: TypeConfig> Policy<C> {
+    /// Reports to `leader` at once if the fault, the term or the log start of a witness has changed, and otherwise at most once per election timeout.
+    pub(in crate::engine) fn report_health(
+        &mut self,
+        node: &NodeView<'_, C>,
+        leader: C::NodeId,
+    ) -> Option<Action<C>> {
+        let (health, sent) = (self.own_health(node), self.sent_report);
+        let purged = node.is_witness.then(|| node.log.purged().index);
+        let report =
+            Report { health, purged, is_clock_ahead: health.fault.is_none() && node.clock.is_skewed };
+        let timeout = millis(node.config.election_timeout_ms);
+        let is_unwell = health.fault.is_some() || timeout <= self.apply_delay.current(node.now);
+        let has_news = !node.is_quiesced || report != sent.report || 0 < sent.repeats;
+        let is_urgent = health.fault != sent.report.health.fault
+            || report.purged != sent.report.purged
+            || report.is_clock_ahead != sent.report.is_clock_ahead
+            || node.term != sent.term;
+        self.sent_report.refresh_at = node.now + node.config.stall_timeout();
+        if is_urgent || has_news && sent.not_before <= node.now {
+            let repeats = if is_unwell { RECOVERY_REPORTS } else { sent.repeats.saturating_sub(1) };
+            let (term, not_before) = (node.term, node.now + timeout);
+            self.sent_report = SentReport { report, term, not_before, repeats, ..self.sent_report };
+            return Some(Action::Send(leader, PolicySignal::Report(report)));
+        }
+        if has_news {
+            self.sent_report.refresh_at = node.now;
+        }
+        None
+    }
+
+    /// Whether a quiesced follower may have news, and so needs a timer. It has none if it has applied its
+    /// entries before the next message arrives.
+    #[inline]
+    pub(in crate::engine) fn may_have_news(&self, now: Instant, log: &Log<C>) -> bool {
+        let SentReport { refresh_at, repeats, .. } = self.sent_report;
+        log.applied().index < log.committed() || 0 < repeats || refresh_at <= now
+    }
+
+    pub(in crate::engine) fn lift_report_rate_limit(&mut self, now: Instant) {
+        self.sent_report.not_before = now;
+    }
+
+    /// Has a quiesced follower send its next reports even without news.
+    pub(in crate::engine) fn repeat_reports(&mut self) {
+        self.sent_report.repeats = RECOVERY_REPORTS;
+    }
+
+    /// Returns the leader's new record of the reports of `from`.
+    pub(in crate::engine) fn on_health_report(
+        &mut self,
+        now: Instant,
+        config: &ValidConfig,
+        from: C::NodeId,
+        previous: Option<ReceivedReport>,
+        report: Report,
+    ) -> ReceivedReport {
+        let until = now + millis(report.health.apply_delay_ms).min(EXCUSE_TIMEOUTS * config.stall_timeout());
+        let delayed_until = previous.map_or(until, |previous| previous.delayed_until.max(until));
+        if let (None, Some(tenure)) = (previous, &mut self.tenure) {
+            tenure.succession.on_first_report(from, report.health, config.tuning.write_stall_timeout_ms);
+        }
+        ReceivedReport { report, at: now, delayed_until }
+    }
+}

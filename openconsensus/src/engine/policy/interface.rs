@@ -1,0 +1,94 @@
+//! All that the policy can see of its node, and all that it can make the node do.
+
+use std::time::Instant;
+
+use crate::config::ValidConfig;
+use crate::engine::Role;
+use crate::engine::condition::View;
+use crate::engine::leader::Leader;
+use crate::engine::log::Log;
+use crate::engine::log::clock::LogClock;
+use crate::engine::log::writes::Writes;
+use crate::engine::snapshot::Snapshots;
+use crate::message::signal::{LinkSignal, Report, Speed};
+use crate::types::{Term, TypeConfig};
+
+/// A node's state at one time, read-only.
+pub(in crate::engine) struct NodeView<'a, C: TypeConfig> {
+    pub(in crate::engine) now: Instant,
+    pub(in crate::engine) id: C::NodeId,
+    pub(in crate::engine) term: Term,
+    pub(in crate::engine) voted_for: Option<C::NodeId>,
+    pub(in crate::engine) role: &'a Role<C>,
+    pub(in crate::engine) config: &'a ValidConfig,
+    pub(in crate::engine) log: &'a Log<C>,
+    pub(in crate::engine) writes: &'a Writes<C>,
+    pub(in crate::engine) snapshots: &'a Snapshots<C>,
+    pub(in crate::engine) clock: &'a LogClock,
+    pub(in crate::engine) is_witness: bool,
+    pub(in crate::engine) is_quiesced: bool,
+    /// A random number that differs between processes.
+    pub(in crate::engine) process: u64,
+    /// The id that the engine gives to a [`Ping`](Action::Ping) or [`Rehearse`](Action::Rehearse) action.
+    pub(in crate::engine) next_id: u64,
+}
+
+/// A decision of the policy.
+#[must_use]
+pub(in crate::engine) enum Action<C: TypeConfig> {
+    /// Transfer leadership to the first of these voters, and fall back on the others.
+    Transfer(Vec<C::NodeId>),
+    /// Become a follower in the same term. A leader first tells `successor` to campaign.
+    StepDown {
+        successor: Option<C::NodeId>,
+        defers_campaign: bool,
+    },
+    /// Invite each of these voters to a rehearsal, with the target that its invitation names.
+    Invite(Vec<(C::NodeId, Option<C::NodeId>)>),
+    /// Rewrite the unchanged hard state, and then ask these members for a response.
+    Rehearse(Vec<C::NodeId>),
+    /// Send a ping of this size to all members.
+    Ping {
+        bytes: u64,
+    },
+    Send(C::NodeId, PolicySignal<C>),
+    Broadcast(Vec<C::NodeId>, PolicySignal<C>),
+    /// Wake this quiesced follower no later than then.
+    WakeBy(Instant),
+}
+
+/// The [signals](crate::message::signal::Signal) that the policy may send. Their recipient is its peer's policy.
+#[derive(Clone, Copy)]
+pub(in crate::engine) enum PolicySignal<C: TypeConfig> {
+    Report(Report),
+    SpeedRequest { needs_fixed_time: bool },
+    Speed(Speed),
+    Link(LinkSignal),
+    Claim { id: u64, preferred: Option<C::NodeId> },
+}
+
+impl<'a, C: TypeConfig> NodeView<'a, C> {
+    pub(super) fn as_leader(&self) -> Option<&'a Leader<C>> {
+        let Role::Leader(leader) = self.role else { return None };
+        Some(leader)
+    }
+
+    /// The leader of the current term, if known.
+    pub(super) fn leader(&self) -> Option<C::NodeId> {
+        self.role.leader(self.id)
+    }
+
+    /// This node's knowledge of its peers, if it leads.
+    pub(super) fn peers(&self) -> Option<View<'a, C>> {
+        Some(View { leader: self.as_leader()?, config: self.config, log: self.log, now: self.now })
+    }
+
+    pub(super) fn is_disk_stalled(&self) -> bool {
+        self.writes.is_stalled(self.now, self.config)
+    }
+
+    /// Whether this node leads, and has applied the first entry of its term.
+    pub(super) fn is_ready(&self) -> bool {
+        self.as_leader().is_some_and(|leader| leader.term_start <= self.log.applied().index)
+    }
+}

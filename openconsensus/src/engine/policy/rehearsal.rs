@@ -1,0 +1,88 @@
+//! How a follower shows that it could lead, without disturbing the leader.
+//!
+//! It rehearses an election: an fsync, followed by a pre-vote. Voters that hear the leader reject that, which still proves a round trip.
+//! If enough members respond in time, the follower claims leadership, and the leader decides.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use crate::engine::{fingerprint, millis};
+use crate::health::HealthFault;
+use crate::types::{Term, TypeConfig};
+
+use super::{Action, NodeView, Policy, PolicySignal};
+
+/// Why a follower rehearses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Purpose {
+    /// It outranks the leader, and has passed its probation.
+    Priority,
+    /// The leader has invited it to take over.
+    Lead,
+    /// The leader has invited it to show that the other voters, with a full one among them, could do without the leader. It is a
+    /// witness or lags, so it cannot simply take over.
+    Bridge,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Rehearsal<C: TypeConfig> {
+    id: u64,
+    purpose: Purpose,
+    deadline: Instant,
+    responders: BTreeSet<C::NodeId>,
+}
+
+fingerprint!(Rehearsal<C> { value: id, purpose; deadline: deadline; node_set: responders });
+
+impl<C: TypeConfig> Policy<C> {
+    /// Handles a transfer request from the leader of this electable node. Earlier releases ignore one.
+    pub(in crate::engine) fn on_invitation(
+        &mut self,
+        node: &NodeView<'_, C>,
+        target: Option<C::NodeId>,
+    ) -> Option<Action<C>> {
+        let purpose = if target == Some(node.id) { Purpose::Lead } else { Purpose::Bridge };
+        let health = self.own_health(node);
+        let is_sick = health.fault.is_some_and(HealthFault::delays_clients)
+            && !health.is_only_outpaced(node.config.tuning.write_stall_timeout_ms)
+            || purpose == Purpose::Lead && (self.is_disk_full || node.clock.is_ahead());
+        (!is_sick).then(|| self.rehearse(node, purpose))
+    }
+
+    pub(super) fn rehearse(&mut self, node: &NodeView<'_, C>, purpose: Purpose) -> Action<C> {
+        let (id, membership) = (node.next_id, node.log.membership());
+        // Learners count towards the zones.
+        let counts =
+            |id: &C::NodeId| *id != node.id && (membership.is_voter(*id) || 1 < membership.commit_zones());
+        let members = membership.nodes().keys().copied().filter(counts).collect();
+        // A real election may time out this soon, and would leave the group without a leader.
+        let deadline = node.now + millis(node.config.election_timeout_ms);
+        self.rehearsal = Some(Box::new(Rehearsal { id, purpose, deadline, responders: [node.id].into() }));
+        Action::Rehearse(members)
+    }
+
+    /// Counts a response, unless its sender is in a later term and so would not elect this node. That term is not adopted either, because
+    /// it would depose a working leader.
+    pub(in crate::engine) fn on_rehearsal_response(
+        &mut self,
+        node: &NodeView<'_, C>,
+        from: C::NodeId,
+        term: Term,
+        id: u64,
+    ) -> Option<Action<C>> {
+        let (leader, membership) = (node.leader(), node.log.membership());
+        let is_awaited = |it: &&mut Rehearsal<C>| it.id == id && node.now < it.deadline && term <= node.term;
+        let (rehearsal, leader) = self.rehearsal.as_deref_mut().filter(is_awaited).zip(leader)?;
+        let purpose = rehearsal.purpose;
+        rehearsal.responders.extend((purpose != Purpose::Bridge || from != leader).then_some(from));
+        let responds = |id| rehearsal.responders.contains(&id);
+        let has_state = membership.full_voters().any(responds);
+        (membership.is_quorum(responds) && membership.spans_commit_zones(responds) && has_state).then(|| {
+            self.rehearsal = None;
+            Action::Send(
+                leader,
+                PolicySignal::Claim { id, preferred: (purpose == Purpose::Priority).then_some(node.id) },
+            )
+        })
+    }
+}

@@ -1,0 +1,229 @@
+//! When a leader gives up leadership of its own accord: lists its troubles, leaves the
+//! [decision](super::decision) to a pure function, and turns that into an action.
+
+use crate::engine::condition::View;
+use crate::engine::millis;
+use crate::health::HealthFault;
+use crate::health::condition::Lag;
+use crate::types::TypeConfig;
+
+use super::decision::{Attempt, Decision, Situation, Trouble};
+use super::rehearsal::Purpose;
+use super::{Action, NodeView, Policy};
+
+/// The time between two invitations, in maximum election timeouts.
+const INVITATION_TIMEOUTS: u64 = 2;
+
+/// The results of the engine's own checks on a leader.
+#[derive(Clone, Copy)]
+pub(in crate::engine) struct LeaderChecks {
+    pub(in crate::engine) has_quorum_contact: bool,
+    /// Its wall clock is ahead of log time, and another voter could lead.
+    pub(in crate::engine) must_yield_for_clock: bool,
+}
+
+impl<C: TypeConfig> Policy<C> {
+    /// Gives way if another voter can do better. `claimant` has just accepted an invitation.
+    pub(in crate::engine) fn reconsider(
+        &mut self,
+        node: &NodeView<'_, C>,
+        checks: LeaderChecks,
+        claimant: Option<C::NodeId>,
+    ) -> Option<Action<C>> {
+        let troubles = self.troubles(node, checks);
+        if troubles.is_empty() { None } else { self.decide(node, &troubles, claimant) }
+    }
+
+    /// Gives way to `claimant`, which has a higher priority, if it is fit to lead.
+    pub(super) fn yield_to(&mut self, node: &NodeView<'_, C>, claimant: C::NodeId) -> Option<Action<C>> {
+        self.decide(node, &[Trouble::Outranked], Some(claimant))
+    }
+
+    fn troubles(&self, node: &NodeView<'_, C>, checks: LeaderChecks) -> Vec<Trouble> {
+        let (Some(view), Some(tenure)) = (node.peers(), &self.tenure) else { return Vec::new() };
+        let (delay, applied) = (self.apply_delay.current(node.now), node.log.applied().index);
+        let apply_fault = self
+            .delay_fault(node)
+            .filter(|fault| !may_be_overload(node, *fault) || self.tolerance(node) <= delay);
+        // If giving way was in vain, it is leading that makes a node slow.
+        let outpaced = self.speeds.fault(node.now).filter(|_| self.setbacks(node) == 0);
+        let troubles = [
+            (node.config.tuning.check_quorum && !checks.has_quorum_contact).then_some(Trouble::NoQuorum),
+            node.is_disk_stalled().then_some(Trouble::DiskStalled),
+            tenure.commit_watch.trouble().or_else(|| self.link_trouble(node, view)),
+            node.is_witness.then_some(Trouble::Witness),
+            checks.must_yield_for_clock.then_some(Trouble::ClockAhead),
+            apply_fault.map(|fault| Trouble::ApplyLate { fault, delay, applied }),
+            outpaced.map(Trouble::Outpaced),
+            self.is_disk_full.then_some(Trouble::DiskFull),
+            view.may_be_cut_off_from_zones(tenure.commit_watch.stalled_at()).then_some(Trouble::ZonesCutOff),
+        ];
+        troubles.into_iter().flatten().filter(|trouble| !self.endures(node, *trouble)).collect()
+    }
+
+    /// Without a quorum elsewhere, a successor would need the vote of this leader, whose log is longer. And a
+    /// snapshot would occupy the links of any leader.
+    fn link_trouble(&self, node: &NodeView<'_, C>, view: View<'_, C>) -> Option<Trouble> {
+        let gets_snapshot =
+            |id| view.condition(id).is_some_and(|peer| peer.is_reachable() && peer.lag == Lag::Snapshot);
+        let is_late = self.links_late_for(node)? >= self.tolerance(node)
+            && view.has_quorum_elsewhere()
+            && !view.leader.peers.iter().any(|(id, _)| gets_snapshot(*id));
+        is_late.then_some(Trouble::CommitLate { is_stalled: false })
+    }
+
+    fn heir_with_faster_links(
+        &self,
+        node: &NodeView<'_, C>,
+        view: View<'_, C>,
+        trouble: Trouble,
+    ) -> Option<C::NodeId> {
+        let id = self.fastest_links(node)?.follower;
+        let is_able = view.condition(id).is_some_and(|peer| peer.may_win() && peer.is_healthy());
+        (is_able && matches!(trouble, Trouble::CommitLate { .. }) && self.setbacks(node) == 0).then_some(id)
+    }
+
+    /// A leader that still commits stays if the others are as slow, or could not elect a successor.
+    fn endures(&self, node: &NodeView<'_, C>, trouble: Trouble) -> bool {
+        match trouble {
+            Trouble::ApplyLate { fault, delay, .. } => {
+                node.is_ready() && self.keeps_pace(node, fault)
+                    || node.peers().is_some_and(|view| view.shares_delay(delay))
+                    || !self.can_elect(node)
+            }
+            Trouble::Outpaced(_) => !self.can_elect(node),
+            Trouble::CommitLate { is_stalled: false } => !node.is_witness && !self.can_elect(node),
+            _ => false,
+        }
+    }
+
+    #[cold]
+    fn decide(
+        &mut self,
+        node: &NodeView<'_, C>,
+        troubles: &[Trouble],
+        claimant: Option<C::NodeId>,
+    ) -> Option<Action<C>> {
+        let (view, tenure) = (node.peers()?, self.tenure.as_ref()?);
+        let attempt = match view.leader {
+            leader if leader.transfer.is_some() => Attempt::Running,
+            _ if view.awaits_inherited() => Attempt::Running,
+            _ if tenure.hand_over_not_before.is_some_and(|at| node.now < at) => Attempt::Failed,
+            _ => Attempt::None,
+        };
+        let (voters, predecessor) = (&view.successors(), self.predecessor());
+        let setbacks = self.setbacks(node) as usize;
+        // After that time, a leader that may fail again is better than none.
+        let is_new = node.now < view.leader.since + millis(node.config.election_timeout_ms_max());
+        let former_leaders = if is_new { &self.former_leaders[..] } else { &[] };
+        let faster = &mut self.faster_peers(node);
+        // A voter that lags cannot win if it needs this leader's vote.
+        faster.retain(|id| {
+            view.has_quorum_elsewhere() || view.condition(*id).is_some_and(|peer| peer.is_fit())
+        });
+        match (Situation {
+            troubles,
+            voters,
+            faster,
+            predecessor,
+            former_leaders,
+            claimant,
+            attempt,
+            setbacks,
+        })
+        .decide()
+        {
+            Decision::Stay => None,
+            Decision::Invite(voters) => self.invite(node, voters),
+            Decision::HandOver(trouble, voters) => {
+                self.record_departure(node, trouble, claimant, voters.first().copied());
+                Some(Action::Transfer(voters))
+            }
+            Decision::StepDown(trouble, heir) => {
+                let heir = self.heir_with_faster_links(node, view, trouble).or(heir);
+                self.record_departure(node, trouble, claimant, heir);
+                // It has the longest log, and would win again if its heir lost.
+                let defers_campaign =
+                    node.is_witness || !matches!(trouble, Trouble::NoQuorum | Trouble::DiskStalled);
+                Some(Action::StepDown { successor: heir, defers_campaign })
+            }
+        }
+    }
+
+    fn invite(&mut self, node: &NodeView<'_, C>, voters: Vec<(C::NodeId, Purpose)>) -> Option<Action<C>> {
+        let patience = self.tolerance(node) - node.config.stall_timeout();
+        let (leader, tenure) = (node.as_leader()?, self.tenure.as_mut()?);
+        if node.now < leader.since + patience || tenure.invite_not_before.is_some_and(|at| node.now < at) {
+            return None;
+        }
+        tenure.invite_not_before =
+            Some(node.now + millis(INVITATION_TIMEOUTS * node.config.election_timeout_ms_max()));
+        Some(Action::Invite(
+            voters.into_iter().map(|(id, purpose)| (id, (purpose == Purpose::Lead).then_some(id))).collect(),
+        ))
+    }
+
+    /// Logs why this leader gives way to `successor`, and records that for the back-off.
+    fn record_departure(
+        &mut self,
+        node: &NodeView<'_, C>,
+        trouble: Trouble,
+        claimant: Option<C::NodeId>,
+        successor: Option<C::NodeId>,
+    ) {
+        let is_slow = match trouble {
+            Trouble::CommitLate { .. } | Trouble::Outpaced(_) => true,
+            Trouble::ApplyLate { fault, .. } => may_be_overload(node, fault),
+            _ => false,
+        };
+        let was_invited = claimant.is_some() && trouble != Trouble::Outranked;
+        if is_slow || was_invited {
+            let lags =
+                successor.and_then(|id| node.peers()?.condition(id)).is_some_and(|peer| !peer.is_fit());
+            let may_return = was_invited || lags && matches!(trouble, Trouble::Outpaced(_));
+            self.note_setback(node, matches!(trouble, Trouble::CommitLate { .. }), may_return);
+        }
+        let (node, term, target) = (node.id, node.term, successor.map(tracing::field::display));
+        let unhealthy = |fault: HealthFault| {
+            tracing::warn!(
+                name: "raft.hand_over", %node, term, target, fault = fault.name(),
+                "transferring leadership because this node is unhealthy: {fault}"
+            );
+        };
+        match trouble {
+            Trouble::NoQuorum => {
+                tracing::warn!(name: "raft.quorum_lost", %node, term, "lost contact with a quorum; stepping down");
+            }
+            Trouble::DiskStalled => {
+                tracing::warn!(name: "raft.disk_stalled", %node, term, "log storage is stalled; stepping down");
+            }
+            Trouble::CommitLate { is_stalled: true } => {
+                tracing::warn!(name: "raft.commit_stalled", %node, term, "replication to a quorum is stalled; stepping down");
+            }
+            Trouble::CommitLate { is_stalled: false } => {
+                tracing::warn!(name: "raft.commit_slow", %node, term, "replication to a quorum is too slow; stepping down");
+            }
+            Trouble::WitnessStuck => tracing::error!(
+                name: "raft.witness.stuck", %node, term,
+                "no full voter can catch up from the log of this witness; the cluster needs the full voter that is most up to date"
+            ),
+            Trouble::ApplyLate { fault, .. } | Trouble::Outpaced(fault) => unhealthy(fault),
+            Trouble::DiskFull => unhealthy(HealthFault::DiskFull),
+            Trouble::ZonesCutOff => tracing::warn!(
+                name: "raft.zones_cut_off", %node, term, target,
+                "transferring leadership to a voter that reaches zones which this node does not"
+            ),
+            Trouble::Outranked => tracing::info!(
+                name: "raft.priority.transfer", %node, term, voter = target,
+                "transferring leadership to a voter with a higher priority"
+            ),
+            // One is routine, and the other was logged when it began.
+            Trouble::Witness | Trouble::ClockAhead => {}
+        }
+    }
+}
+
+/// Whether the load of this leader's own clients could explain `fault`. One large batch looks like a stall.
+fn may_be_overload<C: TypeConfig>(node: &NodeView<'_, C>, fault: HealthFault) -> bool {
+    fault == HealthFault::ApplyStalled || fault == HealthFault::ApplySlow && node.is_ready()
+}

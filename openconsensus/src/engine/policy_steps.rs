@@ -1,0 +1,276 @@
+//! Connects the [leadership policy](super::policy) to Raft: shows it the node, and executes its actions.
+
+use std::time::Instant;
+
+use crate::health::{Health, HealthFault};
+use crate::message::Body;
+use crate::message::signal::{LinkSignal, Report, Signal};
+use crate::types::{Index, Term, TypeConfig};
+
+use super::election::transfer::Origin;
+use super::policy::{Action, LeaderChecks, NodeView, Period, PolicySignal, Sample, Store};
+use super::progress::Progress;
+use super::timer::Timer;
+use super::{Dirty, Engine, Role, millis};
+
+/// The [`NodeView`] of an engine. Unlike a method, it leaves the policy free to be borrowed mutably.
+macro_rules! node_view {
+    ($engine:ident, $now:ident) => {
+        NodeView {
+            now: $now,
+            id: $engine.id,
+            term: $engine.term,
+            voted_for: $engine.voted_for,
+            role: &$engine.role,
+            config: &$engine.config,
+            log: &$engine.log,
+            writes: &$engine.writes,
+            snapshots: &$engine.snapshots,
+            clock: &$engine.clock,
+            is_witness: $engine.is_witness(),
+            is_quiesced: $engine.is_resting(),
+            process: $engine.process,
+            next_id: $engine.last_id + 1,
+        }
+    };
+}
+
+impl<C: TypeConfig> Engine<C> {
+    /// The only place where the policy acts on Raft. A timeout or an operator can cause each of these steps too.
+    fn execute(&mut self, now: Instant, action: Option<Action<C>>) {
+        let Some(action) = action else { return };
+        match action {
+            Action::Transfer(voters) => {
+                self.wake(now, true);
+                if let Some((leader, mut cx)) = self.leading() {
+                    leader.begin_transfer(
+                        &mut cx,
+                        now,
+                        Origin::Policy,
+                        voters[0],
+                        voters.into_iter().collect(),
+                    );
+                }
+            }
+            Action::StepDown { successor, defers_campaign } => {
+                if let (Some(successor), Some((leader, mut cx))) = (successor, self.leading()) {
+                    leader.send_timeout_now(&mut cx, successor);
+                }
+                self.step_down(now);
+                if defers_campaign {
+                    self.defer_campaign(now);
+                }
+            }
+            // An invitation is a transfer request in the opposite direction.
+            Action::Invite(voters) => {
+                for (voter, target) in voters {
+                    let transfer = self.next_id();
+                    self.send(voter, Body::TransferRequest { transfer, target });
+                }
+            }
+            Action::Rehearse(members) => {
+                let (id, last) = (self.next_id(), self.log.last());
+                // An idle node would not otherwise notice a stalled disk.
+                self.writes.stage_hard_state();
+                for member in members {
+                    self.send_after(
+                        self.writes.of_hard_state(),
+                        member,
+                        Signal::Rehearsal { id, last }.into(),
+                    );
+                }
+            }
+            // It goes to all members, as entries do, because they may share one uplink.
+            Action::Ping { bytes } => {
+                let ping = PolicySignal::Link(LinkSignal::Ping { id: self.next_id() as u16, bytes });
+                let peers: Vec<_> =
+                    self.log.membership().nodes().keys().copied().filter(|id| *id != self.id).collect();
+                peers.into_iter().for_each(|peer| self.send(peer, body_of(ping)));
+            }
+            Action::Send(peer, signal) => self.send(peer, body_of(signal)),
+            Action::Broadcast(peers, signal) => {
+                peers.into_iter().for_each(|peer| self.send(peer, body_of(signal)));
+                // The driver causes these outside of a step.
+                self.dirty = self.dirty.max(Dirty::Outbox);
+            }
+            Action::WakeBy(deadline) => self.timers.set_earlier(Timer::Election, deadline),
+        }
+    }
+
+    /// The health of this node and, if it leads, of its peers.
+    pub fn health(&self, now: Instant) -> Health<C> {
+        self.policy.health(&node_view!(self, now))
+    }
+
+    /// Whether this node leads, and none of its pending entries has reached a quorum and the required zones for the
+    /// [stall timeout](crate::Tuning::write_stall_timeout_ms). That may last, so a driver should not let its callers wait without a deadline.
+    #[inline]
+    pub fn is_commit_blocked(&self) -> bool {
+        self.policy.is_commit_blocked()
+    }
+
+    /// The part of a commit that does not depend on the load, in seconds.
+    pub(crate) fn commit_latency(&self, now: Instant) -> f64 {
+        self.policy.commit_latency(now, &self.config, &self.writes, || node_view!(self, now))
+    }
+
+    #[inline]
+    pub(crate) fn is_speed_wanted(&self) -> bool {
+        self.policy.is_speed_wanted()
+    }
+
+    #[cold]
+    pub(crate) fn on_period(&mut self, now: Instant, store: Store, period: Period, is_overloaded: bool) {
+        let action = self.policy.on_period(&node_view!(self, now), store, period, is_overloaded);
+        self.execute(now, action);
+    }
+
+    pub(crate) fn compare_links(&mut self, now: Instant, permits: impl FnOnce() -> bool) {
+        if self.policy.is_watching_links() {
+            let action = self.policy.compare_links(&node_view!(self, now), permits);
+            self.execute(now, action);
+        }
+    }
+
+    pub(super) fn delay_fault(&self, now: Instant) -> Option<HealthFault> {
+        self.policy.delay_fault(&node_view!(self, now))
+    }
+
+    /// The policy's measurements at each tick of a leader.
+    pub(super) fn tick_policy(&mut self, now: Instant) {
+        if !self.is_resting() {
+            self.policy.note_own_leadership(&node_view!(self, now));
+        }
+        let action = self.policy.watch_links(&node_view!(self, now));
+        self.execute(now, action);
+        let Some((leader, cx)) = self.leading() else { return };
+        let matched = leader.quorum_matched(&cx, Progress::matched);
+        self.policy.watch_commits(&node_view!(self, now), matched);
+    }
+
+    /// Asks the policy whether this node should go on leading. `claimant` has just accepted an invitation.
+    pub(super) fn reconsider(&mut self, now: Instant, claimant: Option<C::NodeId>) {
+        let checks = LeaderChecks {
+            has_quorum_contact: self.has_quorum_contact(now),
+            must_yield_for_clock: self.must_yield_for_clock(),
+        };
+        let action = self.policy.reconsider(&node_view!(self, now), checks, claimant);
+        self.execute(now, action);
+    }
+
+    /// Call it whenever the commit, durable or applied index may have advanced.
+    #[inline]
+    pub(super) fn observe_apply(&mut self, now: Instant) {
+        if let Some(sample) = self.policy.observe_apply(now, &self.config, &self.log, &self.snapshots) {
+            self.check_probation_sample(now, sample);
+        }
+    }
+
+    #[inline(never)]
+    fn check_probation_sample(&mut self, now: Instant, sample: Sample) {
+        let action = self.policy.check_probation_sample(&node_view!(self, now), sample);
+        self.execute(now, action);
+    }
+
+    /// Handles a heartbeat or quiesce request from `leader` that carries this commit index.
+    pub(super) fn advance_probation(&mut self, now: Instant, leader: C::NodeId, commit: Index) {
+        self.policy.note_incumbent(&node_view!(self, now), leader);
+        if self.policy.has_priorities() {
+            let may_campaign = !self.elections_paused && self.is_electable(now);
+            let action = self.policy.advance_probation(&node_view!(self, now), leader, commit, may_campaign);
+            self.execute(now, action);
+        }
+    }
+
+    pub(super) fn on_priority_request(&mut self, now: Instant, from: C::NodeId) {
+        let Some((leader, cx)) = self.leading() else { return };
+        let may_change = leader.may_change(&cx, None).is_ok() && self.joining.is_none();
+        let action = self.policy.on_priority_request(&node_view!(self, now), from, may_change);
+        self.execute(now, action);
+    }
+
+    pub(super) fn on_invitation(&mut self, now: Instant, target: Option<C::NodeId>) {
+        if self.is_electable(now) {
+            let action = self.policy.on_invitation(&node_view!(self, now), target);
+            self.execute(now, action);
+        }
+    }
+
+    /// Whether this node accepts no entries, and so must not count towards a claimant's quorum or zones. A
+    /// leader never pauses appends.
+    #[cold]
+    pub(super) fn ignores_rehearsals(&mut self, now: Instant) -> bool {
+        self.is_disk_stalled(now) || self.as_leader().is_none() && self.pauses_appends(now)
+    }
+
+    pub(super) fn on_rehearsal_response(&mut self, now: Instant, from: C::NodeId, term: Term, id: u64) {
+        let action = self.policy.on_rehearsal_response(&node_view!(self, now), from, term, id);
+        self.execute(now, action);
+    }
+
+    pub(super) fn on_late_heartbeat_response(&mut self, now: Instant, from: C::NodeId) {
+        let action = self.policy.on_late_heartbeat_response(&node_view!(self, now), from);
+        self.execute(now, action);
+    }
+
+    pub(super) fn note_live_voter(&mut self, now: Instant, from: C::NodeId) {
+        self.policy.note_live_voter(&node_view!(self, now), from);
+    }
+
+    #[cold]
+    pub(super) fn note_leader(&mut self, now: Instant, leader: C::NodeId) {
+        self.policy.note_leader(&node_view!(self, now), leader);
+    }
+
+    pub(super) fn on_speed_request(&mut self, now: Instant, from: C::NodeId, needs_fixed_time: bool) {
+        let action = self.policy.on_speed_request(&node_view!(self, now), from, needs_fixed_time);
+        self.execute(now, action);
+    }
+
+    #[cold]
+    pub(super) fn on_link_signal(&mut self, now: Instant, from: C::NodeId, signal: LinkSignal) {
+        let action = self.policy.on_link_signal(&node_view!(self, now), from, signal);
+        self.execute(now, action);
+    }
+
+    pub(super) fn on_health_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(peer) = leader.peers.get_mut(&from) else { return };
+        peer.report = Some(self.policy.on_health_report(now, &self.config, from, peer.report, report));
+    }
+
+    pub(super) fn report_health(&mut self, now: Instant, leader: C::NodeId) {
+        let action = self.policy.report_health(&node_view!(self, now), leader);
+        self.execute(now, action);
+        if self.is_resting() {
+            self.schedule_report(now);
+        }
+    }
+
+    /// Sets the timer of a quiesced follower that may have news.
+    #[inline]
+    pub(super) fn schedule_report(&mut self, now: Instant) {
+        if !self.timers.is_set(Timer::Tick) && self.policy.may_have_news(now, &self.log) {
+            self.timers.set(Timer::Tick, now + millis(self.config.election_timeout_ms_max()));
+        }
+    }
+
+    /// Has a quiesced witness tell its leader of a purge, which may leave a lagging voter without the entries
+    /// that it needs.
+    pub(super) fn report_purge(&mut self, now: Instant) {
+        if self.is_witness() && self.is_resting() {
+            self.policy.repeat_reports();
+            self.schedule_report(now);
+        }
+    }
+}
+
+fn body_of<C: TypeConfig>(signal: PolicySignal<C>) -> Body<C> {
+    match signal {
+        PolicySignal::Report(report) => Signal::Report(report).into(),
+        PolicySignal::SpeedRequest { needs_fixed_time } => Signal::SpeedRequest { needs_fixed_time }.into(),
+        PolicySignal::Speed(speed) => Signal::Speed(speed).into(),
+        PolicySignal::Link(signal) => signal.body(),
+        PolicySignal::Claim { id, preferred } => Signal::Claim { id, preferred }.into(),
+    }
+}
