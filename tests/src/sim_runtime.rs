@@ -27,6 +27,9 @@ mod comparing;
 mod coverage;
 mod disturb;
 mod executor;
+#[doc(hidden)]
+#[cfg(not(feature = "single-threaded"))]
+pub mod fleet;
 mod group;
 mod hosts;
 mod kv;

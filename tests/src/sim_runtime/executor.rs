@@ -19,6 +19,9 @@ const LIVELOCK_DECISIONS: u64 = 200_000;
 /// The future passed to [`Executor::run`].
 const MAIN: TaskId = 0;
 
+/// Tasks with higher ids are [observers](Executor::observe).
+const OBSERVERS: TaskId = 1 << 63;
+
 pub(super) type TaskId = u64;
 
 /// A process: the tasks that are killed and paused together.
@@ -43,6 +46,7 @@ struct State {
     timers: BTreeMap<(Duration, u64), Waker>,
     /// The last id given to a task or timer.
     last_id: u64,
+    last_observer: TaskId,
     decisions: u64,
     /// The decisions since time last advanced.
     decisions_this_instant: u64,
@@ -123,6 +127,7 @@ impl Executor {
             processes: Vec::new(),
             timers: BTreeMap::new(),
             last_id: MAIN,
+            last_observer: OBSERVERS,
             decisions: 0,
             decisions_this_instant: 0,
             is_stopped: false,
@@ -165,6 +170,9 @@ impl Executor {
             drop(state);
             due.into_iter().for_each(Waker::wake);
             return Decision::Again;
+        }
+        if let Some(observer) = ready.pop_if(|task| OBSERVERS < *task) {
+            return Decision::Poll(observer);
         }
         let index = state.random.usize(..ready.len());
         let task = ready.remove(index);
@@ -249,14 +257,29 @@ impl Executor {
     }
 
     pub(super) fn spawn(&self, process: ProcessId, future: BoxFuture<'static, ()>) {
+        self.add_task(process, future, |state| &mut state.last_id);
+    }
+
+    /// Spawns a task that runs as soon as it is woken, even in a paused process. That takes no random number and
+    /// is no decision, so the run is the same without it, provided that it sets no timer and wakes no other task.
+    pub(super) fn observe(&self, process: ProcessId, future: BoxFuture<'static, ()>) {
+        self.add_task(process, future, |state| &mut state.last_observer);
+    }
+
+    fn add_task(
+        &self,
+        process: ProcessId,
+        future: BoxFuture<'static, ()>,
+        last: fn(&mut State) -> &mut TaskId,
+    ) {
         let mut state = self.lock();
         if state.is_stopped || state.processes[process].is_killed {
             drop(state);
             drop(future);
             return;
         }
-        state.last_id += 1;
-        let task = state.last_id;
+        *last(&mut state) += 1;
+        let task = *last(&mut state);
         let waker = self.ready.waker(task);
         state.tasks.insert(task, Task { process, future: Some(future), waker });
         drop(state);

@@ -126,24 +126,28 @@ impl Oracle {
         };
         loop {
             let after = watch.changed().await;
-            self.compare(&before, &after);
-            if let Err(violation) = check_memory(&after, &limits) {
-                self.report(violation);
-            }
+            self.check_metrics(&before, &after, &limits);
             self.lock().counters.insert(start, after.counters);
-            if let Some(fatal) = &after.fatal {
-                if let Fatal::Panicked(_) = fatal {
-                    self.report(format!("node {}: {fatal}", after.id));
-                }
+            if after.fatal.is_some() {
                 return;
             }
             before = after;
         }
     }
 
-    fn compare<C: TypeConfig<NodeId = u64>>(&self, before: &RaftMetrics<C>, after: &RaftMetrics<C>) {
+    /// Checks the metrics `after` of a node, and compares them with earlier ones of the same incarnation.
+    pub(super) fn check_metrics<C: TypeConfig<NodeId = u64>>(
+        &self,
+        before: &RaftMetrics<C>,
+        after: &RaftMetrics<C>,
+        limits: &Config,
+    ) {
         let mut observed = self.lock();
         let id = after.id;
+        observed.violations.extend(check_memory(after, limits).err());
+        if let Some(fatal @ Fatal::Panicked(_)) = &after.fatal {
+            observed.violations.push(format!("node {id}: {fatal}"));
+        }
         if after.role == RoleName::Leader {
             let leader = *observed.leaders.entry(after.term).or_insert(id);
             if leader != id {
@@ -324,7 +328,7 @@ pub(super) fn any_session_key(command: &str) -> String {
 
 /// A state machine that reports every applied entry to the oracle.
 #[derive(Debug)]
-pub(super) struct ObservedStateMachine<S> {
+pub struct ObservedStateMachine<S> {
     inner: S,
     node: u64,
     oracle: Oracle,

@@ -204,6 +204,12 @@ impl SimRuntime {
         AnyRuntime::with_notes(self.clone(), self.clone())
     }
 
+    /// See [`Executor::observe`].
+    #[cfg_attr(feature = "single-threaded", expect(dead_code))]
+    pub(super) fn observe(&self, task: impl Future<Output = ()> + MaybeSend + 'static) {
+        self.executor.observe(self.process, Box::pin(task));
+    }
+
     /// The true time at which a timer for `deadline` fires.
     fn timer(&self, deadline: Instant) -> Duration {
         let now = self.executor.elapsed();

@@ -7,6 +7,7 @@ use futures::{FutureExt, StreamExt};
 use openconsensus::{
     BoxFuture, Index, Membership, MembershipChange, Raft, RoleName, Schema, Term, TypeConfig,
 };
+use openconsensus_tests::sim_runtime::fleet;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -24,9 +25,9 @@ pub(super) struct App<const OLDEST: u32, const NEWEST: u32>;
 
 impl<const OLDEST: u32, const NEWEST: u32> TypeConfig for App<OLDEST, NEWEST> {
     type Command = Command;
-    type Response = ();
+    type Response = u64;
     type NodeId = u64;
-    type Node = ();
+    type Node = u32;
 
     const SCHEMA: Schema = Schema::new("app", OLDEST..=NEWEST);
 
@@ -39,10 +40,15 @@ impl<const OLDEST: u32, const NEWEST: u32> TypeConfig for App<OLDEST, NEWEST> {
     }
 }
 
-pub(super) trait AnyApp:
-    TypeConfig<Command = Command, Response = (), NodeId = u64, Node = ()>
-{
+impl<const OLDEST: u32, const NEWEST: u32> fleet::App for App<OLDEST, NEWEST> {
+    const KEEPS_COMMANDS: bool = true;
+
+    fn convert<T: DeserializeOwned>(value: impl Serialize) -> T {
+        convert(&value)
+    }
 }
+
+pub(super) trait AnyApp: fleet::App<Command = Command> {}
 
 impl<const OLDEST: u32, const NEWEST: u32> AnyApp for App<OLDEST, NEWEST> {}
 
@@ -68,7 +74,7 @@ impl Build {
 }
 
 /// Converts a value to the types of another build by serializing it.
-pub(super) fn convert<T: DeserializeOwned>(value: &impl Serialize) -> T {
+fn convert<T: DeserializeOwned>(value: &impl Serialize) -> T {
     postcard::from_bytes(&postcard::to_stdvec(value).unwrap()).unwrap()
 }
 
@@ -109,7 +115,7 @@ impl<C: AnyApp> Node for Raft<C> {
     }
 
     fn initialize(self: Arc<Self>, voters: Vec<u64>) -> BoxFuture<'static, Outcome> {
-        let nodes = voters.into_iter().map(|id| (id, ())).collect();
+        let nodes = voters.into_iter().map(|id| (id, 0)).collect();
         async move { outcome(Self::initialize(&self, nodes).await) }.boxed()
     }
 

@@ -2,67 +2,66 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::marker::PhantomData;
+use std::ops::{Deref, RangeInclusive};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::FutureExt;
-use openconsensus::{BoxFuture, Config, Groups, Host, MembershipChange, Raft, Tuning};
-use openconsensus_memstore::MemLog;
-use openconsensus_tests::sim_runtime::{NodeClock, Sim, SimRuntime, for_seeds};
-use openconsensus_tests::{LinkFaults, MemNetwork, StoreFaults};
+use openconsensus::{BoxFuture, Config, HostOptions, MembershipChange, Tuning};
+pub(super) use openconsensus_tests::sim_runtime::fleet::ms;
+use openconsensus_tests::sim_runtime::fleet::{Fleet, Mode, Replica};
+use openconsensus_tests::sim_runtime::{Sim, for_seeds};
 
 use super::builds::{AnyApp, App, Build, Command, Node, Outcome, Status, Wire};
-use super::network::{Inlet, Links, Port};
+use super::network::{Links, SharedLinks};
 use super::oracle::Oracle;
-use super::stores::Disk;
 
 const GROUP: u64 = 7;
+/// Enough for a rollout that adds a node in each step.
+const MACHINES: RangeInclusive<u64> = 1..=50;
 
-type Process = (SimRuntime, Arc<dyn Node>);
-
-pub(super) const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
-
+/// A fleet with one node on each running machine.
 pub(super) struct Cluster {
-    pub(super) world: SimRuntime,
-    pub(super) network: MemNetwork<Wire>,
-    /// Whether disks created from now on store client sessions.
-    pub(super) keeps_sessions: Cell<bool>,
-    is_hosted: bool,
+    fleet: Fleet<Wire>,
     links: Arc<Mutex<Links>>,
     oracle: Arc<Mutex<Oracle>>,
-    disks: RefCell<BTreeMap<u64, Disk>>,
-    running: RefCell<BTreeMap<u64, Process>>,
+    running: RefCell<BTreeMap<u64, Arc<dyn Node>>>,
     calls: Cell<u64>,
 }
 
-/// Runs `test` on standalone nodes for odd seeds and on hosts for even ones, then checks the oracle.
+/// Runs `test` on standalone nodes for odd seeds and on hosts for even ones.
 pub(super) fn simulate(seeds: u64, test: impl AsyncFn(&Cluster)) {
-    for_seeds("cargo test -p openconsensus-tests --test mixed_builds", seeds, |sim| {
-        let cluster = Cluster::new(sim);
-        sim.run(test(&cluster));
-        cluster.oracle().check();
-    });
+    for_seeds("cargo test -p openconsensus-tests --test mixed_builds", seeds, |sim| run(sim, &test));
+}
+
+/// Runs `test`, then checks the oracle of versions and the fleet's safety oracle.
+pub(super) fn run(sim: &Sim, test: impl AsyncFn(&Cluster)) {
+    let cluster = Cluster::new(sim);
+    sim.run(test(&cluster));
+    cluster.oracle().check();
 }
 
 impl Cluster {
     fn new(sim: &Sim) -> Self {
-        let world = sim.world();
-        let network = MemNetwork::on(world.any(), world.random());
-        network.set_faults(LinkFaults { delay: ms(1)..ms(2), ..LinkFaults::default() });
-        Self {
-            world,
-            network,
-            keeps_sessions: true.into(),
-            is_hosted: sim.seed().is_multiple_of(2),
-            links: Arc::new(Links { handshake: ms(2), ..Links::default() }.into()),
-            oracle: Arc::default(),
-            disks: RefCell::default(),
-            running: RefCell::default(),
-            calls: Cell::default(),
+        let tuning = Tuning { log_hold_entries_max: 0, metrics_interval_ms: 1, ..Tuning::default() };
+        let config = Config { election_timeout_ms: 300, log_keep_entries: 0, tuning, ..Config::default() };
+        let mode = if sim.seed().is_multiple_of(2) { Mode::Hosted } else { Mode::Standalone };
+        let fleet = Fleet::stopped(sim, mode, config, MACHINES);
+        let links = Arc::new(Mutex::new(Links { handshake: ms(2), ..Links::default() }));
+        fleet.set_links(SharedLinks(links.clone(), sim.world()));
+        let oracle = Arc::<Mutex<Oracle>>::default();
+        for (&id, disk) in &fleet.disks {
+            let (oracle, mut disk) = (oracle.clone(), disk.lock());
+            disk.keeps_sessions = true;
+            disk.on_apply =
+                Some(Arc::new(move |schema, entries| oracle.lock().unwrap().applies(id, schema, &entries)));
         }
+        Self { fleet, links, oracle, running: RefCell::default(), calls: Cell::default() }
+    }
+
+    /// Decides whether nodes that are created from now on store client sessions.
+    pub(super) fn keep_sessions(&self, keeps_sessions: bool) {
+        self.disks.values().for_each(|disk| disk.lock().keeps_sessions = keeps_sessions);
     }
 
     /// Starts the voters 1, 2 and so on. Node 1 leads.
@@ -77,13 +76,12 @@ impl Cluster {
     /// Starts or restarts a node.
     pub(super) async fn start(&self, id: u64, build: Build) -> Outcome {
         self.kill(id);
-        let runtime = self.world.process(format!("node {id}, {build:?}"), NodeClock::exact());
         let node = match build {
-            Build::Old => self.start_app::<App<1, 1>>(id, runtime.clone()).await,
-            Build::New => self.start_app::<App<1, 2>>(id, runtime.clone()).await,
-            Build::NewOnly => self.start_app::<App<2, 2>>(id, runtime.clone()).await,
+            Build::Old => self.start_app::<App<1, 1>>(id).await,
+            Build::New => self.start_app::<App<1, 2>>(id).await,
+            Build::NewOnly => self.start_app::<App<2, 2>>(id).await,
         }?;
-        self.running.borrow_mut().insert(id, (runtime, node));
+        self.running.borrow_mut().insert(id, node);
         self.links().builds.insert(id, build);
         if build != Build::Old {
             self.oracle().new_until.insert(id, Duration::MAX);
@@ -91,44 +89,20 @@ impl Cluster {
         Ok(())
     }
 
-    async fn start_app<C: AnyApp>(&self, id: u64, runtime: SimRuntime) -> Result<Arc<dyn Node>, String> {
-        let tuning = Tuning { log_hold_entries_max: 0, metrics_interval_ms: 1, ..Tuning::default() };
-        let config = Config { election_timeout_ms: 300, log_keep_entries: 0, tuning, ..Config::default() };
-        let (links, world) = (self.links.clone(), self.world.clone());
-        let (port, disk) = (Port { id, inner: self.network.node(id), links, world }, self.disk(id));
-        if self.is_hosted {
-            let host = Host::<C>::start(id, config, runtime, port, disk).await.unwrap();
-            let raft = host.open(GROUP, id).await.map_err(|error| error.to_string())?;
-            self.network.connect_receiver(id, Arc::new(Inlet(host, PhantomData)));
-            return Ok(Arc::new(raft));
-        }
-        let (log, machine) = Groups::<C>::open(&disk, GROUP, id).await.unwrap();
-        let raft = Raft::<C>::start(id, config, runtime, port, log, machine).await;
-        let raft = raft.map_err(|error| error.to_string())?;
-        self.network.connect_receiver(id, Arc::new(Inlet(raft.clone(), PhantomData)));
-        Ok(Arc::new(raft))
+    async fn start_app<C: AnyApp>(&self, id: u64) -> Result<Arc<dyn Node>, String> {
+        self.restart_as::<C>(id, HostOptions::default()).await?;
+        Ok(Arc::new(self.open_as::<C>(GROUP, id).await?))
     }
 
     pub(super) fn kill(&self, id: u64) {
-        self.network.disconnect(id);
-        if let Some((runtime, _node)) = self.running.borrow_mut().remove(&id) {
-            runtime.kill();
-        }
+        self.fleet.kill(id);
+        self.running.borrow_mut().remove(&id);
         self.links().builds.remove(&id);
         self.oracle().new_until.entry(id).and_modify(|until| *until = self.world.elapsed().min(*until));
     }
 
-    pub(super) fn disk(&self, id: u64) -> Disk {
-        let new = || Disk {
-            id,
-            log: MemLog::new(),
-            state: Arc::default(),
-            snapshot: Arc::default(),
-            apply_faults: StoreFaults::on(self.world.any(), format!("node {id}"), id),
-            keeps_sessions: self.keeps_sessions.get(),
-            oracle: self.oracle.clone(),
-        };
-        self.disks.borrow_mut().entry(id).or_insert_with(new).clone()
+    pub(super) fn disk(&self, id: u64) -> Replica<Wire> {
+        self.disks[&id].replica(GROUP, id)
     }
 
     pub(super) fn links(&self) -> MutexGuard<'_, Links> {
@@ -144,7 +118,7 @@ impl Cluster {
     }
 
     pub(super) fn node(&self, id: u64) -> Arc<dyn Node> {
-        self.running.borrow()[&id].1.clone()
+        self.running.borrow()[&id].clone()
     }
 
     pub(super) fn status(&self, id: u64) -> Status {
@@ -168,7 +142,7 @@ impl Cluster {
     }
 
     pub(super) fn add_learner(&self, via: u64, id: u64) -> BoxFuture<'static, Outcome> {
-        self.node(via).change(MembershipChange::AddLearners([(id, ())].into()))
+        self.node(via).change(MembershipChange::AddLearners([(id, 0)].into()))
     }
 
     /// Waits until every member has applied the leader's log, and compares their states.
@@ -185,7 +159,9 @@ impl Cluster {
             members.iter().all(has_applied).then_some(members)
         };
         let members = self.until("the members to converge", members).await;
-        members.iter().for_each(|id| assert_eq!(self.disk(*id).state(), self.disk(members[0]).state()));
+        members
+            .iter()
+            .for_each(|id| assert_eq!(self.disk(*id).count.state(), self.disk(members[0]).count.state()));
     }
 
     pub(super) async fn until<T>(&self, what: &str, found: impl Fn() -> Option<T>) -> T {
@@ -200,9 +176,10 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
-    /// Breaks the cycles between nodes and the network.
-    fn drop(&mut self) {
-        self.running().into_iter().for_each(|id| self.network.disconnect(id));
+impl Deref for Cluster {
+    type Target = Fleet<Wire>;
+
+    fn deref(&self) -> &Fleet<Wire> {
+        &self.fleet
     }
 }

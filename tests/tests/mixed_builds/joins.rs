@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use futures::join;
 use openconsensus::{AppliedState, AsyncRuntime, MembershipChange, Stamp, begin_split_off};
+use openconsensus_tests::sim_runtime::fleet::State;
 
 use super::builds::Build::{New, NewOnly, Old};
 use super::builds::assert_fails;
 use super::cluster::{ms, simulate};
-use super::stores::State;
 
 const IN_USE: &str = "it has schema app/1-1, and the cluster uses version 2";
 
@@ -23,7 +23,7 @@ fn old_node_cannot_join_through_any_follower() {
         assert_fails(&on_leader, IN_USE);
         for via in [2, 3] {
             assert_eq!(cluster.add_learner(via, 4).await, on_leader);
-            let nodes = (1..=4).map(|id| (id, ())).collect();
+            let nodes = (1..=4).map(|id| (id, 0)).collect();
             let change = MembershipChange::Set { voters: [1, 2, 4].into(), nodes };
             assert_eq!(cluster.node(via).change(change).await, on_leader);
         }
@@ -79,7 +79,7 @@ fn old_node_join_and_first_new_command_are_mutually_exclusive() {
 #[test]
 fn without_sessions_joiner_needs_version_that_all_members_support() {
     simulate(2, async |cluster| {
-        cluster.keeps_sessions.set(false);
+        cluster.keep_sessions(false);
         cluster.bootstrap(&[New, Old]).await;
         cluster.start(3, Old).await.unwrap();
         cluster.add_learner(1, 3).await.unwrap();
@@ -103,15 +103,14 @@ fn old_node_cannot_join_group_split_from_new_state() {
     simulate(2, async |cluster| {
         cluster.bootstrap(&[New]).await;
         cluster.write(1, 2).await.unwrap();
-        let State { applied, commands, .. } = cluster.disk(1).state();
+        let State { applied, count, commands, .. } = cluster.disk(1).count.state();
         cluster.kill(1);
         let at = Stamp { log_id: applied.last_applied, time: cluster.world.wall_clock().into() };
         let applied =
             AppliedState::split_off(&applied.membership.membership, at, &[(1, 2)].into(), 1).unwrap();
         let mut disk = cluster.disk(2);
         begin_split_off(&applied, &mut disk.log).await.unwrap();
-        *disk.state.lock().unwrap() = State { applied, commands, rows: BTreeMap::new() };
-        *disk.snapshot.lock().unwrap() = Some(disk.state());
+        disk.count.install(State { applied, count, commands, rows: BTreeMap::new() });
         cluster.start(2, New).await.unwrap();
         cluster.converge().await;
 

@@ -7,5 +7,4 @@ mod network;
 mod oracle;
 mod rollouts;
 mod splits;
-mod stores;
 mod writes;

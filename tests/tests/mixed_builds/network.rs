@@ -1,18 +1,13 @@
 //! Connects different builds, and exchanges their schemas as a handshake would.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openconsensus::{
-    AnyError, Body, BoxFuture, Fatal, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError,
-    RaftNetwork, Receiver, Schema, SnapshotStream,
-};
-use openconsensus_tests::MemNetworkNode;
-use openconsensus_tests::sim_runtime::SimRuntime;
+use openconsensus::{AnyError, Body, BoxFuture, Message, NetworkError, Schema};
+use openconsensus_tests::sim_runtime::{SimRuntime, fleet};
 
-use super::builds::{AnyApp, Build, Wire, convert};
+use super::builds::{Build, Wire};
 
 /// The running builds, and the faults between them.
 #[derive(Default)]
@@ -42,41 +37,27 @@ impl Links {
     }
 }
 
-pub(super) struct Port {
-    pub(super) id: u64,
-    pub(super) inner: MemNetworkNode<Wire>,
-    pub(super) links: Arc<Mutex<Links>>,
-    pub(super) world: SimRuntime,
-}
+/// The fleet's handle to the links, and the clock of their handshakes.
+pub(super) struct SharedLinks(pub(super) Arc<Mutex<Links>>, pub(super) SimRuntime);
 
-impl<C: AnyApp> RaftNetwork<C> for Port {
-    fn send(&self, peer: u64, node: Option<&()>, mut messages: Vec<Message<C>>) {
-        let links = self.links.lock().unwrap();
-        messages.retain(|message| match message.body {
-            Body::Append { .. } | Body::Commit { .. } => !links.lagging.contains(&peer),
-            Body::ChangeResponse { .. } => !links.loses_change_responses,
-            _ => true,
-        });
-        if let Some(Ok(_)) = links.connect(self.id, peer) {
-            self.inner.send(peer, node, convert(&messages));
-        }
+impl fleet::Links<Wire> for SharedLinks {
+    fn delivers(&mut self, id: u64, peer: u64, message: &mut Message<Wire>) -> bool {
+        let links = self.0.lock().unwrap();
+        let is_lost = match message.body {
+            Body::Append { .. } | Body::Commit { .. } => links.lagging.contains(&peer),
+            Body::ChangeResponse { .. } => links.loses_change_responses,
+            _ => false,
+        };
+        !is_lost && matches!(links.connect(id, peer), Some(Ok(_)))
     }
 
-    fn send_snapshot(
-        &self,
-        peer: u64,
-        node: &(),
-        request: InstallSnapshot<C>,
-        data: SnapshotStream,
-    ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + Send + 'static {
-        let links = self.links.lock().unwrap();
-        let is_open = matches!(links.connect(self.id, peer), Some(Ok(_))) && !links.lagging.contains(&peer);
-        let sending = is_open.then(|| self.inner.send_snapshot(peer, node, convert(&request), data));
-        async move { sending.ok_or_else(|| NetworkError::Unreachable(AnyError::error("no link")))?.await }
+    fn delivers_snapshot(&self, id: u64, peer: u64) -> bool {
+        let links = self.0.lock().unwrap();
+        matches!(links.connect(id, peer), Some(Ok(_))) && !links.lagging.contains(&peer)
     }
 
-    fn peer_schema(&self, peer: u64, (): &()) -> BoxFuture<'static, Result<Schema, NetworkError>> {
-        let (id, links, world) = (self.id, self.links.clone(), self.world.clone());
+    fn peer_schema(&self, id: u64, peer: u64) -> BoxFuture<'static, Result<Schema, NetworkError>> {
+        let (links, world) = (self.0.clone(), self.1.clone());
         Box::pin(async move {
             let (handshake, is_misinformed) = {
                 let links = links.lock().unwrap();
@@ -92,26 +73,5 @@ impl<C: AnyApp> RaftNetwork<C> for Port {
                 None => std::future::pending().await,
             }
         })
-    }
-}
-
-/// Delivers to a node or host of the build `C`.
-pub(super) struct Inlet<C, R>(pub(super) R, pub(super) PhantomData<C>);
-
-impl<C: AnyApp, R: Receiver<C>> Receiver<Wire> for Inlet<C, R> {
-    fn receive(&self, from: u64, messages: Vec<Message<Wire>>) -> BoxFuture<'_, Result<(), Fatal>> {
-        self.0.receive(from, convert(&messages))
-    }
-
-    fn receive_snapshot(
-        &self,
-        request: InstallSnapshot<Wire>,
-        data: SnapshotStream,
-    ) -> BoxFuture<'_, Result<InstallSnapshotResponse, Fatal>> {
-        self.0.receive_snapshot(convert(&request), data)
-    }
-
-    fn report_unreachable(&self, peer: u64) {
-        self.0.report_unreachable(peer);
     }
 }

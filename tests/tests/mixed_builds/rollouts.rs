@@ -1,6 +1,6 @@
 //! Seeded upgrades, rollbacks, joins, writes and faults, in any order.
 
-use openconsensus::{AsyncRuntime, MembershipChange};
+use openconsensus::MembershipChange;
 use openconsensus_tests::LinkFaults;
 
 use super::builds::Build::{New, NewOnly, Old};
@@ -23,7 +23,7 @@ fn no_member_gets_unsupported_command_with_many_seeds() {
 fn roll_out(seeds: u64) {
     simulate(seeds, async |cluster| {
         let mut random = cluster.world.generator();
-        cluster.keeps_sessions.set(0 < random.u8(..4));
+        cluster.keep_sessions(0 < random.u8(..4));
         cluster.bootstrap(&[(); VOTERS as usize].map(|()| if random.u8(..6) == 0 { Old } else { New })).await;
         if random.bool() {
             cluster.network.set_faults(LinkFaults { drop: 0.02, ..LinkFaults::rough() });
@@ -59,16 +59,16 @@ async fn operate(cluster: &Cluster, random: &mut fastrand::Rng) {
     match random.u8(..12) {
         0..4 => {
             let versions: Vec<_> = (0..random.usize(1..4)).map(|_| random.u32(1..=2)).collect();
-            spawn(cluster, cluster.write_all(via, &versions));
+            cluster.spawn(cluster.write_all(via, &versions));
         }
         4..7 => {
             let learner = running.len() as u64 + 1;
             cluster.start(learner, [Old, Old, New, NewOnly][random.usize(..4)]).await.unwrap();
-            spawn(cluster, cluster.add_learner(via, learner));
+            cluster.spawn(cluster.add_learner(via, learner));
         }
-        7 if VOTERS < id => spawn(cluster, cluster.node(via).change(MembershipChange::Remove([id].into()))),
-        7 => spawn(cluster, cluster.node(via).transfer(id)),
-        8 => spawn(cluster, cluster.node(via).compact()),
+        7 if VOTERS < id => cluster.spawn(cluster.node(via).change(MembershipChange::Remove([id].into()))),
+        7 => cluster.spawn(cluster.node(via).transfer(id)),
+        8 => cluster.spawn(cluster.node(via).compact()),
         9 if may_roll_back(cluster, id) => {
             if let Err(error) = cluster.start(id, Old).await {
                 assert!(error.contains("schema version 2 is required"), "{error}");
@@ -91,7 +91,7 @@ fn may_roll_back(cluster: &Cluster, id: u64) -> bool {
         entries.iter().any(|entry| entry.payload.command().is_some_and(|command| command.version == 2))
     };
     let is_open = cluster.oracle().first_new_command().is_none() && !(1..=VOTERS).any(has_new_command);
-    is_open || VOTERS < id && cluster.keeps_sessions.get()
+    is_open || VOTERS < id && cluster.disks[&id].lock().keeps_sessions
 }
 
 fn disturb(cluster: &Cluster, random: &mut fastrand::Rng) {
@@ -110,8 +110,4 @@ fn heal(cluster: &Cluster) {
     cluster.links().cut.clear();
     cluster.links().lagging.clear();
     cluster.running().into_iter().for_each(|id| cluster.disk(id).apply_faults.release());
-}
-
-fn spawn<T>(cluster: &Cluster, call: impl Future<Output = T> + Send + 'static) {
-    cluster.world.spawn(async move { drop(call.await) });
 }

@@ -2,10 +2,12 @@
 //! too late stops.
 
 use futures::join;
+use openconsensus_tests::panics::catch;
+use openconsensus_tests::sim_runtime::Sim;
 
 use super::builds::Build::{New, NewOnly, Old};
 use super::builds::assert_fails;
-use super::cluster::{Cluster, ms, simulate};
+use super::cluster::{Cluster, ms, run, simulate};
 
 /// Adds an old learner, node 4, while follower 3 lags and so does not know of it.
 async fn with_lagging_follower(cluster: &Cluster) {
@@ -85,7 +87,8 @@ fn version_check_preserves_write_order_per_node() {
             });
             assert_eq!(outcomes, [Ok(()), Ok(()), Ok(()), Ok(())]);
             cluster.converge().await;
-            let ids: Vec<_> = cluster.disk(1).state().commands.iter().map(|command| command.id).collect();
+            let ids: Vec<_> =
+                cluster.disk(1).count.state().commands.iter().map(|command| command.id).collect();
             assert_eq!(ids, [(1, 0), (0, 0), (0, 1), (0, 2), (0, 3)]);
         });
     }
@@ -125,10 +128,10 @@ fn unsupported_command_or_snapshot_stops_node_until_upgrade() {
             cluster.bootstrap(&[New, New, New]).await;
             cluster.write(1, 1).await.unwrap();
             cluster.converge().await;
-            let before = cluster.disk(3).state();
+            let before = cluster.disk(3).count.state();
             cluster.links().lagging.insert(3);
             cluster.write(1, 2).await.unwrap();
-            let entry = cluster.disk(1).state().applied.last_applied;
+            let entry = cluster.disk(1).count.state().applied.last_applied;
             if is_snapshot {
                 cluster.node(1).compact().await.unwrap();
             }
@@ -139,10 +142,25 @@ fn unsupported_command_or_snapshot_stops_node_until_upgrade() {
             {
                 assert_fails(&fatal, part);
             }
-            assert_eq!(cluster.disk(3).state(), before);
+            assert_eq!(cluster.disk(3).count.state(), before);
             cluster.start(3, New).await.unwrap();
             cluster.converge().await;
             assert_eq!(cluster.status(3).version_in_use, 2);
         });
+    }
+}
+
+/// The test asserts nothing itself, so only the fleet's safety oracle can fail it.
+#[test]
+fn safety_oracle_compares_replicas_of_different_builds() {
+    for seed in [1, 2] {
+        let test = async |cluster: &Cluster| {
+            cluster.bootstrap(&[New, Old]).await;
+            cluster.disk(2).count.corrupt();
+            cluster.write(1, 1).await.unwrap();
+            cluster.world.let_pass(ms(500)).await;
+        };
+        let outcome = catch(|| run(&Sim::new(seed), test)).map_err(|panic| panic.message);
+        assert_fails(&outcome, "the oracle of group 7: nodes 1 and 2 differ at index");
     }
 }

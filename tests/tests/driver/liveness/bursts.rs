@@ -8,10 +8,8 @@ use futures::StreamExt;
 use futures::future::{Either, join, join_all, select};
 use openconsensus::{Config, GroupId, MembershipChange, Raft, WriteError};
 use openconsensus_tests::StoreFaults;
-use openconsensus_tests::sim_runtime::for_seeds;
 
-use super::fleet::{Fleet, Mode, delay, ms};
-use super::stores::Counter;
+use super::fleet::{BOTH_MODES, Counter, Fleet, Mode, delay, ms, simulate};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 /// Writes per second.
@@ -77,12 +75,7 @@ fn with_defaults(test: impl AsyncFn(&Fleet)) {
 }
 
 fn with_election_timeout(election_timeout_ms: u64, test: impl AsyncFn(&Fleet)) {
-    for mode in [Mode::Hosted, Mode::Standalone] {
-        for_seeds("cargo test -p openconsensus-tests --test driver liveness::bursts", 1, |sim| {
-            let config = Config { election_timeout_ms, ..Config::default() };
-            sim.run(async { test(&Fleet::with_config(sim, mode, config).await).await });
-        });
-    }
+    simulate(BOTH_MODES, Config { election_timeout_ms, ..Config::default() }, test);
 }
 
 fn slow_down_entries(fleet: &Fleet, group: GroupId, time: Duration) {
@@ -371,22 +364,19 @@ fn stall_after_prompt_writes_rejects_no_closed_loop_caller() {
 /// The limit in bytes keeps each write in flight short, so only the queue shows the overload.
 #[test]
 fn checked_writes_are_rejected_if_a_small_byte_limit_is_the_bottleneck() {
-    for_seeds("cargo test -p openconsensus-tests --test driver liveness::bursts", 1, |sim| {
-        let config = Config { command_bytes_max: 1000, uncommitted_bytes_max: 2000, ..Config::default() };
-        sim.run(async {
-            let fleet = Fleet::with_config(sim, Mode::Standalone, config).await;
-            let leader = fleet.bootstrap(1, &VOTERS).await;
-            leader.write(1).await.unwrap();
-            fleet.network.set_faults(delay(25));
-            let (burst, calls) = (Burst { call: Call::Checked, ..BURST }, Arc::<Mutex<Calls>>::default());
-            for _ in 0..100 {
-                (0..30).for_each(|_| burst.spawn_write(&fleet, leader.clone(), &calls));
-                fleet.world.let_pass(TICK).await;
-            }
-            let Calls { written, rejected, .. } = &*calls.lock().unwrap();
-            assert!(!rejected.is_empty());
-            let latency = written.iter().map(|(began, ended)| *ended - *began).max();
-            assert!(latency.unwrap() < ms(2000), "a write took {latency:?}");
-        });
+    let config = Config { command_bytes_max: 1000, uncommitted_bytes_max: 2000, ..Config::default() };
+    simulate(&[Mode::Standalone], config, async |fleet| {
+        let leader = fleet.bootstrap(1, &VOTERS).await;
+        leader.write(1).await.unwrap();
+        fleet.network.set_faults(delay(25));
+        let (burst, calls) = (Burst { call: Call::Checked, ..BURST }, Arc::<Mutex<Calls>>::default());
+        for _ in 0..100 {
+            (0..30).for_each(|_| burst.spawn_write(fleet, leader.clone(), &calls));
+            fleet.world.let_pass(TICK).await;
+        }
+        let Calls { written, rejected, .. } = &*calls.lock().unwrap();
+        assert!(!rejected.is_empty());
+        let latency = written.iter().map(|(began, ended)| *ended - *began).max();
+        assert!(latency.unwrap() < ms(2000), "a write took {latency:?}");
     });
 }

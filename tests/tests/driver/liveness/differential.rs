@@ -10,8 +10,7 @@ use openconsensus::{GroupId, MembershipChange, Raft, TypeConfig};
 use openconsensus_tests::LinkFaults;
 use openconsensus_tests::sim_runtime::{Sim, for_seeds};
 
-use super::fleet::{Fleet, MACHINES, Mode, TIMEOUT, delay, ms};
-use super::stores::{Counter, Replica};
+use super::fleet::{Counter, Fleet, MACHINES, Mode, Replica, TIMEOUT, config, delay, ms};
 use depositions::Depositions;
 
 /// No client or operator calls the last group before the final check.
@@ -111,7 +110,7 @@ fn hosts_recover_like_standalone_nodes() {
 
 /// Returns the healthy leaders that were deposed.
 async fn run(sim: &Sim, mode: Mode, plan: &Plan) -> Vec<String> {
-    let fleet = &Fleet::new(sim, mode).await;
+    let fleet = &Fleet::with_config(sim, mode, config()).await;
     for group in 1..=GROUPS {
         fleet.bootstrap(group, &[0, 1, 2].map(|offset| (group + offset) % 5 + 1)).await;
     }

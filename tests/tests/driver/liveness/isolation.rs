@@ -3,8 +3,7 @@
 use futures::future::join_all;
 use openconsensus::{Config, Raft};
 
-use super::fleet::{Fleet, TIMEOUT, ms, on_hosts};
-use super::stores::Counter;
+use super::fleet::{Counter, Fleet, TIMEOUT, ms, on_hosts};
 
 /// The writes that 16 clients complete in 100 ms.
 async fn throughput(fleet: &Fleet, raft: &Raft<Counter>) -> u64 {

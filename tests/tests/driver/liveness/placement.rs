@@ -7,10 +7,8 @@ use std::time::Duration;
 
 use openconsensus::{Body, Config, MembershipChange, Raft, Tuning, WriteError};
 use openconsensus_tests::SnapshotFaults;
-use openconsensus_tests::sim_runtime::for_seeds;
 
-use super::fleet::{Fleet, Mode, TIMEOUT, ms};
-use super::stores::Counter;
+use super::fleet::{BOTH_MODES, Counter, Fleet, Mode, TIMEOUT, ms, simulate};
 
 /// Runs `test` on a group that node 1 leads, on hosts and on standalone nodes. `layout` has the zone of each voter, in upper case for
 /// a witness.
@@ -29,26 +27,18 @@ fn with_layout(layout: &str, commit_zones: u32, test: impl AsyncFn(&Fleet, Raft<
         ..Config::default()
     };
     let members = || (1..).zip(layout.chars());
-    for mode in [Mode::Hosted, Mode::Standalone] {
-        for_seeds("cargo test -p openconsensus-tests --test driver liveness::placement", 1, |sim| {
-            sim.run(async {
-                let fleet = Fleet::with_config(sim, mode, config.clone()).await;
-                members().for_each(|(id, zone)| fleet.disks[&id].lock().is_witness = zone.is_uppercase());
-                let leader = fleet.bootstrap(1, &Vec::from_iter(members().map(|(id, _)| id))).await;
-                fleet.world.let_pass(TIMEOUT).await;
-                let zones = members().map(|(id, zone)| (id, zone.to_lowercase().to_string())).collect();
-                leader.change_membership(MembershipChange::SetZones(zones), None).await.unwrap();
-                if 1 < commit_zones {
-                    leader
-                        .change_membership(MembershipChange::SetCommitZones(commit_zones), None)
-                        .await
-                        .unwrap();
-                }
-                fleet.world.let_pass(TIMEOUT).await;
-                test(&fleet, leader).await;
-            });
-        });
-    }
+    simulate(BOTH_MODES, config, async |fleet| {
+        members().for_each(|(id, zone)| fleet.disks[&id].lock().is_witness = zone.is_uppercase());
+        let leader = fleet.bootstrap(1, &Vec::from_iter(members().map(|(id, _)| id))).await;
+        fleet.world.let_pass(TIMEOUT).await;
+        let zones = members().map(|(id, zone)| (id, zone.to_lowercase().to_string())).collect();
+        leader.change_membership(MembershipChange::SetZones(zones), None).await.unwrap();
+        if 1 < commit_zones {
+            leader.change_membership(MembershipChange::SetCommitZones(commit_zones), None).await.unwrap();
+        }
+        fleet.world.let_pass(TIMEOUT).await;
+        test(fleet, leader).await;
+    });
 }
 
 #[derive(Clone, Copy, Debug)]

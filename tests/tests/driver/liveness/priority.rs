@@ -4,68 +4,56 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use openconsensus::{MembershipChange, Raft};
-use openconsensus_tests::sim_runtime::for_seeds;
 
-use super::fleet::{Fleet, Mode, TIMEOUT, ms, on_hosts};
-use super::stores::Counter;
+use super::fleet::{Counter, Fleet, TIMEOUT, in_both_modes, ms, on_hosts};
 
 /// Covers the longest probation of the preferred voter, plus one leadership transfer.
 const PROBATION: Duration = ms(16_000);
 const BACKOFF: Duration = ms(100_000);
 
-fn in_both_modes(test: impl AsyncFn(&Fleet)) {
-    for mode in [Mode::Standalone, Mode::Hosted] {
-        for_seeds("cargo test -p openconsensus-tests --test driver priority", 1, |sim| {
-            sim.run(async { test(&Fleet::new(sim, mode).await).await });
-        });
-    }
-}
-
 async fn set_priority(raft: &Raft<Counter>, id: u64, priority: u32) {
     raft.change_membership(MembershipChange::UpdateNodes([(id, priority)].into()), None).await.unwrap();
 }
 
-impl Fleet {
-    /// Node 1 leads, and node 3 has just become the preferred voter.
-    async fn preferring_3(&self, group: u64) -> Raft<Counter> {
-        let first = self.bootstrap(group, &[1, 2, 3]).await;
-        set_priority(&first, 3, 1).await;
-        first
-    }
+/// Node 1 leads, and node 3 has just become the preferred voter.
+async fn preferring_3(fleet: &Fleet, group: u64) -> Raft<Counter> {
+    let first = fleet.bootstrap(group, &[1, 2, 3]).await;
+    set_priority(&first, 3, 1).await;
+    first
+}
 
-    fn leads(&self, group: u64, id: u64) -> bool {
-        self.leader(group).is_some_and(|leader| leader.id == id)
-    }
+fn leads(fleet: &Fleet, group: u64, id: u64) -> bool {
+    fleet.leader(group).is_some_and(|leader| leader.id == id)
+}
 
-    async fn leads_within(&self, limit: Duration, id: u64) {
-        let poll = async {
-            while !self.leads(1, id) {
-                self.world.let_pass(ms(100)).await;
-            }
-        };
-        self.within(limit, &format!("node {id} to lead"), poll).await;
-    }
+async fn leads_within(fleet: &Fleet, limit: Duration, id: u64) {
+    let poll = async {
+        while !leads(fleet, 1, id) {
+            fleet.world.let_pass(ms(100)).await;
+        }
+    };
+    fleet.within(limit, &format!("node {id} to lead"), poll).await;
+}
 
-    async fn keeps_leader_for(&self, time: Duration) {
-        self.soon("a leader", || self.leader(1).is_some()).await;
-        let term = self.leader(1).unwrap().term;
-        self.world.let_pass(time).await;
-        assert_eq!(self.leader(1).map(|leader| leader.term), Some(term), "{:?}", self.mode);
-    }
+async fn keeps_leader_for(fleet: &Fleet, time: Duration) {
+    fleet.soon("a leader", || fleet.leader(1).is_some()).await;
+    let term = fleet.leader(1).unwrap().term;
+    fleet.world.let_pass(time).await;
+    assert_eq!(fleet.leader(1).map(|leader| leader.term), Some(term), "{:?}", fleet.mode);
 }
 
 #[test]
 fn leadership_follows_updated_priorities_and_no_write_fails() {
     in_both_modes(async |fleet| {
-        let first = fleet.preferring_3(1).await;
+        let first = preferring_3(fleet, 1).await;
         for count in 1..=160 {
             assert_eq!(fleet.within(TIMEOUT, "a write", first.write(1)).await.unwrap(), count);
             fleet.world.let_pass(ms(100)).await;
         }
-        assert!(fleet.leads(1, 3));
+        assert!(leads(fleet, 1, 3));
         set_priority(&first, 2, 2).await;
-        fleet.leads_within(BACKOFF + PROBATION, 2).await;
-        fleet.keeps_leader_for(PROBATION).await;
+        leads_within(fleet, BACKOFF + PROBATION, 2).await;
+        keeps_leader_for(fleet, PROBATION).await;
     });
 }
 
@@ -73,12 +61,12 @@ fn leadership_follows_updated_priorities_and_no_write_fails() {
 #[ignore = "needs a long run"]
 fn graceful_restart_is_not_undone_before_the_backoff() {
     in_both_modes(async |fleet| {
-        fleet.preferring_3(1).await;
-        fleet.leads_within(PROBATION, 3).await;
+        preferring_3(fleet, 1).await;
+        leads_within(fleet, PROBATION, 3).await;
         fleet.live(1, 3).unwrap().leave().await.unwrap();
         fleet.restart(3).await;
-        fleet.keeps_leader_for(BACKOFF - TIMEOUT).await;
-        fleet.leads_within(PROBATION + TIMEOUT, 3).await;
+        keeps_leader_for(fleet, BACKOFF - TIMEOUT).await;
+        leads_within(fleet, PROBATION + TIMEOUT, 3).await;
     });
 }
 
@@ -86,7 +74,7 @@ fn graceful_restart_is_not_undone_before_the_backoff() {
 fn voter_with_a_stalled_store_takes_over_only_after_it_recovers() {
     for stalls_log in [true, false] {
         in_both_modes(async |fleet| {
-            let first = fleet.preferring_3(1).await;
+            let first = preferring_3(fleet, 1).await;
             fleet.world.let_pass(TIMEOUT).await;
             let replica = fleet.replica(1, 3).unwrap();
             let faults = if stalls_log { replica.log_faults } else { replica.apply_faults };
@@ -94,15 +82,15 @@ fn voter_with_a_stalled_store_takes_over_only_after_it_recovers() {
             if !stalls_log {
                 first.write(1).await.unwrap();
             }
-            fleet.keeps_leader_for(PROBATION * 2).await;
+            keeps_leader_for(fleet, PROBATION * 2).await;
             assert_eq!(first.metrics().latest().counters.transfers_begun, 0);
             faults.release();
             if !stalls_log {
                 // Only a prompt apply shows the recovery.
-                fleet.keeps_leader_for(PROBATION).await;
+                keeps_leader_for(fleet, PROBATION).await;
                 first.write(1).await.unwrap();
             }
-            fleet.leads_within(PROBATION, 3).await;
+            leads_within(fleet, PROBATION, 3).await;
         });
     }
 }
@@ -111,8 +99,8 @@ fn voter_with_a_stalled_store_takes_over_only_after_it_recovers() {
 #[ignore = "needs a long run"]
 fn backoff_doubles_when_preferred_voter_keeps_failing() {
     on_hosts(async |fleet| {
-        let first = fleet.preferring_3(1).await;
-        fleet.leads_within(PROBATION, 3).await;
+        let first = preferring_3(fleet, 1).await;
+        leads_within(fleet, PROBATION, 3).await;
         for backoff in [BACKOFF, BACKOFF * 2] {
             fleet.world.let_pass(TIMEOUT).await;
             fleet.replica(1, 3).unwrap().apply_faults.fail_write(1);
@@ -120,8 +108,8 @@ fn backoff_doubles_when_preferred_voter_keeps_failing() {
             fleet.soon("node 3 to fail", || fleet.live(1, 3).is_none()).await;
             fleet.soon("a failover", || fleet.leader(1).is_some()).await;
             fleet.restart(3).await;
-            fleet.keeps_leader_for(backoff - TIMEOUT).await;
-            fleet.leads_within(PROBATION + TIMEOUT, 3).await;
+            keeps_leader_for(fleet, backoff - TIMEOUT).await;
+            leads_within(fleet, PROBATION + TIMEOUT, 3).await;
         }
     });
 }
@@ -129,21 +117,21 @@ fn backoff_doubles_when_preferred_voter_keeps_failing() {
 #[test]
 fn groups_quiesce_without_their_preferred_host_and_move_when_it_returns() {
     on_hosts(async |fleet| {
-        let firsts = join_all((1..=10).map(|group| fleet.preferring_3(group))).await;
+        let firsts = join_all((1..=10).map(|group| preferring_3(fleet, group))).await;
         let sent = || firsts.iter().map(|raft| raft.metrics().latest().counters.sent.messages()).sum::<u64>();
         fleet.quiesced(1).await;
         fleet.kill(3);
         fleet.world.let_pass(TIMEOUT * 10).await;
         let before = sent();
-        fleet.keeps_leader_for(PROBATION).await;
+        keeps_leader_for(fleet, PROBATION).await;
         assert!(sent() - before <= 17, "only one group probes the dead host, once a second");
 
         fleet.restart(3).await;
         fleet.world.let_pass(TIMEOUT * 10).await;
         let are_quiesced = || (1..=10).all(|group| fleet.metrics(group).all(|node| node.is_resting));
-        assert!(are_quiesced() && fleet.leads(1, 1), "the probation needs no heartbeats");
+        assert!(are_quiesced() && leads(fleet, 1, 1), "the probation needs no heartbeats");
         fleet.world.let_pass(PROBATION).await;
-        assert!((1..=10).all(|group| fleet.leads(group, 3)) && are_quiesced());
+        assert!((1..=10).all(|group| leads(fleet, group, 3)) && are_quiesced());
     });
 }
 
@@ -151,20 +139,20 @@ fn groups_quiesce_without_their_preferred_host_and_move_when_it_returns() {
 #[ignore = "needs a long run"]
 fn preferred_host_can_transfer_leadership_and_be_drained() {
     on_hosts(async |fleet| {
-        fleet.preferring_3(1).await;
-        fleet.leads_within(PROBATION, 3).await;
+        preferring_3(fleet, 1).await;
+        leads_within(fleet, PROBATION, 3).await;
         assert!(fleet.host(3).hand_over(1).await.is_empty());
-        fleet.keeps_leader_for(BACKOFF - TIMEOUT).await;
-        fleet.leads_within(PROBATION + TIMEOUT, 3).await;
+        keeps_leader_for(fleet, BACKOFF - TIMEOUT).await;
+        leads_within(fleet, PROBATION + TIMEOUT, 3).await;
         assert!(fleet.host(3).drain(1, TIMEOUT * 10, |_, _| Some((4, 1))).await.is_empty());
-        fleet.leads_within(BACKOFF + PROBATION, 4).await;
+        leads_within(fleet, BACKOFF + PROBATION, 4).await;
     });
 }
 
 #[test]
 fn voter_with_slow_apply_does_not_take_over_between_rare_writes() {
     in_both_modes(async |fleet| {
-        let first = fleet.preferring_3(1).await;
+        let first = preferring_3(fleet, 1).await;
         let before = fleet.leadership(1);
         fleet.replica(1, 3).unwrap().apply_faults.slow_down(TIMEOUT * 6);
         for _ in 0..7 {
@@ -178,19 +166,19 @@ fn voter_with_slow_apply_does_not_take_over_between_rare_writes() {
 #[test]
 fn voter_whose_fsync_is_too_slow_to_win_does_not_depose_the_leader() {
     in_both_modes(async |fleet| {
-        fleet.preferring_3(1).await;
+        preferring_3(fleet, 1).await;
         let before = fleet.leadership(1);
         // Just within the maximum election timeout, and so longer than almost every actual one.
         fleet.replica(1, 3).unwrap().log_faults.slow_down(TIMEOUT * 2 - ms(20));
         fleet.world.let_pass(PROBATION + TIMEOUT * 8).await;
-        assert!(fleet.leads(1, 3) || fleet.leadership(1) == before, "{:?}", fleet.mode);
+        assert!(leads(fleet, 1, 3) || fleet.leadership(1) == before, "{:?}", fleet.mode);
     });
 }
 
 #[test]
 fn writes_on_every_node_wait_during_a_takeover() {
     in_both_modes(async |fleet| {
-        let first = fleet.preferring_3(1).await;
+        let first = preferring_3(fleet, 1).await;
         for id in 1..=3 {
             fleet.replica(1, id).unwrap().log_faults.slow_down(ms(20));
         }
@@ -210,7 +198,7 @@ fn writes_on_every_node_wait_during_a_takeover() {
             while rehearsals() == before {
                 fleet.world.let_pass(ms(10)).await;
             }
-            assert!(fleet.leads(1, 1));
+            assert!(leads(fleet, 1, 1));
             join_all((0..12).map(write_until_takeover)).await;
         };
         fleet.within(PROBATION, "the takeover", takeover).await;

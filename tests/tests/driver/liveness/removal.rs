@@ -3,8 +3,7 @@
 use futures::future::{join, join_all};
 use openconsensus::{Between, Body, Entries, MembershipChange, Message, Raft, Standing};
 
-use super::fleet::{Fleet, TIMEOUT, in_both_modes, ms, on_hosts};
-use super::stores::Counter;
+use super::fleet::{Counter, Fleet, TIMEOUT, in_both_modes, ms, on_hosts};
 
 fn standing(fleet: &Fleet, machine: u64) -> Standing {
     fleet.live(1, machine).unwrap().metrics().latest().standing

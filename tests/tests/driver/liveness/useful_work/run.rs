@@ -14,8 +14,7 @@ use openconsensus_tests::LinkFaults;
 use openconsensus_tests::sim_runtime::Sim;
 
 use super::plan::{FSYNC_MAX, Method, Plan, RARE, Route, SLOW, Speed};
-use crate::liveness::fleet::Fleet;
-use crate::liveness::stores::Counter;
+use crate::liveness::fleet::{Counter, Fleet};
 
 /// Calls begin until then, in seconds.
 const END: f64 = SLOW.end + 5.0;

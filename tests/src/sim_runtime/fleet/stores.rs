@@ -1,0 +1,305 @@
+//! The disk of a machine: a log and a counter for each replica, which every build can open.
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures::{TryStreamExt, stream};
+use openconsensus::{
+    AppliedState, ApplyBatch, BoxFuture, Entries, GroupId, Groups, HardState, Index, LogId, LogState,
+    OrWitness, PostcardCodec, RaftLogReader, RaftLogStorage, RaftStateMachine, Schema, Sessions, Snapshot,
+    SnapshotMeta, StateDigest, Witness, snapshot_stream,
+};
+use openconsensus_memstore::{MemLog, MemLogReader, MemWitnessStorage};
+use serde::{Deserialize, Serialize};
+
+use super::App;
+use super::watch::Oracles;
+use crate::sim_runtime::SimRuntime;
+use crate::sim_runtime::hosts::lock;
+use crate::sim_runtime::oracle::ObservedStateMachine;
+use crate::sim_runtime::uses::InUse;
+use crate::{AnyRuntime, FaultyLog, FaultyStateMachine, StoreFaults};
+
+/// Clones share the data.
+#[derive(Clone)]
+pub struct Disk<W: App> {
+    machine: u64,
+    world: AnyRuntime,
+    may_block: bool,
+    oracles: Oracles<W>,
+    contents: Arc<Mutex<Contents<W>>>,
+}
+
+#[derive(Default)]
+pub struct Contents<W: App> {
+    pub replicas: BTreeMap<GroupId, Replica<W>>,
+    removed: BTreeSet<(GroupId, u64)>,
+    removing: BTreeSet<GroupId>,
+    /// Whether new replicas are witnesses.
+    pub is_witness: bool,
+    /// Whether new replicas store client sessions.
+    pub keeps_sessions: bool,
+    /// New replicas call it with the schema of their build, before they apply entries.
+    pub on_apply: Option<OnApply<W>>,
+    pub interrupts_removals: bool,
+    pub removal_time: Duration,
+}
+
+type OnApply<W> = Arc<dyn Fn(&Schema, Entries<W>) + Send + Sync>;
+
+/// The stores of one replica.
+#[derive(Clone)]
+pub struct Replica<W: App> {
+    pub id: u64,
+    pub log: MemLog<W>,
+    pub count: Count<W>,
+    /// The [`MemWitnessStorage`] of the build that created it.
+    witness: Option<Arc<dyn Any + Send + Sync>>,
+    pub log_faults: StoreFaults,
+    pub apply_faults: StoreFaults,
+}
+
+impl<W: App> Disk<W> {
+    pub(super) fn new(machine: u64, world: &SimRuntime, oracles: Oracles<W>) -> Self {
+        let may_block = world.generator().bool();
+        Self { machine, world: world.any(), may_block, oracles, contents: Arc::default() }
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, Contents<W>> {
+        lock(&self.contents)
+    }
+
+    /// The stores of a group. Creates them for node `id` if there are none.
+    pub fn replica(&self, group: GroupId, id: u64) -> Replica<W> {
+        let faults = || StoreFaults::on(self.world.clone(), format!("group {group} node {id}"), id);
+        let Contents { replicas, is_witness, keeps_sessions, on_apply, .. } = &mut *self.lock();
+        let (may_block, keeps_sessions, on_apply) = (self.may_block, *keeps_sessions, on_apply.clone());
+        let new = || Replica {
+            id,
+            log: MemLog::new(),
+            count: Count { may_block, keeps_sessions, on_apply, ..Count::default() },
+            witness: is_witness.then(|| Arc::new(MemWitnessStorage::<W>::default()) as _),
+            log_faults: faults(),
+            apply_faults: faults(),
+        };
+        replicas.entry(group).or_insert_with(new).clone()
+    }
+}
+
+impl<W: App, C: App<Command = W::Command>> Groups<C> for Disk<W> {
+    type Log = FaultyLog<Log<MemLog<W>>>;
+    type StateMachine = ObservedStateMachine<FaultyStateMachine<OrWitness<C, Count<W>>>>;
+
+    async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
+        Ok(self.lock().replicas.iter().map(|(group, replica)| (*group, replica.id)).collect())
+    }
+
+    async fn open(&self, group: GroupId, id: u64) -> io::Result<(Self::Log, Self::StateMachine)> {
+        let (replica, observed) = (self.replica(group, id), self.oracles.of(group));
+        let in_use = observed.use_stores(self.machine, "opened");
+        let log =
+            FaultyLog::new(Log { inner: replica.log, _in_use: Some(in_use.clone()) }, replica.log_faults);
+        let machine = replica.witness.map_or(OrWitness::Full(replica.count), |storage| {
+            let storage: &MemWitnessStorage<C> =
+                storage.downcast_ref().expect("a witness runs the build `W`");
+            OrWitness::Witness(Witness::new(storage.clone()))
+        });
+        let machine = FaultyStateMachine::new(machine, replica.apply_faults);
+        Ok((log, ObservedStateMachine::new(machine, id, observed.oracle, false, in_use)))
+    }
+
+    async fn remove(&self, group: GroupId) -> io::Result<()> {
+        let _in_use = self.oracles.of(group).use_stores(self.machine, "deleted");
+        let time = self.lock().removal_time;
+        self.world.let_pass(time).await;
+        let mut disk = self.lock();
+        disk.removing.insert(group);
+        if disk.interrupts_removals {
+            return Err(io::Error::other("injected failure"));
+        }
+        let removed = disk.replicas.remove(&group);
+        disk.removed.extend(removed.map(|replica| (group, replica.id)));
+        disk.removing.remove(&group);
+        Ok(())
+    }
+
+    async fn unfinished_removals(&self) -> io::Result<Vec<GroupId>> {
+        Ok(self.lock().removing.iter().copied().collect())
+    }
+
+    fn invited(&self, group: GroupId, id: u64) -> bool {
+        !self.lock().removed.contains(&(group, id))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub struct State<W: App> {
+    pub applied: AppliedState<W>,
+    pub count: u64,
+    /// Empty unless [`App::KEEPS_COMMANDS`] is set.
+    pub commands: Vec<W::Command>,
+    pub rows: BTreeMap<[u8; 24], Vec<u8>>,
+}
+
+impl<W: App> Default for State<W> {
+    fn default() -> Self {
+        Self { applied: AppliedState::default(), count: 0, commands: Vec::new(), rows: BTreeMap::new() }
+    }
+}
+
+impl<W: App> State<W> {
+    fn sessions<C: App>(&self) -> io::Result<Sessions<C>> {
+        Sessions::load::<PostcardCodec>(self.rows.iter().map(|(key, value)| Ok((*key, value.clone().into()))))
+    }
+
+    fn meta<C: App>(&self) -> SnapshotMeta<C> {
+        SnapshotMeta::of(&W::convert(self.applied.clone()), None)
+    }
+}
+
+/// A durable state machine that counts its commands. Clones share the data.
+#[derive(Clone, Default)]
+pub struct Count<W: App> {
+    state: Arc<Mutex<State<W>>>,
+    snapshot: Arc<Mutex<Option<State<W>>>>,
+    may_block: bool,
+    keeps_sessions: bool,
+    on_apply: Option<OnApply<W>>,
+    /// Whether `current_snapshot` hangs.
+    pub hangs_on_open: Arc<AtomicBool>,
+    pub panics_at_start: bool,
+    /// The seconds that `apply` takes for each byte of its commands, and the clock for that.
+    pub byte_seconds: Arc<Mutex<Option<(f64, AnyRuntime)>>>,
+}
+
+impl<W: App> Count<W> {
+    pub fn get(&self) -> u64 {
+        lock(&self.state).count
+    }
+
+    pub fn state(&self) -> State<W> {
+        lock(&self.state).clone()
+    }
+
+    /// Replaces the state and the snapshot.
+    pub fn install(&self, state: State<W>) {
+        *lock(&self.snapshot) = Some(state.clone());
+        *lock(&self.state) = state;
+    }
+
+    pub fn corrupt(&self) {
+        lock(&self.state).count += 1;
+    }
+}
+
+impl<W: App, C: App<Command = W::Command>> RaftStateMachine<C> for Count<W> {
+    async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
+        assert!(!self.panics_at_start, "injected panic");
+        Ok(W::convert(self.state().applied))
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<C>>> {
+        self.keeps_sessions.then(|| self.state().sessions()).transpose()
+    }
+
+    fn apply_may_block(&self) -> bool {
+        self.may_block
+    }
+
+    async fn apply(&mut self, batch: ApplyBatch<C>) -> io::Result<Vec<u64>> {
+        let cost = lock(&self.byte_seconds).clone();
+        if let Some((seconds, world)) = cost {
+            let bytes: u64 = batch.commands().map(|(_, command)| C::command_bytes(command)).sum();
+            world.let_pass(Duration::from_secs_f64(seconds * bytes as f64)).await;
+        }
+        self.on_apply.iter().for_each(|on_apply| on_apply(&C::SCHEMA, W::convert(batch.entries().clone())));
+        let mut state = lock(&self.state);
+        let responses = Vec::from_iter(state.count + 1..state.count + 1 + batch.commands_len() as u64);
+        state.applied = W::convert(batch.applied_state().clone());
+        state.count += responses.len() as u64;
+        if W::KEEPS_COMMANDS {
+            state.commands.extend(batch.commands().map(|(_, command)| *command));
+        }
+        if self.keeps_sessions {
+            let rows = batch.session_rows::<PostcardCodec>(&responses)?;
+            state.rows.extend(rows.into_iter().map(|row| (row.key, row.value.expect("no session expires"))));
+        }
+        Ok(responses)
+    }
+
+    fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
+        let meta = lock(&self.snapshot).insert(self.state()).meta();
+        Box::pin(std::future::ready(Ok(meta)))
+    }
+
+    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
+        Box::pin(std::future::ready(Ok(StateDigest::from_bits(self.get().into()))))
+    }
+
+    async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<C>>> {
+        if self.hangs_on_open.load(Ordering::SeqCst) {
+            std::future::pending::<()>().await;
+        }
+        Ok(lock(&self.snapshot).as_ref().map(|state| Snapshot {
+            meta: state.meta(),
+            data: snapshot_stream(stream::iter([Ok(postcard::to_stdvec(state).unwrap().into())])),
+        }))
+    }
+
+    async fn install_snapshot(&mut self, snapshot: Snapshot<C>) -> io::Result<()> {
+        let chunks: Vec<_> = snapshot.data.try_collect().await?;
+        let state: State<W> = postcard::from_bytes(&chunks.concat()).unwrap();
+        // This fails if the state needs a newer build.
+        state.sessions::<C>()?;
+        self.install(state);
+        Ok(())
+    }
+}
+
+/// A log, or its reader, as another build sees it.
+#[derive(Clone)]
+pub struct Log<L> {
+    inner: L,
+    _in_use: Option<InUse>,
+}
+
+impl<W: App, C: App> RaftLogStorage<C> for Log<MemLog<W>> {
+    type Reader = Log<MemLogReader<W>>;
+
+    fn reader(&self) -> Self::Reader {
+        Log { inner: self.inner.reader(), _in_use: None }
+    }
+
+    async fn load(&mut self) -> io::Result<LogState<C>> {
+        let LogState { hard_state, purged, last } = self.inner.load().await?;
+        Ok(LogState { hard_state: W::convert(hard_state), purged, last })
+    }
+
+    async fn save_hard_state(&mut self, state: HardState<C>) -> io::Result<()> {
+        self.inner.save_hard_state(W::convert(state)).await
+    }
+
+    async fn append(&mut self, entries: Entries<C>, commit: Index) -> io::Result<()> {
+        self.inner.append(W::convert(entries), commit).await
+    }
+
+    async fn truncate(&mut self, from: Index) -> io::Result<()> {
+        self.inner.truncate(from).await
+    }
+
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        self.inner.purge(upto).await
+    }
+}
+
+impl<W: App, C: App> RaftLogReader<C> for Log<MemLogReader<W>> {
+    async fn read(&mut self, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<C>> {
+        Ok(W::convert(self.inner.read(range, bytes_max).await?))
+    }
+}
