@@ -264,8 +264,11 @@ impl<C: TypeConfig> WriteQueue<C> {
         let mut state = lock(&self.state);
         let is_timed = !(state.queued + self.load_in_flight(&state)).fits(FLOOR);
         if is_timed {
-            self.set_window(&mut state, limit());
-            bytes_max = bytes_max.min(state.window.bytes / PARTS);
+            let limit = limit();
+            self.set_window(&mut state, limit);
+            if limit.unsplit_bytes < state.queued.bytes {
+                bytes_max = bytes_max.min(state.window.bytes / PARTS);
+            }
         }
         let room = self.room(&state);
         if state.chunks.len() != 1 || !state.queued.fits(Load { bytes: room.bytes.min(bytes_max), ..room }) {

@@ -80,10 +80,14 @@ pub(crate) struct Limit {
     pub(super) load: Load,
     /// The entries that the state machine has yet to reach, including those of other nodes.
     pub(super) occupied: u64,
+    /// The links carry this much within the fixed latency. Splitting a shorter queue would gain less than it loses,
+    /// because its second part waits for another fsync.
+    pub(super) unsplit_bytes: u64,
 }
 
 impl Limit {
-    pub(crate) const NONE: Self = Self { load: Load { commands: u64::MAX, bytes: u64::MAX }, occupied: 0 };
+    pub(crate) const NONE: Self =
+        Self { load: Load { commands: u64::MAX, bytes: u64::MAX }, occupied: 0, unsplit_bytes: u64::MAX };
 }
 
 impl Window {
@@ -128,7 +132,8 @@ impl Window {
         let bytes = replication.limit(second_horizon + fixed);
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
-        Limit { load: Load { commands: commands as u64, bytes: bytes as u64 }.max(FLOOR), occupied }
+        let load = Load { commands: commands as u64, bytes: bytes as u64 }.max(FLOOR);
+        Limit { load, occupied, unsplit_bytes: replication.within(situation.commit.usual) as u64 }
     }
 
     /// The most entries for a call of `apply` under overload. All its callers wait for its end, so in one long

@@ -53,7 +53,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         if sheds { self.check_length(state).map_err(EnqueueError::Busy) } else { Ok(()) }
     }
 
-    pub(super) fn set_window(&self, state: &mut State<C>, Limit { load, occupied }: Limit) {
+    pub(super) fn set_window(&self, state: &mut State<C>, Limit { load, occupied, .. }: Limit) {
         let own = self.load_in_flight(state).commands;
         let commands =
             load.commands.saturating_add(own).saturating_sub(occupied).max(load.commands / RESERVES);
