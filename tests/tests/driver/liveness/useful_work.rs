@@ -190,3 +190,17 @@ fn saturated_links_stay_busy_and_thin_ones_are_found_in_time() {
         check_seed(&Sim::new(seed), Plan::thin_links, check_against_best_leader);
     }
 }
+
+/// Bursts that fit the window, at twice the time of an fsync.
+#[test]
+#[ignore = "needs a long run"]
+fn burst_that_fits_waits_for_no_second_fsync() {
+    check_seed(&Sim::new(7_000_090), Plan::equally_slow, |_, _| {});
+}
+
+/// The links differ by a factor of 2.2, and only three commands are in flight.
+#[test]
+#[ignore = "needs a long run"]
+fn links_that_are_half_as_fast_are_found_under_large_commands() {
+    check_seed(&Sim::new(3_000_228), Plan::thin_links, check_against_best_leader);
+}

@@ -13,11 +13,15 @@ use crate::engine::policy::{Action, NodeView, Policy, PolicySignal};
 use crate::message::signal::LinkSignal;
 use crate::types::{Index, Term, TypeConfig};
 
-use super::speed::{FASTER_SECONDS, VALID_TIMEOUTS, is_clearly_faster};
+use super::speed::{FASTER_SECONDS, VALID_TIMEOUTS};
 
 /// Fewer bytes show the length of a link, and not its bandwidth.
 const BYTES_MIN: u64 = 16 << 10;
 const PING_BYTES_MAX: u64 = 256 << 10;
+
+/// A follower's links are clearly faster if they beat the leader's ping by this factor. That ping flatters the
+/// leader, because up to a third of its bytes have already left. So links that are twice as fast reach it.
+const FASTER_FACTOR: f64 = 1.4;
 
 #[derive(Clone, Debug)]
 pub(in crate::engine::policy) struct Links<C: TypeConfig> {
@@ -68,10 +72,8 @@ impl<I> Measurement<I> {
         // A short time does not show that a link sustains its rate.
         let best = self.time.as_secs_f64().max(FASTER_SECONDS);
         let scaled = best * bytes as f64 / self.bytes as f64;
-        is_clearly_faster(
-            scaled.max(best.min(scaled + self.round_trip_max.as_secs_f64())),
-            time.as_secs_f64(),
-        )
+        let expected = scaled.max(best.min(scaled + self.round_trip_max.as_secs_f64()));
+        (FASTER_FACTOR * expected).max(expected + FASTER_SECONDS) <= time.as_secs_f64()
     }
 }
 

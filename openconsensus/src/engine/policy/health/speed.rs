@@ -131,7 +131,7 @@ impl Speed {
     }
 }
 
-pub(super) fn is_clearly_faster(peer_time: f64, own_time: f64) -> bool {
+fn is_clearly_faster(peer_time: f64, own_time: f64) -> bool {
     peer_time * FASTER_FACTOR <= own_time && peer_time + FASTER_SECONDS <= own_time
 }
 
