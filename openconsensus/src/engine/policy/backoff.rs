@@ -107,7 +107,7 @@ impl<C: TypeConfig> Policy<C> {
         }
     }
 
-    /// A shorter limit on the time to commit, for a leader that has just replaced a slow one while a third could do better.
+    /// A shorter limit on the time to commit and apply, for a leader that has just replaced a slow one while a third could do better.
     ///
     /// Nothing shows a fault of its outgoing links before it leads. Clients have already waited for the stall timeout by then.
     pub(super) fn trial_timeout(&self, node: &NodeView<'_, C>) -> Option<Duration> {

@@ -44,7 +44,8 @@ impl<C: TypeConfig> Policy<C> {
         let (delay, applied) = (self.apply_delay.current(node.now), node.log.applied().index);
         let apply_fault = self
             .delay_fault(node)
-            .filter(|fault| !may_be_overload(node, *fault) || self.tolerance(node) <= delay);
+            .filter(|fault| !may_be_overload(node, *fault) || self.tolerance(node) <= delay)
+            .or_else(|| self.is_hung_on_trial(node).then_some(HealthFault::ApplyStalled));
         // If giving way was in vain, it is leading that makes a node slow.
         let outpaced = self.speeds.fault(node.now).filter(|_| self.setbacks(node) == 0);
         let troubles = [
@@ -59,6 +60,15 @@ impl<C: TypeConfig> Policy<C> {
             view.may_be_cut_off_from_zones(tenure.commit_watch.stalled_at()).then_some(Trouble::ZonesCutOff),
         ];
         troubles.into_iter().flatten().filter(|trouble| !self.endures(node, *trouble)).collect()
+    }
+
+    /// Whether the state machine of a new leader has applied nothing for the time of its trial. As a follower it
+    /// could not know that it hangs, if its predecessor committed nothing.
+    fn is_hung_on_trial(&self, node: &NodeView<'_, C>) -> bool {
+        let is_applying = node.log.applied().index < node.log.dispatched();
+        let backlog = self.apply_delay.backlog().filter(|_| is_applying && !node.is_ready());
+        backlog
+            .is_some_and(|it| self.trial_timeout(node).is_some_and(|time| it.progress_at + time <= node.now))
     }
 
     /// Without a quorum elsewhere, a successor would need the vote of this leader, whose log is longer. And a

@@ -1,9 +1,9 @@
 //! When a leader transfers leadership of its own accord, and which voter it chooses.
 
 use futures::future::join_all;
-use openconsensus::{HealthFault, MembershipChange};
+use openconsensus::{Body, Config, HealthFault, MembershipChange};
 
-use super::fleet::{Fleet, Mode, TIMEOUT, in_both_modes, ms};
+use super::fleet::{BOTH_MODES, Fleet, Mode, TIMEOUT, in_both_modes, ms, simulate};
 
 #[derive(Clone, Copy, Debug)]
 enum Departure {
@@ -44,6 +44,29 @@ fn leader_with_stuck_apply_is_replaced_and_reported() {
         let watch = fleet.leading(1).unwrap().metrics();
         let is_reported = || watch.health().peer(1).unwrap().fault == Some(HealthFault::ApplyStalled);
         fleet.soon("the new leader to report node 1", is_reported).await;
+    });
+}
+
+/// Node 5 has nothing to apply before it leads, so it looks healthy.
+#[test]
+fn successor_with_stuck_apply_costs_no_second_stall_timeout() {
+    simulate(BOTH_MODES, Config::default(), async |fleet| {
+        let first = fleet.bootstrap(1, &[1, 2, 3, 4, 5]).await;
+        first.write(1).await.unwrap();
+        fleet.world.let_pass(TIMEOUT).await;
+        fleet.replica(1, 5).unwrap().apply_faults.stall();
+        fleet.set_filter(|from, _, message| from != 1 || !matches!(message.body, Body::Append { .. }));
+        fleet.spawn(async move { first.write(1).await });
+        let replaced = async {
+            for sick in [1, 5] {
+                while fleet.leader(1).is_none_or(|leader| leader.id == sick) {
+                    fleet.world.let_pass(ms(20)).await;
+                }
+                assert!(sick == 5 || fleet.leader(1).unwrap().id == 5, "node 5 must be the first successor");
+            }
+            fleet.leading(1).unwrap().write(1).await.unwrap();
+        };
+        fleet.within(fleet.recovery_max(), "a write on a third leader", replaced).await;
     });
 }
 

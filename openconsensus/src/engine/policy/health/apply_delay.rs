@@ -32,7 +32,7 @@ pub(in crate::engine) struct Backlog {
     carried: Duration,
     applied: Index,
     /// When `applied` last advanced, or the state machine was last idle.
-    pub(super) progress_at: Instant,
+    pub(in crate::engine::policy) progress_at: Instant,
     /// The state machine has applied all durable entries, and has waited for the log since `progress_at`.
     awaits_disk: bool,
     /// The total of such waits that have ended.
