@@ -16,12 +16,19 @@ use crate::store_faults::StoreFaults;
 pub struct FaultyLog<L> {
     inner: L,
     faults: StoreFaults,
+    free_space: Option<FreeSpace>,
 }
 
 impl<L> FaultyLog<L> {
     /// Wraps `inner`, applying `faults` to every write.
     pub fn new(inner: L, faults: StoreFaults) -> Self {
-        Self { inner, faults }
+        Self { inner, faults, free_space: None }
+    }
+
+    /// Wraps `inner` without faults, and reports `free_space` for it.
+    #[doc(hidden)]
+    pub fn gauged(inner: L, free_space: FreeSpace) -> Self {
+        Self { inner, faults: StoreFaults::new(), free_space: Some(free_space) }
     }
 }
 
@@ -84,7 +91,7 @@ impl<C: TypeConfig, L: RaftLogStorage<C> + MaybeSync> RaftLogStorage<C> for Faul
     }
 
     fn free_space(&self) -> Option<FreeSpace> {
-        self.inner.free_space()
+        self.free_space.clone().or_else(|| self.inner.free_space())
     }
 }
 

@@ -21,6 +21,7 @@ const MAIN: TaskId = 0;
 
 /// Tasks with higher ids are [observers](Executor::observe).
 const OBSERVERS: TaskId = 1 << 63;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) type TaskId = u64;
 
@@ -47,6 +48,8 @@ struct State {
     /// The last id given to a task or timer.
     last_id: u64,
     last_observer: TaskId,
+    /// When all observers were last woken.
+    sampled_at: Duration,
     decisions: u64,
     /// The decisions since time last advanced.
     decisions_this_instant: u64,
@@ -128,6 +131,7 @@ impl Executor {
             timers: BTreeMap::new(),
             last_id: MAIN,
             last_observer: OBSERVERS,
+            sampled_at: Duration::ZERO,
             decisions: 0,
             decisions_this_instant: 0,
             is_stopped: false,
@@ -196,8 +200,15 @@ impl Executor {
         let (at, _) = *state.timers.first_key_value()?.0;
         self.elapsed.store(at.as_nanos() as u64, Ordering::Relaxed);
         state.decisions_this_instant = 0;
-        let later = state.timers.split_off(&(at, u64::MAX));
-        Some(std::mem::replace(&mut state.timers, later).into_values().collect())
+        let mut due = Vec::new();
+        while let Some(timer) = state.timers.first_entry().filter(|timer| timer.key().0 == at) {
+            due.push(timer.remove());
+        }
+        if state.sampled_at + SAMPLE_INTERVAL <= at {
+            state.sampled_at = at;
+            due.extend(state.tasks.range(OBSERVERS..).map(|(_, observer)| observer.waker.clone()));
+        }
+        Some(due)
     }
 
     fn poll(&self, task: TaskId) {
@@ -260,8 +271,8 @@ impl Executor {
         self.add_task(process, future, |state| &mut state.last_id);
     }
 
-    /// Spawns a task that runs as soon as it is woken, even in a paused process. That takes no random number and
-    /// is no decision, so the run is the same without it, provided that it sets no timer and wakes no other task.
+    /// Spawns a task that runs as soon as it is woken, and every [`SAMPLE_INTERVAL`], even in a paused
+    /// process. That takes no random number, so it changes no run unless it sets a timer or wakes a task.
     pub(super) fn observe(&self, process: ProcessId, future: BoxFuture<'static, ()>) {
         self.add_task(process, future, |state| &mut state.last_observer);
     }

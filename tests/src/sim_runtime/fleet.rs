@@ -1,8 +1,8 @@
 //! `Fleet`: machines that a test scripts, with their replicas on a `Host` or as standalone nodes.
 //!
-//! It shares the oracle of [`SimHosts`](super::SimHosts), but adds no latency, task or random draw of its own
-//! for it. So a test can measure time, and can leave a group without any caller. Dropping a fleet asserts that
-//! the oracle has found no violation.
+//! It has the oracle of [`SimHosts`](super::SimHosts), but not its random latencies or the tasks that poll
+//! its nodes. So a test can measure time, and can leave a group without any caller. Dropping a fleet asserts
+//! that the oracle has found no violation.
 
 mod network;
 mod stores;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use openconsensus::{
     AsyncRuntime, Config, GroupId, Groups, Host, HostOptions, Message, NodeOptions, Raft, RaftMetrics,
-    Receiver, RoleName, Term, TypeConfig,
+    RoleName, Term, TypeConfig,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -28,7 +28,7 @@ use super::hosts::lock;
 use super::{NodeClock, Sim, SimRuntime};
 use crate::network::{LinkFaults, MemNetwork};
 pub use network::Links;
-use network::{Inlet, Port, Router};
+use network::{Port, Program};
 pub use stores::{Contents, Count, Disk, Replica, State};
 use watch::Oracles;
 
@@ -47,7 +47,7 @@ pub fn delay(millis: u64) -> LinkFaults {
 
 /// One build of an application. A response is the number of commands applied.
 pub trait App:
-    TypeConfig<NodeId = u64, Node = u32, Response = u64, Command: Copy + Serialize + DeserializeOwned>
+    TypeConfig<NodeId = u64, Node = u32, Response = u64, Command: Copy + Default + Serialize + DeserializeOwned>
 {
     /// Whether the [`State`] lists the applied commands.
     const KEEPS_COMMANDS: bool = false;
@@ -65,16 +65,10 @@ pub enum Mode {
     Hosted,
 }
 
-#[derive(Clone)]
-enum Program<C: App> {
-    Standalone(Arc<Router<C>>),
-    Hosted(Host<C>),
-}
-
 /// The runtime of a machine, and its [`Program`] of any build.
 type Process = (SimRuntime, Box<dyn Any>);
 
-/// Links and disks hold the types of the build `W`. Methods that name no other build expect machines to run `W`.
+/// Links and disks hold the types of the build `W`. Methods that name no build expect machines to run `W`.
 pub struct Fleet<W: App> {
     pub mode: Mode,
     pub config: Config,
@@ -139,29 +133,21 @@ impl<W: App> Fleet<W> {
         self.kill(machine);
         let runtime = self.world.process(format!("machine {machine}"), NodeClock::exact());
         let (disk, port) = (self.disks[&machine].clone(), self.port(machine, None));
-        if self.mode == Mode::Hosted {
+        let (program, stored) = if self.mode == Mode::Hosted {
             let options = options.workers(self.world.generator().usize(1..=3));
             let host = Host::start_with(machine, self.config.clone(), runtime.clone(), port, disk, options);
             let host: Host<C> = self.within(TIMEOUT * 20, "the host to start", host).await.unwrap();
-            self.oracles.watch_host(&runtime, host.clone());
-            self.connect(machine, Arc::new(host.clone()), runtime, Program::Hosted(host));
-            return Ok(());
-        }
-        let router = Arc::new(Router::<C>::default());
-        self.connect(machine, router.clone(), runtime, Program::Standalone(router));
-        for (group, id) in Groups::<C>::load(&disk).await.unwrap() {
+            runtime.observe(self.oracles.clone().watch_host(runtime.clone(), host.clone()));
+            (Program::Hosted(host), Vec::new())
+        } else {
+            (Program::Standalone(Arc::default()), Groups::<C>::load(&disk).await.unwrap())
+        };
+        self.lanes().for_each(|lane| lane.connect_receiver(machine, Arc::new(program.clone())));
+        self.running.borrow_mut().insert(machine, (runtime, Box::new(program)));
+        for (group, id) in stored {
             self.open_as::<C>(group, id).await?;
         }
         Ok(())
-    }
-
-    fn connect<C>(&self, machine: u64, to: Arc<dyn Receiver<C>>, runtime: SimRuntime, program: Program<C>)
-    where
-        C: App<Command = W::Command>,
-    {
-        let inlet = Arc::new(Inlet(to));
-        self.lanes().for_each(|lane| lane.connect_receiver(machine, inlet.clone()));
-        self.running.borrow_mut().insert(machine, (runtime, Box::new(program)));
     }
 
     fn port(&self, machine: u64, node: Option<(GroupId, u64)>) -> Port<W> {
@@ -218,11 +204,12 @@ impl<W: App> Fleet<W> {
         C: App<Command = W::Command>,
     {
         let machine = W::host(id);
-        let router = match self.program(machine).unwrap() {
+        let nodes = match self.program(machine).unwrap() {
             Program::Hosted(host) => return host.open(group, id).await.map_err(|error| error.to_string()),
-            Program::Standalone(router) => router,
+            Program::Standalone(nodes) => nodes,
         };
-        match router.get(group) {
+        let known = lock(&nodes).get(&group).cloned();
+        match known {
             Some(raft) if is_live(&raft) => return Ok(raft),
             Some(stopped) => stopped.shutdown().await,
             None => {}
@@ -232,16 +219,16 @@ impl<W: App> Fleet<W> {
         let (config, options) = (self.config.clone(), self.options.clone());
         let raft = Raft::start_with(id, config, runtime.clone(), port, log, count, options).await;
         let raft = raft.map_err(|error| error.to_string())?;
-        self.oracles.watch_standalone(&runtime, group, &raft);
-        lock(&router.0).insert(group, raft.clone());
+        self.oracles.watch(&runtime, group, &raft);
+        lock(&nodes).insert(group, raft.clone());
         Ok(raft)
     }
 
     pub async fn remove(&self, group: GroupId, id: u64) {
         match self.program::<W>(W::host(id)).unwrap() {
             Program::Hosted(host) => host.remove(group, id).await.unwrap(),
-            Program::Standalone(router) => {
-                let raft = lock(&router.0).remove(&group).unwrap();
+            Program::Standalone(nodes) => {
+                let raft = lock(&nodes).remove(&group).unwrap();
                 raft.shutdown().await;
                 Groups::<W>::remove(&self.disks[&W::host(id)], group).await.unwrap();
             }
@@ -264,11 +251,7 @@ impl<W: App> Fleet<W> {
 
     /// The running node of a group on a machine.
     pub fn live(&self, group: GroupId, machine: u64) -> Option<Raft<W>> {
-        let raft = match self.program(machine)? {
-            Program::Hosted(host) => host.get(group),
-            Program::Standalone(router) => router.get(group),
-        };
-        raft.filter(is_live)
+        self.program(machine)?.get(group).filter(is_live)
     }
 
     pub fn replica(&self, group: GroupId, machine: u64) -> Option<Replica<W>> {
@@ -319,17 +302,17 @@ impl<W: App> Fleet<W> {
 
     /// Waits at most ten election timeouts for a condition.
     pub async fn soon(&self, what: &str, holds: impl Fn() -> bool) {
-        self.poll_until(what, &holds).await;
+        self.until(TIMEOUT * 10, ms(20), what, &holds).await;
     }
 
-    /// Not generic, so that it is not compiled again for each condition.
-    async fn poll_until(&self, what: &str, holds: &dyn Fn() -> bool) {
+    /// Checks a condition every `interval`, for at most `limit`.
+    pub async fn until(&self, limit: Duration, interval: Duration, what: &str, holds: &dyn Fn() -> bool) {
         let poll = async {
             while !holds() {
-                self.world.let_pass(ms(20)).await;
+                self.world.let_pass(interval).await;
             }
         };
-        self.within(TIMEOUT * 10, what, poll).await;
+        self.within(limit, what, poll).await;
     }
 
     pub async fn quiesced(&self, group: GroupId) {

@@ -6,7 +6,7 @@
 //! - Clients: a command is applied once for each acknowledged attempt, and at most once more for each unknown outcome.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
+use std::fmt::{Debug, Write};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -245,64 +245,58 @@ impl Oracle {
         }
     }
 
-    /// A witness applies no command, so its entry is compared once a state machine has applied that index.
-    fn on_witnessed(&self, node: u64, at: Stamp, entry: String) {
-        self.lock().witnessed.push(Applied { node, at, entry, response: None });
-    }
-
-    fn compare_witnessed(&self) {
-        let due: Vec<_> = {
-            let Observed { witnessed, applied, .. } = &mut *self.lock();
-            witnessed.extract_if(.., |entry| applied.contains_key(&entry.at.log_id.index)).collect()
-        };
-        for Applied { node, at, entry, .. } in due {
-            self.on_applied(node, at, entry, None);
-        }
-    }
-
-    fn on_applied(&self, node: u64, at: Stamp, entry: String, response: Option<String>) {
-        let mut observed = self.lock();
-        let index = at.log_id.index;
-        let Some(first) = observed.applied.get(&index) else {
-            let before =
-                observed.applied.range(..index).next_back().filter(|(_, before)| at.time < before.at.time);
-            if let Some((_, before)) = before {
-                let violation = format!("log time decreases between {before:?} and {at:?}");
-                observed.violations.push(violation);
-            }
-            if response.is_some() {
-                // The caller of a `Session` knows only the command, not its number.
-                let command = entry.rsplit_once(" as write ").map(|(command, _)| any_session_key(command));
-                for shown in command.into_iter().chain([entry.clone()]) {
-                    let known = observed.commands.entry(shown.clone()).or_default();
-                    (known.applied, known.index) = (known.applied + 1, Some(index));
-                    observed.check_command(&shown);
-                }
-            }
-            observed.applied.insert(index, Applied { node, at, entry, response });
-            return;
-        };
-        let is_same_response = first.response.is_none() || response.is_none() || first.response == response;
-        let is_same_entry = first.at == at && first.entry == entry;
-        if is_same_entry && is_same_response {
-            return;
-        }
-        let second = Applied { node, at, entry, response };
-        let other = first.node;
-        let mut violation =
-            format!("nodes {other} and {node} differ at index {index}: {first:?}, {second:?}");
-        if is_same_entry {
-            violation += &format!("; one command had two responses, so {NOT_DETERMINISTIC}");
-        }
-        observed.violations.push(violation);
-    }
-
     fn lock(&self) -> MutexGuard<'_, Observed> {
         self.observed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Observed {
+    /// A witness applies no command, so its entry is compared once a state machine has applied that index.
+    fn compare_witnessed(&mut self) {
+        let is_due = |entry: &mut Applied| self.applied.contains_key(&entry.at.log_id.index);
+        for Applied { node, at, entry, .. } in Vec::from_iter(self.witnessed.extract_if(.., is_due)) {
+            self.on_applied(node, at, &entry, None);
+        }
+    }
+
+    fn on_applied(&mut self, node: u64, at: Stamp, entry: &str, response: Option<&str>) {
+        let applied = || Applied { node, at, entry: entry.into(), response: response.map(Into::into) };
+        let index = at.log_id.index;
+        let Some(first) = self.applied.get(&index) else {
+            let before =
+                self.applied.range(..index).next_back().filter(|(_, before)| at.time < before.at.time);
+            if let Some((_, before)) = before {
+                let violation = format!("log time decreases between {before:?} and {at:?}");
+                self.violations.push(violation);
+            }
+            if response.is_some() {
+                // The caller of a `Session` knows only the command, not its number.
+                let command = entry.rsplit_once(" as write ").map(|(command, _)| any_session_key(command));
+                for shown in command.as_deref().into_iter().chain([entry]) {
+                    let known = self.commands.entry(shown.into()).or_default();
+                    (known.applied, known.index) = (known.applied + 1, Some(index));
+                    self.check_command(shown);
+                }
+            }
+            self.applied.insert(index, applied());
+            return;
+        };
+        let is_same_response =
+            first.response.is_none() || response.is_none() || first.response.as_deref() == response;
+        let is_same_entry = first.at == at && first.entry == entry;
+        if is_same_entry && is_same_response {
+            return;
+        }
+        let second = applied();
+        let other = first.node;
+        let mut violation =
+            format!("nodes {other} and {node} differ at index {index}: {first:?}, {second:?}");
+        if is_same_entry {
+            violation += &format!("; one command had two responses, so {NOT_DETERMINISTIC}");
+        }
+        self.violations.push(violation);
+    }
+
     /// Checks that a command was applied at least once per acknowledgement, and at most once more per unknown outcome.
     fn check_command(&mut self, command: &str) {
         let known = self.commands.get(command).filter(|known| known.is_tracked);
@@ -314,6 +308,12 @@ impl Observed {
             ));
         }
     }
+}
+
+fn debug_into<'a>(text: &'a mut String, value: &impl Debug) -> &'a str {
+    text.clear();
+    write!(text, "{value:?}").expect("a string takes any text");
+    text
 }
 
 /// The key of a session write, which is the same for all its retries.
@@ -374,22 +374,26 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
             self.oracle.report(format!("node {node} returned {responses} responses for {commands} commands"));
         }
         let mut next = commands.iter().zip(&responses).peekable();
+        // Reused, because most entries are only compared with their first application.
+        let (mut shown, mut responded) = (String::new(), String::new());
+        let mut observed = self.oracle.lock();
         for entry in entries.iter() {
-            let response = next.next_if(|(at, _)| **at == entry.stamp());
-            let response = response.map(|(_, response)| format!("{response:?}"));
-            let is_joint = entry.payload.membership().is_some_and(Membership::is_joint);
-            self.oracle.count(|coverage| coverage.joint_memberships += u64::from(is_joint));
-            let shown = match &entry.payload {
-                Payload::InSession(in_session) => session_key(&in_session.write, &in_session.command),
-                payload => format!("{payload:?}"),
+            let (node, at) = (self.node, entry.stamp());
+            let response = next.next_if(|(command_at, _)| **command_at == at);
+            let response = response.map(|(_, response)| debug_into(&mut responded, response));
+            observed.counted.joint_memberships +=
+                u64::from(entry.payload.membership().is_some_and(Membership::is_joint));
+            let entry = match &entry.payload {
+                Payload::InSession(in_session) => &session_key(&in_session.write, &in_session.command),
+                payload => debug_into(&mut shown, payload),
             };
             if self.inner.is_witness() {
-                self.oracle.on_witnessed(self.node, entry.stamp(), shown);
+                observed.witnessed.push(Applied { node, at, entry: entry.into(), response: None });
             } else {
-                self.oracle.on_applied(self.node, entry.stamp(), shown, response);
+                observed.on_applied(node, at, entry, response);
             }
         }
-        self.oracle.compare_witnessed();
+        observed.compare_witnessed();
         Ok(responses)
     }
 
@@ -424,7 +428,7 @@ mod tests {
     fn detects_differing_entries_and_responses() {
         let apply = |node, log_id, entry: &str, response: Option<&str>, oracle: &Oracle| {
             let at = Stamp { log_id, time: LogTime::from_millis(70) };
-            oracle.on_applied(node, at, entry.into(), response.map(Into::into));
+            oracle.lock().on_applied(node, at, entry, response);
             oracle.violations().len()
         };
         let oracle = Oracle::default();
@@ -441,7 +445,7 @@ mod tests {
         let oracle = Oracle::default();
         let apply = |index, time| {
             let at = Stamp { log_id: LogId::new(1, index), time: LogTime::from_millis(time) };
-            oracle.on_applied(1, at, "blank".into(), None);
+            oracle.lock().on_applied(1, at, "blank", None);
             oracle.violations().len()
         };
         assert_eq!([apply(1, 70), apply(2, 70), apply(3, 80), apply(4, 79)], [0, 0, 0, 1]);

@@ -171,7 +171,10 @@ impl SimRuntime {
     /// Sleeps for `duration` on the clock of this process.
     #[doc(alias = "sleep")]
     pub async fn let_pass(&self, duration: Duration) {
-        self.any().let_pass(duration).await;
+        let deadline = self.now() + duration;
+        while self.now() < deadline {
+            self.sleep_until(deadline).await;
+        }
     }
 
     /// The next random number of the simulation.

@@ -71,10 +71,15 @@ impl Hash {
 
 impl Write for Hash {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        for chunk in text.as_bytes().chunks(8) {
-            let mut word = [0; 8];
-            word[..chunk.len()].copy_from_slice(chunk);
-            self.add(u64::from_le_bytes(word));
+        // Little-endian words. Without optimization, this loop is much faster than `chunks`.
+        let (bytes, mut word, mut at) = (text.as_bytes(), 0, 0);
+        while at < bytes.len() {
+            word |= (bytes[at] as u64) << (at % 8 * 8);
+            at += 1;
+            if at % 8 == 0 || at == bytes.len() {
+                self.add(word);
+                word = 0;
+            }
         }
         self.add(text.len() as u64);
         Ok(())

@@ -3,14 +3,9 @@
 mod slow_peers;
 mod triggers;
 
-use std::io;
 use std::time::Duration;
 
-use openconsensus::{
-    Config, Entries, FreeSpace, HardState, Index, LogId, LogState, ProgressName, PurgeError, RaftLogStorage,
-    SnapshotError, Tuning, TypeConfig,
-};
-use openconsensus_memstore::MemLog;
+use openconsensus::{Config, LogId, ProgressName, PurgeError, SnapshotError, Tuning};
 use openconsensus_tests::{Cluster, ClusterOptions, Load, SnapshotFaults, StateKind, eventually, put};
 
 use crate::{options, other_than, run_clock, run_for_ms, shorten_leader_timeout, write_bulk};
@@ -25,41 +20,6 @@ fn config() -> Config {
         log_keep_entries: 0,
         tuning: Tuning { log_hold_entries_max: 100_000, ..ClusterOptions::config().tuning },
         ..ClusterOptions::config()
-    }
-}
-
-/// A log that reports its free space.
-struct Gauged<C: TypeConfig>(MemLog<C>, FreeSpace);
-
-impl<C: TypeConfig> RaftLogStorage<C> for Gauged<C> {
-    type Reader = <MemLog<C> as RaftLogStorage<C>>::Reader;
-
-    fn reader(&self) -> Self::Reader {
-        self.0.reader()
-    }
-
-    fn free_space(&self) -> Option<FreeSpace> {
-        Some(self.1.clone())
-    }
-
-    async fn load(&mut self) -> io::Result<LogState<C>> {
-        self.0.load().await
-    }
-
-    async fn save_hard_state(&mut self, state: HardState<C>) -> io::Result<()> {
-        self.0.save_hard_state(state).await
-    }
-
-    async fn append(&mut self, entries: Entries<C>, commit: Index) -> io::Result<()> {
-        self.0.append(entries, commit).await
-    }
-
-    async fn truncate(&mut self, from: Index) -> io::Result<()> {
-        self.0.truncate(from).await
-    }
-
-    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.0.purge(upto).await
     }
 }
 

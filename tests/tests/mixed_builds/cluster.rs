@@ -159,9 +159,8 @@ impl Cluster {
             members.iter().all(has_applied).then_some(members)
         };
         let members = self.until("the members to converge", members).await;
-        members
-            .iter()
-            .for_each(|id| assert_eq!(self.disk(*id).count.state(), self.disk(members[0]).count.state()));
+        let state = |id: &u64| self.disk(*id).count.state();
+        members.iter().for_each(|id| assert_eq!(state(id), state(&members[0])));
     }
 
     pub(super) async fn until<T>(&self, what: &str, found: impl Fn() -> Option<T>) -> T {

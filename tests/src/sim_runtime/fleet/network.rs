@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use openconsensus::{
-    AnyError, Between, BoxFuture, Fatal, GroupId, InstallSnapshot, InstallSnapshotResponse, Message,
+    AnyError, Between, BoxFuture, Fatal, GroupId, Host, InstallSnapshot, InstallSnapshotResponse, Message,
     NetworkError, Raft, RaftNetwork, Receiver, Schema, SnapshotStream,
 };
 
@@ -81,39 +81,28 @@ impl<W: App, C: App> RaftNetwork<C> for Port<W> {
     }
 }
 
-/// Delivers to a machine that runs the build `C`.
-pub(super) struct Inlet<C: App>(pub(super) Arc<dyn Receiver<C>>);
-
-impl<W: App, C: App> Receiver<W> for Inlet<C> {
-    fn receive(&self, from: u64, messages: Vec<Message<W>>) -> BoxFuture<'_, Result<(), Fatal>> {
-        self.0.receive(from, W::convert(messages))
-    }
-
-    fn receive_snapshot(
-        &self,
-        request: InstallSnapshot<W>,
-        data: SnapshotStream,
-    ) -> BoxFuture<'_, Result<InstallSnapshotResponse, Fatal>> {
-        self.0.receive_snapshot(W::convert(request), data)
-    }
-
-    fn report_unreachable(&self, machine: u64) {
-        self.0.report_unreachable(machine);
-    }
+/// What a machine of the build `C` runs. Clones share the nodes.
+#[derive(Clone)]
+pub(super) enum Program<C: App> {
+    Standalone(Arc<Mutex<BTreeMap<GroupId, Raft<C>>>>),
+    Hosted(Host<C>),
 }
 
-/// Routes inbound messages to the standalone nodes of a machine.
-#[derive(Default)]
-pub(super) struct Router<C: App>(pub(super) Mutex<BTreeMap<GroupId, Raft<C>>>);
-
-impl<C: App> Router<C> {
+impl<C: App> Program<C> {
     pub(super) fn get(&self, group: GroupId) -> Option<Raft<C>> {
-        lock(&self.0).get(&group).cloned()
+        match self {
+            Self::Standalone(nodes) => lock(nodes).get(&group).cloned(),
+            Self::Hosted(host) => host.get(group),
+        }
     }
 }
 
-impl<C: App> Receiver<C> for Router<C> {
-    fn receive(&self, _: u64, messages: Vec<Message<C>>) -> BoxFuture<'_, Result<(), Fatal>> {
+impl<W: App, C: App> Receiver<W> for Program<C> {
+    fn receive(&self, from: u64, messages: Vec<Message<W>>) -> BoxFuture<'_, Result<(), Fatal>> {
+        let messages: Vec<Message<C>> = W::convert(messages);
+        if let Self::Hosted(host) = self {
+            return Receiver::receive(host, from, messages);
+        }
         Box::pin(async move {
             for mut message in messages {
                 if let Some(raft) = self.get(std::mem::take(&mut message.recipient.group)) {
@@ -126,14 +115,21 @@ impl<C: App> Receiver<C> for Router<C> {
 
     fn receive_snapshot(
         &self,
-        mut request: InstallSnapshot<C>,
+        request: InstallSnapshot<W>,
         data: SnapshotStream,
     ) -> BoxFuture<'_, Result<InstallSnapshotResponse, Fatal>> {
+        let mut request: InstallSnapshot<C> = W::convert(request);
+        if let Self::Hosted(host) = self {
+            return Receiver::receive_snapshot(host, request, data);
+        }
         let raft = self.get(std::mem::take(&mut request.recipient.group)).ok_or(Fatal::Stopped);
         Box::pin(async move { raft?.receive_snapshot(request, data).await })
     }
 
     fn report_unreachable(&self, machine: u64) {
-        lock(&self.0).values().for_each(|raft| raft.report_unreachable(machine));
+        match self {
+            Self::Standalone(nodes) => lock(nodes).values().for_each(|raft| raft.report_unreachable(machine)),
+            Self::Hosted(host) => host.report_unreachable(machine),
+        }
     }
 }

@@ -137,7 +137,7 @@ impl<W: App, C: App<Command = W::Command>> Groups<C> for Disk<W> {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct State<W: App> {
     pub applied: AppliedState<W>,
@@ -145,12 +145,6 @@ pub struct State<W: App> {
     /// Empty unless [`App::KEEPS_COMMANDS`] is set.
     pub commands: Vec<W::Command>,
     pub rows: BTreeMap<[u8; 24], Vec<u8>>,
-}
-
-impl<W: App> Default for State<W> {
-    fn default() -> Self {
-        Self { applied: AppliedState::default(), count: 0, commands: Vec::new(), rows: BTreeMap::new() }
-    }
 }
 
 impl<W: App> State<W> {

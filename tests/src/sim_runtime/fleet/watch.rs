@@ -1,6 +1,7 @@
 //! Shows the nodes of a fleet to the oracles of their groups, without any effect on the run.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -35,45 +36,32 @@ impl<W: App> Oracles<W> {
         lock(&self.groups).iter().filter_map(first).collect()
     }
 
-    pub(super) fn watch_standalone<C: App>(&self, runtime: &SimRuntime, group: GroupId, raft: &Raft<C>) {
-        let oracle = self.of(group).oracle;
-        runtime.observe(oracle.clone().watch(raft.metrics(), Config::clone(&self.limits)));
-        runtime.observe(oracle.watch_leadership(raft.id(), raft.leadership()));
+    /// Follows a node's leadership events until it stops. Its metrics are only sampled, whenever the observer
+    /// runs: waiting for them would cause visits to a hosted node, which could hide a lost wake-up.
+    pub(super) fn watch<C: App>(&self, runtime: &SimRuntime, group: GroupId, raft: &Raft<C>) {
+        let (oracle, limits, watch) = (self.of(group).oracle, self.limits.clone(), raft.metrics());
+        let mut leadership = Box::pin(oracle.clone().watch_leadership(raft.id(), raft.leadership()));
+        let mut before = published(&watch);
+        runtime.observe(poll_fn(move |context| {
+            let after = published(&watch);
+            oracle.check_metrics(&before, &after, &limits);
+            before = after;
+            leadership.poll_unpin(context)
+        }));
     }
 
-    /// Waiting for the metrics of a hosted node would cause visits to it, which could hide a lost wake-up. So
-    /// they are checked only when the host reports a change, and when the node stops.
-    pub(super) fn watch_host<C: App>(&self, runtime: &SimRuntime, host: Host<C>) {
-        let (this, process) = (self.clone(), runtime.clone());
-        runtime.observe(async move {
-            let (mut changes, mut nodes) = (host.changes(), BTreeMap::new());
-            loop {
-                for group in changes.next().await {
-                    if let Some((watch, before)) = nodes.get_mut(&group) {
-                        let (after, before): (_, &mut Arc<_>) = (published(watch), before);
-                        this.of(group).oracle.check_metrics(before, &after, &this.limits);
-                        *before = after;
-                        if before.fatal.is_none() {
-                            continue;
-                        }
-                        nodes.remove(&group);
-                    }
-                    let Some(raft) = host.get(group) else { continue };
-                    nodes.insert(group, (raft.metrics(), published(&raft.metrics())));
-                    this.watch_hosted(&process, group, &raft);
+    /// Watches every node that a host starts.
+    pub(super) async fn watch_host<C: App>(self, runtime: SimRuntime, host: Host<C>) {
+        let (mut changes, mut watched) = (host.changes(), BTreeMap::new());
+        loop {
+            for group in changes.next().await {
+                let is_new = watched.get(&group).is_none_or(|watch| published(watch).fatal.is_some());
+                if let Some(raft) = host.get(group).filter(|_| is_new) {
+                    watched.insert(group, raft.metrics());
+                    self.watch(&runtime, group, &raft);
                 }
             }
-        });
-    }
-
-    fn watch_hosted<C: App>(&self, runtime: &SimRuntime, group: GroupId, raft: &Raft<C>) {
-        let (oracle, limits, watch) = (self.of(group).oracle, self.limits.clone(), raft.metrics());
-        let (first, leadership) =
-            (published(&watch), oracle.clone().watch_leadership(raft.id(), raft.leadership()));
-        runtime.observe(async move {
-            leadership.await;
-            oracle.check_metrics(&first, &published(&watch), &limits);
-        });
+        }
     }
 }
 

@@ -1,17 +1,17 @@
 //! Peers that receive or install snapshots slowly, and what they cost the leader.
 
-use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Config, FreeSpace, Host, HostOptions, NodeOptions, ProgressName,
-    Raft, RaftStateMachine, Snapshot, SnapshotMeta, TokioRuntime,
-};
-use openconsensus_memstore::kv::{Kv, Response};
+use openconsensus::{Config, FreeSpace, Host, HostOptions, NodeOptions, ProgressName, Raft, TokioRuntime};
+use openconsensus_memstore::kv::Kv;
 use openconsensus_memstore::{KvDisk, MemGroups, MemLog, MemStateMachine};
-use openconsensus_tests::{Cluster, ClusterOptions, MemNetwork, SnapshotFaults, StateKind, eventually, put};
+use openconsensus_tests::{
+    Cluster, ClusterOptions, FaultyLog, FaultyStateMachine, MemNetwork, SnapshotFaults, StateKind,
+    StoreFaults, eventually, put,
+};
 
-use super::{Gauged, check_converged, with_lagging_follower};
+use super::{check_converged, with_lagging_follower};
 use crate::{run_for_ms, write_bulk};
 
 /// Snapshots often, keeps nothing for its own sake, and is patient with a stalled transfer.
@@ -27,33 +27,6 @@ fn stall_snapshots(network: &MemNetwork<Kv>) {
     network.set_snapshot_faults(SnapshotFaults { stall_after_bytes: Some(0), ..SnapshotFaults::default() });
 }
 
-/// Takes 700 seconds for an install, after it has read the snapshot.
-struct SlowInstall(MemStateMachine);
-
-impl RaftStateMachine<Kv> for SlowInstall {
-    async fn applied_state(&mut self) -> io::Result<AppliedState<Kv>> {
-        self.0.applied_state().await
-    }
-
-    async fn apply(&mut self, batch: ApplyBatch<Kv>) -> io::Result<Vec<Response>> {
-        self.0.apply(batch).await
-    }
-
-    fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Kv>>> {
-        self.0.build_snapshot()
-    }
-
-    async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Kv>>> {
-        self.0.current_snapshot().await
-    }
-
-    async fn install_snapshot(&mut self, snapshot: Snapshot<Kv>) -> io::Result<()> {
-        self.0.install_snapshot(snapshot).await?;
-        run_for_ms(700_000).await;
-        Ok(())
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn install_that_outlasts_its_timeout_catches_up_under_load() {
     let mut config = config();
@@ -62,7 +35,9 @@ async fn install_that_outlasts_its_timeout_catches_up_under_load() {
         Cluster::of_voters(1, ClusterOptions { config: config.clone(), ..ClusterOptions::default() }).await;
     write_bulk(&cluster, 1, "k", 100).await;
     run_for_ms(10).await;
-    let (network, machine) = (cluster.network(), SlowInstall(MemStateMachine::volatile(&KvDisk::new())));
+    let (network, faults) = (cluster.network(), StoreFaults::new());
+    faults.slow_down_installs(Duration::from_secs(700));
+    let machine = FaultyStateMachine::new(MemStateMachine::volatile(&KvDisk::new()), faults);
     let learner =
         Raft::start(2, config, TokioRuntime, network.node(2), MemLog::new(), machine).await.unwrap();
     network.connect(learner.clone());
@@ -126,7 +101,8 @@ async fn held_log_fits_the_free_space_unless_a_limit_is_set() {
     for (options, limits) in [(NodeOptions::default(), [400_000, 100_000]), (explicit, [500_000; 2])] {
         let cluster = Cluster::new(ClusterOptions { config: config(), ..ClusterOptions::default() });
         let (network, free) = (cluster.network(), FreeSpace::new(0));
-        let (log, machine) = (Gauged(MemLog::new(), free.clone()), MemStateMachine::volatile(&KvDisk::new()));
+        let (log, machine) =
+            (FaultyLog::gauged(MemLog::new(), free.clone()), MemStateMachine::volatile(&KvDisk::new()));
         let raft = Raft::start_with(1, config(), TokioRuntime, network.node(1), log, machine, options)
             .await
             .unwrap();

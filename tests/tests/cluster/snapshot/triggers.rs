@@ -9,9 +9,8 @@ use openconsensus::{
     SnapshotMeta, TokioRuntime, TypeConfig, snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
-use openconsensus_tests::MemNetwork;
+use openconsensus_tests::{FaultyLog, MemNetwork};
 
-use super::Gauged;
 use crate::run_for_ms;
 
 const MB: u64 = 1_000_000;
@@ -92,7 +91,7 @@ impl Node {
 
     async fn start(config: Config, log: MemLog<Sizes>, state: State) -> Self {
         let (network, free) = (MemNetwork::new(1).node(1), FreeSpace::new(u64::MAX));
-        let gauged = Gauged(log.clone(), free.clone());
+        let gauged = FaultyLog::gauged(log.clone(), free.clone());
         let raft = Raft::start(1, config, TokioRuntime, network, gauged, state.clone()).await.unwrap();
         run_for_ms(1000).await;
         Self { raft, log, free, state }

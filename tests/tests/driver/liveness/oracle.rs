@@ -1,4 +1,4 @@
-//! The safety oracle watches every fleet. These runs assert nothing themselves, so only the oracle can fail them.
+//! The safety oracle watches every fleet. These runs assert nothing themselves, so only it can fail them.
 
 use std::sync::Arc;
 

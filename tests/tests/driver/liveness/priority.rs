@@ -27,12 +27,7 @@ fn leads(fleet: &Fleet, group: u64, id: u64) -> bool {
 }
 
 async fn leads_within(fleet: &Fleet, limit: Duration, id: u64) {
-    let poll = async {
-        while !leads(fleet, 1, id) {
-            fleet.world.let_pass(ms(100)).await;
-        }
-    };
-    fleet.within(limit, &format!("node {id} to lead"), poll).await;
+    fleet.until(limit, ms(100), &format!("node {id} to lead"), &|| leads(fleet, 1, id)).await;
 }
 
 async fn keeps_leader_for(fleet: &Fleet, time: Duration) {

@@ -55,10 +55,6 @@ fn without_pre_vote_a_slow_leader_stays_if_no_election_could_succeed() {
 async fn await_leader(fleet: &Fleet, fsyncs_ms: &[u64]) {
     let limit =
         ms(4 * fleet.config.election_timeout_ms_max()) + FSYNCS_MAX * ms(*fsyncs_ms.iter().max().unwrap());
-    let poll = async {
-        while fleet.leader(1).is_none_or(|leader| leader.applied.term < leader.term) {
-            fleet.world.let_pass(ms(50)).await;
-        }
-    };
-    fleet.within(limit, &format!("a leader, with fsyncs of {fsyncs_ms:?} ms"), poll).await;
+    let is_led = || fleet.leader(1).is_some_and(|leader| leader.term <= leader.applied.term);
+    fleet.until(limit, ms(50), &format!("a leader, with fsyncs of {fsyncs_ms:?} ms"), &is_led).await;
 }
