@@ -28,6 +28,7 @@ mod policy;
 mod policy_steps;
 mod progress;
 mod quiesce;
+mod quiesce_steps;
 mod read;
 mod receive;
 mod reconfigure;
@@ -70,7 +71,7 @@ use membership::join::Joining;
 use membership::lossy::CodecGate;
 use policy::Policy;
 pub(crate) use policy::{Period, Store};
-use quiesce::Activity;
+use quiesce::Quiescence;
 use read::PendingRead;
 use read::inherited::FinalCommit;
 use read::lease::Promise;
@@ -133,7 +134,7 @@ pub struct Engine<C: TypeConfig> {
     dirty: Dirty,
     /// At the last full collection, nothing but replication was pending.
     is_steady: bool,
-    activity: Activity,
+    quiescence: Quiescence,
     /// See [`delay_commits`](Self::delay_commits).
     commit_delay: Duration,
     /// See [`defer_applies`](Self::defer_applies).
@@ -149,7 +150,7 @@ pub struct Engine<C: TypeConfig> {
 fingerprint! { Engine<C> {
     value: store, term, last_id, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
-    part: role, log, clock, writes, snapshots, timers, activity, policy;
+    part: role, log, clock, writes, snapshots, timers, quiescence, policy;
     parts: reads, promise, forwarded, changes, awaited_transfers, joining, held_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies.
@@ -257,7 +258,7 @@ impl<C: TypeConfig> Engine<C> {
             effects: Outbox::new(),
             dirty: Dirty::All,
             is_steady: false,
-            activity: Activity::new(recovered.is_watched, now),
+            quiescence: Quiescence::new(recovered.is_watched, now),
             commit_delay: Duration::ZERO,
             defers_applies: false,
             elections_paused: false,

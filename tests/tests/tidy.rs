@@ -111,7 +111,7 @@ fn the_engine_imports_nothing_of_the_driver_and_no_runtime() {
 /// long as it gets no engine, and no mutable reference to a part of one.
 #[test]
 fn heuristics_cannot_change_the_state_of_raft() {
-    const HEURISTICS: &[&str] = &["openconsensus/src/engine/policy/"];
+    const HEURISTICS: &[&str] = &["openconsensus/src/engine/policy/", "openconsensus/src/engine/quiesce/"];
     const UNNAMED: &[&str] = &["Engine", "Context", "Outbox", "Timers", "Cell", "RefCell", "type"];
     const READ_ONLY: &[&str] = &[
         "Role",

@@ -4,6 +4,7 @@
 //! remainder of the engine through a [`Context`].
 
 mod contact;
+pub(super) mod presence;
 mod rounds;
 mod tick;
 

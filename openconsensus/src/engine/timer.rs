@@ -77,6 +77,11 @@ impl Timers {
         *self = Self::default();
     }
 
+    #[inline]
+    pub(super) fn deadline(&self, timer: Timer) -> Option<Instant> {
+        self.deadlines[timer as usize]
+    }
+
     pub(super) fn is_set(&self, timer: Timer) -> bool {
         self.deadlines[timer as usize].is_some()
     }

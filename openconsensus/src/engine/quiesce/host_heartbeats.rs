@@ -1,4 +1,4 @@
-//! Heartbeats between hosts, which replace those of [quiesced](Engine::is_resting) groups.
+//! Heartbeats between hosts, which replace those of [quiesced](crate::engine::Engine::is_resting) groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use crate::types::{GroupId, TypeConfig};
 
 #[cfg(doc)]
-use crate::engine::{Engine, Input};
+use crate::engine::Input;
 
 /// The failure detector between hosts, on which quiesced nodes rely. A Multi-Raft driver keeps one per host:
 ///
-/// * When a node quiesces, call [`rests`](Self::rests) for each peer in [`Engine::relies_on`]. Before each step of that node, step
+/// * When a node quiesces, call [`rests`](Self::rests) for each peer in [`Engine::relies_on`](crate::engine::Engine::relies_on). Before each step of that node, step
 ///   with [`Input::LeaderLives`] and the time from [`heard`](Self::heard). When it wakes, call [`wakes`](Self::wakes).
 /// * At each heartbeat interval, call [`tick`](Self::tick). Send a [`Rest::Beat`](crate::Rest::Beat) to the returned hosts, and wake
 ///   the returned nodes.

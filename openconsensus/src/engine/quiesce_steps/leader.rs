@@ -1,0 +1,152 @@
+//! The messages and timers of a leader that quiesces, is quiesced or wakes.
+
+use std::time::Instant;
+
+use crate::engine::progress::Presence;
+use crate::engine::quiesce::{Ack, Duty, QuiescedTick, Quiescence};
+use crate::engine::timer::Timer;
+use crate::engine::{Engine, Role};
+use crate::message::Body;
+use crate::types::{LogId, TypeConfig};
+
+impl<C: TypeConfig> Engine<C> {
+    fn may_quiesce(&self, now: Instant) -> bool {
+        self.quiescence.is_quiet(now, &self.config) && self.has_quorum_contact(now) && self.is_idle(now)
+    }
+
+    /// Decides whether the next heartbeat round requests quiescence, and forgets acceptances that no longer hold.
+    pub(in crate::engine) fn prepare_quiesce(&mut self, now: Instant) -> bool {
+        let (offers, timeout_ms) = (self.may_quiesce(now), self.config.election_timeout_ms_max());
+        if !offers {
+            self.wake_leader(now);
+        } else if let Role::Leader(leader) = &mut self.role {
+            self.quiescence.forget_acceptances(&mut leader.presences(), |_, peer| {
+                !peer.has_responded_within(timeout_ms, now)
+            });
+        }
+        offers
+    }
+
+    pub(super) fn on_quiesce_ack(&mut self, now: Instant, from: C::NodeId, round: u64, last: LogId) {
+        let Some((leader, cx)) = self.leading() else { return };
+        leader.on_heartbeat_response(&cx, from, round, 0, 0);
+        let Role::Leader(leader) = &mut self.role else { return };
+        match self.quiescence.on_ack(&mut leader.presences(), from, round, last.index) {
+            Ack::Wake => self.wake_leader(now),
+            Ack::TryToQuiesce if self.may_quiesce(now) => self.quiesce_if_accepted(now),
+            Ack::TryToQuiesce | Ack::Ignore => {}
+        }
+    }
+
+    /// A heartbeat response shows that its sender is awake, unless a response to a later round has overtaken it.
+    pub(in crate::engine) fn note_awake(&mut self, now: Instant, from: C::NodeId, round: u64) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        if leader.peers.get(&from).is_some_and(|peer| peer.acked_round == round) {
+            self.quiescence.forget_acceptances(&mut leader.presences(), |id, _| id == from);
+            if self.is_resting() {
+                self.wake_leader(now);
+            }
+        }
+    }
+
+    pub(in crate::engine) fn quiesce_if_accepted(&mut self, now: Instant) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        if self.quiescence.quiesce_if_accepted(
+            &mut leader.presences(),
+            now,
+            &self.config,
+            self.log.last().index,
+        ) {
+            self.timers.stop(Timer::Tick);
+        }
+    }
+
+    pub(super) fn wake_leader(&mut self, now: Instant) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        if self.quiescence.wake_leader(&mut leader.presences(), now) {
+            self.timers.stop(Timer::Settle);
+            self.timers.set(Timer::Tick, now);
+        }
+    }
+
+    pub(in crate::engine) fn on_host_down(&mut self, host: C::NodeId) {
+        if let Role::Leader(leader) = &mut self.role {
+            Quiescence::on_host_down(&mut leader.presences(), host);
+        }
+    }
+
+    pub(in crate::engine) fn on_host_up(&mut self, now: Instant, host: C::NodeId) {
+        if self.absent_peers().into_iter().any(|id| C::host(id) == host) {
+            self.wake_leader(now);
+        }
+    }
+
+    /// Whether a leader without a tick has a timer for each of its duties.
+    #[inline(never)]
+    pub(in crate::engine) fn may_lack_tick(&self, now: Instant) -> bool {
+        let covered = if self.timers.is_set(Timer::Settle) { Duty::Commit } else { Duty::Nothing };
+        self.is_resting() && self.duty(now) <= covered
+    }
+
+    /// Sets the timer that a quiesced leader needs. Runs after every transition, so no handler can forget it.
+    #[inline(always)]
+    pub(in crate::engine) fn schedule_duties(&mut self, now: Instant) {
+        if self.as_leader().is_some()
+            && self.is_resting()
+            && (!self.timers.is_set(Timer::Tick) || self.has_finished_work(now))
+        {
+            self.schedule(now);
+        }
+    }
+
+    /// Whether the pending tick would find nothing to do. While a commit is delayed, more work is expected, so the tick stays.
+    #[inline(always)]
+    fn has_finished_work(&self, now: Instant) -> bool {
+        self.log.committed() == self.log.last().index
+            && !self.timers.is_set(Timer::Commit)
+            && self.duty(now) < Duty::Work
+    }
+
+    #[inline(never)]
+    fn schedule(&mut self, now: Instant) {
+        let duty = self.duty(now);
+        let Some(view) = self.view(now) else { return };
+        let schedule = self.quiescence.schedule(view, duty, self.timers.deadline(Timer::Settle));
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.checkpoint = schedule.checkpoint;
+        self.timers.set_or_stop(Timer::Tick, schedule.checkpoint.map(|_| now + self.tick_interval()));
+        self.timers.set_or_stop(Timer::Settle, schedule.settle_at);
+        if duty < Duty::Commit {
+            self.release_memory();
+        }
+    }
+
+    /// The tick of a quiesced leader. Wakes it, with the full tick due at once, if its work is overdue.
+    pub(in crate::engine) fn tick_quiesced(&mut self, now: Instant) {
+        if self.delay_fault(now).is_some() {
+            return self.wake_leader(now);
+        }
+        let interval = self.tick_interval();
+        match self.view(now).map(|view| QuiescedTick::of(view, interval)) {
+            Some(QuiescedTick::Wake) => return self.wake_leader(now),
+            Some(QuiescedTick::Wait) => self.timers.set(Timer::Tick, now + interval),
+            Some(QuiescedTick::Proceed) | None => {}
+        }
+        if let Some((leader, mut cx)) = self.leading() {
+            leader.probe_overdue_appends(&mut cx);
+        }
+    }
+
+    /// Probes absent members and, after a pause in writes, has the followers acknowledge the commit index: the last `Commit` may be lost.
+    pub(in crate::engine) fn on_settle_timeout(&mut self, now: Instant) {
+        let confirms = self.quiescence.confirms_at(&self.config) <= now && self.duty(now) == Duty::Commit;
+        let Some((leader, mut cx)) = self.leading() else { return };
+        if confirms {
+            return leader.send_heartbeats(&mut cx, now, true);
+        }
+        for (id, peer) in leader.peers.iter().filter(|(_, peer)| peer.presence == Presence::Absent) {
+            let (commit, matched) = (cx.commit(), cx.log.log_id_at(peer.matched()).unwrap_or_default());
+            cx.send(*id, Body::Heartbeat { round: leader.round, commit, matched });
+        }
+    }
+}
