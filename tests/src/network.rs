@@ -11,11 +11,11 @@ use std::future::Future;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openconsensus::{
-    BoxFuture, InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message, NetworkError, Raft, RaftNetwork,
-    Receiver, Schema, SnapshotStream, TypeConfig,
+    AsyncRuntime, BoxFuture, InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message, NetworkError,
+    Raft, RaftNetwork, Receiver, Schema, SnapshotStream, TypeConfig,
 };
 use tokio::sync::{mpsc, watch};
 
@@ -116,6 +116,8 @@ struct HubState<C: TypeConfig> {
     link_faults: BTreeMap<LinkId<C>, LinkFaults>,
     /// In bytes per second.
     bandwidths: BTreeMap<LinkId<C>, u64>,
+    /// When the last link has sent its queue.
+    busy_until: Instant,
     snapshot_faults: SnapshotFaults,
     links: BTreeMap<LinkId<C>, mpsc::UnboundedSender<Vec<Message<C>>>>,
     traffic: Traffic,
@@ -143,6 +145,7 @@ impl<C: TypeConfig> MemNetwork<C> {
             faults: LinkFaults::default(),
             link_faults: BTreeMap::new(),
             bandwidths: BTreeMap::new(),
+            busy_until: runtime.now(),
             snapshot_faults: SnapshotFaults::default(),
             links: BTreeMap::new(),
             traffic: Traffic::default(),
@@ -226,6 +229,12 @@ impl<C: TypeConfig> MemNetwork<C> {
     pub fn set_link_bandwidth(&self, from: C::NodeId, to: C::NodeId, bytes_per_second: u64) {
         assert!(0 < bytes_per_second, "the bandwidth must be at least 1 byte per second");
         self.change(|state| state.bandwidths.insert((from, to), bytes_per_second));
+    }
+
+    /// How long the links need to send their queues. A queued message keeps the bandwidth at which it was sent.
+    #[doc(hidden)]
+    pub fn backlog(&self) -> Duration {
+        self.hub.lock().busy_until.saturating_duration_since(self.hub.runtime.now())
     }
 
     /// Sets the faults of snapshot transfers, including those in flight.

@@ -51,6 +51,7 @@ async fn deliver_loop<C: TypeConfig>(
                     Some(sent) => queue.add(sent, &state.faults_of(link), messages),
                     None => count,
                 };
+                state.busy_until = state.busy_until.max(queue.busy_until);
             }
             () = runtime.sleep_until(next.unwrap_or_else(|| runtime.now())), if next.is_some() => {}
         }

@@ -101,9 +101,13 @@ impl Run<'_> {
     /// Sets the speeds, and records the state of the nodes.
     async fn supervise(&self) {
         let (mut random, mut backlog_end) = (Rng::with_seed(self.plan.seed), 0);
-        let mut disks = vec![0.0; self.nodes.len()];
+        let (mut disks, mut links) = (vec![0.0; self.nodes.len()], SLOW.end);
         while self.now() < END {
-            let is_slow = self.now() < disks.iter().copied().fold(SLOW.end, f64::max);
+            // Like a long fsync, the messages of the slow period outlast it.
+            if self.now() < SLOW.end + TICK {
+                links = links.max(self.now() + self.fleet.bulk.as_ref().unwrap().backlog().as_secs_f64());
+            }
+            let is_slow = self.now() < disks.iter().copied().fold(links, f64::max);
             for ((id, node), busy_until) in (1..).zip(&self.nodes).zip(&mut disks) {
                 self.set_speed(id, busy_until, &mut random);
                 let (metrics, outcome) = (node.metrics().latest(), &mut *self.outcome.borrow_mut());
