@@ -214,7 +214,8 @@ impl<C: TypeConfig> Log<C> {
         self.last = last;
         let bytes = entries.size_bytes();
         self.tail.push(entries, bytes);
-        self.sizes.append(last.index, bytes);
+        // The apply queue was filled up to its limit by these two sums.
+        self.sizes.append(last.index, bytes, [self.applied.index, self.dispatched]);
     }
 
     fn note_entry(&mut self, entry: &Entry<C>) {
@@ -391,7 +392,7 @@ impl<C: TypeConfig> Log<C> {
         self.sizes = Sizes::new(end);
         for &(last, bytes) in runs.iter().chain(&[(self.last.index, 0)]) {
             if end < last && last <= self.last.index {
-                self.sizes.append(last, bytes);
+                self.sizes.append(last, bytes, [0; 2]);
                 end = last;
             }
         }

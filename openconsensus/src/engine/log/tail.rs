@@ -240,30 +240,35 @@ impl Sizes {
         }
     }
 
-    /// Records an append of `bytes` that ends at `last`.
+    /// Records an append of `bytes` that ends at `last`. The sums at the indexes in `kept` do not change.
     #[inline]
-    pub(in crate::engine) fn append(&mut self, last: Index, bytes: u64) {
+    pub(in crate::engine) fn append(&mut self, last: Index, bytes: u64, kept: [Index; 2]) {
         self.marks.push_back(Mark { index: last, total: self.end().total.saturating_add(bytes) });
         if MARKS_MAX < self.marks.len() {
-            self.thin_out();
+            self.thin_out(kept);
         }
     }
 
     /// Removes each mark whose neighbours are at most an eighth of the following bytes apart. Recent marks stay, and
     /// ten million equal batches leave about a hundred marks.
-    fn thin_out(&mut self) {
+    fn thin_out(&mut self, kept: [Index; 2]) {
         let end = self.end().total;
-        let mut kept: VecDeque<Mark> = VecDeque::with_capacity(MARKS_MAX + 1);
+        let mut remaining: VecDeque<Mark> = VecDeque::with_capacity(MARKS_MAX + 1);
         for (position, mark) in self.marks.iter().enumerate() {
-            let is_needed = match (kept.back(), self.marks.get(position + 1)) {
-                (Some(before), Some(next)) => (end - next.total) / PRECISION < next.total - before.total,
+            let is_needed = match (remaining.back(), self.marks.get(position + 1)) {
+                (Some(before), Some(next)) => {
+                    (end - next.total) / PRECISION < next.total - before.total
+                        || kept
+                            .iter()
+                            .any(|index| self.marks[position - 1].index < *index && *index < next.index)
+                }
                 _ => true,
             };
             if is_needed {
-                kept.push_back(*mark);
+                remaining.push_back(*mark);
             }
         }
-        self.marks = kept;
+        self.marks = remaining;
     }
 
     /// Removes the marks before `upto` except the first and the last of them. The sum at `kept` does not change.
@@ -466,7 +471,7 @@ mod tests {
     fn thousands(count: u64) -> Sizes {
         let mut sizes = Sizes::new(0);
         for batch in 0..count / 3 {
-            sizes.append(3 * batch + 3, 3000);
+            sizes.append(3 * batch + 3, 3000, [0; 2]);
         }
         sizes
     }
@@ -510,7 +515,7 @@ mod tests {
     fn recent_batches_are_exact_in_a_large_log() {
         let mut sizes = Sizes::new(0);
         for index in 1..=200_000 {
-            sizes.append(index, if index % 5 == 0 { 1 << 20 } else { 50 });
+            sizes.append(index, if index % 5 == 0 { 1 << 20 } else { 50 }, [0; 2]);
             assert_eq!(sizes.between(index - 1, index), if index % 5 == 0 { 1 << 20 } else { 50 }, "{index}");
         }
         assert_eq!(sizes.between(199_995, 200_000), (1 << 20) + 4 * 50);
@@ -523,7 +528,7 @@ mod tests {
         let mut totals = vec![0];
         for index in 1..=100_000 {
             let bytes = if index % 7 == 0 { 9000 } else { 40 };
-            sizes.append(index, bytes);
+            sizes.append(index, bytes, [0; 2]);
             totals.push(totals[totals.len() - 1] + bytes);
         }
         assert!(sizes.marks.len() <= MARKS_MAX, "{} marks", sizes.marks.len());
@@ -535,19 +540,30 @@ mod tests {
         }
     }
 
+    /// Otherwise the entries that are queued for a slow state machine could come to exceed their limit.
+    #[test]
+    fn size_between_kept_indexes_survives_thinning() {
+        let (mut sizes, kept) = (Sizes::new(0), [101, 133]);
+        let mut append = |indexes: Range<Index>| {
+            indexes.for_each(|index| sizes.append(index, if index % 20 == 0 { 9000 } else { 40 }, kept));
+            sizes.between(kept[0], kept[1])
+        };
+        assert_eq!(append(1..200), append(200..20_000));
+    }
+
     #[test]
     fn truncated_and_purged_entries_do_not_count() {
         for cut in [0, 1, 2, 100, 150, 299, 300, 301] {
             let mut sizes = thousands(300);
             sizes.truncate_after(cut);
             assert_eq!(sizes.between(0, 1000), cut.min(300) * 1000, "truncated after {cut}");
-            sizes.append(cut.min(300) + 1, 500);
+            sizes.append(cut.min(300) + 1, 500, [0; 2]);
             assert_eq!(sizes.between(0, 1000), cut.min(300) * 1000 + 500);
 
             let mut sizes = thousands(300);
             sizes.purge(cut);
             assert_eq!(sizes.between(0, 1000), (300 - cut.min(300)) * 1000, "purged to {cut}");
-            sizes.append(cut.max(300) + 1, 500);
+            sizes.append(cut.max(300) + 1, 500, [0; 2]);
             assert_eq!(sizes.between(0, 1000), (300 - cut.min(300)) * 1000 + 500);
         }
     }
@@ -556,7 +572,7 @@ mod tests {
     fn recovered_entries_count_as_zero() {
         let mut sizes = Sizes::new(50);
         assert_eq!(sizes.between(0, 50), 0);
-        sizes.append(60, 10_000);
+        sizes.append(60, 10_000, [0; 2]);
         assert_eq!(sizes.between(10, 60), 10_000);
         assert_eq!(sizes.start_of(10_000, 60), 0);
         assert_eq!(sizes.start_of(5000, 60), 55);
