@@ -142,15 +142,11 @@ impl<I: Copy + Ord> Situation<'_, I> {
             Trouble::CommitLate { .. } => self.replace_slow_leader(trouble),
             Trouble::Witness => {
                 let mut voters = after_witness(self.voters, self.predecessor);
-                // The first to acknowledge may be the sick leader of the previous term, so a choice needs its report.
-                let has_choice = 1 < voters.len();
                 // A leader that has failed is up to date first, and may not know that its links are too slow.
                 let recency = |id: &I| self.former_leaders.iter().position(|leader| leader == id);
                 let least_recent = voters.iter().map(recency).min().flatten();
                 voters.retain(|id| recency(id) == least_recent);
-                let is_ready =
-                    |peer: PeerCondition| peer.holds == Holds::All && (peer.report.is_some() || !has_choice);
-                voters.retain(|id| self.condition(*id).is_some_and(is_ready));
+                voters.retain(|id| self.condition(*id).is_some_and(|peer| peer.holds == Holds::All));
                 self.hand_over(trouble, voters).unwrap_or(Decision::Stay)
             }
             Trouble::ClockAhead => {

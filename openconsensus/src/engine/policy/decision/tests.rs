@@ -148,8 +148,8 @@ fn witness_waits_for_a_healthy_voter_as_long_as_one_catches_up() {
         &[
             ("ok, committed", "hand over to [2]"),
             ("deposed, far", "stay"),
-            ("mute, new", "stay"),
-            ("mute, silent", "hand over to [2]"),
+            ("mute, new", "hand over to [2]"),
+            ("lately mute, new", "stay"),
             ("predecessor, new", "stay"),
             ("predecessor, ok", "hand over to [3]"),
             ("lately, committed", "stay"),
