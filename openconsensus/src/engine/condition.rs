@@ -64,8 +64,8 @@ impl<C: TypeConfig> View<'_, C> {
         self.log.membership().voters().iter().filter_map(|id| Some((*id, self.condition(*id)?))).collect()
     }
 
-    /// The voters to which this leader may give way. Those that a pending change takes out count only if no other full voter could catch up
-    /// from the log: the change may need a leader that can send a snapshot.
+    /// The voters that may succeed this leader. Those that a pending change takes out count only if no other
+    /// full voter could catch up from the log: the change may need a leader that can send a snapshot.
     pub(in crate::engine) fn successors(self) -> Vec<(C::NodeId, PeerCondition)> {
         let voters = self.voters();
         if voters.iter().any(|(_, peer)| !peer.is_witness && peer.can_acknowledge()) {

@@ -5,7 +5,7 @@ use std::time::Instant;
 use crate::message::{Body, Message};
 use crate::types::TypeConfig;
 
-use super::policy::heir;
+use super::policy::immediate_successor;
 use super::{Engine, Input, Reply};
 
 impl<C: TypeConfig> Engine<C> {
@@ -26,7 +26,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn on_storage_failed(&mut self, now: Instant) {
         let term = self.term;
         let successor = self.view(now).filter(|view| !view.leader.has_sent_timeout_now());
-        let successor = successor.and_then(|view| heir(&view.voters(), 0));
+        let successor = successor.and_then(|view| immediate_successor(&view.voters(), 0));
         self.step_down(now);
         for read in std::mem::take(&mut self.reads) {
             self.reply(read.request, Reply::ReadFailed { leader: None });

@@ -84,7 +84,8 @@ impl<C: TypeConfig> Leader<C> {
         cx: &Context<'_, C>,
         expected: Option<LogId>,
     ) -> Result<(), ChangeMembershipError<C>> {
-        // A witness that bootstraps a cluster has no full voter to hand over to, and may have to replace one that was lost.
+        // A witness that bootstraps a cluster has no full voter to transfer leadership to, and may have to
+        // replace one that was lost.
         let membership = cx.log.membership();
         if self.transfer.is_some()
             || membership.is_witness(cx.id) && membership.full_voters().next().is_some()

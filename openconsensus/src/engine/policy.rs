@@ -24,9 +24,9 @@ use crate::types::TypeConfig;
 
 use super::{Role, fingerprint, millis};
 
-use backoff::{Setback, Succession};
+use backoff::{Resignation, Succession};
 use commit_watch::CommitWatch;
-pub(super) use decision::{heir, ranked};
+pub(super) use decision::{immediate_successor, ranked};
 pub(super) use health::apply_delay::{ApplyDelay, Sample};
 use health::links::Links;
 pub(super) use health::report::ReceivedReport;
@@ -46,7 +46,7 @@ pub(super) struct Policy<C: TypeConfig> {
     tenure: Option<Box<Tenure<C>>>,
     /// A copy from the tenure's commit watch. Each write reads it, and would otherwise miss the CPU cache.
     is_commit_blocked: bool,
-    setback: Option<Box<Setback>>,
+    resignation: Option<Box<Resignation>>,
     /// On a witness: the voters that it has followed, the latest last.
     former_leaders: Vec<C::NodeId>,
     /// The peers that have responded to a heartbeat, or taken part in an election, since this node last
@@ -66,7 +66,7 @@ pub(super) struct Policy<C: TypeConfig> {
 fingerprint! { Policy<C> {
     value: is_disk_full;
     part: apply_delay;
-    parts: tenure, priorities, setback, rehearsal;
+    parts: tenure, priorities, resignation, rehearsal;
     // Only the driver times stores and links. Any health report may be lost, so it does not matter when the
     // next one is due. Live peers only lengthen an election timeout, and former leaders only choose among
     // transfers that are all safe.
@@ -79,18 +79,18 @@ struct Tenure<C: TypeConfig> {
     succession: Succession<C>,
     commit_watch: CommitWatch,
     /// The earliest time for another transfer of the leader's own accord.
-    hand_over_not_before: Option<Instant>,
+    transfer_not_before: Option<Instant>,
     invite_not_before: Option<Instant>,
 }
 
-fingerprint!(Tenure<C> { deadline: hand_over_not_before, invite_not_before; part: succession, commit_watch });
+fingerprint!(Tenure<C> { deadline: transfer_not_before, invite_not_before; part: succession, commit_watch });
 
 impl<C: TypeConfig> Policy<C> {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             tenure: None,
             is_commit_blocked: false,
-            setback: None,
+            resignation: None,
             former_leaders: Vec::new(),
             live_peers: BTreeSet::new(),
             apply_delay: ApplyDelay::default(),
@@ -108,7 +108,7 @@ impl<C: TypeConfig> Policy<C> {
         self.tenure = Some(Box::new(Tenure {
             succession: Succession::new(now, predecessor),
             commit_watch: CommitWatch::default(),
-            hand_over_not_before: None,
+            transfer_not_before: None,
             invite_not_before: None,
         }));
     }
@@ -126,7 +126,7 @@ impl<C: TypeConfig> Policy<C> {
     /// The writes that a failed transfer has held get a turn before the leader tries again by itself.
     pub(super) fn on_transfer_failed(&mut self, now: Instant, config: &ValidConfig) {
         if let Some(tenure) = &mut self.tenure {
-            tenure.hand_over_not_before = Some(now + millis(config.election_timeout_ms_max()));
+            tenure.transfer_not_before = Some(now + millis(config.election_timeout_ms_max()));
         }
     }
 

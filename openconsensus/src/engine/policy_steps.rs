@@ -36,7 +36,8 @@ macro_rules! node_view {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// The only place where the policy acts on Raft. A timeout or an operator can cause each of these steps too.
+    /// The only place where the policy acts on Raft. A timeout or an operator can cause each of these steps
+    /// too.
     fn execute(&mut self, now: Instant, action: Option<Action<C>>) {
         let Some(action) = action else { return };
         match action {
@@ -102,8 +103,9 @@ impl<C: TypeConfig> Engine<C> {
         self.policy.health(&node_view!(self, now))
     }
 
-    /// Whether this node leads, and none of its pending entries has reached a quorum and the required zones for the
-    /// [stall timeout](crate::Tuning::write_stall_timeout_ms). That may last, so a driver should not let its callers wait without a deadline.
+    /// Whether this node leads, and none of its pending entries has reached a quorum and the required zones
+    /// for the [stall timeout](crate::Tuning::write_stall_timeout_ms). That may last, so a driver should not
+    /// let its callers wait without a deadline.
     #[inline]
     pub fn is_commit_blocked(&self) -> bool {
         self.policy.is_commit_blocked()
@@ -152,7 +154,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn reconsider(&mut self, now: Instant, claimant: Option<C::NodeId>) {
         let checks = LeaderChecks {
             has_quorum_contact: self.has_quorum_contact(now),
-            must_yield_for_clock: self.must_yield_for_clock(),
+            must_resign_for_clock: self.must_resign_for_clock(),
         };
         let action = self.policy.reconsider(&node_view!(self, now), checks, claimant);
         self.execute(now, action);

@@ -16,20 +16,23 @@ use super::quiesce::{Duty, NodeView, Wake};
 use super::{Engine, Input, Role};
 
 impl<C: TypeConfig> Engine<C> {
-    /// Whether this node is quiesced: it relies on host heartbeats instead of the group's. A quiesced leader can still write.
+    /// Whether this node is quiesced: it relies on host heartbeats instead of the group's. A quiesced leader
+    /// can still write.
     #[doc(alias = "quiesced")]
     pub fn is_resting(&self) -> bool {
         self.quiescence.is_quiesced()
     }
 
-    /// The peers whose hosts the driver must monitor: a follower's leader, or a leader's quiesced followers. Empty unless this node
-    /// is quiesced. They count as alive until [`Input::HostSilent`] or [`Input::Wake`], or until a response is overdue.
+    /// The peers whose hosts the driver must monitor: a follower's leader, or a leader's quiesced followers.
+    /// Empty unless this node is quiesced. They count as alive until [`Input::HostSilent`] or
+    /// [`Input::Wake`], or until a response is overdue.
     pub fn relies_on(&self) -> Vec<C::NodeId> {
         if self.is_resting() { self.quiesced_peers() } else { Vec::new() }
     }
 
-    /// Like [`relies_on`](Self::relies_on), but a leader that is still awake also lists the followers that have quiesced. So two healthy
-    /// nodes agree on whether they list each other, except while a message is in flight.
+    /// Like [`relies_on`](Self::relies_on), but a leader that is still awake also lists the followers that
+    /// have quiesced. So two healthy nodes agree on whether they list each other, except while a message is
+    /// in flight.
     pub fn quiesced_peers(&self) -> Vec<C::NodeId> {
         match self.role {
             Role::Follower(Some(contact)) if self.is_resting() => vec![contact.leader],
@@ -37,14 +40,15 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The unresponsive members without which this leader has quiesced. It probes them once per maximum election timeout, until they respond
-    /// or the driver reports [`Input::HostDown`].
+    /// The unresponsive members without which this leader has quiesced. It probes them once per maximum
+    /// election timeout, until they respond or the driver reports [`Input::HostDown`].
     pub fn absent_peers(&self) -> Vec<C::NodeId> {
         self.peers_with(Presence::is_absent)
     }
 
-    /// A number that changes whenever [`is_resting`](Self::is_resting), [`quiesced_peers`](Self::quiesced_peers) or
-    /// [`absent_peers`](Self::absent_peers) does, even if a later step reverts the change.
+    /// A number that changes whenever [`is_resting`](Self::is_resting),
+    /// [`quiesced_peers`](Self::quiesced_peers) or [`absent_peers`](Self::absent_peers) does, even if a later
+    /// step reverts the change.
     pub fn quiescence_epoch(&self) -> u64 {
         self.quiescence.epoch()
     }
@@ -113,8 +117,8 @@ impl<C: TypeConfig> Engine<C> {
         self.view(now).map_or(Duty::Nothing, |view| Duty::of(view, self.policy.apply_delay()))
     }
 
-    /// Whether the log is not entirely committed and durable, a request or installation is pending, a leader wants to hand over,
-    /// or an operator has paused elections or heartbeats.
+    /// Whether the log is not entirely committed and durable, a request or installation is pending, a leader
+    /// wants to transfer leadership, or an operator has paused elections or heartbeats.
     fn has_local_work(&self) -> bool {
         self.log.committed() < self.log.last().index
             || !self.writes.is_done(self.writes.of_all(&self.log))

@@ -53,8 +53,8 @@ impl<C: TypeConfig> View<'_, C> {
         self.condition(id).is_none_or(|peer| peer.can_acknowledge() && (is_advanced || peer.is_prompt()))
     }
 
-    /// Whether this leader reaches too few zones, but another might reach enough. Once commits have stalled at an index, only members that
-    /// [serve their zone](Self::serves_zone) count.
+    /// Whether this leader reaches too few zones, but another might reach enough. Once commits have stalled
+    /// at an index, only members that [serve their zone](Self::serves_zone) count.
     pub(super) fn may_be_cut_off_from_zones(self, stalled_at: Option<Index>) -> bool {
         let membership = self.log.membership();
         let serves = |id| stalled_at.map_or_else(|| self.is_up(id), |matched| self.serves_zone(id, matched));

@@ -1,7 +1,7 @@
 //! The part of a leader's state that [quiescence](crate::engine::quiesce) may change.
 //!
-//! A peer's presence decides what the leader sends it, and whether it counts as alive for check-quorum. Commits,
-//! reads and leases count only the peer's own responses.
+//! A peer's presence decides what the leader sends it, and whether it counts as alive for check-quorum.
+//! Commits, reads and leases count only the peer's own responses.
 
 use std::ops::Deref;
 use std::time::Instant;

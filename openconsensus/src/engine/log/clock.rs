@@ -140,14 +140,14 @@ impl<C: TypeConfig> Engine<C> {
                 "the wall clock is ahead of log time; transferring leadership if another voter can take it"
             );
         }
-        if self.must_yield_for_clock() {
+        if self.must_resign_for_clock() {
             self.dirty = Dirty::All;
         }
     }
 
     /// Whether this leader must append no command and give up leadership, because its wall clock is ahead of log time.
     #[inline]
-    pub(in crate::engine) fn must_yield_for_clock(&self) -> bool {
+    pub(in crate::engine) fn must_resign_for_clock(&self) -> bool {
         self.clock.is_ahead && self.is_replaceable()
     }
 

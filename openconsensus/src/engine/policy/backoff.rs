@@ -1,7 +1,8 @@
 //! The back-off of a leader's timeouts, which lets leadership settle when no voter does better.
 //!
-//! A leader cannot always know whether its successor will do better: under overload, or with entries that no link carries, every leader is
-//! slow. So a node doubles its timeout each time that it has given way in vain, and starts from the stall timeout again otherwise.
+//! A leader cannot always know whether its successor will do better: under overload, or with entries that no
+//! link carries, every leader is slow. So a node doubles its timeout each time that it has given up
+//! leadership in vain, and starts from the stall timeout again otherwise.
 
 use std::time::{Duration, Instant};
 
@@ -64,9 +65,9 @@ impl<C: TypeConfig> Succession<C> {
     }
 }
 
-/// The latest time that this node gave way to a voter that might do no better.
+/// The latest time that this node gave up leadership to a voter that might do no better.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Setback {
+pub(super) struct Resignation {
     term: Term,
     at: Instant,
     /// How many earlier ones were in vain, in a row.
@@ -78,18 +79,18 @@ pub(super) struct Setback {
     may_return: bool,
 }
 
-fingerprint!(Setback { value: term, count, commands, is_commit_slow, may_return; past: at });
+fingerprint!(Resignation { value: term, count, commands, is_commit_slow, may_return; past: at });
 
 impl<C: TypeConfig> Policy<C> {
     /// How long this leader may delay its writes.
     pub(super) fn tolerance(&self, node: &NodeView<'_, C>) -> Duration {
-        node.config.stall_timeout() * (1 << self.setbacks(node).min(DOUBLINGS_MAX))
+        node.config.stall_timeout() * (1 << self.futile_resignations(node).min(DOUBLINGS_MAX))
     }
 
-    /// How often in a row this leader has given way in vain.
-    pub(super) fn setbacks(&self, node: &NodeView<'_, C>) -> u32 {
+    /// How often in a row this leader has given up leadership in vain.
+    pub(super) fn futile_resignations(&self, node: &NodeView<'_, C>) -> u32 {
         let Some((last, tenure)) =
-            self.setback.as_deref().filter(|it| it.term < node.term).zip(self.tenure.as_ref())
+            self.resignation.as_deref().filter(|it| it.term < node.term).zip(self.tenure.as_ref())
         else {
             return 0;
         };
@@ -111,7 +112,8 @@ impl<C: TypeConfig> Policy<C> {
     ///
     /// Nothing shows a fault of its outgoing links before it leads. Clients have already waited for the stall timeout by then.
     pub(super) fn trial_timeout(&self, node: &NodeView<'_, C>) -> Option<Duration> {
-        let view = node.peers().filter(|_| self.suspects_overload(node) && self.setbacks(node) == 0)?;
+        let view =
+            node.peers().filter(|_| self.suspects_overload(node) && self.futile_resignations(node) == 0)?;
         let succession = self.tenure.as_ref().map(|tenure| &tenure.succession).filter(|it| it.is_on_trial)?;
         let stall_timeout = node.config.stall_timeout();
         (node.now < succession.elected_at + stall_timeout && view.has_quorum_elsewhere())
@@ -131,26 +133,32 @@ impl<C: TypeConfig> Policy<C> {
         }
     }
 
-    /// Records that this leader gives way. Repeated attempts in one term count once.
-    pub(super) fn note_setback(&mut self, node: &NodeView<'_, C>, is_commit_slow: bool, may_return: bool) {
-        let count = match self.setback.as_deref() {
+    /// Records that this leader gives up leadership. Repeated attempts in one term count once.
+    pub(super) fn note_resignation(
+        &mut self,
+        node: &NodeView<'_, C>,
+        is_commit_slow: bool,
+        may_return: bool,
+    ) {
+        let count = match self.resignation.as_deref() {
             Some(last) if last.term == node.term => last.count,
-            // Being slow after a slow predecessor is a failed change of leader too, unless `setbacks` has counted that change.
+            // Being slow after a slow predecessor is a failed change of leader too, unless
+            // `futile_resignations` has counted that change.
             last => {
-                let (count, before) = (self.setbacks(node), last.map_or(0, |last| last.count));
+                let (count, before) = (self.futile_resignations(node), last.map_or(0, |last| last.count));
                 count.saturating_add((self.suspects_overload(node) && count <= before).into())
             }
         };
         let (term, commands) = (node.term, commands(node));
-        self.setback =
-            Some(Box::new(Setback { term, at: node.now, count, commands, is_commit_slow, may_return }));
+        self.resignation =
+            Some(Box::new(Resignation { term, at: node.now, count, commands, is_commit_slow, may_return }));
     }
 
     /// Whether this node has recently stepped down for slow commits.
     #[inline]
     pub(in crate::engine) fn has_committed_slowly(&self, now: Instant, config: &ValidConfig) -> bool {
         let period = millis(COMMIT_SLOW_TIMEOUTS * config.election_timeout_ms_max());
-        self.setback.as_ref().is_some_and(|last| last.is_commit_slow && now < last.at + period)
+        self.resignation.as_ref().is_some_and(|last| last.is_commit_slow && now < last.at + period)
     }
 
     /// Whether this leader has replaced a slow one, and has seen a recent sign that it is slow too.

@@ -40,7 +40,7 @@ struct Sample {
     at: Instant,
 }
 
-// `reached` and `matched` only decide when the leader gives way, which is safe at any time.
+// `reached` and `matched` only decide when the leader gives up leadership, which is safe at any time.
 fingerprint!(CommitWatch { value: is_late, is_stalled; past: since; parts: samples; nothing: reached, matched });
 fingerprint!(Sample { value: index; past: at });
 

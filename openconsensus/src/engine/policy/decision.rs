@@ -1,7 +1,8 @@
 //! Who should lead: a pure function from a leader's troubles and the conditions of its voters to one decision.
 //!
-//! A leader gives way only to a voter that can do better. If it sees none, it may be the one that is cut off. It then invites the voters
-//! that it does see to show their reach in a [rehearsal](super::rehearsal).
+//! A leader gives up leadership only to a voter that can do better. If it sees none, it may be the one that
+//! is cut off. It then invites the voters that it does see to show their reach in a
+//! [rehearsal](super::rehearsal).
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -57,7 +58,7 @@ pub(super) enum Decision<I> {
     /// Stay, and ask these voters to show that they could do better.
     Invite(Vec<(I, Purpose)>),
     /// Transfer leadership to the first of these voters, and fall back on the others.
-    HandOver(Trouble, Vec<I>),
+    Transfer(Trouble, Vec<I>),
     /// Stop leading at once, and tell this voter to campaign.
     StepDown(Trouble, Option<I>),
 }
@@ -75,8 +76,8 @@ pub(super) struct Situation<'a, I> {
     /// The voter that has just passed a rehearsal.
     pub(super) claimant: Option<I>,
     pub(super) attempt: Attempt,
-    /// How often in a row this node has given way in vain.
-    pub(super) setbacks: usize,
+    /// How often in a row this node has given up leadership in vain.
+    pub(super) futile_resignations: usize,
 }
 
 /// The ids of the `voters` that `admits` selects, from best to worst.
@@ -93,18 +94,22 @@ fn best_first<I: Copy + Ord>(mut voters: Vec<&(I, PeerCondition)>) -> Vec<I> {
     voters.into_iter().map(|(id, _)| *id).collect()
 }
 
-/// The voter to tell to campaign at once: the best that may win, or the next best after each of `setbacks`. A witness qualifies only
-/// while another full voter is alive, since it could otherwise only hand back.
-pub(in crate::engine) fn heir<I: Copy + Ord>(voters: &[(I, PeerCondition)], setbacks: usize) -> Option<I> {
+/// The voter to tell to campaign at once: the best that may win, or the next best after each of
+/// `futile_resignations`. A witness qualifies only while another full voter is alive, since it could
+/// otherwise only return leadership.
+pub(in crate::engine) fn immediate_successor<I: Copy + Ord>(
+    voters: &[(I, PeerCondition)],
+    futile_resignations: usize,
+) -> Option<I> {
     voters.iter().find(|(_, peer)| !peer.is_witness && peer.is_active() && peer.reach != Reach::Presumed)?;
     // The leader cannot wait for a voter to catch up, so the longest log counts for more than a priority.
     let voters: Vec<_> =
         voters.iter().map(|(id, peer)| (*id, PeerCondition { priority: 0, ..*peer })).collect();
-    ranked(&voters, |_, peer| peer.may_win()).into_iter().cycle().nth(setbacks)
+    ranked(&voters, |_, peer| peer.may_win()).into_iter().cycle().nth(futile_resignations)
 }
 
-/// The full voters that a witness can catch up: the healthy ones, if there are any. Its predecessor has given way for a reason, even if no
-/// report says so yet.
+/// The full voters that a witness can catch up: the healthy ones, if there are any. Its predecessor has given
+/// up leadership for a reason, even if no report says so yet.
 pub(super) fn after_witness<I: Copy + Ord>(voters: &[(I, PeerCondition)], predecessor: Option<I>) -> Vec<I> {
     let can_catch_up = |peer: &PeerCondition| !peer.is_witness && peer.can_acknowledge();
     let healthy = ranked(voters, |id, peer| {
@@ -122,7 +127,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 Decision::Stay => {}
                 Decision::Invite(voters) if voters.is_empty() || fallback != Decision::Stay => {}
                 invitation @ Decision::Invite(_) => fallback = invitation,
-                decision @ (Decision::HandOver(..) | Decision::StepDown(..)) => return decision,
+                decision @ (Decision::Transfer(..) | Decision::StepDown(..)) => return decision,
             }
         }
         fallback
@@ -135,8 +140,9 @@ impl<I: Copy + Ord> Situation<'_, I> {
         match trouble {
             Trouble::NoQuorum | Trouble::WitnessStuck => Decision::StepDown(trouble, None),
             Trouble::DiskStalled => {
-                let heir = heir(self.voters, self.setbacks).filter(|_| self.attempt != Attempt::Running);
-                Decision::StepDown(trouble, heir)
+                let successor = immediate_successor(self.voters, self.futile_resignations)
+                    .filter(|_| self.attempt != Attempt::Running);
+                Decision::StepDown(trouble, successor)
             }
             _ if self.attempt == Attempt::Running => Decision::Stay,
             Trouble::CommitLate { .. } => self.replace_slow_leader(trouble),
@@ -147,10 +153,10 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 let least_recent = voters.iter().map(recency).min().flatten();
                 voters.retain(|id| recency(id) == least_recent);
                 voters.retain(|id| self.condition(*id).is_some_and(|peer| peer.holds == Holds::All));
-                self.hand_over(trouble, voters).unwrap_or(Decision::Stay)
+                self.transfer(trouble, voters).unwrap_or(Decision::Stay)
             }
             Trouble::ClockAhead => {
-                self.hand_over(trouble, full(&|_| true)).unwrap_or(Decision::StepDown(trouble, None))
+                self.transfer(trouble, full(&|_| true)).unwrap_or(Decision::StepDown(trouble, None))
             }
             Trouble::ApplyLate { delay, applied, .. } => {
                 let is_faster = |peer: &PeerCondition| {
@@ -159,31 +165,32 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 // A voter of release 0.1.2 reports nothing, and may be working on the same long command.
                 let is_better =
                     |peer: &PeerCondition| is_faster(peer) && Some(applied) < peer.health().applied;
-                self.give_way(trouble, &|_, peer| is_better(peer))
-                    .unwrap_or_else(|| self.bridge(trouble, is_faster))
+                self.transfer_or_step_down(trouble, &|_, peer| is_better(peer))
+                    .unwrap_or_else(|| self.go_through_witness(trouble, is_faster))
             }
             Trouble::Outpaced(_) => self
-                .give_way(trouble, &|id, peer| self.faster.contains(&id) && peer.is_healthy())
+                .transfer_or_step_down(trouble, &|id, peer| self.faster.contains(&id) && peer.is_healthy())
                 .unwrap_or(Decision::Stay),
             Trouble::DiskFull => {
                 let better = full(&|peer| peer.is_fit() && peer.is_healthy() && peer.report.is_some());
-                self.hand_over(trouble, better)
-                    .unwrap_or_else(|| self.bridge(trouble, PeerCondition::is_healthy))
+                self.transfer(trouble, better)
+                    .unwrap_or_else(|| self.go_through_witness(trouble, PeerCondition::is_healthy))
             }
             Trouble::ZonesCutOff => self.accept_claim(trouble).unwrap_or_else(|| {
                 let could_lead = |peer: &PeerCondition| !peer.is_witness && peer.is_current();
-                self.invite(|peer| Some(if could_lead(peer) { Purpose::Lead } else { Purpose::Bridge }))
+                self.invite(|peer| Some(if could_lead(peer) { Purpose::Lead } else { Purpose::ShowQuorum }))
             }),
             Trouble::Outranked => {
                 let is_better = |peer: PeerCondition| peer.is_fit() && peer.is_healthy() && !peer.is_outpaced;
                 let claimant = self.claimant.filter(|id| self.condition(*id).is_some_and(is_better));
-                claimant.map_or(Decision::Stay, |id| Decision::HandOver(trouble, vec![id]))
+                claimant.map_or(Decision::Stay, |id| Decision::Transfer(trouble, vec![id]))
             }
         }
     }
 
-    /// Gives way to a full voter that `is_better`: by a transfer, unless that would wait for its links.
-    fn give_way(
+    /// Gives up leadership to a full voter that `is_better`: by a transfer, unless that would wait for its
+    /// links.
+    fn transfer_or_step_down(
         &self,
         trouble: Trouble,
         is_better: &dyn Fn(I, &PeerCondition) -> bool,
@@ -191,36 +198,36 @@ impl<I: Copy + Ord> Situation<'_, I> {
         let overdue = ranked(self.voters, |id, peer| {
             !peer.is_witness && is_better(id, peer) && peer.lag == Lag::Overdue && peer.may_win()
         });
-        self.hand_over(trouble, ranked(self.voters, |id, peer| peer.is_fit() && is_better(id, peer)))
+        self.transfer(trouble, ranked(self.voters, |id, peer| peer.is_fit() && is_better(id, peer)))
             .or_else(|| Some(Decision::StepDown(trouble, Some(*overdue.first()?))))
     }
 
-    /// A transfer would need the links that are too slow, so the leader steps down. Only leading shows whether the links of its heir carry
-    /// entries any better.
+    /// A transfer would need the links that are too slow, so the leader steps down. Only leading shows
+    /// whether the links of its successor carry entries any better.
     fn replace_slow_leader(&self, trouble: Trouble) -> Decision<I> {
         if self.troubles.contains(&Trouble::Witness) {
             let ready = ranked(self.voters, |_, peer| {
                 !peer.is_witness && peer.is_active() && peer.holds == Holds::All
             });
-            if let Some(decision) = self.hand_over(trouble, ready) {
+            if let Some(decision) = self.transfer(trouble, ready) {
                 return decision;
             }
             if after_witness(self.voters, self.predecessor).is_empty() {
                 return Decision::StepDown(Trouble::WitnessStuck, None);
             }
         }
-        match (heir(self.voters, self.setbacks), self.claimant) {
-            (Some(heir), _) => Decision::StepDown(trouble, Some(heir)),
+        match (immediate_successor(self.voters, self.futile_resignations), self.claimant) {
+            (Some(successor), _) => Decision::StepDown(trouble, Some(successor)),
             (None, Some(claimant)) => self.step_down_for(trouble, claimant),
             (None, None) if self.voters.iter().any(|(_, peer)| peer.reach == Reach::Silent) => {
-                self.invite(|_| Some(Purpose::Bridge))
+                self.invite(|_| Some(Purpose::ShowQuorum))
             }
             (None, None) => Decision::Stay,
         }
     }
 
-    /// Gives way to a witness that reaches a full voter, if one may be `better` than the leader.
-    fn bridge(&self, trouble: Trouble, better: impl Fn(&PeerCondition) -> bool) -> Decision<I> {
+    /// Gives up leadership to a witness that reaches a full voter, if one may be `better` than the leader.
+    fn go_through_witness(&self, trouble: Trouble, better: impl Fn(&PeerCondition) -> bool) -> Decision<I> {
         // A silent voter might respond to another leader.
         let may_be_better =
             |peer: &PeerCondition| peer.reach == Reach::Silent || peer.is_active() && better(peer);
@@ -228,7 +235,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
             return Decision::Stay;
         }
         self.accept_claim(trouble)
-            .unwrap_or_else(|| self.invite(|peer| peer.is_witness.then_some(Purpose::Bridge)))
+            .unwrap_or_else(|| self.invite(|peer| peer.is_witness.then_some(Purpose::ShowQuorum)))
     }
 
     fn invite(&self, purpose: impl Fn(&PeerCondition) -> Option<Purpose>) -> Decision<I> {
@@ -236,11 +243,12 @@ impl<I: Copy + Ord> Situation<'_, I> {
         Decision::Invite(able.filter_map(|(id, peer)| Some((*id, purpose(peer)?))).collect())
     }
 
-    /// Gives way to the claimant, if there is one: by a transfer, unless that would wait for its log.
+    /// Gives up leadership to the claimant, if there is one: by a transfer, unless that would wait for its
+    /// log.
     fn accept_claim(&self, trouble: Trouble) -> Option<Decision<I>> {
         let claimant = self.claimant?;
         Some(match self.condition(claimant)?.lag {
-            Lag::None => Decision::HandOver(trouble, vec![claimant]),
+            Lag::None => Decision::Transfer(trouble, vec![claimant]),
             Lag::Overdue | Lag::Far | Lag::Snapshot | Lag::SnapshotFailing => {
                 self.step_down_for(trouble, claimant)
             }
@@ -252,8 +260,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
         Decision::StepDown(trouble, may_win.then_some(claimant))
     }
 
-    fn hand_over(&self, trouble: Trouble, voters: Vec<I>) -> Option<Decision<I>> {
-        (self.attempt == Attempt::None && !voters.is_empty()).then_some(Decision::HandOver(trouble, voters))
+    fn transfer(&self, trouble: Trouble, voters: Vec<I>) -> Option<Decision<I>> {
+        (self.attempt == Attempt::None && !voters.is_empty()).then_some(Decision::Transfer(trouble, voters))
     }
 
     fn condition(&self, id: I) -> Option<PeerCondition> {

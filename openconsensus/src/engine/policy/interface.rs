@@ -57,7 +57,8 @@ pub(in crate::engine) enum Action<C: TypeConfig> {
     WakeBy(Instant),
 }
 
-/// The [signals](crate::message::signal::Signal) that the policy may send. Their recipient is its peer's policy.
+/// The [signals](crate::message::signal::Signal) that the policy may send. Their recipient is its peer's
+/// policy.
 #[derive(Clone, Copy)]
 pub(in crate::engine) enum PolicySignal<C: TypeConfig> {
     Report(Report),

@@ -1,4 +1,5 @@
-//! Election priority: when a leader yields to a voter with a higher [`TypeConfig::election_priority`].
+//! Election priority: when a leader transfers leadership to a voter with a higher
+//! [`TypeConfig::election_priority`].
 //!
 //! Elections ignore priorities. Afterwards, a voter that outranks the leader checks its own health in a [`probation`] and requests a
 //! leadership transfer. A voter can pass that check and still fail as leader, and it forgets its failures when it crashes. So every node
@@ -19,8 +20,8 @@ use super::{Action, NodeView, Policy};
 
 use probation::Probation;
 
-/// The first back-off, in maximum election timeouts. A leader that was elected by a transfer does not yield for the
-/// same period.
+/// The first back-off, in maximum election timeouts. A leader that was elected by a transfer grants no
+/// request for the same period.
 const BACKOFF_TIMEOUTS: u64 = 100;
 
 /// The back-off doubles at most this many times: by default from 30 seconds to 16 minutes.
@@ -94,7 +95,7 @@ impl<C: TypeConfig> Policy<C> {
         Some(self.priorities.as_ref()?.backoffs.get(&id)?.until)
     }
 
-    /// Records the leader. Its predecessor backs off, unless it has yielded to a higher priority.
+    /// Records the leader. Its predecessor backs off, unless it has granted the request of a higher priority.
     pub(in crate::engine) fn note_incumbent(&mut self, node: &NodeView<'_, C>, leader: C::NodeId) {
         let Some(previous) = self.priorities.as_ref().map(|state| state.incumbent) else {
             if 0 < node.priority(leader) || 0 < node.priority(node.id) {
@@ -137,14 +138,15 @@ impl<C: TypeConfig> Policy<C> {
     ) -> Option<Action<C>> {
         self.note_own_leadership(node);
         let is_backing_off = self.backoff_end(from).is_some_and(|end| node.now < end);
-        if is_backing_off || !node.outranks(from, node.id) || !may_change || !self.may_yield(node) {
+        if is_backing_off || !node.outranks(from, node.id) || !may_change || !self.may_grant(node) {
             return None;
         }
-        self.yield_to(node, from).inspect(|_| self.note_incumbent(node, from))
+        self.transfer_by_priority(node, from).inspect(|_| self.note_incumbent(node, from))
     }
 
-    /// Whether this leader can yield without undoing a recent transfer, or disturbing a transfer, a membership change or reads in a zone outage.
-    fn may_yield(&self, node: &NodeView<'_, C>) -> bool {
+    /// Whether this leader can grant a request without undoing a recent transfer, or disturbing a transfer, a
+    /// membership change or reads in a zone outage.
+    fn may_grant(&self, node: &NodeView<'_, C>) -> bool {
         let Some(view) = node.peers() else { return false };
         let is_recent =
             self.predecessor().is_some() && node.now < view.leader.since + backoff_period(node.config, 0);

@@ -21,7 +21,7 @@ pub(super) enum Purpose {
     Lead,
     /// The leader has invited it to show that the other voters, with a full one among them, could do without the leader. It is a
     /// witness or lags, so it cannot simply take over.
-    Bridge,
+    ShowQuorum,
 }
 
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ impl<C: TypeConfig> Policy<C> {
         node: &NodeView<'_, C>,
         target: Option<C::NodeId>,
     ) -> Option<Action<C>> {
-        let purpose = if target == Some(node.id) { Purpose::Lead } else { Purpose::Bridge };
+        let purpose = if target == Some(node.id) { Purpose::Lead } else { Purpose::ShowQuorum };
         let health = self.own_health(node);
         let is_sick = health.fault.is_some_and(HealthFault::delays_clients)
             && !health.is_only_outpaced(node.config.tuning.write_stall_timeout_ms)
@@ -74,7 +74,7 @@ impl<C: TypeConfig> Policy<C> {
         let is_awaited = |it: &&mut Rehearsal<C>| it.id == id && node.now < it.deadline && term <= node.term;
         let (rehearsal, leader) = self.rehearsal.as_deref_mut().filter(is_awaited).zip(leader)?;
         let purpose = rehearsal.purpose;
-        rehearsal.responders.extend((purpose != Purpose::Bridge || from != leader).then_some(from));
+        rehearsal.responders.extend((purpose != Purpose::ShowQuorum || from != leader).then_some(from));
         let responds = |id| rehearsal.responders.contains(&id);
         let has_state = membership.full_voters().any(responds);
         (membership.is_quorum(responds) && membership.spans_commit_zones(responds) && has_state).then(|| {

@@ -19,11 +19,11 @@ const INVITATION_TIMEOUTS: u64 = 2;
 pub(in crate::engine) struct LeaderChecks {
     pub(in crate::engine) has_quorum_contact: bool,
     /// Its wall clock is ahead of log time, and another voter could lead.
-    pub(in crate::engine) must_yield_for_clock: bool,
+    pub(in crate::engine) must_resign_for_clock: bool,
 }
 
 impl<C: TypeConfig> Policy<C> {
-    /// Gives way if another voter can do better. `claimant` has just accepted an invitation.
+    /// Gives up leadership if another voter can do better. `claimant` has just accepted an invitation.
     pub(in crate::engine) fn reconsider(
         &mut self,
         node: &NodeView<'_, C>,
@@ -34,8 +34,12 @@ impl<C: TypeConfig> Policy<C> {
         if troubles.is_empty() { None } else { self.decide(node, &troubles, claimant) }
     }
 
-    /// Gives way to `claimant`, which has a higher priority, if it is fit to lead.
-    pub(super) fn yield_to(&mut self, node: &NodeView<'_, C>, claimant: C::NodeId) -> Option<Action<C>> {
+    /// Transfers leadership to `claimant`, which has a higher priority, if it is fit to lead.
+    pub(super) fn transfer_by_priority(
+        &mut self,
+        node: &NodeView<'_, C>,
+        claimant: C::NodeId,
+    ) -> Option<Action<C>> {
         self.decide(node, &[Trouble::Outranked], Some(claimant))
     }
 
@@ -45,14 +49,14 @@ impl<C: TypeConfig> Policy<C> {
         let apply_fault = self
             .delay_fault(node)
             .filter(|fault| !may_be_overload(node, *fault) || self.tolerance(node) <= delay);
-        // If giving way was in vain, it is leading that makes a node slow.
-        let outpaced = self.speeds.fault(node.now).filter(|_| self.setbacks(node) == 0);
+        // If a change of leader was in vain, it is leading that makes a node slow.
+        let outpaced = self.speeds.fault(node.now).filter(|_| self.futile_resignations(node) == 0);
         let troubles = [
             (node.config.tuning.check_quorum && !checks.has_quorum_contact).then_some(Trouble::NoQuorum),
             node.is_disk_stalled().then_some(Trouble::DiskStalled),
             tenure.commit_watch.trouble().or_else(|| self.link_trouble(node, view)),
             node.is_witness.then_some(Trouble::Witness),
-            checks.must_yield_for_clock.then_some(Trouble::ClockAhead),
+            checks.must_resign_for_clock.then_some(Trouble::ClockAhead),
             apply_fault.map(|fault| Trouble::ApplyLate { fault, delay, applied }),
             outpaced.map(Trouble::Outpaced),
             self.is_disk_full.then_some(Trouble::DiskFull),
@@ -72,7 +76,7 @@ impl<C: TypeConfig> Policy<C> {
         is_late.then_some(Trouble::CommitLate { is_stalled: false })
     }
 
-    fn heir_with_faster_links(
+    fn successor_with_faster_links(
         &self,
         node: &NodeView<'_, C>,
         view: View<'_, C>,
@@ -80,7 +84,8 @@ impl<C: TypeConfig> Policy<C> {
     ) -> Option<C::NodeId> {
         let id = self.fastest_links(node)?.follower;
         let is_able = view.condition(id).is_some_and(|peer| peer.may_win() && peer.is_healthy());
-        (is_able && matches!(trouble, Trouble::CommitLate { .. }) && self.setbacks(node) == 0).then_some(id)
+        (is_able && matches!(trouble, Trouble::CommitLate { .. }) && self.futile_resignations(node) == 0)
+            .then_some(id)
     }
 
     /// A leader that still commits stays if the others are as slow, or could not elect a successor.
@@ -108,11 +113,11 @@ impl<C: TypeConfig> Policy<C> {
         let attempt = match view.leader {
             leader if leader.transfer.is_some() => Attempt::Running,
             _ if view.awaits_inherited() => Attempt::Running,
-            _ if tenure.hand_over_not_before.is_some_and(|at| node.now < at) => Attempt::Failed,
+            _ if tenure.transfer_not_before.is_some_and(|at| node.now < at) => Attempt::Failed,
             _ => Attempt::None,
         };
         let (voters, predecessor) = (&view.successors(), self.predecessor());
-        let setbacks = self.setbacks(node) as usize;
+        let futile_resignations = self.futile_resignations(node) as usize;
         // After that time, a leader that may fail again is better than none.
         let is_new = node.now < view.leader.since + millis(node.config.election_timeout_ms_max());
         let former_leaders = if is_new { &self.former_leaders[..] } else { &[] };
@@ -129,23 +134,23 @@ impl<C: TypeConfig> Policy<C> {
             former_leaders,
             claimant,
             attempt,
-            setbacks,
+            futile_resignations,
         })
         .decide()
         {
             Decision::Stay => None,
             Decision::Invite(voters) => self.invite(node, voters),
-            Decision::HandOver(trouble, voters) => {
-                self.record_departure(node, trouble, claimant, voters.first().copied());
+            Decision::Transfer(trouble, voters) => {
+                self.record_resignation(node, trouble, claimant, voters.first().copied());
                 Some(Action::Transfer(voters))
             }
-            Decision::StepDown(trouble, heir) => {
-                let heir = self.heir_with_faster_links(node, view, trouble).or(heir);
-                self.record_departure(node, trouble, claimant, heir);
-                // It has the longest log, and would win again if its heir lost.
+            Decision::StepDown(trouble, successor) => {
+                let successor = self.successor_with_faster_links(node, view, trouble).or(successor);
+                self.record_resignation(node, trouble, claimant, successor);
+                // It has the longest log, and would win again if its successor lost.
                 let defers_campaign =
                     node.is_witness || !matches!(trouble, Trouble::NoQuorum | Trouble::DiskStalled);
-                Some(Action::StepDown { successor: heir, defers_campaign })
+                Some(Action::StepDown { successor, defers_campaign })
             }
         }
     }
@@ -163,8 +168,8 @@ impl<C: TypeConfig> Policy<C> {
         ))
     }
 
-    /// Logs why this leader gives way to `successor`, and records that for the back-off.
-    fn record_departure(
+    /// Logs why this leader gives up leadership to `successor`, and records that for the back-off.
+    fn record_resignation(
         &mut self,
         node: &NodeView<'_, C>,
         trouble: Trouble,
@@ -181,7 +186,7 @@ impl<C: TypeConfig> Policy<C> {
             let lags =
                 successor.and_then(|id| node.peers()?.condition(id)).is_some_and(|peer| !peer.is_fit());
             let may_return = was_invited || lags && matches!(trouble, Trouble::Outpaced(_));
-            self.note_setback(node, matches!(trouble, Trouble::CommitLate { .. }), may_return);
+            self.note_resignation(node, matches!(trouble, Trouble::CommitLate { .. }), may_return);
         }
         let (node, term, target) = (node.id, node.term, successor.map(tracing::field::display));
         let unhealthy = |fault: HealthFault| {

@@ -77,7 +77,8 @@ impl<C: TypeConfig> Leader<C> {
 }
 
 impl<C: TypeConfig> View<'_, C> {
-    /// Whether a response may still arrive. A leader that handed over now would leave an entry, and no node that could vouch for its term.
+    /// Whether a response may still arrive. A leader that transferred leadership now would leave an entry,
+    /// and no node that could vouch for its term.
     pub(in crate::engine) fn awaits_inherited(self) -> bool {
         matches!(self.leader.inherited, Inherited::Asking(_))
             && self.log.committed() < self.leader.term_start

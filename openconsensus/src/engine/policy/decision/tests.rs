@@ -8,7 +8,7 @@ const APPLY: Trouble =
 
 /// Node 1 leads, and `voters` describes the nodes from 2 on. A voter may also be the `claimant` or the `predecessor`, and have led `earlier`
 /// or `lately`.
-fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, setbacks: usize) -> String {
+fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, futile_resignations: usize) -> String {
     let words = || (2_u64..).zip(voters.split(','));
     let marked = |mark| words().find_map(|(id, words)| words.contains(mark).then_some(id));
     let condition = |words: &str| {
@@ -33,15 +33,15 @@ fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, setbacks: usize)
         former_leaders,
         claimant,
         attempt,
-        setbacks,
+        futile_resignations,
     })
     .decide()
     {
         Decision::Stay => "stay".into(),
         Decision::Invite(voters) => format!("invite {voters:?}"),
-        Decision::HandOver(_, voters) => format!("hand over to {voters:?}"),
+        Decision::Transfer(_, voters) => format!("transfer to {voters:?}"),
         Decision::StepDown(Trouble::WitnessStuck, _) => "stuck".into(),
-        Decision::StepDown(_, Some(heir)) => format!("step down for {heir}"),
+        Decision::StepDown(_, Some(successor)) => format!("step down for {successor}"),
         Decision::StepDown(_, None) => "step down".into(),
     }
 }
@@ -53,11 +53,11 @@ fn check(troubles: &[Trouble], rows: &[(&str, &str)]) {
 }
 
 #[test]
-fn outpaced_leader_hands_over_only_to_a_faster_voter_that_can_win() {
+fn outpaced_leader_transfers_only_to_a_faster_voter_that_can_win() {
     check(
         &[Trouble::Outpaced(HealthFault::DiskSlow)],
         &[
-            ("preferred, faster", "hand over to [3]"),
+            ("preferred, faster", "transfer to [3]"),
             ("ok, ok", "stay"),
             ("ok, faster witness", "stay"),
             ("ok, faster full", "stay"),
@@ -85,45 +85,46 @@ fn leader_that_cannot_commit_steps_down_only_for_a_voter_that_may_win() {
             ("trailing, witness", "step down for 3"),
             ("trailing, far", "stay"),
             ("hung, witness", "stay"),
-            ("silent, witness", "invite [(3, Bridge)]"),
+            ("silent, witness", "invite [(3, ShowQuorum)]"),
             ("silent, witness claimant", "step down for 3"),
-            ("silent, far", "invite [(3, Bridge)]"),
-            ("snapshot, witness silent", "invite [(2, Bridge)]"),
+            ("silent, far", "invite [(3, ShowQuorum)]"),
+            ("snapshot, witness silent", "invite [(2, ShowQuorum)]"),
             ("silent, far claimant", "step down"),
         ],
     );
-    let heirs = [0, 1, 2].map(|setbacks| decide(&[LATE], "ok, committed", Attempt::None, setbacks));
-    assert_eq!(heirs, ["step down for 2", "step down for 3", "step down for 2"]);
+    let successors = [0, 1, 2]
+        .map(|futile_resignations| decide(&[LATE], "ok, committed", Attempt::None, futile_resignations));
+    assert_eq!(successors, ["step down for 2", "step down for 3", "step down for 2"]);
 }
 
 #[test]
-fn leader_that_applies_late_hands_over_to_a_faster_voter_or_a_bridge() {
+fn leader_that_applies_late_transfers_to_a_faster_voter_or_a_witness() {
     check(
         &[APPLY],
         &[
-            ("ok, preferred, stalled, overdue", "hand over to [3, 2]"),
-            ("full, witness", "hand over to [2]"),
+            ("ok, preferred, stalled, overdue", "transfer to [3, 2]"),
+            ("full, witness", "transfer to [2]"),
             ("trailing overdue, committed overdue", "step down for 3"),
             ("sluggish, stalled, mute, silent", "stay"),
             ("sluggish, witness", "stay"),
             ("wiped, witness", "stay"),
-            ("snapshot, witness", "invite [(3, Bridge)]"),
-            ("silent stalled, witness", "invite [(3, Bridge)]"),
-            ("silent, witness claimant", "hand over to [3]"),
+            ("snapshot, witness", "invite [(3, ShowQuorum)]"),
+            ("silent stalled, witness", "invite [(3, ShowQuorum)]"),
+            ("silent, witness claimant", "transfer to [3]"),
             ("stalled, witness claimant", "stay"),
         ],
     );
 }
 
 #[test]
-fn leader_with_a_full_disk_hands_over_only_to_a_voter_with_space() {
+fn leader_with_a_full_disk_transfers_only_to_a_voter_with_space() {
     check(
         &[Trouble::DiskFull],
         &[
-            ("full, ok", "hand over to [3]"),
+            ("full, ok", "transfer to [3]"),
             ("full, full", "stay"),
             ("full, witness", "stay"),
-            ("silent, witness", "invite [(3, Bridge)]"),
+            ("silent, witness", "invite [(3, ShowQuorum)]"),
         ],
     );
 }
@@ -133,12 +134,12 @@ fn leader_without_zones_waits_for_a_voter_to_show_its_reach() {
     check(
         &[Trouble::ZonesCutOff],
         &[
-            ("ok, stalled, far, witness, silent", "invite [(2, Lead), (4, Bridge), (5, Bridge)]"),
-            ("claimant, silent", "hand over to [2]"),
+            ("ok, stalled, far, witness, silent", "invite [(2, Lead), (4, ShowQuorum), (5, ShowQuorum)]"),
+            ("claimant, silent", "transfer to [2]"),
             ("claimant committed overdue, silent", "step down for 2"),
         ],
     );
-    check(&[APPLY, Trouble::ZonesCutOff], &[("ok, silent", "hand over to [2]")]);
+    check(&[APPLY, Trouble::ZonesCutOff], &[("ok, silent", "transfer to [2]")]);
 }
 
 #[test]
@@ -146,24 +147,24 @@ fn witness_waits_for_a_healthy_voter_as_long_as_one_catches_up() {
     check(
         &[Trouble::Witness],
         &[
-            ("ok, committed", "hand over to [2]"),
+            ("ok, committed", "transfer to [2]"),
             ("deposed, far", "stay"),
-            ("mute, new", "hand over to [2]"),
+            ("mute, new", "transfer to [2]"),
             ("lately mute, new", "stay"),
             ("predecessor, new", "stay"),
-            ("predecessor, ok", "hand over to [3]"),
+            ("predecessor, ok", "transfer to [3]"),
             ("lately, committed", "stay"),
-            ("lately, silent", "hand over to [2]"),
-            ("lately, earlier", "hand over to [3]"),
-            ("ok, earlier, lately", "hand over to [2]"),
-            ("stalled, snapshot", "hand over to [2]"),
-            ("full, silent", "hand over to [2]"),
+            ("lately, silent", "transfer to [2]"),
+            ("lately, earlier", "transfer to [3]"),
+            ("ok, earlier, lately", "transfer to [2]"),
+            ("stalled, snapshot", "transfer to [2]"),
+            ("full, silent", "transfer to [2]"),
         ],
     );
     check(
         &[LATE, Trouble::Witness],
         &[
-            ("deposed, far", "hand over to [2]"),
+            ("deposed, far", "transfer to [2]"),
             ("far, witness", "step down for 3"),
             ("snapshot, silent", "stuck"),
         ],
@@ -171,9 +172,9 @@ fn witness_waits_for_a_healthy_voter_as_long_as_one_catches_up() {
 }
 
 #[test]
-fn leader_yields_to_a_priority_only_if_that_voter_is_fit() {
+fn leader_transfers_to_a_priority_only_if_that_voter_is_fit() {
     let rows = [
-        ("claimant, ok", "hand over to [2]"),
+        ("claimant, ok", "transfer to [2]"),
         ("claimant overdue, ok", "stay"),
         ("claimant full, ok", "stay"),
     ];
@@ -187,11 +188,11 @@ fn transfer_in_progress_is_awaited_and_a_failed_one_is_not_repeated_at_once() {
         (LATE, "stay", "step down for 2"),
         (Trouble::Witness, "stay", "stay"),
         (Trouble::ClockAhead, "stay", "step down"),
-        (APPLY, "stay", "invite [(3, Bridge)]"),
+        (APPLY, "stay", "invite [(3, ShowQuorum)]"),
     ] {
         let decisions =
             [Attempt::Running, Attempt::Failed].map(|it| decide(&[trouble], "ok, witness", it, 0));
         assert_eq!(decisions, [running, failed], "{trouble:?}");
     }
-    check(&[Trouble::ClockAhead], &[("silent, stalled, witness", "hand over to [3, 2]")]);
+    check(&[Trouble::ClockAhead], &[("silent, stalled, witness", "transfer to [3, 2]")]);
 }

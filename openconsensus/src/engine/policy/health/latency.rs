@@ -17,7 +17,8 @@ const FSYNCS_PER_WINDOW: f64 = 6.0;
 
 impl<C: TypeConfig> Policy<C> {
     /// The part of a commit that does not depend on the load. An entry waits for the fsync in flight and for
-    /// its own, and for a round trip. Each batch of writes needs it, and `view` is called only if a disk is slow.
+    /// its own, and for a round trip. Each batch of writes needs it, and `view` is called only if a disk is
+    /// slow.
     #[inline]
     pub(in crate::engine) fn commit_latency<'a>(
         &self,
