@@ -3,6 +3,7 @@
 //! A rule that a script in `tests/scenarios` shows, such as figures 7 and 8, has no second test in a `paper_` module.
 
 mod commit_stall;
+mod dampers;
 mod driver_options;
 mod forwarded_changes;
 mod forwarded_writes;

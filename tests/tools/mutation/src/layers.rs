@@ -127,6 +127,7 @@ impl Layer {
                 (TESTS, "--test=engine", "two_clusters::"),
                 (TESTS, "--test=engine", "links::"),
                 (TESTS, "--test=engine", "commit_stall::"),
+                (TESTS, "--test=engine", "dampers::"),
                 (TESTS, "--test=engine", "guards::"),
                 (TESTS, "--test=engine", "quiescence::"),
                 (TESTS, "--test=engine", "health::"),
