@@ -88,7 +88,7 @@ impl<C: TypeConfig> Engine<C> {
                     self.log.membership().nodes().keys().copied().filter(|id| *id != self.id).collect();
                 peers.into_iter().for_each(|peer| self.send(peer, body_of(ping)));
             }
-            Action::Send(peer, signal) => self.send(peer, body_of(signal)),
+            Action::Signal(peer, signal) => self.send(peer, body_of(signal)),
             Action::Broadcast(peers, signal) => {
                 peers.into_iter().for_each(|peer| self.send(peer, body_of(signal)));
                 // The driver causes these outside of a step.

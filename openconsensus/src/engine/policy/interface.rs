@@ -51,7 +51,7 @@ pub(in crate::engine) enum Action<C: TypeConfig> {
     Ping {
         bytes: u64,
     },
-    Send(C::NodeId, PolicySignal<C>),
+    Signal(C::NodeId, PolicySignal<C>),
     Broadcast(Vec<C::NodeId>, PolicySignal<C>),
     /// Wake this quiesced follower no later than then.
     WakeBy(Instant),

@@ -79,7 +79,7 @@ impl<C: TypeConfig> Policy<C> {
         let has_state = membership.full_voters().any(responds);
         (membership.is_quorum(responds) && membership.spans_commit_zones(responds) && has_state).then(|| {
             self.rehearsal = None;
-            Action::Send(
+            Action::Signal(
                 leader,
                 PolicySignal::Claim { id, preferred: (purpose == Purpose::Priority).then_some(node.id) },
             )

@@ -173,7 +173,7 @@ impl<C: TypeConfig> Policy<C> {
         self.links.take_if(|links| links.term != node.term);
         match signal {
             LinkSignal::Ping { id, .. } => {
-                Some(Action::Send(from, PolicySignal::Link(LinkSignal::Pong { id })))
+                Some(Action::Signal(from, PolicySignal::Link(LinkSignal::Pong { id })))
             }
             LinkSignal::Pong { id } => self.on_pong(node, from, id),
             LinkSignal::Request { bytes } if node.leader() == Some(from) && bytes <= PING_BYTES_MAX => {
@@ -207,7 +207,7 @@ impl<C: TypeConfig> Policy<C> {
         } else {
             let time = node.now.saturating_duration_since(ping.sent_at);
             self.links = None;
-            Some(Action::Send(leader, PolicySignal::Link(LinkSignal::Response { time })))
+            Some(Action::Signal(leader, PolicySignal::Link(LinkSignal::Response { time })))
         }
     }
 

@@ -72,7 +72,7 @@ impl<C: TypeConfig> Policy<C> {
             let repeats = if is_unwell { RECOVERY_REPORTS } else { sent.repeats.saturating_sub(1) };
             let (term, not_before) = (node.term, node.now + timeout);
             self.sent_report = SentReport { report, term, not_before, repeats, ..self.sent_report };
-            return Some(Action::Send(leader, PolicySignal::Report(report)));
+            return Some(Action::Signal(leader, PolicySignal::Report(report)));
         }
         if has_news {
             self.sent_report.refresh_at = node.now;

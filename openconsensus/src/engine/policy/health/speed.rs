@@ -257,7 +257,7 @@ impl<C: TypeConfig> Policy<C> {
             // A long call that is still in flight shows only in the delay.
             let (own, delay) = (self.speeds.own(), self.apply_delay.current(node.now).as_secs_f32());
             let expected = own.entry * node.log.committed().saturating_sub(node.log.applied().index) as f32;
-            Action::Send(from, PolicySignal::Speed(Speed { call: own.call.max(delay - expected), ..own }))
+            Action::Signal(from, PolicySignal::Speed(Speed { call: own.call.max(delay - expected), ..own }))
         })
     }
 
