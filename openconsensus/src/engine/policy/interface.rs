@@ -51,13 +51,14 @@ pub(in crate::engine) enum Action<C: TypeConfig> {
     Ping {
         bytes: u64,
     },
-    Send(C::NodeId, PolicySignal<C>),
+    Signal(C::NodeId, PolicySignal<C>),
     Broadcast(Vec<C::NodeId>, PolicySignal<C>),
     /// Wake this quiesced follower no later than then.
     WakeBy(Instant),
 }
 
-/// The [signals](crate::message::signal::Signal) that the policy may send. Their recipient is its peer's policy.
+/// The [signals](crate::message::signal::Signal) that the policy may send. Their recipient is its peer's
+/// policy.
 #[derive(Clone, Copy)]
 pub(in crate::engine) enum PolicySignal<C: TypeConfig> {
     Report(Report),
