@@ -45,7 +45,7 @@ pub(in crate::engine) struct LogClock {
     sample: Option<(Term, Reading)>,
     /// The wall clock got ahead of log time while this node led, and still is.
     is_ahead: bool,
-    /// At its latest reading, the wall clock was more than [`SKEW_MAX`] ahead of log time.
+    /// At its latest reading, the wall clock of this follower was more than [`SKEW_MAX`] ahead of log time.
     pub(in crate::engine) is_skewed: bool,
 }
 
@@ -128,7 +128,8 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn on_time_of_day(&mut self, time: LogTime) {
         // A witness appends no command.
         let timestamps_commands = self.as_leader().is_some() && !self.is_witness();
-        self.clock.is_skewed = self.log_time(self.clock.now).is_some_and(|log| log + SKEW_MAX < time);
+        self.clock.is_skewed =
+            !timestamps_commands && self.log_time(self.clock.now).is_some_and(|log| log + SKEW_MAX < time);
         let clock = &mut self.clock;
         let was_ahead = clock.is_ahead;
         clock.wall = Reading { time, at: clock.now };
