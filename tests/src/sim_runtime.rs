@@ -28,7 +28,6 @@ mod coverage;
 mod disturb;
 mod executor;
 #[doc(hidden)]
-#[cfg(not(feature = "single-threaded"))]
 pub mod fleet;
 mod group;
 mod hosts;

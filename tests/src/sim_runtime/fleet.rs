@@ -47,7 +47,13 @@ pub fn delay(millis: u64) -> LinkFaults {
 
 /// One build of an application. A response is the number of commands applied.
 pub trait App:
-    TypeConfig<NodeId = u64, Node = u32, Response = u64, Command: Copy + Default + Serialize + DeserializeOwned>
+    TypeConfig<
+        NodeId = u64,
+        Node = u32,
+        Response = u64,
+        Command: Copy + Default + Serialize + DeserializeOwned,
+    > + Send
+    + Sync
 {
     /// Whether the [`State`] lists the applied commands.
     const KEEPS_COMMANDS: bool = false;

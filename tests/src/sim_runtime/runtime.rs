@@ -208,7 +208,6 @@ impl SimRuntime {
     }
 
     /// See [`Executor::observe`].
-    #[cfg_attr(feature = "single-threaded", expect(dead_code))]
     pub(super) fn observe(&self, task: impl Future<Output = ()> + MaybeSend + 'static) {
         self.executor.observe(self.process, Box::pin(task));
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use openconsensus::{
-    AnyError, Between, BoxFuture, Fatal, GroupId, Host, InstallSnapshot, InstallSnapshotResponse, Message,
-    NetworkError, Raft, RaftNetwork, Receiver, Schema, SnapshotStream,
+    AnyError, Between, BoxFuture, Fatal, GroupId, Host, InstallSnapshot, InstallSnapshotResponse, MaybeSend,
+    Message, NetworkError, Raft, RaftNetwork, Receiver, Schema, SnapshotStream,
 };
 
 use super::App;
@@ -67,7 +67,7 @@ impl<W: App, C: App> RaftNetwork<C> for Port<W> {
         node: &u32,
         mut request: InstallSnapshot<C>,
         data: SnapshotStream,
-    ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + Send + 'static {
+    ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend + 'static {
         if let Some((group, _)) = self.node {
             request.recipient.group = group;
         }
