@@ -157,8 +157,8 @@ impl<C: TypeConfig> Policy<C> {
     /// Whether this node has recently stepped down for slow commits.
     #[inline]
     pub(in crate::engine) fn has_committed_slowly(&self, now: Instant, config: &ValidConfig) -> bool {
-        let period = millis(COMMIT_SLOW_TIMEOUTS * config.election_timeout_ms_max());
-        self.resignation.as_ref().is_some_and(|last| last.is_commit_slow && now < last.at + period)
+        let period = || millis(COMMIT_SLOW_TIMEOUTS * config.election_timeout_ms_max());
+        self.resignation.as_ref().is_some_and(|last| last.is_commit_slow && now < last.at + period())
     }
 
     /// Whether this leader has replaced a slow one, and has seen a recent sign that it is slow too.

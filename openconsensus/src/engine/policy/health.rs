@@ -70,7 +70,7 @@ impl<C: TypeConfig> Policy<C> {
 
     /// Measures the apply delay. Returns a new sample, if a probation may need it. Each write passes through
     /// here, so it takes no whole view.
-    #[inline]
+    #[inline(always)]
     pub(in crate::engine) fn observe_apply(
         &mut self,
         now: Instant,
@@ -79,6 +79,9 @@ impl<C: TypeConfig> Policy<C> {
         snapshots: &Snapshots<C>,
     ) -> Option<Sample> {
         let (applied, committed) = (log.applied().index, log.committed());
+        if committed <= applied && self.apply_delay.backlog().is_none() {
+            return None;
+        }
         // An installation keeps further entries from the state machine, which is no stall of its own.
         let stable = if snapshots.installing.is_some() { log.dispatched() } else { log.stable() };
         let sample = self.apply_delay.observe(now, config.stall_timeout(), applied, committed, stable);
