@@ -90,8 +90,8 @@ impl<C: TypeConfig> Engine<C> {
             Rest::Offered { round, last } => self.on_quiesce_request(now, from, round, last),
             Rest::Begun { round, last } => self.on_quiesce_ack(now, from, round, last),
             Rest::Over => {
-                if let Some((leader, _)) = self.leading() {
-                    leader.on_awake(from);
+                if let Some((leader, mut cx)) = self.leading() {
+                    leader.on_awake(&mut cx, from);
                 }
             }
             Rest::Beat { .. } => {}

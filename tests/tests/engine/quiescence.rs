@@ -534,3 +534,25 @@ fn hosted_node_caches_only_needed_entries() {
         assert_eq!((metrics.tail_bytes, metrics.log_bytes), (0, before + written));
     }
 }
+
+#[test]
+fn waking_follower_gets_the_appends_in_flight_again_only_if_they_are_lost() {
+    for (are_lost, expected) in [(false, 3), (true, 6)] {
+        let mut cluster = quiesced(Config::default());
+        for command in 7..10 {
+            cluster.write(1, command);
+        }
+        let mut entries = 0;
+        if are_lost {
+            entries += cluster.intercept(|letter| letter.to == 2 && letter.is_append()).len();
+        }
+        cluster.receive(1, 2, Message::new(cluster.term(1), Body::Rest(Rest::Over)));
+        while let Some(letter) = cluster.take_oldest() {
+            if let (2, Some(Body::Append { entries: sent, .. })) = (letter.to, letter.body()) {
+                entries += sent.len();
+            }
+            cluster.deliver(letter);
+        }
+        assert_eq!((entries, cluster.metrics(2).last), (expected, cluster.metrics(1).last));
+    }
+}

@@ -116,10 +116,14 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Handles a peer that has just started or woken. Appends in flight to it may be lost, so the leader probes now
     /// instead of at the next heartbeat.
-    pub(in crate::engine) fn on_awake(&mut self, peer: C::NodeId) {
-        let Some(progress) = self.peers.get_mut(&peer) else { return };
-        if 0 < progress.inflight_appends() {
-            progress.probe_from(progress.next());
+    pub(in crate::engine) fn on_awake(&mut self, cx: &mut Context<'_, C>, peer: C::NodeId) {
+        let Some(progress) = self.peers.get_mut(&peer).filter(|it| 0 < it.inflight_appends()) else { return };
+        match (progress.state(), cx.log.log_id_at(progress.next() - 1)) {
+            // It keeps pipelining. Otherwise the first acknowledgement would have all later appends sent again.
+            (ProgressState::Replicate, Some(prev)) => {
+                cx.append_to(self.round, peer, progress, prev, Entries::empty());
+            }
+            _ => progress.probe_from(progress.next()),
         }
     }
 
