@@ -204,3 +204,11 @@ fn burst_that_fits_waits_for_no_second_fsync() {
 fn links_that_are_half_as_fast_are_found_under_large_commands() {
     check_seed(&Sim::new(3_000_228), Plan::thin_links, check_against_best_leader);
 }
+
+/// The leader's links carry more than its uncommitted entries: after a follower wakes, or after they overflow.
+#[test]
+#[ignore = "needs a long run"]
+fn repeated_entries_do_not_make_equal_links_look_thin() {
+    check_seed(&Sim::new(8_000_012), Plan::thin_links, check_against_best_leader);
+    check_seed(&Sim::new(8_000_266), Plan::overloaded, check_capacity);
+}

@@ -39,7 +39,8 @@ pub(in crate::engine::policy) struct Links<C: TypeConfig> {
 struct Ping<C: TypeConfig> {
     id: u16,
     sent_at: Instant,
-    /// On a follower its size. On a leader the uncommitted bytes, which may all be ahead of it.
+    /// On a follower its size. On a leader the uncommitted bytes, which may all be ahead of it, and twice that
+    /// after a loss.
     bytes: u64,
     /// An earlier ping has followed the same entries. They have left the links, and wait for a disk.
     is_repeated: bool,
@@ -133,6 +134,7 @@ impl<C: TypeConfig> Policy<C> {
         }
         let pings = is_loaded && links.ping.is_none() && links.is_overdue(node.now, node.config);
         if pings {
+            let bytes = if is_resending(node) { 2 * bytes } else { bytes };
             links.ping = Some(Ping { bytes, is_repeated: links.pinged == last, ..Ping::new(node, 0) });
             (links.pending, links.pinged) = (Some((last, node.now)), last);
         }
@@ -226,4 +228,11 @@ impl<C: TypeConfig> Policy<C> {
         let comparison = links.comparison.filter(|comparison| comparison.best.is_some())?;
         Some(comparison.late + links.late_ping(node.now).unwrap_or_default())
     }
+}
+
+/// Whether every quorum includes a peer whose link may carry entries twice.
+fn is_resending<C: TypeConfig>(node: &NodeView<'_, C>) -> bool {
+    let is_clean =
+        |id| node.as_leader().and_then(|it| it.peers.get(&id)).is_none_or(|peer| !peer.is_resending());
+    !node.log.membership().is_quorum(is_clean)
 }
