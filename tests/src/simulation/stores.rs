@@ -58,8 +58,11 @@ impl World {
     /// own store: the store id would match, so no node could detect the lost votes and entries.
     pub(super) fn copy_store(&mut self, id: u64, from: u64) {
         let owner = self.envs[from as usize].store_owner;
+        let store = self.nodes[&from].disk.hard_state.store;
+        // The node may have joined on a copy of that store, while it was empty.
+        let is_own = owner == id || self.seen_membership.store(id) == Some(store);
         // A node that was split off derives its store id at its first start, and would do so in the copy too.
-        if owner == id || self.nodes[&from].disk.hard_state.store.is_none() || !self.can_do_without(id) {
+        if is_own || store.is_none() || !self.can_do_without(id) {
             return;
         }
         self.envs[id as usize].store_owner = owner;

@@ -91,3 +91,18 @@ fn bursts_through_a_follower_succeed_again_after_a_stall() {
     let bursts = Plan { burst: 200, period: 1.0, timeout: 2.0, route: Route::Follower, ..PLAN };
     check(Plan { stall, speed: Speed { fsync: 0.3, ..FAST }, round_trip: 0.05, ..bursts }, 8.5, 1);
 }
+
+#[test]
+fn leader_stays_if_every_commit_takes_a_stall_timeout_of_fsyncs() {
+    let outcome =
+        run(&Plan { speed: Speed { fsync: 3.0, ..FAST }, burst: 2, ..PLAN }, NodeOptions::default());
+    assert_eq!(outcome.leaders.len(), 1, "{:?}", outcome.leaders);
+}
+
+#[test]
+fn rare_bursts_do_not_depose_a_leader_with_thinner_links() {
+    let slow_node = Some((1, Speed { bandwidth: Some(1e6), ..FAST }));
+    let plan = Plan { slow_node, bandwidth: 1e8, bytes: 40_000, burst: 30, period: 20.0, ..PLAN };
+    let outcome = run(&plan, NodeOptions::default());
+    assert_eq!(outcome.leaders.len(), 1, "{:?}", outcome.leaders);
+}
