@@ -100,6 +100,10 @@ impl<C: TypeConfig> Policy<C> {
         let credit_factor = trial.map_or(link_factor, |_| THIN_CREDIT_FACTOR);
         let timeout = trial.unwrap_or_else(|| self.tolerance(node));
         let allowance = if node.is_witness { Duration::ZERO } else { self.disk_allowance(node) };
+        // A pause of all disks has ended no period yet, and may be longer than a trial.
+        let busy_since = node.writes.busy_since().filter(|_| trial.is_some());
+        let allowance =
+            allowance.max(busy_since.map_or(Duration::ZERO, |at| node.now.saturating_duration_since(at)));
         let Some(tenure) = &mut self.tenure else { return };
         let (watch, append_bytes_max) = (&mut tenure.commit_watch, node.config.tuning.append_bytes_max);
         // A large entry is acknowledged only once all of it has arrived.

@@ -212,3 +212,10 @@ fn repeated_entries_do_not_make_equal_links_look_thin() {
     check_seed(&Sim::new(8_000_012), Plan::thin_links, check_against_best_leader);
     check_seed(&Sim::new(8_000_266), Plan::overloaded, check_capacity);
 }
+
+/// All disks pause for 2.8 s, three seconds after a leader with thin links was replaced.
+#[test]
+#[ignore = "needs a long run"]
+fn pause_of_all_disks_does_not_depose_a_successor() {
+    check_seed(&Sim::new(8_100_336), Plan::thin_links, check_against_best_leader);
+}
