@@ -134,6 +134,8 @@ pub struct Engine<C: TypeConfig> {
     dirty: Dirty,
     /// At the last full collection, nothing but replication was pending.
     is_steady: bool,
+    /// See [`Recovered::is_watched`].
+    is_watched: bool,
     quiescence: Quiescence,
     /// See [`delay_commits`](Self::delay_commits).
     commit_delay: Duration,
@@ -148,7 +150,7 @@ pub struct Engine<C: TypeConfig> {
 }
 
 fingerprint! { Engine<C> {
-    value: store, term, last_id, removal, elections_paused, heartbeats_paused, failed;
+    value: store, term, last_id, is_watched, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     part: role, log, clock, writes, snapshots, timers, quiescence, policy;
     parts: reads, promise, forwarded, changes, awaited_transfers, joining, held_replies, final_commit;
@@ -258,6 +260,7 @@ impl<C: TypeConfig> Engine<C> {
             effects: Outbox::new(),
             dirty: Dirty::All,
             is_steady: false,
+            is_watched: recovered.is_watched,
             quiescence: Quiescence::new(recovered.is_watched, now),
             commit_delay: Duration::ZERO,
             defers_applies: false,

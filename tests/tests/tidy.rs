@@ -112,11 +112,13 @@ fn the_engine_imports_nothing_of_the_driver_and_no_runtime() {
 #[test]
 fn heuristics_cannot_change_the_state_of_raft() {
     const HEURISTICS: &[&str] = &["openconsensus/src/engine/policy/", "openconsensus/src/engine/quiesce/"];
-    const UNNAMED: &[&str] = &["Engine", "Context", "Outbox", "Timers", "Cell", "RefCell", "type"];
+    const UNNAMED: &[&str] =
+        &["Engine", "Context", "Outbox", "Timers", "Cell", "RefCell", "Mutex", "RwLock", "type"];
     const READ_ONLY: &[&str] = &[
         "Role",
         "Leader",
         "Campaign",
+        "Transfer",
         "Log",
         "LogClock",
         "Writes",
@@ -137,7 +139,8 @@ fn heuristics_cannot_change_the_state_of_raft() {
         });
         for (line, text) in source.lines(&source.code) {
             for (_, name) in identifiers(text).filter(|(_, name)| READ_ONLY.contains(name)) {
-                if text.starts_with("impl") || is_mutable(text, name) {
+                let is_renamed = text.contains(&format!("{name} as "));
+                if text.trim_start().starts_with("impl") || is_renamed || is_mutable(text, name) {
                     found.add(source, line, format!("a heuristic may only read `{name}`"));
                 }
             }
@@ -146,7 +149,10 @@ fn heuristics_cannot_change_the_state_of_raft() {
     /// Whether the type `name`, with any path, follows `mut`.
     fn is_mutable(text: &str, name: &str) -> bool {
         text.split("mut ").skip(1).any(|after| {
-            let path = after.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').next();
+            let path = after
+                .trim_start_matches('[')
+                .split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':')
+                .next();
             path.and_then(|path| path.rsplit("::").next()) == Some(name)
         })
     }
@@ -157,6 +163,8 @@ fn heuristics_cannot_change_the_state_of_raft() {
             (path, "//! A.\nimpl<C: TypeConfig> Engine<C> {}\n"),
             (path, "//! A.\nimpl<C: TypeConfig> Leader<C> {}\n"),
             (path, "//! A.\nfn f(&mut self, log: &mut Log<C>) {}\n"),
+            (path, "//! A.\nfn f(peers: &mut [Progress]) {}\n"),
+            (path, "//! A.\nuse crate::engine::leader::Leader as L;\n"),
             (path, "//! A.\nstruct View<'a> { leader: &'a mut leader::Leader<C> }\n"),
             (path, "//! A.\nfn f(voted_for: &mut Option<C::NodeId>) {}\n"),
             ("openconsensus/src/engine/policy.rs", "//! A.\nfn f(cx: Context<'_, C>) {}\n"),

@@ -14,14 +14,15 @@ pub(super) const DEFAULT_BYTES: u64 = SNAPSHOT_AFTER_BYTES + 1;
 /// use openconsensus::{Config, NodeOptions, SnapshotPolicy};
 ///
 /// // After a million entries, or later if the state is larger than they are.
-/// let config = Config { snapshot_after_entries: Some(1_000_000), ..Config::default() };
+/// let config = Config { snapshot_after_entries: Some(1_000_000), snapshot_after_bytes: None, ..Config::default() };
 /// let options = NodeOptions::default().snapshot_policy(SnapshotPolicy::Proportional);
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotPolicy {
     /// A trigger [also waits](crate::guide::disk#when-a-node-builds-a-snapshot) until the applied entries are
-    /// as large as the latest snapshot. The cost of a write then does not grow with the state.
+    /// as large as the latest snapshot, or as the limit of the held log if that is less. Up to that limit, the
+    /// cost of a write does not grow with the state.
     Proportional,
     /// A trigger ignores the size of the state. The log stays short, and restarts fast.
     Fixed,

@@ -466,7 +466,7 @@ impl<C: TypeConfig> Engine<C> {
     /// which case a member responds to the wake-up message with `Removed`.
     pub(super) fn ask_if_removed(&mut self) {
         // On a host, `wake_others` has already sent the same message.
-        let has_asked = self.quiescence.is_watched() && self.log.membership().is_member(self.id);
+        let has_asked = self.is_watched && self.log.membership().is_member(self.id);
         if self.never_campaigns() && !has_asked {
             let others: Vec<_> =
                 self.log.membership().nodes().keys().copied().filter(|id| *id != self.id).collect();

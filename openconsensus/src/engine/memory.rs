@@ -9,7 +9,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Evicts entries beyond the cache limit and, on a host, those that the state machine and all present peers have.
     #[inline(always)]
     pub(super) fn trim_log(&mut self) {
-        if self.quiescence.is_watched() {
+        if self.is_watched {
             let mut unneeded = self.log.dispatched();
             if let Role::Leader(leader) = &self.role {
                 let present = leader.peers.values().filter(|peer| !peer.presence.is_absent());

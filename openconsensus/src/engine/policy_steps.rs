@@ -8,7 +8,7 @@ use crate::message::signal::{LinkSignal, Report, Signal};
 use crate::types::{Index, Term, TypeConfig};
 
 use super::election::transfer::Origin;
-use super::policy::{Action, LeaderChecks, NodeView, Period, PolicySignal, Sample, Store};
+use super::policy::{Action, LeaderChecks, NodeView, Period, PolicySignal, ReceivedReport, Sample, Store};
 use super::progress::Progress;
 use super::timer::Timer;
 use super::{Dirty, Engine, Role, millis};
@@ -36,21 +36,16 @@ macro_rules! node_view {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// The only place where the policy acts on Raft. A timeout or an operator can cause each of these steps
-    /// too.
+    /// The only place where the policy acts on Raft. Each step is safe at any time, with any arguments.
     fn execute(&mut self, now: Instant, action: Option<Action<C>>) {
         let Some(action) = action else { return };
         match action {
             Action::Transfer(voters) => {
                 self.wake(now, true);
-                if let Some((leader, mut cx)) = self.leading() {
-                    leader.begin_transfer(
-                        &mut cx,
-                        now,
-                        Origin::Policy,
-                        voters[0],
-                        voters.into_iter().collect(),
-                    );
+                if let (Some(&first), Some((leader, mut cx))) = (voters.first(), self.leading())
+                    && leader.transfer.is_none()
+                {
+                    leader.begin_transfer(&mut cx, now, Origin::Policy, first, voters.into_iter().collect());
                 }
             }
             Action::StepDown { successor, defers_campaign } => {
@@ -94,6 +89,7 @@ impl<C: TypeConfig> Engine<C> {
                 // The driver causes these outside of a step.
                 self.dirty = self.dirty.max(Dirty::Outbox);
             }
+            Action::WakeBy(_) if self.as_leader().is_some() => {}
             Action::WakeBy(deadline) => self.timers.set_earlier(Timer::Election, deadline),
         }
     }
@@ -238,7 +234,8 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn on_health_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        peer.report = Some(self.policy.on_health_report(now, &self.config, from, peer.report, report));
+        let delayed_until = self.policy.on_health_report(now, &self.config, from, peer.report, report);
+        peer.report = Some(ReceivedReport { report, at: now, delayed_until });
     }
 
     pub(super) fn report_health(&mut self, now: Instant, leader: C::NodeId) {

@@ -56,11 +56,6 @@ impl Quiescence {
     }
 
     #[inline]
-    pub(super) fn is_watched(&self) -> bool {
-        self.is_watched
-    }
-
-    #[inline]
     pub(super) fn is_quiesced(&self) -> bool {
         self.is_quiesced
     }

@@ -79,9 +79,8 @@ impl<C: TypeConfig> Leader<C> {
             let body = if may_quiesce && commit.index <= matched.index {
                 progress.commit_sent = commit.index;
                 Body::Rest(Rest::Offered { round, last: commit })
-            } else if progress.presence == Presence::Quiesced {
-                // A heartbeat would wake the group whenever a read overlaps a write. The peer commits `matched`, which
-                // is safe: a quiesced leader always passes `may_quiesce`, so here `matched` is below the commit index.
+            } else if progress.presence == Presence::Quiesced && matched.index < commit.index {
+                // A heartbeat would wake the group whenever a read overlaps a write. The peer commits `matched`.
                 Body::Rest(Rest::Offered { round, last: matched })
             } else {
                 Body::Heartbeat { round, commit, matched }

@@ -156,7 +156,7 @@ impl<C: TypeConfig> Engine<C> {
     fn is_spent(&self, id: C::NodeId) -> bool {
         let membership = self.log.membership();
         let is_first_leader = |store: StoreId| store.bits() == membership.cluster().bits();
-        membership.store(id).is_some_and(|store| self.quiescence.is_watched() || is_first_leader(store))
+        membership.store(id).is_some_and(|store| self.is_watched || is_first_leader(store))
     }
 
     /// The address of a member, or of a node that is about to join.
@@ -233,7 +233,7 @@ impl<C: TypeConfig> Engine<C> {
         let replaces_store = [recipient.store, self.store].iter().all(|store| !store.is_none())
             && recipient.store != self.store;
         // The invitation of a host names its deployment instead of a store.
-        if replaces_store && !self.quiescence.is_watched() && who.cluster.is_none() && !who.is_founding {
+        if replaces_store && !self.is_watched && who.cluster.is_none() && !who.is_founding {
             who = Introduction::of_returning(self.store, inviter);
         }
         // The store id may go into a membership, so it must survive a crash.

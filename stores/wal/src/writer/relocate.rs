@@ -70,7 +70,8 @@ impl Writer {
 
     /// Relocation uses space before it frees any. Without a spare segment the disk may be full, so it leaves the
     /// space to callers. But if writes take each spare as soon as it is ready, the log would grow without bound. So
-    /// after waiting for a whole segment, the writer prepares a spare itself.
+    /// after waiting for a whole segment, the writer prepares a spare itself. Callers wait for that, as they already
+    /// do for each new segment.
     fn has_space_to_relocate(&mut self) -> bool {
         let active = self.active.id.number;
         let since = self.relocation.waits_since.unwrap_or(active);

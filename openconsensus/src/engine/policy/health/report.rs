@@ -97,7 +97,7 @@ impl<C: TypeConfig> Policy<C> {
         self.sent_report.repeats = RECOVERY_REPORTS;
     }
 
-    /// Returns the leader's new record of the reports of `from`.
+    /// Returns until when the delays that `from` has reported may explain those of the leader.
     pub(in crate::engine) fn on_health_report(
         &mut self,
         now: Instant,
@@ -105,12 +105,12 @@ impl<C: TypeConfig> Policy<C> {
         from: C::NodeId,
         previous: Option<ReceivedReport>,
         report: Report,
-    ) -> ReceivedReport {
+    ) -> Instant {
         let until = now + millis(report.health.apply_delay_ms).min(EXCUSE_TIMEOUTS * config.stall_timeout());
         let delayed_until = previous.map_or(until, |previous| previous.delayed_until.max(until));
         if let (None, Some(tenure)) = (previous, &mut self.tenure) {
             tenure.succession.on_first_report(from, report.health, config.tuning.write_stall_timeout_ms);
         }
-        ReceivedReport { report, at: now, delayed_until }
+        delayed_until
     }
 }
