@@ -39,7 +39,8 @@ pub enum Usage {
 #[derive(Clone, Copy, Debug)]
 pub struct Overload {
     busy_at: Instant,
-    /// The queue has been full without a break since then, when these were the counts.
+    /// The queue has been full without a break since then, or at least busy once the overload lasts. These were
+    /// the counts at that time.
     start: Option<(Instant, Calls)>,
     is_lasting: bool,
     loses_callers: bool,
@@ -53,6 +54,10 @@ impl Overload {
             Usage::Idle => None,
             Usage::Light => {
                 previous.filter(|it| now < it.busy_at + HORIZON).map(|it| Self { start: None, ..it })
+            }
+            // Rejecting the callers that have asked not to wait empties the queue, but those in flight may time out.
+            Usage::Busy if previous.is_some_and(Self::is_lasting) => {
+                previous.map(|it| it.stays_full(now, calls))
             }
             Usage::Busy => previous.map(|it| Self { busy_at: now, start: None, ..it }),
             Usage::Full => Some(previous.unwrap_or(new).stays_full(now, calls)),

@@ -219,3 +219,10 @@ fn repeated_entries_do_not_make_equal_links_look_thin() {
 fn pause_of_all_disks_does_not_depose_a_successor() {
     check_seed(&Sim::new(8_100_336), Plan::thin_links, check_against_best_leader);
 }
+
+/// The state machines are overloaded, and callers of `try_write` time out after 1.3 s.
+#[test]
+#[ignore = "needs a long run"]
+fn timeouts_are_noticed_although_rejections_empty_the_queue() {
+    check_seed(&Sim::new(8_100_180), Plan::thin_links, check_against_best_leader);
+}
