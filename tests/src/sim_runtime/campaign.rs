@@ -32,7 +32,7 @@ use forming::assign_zones;
 pub(super) use forming::form;
 pub(super) use site::Site;
 use site::Stores;
-pub(super) use state::{LARGE_BYTES, LARGE_KEY, RankedKv};
+pub(super) use state::{LARGE_BYTES, LARGE_KEY, RankedKv, View as SnapshotView};
 
 type Hosts = SimHosts<RankedKv, Stores>;
 pub(super) type Group = SimGroup<RankedKv, Stores>;

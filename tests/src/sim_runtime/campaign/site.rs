@@ -143,8 +143,7 @@ impl Groups<RankedKv> for Stores {
         if self.site.features.witnesses.contains(&id) {
             return Ok((replica.log, OrWitness::Witness(Witness::new(replica.witness))));
         }
-        let view = [View::AtCall, View::AtEnd, View::LastFlush][id as usize % 3];
-        let machine = Machine::open(replica.saved, self.site.state, view);
+        let machine = Machine::open(replica.saved, self.site.state, View::of(id));
         lock(&self.readers).insert(group, machine.reader.clone());
         Ok((replica.log, OrWitness::Full(machine)))
     }

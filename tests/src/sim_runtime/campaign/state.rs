@@ -72,11 +72,22 @@ pub(super) struct Saved {
 
 /// The state that a snapshot shows.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum View {
+pub(in crate::sim_runtime) enum View {
     AtCall,
     AtEnd,
     /// It may be empty, or older than the current snapshot.
     LastFlush,
+}
+
+impl View {
+    pub(in crate::sim_runtime) fn of(node: u64) -> Self {
+        [Self::AtCall, Self::AtEnd, Self::LastFlush][node as usize % 3]
+    }
+
+    /// How many applied entries a snapshot may omit, if each batch has one.
+    pub(in crate::sim_runtime) fn omitted_entries_max(self) -> u64 {
+        if self == Self::LastFlush { FLUSH_ENTRIES } else { 0 }
+    }
 }
 
 /// A flush precedes the first batch after this many entries.

@@ -18,7 +18,7 @@ use super::faults::{Fault, Faults};
 use super::leadership::Leaders;
 use super::probes::{Pending, Probes, Write};
 use super::{EVENTS, HOLD_BYTES, TICK};
-use crate::sim_runtime::campaign::{Group, LARGE_BYTES, RankedKv, Site};
+use crate::sim_runtime::campaign::{Group, LARGE_BYTES, RankedKv, Site, SnapshotView};
 use crate::sim_runtime::hosts::lock;
 
 /// What the cluster must serve.
@@ -342,7 +342,7 @@ impl<'a> View<'a> {
             let kept = if node.store.is_witness() {
                 config.tuning.log_hold_entries_max
             } else {
-                config.log_keep_entries
+                config.log_keep_entries + SnapshotView::of(node.id).omitted_entries_max()
             };
             let entries = kept + config.snapshot_after_entries.expect("the phase sets it");
             let in_flight = config.uncommitted_bytes_max + config.tuning.inflight_bytes_max;
