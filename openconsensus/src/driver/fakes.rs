@@ -391,6 +391,8 @@ pub(crate) struct FakeState {
     pub(crate) sum: u64,
     /// The worker may poll `apply` itself.
     pub(crate) is_inline: bool,
+    /// Each call of `apply` advances this clock by this time.
+    pub(crate) apply_time: Option<(FakeRuntime, Duration)>,
     /// The commands of each call of `apply`.
     pub(crate) batches: Vec<Vec<u64>>,
     pub(crate) snapshot: Option<(SnapshotMeta<U64>, u64)>,
@@ -480,6 +482,9 @@ impl RaftStateMachine<U64> for FakeStateMachine {
             })
         })
         .await;
+        if let Some((runtime, time)) = self.with(|state| state.apply_time.clone()) {
+            runtime.advance(time);
+        }
         self.with(|state| {
             let commands: Vec<u64> = batch.commands().map(|(_, command)| *command).collect();
             let mut responses: Vec<u64> = Vec::new();

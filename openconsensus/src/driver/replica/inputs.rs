@@ -143,7 +143,7 @@ impl<C: TypeConfig> Replica<C> {
         self.on_apply_call(now, entries, record(&mut times.apply_call, began, ended, 1));
         times.apply_entries.record(entries);
         self.publisher.is_stale = true;
-        self.stages.applied(times, ended.min(now), last);
+        self.stages.applied(times, ended, last);
         self.engine.step(now, Input::Applied { last });
         self.requests.applied(now, last.index, times);
     }

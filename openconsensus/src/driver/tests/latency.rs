@@ -142,3 +142,19 @@ fn commit_message_is_delayed_only_for_steady_writes() {
     node.advance_ms(1);
     assert_eq!(commits(), before + 2);
 }
+
+#[test]
+fn apply_that_ends_within_its_round_is_timed() {
+    let machine = FakeStateMachine::default();
+    machine.with(|state| state.is_inline = true);
+    let node = Node::start_with(eager_metrics(Config::default()), &FakeLog::default(), &machine);
+    node.runtime.run_until(node.raft.initialize(BTreeMap::from([(1, ())]))).unwrap().unwrap();
+    node.elect();
+    let before = node.histograms();
+    machine.with(|state| state.apply_time = Some((node.runtime.clone(), Duration::from_millis(3))));
+    node.runtime.run_until(node.raft.write(1)).unwrap().unwrap();
+    node.advance_ms(1);
+    let now = node.histograms();
+    assert_eq!(since(&now.writes.applied, &before.writes.applied), (1, 3));
+    assert_eq!(since(&now.writes.whole, &before.writes.whole), (1, 3));
+}
