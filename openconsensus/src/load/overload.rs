@@ -44,12 +44,20 @@ pub struct Overload {
     start: Option<(Instant, Calls)>,
     is_lasting: bool,
     loses_callers: bool,
+    /// They also timed out in the latest horizon, although the queue was already short.
+    keeps_losing_callers: bool,
 }
 
 impl Overload {
     /// The state that follows `previous`.
     pub fn next(previous: Option<Self>, now: Instant, usage: Usage, calls: Calls) -> Option<Self> {
-        let new = Self { busy_at: now, start: None, is_lasting: false, loses_callers: false };
+        let new = Self {
+            busy_at: now,
+            start: None,
+            is_lasting: false,
+            loses_callers: false,
+            keeps_losing_callers: false,
+        };
         match usage {
             Usage::Idle => None,
             Usage::Light => {
@@ -57,14 +65,14 @@ impl Overload {
             }
             // Rejecting the callers that have asked not to wait empties the queue, but those in flight may time out.
             Usage::Busy if previous.is_some_and(Self::is_lasting) => {
-                previous.map(|it| it.stays_full(now, calls))
+                previous.map(|it| it.count_calls(now, calls))
             }
             Usage::Busy => previous.map(|it| Self { busy_at: now, start: None, ..it }),
-            Usage::Full => Some(previous.unwrap_or(new).stays_full(now, calls)),
+            Usage::Full => Some(previous.unwrap_or(new).count_calls(now, calls)),
         }
     }
 
-    fn stays_full(mut self, now: Instant, calls: Calls) -> Self {
+    fn count_calls(mut self, now: Instant, calls: Calls) -> Self {
         let (since, before) = *self.start.get_or_insert((now, calls));
         if since + HORIZON <= now {
             let (completed, abandoned) =
@@ -74,7 +82,9 @@ impl Overload {
                 _ => completed <= abandoned * COMPLETED_PER_ABANDONED,
             };
             // One abandoned write is an ordinary cancellation.
-            self.loses_callers |= 1 < abandoned && is_common;
+            let is_losing = 1 < abandoned && is_common;
+            self.keeps_losing_callers = self.loses_callers && is_losing;
+            self.loses_callers |= is_losing;
             (self.start, self.is_lasting) = (Some((now, calls)), true);
         }
         Self { busy_at: now, ..self }
@@ -88,5 +98,10 @@ impl Overload {
     /// Whether to reject the others too. A long FIFO queue would serve only those whose time is nearly up.
     pub fn loses_callers(self) -> bool {
         self.loses_callers
+    }
+
+    /// Whether callers still time out, so that even a short queue and the window are too long for them.
+    pub(crate) fn keeps_losing_callers(self) -> bool {
+        self.keeps_losing_callers
     }
 }

@@ -9,6 +9,9 @@ use crate::load::HORIZON;
 /// Calls that are cut short for a measurement take at most one part in this many of the time.
 const TIME_PER_MEASUREMENT: f64 = 100.0;
 
+/// Calls that differ by less than this factor take the same time.
+const SAME_TIME: f64 = 1.125;
+
 /// Times are in seconds.
 #[derive(Debug, Default)]
 pub(crate) struct CallCost {
@@ -37,7 +40,10 @@ impl CallCost {
     #[inline]
     pub(super) fn observe(&mut self, entries: u64, time: f64) {
         if entries <= 1 {
-            self.singles = [time, self.singles[0]];
+            // A larger call that took as long confirms this one, which saves a second measurement.
+            let is_confirmed =
+                self.batch.is_some_and(|(_, larger)| (time..SAME_TIME * time).contains(&larger));
+            self.singles = [time, if is_confirmed { time } else { self.singles[0] }];
         } else {
             self.singles = self.singles.map(|single| single.min(time));
             self.batch = Some(((entries - 1) as f64, time));

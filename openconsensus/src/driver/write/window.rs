@@ -21,6 +21,8 @@ const INITIAL: Load = Load { commands: 64, bytes: 1 << 20 };
 
 /// The backlog of `apply` in horizons, once callers time out.
 const GAIN_LOSING_CALLERS: f64 = 1.0;
+/// The same while they still do.
+const GAIN_STILL_LOSING: f64 = GAIN_LOSING_CALLERS / 2.0;
 /// When in doubt, admit: a longer backlog does no harm until then.
 const GAIN_STEADY: f64 = 2.0;
 /// A burst that waits for no earlier call of `apply` may use that time too.
@@ -110,6 +112,7 @@ impl Window {
         let apply = self.apply.at_most(entries, applying - self.call.fixed());
         let replication = self.replication.at_most(bytes, committing - situation.commit.longest);
         let gain = match situation.overload {
+            Some(overload) if overload.keeps_losing_callers() => GAIN_STILL_LOSING,
             Some(overload) if overload.loses_callers() => GAIN_LOSING_CALLERS,
             Some(overload) if overload.is_lasting() => GAIN_STEADY,
             _ if HORIZON.as_secs_f64() / 2.0 < applying => GAIN_STEADY,
@@ -128,7 +131,8 @@ impl Window {
         let needs_one = situation.is_leader && situation.overload.is_some_and(Overload::is_lasting);
         let second_horizon = if needs_one { 0.0 } else { HORIZON.as_secs_f64() };
         // Bytes stay in flight until they are applied.
-        let fixed = gain.min(GAIN_STEADY) * (situation.commit.usual + self.call.fixed());
+        let fixed =
+            gain.clamp(GAIN_LOSING_CALLERS, GAIN_STEADY) * (situation.commit.usual + self.call.fixed());
         let bytes = replication.limit(second_horizon + fixed);
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);

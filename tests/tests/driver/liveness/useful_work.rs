@@ -226,3 +226,18 @@ fn pause_of_all_disks_does_not_depose_a_successor() {
 fn timeouts_are_noticed_although_rejections_empty_the_queue() {
     check_seed(&Sim::new(8_100_180), Plan::thin_links, check_against_best_leader);
 }
+
+/// The state machines are overloaded, and a short queue and the window together outlast the timeout of 1.1 s.
+#[test]
+#[ignore = "needs a long run"]
+fn window_shrinks_only_while_callers_still_time_out() {
+    check_seed(&Sim::new(8_100_158), Plan::one_slow, check_against_best_leader);
+    check_seed(&Sim::new(9_000_068), Plan::overloaded, check_capacity);
+}
+
+/// Each call of `apply` suddenly takes 0.87 s, and callers time out after four of them.
+#[test]
+#[ignore = "needs a long run"]
+fn one_short_call_measures_a_sudden_fixed_cost() {
+    check_seed(&Sim::new(9_000_335), Plan::equally_slow, |_, _| {});
+}
