@@ -349,7 +349,7 @@ impl<C: TypeConfig> Engine<C> {
                 }
             }
             Input::Applied { last } => self.on_applied(now, last),
-            Input::BuildSnapshot { request } => self.on_build_snapshot(request),
+            Input::BuildSnapshot { request } => self.on_build_snapshot(now, request),
             Input::SnapshotBuilt { id, meta } => self.on_snapshot_built(now, id, &meta),
             Input::SnapshotBuildFailed { id, error } => self.on_snapshot_build_failed(now, id, &error),
             Input::SnapshotUnreadable { id, last } => self.on_snapshot_unreadable(now, id, last),

@@ -186,7 +186,8 @@ pub struct RaftMetrics<C: TypeConfig> {
     pub committed: Index,
     /// Entries up to here have been applied.
     pub applied: LogId,
-    /// The entry that the latest snapshot ends with; [`LogId::ZERO`] when there is none.
+    /// The entry that the latest snapshot ends with; [`LogId::ZERO`] when there is none. For a state that is
+    /// [stored once](crate::guide::disk#a-state-that-is-stored-once), a flush counts as a snapshot without a size.
     pub snapshot: LogId,
     /// Its size. Unknown after a restart, until the next snapshot.
     pub snapshot_bytes: Option<u64>,

@@ -219,8 +219,8 @@ impl<C: TypeConfig> fmt::Debug for Snapshot<C> {
 /// installs its snapshot and replays the log. Its [`current_snapshot`](Self::current_snapshot) must be as durable as
 /// the log, which is purged up to the snapshot.
 ///
-/// An error stops the node without a retry, except for four that leave the state unchanged: a failed snapshot build, an
-/// unreadable current snapshot, and a received snapshot that is corrupt or does not fit. Return
+/// An error stops the node without a retry, except for those that leave the state unchanged: a failed flush, a failed
+/// build or removal of a snapshot, an unreadable current one, and a received one that is corrupt or does not fit. Return
 /// [`Unsupported`](io::ErrorKind::Unsupported), and change no file, for intact data that this program cannot decode.
 /// The node does not report that as corruption.
 ///
@@ -294,6 +294,31 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// A dropped or failed future must leave the previous snapshot and the state intact. The node retries later.
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>>;
 
+    /// Returns a future that resolves once all entries that were applied before this call survive a power loss
+    /// without a snapshot. It runs concurrently with `apply`, and the call itself must be cheap.
+    ///
+    /// Implement it if the state is on disk, so that it is [stored once](crate::guide::disk#a-state-that-is-stored-once).
+    /// The node then calls it in place of each automatic snapshot, and purges the log up to those entries. It
+    /// builds a snapshot only for a peer or on request, and that must cover them too.
+    ///
+    /// Return `Some` always or never: the node tests that at start, and drops the future. A dropped or failed
+    /// future must leave the state intact, and the node retries later. If an fsync fails, also resolve
+    /// [`failed`](Self::failed). The default is `None`. A wrapper should forward it.
+    #[doc(alias("flush", "sync", "checkpoint"))]
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        None
+    }
+
+    /// Removes the current snapshot, if there is one. Open streams must stay readable. `apply` waits for it.
+    ///
+    /// The node calls it only after [`make_durable`](Self::make_durable) has covered the snapshot, and never during
+    /// a build. A crash or an error may leave the snapshot in place, and an error does not stop the node.
+    ///
+    /// The default keeps the snapshot. A wrapper should forward it.
+    fn remove_snapshot(&mut self) -> impl Future<Output = io::Result<()>> + MaybeSend {
+        std::future::ready(Ok(()))
+    }
+
     /// Captures a consistent view of the state, which must be cheap, and returns a future that computes its digest concurrently with
     /// `apply`. Called for [`Raft::compare_replicas`](crate::Raft::compare_replicas).
     ///
@@ -305,7 +330,7 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
         Box::pin(std::future::ready(Err(io::ErrorKind::Unsupported.into())))
     }
 
-    /// Opens the latest built or installed snapshot. Called at start and whenever a peer needs one. The stream must
+    /// Opens the latest built or installed snapshot, unless it was removed. Called at start and whenever a peer needs one. The stream must
     /// stay readable after a newer snapshot replaces it.
     ///
     /// Verify checksums while reading. A corrupt or missing snapshot must fail this call or the stream, with an error

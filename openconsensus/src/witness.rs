@@ -150,6 +150,14 @@ impl<C: TypeConfig, S: RaftStateMachine<C>> RaftStateMachine<C> for OrWitness<C,
         either!(self, machine => machine.build_snapshot())
     }
 
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        either!(self, machine => machine.make_durable())
+    }
+
+    async fn remove_snapshot(&mut self) -> io::Result<()> {
+        either!(self, machine => machine.remove_snapshot().await)
+    }
+
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
         either!(self, machine => machine.state_digest())
     }

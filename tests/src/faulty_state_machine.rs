@@ -9,8 +9,8 @@ use openconsensus::{
 
 use crate::store_faults::StoreFaults;
 
-/// Wraps a state machine, and fails, stalls or delays it as its [`StoreFaults`] direct. Applying a batch, building a
-/// snapshot and installing one each count as a write.
+/// Wraps a state machine, and fails, stalls or delays it as its [`StoreFaults`] direct. Applying a batch, a flush, and
+/// building, installing or removing a snapshot each count as a write.
 #[derive(Clone, Debug)]
 pub struct FaultyStateMachine<S> {
     inner: S,
@@ -66,6 +66,21 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
             faults.after_write(number, "snapshot").await?;
             Ok(meta)
         })
+    }
+
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        let (flushing, faults) = (self.inner.make_durable()?, self.faults.clone());
+        Some(Box::pin(async move {
+            let number = faults.before_write("flush").await?;
+            flushing.await?;
+            faults.after_write(number, "flush").await
+        }))
+    }
+
+    async fn remove_snapshot(&mut self) -> io::Result<()> {
+        let number = self.faults.before_write("remove snapshot").await?;
+        self.inner.remove_snapshot().await?;
+        self.faults.after_write(number, "remove snapshot").await
     }
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {

@@ -493,8 +493,14 @@ fn only_the_log_writer_writes_the_log() {
 #[test]
 fn only_the_applier_touches_the_state_machine() {
     fn rule(source: &Source, found: &mut Findings) {
-        let methods =
-            &[".apply(", ".build_snapshot(", ".current_snapshot(", ".install_snapshot(", ".applied_state("];
+        let methods = &[
+            ".apply(",
+            ".build_snapshot(",
+            ".current_snapshot(",
+            ".install_snapshot(",
+            ".remove_snapshot(",
+            ".applied_state(",
+        ];
         calls(source, found, "driver/stores/applier.rs", methods, "the state machine has one owner");
     }
     check(

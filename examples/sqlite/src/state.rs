@@ -79,6 +79,15 @@ impl RaftStateMachine<App> for State {
         })
     }
 
+    /// Each commit fsyncs all earlier ones, even one that a killed process left unsynced.
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        Some(self.0.run(|db| save(db, "applied", &load::<AppliedState<App>>(db, "applied")?)))
+    }
+
+    async fn remove_snapshot(&mut self) -> io::Result<()> {
+        self.0.run(|db| Ok(db.execute_batch("DELETE FROM snapshot")?)).await
+    }
+
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<App>>> {
         let work = |db: &Connection| {
             let mut data = Dump(pairs(db)?, sessions(db)?).encode_to_vec();

@@ -1,13 +1,13 @@
-//! The tasks that send snapshots to peers and that await snapshot builds.
+//! The task that sends a snapshot to a peer.
 
+pub(super) mod build;
 pub(super) mod outgoing;
+pub(super) mod source;
 
-use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyerror::AnyError;
 use futures::channel::oneshot;
 use futures::{FutureExt, select_biased, stream};
 use tracing::Instrument;
@@ -15,17 +15,18 @@ use tracing::Instrument;
 use crate::clock::reached;
 use crate::driver::state::event::Event;
 use crate::driver::state::shared::Shared;
-use crate::driver::state::throttle::{Permit, Priority};
+use crate::driver::state::throttle::Priority;
 use crate::engine::{Input, SnapshotId};
 use crate::error::Fatal;
-use crate::message::{InstallSnapshot, InstallSnapshotResponse, SnapshotMeta, SnapshotPart};
+use crate::message::{InstallSnapshot, InstallSnapshotResponse, SnapshotPart};
 use crate::network::{NetworkError, RaftNetwork};
-use crate::runtime::{BoxFuture, snapshot_stream};
-use crate::storage::{AppliedState, Snapshot};
+use crate::runtime::snapshot_stream;
+use crate::storage::Snapshot;
 use crate::types::{LogId, Recipient, Term, TypeConfig};
 use crate::witness::without_state;
 
 use outgoing::Outgoing;
+use source::Source;
 
 /// The engine's request to send a snapshot to a peer.
 pub(crate) struct Transfer<C: TypeConfig> {
@@ -35,6 +36,7 @@ pub(crate) struct Transfer<C: TypeConfig> {
     pub(super) priority: Priority,
     pub(super) term: Term,
     pub(super) recipient: Recipient,
+    pub(super) source: Source<C>,
     /// Resolves when the transfer is cancelled.
     pub(super) cancel: oneshot::Receiver<()>,
 }
@@ -49,10 +51,10 @@ where
     C: TypeConfig,
     N: RaftNetwork<C>,
 {
-    let Transfer { id, peer, node, priority, term, recipient, cancel } = transfer;
+    let Transfer { id, peer, node, priority, term, recipient, source, cancel } = transfer;
     let tuning = shared.config().tuning;
     let sending = async {
-        let Some((permit, opened)) = open(id, C::host(peer), priority, &shared).await else {
+        let Some((permit, opened)) = source.open(id, C::host(peer), priority, &shared).await else {
             return Input::SnapshotSent { id, response: None };
         };
         let Snapshot { meta, data } = match opened {
@@ -84,32 +86,6 @@ where
     // A closed inbox means that the node is stopping.
     let _ = shared.inbox.push(Event::input(input));
     Ok(())
-}
-
-/// Acquires a permit to send to `host`, and opens the current snapshot. Returns `None` if the node stops.
-async fn open<C: TypeConfig>(
-    id: SnapshotId,
-    host: C::NodeId,
-    priority: Priority,
-    shared: &Shared<C>,
-) -> Option<(Permit<C>, io::Result<Snapshot<C>>)> {
-    let config = shared.config().clone();
-    let permit = shared.throttle.sending.acquire(host, priority, config.tuning).await;
-    let (reader, opened) = oneshot::channel();
-    shared.inbox.push(Event::OpenSnapshot(reader)).ok()?;
-    let mut opened = opened.fuse();
-    let deadline = shared.clock.now() + Duration::from_millis(config.election_timeout_ms);
-    select_biased! {
-        opened = opened => return Some((permit, opened.ok()?)),
-        () = pin!(reached(&*shared.clock, deadline).fuse()) => {}
-    }
-    // The state machine is busy or hung, so release the permit to other groups until it responds.
-    drop(permit);
-    let report = |is_delayed| shared.inbox.push(Event::input(Input::SnapshotDelayed { id, is_delayed })).ok();
-    report(true)?;
-    let opened = opened.await.ok()?;
-    report(false)?;
-    Some((shared.throttle.sending.acquire(host, priority, config.tuning).await, opened))
 }
 
 /// Logs that the current snapshot is unreadable, and returns the input that makes the engine build another.
@@ -272,49 +248,4 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
     fn progress_timeout(&self) -> Duration {
         Duration::from_millis(self.shared.config().tuning.snapshot_progress_timeout_ms)
     }
-}
-
-/// Awaits a snapshot build and reports the result to the engine. `applied` is the state at its start.
-pub(super) async fn build<C: TypeConfig>(
-    id: SnapshotId,
-    building: BoxFuture<'static, io::Result<SnapshotMeta<C>>>,
-    applied: AppliedState<C>,
-    cancel: oneshot::Receiver<()>,
-    shared: Arc<Shared<C>>,
-) -> Result<(), Fatal> {
-    let mut cancel = cancel.fuse();
-    let result = select_biased! {
-        _ = cancel => return Ok(()),
-        result = building.fuse() => result,
-    };
-    let meta = match result {
-        Ok(meta) => meta,
-        Err(error) => {
-            tracing::error!(
-                name: "raft.snapshot.not_built", node = %shared.id, last = %applied.last_applied, %error,
-                "failed to build a snapshot; keeping the previous one"
-            );
-            let error = AnyError::new(&error);
-            let _ = shared.inbox.push(Event::input(Input::SnapshotBuildFailed { id, error }));
-            return Ok(());
-        }
-    };
-    // The worker checks the rest against the log, which may have forgotten this membership by then.
-    let is_unchanged =
-        (applied.membership.log_id.index..=applied.last_applied.index).contains(&meta.last.index);
-    if !meta.agrees_with(&applied.membership) || is_unchanged && meta.membership != applied.membership {
-        return Err(never_applied(&meta));
-    }
-    tracing::info!(name: "raft.snapshot.built", node = %shared.id, last = %meta.last, "built a snapshot");
-    let _ = shared.inbox.push(Event::input(Input::SnapshotBuilt { id, meta }));
-    Ok(())
-}
-
-/// The error for a snapshot whose metadata describes no state that this node has had.
-pub(super) fn never_applied<C: TypeConfig>(meta: &SnapshotMeta<C>) -> Fatal {
-    Fatal::StateMachine(AnyError::error(format!(
-        "build_snapshot returned a snapshot of entry {} with the membership of {}, which no batch has had; read \
-         the applied state and the data from one view",
-        meta.last, meta.membership.log_id
-    )))
 }

@@ -157,6 +157,9 @@ async fn start<C: TypeConfig>(
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
     engine.restore_log_sizes(&sizes);
     engine.restore_snapshot_size(snapshot_bytes);
+    if state_machine.make_durable().is_some() {
+        engine.build_snapshots_on_demand();
+    }
     engine.enforce_schemas();
     let host_held = context.as_ref().map(|context| context.host_state.held_log_bytes.clone());
     let log_hold = LogHold::new(host_held, log.free_space());

@@ -15,7 +15,7 @@ use crate::prefetch::prefetch_ends;
 use crate::types::{ClusterId, Index};
 
 /// The back-off before resending a snapshot or lost entries doubles at most this many times.
-const DOUBLINGS_MAX: u32 = 4;
+pub(super) const DOUBLINGS_MAX: u32 = 4;
 
 /// The entries of a probe are often sent twice, because an earlier acknowledgement can end it.
 const PROBE_BYTES_MAX: u64 = 64 << 10;

@@ -1,8 +1,10 @@
 //! Snapshot policy and log compaction: when to build a snapshot, how to recover from a failed build or transfer, and
 //! how much of the log to purge.
 
+mod backoff;
 mod hold;
 mod install;
+mod on_demand;
 
 use std::time::Instant;
 
@@ -16,13 +18,10 @@ use crate::types::{Index, LogId, TypeConfig};
 use super::progress::{Progress, ProgressState};
 use super::timer::{Rng, Timer};
 use super::{Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerprint, millis};
+use backoff::Backoff;
 use hold::Hold;
 use install::Installing;
-
-/// The back-off after a failed build. It doubles with each further failure.
-const RETRY_MS_MIN: u64 = 1000;
-/// The back-off doubles at most this many times.
-const RETRY_DOUBLINGS_MAX: u32 = 6;
+use on_demand::OnDemand;
 
 /// While a lagging peer holds back compaction, each purge removes at least this many entries.
 const PURGE_ENTRIES_MIN: Index = 1024;
@@ -30,12 +29,12 @@ const PURGE_ENTRIES_MIN: Index = 1024;
 /// The node's current snapshot, and any build or installation in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshots<C: TypeConfig> {
-    /// The last entry of the current snapshot, or [`LogId::ZERO`] if there is no readable one. Everything that relies
-    /// on a snapshot, above all a purge, must check this.
+    /// The last entry of the current snapshot or of a later [flush](on_demand), or [`LogId::ZERO`] if there is no
+    /// readable one. No purge may pass it.
     pub(super) last: LogId,
     /// The metadata of the current snapshot. After a restart only `last` is known.
     pub(super) meta: Option<Box<SnapshotMeta<C>>>,
-    /// The size of the current snapshot, or 0 if that is unknown.
+    /// The size of the latest snapshot, or 0 if that is unknown.
     size_bytes: u64,
     /// When the current snapshot was built or installed, or else when the node started.
     pub(super) since: Instant,
@@ -43,30 +42,32 @@ pub(super) struct Snapshots<C: TypeConfig> {
     /// The applied index at the start of the latest build, or 0 if that has failed. The thresholds count from
     /// here if the snapshot is of an earlier entry, or a state that rarely flushes would build without pause.
     requested: Index,
-    /// The number of failed builds and unreadable snapshots since a snapshot was last known to be intact.
-    failures: u32,
-    /// The end of the back-off for automatic builds.
-    not_before: Option<Instant>,
+    /// Of automatic builds.
+    backoff: Backoff,
     /// Seeds the jitter of the snapshot thresholds.
     seed: u64,
     /// No entries are applied during an installation.
     pub(super) installing: Option<Box<Installing<C>>>,
     hold: Hold,
+    /// Set if the state machine makes its own state durable.
+    on_demand: Option<Box<OnDemand>>,
 }
 
 fingerprint! { Snapshots<C> {
-    value: last, size_bytes, building, failures, seed;
+    value: last, size_bytes, building, seed;
     past: since;
-    deadline: not_before;
+    part: backoff;
     parts: meta, installing;
-    // Only the built-in driver sets or reads `hold`. `requested` only delays an automatic build.
-    nothing: hold, requested
+    // Only the built-in driver sets or reads `hold` and `on_demand`. `requested` only delays an automatic build.
+    nothing: hold, on_demand, requested
 } }
 
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Building {
     id: SnapshotId,
     pub(super) requests: Vec<RequestId>,
+    /// It only makes the state durable. Its requests wait for the next build.
+    is_flush: bool,
 }
 
 impl<C: TypeConfig> Snapshots<C> {
@@ -78,11 +79,11 @@ impl<C: TypeConfig> Snapshots<C> {
             since: now,
             building: None,
             requested: 0,
-            failures: 0,
-            not_before: None,
+            backoff: Backoff::default(),
             seed,
             installing: None,
             hold: Hold::default(),
+            on_demand: None,
         }
     }
 
@@ -96,26 +97,18 @@ impl<C: TypeConfig> Snapshots<C> {
     }
 
     /// Whether a build has failed, or the snapshot has proved unreadable, and none has been built or installed since.
-    pub(super) fn is_failing(&self) -> bool {
-        self.not_before.is_some()
+    pub(super) fn is_failing(&self, now: Instant) -> bool {
+        self.backoff.not_before.is_some() || self.fails_on_demand(now)
     }
 
     /// Makes `meta` the current snapshot.
     pub(super) fn replace(&mut self, meta: SnapshotMeta<C>, now: Instant) {
         self.last = meta.last;
-        self.size_bytes = meta.size_bytes.unwrap_or(0);
+        self.size_bytes =
+            meta.size_bytes.unwrap_or(if self.on_demand.is_some() { self.size_bytes } else { 0 });
         self.meta = Some(Box::new(meta));
         self.since = now;
-        self.not_before = None;
-    }
-
-    /// Schedules another build, with exponential back-off. With `is_at_once`, the first retry is immediate.
-    fn retry_later(&mut self, now: Instant, is_at_once: bool) {
-        let doublings = self.failures.min(RETRY_DOUBLINGS_MAX);
-        let wait = if is_at_once && self.failures == 0 { 0 } else { RETRY_MS_MIN << doublings };
-        self.failures = doublings + 1;
-        self.requested = 0;
-        self.not_before = Some(now + millis(wait));
+        self.backoff.not_before = None;
     }
 }
 
@@ -138,6 +131,7 @@ impl<C: TypeConfig> Engine<C> {
             || config.tuning.snapshot_after_ms.is_some()
             || self.kept_entries() < snapshot - purged
             || config.tuning.log_keep_bytes < bytes
+            || self.snapshots.on_demand.as_ref().is_some_and(|on_demand| on_demand.is_expiring(purged))
     }
 
     /// Builds a snapshot if one is due, and purges the entries that are no longer needed.
@@ -147,7 +141,7 @@ impl<C: TypeConfig> Engine<C> {
         if !self.snapshots.hold.is_limit_in_use {
             return self.timers.stop(Timer::Snapshot);
         }
-        let due = self.snapshot_due(now);
+        let due = self.build_due(now);
         if due.is_some_and(|due| due <= now) {
             self.build_snapshot(Vec::new());
             self.timers.stop(Timer::Snapshot);
@@ -157,11 +151,20 @@ impl<C: TypeConfig> Engine<C> {
         self.purge(now);
     }
 
-    /// When the next automatic snapshot is due, given the current state.
+    /// When the next automatic snapshot or flush is due, given the current state.
+    fn build_due(&self, now: Instant) -> Option<Instant> {
+        if self.snapshots.building.is_some() {
+            return None;
+        }
+        let due = self.snapshot_due(now).into_iter().chain(self.removal_due(now)).min()?;
+        Some(self.snapshots.backoff.not_before.map_or(due, |not_before| due.max(not_before)))
+    }
+
+    /// When the log needs one.
     fn snapshot_due(&self, now: Instant) -> Option<Instant> {
-        let Snapshots { last, since, building, requested, not_before, installing, .. } = &self.snapshots;
+        let Snapshots { last, since, requested, installing, on_demand, .. } = &self.snapshots;
         let (last, applied) = (last.index.max(*requested), self.log.applied().index);
-        if building.is_some() || installing.is_some() || applied <= last || self.has_only_log() {
+        if installing.is_some() || applied <= last || self.has_only_log() {
             return None;
         }
         let jittered = |limit| self.snapshots.jittered(&self.config, limit);
@@ -171,31 +174,32 @@ impl<C: TypeConfig> Engine<C> {
         // A snapshot then costs no more than the writes since the previous one (thesis 5.1.2), unless the disk lacks room for them.
         let proportional_bytes = self.snapshots.size_bytes.min(self.held_bytes_max());
         let permits = |policy| match policy {
+            // The cost of a flush does not grow with the state.
+            SnapshotPolicy::Proportional if on_demand.is_some() => true,
             SnapshotPolicy::Proportional => proportional_bytes == 0 || has_bytes(proportional_bytes),
             SnapshotPolicy::Fixed => true,
         };
         let has_grown =
             |limit| jittered(limit) <= applied - last && permits(self.config.snapshot_policy_for_entries());
         let has_grown_in_bytes = |limit| has_bytes(limit) && permits(self.config.snapshot_policy_for_bytes());
-        let due = if is_missing
+        if is_missing
             || self.config.snapshot_after_entries.is_some_and(has_grown)
             || self.config.snapshot_after_bytes.is_some_and(has_grown_in_bytes)
         {
-            now
-        } else {
-            *since + millis(jittered(self.config.tuning.snapshot_after_ms?))
-        };
-        Some(not_before.map_or(due, |not_before| due.max(not_before)))
+            return Some(now);
+        }
+        Some(*since + millis(jittered(self.config.tuning.snapshot_after_ms?)))
     }
 
     fn build_snapshot(&mut self, requests: Vec<RequestId>) {
         let id = SnapshotId(self.next_id());
-        self.snapshots.building = Some(Box::new(Building { id, requests }));
+        let is_flush = requests.is_empty() && self.snapshots.on_demand.is_some();
+        self.snapshots.building = Some(Box::new(Building { id, requests, is_flush }));
         self.snapshots.requested = self.log.applied().index;
         self.effects.snapshots.push(SnapshotEffect::Build { id });
     }
 
-    pub(super) fn on_build_snapshot(&mut self, request: RequestId) {
+    pub(super) fn on_build_snapshot(&mut self, now: Instant, request: RequestId) {
         if self.snapshots.installing.is_some() {
             return self.reply(request, Reply::SnapshotFailed(SnapshotError::Installing));
         }
@@ -205,11 +209,12 @@ impl<C: TypeConfig> Engine<C> {
         if let Some(building) = &mut self.snapshots.building {
             return building.requests.push(request);
         }
-        let is_current = self.snapshots.last.index == self.log.dispatched();
+        let is_current = self.snapshots.stored().index == self.log.dispatched();
         match &self.snapshots.meta {
             Some(meta) if is_current => {
                 let meta = SnapshotMeta::clone(meta);
                 self.reply(request, Reply::SnapshotBuilt(meta));
+                self.on_snapshot_used(now);
             }
             Some(_) | None => self.build_snapshot(vec![request]),
         }
@@ -230,26 +235,32 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn on_snapshot_built(&mut self, now: Instant, id: SnapshotId, meta: &SnapshotMeta<C>) {
+        if let Some(flush) = self.snapshots.building.take_if(|it| it.id == id && it.is_flush) {
+            return self.on_flushed(now, *flush, meta);
+        }
         let purged = self.log.purged();
-        if self.snapshots.last.index.max(meta.last.index) < purged.index {
+        if self.snapshots.stored().index.max(meta.last.index) < purged.index {
             let error =
                 format!("it ends with {}, but the log is purged up to {purged}; flush the state", meta.last);
             return self.on_snapshot_build_failed(now, id, &AnyError::error(error));
         }
         let Some(building) = self.snapshots.building.take_if(|building| building.id == id) else { return };
         self.counters.snapshots_built += 1;
+        if meta.last.index <= self.log.dispatched() {
+            self.on_stored(now, meta.last);
+        }
         // A later one may have been installed meanwhile. One that is being installed becomes current
         // afterwards.
         if self.snapshots.last.index <= meta.last.index && meta.last.index <= self.log.dispatched() {
             // The replacement for a corrupt snapshot may be corrupt too, so the back-off resets only once a peer has
             // installed the replacement.
             if self.snapshots.last != LogId::ZERO {
-                self.snapshots.failures = 0;
+                self.snapshots.backoff.failures = 0;
             }
             self.snapshots.replace(meta.clone(), now);
         } else if meta.last.index < self.snapshots.requested {
             // The state has no later view than the current snapshot, which is as good as a new one.
-            (self.snapshots.since, self.snapshots.not_before) = (now, None);
+            (self.snapshots.since, self.snapshots.backoff.not_before) = (now, None);
         }
         for request in building.requests {
             self.reply(request, Reply::SnapshotBuilt(meta.clone()));
@@ -260,7 +271,8 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn on_snapshot_build_failed(&mut self, now: Instant, id: SnapshotId, error: &AnyError) {
         let Some(building) = self.snapshots.building.take_if(|building| building.id == id) else { return };
         self.counters.snapshots_failed += 1;
-        self.snapshots.retry_later(now, false);
+        self.snapshots.requested = 0;
+        self.backoff_of(&building).extend(now, false);
         for request in building.requests {
             self.reply(request, Reply::SnapshotFailed(SnapshotError::Failed(error.clone())));
         }
@@ -270,13 +282,15 @@ impl<C: TypeConfig> Engine<C> {
     /// snapshot, so it purges nothing more and builds a new one.
     pub(super) fn on_snapshot_unreadable(&mut self, now: Instant, id: SnapshotId, last: Option<LogId>) {
         // It may have been replaced since.
-        let is_current = last.is_none_or(|last| last == self.snapshots.last);
+        let is_current = last.is_none_or(|last| last == self.snapshots.stored());
         if is_current && self.snapshots.last != LogId::ZERO {
             self.counters.snapshots_damaged += 1;
             self.snapshots.last = LogId::ZERO;
             self.snapshots.meta = None;
             self.snapshots.size_bytes = 0;
-            self.snapshots.retry_later(now, true);
+            self.snapshots.requested = 0;
+            self.snapshots.backoff.extend(now, true);
+            self.on_stored_unreadable();
         }
         self.on_snapshot_sent(now, id, None);
     }
@@ -296,6 +310,7 @@ impl<C: TypeConfig> Engine<C> {
         id: SnapshotId,
         response: Option<InstallSnapshotResponse>,
     ) {
+        self.on_snapshot_used(now);
         let purged = self.log.purged().index;
         let last = self.log.last().index;
         let retry_ms = self.config.election_timeout_ms;
@@ -317,7 +332,7 @@ impl<C: TypeConfig> Engine<C> {
             }
             Some(InstallSnapshotResponse { installed: Some(installed), .. }) if installed <= last => {
                 self.counters.snapshots_sent += 1;
-                self.snapshots.failures = 0;
+                self.snapshots.backoff.failures = 0;
                 let has_all = matches!(progress.state(), ProgressState::Snapshot { pending, .. } if *pending <= installed);
                 progress.on_matched(installed, purged);
                 if matches!(progress.state(), ProgressState::Snapshot { .. }) {

@@ -155,10 +155,18 @@ impl<C: TypeConfig> Raft<C> {
     /// build in progress, and reuses a snapshot from this run if nothing has been applied since. The state
     /// machine [chooses the entry](crate::RaftStateMachine::build_snapshot) that it ends with.
     ///
+    /// A node whose state is [stored once](crate::guide::disk#a-state-that-is-stored-once) keeps a snapshot from
+    /// then on, for as long as it runs.
+    ///
     /// # Errors
     ///
     /// See [`SnapshotError`]. The previous snapshot remains.
     pub async fn snapshot(&self) -> Result<SnapshotMeta<C>, SnapshotError> {
+        self.push(Event::KeepSnapshot)?;
+        self.request_snapshot().await
+    }
+
+    async fn request_snapshot(&self) -> Result<SnapshotMeta<C>, SnapshotError> {
         match self.call_engine(Input::BuildSnapshot { request: UNASSIGNED_ID }).await? {
             Reply::SnapshotBuilt(meta) => Ok(meta),
             Reply::SnapshotFailed(error) => Err(error),
@@ -180,10 +188,10 @@ impl<C: TypeConfig> Raft<C> {
         if self.is_witness() {
             return Err(SnapshotError::Failed(AnyError::error("this node is a witness, which has no state")));
         }
-        let mut last = self.snapshot().await?.last;
+        let mut last = self.request_snapshot().await?.last;
         if last.index < upto {
             // The call joined a build that was already running. The next build covers everything applied so far.
-            last = self.snapshot().await?.last;
+            last = self.request_snapshot().await?.last;
         }
         if last.index < upto {
             let error = AnyError::error(format!(

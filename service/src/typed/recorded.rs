@@ -194,6 +194,14 @@ impl<C: StoredConfig, M: RaftStateMachine<C>> RaftStateMachine<C> for RecordedMa
         self.machine.build_snapshot()
     }
 
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        self.machine.make_durable()
+    }
+
+    fn remove_snapshot(&mut self) -> impl Future<Output = io::Result<()>> + MaybeSend {
+        self.machine.remove_snapshot()
+    }
+
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
         self.machine.state_digest()
     }

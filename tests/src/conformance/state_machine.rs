@@ -9,6 +9,7 @@ mod installing;
 mod scenario;
 mod sessions;
 mod snapshots;
+mod stored_once;
 mod subject;
 
 use std::future::Future;
@@ -203,6 +204,11 @@ checks! {
     installing::wrong_bytes_are_refused_as_a_whole: [
         "For a corrupt snapshot, it returns `InvalidData` and leaves the state unchanged.",
         "`install_snapshot` replaces the state and the current snapshot atomically, even across a crash.",
+    ];
+    stored_once::a_durable_state_needs_no_snapshot: [
+        "If `make_durable` returns a future, the entries applied before the call survive a crash once it resolves.",
+        "A later snapshot covers those entries.",
+        "`remove_snapshot` removes the current snapshot, and leaves the state and open streams intact.",
     ];
     crashing::a_crash_loses_no_snapshot: [
         "After a build, `current_snapshot` returns that snapshot or a later one, even after a restart.",

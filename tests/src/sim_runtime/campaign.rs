@@ -145,6 +145,7 @@ impl FeatureCampaign {
             base.workload.pause_max = Duration::from_millis(random.u64(300..3000));
         }
         features.has_requests = random.u8(..4) == 0;
+        features.is_stored_once = random.u8(..3) == 0;
         Self { base, features }
     }
 

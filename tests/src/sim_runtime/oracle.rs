@@ -401,6 +401,14 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
         self.inner.build_snapshot()
     }
 
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        self.inner.make_durable()
+    }
+
+    async fn remove_snapshot(&mut self) -> io::Result<()> {
+        self.inner.remove_snapshot().await
+    }
+
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
         self.inner.state_digest()
     }

@@ -1,6 +1,7 @@
 //! Snapshot transfer and log compaction.
 
 mod slow_peers;
+mod stored_once;
 mod triggers;
 
 use std::time::Duration;

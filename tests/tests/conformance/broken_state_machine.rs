@@ -101,6 +101,21 @@ enum Fault {
     DigestOfNothing,
     /// A digest omits the values.
     DigestOfKeys,
+    /// No bug: a crash loses the entries after the last `make_durable` or snapshot.
+    StoredOnce,
+    /// The same, but `make_durable` does nothing.
+    NotMadeDurable,
+    /// The same, but `remove_snapshot` does nothing.
+    SnapshotNotRemoved,
+    /// The same, but a snapshot is of an earlier flush.
+    SnapshotBeforeDurable,
+}
+
+impl Fault {
+    fn is_stored_once(self) -> bool {
+        [Self::StoredOnce, Self::NotMadeDurable, Self::SnapshotNotRemoved, Self::SnapshotBeforeDurable]
+            .contains(&self)
+    }
 }
 
 /// The key-value pairs.
@@ -112,6 +127,8 @@ struct Stored {
     pairs: Values,
     applied: AppliedState<Kv>,
     snapshot: Option<(SnapshotMeta<Kv>, Bytes)>,
+    /// The state at the last `make_durable`.
+    durable: (Values, AppliedState<Kv>),
 }
 
 #[derive(Default)]
@@ -193,12 +210,19 @@ impl StateMachineFactory<Kv> for Machines {
         if self.fault == Fault::SnapshotNotDurable {
             disk.lock().stored.snapshot = None;
         }
+        if self.fault.is_stored_once() {
+            let stored = &mut disk.lock().stored;
+            (stored.pairs, stored.applied) = stored.durable.clone();
+        }
         let instance = self.instances.fetch_add(1, Ordering::Relaxed);
         Ok(Broken { fault: self.fault, disk: disk.clone(), instance, flushed: Disk::default() })
     }
 
     async fn flush(&self, machine: &mut Broken) -> io::Result<()> {
-        if matches!(self.fault, Fault::ViewOfLastFlush | Fault::DataOfLastFlush) {
+        if matches!(
+            self.fault,
+            Fault::ViewOfLastFlush | Fault::DataOfLastFlush | Fault::SnapshotBeforeDurable
+        ) {
             machine.flushed = Disk::of(machine.disk.lock().stored.clone());
         }
         Ok(())
@@ -415,7 +439,7 @@ impl RaftStateMachine<Kv> for Broken {
             }
             match fault {
                 Fault::ViewTakenLate => view = take(&disk),
-                Fault::ViewOfLastFlush => view = take(&flushed),
+                Fault::ViewOfLastFlush | Fault::SnapshotBeforeDurable => view = take(&flushed),
                 Fault::DataTakenLate => (view.0.size_bytes, view.1) = (None, take(&disk).1),
                 Fault::DataOfLastFlush => (view.0.size_bytes, view.1) = (None, take(&flushed).1),
                 Fault::LaterMembership => view.0.membership = disk.lock().stored.applied.membership.clone(),
@@ -434,6 +458,21 @@ impl RaftStateMachine<Kv> for Broken {
             })?;
             Ok(meta)
         })
+    }
+
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        let (fault, disk) = (self.fault, self.disk.clone());
+        fault.is_stored_once().then_some(Box::pin(async move {
+            disk.write(|stored| {
+                if fault != Fault::NotMadeDurable {
+                    stored.durable = (stored.pairs.clone(), stored.applied.clone());
+                }
+            })
+        }))
+    }
+
+    async fn remove_snapshot(&mut self) -> io::Result<()> {
+        self.disk.write(|stored| drop(stored.snapshot.take_if(|_| self.fault != Fault::SnapshotNotRemoved)))
     }
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
@@ -598,4 +637,19 @@ fn catches_wrong_snapshot_installs() {
     assert_caught(Fault::ErrorTakenForEnd, "a_stream_that_breaks_leaves_all_as_before");
     assert_caught(Fault::WrongErrorKind, "wrong_bytes_are_refused_as_a_whole");
     assert_caught(Fault::ChecksumIgnored, "wrong_bytes_are_refused_as_a_whole");
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn state_that_is_stored_once_must_be_durable() {
+    let machines = Machines { fault: Fault::StoredOnce, instances: AtomicU64::new(0) };
+    block_on(check_state_machine(&machines)).assert_passed_except(&[]);
+    for fault in [Fault::SnapshotNotRemoved, Fault::SnapshotBeforeDurable] {
+        assert_caught(fault, "a_durable_state_needs_no_snapshot");
+    }
+}
+
+#[test]
+fn catches_state_that_is_not_made_durable() {
+    assert_caught(Fault::NotMadeDurable, "a_durable_state_needs_no_snapshot");
 }

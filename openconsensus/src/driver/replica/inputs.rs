@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::driver::round::Round;
-use crate::driver::snapshot::never_applied;
+use crate::driver::snapshot::build::never_applied;
 use crate::driver::state::event::Event;
 use crate::driver::stores::applier::Work;
 use crate::driver::stores::machine::Applied;
@@ -180,6 +180,7 @@ impl<C: TypeConfig> Replica<C> {
                 Event::Compare(call) => self.on_compare_call(*call),
                 Event::Superseded { entry } => self.pending.superseded(entry),
                 Event::OpenSnapshot(reader) => self.machine.push(Work::OpenSnapshot(reader)),
+                Event::KeepSnapshot => self.engine.keep_snapshot(),
                 Event::Recall(recall) => self.machine.push(Work::Recall(recall)),
                 Event::Input(input) => self.accept_input(round, *input),
             }
@@ -204,6 +205,9 @@ impl<C: TypeConfig> Replica<C> {
         }
         let is_installed = matches!(input, Input::SnapshotInstalled { installed: true, .. });
         self.engine.step(round.now, input);
+        if self.engine.take_snapshot_removal() {
+            self.machine.push(Work::RemoveSnapshot);
+        }
         if is_installed {
             let last = self.engine.applied().index;
             self.pending.covered_by_snapshot(last);

@@ -6,6 +6,7 @@ use futures::channel::oneshot;
 
 use crate::driver::round::Round;
 use crate::driver::snapshot::Transfer;
+use crate::driver::snapshot::source::Source;
 use crate::driver::state::event::Event;
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::throttle::Priority;
@@ -22,7 +23,12 @@ impl<C: TypeConfig> Replica<C> {
             SnapshotEffect::Build { id } => {
                 // The purge after this build needs a current limit, even if the node holds nothing now.
                 self.limit_held_log();
-                Work::BuildSnapshot { id, cancel: self.cancel(id) }
+                let cancel = self.cancel(id);
+                if self.engine.is_flush(id) {
+                    Work::Flush { id, cancel }
+                } else {
+                    Work::BuildSnapshot { id, cancel }
+                }
             }
             SnapshotEffect::Send { id, peer, term, recipient } => {
                 let Some(node) = self.peers.address(&self.engine, peer).cloned() else {
@@ -34,8 +40,13 @@ impl<C: TypeConfig> Replica<C> {
                 let recipient =
                     self.hosted.as_ref().map_or(recipient, |(context, _)| context.recipient(recipient));
                 let priority = Priority::of(self.engine.membership(), peer);
-                let transfer =
-                    Transfer { id, peer, node, priority, term, recipient, cancel: self.cancel(id) };
+                let source = match self.engine.meta_for_witness().filter(|_| recipient.store.is_witness()) {
+                    Some(meta) => Source::Meta(meta),
+                    None if self.engine.must_build_for_peer() => Source::Build,
+                    None => Source::Current,
+                };
+                let cancel = self.cancel(id);
+                let transfer = Transfer { id, peer, node, priority, term, recipient, source, cancel };
                 return round.environment.send_snapshot(transfer, &self.shared);
             }
             SnapshotEffect::Install { id, request, snapshot } => {

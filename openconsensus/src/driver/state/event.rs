@@ -37,6 +37,8 @@ pub(crate) enum Event<C: TypeConfig> {
     Superseded { entry: LogId },
     /// Opens the current snapshot, for a transfer or a backup.
     OpenSnapshot(SnapshotReader<C>),
+    /// The application is about to ask for a snapshot, so the node must not remove it.
+    KeepSnapshot,
     /// Queries the schemas of other nodes for a handle.
     Schemas(Box<SchemaQuery<C>>),
     /// The result of one of the leader's schema checks.

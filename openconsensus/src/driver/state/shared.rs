@@ -5,12 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Instant;
 
+use futures::channel::oneshot;
+
 use crate::clock::Clock;
 use crate::config::{Config, ValidConfig};
 use crate::driver::write::admission::Admission;
 use crate::driver::write::applying::Applying;
 use crate::driver::write::queue::WriteQueue;
-use crate::engine::Input;
+use crate::engine::{Input, Reply};
 use crate::error::{ConfigError, Fatal, WriteError};
 use crate::health::Health;
 use crate::metrics::{Histograms, RaftMetrics, RoleName};
@@ -18,7 +20,7 @@ use crate::sync::{Inbox, Latest, Reasons, RunQueue, Signal, TaskGuard, Tasks};
 use crate::types::{Index, TypeConfig};
 
 use super::backlog::Backlog;
-use super::event::Event;
+use super::event::{Event, Request};
 use super::incoming::Incoming;
 use super::leadership::Leadership;
 use super::published::Published;
@@ -214,4 +216,12 @@ impl<C: TypeConfig> Shared<C> {
     pub(crate) fn reason(&self) -> Fatal {
         self.fatal().cloned().unwrap_or(Fatal::Stopped)
     }
+}
+
+/// Sends a request to the engine and awaits the reply. Returns `None` if the node stops.
+pub(crate) async fn call_engine<C: TypeConfig>(shared: &Shared<C>, input: Input<C>) -> Option<Reply<C>> {
+    let (reply, receiver) = oneshot::channel();
+    let request = Request { input, data: None, reply };
+    shared.inbox.push(Event::Request(Box::new(request))).ok()?;
+    receiver.await.ok()
 }

@@ -13,7 +13,7 @@ use futures::channel::oneshot;
 use futures::{FutureExt, select_biased};
 use tracing::Instrument;
 
-use crate::driver::snapshot;
+use crate::driver::snapshot::build::{build, flush};
 use crate::driver::state::event::{Event, Recall, SnapshotReader};
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::shared::Shared;
@@ -47,6 +47,12 @@ pub(crate) enum Work<C: TypeConfig> {
         id: SnapshotId,
         cancel: oneshot::Receiver<()>,
     },
+    /// Starts making that state durable.
+    Flush {
+        id: SnapshotId,
+        cancel: oneshot::Receiver<()>,
+    },
+    RemoveSnapshot,
     /// Replaces the state with a snapshot from the leader.
     InstallSnapshot {
         id: SnapshotId,
@@ -172,8 +178,25 @@ where
                 let building = self.state_machine.build_snapshot();
                 let applied = self.applied.clone();
                 let span = tracing::info_span!("raft.snapshot.build", node = %self.shared.id, last = %applied.last_applied);
-                let task = snapshot::build(id, building, applied, cancel, self.shared.clone());
+                let task = build(id, building, applied, cancel, self.shared.clone());
                 spawn(&self.runtime, &self.shared, task.instrument(span));
+                Ok(())
+            }
+            Work::Flush { id, cancel } => {
+                let flushing = self.state_machine.make_durable().ok_or_else(|| {
+                    Fatal::StateMachine(AnyError::error("make_durable returned Some at start, and now None"))
+                })?;
+                let task = flush(id, flushing, self.applied.clone(), cancel, self.shared.clone());
+                spawn(&self.runtime, &self.shared, task.map(Ok));
+                Ok(())
+            }
+            Work::RemoveSnapshot => {
+                if let Err(error) = self.state_machine.remove_snapshot().await {
+                    tracing::warn!(
+                        name: "raft.snapshot.not_removed", node = %self.shared.id, %error,
+                        "failed to remove an unused snapshot; the next snapshot or start retries"
+                    );
+                }
                 Ok(())
             }
             Work::InstallSnapshot { id, snapshot, incoming, installing, cancel } => {

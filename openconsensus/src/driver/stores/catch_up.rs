@@ -4,11 +4,10 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use futures::channel::oneshot;
 use futures::lock::Mutex;
 
-use crate::driver::state::event::{Event, Request};
-use crate::driver::state::shared::Shared;
+use crate::driver::state::event::Event;
+use crate::driver::state::shared::{Shared, call_engine};
 use crate::driver::state::task::supervised;
 use crate::engine::{Input, LogRead, Reply, RequestId};
 use crate::entries::Entries;
@@ -100,14 +99,6 @@ pub(crate) fn is_corruption(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound
     )
-}
-
-/// Sends a request to the engine and awaits the reply. Returns `None` if the node stops.
-async fn call_engine<C: TypeConfig>(shared: &Shared<C>, input: Input<C>) -> Option<Reply<C>> {
-    let (reply, receiver) = oneshot::channel();
-    let request = Request { input, data: None, reply };
-    shared.inbox.push(Event::Request(Box::new(request))).ok()?;
-    receiver.await.ok()
 }
 
 /// Reads entries and checks that they are a prefix of `range`, which may be empty.

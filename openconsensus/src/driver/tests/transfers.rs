@@ -10,6 +10,7 @@ use futures::{StreamExt, select_biased, stream};
 use super::*;
 use crate::driver::Shared;
 use crate::driver::fakes::resources;
+use crate::driver::snapshot::source::Source;
 use crate::driver::snapshot::{self, Transfer};
 use crate::driver::state::event::Event;
 use crate::driver::state::integrity::Checksum;
@@ -169,7 +170,16 @@ impl Fixture {
         let network = Network { receiver: raft, link };
         let (_cancel, cancel) = oneshot::channel();
         let (id, term, recipient) = (SnapshotId(1), metrics.term + 1, recipient_of(&receiver.raft));
-        let transfer = Transfer { id, peer: 1, node: (), priority: Priority::Voter, term, recipient, cancel };
+        let transfer = Transfer {
+            id,
+            peer: 1,
+            node: (),
+            priority: Priority::Voter,
+            term,
+            recipient,
+            source: Source::Current,
+            cancel,
+        };
         let task = snapshot::send(transfer, Arc::new(network.clone()), sender.clone());
         spawn(&runtime, &sender, task);
         runtime.run();

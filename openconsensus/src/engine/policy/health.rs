@@ -45,7 +45,7 @@ impl<C: TypeConfig> Policy<C> {
             self.delay_fault(node)
                 .or(self.has_committed_slowly(node.now, node.config).then_some(HealthFault::CommitSlow))
                 .or(self.is_disk_full.then_some(HealthFault::DiskFull))
-                .or(node.snapshots.is_failing().then_some(HealthFault::SnapshotFailing))
+                .or(node.snapshots.is_failing(node.now).then_some(HealthFault::SnapshotFailing))
                 .or(self.speeds.fault(node.now))
         };
         let apply_delay_ms = self.apply_delay.latest(node.now).as_millis() as u64;

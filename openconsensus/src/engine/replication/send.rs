@@ -221,11 +221,10 @@ impl<C: TypeConfig> Context<'_, C> {
 
     /// Sends a snapshot to a peer that needs purged entries, unless the peer is unresponsive. A witness has no state for a full peer.
     fn send_snapshot(&mut self, now: Instant, peer: C::NodeId, progress: &mut Progress) {
-        let pending = self.snapshots.last.index;
         // If there is no readable snapshot, a new one is being built.
+        let Some(pending) = self.snapshots.sendable(self.log.purged().index, now) else { return };
         let membership = self.log.membership();
-        let is_available = self.log.purged().index <= pending
-            && (membership.is_witness(peer) || !membership.is_witness(self.id));
+        let is_available = membership.is_witness(peer) || !membership.is_witness(self.id);
         if is_available && progress.is_alive_within(2 * self.config.election_timeout_ms_max(), now) {
             let id = SnapshotId(self.next_id());
             progress.snapshot(id, pending);

@@ -41,7 +41,12 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The index up to which the log is purged even if peers need it. Without them it would be purged up to `wanted`.
     pub(super) fn hold_bound(&self, wanted: Index) -> Index {
-        let by_entries = self.snapshots.last.index.saturating_sub(self.config.tuning.log_hold_entries_max);
+        let last = self.snapshots.last.index;
+        let mut by_entries = last.saturating_sub(self.config.tuning.log_hold_entries_max);
+        if self.snapshots.on_demand.is_some() {
+            // Flushes continue during a transfer. Entries that are smaller than the snapshot are cheaper to send.
+            by_entries = by_entries.min(self.log.sizes().start_of(self.snapshots.size_bytes, last));
+        }
         by_entries.max(self.log.sizes().start_of(self.held_bytes_max(), wanted))
     }
 

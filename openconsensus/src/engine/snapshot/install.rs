@@ -125,6 +125,7 @@ impl<C: TypeConfig> Engine<C> {
             }
             self.snapshots.replace(meta, now);
             self.writes.stage_purge(last);
+            self.on_stored_by_install(now, last);
         } else {
             self.counters.snapshots_refused += 1;
         }

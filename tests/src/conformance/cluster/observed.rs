@@ -162,6 +162,14 @@ impl<C: Comparable, S: RaftStateMachine<C>> RaftStateMachine<C> for Observed<C, 
         })
     }
 
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        self.inner.machine_mut().make_durable()
+    }
+
+    async fn remove_snapshot(&mut self) -> io::Result<()> {
+        self.inner.machine_mut().remove_snapshot().await
+    }
+
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
         self.inner.machine_mut().state_digest()
     }

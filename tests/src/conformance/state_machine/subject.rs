@@ -150,12 +150,18 @@ where
     /// Reopens the state machine and recovers it like the driver, which installs the current snapshot if the state is
     /// older. Fails unless the recovered state matches the scenario at some entry. Then applies the lost entries again.
     pub(super) async fn restart(&mut self, what: &str) -> Result<(), CheckError> {
+        self.restart_from(what).await.map(drop)
+    }
+
+    /// The same, and returns the position that it has recovered.
+    pub(super) async fn restart_from(&mut self, what: &str) -> Result<Index, CheckError> {
         let upto = self.at;
         self.close();
         let what = format!("{what}, reopened");
         self.recover(&what, upto).await?;
+        let recovered = self.at;
         self.apply_to(upto).await?;
-        self.check(&format!("{what}, lost entries applied again")).await
+        self.check(&format!("{what}, lost entries applied again")).await.map(|()| recovered)
     }
 
     /// Recovers like [`restart`](Self::restart), but from another disk, and applies nothing again.

@@ -28,6 +28,8 @@ pub(in crate::sim_runtime) struct Features {
     pub(in crate::sim_runtime) old_nodes: BTreeSet<u64>,
     /// Whether messages travel in the calls of a `RequestNetwork`.
     pub(super) has_requests: bool,
+    /// Whether state machines make their state durable, and have snapshots only on demand.
+    pub(super) is_stored_once: bool,
     pub(super) faults: Phases,
 }
 
@@ -57,6 +59,7 @@ impl Features {
             node_options: NodeOptions::default().follower_batching_ms(batching_ms),
             has_batching,
             has_requests: false,
+            is_stored_once: false,
             has_full_disks: random.u8(..4) == 0,
             faults: match random.u8(..5) {
                 0 | 1 => Phases::Transient,

@@ -143,7 +143,9 @@ impl Groups<RankedKv> for Stores {
         if self.site.features.witnesses.contains(&id) {
             return Ok((replica.log, OrWitness::Witness(Witness::new(replica.witness))));
         }
-        let machine = Machine::open(replica.saved, self.site.state, View::of(id));
+        let mut machine = Machine::open(replica.saved, self.site.state, View::of(id));
+        // Every fourth node still builds snapshots.
+        machine.is_stored_once = self.site.features.is_stored_once && !id.is_multiple_of(4);
         lock(&self.readers).insert(group, machine.reader.clone());
         Ok((replica.log, OrWitness::Full(machine)))
     }

@@ -100,6 +100,8 @@ pub(in crate::sim_runtime) struct Machine {
     lag_max: Option<u64>,
     view: View,
     flushed: State,
+    /// Whether it implements `make_durable`. Without a `lag_max`, nothing else saves the state.
+    pub(super) is_stored_once: bool,
 }
 
 impl Machine {
@@ -110,7 +112,7 @@ impl Machine {
             StateKind::Lagging(entries) => Some(entries),
         };
         let reader = Reader(Arc::new(Mutex::new(lock(&saved).state.clone())));
-        Self { reader, saved, lag_max, view, flushed: State::default() }
+        Self { reader, saved, lag_max, view, flushed: State::default(), is_stored_once: false }
     }
 }
 
@@ -168,6 +170,31 @@ impl RaftStateMachine<RankedKv> for Machine {
             }
             Ok(meta)
         })
+    }
+
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        if !self.is_stored_once {
+            return None;
+        }
+        self.flushed = lock(&self.reader.0).clone();
+        let (state, saved) = (self.flushed.clone(), self.saved.clone());
+        Some(Box::pin(async move {
+            let mut saved = lock(&saved);
+            if saved.state.applied.last_applied < state.applied.last_applied {
+                saved.state = state;
+            }
+            Ok(())
+        }))
+    }
+
+    async fn remove_snapshot(&mut self) -> io::Result<()> {
+        let mut saved = lock(&self.saved);
+        let removed = saved.snapshot.take().map(|snapshot| snapshot.applied.last_applied);
+        assert!(
+            removed <= Some(saved.state.applied.last_applied),
+            "the durable state must cover a removed snapshot"
+        );
+        Ok(())
     }
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {

@@ -13,11 +13,11 @@ use openconsensus_tests::{FaultyLog, MemNetwork};
 
 use crate::run_for_ms;
 
-const MB: u64 = 1_000_000;
+pub(super) const MB: u64 = 1_000_000;
 
 /// A command is the size of its entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Sizes;
+pub(super) struct Sizes;
 
 impl TypeConfig for Sizes {
     type Command = u64;

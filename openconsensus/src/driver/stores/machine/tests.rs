@@ -14,6 +14,7 @@ use crate::driver::fakes::{
     FakeLog, FakeNetwork, FakeRuntime, FakeStateMachine, Fault, SnapshotFault, entries, shared,
 };
 use crate::driver::snapshot::Transfer;
+use crate::driver::snapshot::source::Source;
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::task::spawn;
 use crate::driver::state::throttle::Priority;
@@ -303,7 +304,16 @@ fn ignored_stream_error_stops_node() {
 fn send(fixture: &Fixture) -> oneshot::Sender<()> {
     let (sender, cancel) = oneshot::channel();
     let (id, recipient) = (SnapshotId(2), Recipient::default());
-    let transfer = Transfer { id, peer: 3, node: (), priority: Priority::Voter, term: 1, recipient, cancel };
+    let transfer = Transfer {
+        id,
+        peer: 3,
+        node: (),
+        priority: Priority::Voter,
+        term: 1,
+        recipient,
+        source: Source::Current,
+        cancel,
+    };
     let network = Arc::new(fixture.network.clone());
     spawn(&fixture.runtime, &fixture.shared, snapshot::send(transfer, network, fixture.shared.clone()));
     fixture.runtime.run();

@@ -1,0 +1,130 @@
+//! A state that is durable without a snapshot. These checks pass at once if `make_durable` returns `None`.
+
+use futures::future::join;
+use openconsensus::{Index, RaftStateMachine, TypeConfig};
+
+use super::StateMachineFactory;
+use super::image::Image;
+use super::scenario::{LENGTH, Scenario};
+use super::subject::Subject;
+use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, fail};
+
+pub(super) async fn a_durable_state_needs_no_snapshot<C, F>(factory: &F) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let scenario = Scenario::record(factory, 1).await?;
+    let mut subject = Subject::new(factory, &scenario).await?;
+    // A node asks this at start, and drops the future.
+    if subject.machine().make_durable().is_none() {
+        return Ok(());
+    }
+    ensure_ok("removing a snapshot where there is none", subject.machine().remove_snapshot().await)?;
+    subject.apply_to(10).await?;
+    drop(factory.crashes(&subject.disk));
+    make_durable(&mut subject, 15).await?;
+    for disk in factory.crashes(&subject.disk) {
+        check_recovery(&subject, disk, 0, "a crash during `make_durable`").await?;
+    }
+    check_losses(&mut subject, 10, "`make_durable` at entry 10").await?;
+
+    // Without the factory's `flush`: a snapshot must cover what is durable.
+    make_durable(&mut subject, 15).await?;
+    let built = ensure_ok("a build after `make_durable`", subject.machine().build_snapshot().await)?;
+    ensure_eq("a snapshot after `make_durable`, its last entry", built.last, scenario.log_id(15))?;
+    remove_snapshot(&mut subject, "built").await?;
+
+    let later = Subject::at(factory, &scenario, 40).await?.build().await?;
+    subject.install(&later, 4096).await?;
+    remove_snapshot(&mut subject, "installed").await?;
+
+    subject.apply_to(50).await?;
+    let image = subject.build().await?;
+    let mut peer = Subject::new(factory, &scenario).await?;
+    peer.install(&image, 4096).await?;
+    peer.check("a snapshot that was built after `remove_snapshot`, installed on a peer").await
+}
+
+/// Makes the applied entries durable, and meanwhile applies those up to `upto`.
+async fn make_durable<C, F>(subject: &mut Subject<'_, C, F>, upto: Index) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let Some(flushing) = subject.machine().make_durable() else {
+        return fail("`make_durable` returns `None` after `Some`", "`Some` always or never");
+    };
+    // The future may hold a lock that `apply` needs, so both must be polled.
+    let (flushed, applied) = join(flushing, subject.apply_to(upto)).await;
+    applied.and(ensure_ok("`make_durable`", flushed))
+}
+
+/// Removes the snapshot of the last applied entry, as a node does.
+async fn remove_snapshot<C, F>(subject: &mut Subject<'_, C, F>, origin: &str) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let (at, what) = (subject.at, format!("`remove_snapshot` of a snapshot that was {origin}"));
+    let (image, open) = (subject.current(&what).await?, subject.find_current(&what).await?);
+    make_durable(subject, at).await?;
+    drop(subject.factory.crashes(&subject.disk));
+    ensure_ok(&what, subject.machine().remove_snapshot().await)?;
+    subject.check(&what).await?;
+    if let Some(open) = open {
+        let read = Image::of(&format!("{what}, a stream that was open"), open).await?;
+        ensure(read.bytes == image.bytes, format!("{what}: an open stream has other bytes"), "the same")?;
+    }
+    let current = subject.find_current(&what).await?.map(|snapshot| snapshot.meta.last);
+    ensure(
+        current.is_none(),
+        format!("{what}: `current_snapshot` still returns one"),
+        "`None`; implement or forward `remove_snapshot`, or the state is stored twice",
+    )?;
+    for disk in subject.factory.crashes(&subject.disk) {
+        check_recovery(subject, disk, at, &format!("a crash during {what}")).await?;
+    }
+    check_losses(subject, at, &what).await
+}
+
+/// Fails unless the entries up to `durable` survive a crash, if the factory can stage one, and a restart.
+async fn check_losses<C, F>(
+    subject: &mut Subject<'_, C, F>,
+    durable: Index,
+    what: &str,
+) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    if let Some(disk) = subject.factory.crashed(&subject.disk) {
+        check_recovery(subject, disk, durable, &format!("a crash after {what}")).await?;
+    }
+    let recovered = subject.restart_from(what).await?;
+    ensure_covers(&format!("a restart after {what}"), recovered, durable)
+}
+
+async fn check_recovery<C, F>(
+    subject: &Subject<'_, C, F>,
+    disk: F::Disk,
+    durable: Index,
+    what: &str,
+) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let mut found = Subject::recover_from(subject.factory, subject.scenario, disk, subject.at, what).await?;
+    ensure_covers(what, found.at, durable)?;
+    found.apply_to(LENGTH).await?;
+    found.check(&format!("{what}, and all entries applied")).await
+}
+
+fn ensure_covers(what: &str, recovered: Index, durable: Index) -> Result<(), CheckError> {
+    ensure(
+        durable <= recovered,
+        format!("{what}: the state has only the first {recovered} entries"),
+        format!("at least {durable}; the node has purged them from its log, so they are lost"),
+    )
+}

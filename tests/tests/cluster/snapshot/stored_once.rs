@@ -1,0 +1,325 @@
+//! A state machine that makes its own state durable gets snapshots only on demand. Commands and snapshots only
+//! declare their sizes, so the tests use the default settings.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use futures::{TryStreamExt, stream};
+use openconsensus::{
+    AppliedState, ApplyBatch, BoxFuture, Config, HealthFault, Index, Raft, RaftStateMachine, Snapshot,
+    SnapshotMeta, TokioRuntime, Tuning, snapshot_stream,
+};
+use openconsensus_memstore::MemLog;
+use openconsensus_tests::{FaultyLog, MemNetwork, StoreFaults};
+
+use super::triggers::{MB, Sizes};
+use crate::run_for_ms;
+
+/// Longer than an unused snapshot stays.
+const EXPIRY_MS: u64 = 6000;
+
+#[derive(Default)]
+struct Disk {
+    applied: AppliedState<Sizes>,
+    /// What survives a restart. Neither `apply` nor an install changes it.
+    durable: AppliedState<Sizes>,
+    snapshot: Option<SnapshotMeta<Sizes>>,
+    builds: u64,
+    build_ms: u64,
+    fails_builds: bool,
+    fails_flushes: bool,
+    fails_installs: bool,
+}
+
+#[derive(Clone, Default)]
+struct State(Arc<Mutex<Disk>>);
+
+impl State {
+    fn lock(&self) -> MutexGuard<'_, Disk> {
+        self.0.lock().unwrap()
+    }
+}
+
+fn full_if(is_full: bool) -> io::Result<()> {
+    if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+}
+
+impl RaftStateMachine<Sizes> for State {
+    async fn applied_state(&mut self) -> io::Result<AppliedState<Sizes>> {
+        let mut disk = self.lock();
+        disk.applied = disk.durable.clone();
+        Ok(disk.applied.clone())
+    }
+
+    async fn apply(&mut self, batch: ApplyBatch<Sizes>) -> io::Result<Vec<()>> {
+        self.lock().applied = batch.applied_state().clone();
+        Ok(vec![(); batch.commands_len()])
+    }
+
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        let (state, applied) = (self.clone(), self.lock().applied.clone());
+        Some(Box::pin(async move {
+            full_if(state.lock().fails_flushes)?;
+            state.lock().durable = applied;
+            Ok(())
+        }))
+    }
+
+    async fn remove_snapshot(&mut self) -> io::Result<()> {
+        self.lock().snapshot = None;
+        Ok(())
+    }
+
+    fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Sizes>>> {
+        let (state, mut disk) = (self.clone(), self.lock());
+        let (meta, time) = (SnapshotMeta::of(&disk.applied, Some(SNAPSHOT.len() as u64)), disk.build_ms);
+        disk.builds += 1;
+        Box::pin(async move {
+            run_for_ms(time).await;
+            full_if(state.lock().fails_builds)?;
+            state.lock().snapshot = Some(meta.clone());
+            Ok(meta)
+        })
+    }
+
+    async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Sizes>>> {
+        let data = snapshot_stream(stream::iter([Ok(SNAPSHOT.into())]));
+        Ok(self.lock().snapshot.clone().map(|meta| Snapshot { meta, data }))
+    }
+
+    async fn install_snapshot(&mut self, Snapshot { meta, data }: Snapshot<Sizes>) -> io::Result<()> {
+        full_if(self.lock().fails_installs)?;
+        data.try_collect::<Vec<_>>().await?;
+        let mut disk = self.lock();
+        (disk.applied, disk.snapshot) = (meta.applied_state(), Some(meta));
+        Ok(())
+    }
+}
+
+static SNAPSHOT: &[u8] = &[0; 100_000];
+
+struct Node {
+    raft: Raft<Sizes>,
+    log: MemLog<Sizes>,
+    log_faults: StoreFaults,
+    state: State,
+}
+
+/// Three voters, of which node 1 leads at first.
+struct Nodes {
+    network: MemNetwork<Sizes>,
+    config: Config,
+    nodes: Vec<Node>,
+}
+
+impl Nodes {
+    async fn new(config: Config) -> Self {
+        let mut nodes = Self { network: MemNetwork::new(1), config, nodes: Vec::new() };
+        for id in 1..=3 {
+            let node = nodes.start(id, MemLog::new(), State::default()).await;
+            nodes.nodes.push(node);
+        }
+        nodes.raft(1).initialize((1..=3).map(|id| (id, ())).collect()).await.unwrap();
+        run_for_ms(1000).await;
+        assert_eq!(nodes.raft(1).metrics().latest().leader, Some(1));
+        nodes
+    }
+
+    /// Node 3 is stopped, and needs entries that the others have purged.
+    async fn with_lagging_node(config: Config) -> Self {
+        let nodes = Self::new(config).await;
+        nodes.stop(3).await;
+        run_for_ms(2000).await;
+        nodes.write(300, MB).await;
+        assert!(100 < nodes.purged(1) && nodes.disk(1).builds == 0);
+        nodes
+    }
+
+    async fn start(&self, id: u64, log: MemLog<Sizes>, state: State) -> Node {
+        let log_faults = StoreFaults::new();
+        let (network, faulty) = (self.network.node(id), FaultyLog::new(log.clone(), log_faults.clone()));
+        let raft = Raft::start(id, self.config.clone(), TokioRuntime, network, faulty, state.clone());
+        let raft = raft.await.unwrap();
+        self.network.connect(raft.clone());
+        Node { raft, log, log_faults, state }
+    }
+
+    async fn stop(&self, id: u64) {
+        self.raft(id).shutdown().await;
+        self.network.disconnect(id);
+    }
+
+    async fn restart(&mut self, id: u64) {
+        self.stop(id).await;
+        let Node { log, state, .. } = self.node(id);
+        self.nodes[id as usize - 1] = self.start(id, log.clone(), state.clone()).await;
+    }
+
+    fn node(&self, id: u64) -> &Node {
+        &self.nodes[id as usize - 1]
+    }
+
+    fn raft(&self, id: u64) -> &Raft<Sizes> {
+        &self.node(id).raft
+    }
+
+    fn disk(&self, id: u64) -> MutexGuard<'_, Disk> {
+        self.node(id).state.lock()
+    }
+
+    fn purged(&self, id: u64) -> Index {
+        self.raft(id).metrics().latest().purged.index
+    }
+
+    fn has_snapshot(&self, id: u64) -> bool {
+        self.disk(id).snapshot.is_some()
+    }
+
+    fn has_caught_up(&self, id: u64) -> bool {
+        self.disk(id).applied == self.disk(1).applied
+    }
+
+    fn fault(&self, id: u64) -> Option<HealthFault> {
+        self.raft(id).metrics().health().own().fault
+    }
+
+    async fn write(&self, count: usize, bytes: u64) {
+        for _ in 0..count {
+            self.raft(1).write(bytes).await.unwrap();
+        }
+        run_for_ms(1000).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_is_purged_only_up_to_the_durable_state() {
+    let mut nodes = Nodes::new(Config::default()).await;
+    nodes.disk(2).fails_flushes = true;
+    nodes.write(300, MB).await;
+    assert_eq!((nodes.purged(2), nodes.fault(2)), (0, Some(HealthFault::SnapshotFailing)));
+    nodes.disk(2).fails_flushes = false;
+    run_for_ms(EXPIRY_MS).await;
+    for id in [2, 3] {
+        assert!((100..=nodes.disk(id).durable.last_applied.index).contains(&nodes.purged(id)));
+        assert_eq!(nodes.fault(id), None);
+        nodes.restart(id).await;
+        run_for_ms(1000).await;
+        assert!(nodes.has_caught_up(id));
+    }
+    assert_eq!([1, 2, 3].map(|id| nodes.disk(id).builds), [0; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_for_a_peer_is_removed_on_both_sides() {
+    let mut nodes = Nodes::with_lagging_node(Config::default()).await;
+    nodes.restart(3).await;
+    run_for_ms(1000).await;
+    assert!(nodes.has_caught_up(3) && nodes.has_snapshot(1) && nodes.has_snapshot(3));
+    run_for_ms(EXPIRY_MS).await;
+    assert_eq!(([1, 3].map(|id| nodes.has_snapshot(id)), nodes.disk(1).builds), ([false; 2], 1));
+    // Only the flush before the removal has made the installed state durable.
+    nodes.restart(3).await;
+    assert!(nodes.has_caught_up(3));
+}
+
+/// Without the snapshot, a state that is ahead of its log means that the log has lost entries.
+#[tokio::test(start_paused = true)]
+async fn installed_snapshot_stays_until_the_log_is_purged_up_to_it() {
+    let mut nodes = Nodes::with_lagging_node(Config::default()).await;
+    nodes.disk(1).build_ms = 2000;
+    nodes.restart(3).await;
+    run_for_ms(1000).await;
+    nodes.node(3).log_faults.stall();
+    run_for_ms(2 * EXPIRY_MS).await;
+    assert!(nodes.has_caught_up(3) && nodes.has_snapshot(3));
+    nodes.node(3).log_faults.release();
+    run_for_ms(1000).await;
+    assert!(!nodes.has_snapshot(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_that_rejects_the_snapshot_causes_no_further_builds() {
+    let mut nodes = Nodes::with_lagging_node(Config::default()).await;
+    nodes.disk(3).fails_installs = true;
+    nodes.restart(3).await;
+    for _ in 0..30 {
+        nodes.write(20, MB).await;
+    }
+    assert!(5 < nodes.raft(1).metrics().latest().counters.snapshots_unsent);
+    nodes.disk(3).fails_installs = false;
+    run_for_ms(EXPIRY_MS).await;
+    assert_eq!((nodes.has_caught_up(3), nodes.disk(1).builds), (true, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_stays_during_a_long_build_that_the_quorum_needs() {
+    let mut nodes = Nodes::with_lagging_node(Config::default()).await;
+    nodes.disk(1).build_ms = 100_000;
+    nodes.restart(3).await;
+    run_for_ms(1000).await;
+    nodes.stop(2).await;
+    let term = nodes.raft(1).metrics().latest().term;
+    nodes.raft(1).write(MB).await.unwrap_err();
+    run_for_ms(100_000).await;
+    nodes.raft(1).write(MB).await.unwrap();
+    assert_eq!((nodes.raft(1).metrics().latest().term, nodes.disk(1).builds), (term, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_builds_are_reported_and_delay_no_flush() {
+    let mut nodes = Nodes::with_lagging_node(Config::default()).await;
+    nodes.disk(1).fails_builds = true;
+    nodes.restart(3).await;
+    run_for_ms(100_000).await;
+    assert_eq!(nodes.fault(1), Some(HealthFault::SnapshotFailing));
+    assert!(nodes.disk(1).builds < 10, "the builds back off");
+    let before = nodes.disk(1).durable.last_applied;
+    nodes.write(300, MB).await;
+    assert!(before < nodes.disk(1).durable.last_applied);
+    nodes.disk(1).fails_builds = false;
+    run_for_ms(70_000).await;
+    assert_eq!((nodes.has_caught_up(3), nodes.fault(1)), (true, None));
+}
+
+/// A proportional policy would not purge either, because it would wait with the next snapshot.
+#[tokio::test(start_paused = true)]
+async fn log_for_a_peer_is_held_while_it_is_smaller_than_the_snapshot() {
+    let tuning = Tuning { log_hold_entries_max: 20, ..Tuning::default() };
+    let config =
+        Config { snapshot_after_entries: Some(50), log_keep_entries: 10, tuning, ..Config::default() };
+    let mut nodes = Nodes::with_lagging_node(config).await;
+    nodes.disk(3).fails_installs = true;
+    nodes.restart(3).await;
+    run_for_ms(1000).await;
+    nodes.write(500, 100).await;
+    nodes.disk(3).fails_installs = false;
+    run_for_ms(EXPIRY_MS).await;
+    assert_eq!((nodes.has_caught_up(3), nodes.disk(1).builds), (true, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_for_a_backup_is_removed() {
+    let nodes = Nodes::new(Config::default()).await;
+    for _ in 0..2 {
+        let index = nodes.raft(1).read().await.unwrap();
+        assert_eq!(nodes.raft(1).open_snapshot(index).await.unwrap().meta.last.index, index);
+        run_for_ms(EXPIRY_MS).await;
+        assert!(!nodes.has_snapshot(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn explicit_snapshot_stays_until_a_restart_and_a_purge_beyond_it() {
+    let mut nodes = Nodes::new(Config::default()).await;
+    let meta = nodes.raft(2).snapshot().await.unwrap();
+    nodes.write(300, MB).await;
+    run_for_ms(EXPIRY_MS).await;
+    assert!(meta.last.index < nodes.purged(2) && nodes.disk(2).snapshot == Some(meta));
+
+    nodes.raft(2).snapshot().await.unwrap();
+    nodes.restart(2).await;
+    run_for_ms(EXPIRY_MS).await;
+    assert!(nodes.has_snapshot(2));
+    nodes.write(300, MB).await;
+    assert!(!nodes.has_snapshot(2));
+}
