@@ -56,10 +56,7 @@ async fn main() -> Result<(), BoxError> {
     let network = openconsensus_tests::MemNetwork::new(1).node(1);
     let (log, state) = openconsensus_fjall::open(&dir, &Identity::new("visits", 1), Visits)?;
     let reader = state.reader();
-    // Each snapshot writes the whole state, so take them rarely.
-    let config =
-        Config { snapshot_after_entries: None, snapshot_after_bytes: Some(8 << 30), ..Config::default() };
-    let raft = Raft::start(1, config, TokioRuntime, network, log, state).await?;
+    let raft = Raft::start(1, Config::default(), TokioRuntime, network, log, state).await?;
     raft.initialize([(1, "node-1:7000".to_owned())].into()).await?;
 
     let session = raft.session();

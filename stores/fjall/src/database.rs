@@ -151,7 +151,7 @@ impl Database {
 
     /// Runs one compaction, and deletes its inputs unless an older view holds them. Returns false if none was due.
     ///
-    /// `state_bytes` is the size of a snapshot of the stored rows, if one was just built.
+    /// `state_bytes` is the size of a snapshot of the stored rows, if that was just measured.
     pub(crate) fn compact(&self, state_bytes: Option<u64>) -> io::Result<bool> {
         let (before, levels) = (self.tree.current_version().id(), self.levels());
         let has_changed = || self.tree.current_version().id() != before;
@@ -178,6 +178,12 @@ impl Database {
     /// Whether an ingestion must wait for [`compact`](Self::compact), to bound disk space and the cost of a read.
     pub(crate) fn is_backlogged(&self) -> bool {
         self.levels().is_backlogged()
+    }
+
+    /// The size of its files.
+    pub(crate) fn bytes(&self) -> u64 {
+        let levels = self.levels();
+        levels.upper_bytes + levels.last_bytes
     }
 
     /// The rows as of now.

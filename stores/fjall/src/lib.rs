@@ -11,8 +11,9 @@
 //! # Durability
 //!
 //! `apply` writes to a buffer in memory. The Raft log is the only journal; fjall's own stays empty. The store flushes the buffer when
-//! it is [full](Options::write_buffer_bytes), for a snapshot, and when dropped. A flush adds rows, sessions and the applied state to the
-//! tree in one atomic, fsynced step. So a crash rolls all three back to the same entry, and the node replays the log from there.
+//! it is [full](Options::write_buffer_bytes), before the node purges its log, for a snapshot, and when dropped.
+//! A flush adds rows, sessions and the applied state to the tree in one atomic, fsynced step. So a crash rolls all
+//! three back to the same entry, and the node replays the log from there.
 //!
 //! Installing a snapshot streams it into a new database, and then switches to that atomically.
 //!
@@ -27,7 +28,8 @@
 //! | any other block | The read, snapshot or compaction that finds it fails. The node stops, even if the application ignores the error |
 //! | a snapshot file | The store sends no corrupt chunk, and the node builds a new snapshot |
 //!
-//! Opening does not read all rows, and there is no background scrub. Each snapshot reads all of them.
+//! Opening does not read all rows, and there is no background scrub. Each snapshot reads all of them, and so
+//! does the store once the applied entries are as large as the database, to find the space of deleted rows.
 //!
 //! # Upgrades and rollbacks
 //!

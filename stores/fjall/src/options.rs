@@ -11,8 +11,9 @@ pub struct Options {
     /// Flushes the write buffer at this size. A lower value shortens replay after a crash, and causes more compaction. The store holds
     /// two buffers, and an old view or a snapshot in progress holds up to two more. Default 64 MiB.
     pub write_buffer_bytes: u64,
-    /// How many snapshot files to keep, including the current one. Older ones are for operators; the store never reads them. At
-    /// least 1; default 1.
+    /// How many snapshot files to keep, including the current one. With 1, the default, the state is
+    /// [stored once](openconsensus::guide::disk#a-state-that-is-stored-once). With more, the node also builds
+    /// snapshots to compact its log. Older ones are for operators; the store never reads them.
     pub snapshots_kept: usize,
     /// Disk space to leave free. The store builds, receives and installs no snapshot that would use it. Default 64 MiB.
     pub free_bytes_min: u64,

@@ -3,6 +3,7 @@
 mod builds;
 mod checked;
 mod content;
+mod size_check;
 mod state;
 mod tree;
 
@@ -16,6 +17,7 @@ use openconsensus::{
 };
 use openconsensus_store_common::watch::Watcher;
 use openconsensus_store_common::{About, Identity, OpenError};
+use openconsensus_store_state::protocol::remove_current;
 use openconsensus_store_state::thread::{StateThread, ThreadBackend};
 use openconsensus_store_state::{BoxError, Codec, Opened, SendConfig};
 
@@ -37,6 +39,7 @@ pub struct FjallStateMachine<C: SendConfig, A: Application<C>> {
     path: PathBuf,
     identity: Identity,
     codec: &'static str,
+    is_stored_once: bool,
     _watcher: Watcher,
 }
 
@@ -70,13 +73,13 @@ impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
         let io = |error| About(&path).io(error);
         checked.clean()?;
         let (identity, codec) = (checked.header.identity.clone(), checked.codec.name);
-        let reader = StateReader::closed();
+        let (reader, is_stored_once) = (StateReader::closed(), checked.options.snapshots_kept <= 1);
         let state = State::new(checked, application, reader.clone()).map_err(io)?;
         let thread = StateThread::spawn("fjall", &name, state).map_err(io)?;
         let handle = thread.handle().clone();
         health.on_failure(move |error| handle.fail(error));
         let watcher = thread.handle().watch(|state| state.check_files()).map_err(io)?;
-        Ok(Self { thread, reader, opened, path, identity, codec, _watcher: watcher })
+        Ok(Self { thread, reader, opened, path, identity, codec, is_stored_once, _watcher: watcher })
     }
 
     /// A callback that flushes the state and then fails it. A log has no other way to stop an idle node.
@@ -150,6 +153,14 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for FjallStateMachine
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         self.thread.build_snapshot()
+    }
+
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        self.is_stored_once.then(|| self.thread.run_job("flush wait", State::make_durable))
+    }
+
+    fn remove_snapshot(&mut self) -> impl Future<Output = io::Result<()>> + MaybeSend {
+        self.thread.run(|state| remove_current(state, State::forget_snapshot))
     }
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {

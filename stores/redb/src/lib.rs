@@ -21,8 +21,11 @@
 //! Each write to a [`RedbLog`] is one transaction, fsynced before it is acknowledged.
 //!
 //! `apply` does not fsync. A crash rolls the tables and the applied state back together to an earlier entry, and the node replays the
-//! log from there. That is safe because the log is purged only up to a snapshot, and publishing a snapshot fsyncs the state. The store
-//! also fsyncs after [enough entries or bytes](Options), when idle, and when dropped. Installing a snapshot is atomic.
+//! log from there. That is safe because the store fsyncs the state before the node purges its log. It also fsyncs after
+//! [enough entries or bytes](Options), when idle, and when dropped. Installing a snapshot is atomic.
+//!
+//! So that no fsync is long, a [`RedbStateMachine`] commits whenever about 16 MiB of pages are dirty. `apply` waits
+//! while those are written to the page cache, and another thread waits for the disk.
 //!
 //! # Corruption
 //!

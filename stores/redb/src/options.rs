@@ -7,15 +7,16 @@ pub struct Options {
     pub log_cache_bytes: usize,
     /// The page cache of the state. Default 256 MiB.
     pub state_cache_bytes: usize,
-    /// Fsyncs the state after this many applied entries. A lower value shortens replay after a crash, but each fsync writes all dirty
-    /// pages. Default 100,000.
+    /// Fsyncs the state after this many applied entries, or [earlier](crate#durability). A lower value shortens
+    /// replay after a crash, but each fsync writes all dirty pages. Default 100,000.
     pub state_sync_entries_max: u64,
     /// Fsyncs the state after this many bytes of applied commands. Default 128 MiB.
     pub state_sync_bytes_max: u64,
     /// Fsyncs the state after this idle time. Default 200.
     pub state_sync_idle_ms: u64,
-    /// How many snapshot files to keep, including the current one. Older ones are for operators; the store never reads them. At
-    /// least 1; default 1.
+    /// How many snapshot files to keep, including the current one. With 1, the default, the state is
+    /// [stored once](openconsensus::guide::disk#a-state-that-is-stored-once), except in a group. With more, the node also builds
+    /// snapshots to compact its log. Older ones are for operators; the store never reads them.
     pub snapshots_kept: usize,
     /// Disk space to leave for the log, which stops the node if it runs out. The store builds, receives and installs no snapshot that
     /// would use this space, and postpones an fsync of the state that would leave less than a quarter of it. Default 64 MiB.

@@ -2,6 +2,7 @@
 
 mod checked;
 pub(crate) mod content;
+mod dirty_pages;
 mod opened;
 pub(crate) mod records;
 mod state;
@@ -18,6 +19,7 @@ use openconsensus::{
     Sessions, Snapshot, SnapshotMeta, StateDigest,
 };
 use openconsensus_store_common::Identity;
+use openconsensus_store_state::protocol::remove_current;
 use openconsensus_store_state::thread::{StateThread, ThreadBackend};
 use openconsensus_store_state::{BoxError, Codec, Opened, SendConfig, StoredConfig};
 use redb::StorageBackend;
@@ -46,6 +48,7 @@ pub struct RedbStateMachine<C: SendConfig, A: Application<C>> {
     integrity: Integrity,
     identity: Identity,
     codec: &'static str,
+    is_stored_once: bool,
 }
 
 impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
@@ -133,6 +136,7 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         let about = About(&path);
         let (opened, codec, integrity) =
             (checked.opened.clone(), checked.codec, checked.verified.integrity());
+        let is_stored_once = checked.options.snapshots_kept <= 1;
         let state = catch_corruption(&path, || State::accept(checked))?;
         let (database, has_uncommitted) = (Arc::downgrade(state.database()), state.has_uncommitted().clone());
         let name = path.display().to_string();
@@ -147,7 +151,7 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         );
         let handle = thread.handle().clone();
         integrity.on_corruption(move |error| handle.fail(error));
-        Ok(Self { thread, reader, opened, integrity, identity, codec: codec.name })
+        Ok(Self { thread, reader, opened, integrity, identity, codec: codec.name, is_stored_once })
     }
 
     /// A callback that fsyncs the state and then fails it. A log has no other way to stop an idle node.
@@ -230,6 +234,14 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         self.thread.build_snapshot()
+    }
+
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        self.is_stored_once.then(|| self.thread.run_job("fsync wait", State::make_durable))
+    }
+
+    fn remove_snapshot(&mut self) -> impl Future<Output = io::Result<()>> + MaybeSend {
+        self.thread.run(|state| remove_current(state, State::forget_snapshot))
     }
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {

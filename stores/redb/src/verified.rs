@@ -1,6 +1,7 @@
 //! `VerifiedDatabase`: a redb database that verifies every page it reads, and writes nothing until the caller accepts it.
 
 mod backend;
+mod background;
 mod checksums;
 mod deferred;
 mod integrity;
@@ -15,6 +16,7 @@ use redb::{Builder, Database, RepairSession, StorageBackend, WriteTransaction};
 
 use crate::error::{About, AboutRedb, OpenError, catch_corruption, io_error};
 use backend::Backend;
+pub(crate) use background::Background;
 use deferred::Deferred;
 pub use integrity::Integrity;
 
@@ -35,6 +37,7 @@ pub use integrity::Integrity;
 pub struct VerifiedDatabase {
     database: Database,
     storage: Arc<Deferred>,
+    pub(crate) background: Arc<Background>,
     integrity: Integrity,
     path: PathBuf,
     /// Whether `path` is a file that another process may have named without an fsync.
@@ -126,13 +129,22 @@ impl VerifiedDatabase {
 
     fn open_deferred(path: &Path, storage: Deferred, cache_bytes: usize) -> Result<Self, OpenError> {
         let (storage, integrity) = (Arc::new(storage), Integrity::new(path));
-        let name = path.to_owned();
+        let (name, background) =
+            (path.to_owned(), Arc::new(Background::new(storage.clone(), integrity.clone())));
         let database = Builder::new()
             .set_cache_size(cache_bytes)
             .set_repair_callback(move |session| report_rollback(session, &name))
-            .create_with_backend(Backend::new(storage.clone(), integrity.clone()))
+            .create_with_backend(Backend::new(storage.clone(), background.clone(), integrity.clone()))
             .map_err(|error| About(path).redb(error))?;
-        Ok(Self { database, storage, integrity, path: path.into(), is_inherited: false, is_file: false })
+        Ok(Self {
+            database,
+            storage,
+            background,
+            integrity,
+            path: path.into(),
+            is_inherited: false,
+            is_file: false,
+        })
     }
 
     /// Verifies every page in use against redb's checksums. The backend records its own checksums from the same reads.

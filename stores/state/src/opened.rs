@@ -40,7 +40,7 @@ impl<C: SendConfig> Opened<C> {
         match current.open(folder, codec) {
             Ok(_) => Ok(()),
             Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound) => {
-                tracing::error!(%error, file = %path.display(), "the current snapshot is corrupt or missing; the node builds a new one");
+                tracing::error!(%error, file = %path.display(), "the current snapshot is corrupt or missing; the node builds a new one when it needs one");
                 Ok(())
             }
             Err(error) => Err(About(&path).io(error)),

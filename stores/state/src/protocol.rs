@@ -174,6 +174,22 @@ pub fn publish<C: SendConfig, B: Backend<C>>(
     Ok(meta)
 }
 
+/// Removes the current snapshot of a durable state. `forget` durably removes its record.
+///
+/// The file goes last: a crash then leaves one that no record names, and opening the store removes it.
+pub fn remove_current<C: SendConfig, B: Backend<C>>(
+    backend: &mut B,
+    forget: impl FnOnce(&mut B) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    backend.exclusively(|backend| {
+        if backend.current()?.is_none() {
+            return Ok(());
+        }
+        forget(backend).map_err(|failure| escalate(backend, failure))?;
+        Ok(backend.dir().folder.remove_old(None, 0)?)
+    })
+}
+
 /// Creates the file for an incoming snapshot. Rejects one that is older than the `applied` entry, or that would not fit on the disk
 /// together with its staged state.
 pub fn begin_receiving<C: SendConfig>(

@@ -126,6 +126,15 @@ impl<B: Work> StateThread<B> {
         }
     }
 
+    /// Queues `step` on the backend. Only a fatal failure stops the thread.
+    pub fn run<R: Send + 'static>(
+        &self,
+        step: impl FnOnce(&mut B) -> Result<R, Failure> + Send + 'static,
+    ) -> BoxFuture<'static, io::Result<R>> {
+        let attempt = self.attempt(step);
+        Box::pin(async move { attempt.await? })
+    }
+
     fn attempt<R: Send + 'static>(
         &self,
         step: impl FnOnce(&mut B) -> Result<R, Failure> + Send + 'static,

@@ -1,4 +1,5 @@
-//! The scenario of a node's log and state machine: it votes, appends, applies, builds and installs snapshots, and purges.
+//! The scenario of a node's log and state machine: it votes, appends, applies, builds, installs and removes
+//! snapshots, makes its state durable, and purges.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -59,7 +60,9 @@ impl<S: Store> Node<S> {
         let found = self.log.load().await?;
         acknowledge("term", found.hard_state.term);
         acknowledge("entry", found.last.index);
-        if let Some(snapshot) = self.machine.current_snapshot().await? {
+        if let Some(snapshot) = self.machine.current_snapshot().await?
+            && found.purged.index < snapshot.meta.last.index
+        {
             self.purge(snapshot.meta.last).await?;
         }
         let term = found.hard_state.term + 1;
@@ -75,6 +78,12 @@ impl<S: Store> Node<S> {
         self.machine.install_snapshot(snapshot).await?;
         acknowledge("snapshot", installed.index);
         self.purge(installed).await?;
+        let last = self.append_and_apply().await?;
+        let Some(flushing) = self.machine.make_durable() else { return Ok(()) };
+        flushing.await?;
+        self.purge(LogId::new(1, last)).await?;
+        acknowledge("removal", installed.index);
+        self.machine.remove_snapshot().await?;
         self.append_and_apply().await.map(drop)
     }
 
@@ -111,7 +120,7 @@ impl<S: Store> Node<S> {
         ensure(S::pairs(&self.machine)? == (1..=applied).map(pair).collect(), "the state has wrong rows")?;
         if 0 < acknowledged.get("snapshot") {
             let Some(snapshot) = self.machine.current_snapshot().await? else {
-                return acknowledged.check("snapshot", 0);
+                return acknowledged.check("snapshot", acknowledged.get("removal"));
             };
             acknowledged.check("snapshot", snapshot.meta.last.index)?;
             snapshot.data.try_collect::<Vec<_>>().await?;

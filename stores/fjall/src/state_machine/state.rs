@@ -1,10 +1,11 @@
 //! Applies batches, and publishes and installs snapshots, on the thread that owns the state.
 
 use std::io::{self, Read};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::thread;
 use std::time::Duration;
 
-use openconsensus::{AppliedState, ApplyBatch, LogId, Sessions};
+use openconsensus::{AppliedState, ApplyBatch, Index, LogId, Sessions};
 use openconsensus_store_common::worker::Work;
 use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
 use openconsensus_store_state::snapshot::Current;
@@ -22,6 +23,7 @@ use crate::tables::{Layers, Tables};
 use super::builds::{Build, Builds};
 use super::checked::Checked;
 use super::content::{SnapshotRows, applied_row, dump, load_sessions};
+use super::size_check::{Counter, SizeCheck};
 use super::tree::Tree;
 
 /// How often an idle state checks whether its flush has ended.
@@ -35,6 +37,9 @@ pub(super) struct State<C: SendConfig, A> {
     applied: AppliedState<C>,
     builds: Builds<Tables>,
     tree: Tree,
+    /// The calls of `make_durable` that wait for a flush of their entry.
+    waiters: Vec<(Index, mpsc::Sender<()>)>,
+    size_check: SizeCheck,
     reader: StateReader<C>,
     directory: Arc<Directory>,
     header: Header<C>,
@@ -58,6 +63,8 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             applied,
             builds: Builds::new(),
             tree,
+            waiters: Vec::new(),
+            size_check: SizeCheck::default(),
             reader,
             directory,
             header,
@@ -105,6 +112,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             transaction.put(SESSIONS, &row.key, row.value.as_deref())?;
         }
         self.applied = batch.applied_state().clone();
+        self.size_check.add(batch.entries().size_bytes());
         self.update_reader();
         Ok(responses)
     }
@@ -150,6 +158,60 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         self.tree.finish_flush()?;
         self.update_reader();
         Ok(())
+    }
+
+    /// Returns a job that blocks until the applied entries are flushed.
+    pub(super) fn make_durable(
+        &mut self,
+    ) -> Result<impl FnOnce(&dyn Fn() -> bool) -> io::Result<()> + Send + use<C, A>, Failure> {
+        // A flush into deleted files makes nothing durable.
+        self.check_files().map_err(Failure::Fatal)?;
+        self.snapshots.folder().check_room_for_state(self.tree.layers().active.bytes())?;
+        let (waiter, flushed) = mpsc::channel();
+        self.waiters.push((self.applied.last_applied.index, waiter));
+        Ok(move |_: &dyn Fn() -> bool| flushed.recv().map_err(|_| io::Error::other("the flush has failed")))
+    }
+
+    /// Ends and begins flushes. Only a full buffer waits for one.
+    fn advance_flush(&mut self) -> io::Result<()> {
+        if self.tree.is_flush_done() == Some(true) {
+            self.finish_flush()?;
+        }
+        let durable = self.tree.durable();
+        let is_awaited = self.waiters.iter().any(|(index, _)| durable < *index);
+        if self.options.write_buffer_bytes <= self.tree.layers().active.bytes()
+            || is_awaited && self.tree.is_flush_done().is_none()
+        {
+            self.begin_flush()?;
+        }
+        if !self.waiters.is_empty() && !is_awaited {
+            // A caller may have stopped waiting.
+            self.waiters.drain(..).for_each(|(_, waiter)| waiter.send(()).unwrap_or(()));
+            self.check_size()?;
+        }
+        Ok(())
+    }
+
+    /// Frees the space of deleted rows from time to time, as the build of a snapshot does.
+    fn check_size(&mut self) -> io::Result<()> {
+        if !self.size_check.begin(self.tree.layers().stored.database.bytes()) {
+            return Ok(());
+        }
+        let (view, shrink_to) = (self.capture_view(), self.tree.shrinker());
+        let measure = move || {
+            let mut size = Counter::default();
+            // A failed read fails the store by itself.
+            if view.run(&|| true, |tables, is_wanted| dump(&tables, &mut size, is_wanted)).is_ok() {
+                shrink_to(size.0);
+            }
+        };
+        thread::Builder::new().name("fjall size".into()).spawn(measure).map(drop)
+    }
+
+    /// Durably removes the record of the current snapshot.
+    pub(super) fn forget_snapshot(&mut self) -> Result<(), Failure> {
+        self.header.current = None;
+        self.directory.write_header(&self.header, self.codec).map_err(Failure::Fatal)
     }
 
     /// Captures the state for a job on another thread.
@@ -246,13 +308,7 @@ impl<C: SendConfig, A: Application<C>> Work for State<C, A> {
     }
 
     fn after_call(&mut self) -> io::Result<()> {
-        if self.options.write_buffer_bytes <= self.tree.layers().active.bytes() {
-            self.begin_flush()
-        } else if self.tree.is_flush_done() == Some(true) {
-            self.finish_flush()
-        } else {
-            Ok(())
-        }
+        self.advance_flush().inspect_err(|_| self.waiters.clear())
     }
 
     fn stop(&mut self) {

@@ -90,10 +90,18 @@ impl Tree {
     /// Frees the space of deleted rows, if the database far exceeds `state_bytes`: the size of a snapshot of its rows. No cheaper
     /// measure sees how large the deleted or overwritten rows were.
     pub(super) fn shrink_to(&self, state_bytes: u64) {
-        drop(self.compactor.handle().call(move |compactor| {
-            (compactor.is_due, compactor.state_bytes) = (true, Some(state_bytes));
-            Ok(())
-        }));
+        self.shrinker()(state_bytes);
+    }
+
+    /// [`shrink_to`](Self::shrink_to), for another thread.
+    pub(super) fn shrinker(&self) -> impl FnOnce(u64) + Send + use<> {
+        let compactor = self.compactor.handle().clone();
+        move |state_bytes| {
+            drop(compactor.call(move |compactor| {
+                (compactor.is_due, compactor.state_bytes) = (true, Some(state_bytes));
+                Ok(())
+            }));
+        }
     }
 
     /// Waits for the flush in progress, if any.

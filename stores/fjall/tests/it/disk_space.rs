@@ -92,3 +92,18 @@ fn the_space_of_deleted_rows_is_freed_after_a_snapshot() {
 fn the_space_of_shortened_rows_is_freed_after_a_snapshot() {
     shrink(|row| put(row, "short"));
 }
+
+#[test]
+fn the_space_of_deleted_rows_is_freed_without_a_snapshot() {
+    let dir = directory();
+    let mut machine = open_small(dir.path());
+    overwrite(&mut machine, dir.path(), 0..1);
+    block_on(machine.remove_snapshot()).unwrap();
+    apply(&mut machine, (1..ROWS).map(|row| Command::Delete { key: row.to_string() })).unwrap();
+    // The state is measured once the entries are as large as the database.
+    for round in 0..2 * ROWS {
+        apply(&mut machine, [put(0, vec![round as u8; VALUE_BYTES])]).unwrap();
+    }
+    block_on(machine.make_durable().unwrap()).unwrap();
+    wait_for_bytes_max(dir.path(), STATE_BYTES / 5);
+}

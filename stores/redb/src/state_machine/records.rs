@@ -48,6 +48,10 @@ pub(crate) fn get_current<C: SendConfig>(
     database::get(transaction, &scope.name(SNAPSHOT), |bytes| Current::decode(bytes, codec))
 }
 
+pub(super) fn remove_current(transaction: &WriteTransaction) -> io::Result<()> {
+    database::remove(transaction, &Scope::Whole.name(SNAPSHOT))
+}
+
 pub(crate) fn remove_records(transaction: &WriteTransaction, scope: Scope) -> io::Result<()> {
     [APPLIED, SNAPSHOT].iter().try_for_each(|key| database::remove(transaction, &scope.name(key)))
 }

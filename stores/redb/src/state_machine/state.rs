@@ -18,11 +18,12 @@ use crate::application::{Application, StateTable, Transaction, apply_batch};
 use crate::error::{About, AboutRedb, OpenError, io_error, io_error_from_box};
 use crate::options::Options;
 use crate::scope::Scope;
-use crate::verified::Integrity;
+use crate::verified::{Background, Integrity};
 
 use super::checked::CheckedState;
 use super::content;
-use super::records::{put_applied, put_current};
+use super::dirty_pages::DirtyPages;
+use super::records::{put_applied, put_current, remove_current};
 use super::tables::{SESSIONS, load_sessions, read_sessions, store_sessions};
 use super::unsynced::{Unsynced, tables_bytes_max};
 
@@ -35,6 +36,7 @@ use super::unsynced::{Unsynced, tables_bytes_max};
 /// - `has_uncommitted` is true while `pending` holds applied batches, and stays true if they are rolled back.
 pub(super) struct State<C: SendConfig, A> {
     database: Arc<Database>,
+    background: Arc<Background>,
     integrity: Integrity,
     codec: &'static Codec<C>,
     /// Batches share one transaction until a reader needs them. Pages that they change repeatedly are then copied once,
@@ -51,6 +53,7 @@ pub(super) struct State<C: SendConfig, A> {
     snapshots: SnapshotDir<C>,
     options: Options,
     unsynced: Unsynced,
+    dirty_pages: DirtyPages,
 }
 
 impl<C: SendConfig, A: Application<C>> State<C, A> {
@@ -58,11 +61,13 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     pub(super) fn accept(checked: CheckedState<C, A>) -> Result<Self, OpenError> {
         let CheckedState { opened, verified, path, tables, folder, options, .. } = checked;
         // The record of the current snapshot must be durable before other snapshot files are removed.
-        let (integrity, database) = (verified.integrity(), verified.accept()?);
+        let (integrity, background) = (verified.integrity(), verified.background.clone());
+        let database = verified.accept()?;
         checked.changes.apply(&database, &tables).map_err(|error| About(&path).redb(error))?;
         folder.prepare(opened.current.as_ref().map(|current| current.number), options.snapshots_kept)?;
         Ok(Self {
             database: Arc::new(database),
+            background,
             integrity,
             codec: checked.codec,
             pending: None,
@@ -80,6 +85,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             ),
             options,
             unsynced: Unsynced::new(&path),
+            dirty_pages: DirtyPages::new(),
         })
     }
 
@@ -184,7 +190,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         transaction.set_durability(Durability::Immediate).map_err(io_error)?;
         transaction.set_quick_repair(true);
         self.commit_applied(transaction)?;
-        self.unsynced.clear();
+        self.on_synced();
         Ok(())
     }
 
@@ -193,14 +199,48 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     fn begin_durable(&mut self) -> io::Result<WriteTransaction> {
         self.commit_pending()?;
         let mut transaction = self.database.begin_write().map_err(io_error)?;
-        // Durable commits are rare, so they can afford to save the allocator state, which speeds up crash recovery.
+        // This saves the allocator state, which speeds up crash recovery.
         transaction.set_quick_repair(true);
         Ok(transaction)
     }
 
     fn commit_durably(&mut self, transaction: WriteTransaction) -> io::Result<()> {
         transaction.commit().map_err(io_error)?;
+        self.on_synced();
+        Ok(())
+    }
+
+    fn on_synced(&mut self) {
+        self.dirty_pages.on_commit(self.unsynced.written_bytes(), self.background.take_written_bytes());
         self.unsynced.clear();
+    }
+
+    /// As [`sync`](Self::sync), but another thread waits for the disk.
+    fn begin_sync(&mut self) -> io::Result<()> {
+        self.background.clone().commit(|| self.sync())
+    }
+
+    /// Returns a job that blocks until the applied batches are durable.
+    pub(super) fn make_durable(
+        &mut self,
+    ) -> Result<impl FnOnce(&dyn Fn() -> bool) -> io::Result<()> + Send + use<C, A>, Failure> {
+        if !self.unsynced.is_empty() {
+            self.snapshots.folder().check_room_for_state(self.unsynced.space_bytes())?;
+            self.begin_sync().map_err(Failure::Fatal)?;
+        }
+        let (background, integrity) = (self.background.clone(), self.integrity.clone());
+        // A deleted file keeps nothing.
+        Ok(move |_: &dyn Fn() -> bool| background.wait().and_then(|()| integrity.check_file()))
+    }
+
+    /// Durably removes the record of the current snapshot.
+    pub(super) fn forget_snapshot(&mut self) -> Result<(), Failure> {
+        self.snapshots.folder().check_room_for_state(self.unsynced.space_bytes())?;
+        let transaction = self.begin_durable().map_err(Failure::Fatal)?;
+        remove_current(&transaction)
+            .and_then(|()| self.commit_durably(transaction))
+            .map_err(Failure::Fatal)?;
+        self.current = None;
         Ok(())
     }
 
@@ -299,8 +339,12 @@ impl<C: SendConfig, A: Application<C>> Work for State<C, A> {
     }
 
     fn after_call(&mut self) -> io::Result<()> {
-        let is_due = self.unsynced.is_due(&self.options, || self.snapshots.folder().free_bytes());
-        if is_due { self.sync_if_space() } else { Ok(()) }
+        if self.unsynced.is_due(&self.options, || self.snapshots.folder().free_bytes()) {
+            return self.sync_if_space();
+        }
+        // On a slow disk the commits grow, up to the limits of the options.
+        let is_due = self.dirty_pages.is_due(self.unsynced.written_bytes()) && !self.background.is_busy();
+        if is_due && self.unsynced.has_space(self.snapshots.folder()) { self.begin_sync() } else { Ok(()) }
     }
 
     fn stop(&mut self) {

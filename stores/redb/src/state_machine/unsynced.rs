@@ -76,7 +76,7 @@ impl Unsynced {
     }
 
     /// The size of the dirty pages if no two entries wrote to the same page.
-    fn written_bytes(&self) -> u64 {
+    pub(super) fn written_bytes(&self) -> u64 {
         tables_bytes_max(self.bytes).saturating_add(PAGES_PER_ENTRY_BYTES * self.entries)
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use redb::{BackendError, StorageBackend};
 
+use super::background::Background;
 use super::checksums::Checksums;
 use super::deferred::Deferred;
 use super::integrity::Integrity;
@@ -15,13 +16,15 @@ type Locked = Result<bool, BackendError>;
 #[derive(Debug)]
 pub(super) struct Backend {
     storage: Arc<Deferred>,
+    /// All reads and changes pass through it.
+    background: Arc<Background>,
     checksums: Checksums,
     integrity: Integrity,
 }
 
 impl Backend {
-    pub(super) fn new(storage: Arc<Deferred>, integrity: Integrity) -> Self {
-        Self { storage, checksums: Checksums::default(), integrity }
+    pub(super) fn new(storage: Arc<Deferred>, background: Arc<Background>, integrity: Integrity) -> Self {
+        Self { storage, background, checksums: Checksums::default(), integrity }
     }
 }
 
@@ -31,7 +34,7 @@ impl StorageBackend for Backend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        match self.storage.read(offset, out) {
+        match self.background.read(offset, out) {
             Ok(()) => self.checksums.verify(offset, out).map_err(|page| self.integrity.report(page)),
             // The file was truncated while in use.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && self.storage.is_released() => {
@@ -42,25 +45,26 @@ impl StorageBackend for Backend {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.storage.set_len(len)?;
+        self.background.set_len(len)?;
         self.checksums.truncate(len);
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.storage.sync_data()?;
-        self.integrity.check_file()
+        self.background.sync_data()
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.storage.write(offset, data)?;
+        self.background.write(offset, data)?;
         self.checksums.record(offset, data);
         Ok(())
     }
 
     fn close(&self) -> io::Result<()> {
+        // No commit may complete after the lock is released.
+        let completed = self.background.wait();
         self.integrity.stop_watching();
-        self.storage.file.close()
+        self.storage.file.close().and(completed)
     }
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked {

@@ -86,11 +86,14 @@ impl Integrity {
 
     /// Fails, and records the fault, if the file is lost.
     pub(crate) fn check_file(&self) -> io::Result<()> {
-        self.0.anchor.get().map_or(Ok(()), Anchor::check).inspect_err(|error| {
-            if self.0.fault.set((error.kind(), error.to_string())).is_ok() {
-                self.notify();
-            }
-        })
+        self.0.anchor.get().map_or(Ok(()), Anchor::check).inspect_err(|error| self.record(error))
+    }
+
+    /// Records a fault, unless there is an earlier one.
+    pub(super) fn record(&self, error: &io::Error) {
+        if self.0.fault.set((error.kind(), error.to_string())).is_ok() {
+            self.notify();
+        }
     }
 
     fn notify(&self) {

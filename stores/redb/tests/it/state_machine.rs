@@ -303,3 +303,22 @@ fn fsyncs_by_entries_bytes_idle_time_and_on_drop() {
         5
     );
 }
+
+/// Far below the limits of the options, whose commit would hold up `apply` for a second or more.
+#[test]
+fn dirty_pages_are_committed_in_small_parts() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), crate::disk::Disk::default());
+    let options = Options { state_sync_idle_ms: 1 << 40, ..Options::default() };
+    let open = |disk| {
+        RedbStateMachine::<Kv, _>::open_on("disk", disk, dir.path(), &identity(), KvApplication, &options)
+    };
+    let mut state = open(disk.clone()).unwrap();
+    for batch in 0..20 {
+        apply(&mut state, (0..100).map(|row| put(format!("{batch} {row}"), vec![7; 4000])));
+    }
+    let durable = eventually_blocking("a durable commit", || {
+        let crashed = open(disk.crash_point().strict()).unwrap();
+        Some(KvReader::new(&crashed).last_applied().unwrap().index).filter(|index| 0 < *index).ok_or(())
+    });
+    assert!((500..2000).contains(&durable), "{durable}");
+}

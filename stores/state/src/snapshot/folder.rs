@@ -11,6 +11,12 @@ use openconsensus_store_common::{files, room};
 /// Free space is checked again after this many bytes of a snapshot.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
 
+/// A snapshot is fsynced after this many bytes. One fsync of the whole file would delay those of the log.
+const FSYNC_BYTES: u64 = 2 * SPACE_CHECK_BYTES;
+
+/// Freeing a file of this size takes long enough to delay `apply`.
+const LARGE_FILE_BYTES: u64 = 64 << 20;
+
 const FINISHED: &str = "snapshot";
 const UNFINISHED: &str = "tmp";
 
@@ -88,7 +94,7 @@ impl Folder {
             .truncate(true)
             .open(&path)
             .map_err(|error| self.failed("create", error))?;
-        Ok(Unfinished { file: Some(file), path, folder: self.clone(), unchecked_bytes: 0 })
+        Ok(Unfinished { file: Some(file), path, folder: self.clone(), unchecked_bytes: 0, unsynced_bytes: 0 })
     }
 
     /// Names this directory in `error`, which a store would otherwise report under the path of its state. Keeps the kind.
@@ -166,11 +172,23 @@ impl Folder {
             if is_older(number) && 0 < left {
                 left -= 1;
             } else {
-                fs::remove_file(path)?;
+                remove_without_waiting(&path)?;
             }
         }
         Ok(())
     }
+}
+
+/// Removes the name at once. The file system frees a large file when another thread closes it.
+fn remove_without_waiting(path: &Path) -> io::Result<()> {
+    let is_large = |file: &File| file.metadata().is_ok_and(|metadata| LARGE_FILE_BYTES <= metadata.len());
+    let file = File::open(path).ok().filter(is_large);
+    fs::remove_file(path)?;
+    if let Some(file) = file {
+        // If the thread cannot start, this one closes the file.
+        let _ = std::thread::Builder::new().name("snapshot removal".into()).spawn(move || drop(file));
+    }
+    Ok(())
 }
 
 /// The number in the name of a finished snapshot.
@@ -198,6 +216,8 @@ pub struct Unfinished {
     folder: Folder,
     /// The bytes written since the last check of free space.
     unchecked_bytes: u64,
+    /// The same since the last fsync.
+    unsynced_bytes: u64,
 }
 
 impl Unfinished {
@@ -225,6 +245,11 @@ impl Write for Unfinished {
         self.unchecked_bytes += written as u64;
         if SPACE_CHECK_BYTES <= self.unchecked_bytes {
             self.unchecked_bytes = 0;
+        }
+        self.unsynced_bytes += written as u64;
+        if FSYNC_BYTES <= self.unsynced_bytes {
+            self.unsynced_bytes = 0;
+            self.file().sync_data().map_err(|error| self.folder.failed("fsync", error))?;
         }
         Ok(written)
     }
