@@ -60,6 +60,7 @@ impl Figure {
 pub(crate) fn all() -> Vec<Figure> {
     [
         end_to_end(),
+        at_size(),
         hard_loads(),
         one_group(),
         logs(),
@@ -116,6 +117,24 @@ fn end_to_end() -> Vec<Figure> {
         .adverse(Some("median put latency with a 2 ms round trip between the nodes")),
         failover("without_writes_ms", "ms from the kill to the next acknowledged write"),
         failover("restart_to_caught_up_ms", "ms from the restart until the node has caught up"),
+    ]
+}
+
+fn at_size() -> Vec<Figure> {
+    let figure = |megabytes: u64, metric, what| {
+        let (case, label) = (parameters! { state_mb: megabytes }, format!("{megabytes} MB: {what}"));
+        Figure::new("etcd_at_size", case, metric, label).against("etcd").in_all_modes()
+    };
+    let slowest = |megabytes| figure(megabytes, "slowest_put_ms", "slowest put in ms (lower is better)");
+    vec![
+        slowest(150),
+        slowest(1500),
+        figure(1500, "mb_per_s", "MB/s sustained, of 6 offered"),
+        figure(1500, "unpaused_percent", "% of the time outside waits over 250 ms"),
+        figure(1500, "peak_disk_mb", "peak MB on a node's disk (lower is better)"),
+        figure(1500, "written_per_byte", "bytes written for each byte put (lower is better)"),
+        figure(1500, "replace_s", "seconds to replace a node (lower is better)"),
+        figure(1500, "restart_s", "seconds to restart after a kill (lower is better)"),
     ]
 }
 

@@ -101,7 +101,7 @@ fn with_range(Spread { median, min, max }: Spread, unit: &str) -> String {
 fn headlines(reports: &[Report]) -> Result<String, Failure> {
     let mut text = format!(
         "Median throughput ratios from interleaved runs on {} cores. Below 1, openconsensus is slower.\n\n\
-         | workload, three replicas | ratio | compared with |\n| --- | --: | --- |\n",
+         | workload, three replicas | ratio (range) | compared with |\n| --- | --: | --- |\n",
         reports[0].run.machine.cores
     );
     for figure in figures::all().iter().filter(|figure| figure.is_headline) {
@@ -111,7 +111,7 @@ fn headlines(reports: &[Report]) -> Result<String, Failure> {
             // The crate of raft-rs is named `raft`.
             let version = report.run.versions.iter().find(|(name, _)| name == peer.trim_end_matches("-rs"));
             let peer = version.map_or(peer.into(), |(_, version)| format!("{peer} {version}"));
-            text += &format!("| {} | {} × | {peer} |\n", figure.label, number(comparison.ratio.median));
+            text += &format!("| {} | {} | {peer} |\n", figure.label, with_range(comparison.ratio, " ×"));
         }
     }
     text += "\n| where else it does not win | result |\n| --- | --: |\n";

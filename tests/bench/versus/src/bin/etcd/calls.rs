@@ -13,6 +13,7 @@ mod etcd_proto {
     tonic::include_proto!("etcdserverpb");
 }
 
+use etcd_proto::cluster_client::ClusterClient;
 use etcd_proto::kv_client::KvClient as EtcdClient;
 use etcd_proto::maintenance_client::MaintenanceClient;
 
@@ -72,12 +73,29 @@ impl Connection {
                 let request = kv_proto::ApplyRequest { commands, ..Default::default() };
                 applied(node.apply(request).await?.into_inner())
             }
+            Self::Etcd(_) => {
+                self.put_atomically(keys.into_iter().map(|key| (key, value.clone())).collect()).await
+            }
+        }
+    }
+
+    /// Sets several keys in one entry.
+    pub(crate) async fn put_atomically(&mut self, pairs: Vec<(String, Bytes)>) -> Result<(), Failure> {
+        match self {
+            Self::Kv(node) => {
+                let commands = pairs.into_iter().map(|(key, value)| put(key, value)).collect();
+                let command = Some(kv_proto::command::Command::Batch(kv_proto::Batch { commands }));
+                let commands = vec![kv_proto::Command { command }];
+                applied(
+                    node.apply(kv_proto::ApplyRequest { commands, ..Default::default() }).await?.into_inner(),
+                )
+            }
             Self::Etcd(node) => {
-                let step = |key: String| {
-                    let put = etcd_proto::PutRequest { key: key.into(), value: value.clone() };
+                let step = |(key, value): (String, Bytes)| {
+                    let put = etcd_proto::PutRequest { key: key.into(), value };
                     etcd_proto::Step { step: Some(etcd_proto::step::Step::Put(put)) }
                 };
-                let steps = keys.into_iter().map(step).collect();
+                let steps = pairs.into_iter().map(step).collect();
                 let response = node.txn(etcd_proto::TxnRequest { steps }).await?.into_inner();
                 if response.succeeded { Ok(()) } else { Err("the transaction failed".into()) }
             }
@@ -126,6 +144,22 @@ pub(crate) async fn leads(side: Side, address: &str) -> Result<bool, Failure> {
             Ok(status.header.is_some_and(|header| header.member_id == status.leader))
         }
     }
+}
+
+pub(crate) async fn etcd_member_id(address: &str) -> Result<u64, Failure> {
+    let status = MaintenanceClient::new(channel(address).await?).status(etcd_proto::StatusRequest {}).await?;
+    Ok(status.into_inner().header.ok_or("etcd's status has no header")?.member_id)
+}
+
+pub(crate) async fn etcd_remove(address: &str, id: u64) -> Result<(), Failure> {
+    ClusterClient::new(channel(address).await?).member_remove(etcd_proto::RemoveRequest { id }).await?;
+    Ok(())
+}
+
+pub(crate) async fn etcd_add(address: &str, peer: &str) -> Result<(), Failure> {
+    let request = etcd_proto::AddRequest { peer_urls: vec![format!("http://{peer}")] };
+    ClusterClient::new(channel(address).await?).member_add(request).await?;
+    Ok(())
 }
 
 /// The number of log fsyncs, according to the process's own metrics.

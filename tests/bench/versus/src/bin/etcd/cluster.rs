@@ -33,7 +33,7 @@ const TAIL_LINES: usize = 8;
 pub(crate) struct Program {
     pub(crate) name: String,
     pub(crate) side: Side,
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     /// Arguments that precede those of a node.
     pub(crate) prefix: Vec<OsString>,
     /// Arguments that follow them.
@@ -100,7 +100,7 @@ impl Cluster {
         let mut cluster = Self { side: program.side, processes, addresses, leader: String::new() };
         match cluster.find_leader().await {
             Ok(()) => Ok(cluster),
-            Err(error) => Err(cluster.explain(&error)),
+            Err(error) => Err(with_logs(&error, &cluster.processes)),
         }
     }
 
@@ -163,11 +163,6 @@ impl Cluster {
         Err(format!("the cluster is still writing {} s after startup", IDLE_TIMEOUT.as_secs()).into())
     }
 
-    fn explain(&self, error: &Failure) -> Failure {
-        let tails = self.processes.iter().map(|process| tail(process.log(), TAIL_LINES).unwrap_or_default());
-        format!("{error}\n{}", tails.collect::<Vec<_>>().join("\n")).into()
-    }
-
     /// The ids of its processes.
     pub(crate) fn ids(&self) -> Vec<u32> {
         self.processes.iter().filter_map(Process::id).collect()
@@ -179,6 +174,12 @@ impl Cluster {
             let _ = process.kill().await;
         }
     }
+}
+
+/// Adds the end of each process's log to `error`.
+pub(crate) fn with_logs(error: &Failure, processes: &[Process]) -> Failure {
+    let tails = processes.iter().map(|process| tail(process.log(), TAIL_LINES).unwrap_or_default());
+    format!("{error}\n{}", tails.collect::<Vec<_>>().join("\n")).into()
 }
 
 fn kv_args(number: usize, addresses: &[String], routes: &[String], data: &Path) -> Vec<OsString> {
@@ -196,7 +197,7 @@ fn kv_args(number: usize, addresses: &[String], routes: &[String], data: &Path) 
     args
 }
 
-fn etcd_args(
+pub(crate) fn etcd_args(
     number: usize,
     addresses: &[String],
     peers: &[String],
@@ -213,7 +214,6 @@ fn etcd_args(
         ("--listen-peer-urls", url(&peers[number])),
         ("--initial-advertise-peer-urls", url(&routes[number])),
         ("--initial-cluster", members.join(",")),
-        ("--initial-cluster-state", "new".into()),
         // etcd keeps every version, so large values would exceed the default of 2 GiB.
         ("--quota-backend-bytes", (8_u64 << 30).to_string()),
     ] {

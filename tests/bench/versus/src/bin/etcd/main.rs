@@ -4,13 +4,14 @@
 //! cd tests/bench/versus && cargo run --profile fast --bin etcd -- --out results
 //! ```
 //!
-//! This program starts both clusters with default settings and with their data under one directory. Both stay up for
-//! the whole run, and one idles while the other is measured. The clients are tasks on one thread of this
+//! This program starts both clusters with default settings and with their data under one directory. Except in
+//! [`at_size`], both stay up for the whole run, and one idles while the other is measured. The clients are tasks on one thread of this
 //! process. They send gRPC to the leader, with the same library and number of connections on both sides. The `kv` nodes
 //! run this executable, or the build given with `--kv`.
 //!
 //! Without `etcd` on the machine, `kv` is measured alone.
 
+mod at_size;
 mod calls;
 mod cluster;
 mod load;
@@ -27,6 +28,7 @@ use openconsensus_bench::{Contender, Failure, Options, Parameters, Report, param
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
+use at_size::services::Service;
 use calls::Side;
 use cluster::{Cluster, Program};
 use load::{Load, Operation};
@@ -43,7 +45,8 @@ struct Args {
     /// The set of cases
     #[arg(long, value_enum, default_value = "puts")]
     cases: Cases,
-    /// Only cases whose name contains this text; an example name is `put, 64 clients, 128 B`
+    /// Only cases whose name contains this text; an example name is `put, 64 clients, 128 B`. With `at-size`, only
+    /// such contenders
     #[arg(long, value_name = "TEXT", default_value = "")]
     only: String,
     /// Only cases with these numbers of clients
@@ -52,6 +55,12 @@ struct Args {
     /// Only cases with values of these sizes, in bytes
     #[arg(long, value_delimiter = ',')]
     payload: Vec<usize>,
+    /// With `at-size`: the sizes of the state
+    #[arg(long, value_delimiter = ',', default_value = "150,1500")]
+    megabytes: Vec<usize>,
+    /// With `at-size`: how much is overwritten; the size of the state by default, and at least 300
+    #[arg(long, value_name = "MEGABYTES")]
+    overwrite: Option<usize>,
     /// Number of connections, at most one per client
     #[arg(long, value_name = "N", default_value_t = 4)]
     connections: usize,
@@ -76,6 +85,8 @@ enum Cases {
     Loads,
     /// Puts with a round trip of 2 ms between the nodes
     Distant,
+    /// A steady load on a large state, and then a restart and a replacement
+    AtSize,
 }
 
 impl Cases {
@@ -85,6 +96,7 @@ impl Cases {
             Self::Gets => "etcd_gets",
             Self::Loads => "etcd_loads",
             Self::Distant => "etcd_distant",
+            Self::AtSize => "etcd_at_size",
         }
     }
 
@@ -95,6 +107,9 @@ impl Cases {
 
 fn main() -> ExitCode {
     let mut args: Vec<_> = std::env::args_os().collect();
+    if let Some(service) = args.first().and_then(|path| Service::of(Path::new(path))) {
+        return service.main();
+    }
     if args.get(1).is_some_and(|first| first == "kv") {
         args.remove(0);
         return kv::cli::main(kv::cli::Cli::parse_from(args));
@@ -131,6 +146,10 @@ fn run(args: &Args) -> Result<(), Failure> {
     }
     // All clients share one thread. CPU time that the clients save is available to the servers.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if matches!(args.cases, Cases::AtSize) {
+        at_size::measure(&mut report, args, &runtime, &programs, directory.path())?;
+        return report.finish();
+    }
     let mut clusters = Vec::new();
     for program in &programs {
         let data = directory.path().join(&program.name);
@@ -235,6 +254,7 @@ fn loads(args: &Args) -> Vec<(&'static str, Load)> {
             add("put", Operation::Put, &[4], &[256 << 10]);
         }
         Cases::Distant => add("put", Operation::Put, &all_clients, &[128]),
+        Cases::AtSize => {}
     }
     loads.retain(|(name, load)| {
         format!("{name}, {} clients, {} B", load.clients, load.value_bytes).contains(&args.only)
