@@ -68,6 +68,8 @@ pub(super) struct Building {
     pub(super) requests: Vec<RequestId>,
     /// It only makes the state durable. Its requests wait for the next build.
     is_flush: bool,
+    /// One of the requests is the application's.
+    is_kept: bool,
 }
 
 impl<C: TypeConfig> Snapshots<C> {
@@ -134,21 +136,22 @@ impl<C: TypeConfig> Engine<C> {
             || self.snapshots.on_demand.as_ref().is_some_and(|on_demand| on_demand.is_expiring(purged))
     }
 
-    /// Builds a snapshot if one is due, and purges the entries that are no longer needed.
+    /// Purges the entries that are no longer needed, and removes or builds a snapshot if that is due.
     pub(super) fn compact(&mut self, now: Instant) {
         self.snapshots.hold.for_peers_bytes = 0;
         self.snapshots.hold.is_limit_in_use = self.may_compact();
         if !self.snapshots.hold.is_limit_in_use {
             return self.timers.stop(Timer::Snapshot);
         }
+        self.purge(now);
+        let expires = self.remove_expired_snapshot(now);
         let due = self.build_due(now);
         if due.is_some_and(|due| due <= now) {
-            self.build_snapshot(Vec::new());
+            self.build_snapshot(Vec::new(), false);
             self.timers.stop(Timer::Snapshot);
         } else {
-            self.timers.set_or_stop(Timer::Snapshot, due);
+            self.timers.set_or_stop(Timer::Snapshot, due.into_iter().chain(expires).min());
         }
-        self.purge(now);
     }
 
     /// When the next automatic snapshot or flush is due, given the current state.
@@ -156,7 +159,7 @@ impl<C: TypeConfig> Engine<C> {
         if self.snapshots.building.is_some() {
             return None;
         }
-        let due = self.snapshot_due(now).into_iter().chain(self.removal_due(now)).min()?;
+        let due = if self.needs_flush_for_removal() { now } else { self.snapshot_due(now)? };
         Some(self.snapshots.backoff.not_before.map_or(due, |not_before| due.max(not_before)))
     }
 
@@ -191,15 +194,16 @@ impl<C: TypeConfig> Engine<C> {
         Some(*since + millis(jittered(self.config.tuning.snapshot_after_ms?)))
     }
 
-    fn build_snapshot(&mut self, requests: Vec<RequestId>) {
+    fn build_snapshot(&mut self, requests: Vec<RequestId>, is_kept: bool) {
         let id = SnapshotId(self.next_id());
         let is_flush = requests.is_empty() && self.snapshots.on_demand.is_some();
-        self.snapshots.building = Some(Box::new(Building { id, requests, is_flush }));
+        self.snapshots.building = Some(Box::new(Building { id, requests, is_flush, is_kept }));
         self.snapshots.requested = self.log.applied().index;
         self.effects.snapshots.push(SnapshotEffect::Build { id });
     }
 
     pub(super) fn on_build_snapshot(&mut self, now: Instant, request: RequestId) {
+        let is_kept = self.take_keeps_next();
         if self.snapshots.installing.is_some() {
             return self.reply(request, Reply::SnapshotFailed(SnapshotError::Installing));
         }
@@ -207,16 +211,17 @@ impl<C: TypeConfig> Engine<C> {
             return self.reply(request, Reply::SnapshotFailed(SnapshotError::Empty));
         }
         if let Some(building) = &mut self.snapshots.building {
+            building.is_kept |= is_kept;
             return building.requests.push(request);
         }
         let is_current = self.snapshots.stored().index == self.log.dispatched();
         match &self.snapshots.meta {
             Some(meta) if is_current => {
                 let meta = SnapshotMeta::clone(meta);
+                self.on_stored(now, meta.last, is_kept);
                 self.reply(request, Reply::SnapshotBuilt(meta));
-                self.on_snapshot_used(now);
             }
-            Some(_) | None => self.build_snapshot(vec![request]),
+            Some(_) | None => self.build_snapshot(vec![request], is_kept),
         }
     }
 
@@ -247,7 +252,7 @@ impl<C: TypeConfig> Engine<C> {
         let Some(building) = self.snapshots.building.take_if(|building| building.id == id) else { return };
         self.counters.snapshots_built += 1;
         if meta.last.index <= self.log.dispatched() {
-            self.on_stored(now, meta.last);
+            self.on_stored(now, meta.last, building.is_kept);
         }
         // A later one may have been installed meanwhile. One that is being installed becomes current
         // afterwards.
@@ -310,7 +315,7 @@ impl<C: TypeConfig> Engine<C> {
         id: SnapshotId,
         response: Option<InstallSnapshotResponse>,
     ) {
-        self.on_snapshot_used(now);
+        self.on_transfer_ended(now);
         let purged = self.log.purged().index;
         let last = self.log.last().index;
         let retry_ms = self.config.election_timeout_ms;

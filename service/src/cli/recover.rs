@@ -60,7 +60,7 @@ pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) 
     survey.inspections().iter().try_for_each(|inspection| args.print(&describe(inspection)))?;
     let Some(choice) = survey.choose()? else {
         return Err(Failure::refused(format!(
-            "none of these directories has an intact state: pass a backup, or a file of their snapshots/, to `{} restore`",
+            "none of these directories has an intact state: pass a backup, or a file of their snapshots/ if there is one, to `{} restore`",
             program.name()
         )));
     };

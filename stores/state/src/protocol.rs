@@ -176,7 +176,8 @@ pub fn publish<C: SendConfig, B: Backend<C>>(
 
 /// Removes the current snapshot of a durable state. `forget` durably removes its record.
 ///
-/// The file goes last: a crash then leaves one that no record names, and opening the store removes it.
+/// The file goes last: a crash then leaves one that no record names, and opening the store removes it. It also
+/// goes if `forget` is rejected, as on a full disk. The record then names a missing file, which is harmless.
 pub fn remove_current<C: SendConfig, B: Backend<C>>(
     backend: &mut B,
     forget: impl FnOnce(&mut B) -> Result<(), Failure>,
@@ -185,8 +186,11 @@ pub fn remove_current<C: SendConfig, B: Backend<C>>(
         if backend.current()?.is_none() {
             return Ok(());
         }
-        forget(backend).map_err(|failure| escalate(backend, failure))?;
-        Ok(backend.dir().folder.remove_old(None, 0)?)
+        let forgotten = forget(backend).map_err(|failure| escalate(backend, failure));
+        if !matches!(forgotten, Err(Failure::Fatal(_))) {
+            backend.dir().folder.remove_old(None, 0)?;
+        }
+        forgotten
     })
 }
 

@@ -205,9 +205,6 @@ impl<C: TypeConfig> Replica<C> {
         }
         let is_installed = matches!(input, Input::SnapshotInstalled { installed: true, .. });
         self.engine.step(round.now, input);
-        if self.engine.take_snapshot_removal() {
-            self.machine.push(Work::RemoveSnapshot);
-        }
         if is_installed {
             let last = self.engine.applied().index;
             self.pending.covered_by_snapshot(last);

@@ -222,8 +222,8 @@ impl<C: TypeConfig> Context<'_, C> {
     /// Sends a snapshot to a peer that needs purged entries, unless the peer is unresponsive. A witness has no state for a full peer.
     fn send_snapshot(&mut self, now: Instant, peer: C::NodeId, progress: &mut Progress) {
         // If there is no readable snapshot, a new one is being built.
-        let Some(pending) = self.snapshots.sendable(self.log.purged().index, now) else { return };
-        let membership = self.log.membership();
+        let (membership, purged) = (self.log.membership(), self.log.purged().index);
+        let Some(pending) = self.snapshots.sendable(purged, membership.is_witness(peer), now) else { return };
         let is_available = membership.is_witness(peer) || !membership.is_witness(self.id);
         if is_available && progress.is_alive_within(2 * self.config.election_timeout_ms_max(), now) {
             let id = SnapshotId(self.next_id());

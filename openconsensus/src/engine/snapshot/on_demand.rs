@@ -5,8 +5,8 @@
 
 use std::time::Instant;
 
-use crate::engine::progress::{DOUBLINGS_MAX, ProgressState};
-use crate::engine::{Engine, Role, SnapshotId, WriteId, millis};
+use crate::engine::progress::{DOUBLINGS_MAX, Progress, ProgressState};
+use crate::engine::{Engine, SnapshotEffect, SnapshotId, WriteId, millis};
 use crate::message::SnapshotMeta;
 use crate::types::{Index, LogId, TypeConfig};
 
@@ -19,18 +19,22 @@ const UNUSED_TIMEOUTS: u64 = 2 << DOUBLINGS_MAX;
 /// The snapshot of a durable state. [`Snapshots::last`] is that of the latest flush if that is later.
 #[derive(Clone, Debug)]
 pub(super) struct OnDemand {
-    /// The last entry of the stored snapshot. [`LogId::ZERO`] if the state machine may have an unreadable one,
-    /// and `None` if it has none.
+    /// The last entry of the stored snapshot. [`LogId::ZERO`] if there was no readable one, which still gets a
+    /// removal, and `None` after a removal.
     stored: Option<LogId>,
     /// When it expires. One from before the start expires once the log is purged beyond it.
     expires: Option<Instant>,
-    /// The application has asked for a snapshot, so none expires.
+    /// The application has got a snapshot that it asked for, so none expires.
     is_kept: bool,
+    /// The next request for a snapshot is the application's.
+    keeps_next: bool,
+    /// The entry that a flush must cover before the removal, because the log may be purged up to the snapshot.
+    unflushed: Option<Index>,
     /// The write that purges the log up to an installed snapshot. Until it is durable, recovery needs the
     /// snapshot to tell that the state is ahead of the log for a good reason.
     purge: Option<WriteId>,
-    /// The driver has yet to remove the snapshot.
-    is_removal_pending: bool,
+    /// The id of the latest removal.
+    removal: Option<SnapshotId>,
     /// Of failed builds. They must not delay flushes, which a full disk needs most.
     backoff: Backoff,
 }
@@ -50,9 +54,15 @@ impl<C: TypeConfig> Snapshots<C> {
     }
 
     /// The index that a snapshot for a peer would cover at least, if one can be sent or built now.
-    pub(in crate::engine) fn sendable(&self, purged: Index, now: Instant) -> Option<Index> {
+    pub(in crate::engine) fn sendable(
+        &self,
+        purged: Index,
+        is_for_witness: bool,
+        now: Instant,
+    ) -> Option<Index> {
         let stored = self.stored().index;
-        let may_build = self.on_demand.as_ref().is_some_and(|on_demand| on_demand.backoff.has_ended(now));
+        let needs_no_build = is_for_witness && self.meta.is_some();
+        let may_build = self.on_demand.as_ref().is_some_and(|it| needs_no_build || it.backoff.has_ended(now));
         [Some(stored), may_build.then_some(self.last.index)]
             .into_iter()
             .flatten()
@@ -68,21 +78,28 @@ impl<C: TypeConfig> Snapshots<C> {
 impl<C: TypeConfig> Engine<C> {
     /// Tells the engine that the state machine can make its state durable. The driver must then follow
     /// [`is_flush`](Self::is_flush), [`must_build_for_peer`](Self::must_build_for_peer) and
-    /// [`take_snapshot_removal`](Self::take_snapshot_removal).
+    /// [`is_removal`](Self::is_removal).
     pub(crate) fn build_snapshots_on_demand(&mut self) {
         self.snapshots.on_demand = Some(Box::new(OnDemand {
             stored: Some(self.snapshots.last),
             expires: None,
             is_kept: false,
+            keeps_next: false,
+            unflushed: Some(self.snapshots.last.index),
             purge: None,
-            is_removal_pending: false,
+            removal: None,
             backoff: Backoff::default(),
         }));
     }
 
-    /// Keeps the current snapshot and each later one, until the node stops.
+    /// Keeps the snapshot of the next request, if that succeeds, and each later one, until the node stops.
     pub(crate) fn keep_snapshot(&mut self) {
-        self.snapshots.on_demand.iter_mut().for_each(|on_demand| on_demand.is_kept = true);
+        self.snapshots.on_demand.iter_mut().for_each(|on_demand| on_demand.keeps_next = true);
+    }
+
+    /// Whether the request that has just arrived is one whose snapshot is kept.
+    pub(super) fn take_keeps_next(&mut self) -> bool {
+        self.snapshots.on_demand.as_mut().is_some_and(|on_demand| std::mem::take(&mut on_demand.keeps_next))
     }
 
     /// Whether the build `id` only has to make the state durable. It completes like any other.
@@ -100,26 +117,44 @@ impl<C: TypeConfig> Engine<C> {
         self.snapshots.on_demand.as_ref().and(self.snapshots.meta.as_deref().cloned())
     }
 
-    /// Whether the driver must remove the current snapshot, before it executes further effects. Only the end
-    /// of a flush makes this true.
-    pub(crate) fn take_snapshot_removal(&mut self) -> bool {
-        self.snapshots.on_demand.as_mut().is_some_and(|it| std::mem::take(&mut it.is_removal_pending))
+    /// Whether the effect that discards `id` stands for the removal of the current snapshot.
+    pub(crate) fn is_removal(&self, id: SnapshotId) -> bool {
+        self.snapshots.on_demand.as_ref().is_some_and(|on_demand| on_demand.removal == Some(id))
     }
 
-    /// When the stored snapshot may be removed, given the current state.
-    pub(super) fn removal_due(&self, now: Instant) -> Option<Instant> {
+    /// Whether a snapshot that will expire needs a flush first. That comes at once, while the disk still has space.
+    pub(super) fn needs_flush_for_removal(&self) -> bool {
+        let purged = self.log.purged().index;
+        self.snapshots.installing.is_none()
+            && self
+                .snapshots
+                .on_demand
+                .as_ref()
+                .is_some_and(|it| it.is_expiring(purged) && it.unflushed.is_some())
+    }
+
+    /// Removes the stored snapshot if it has expired. Otherwise returns when it will, unless it is in use.
+    pub(super) fn remove_expired_snapshot(&mut self, now: Instant) -> Option<Instant> {
         let on_demand = self.snapshots.on_demand.as_ref()?;
-        let is_sending = match &self.role {
-            Role::Leader(leader) => {
-                leader.peers.values().any(|peer| matches!(peer.state(), ProgressState::Snapshot { .. }))
-            }
-            _ => false,
-        };
-        let is_needed = is_sending
+        let is_sent = |peer: &Progress| matches!(peer.state(), ProgressState::Snapshot { .. });
+        let is_needed = on_demand.unflushed.is_some()
+            || on_demand.purge.is_some_and(|write| !self.writes.is_done(write))
+            || self.snapshots.building.is_some()
             || self.snapshots.installing.is_some()
-            || on_demand.purge.is_some_and(|write| !self.writes.is_done(write));
-        (on_demand.is_expiring(self.log.purged().index) && !is_needed)
-            .then(|| on_demand.expires.unwrap_or(now))
+            || self.as_leader().is_some_and(|leader| leader.peers.values().any(is_sent));
+        if is_needed || !on_demand.is_expiring(self.log.purged().index) {
+            return None;
+        }
+        if on_demand.expires.is_some_and(|expires| now < expires) {
+            return on_demand.expires;
+        }
+        let id = SnapshotId(self.next_id());
+        let on_demand = self.snapshots.on_demand.as_mut()?;
+        (on_demand.stored, on_demand.expires, on_demand.removal) = (None, None, Some(id));
+        self.snapshots.meta.iter_mut().for_each(|meta| meta.size_bytes = None);
+        self.effects.snapshots.push(SnapshotEffect::Discard { id });
+        self.effects.state_changed = true;
+        None
     }
 
     pub(super) fn on_flushed(&mut self, now: Instant, flush: Building, meta: &SnapshotMeta<C>) {
@@ -129,40 +164,42 @@ impl<C: TypeConfig> Engine<C> {
         if self.snapshots.last.index < meta.last.index && meta.last.index <= self.log.dispatched() {
             self.snapshots.replace(meta.clone(), now);
         }
-        if !flush.requests.is_empty() {
-            return self.build_snapshot(flush.requests);
+        if let Some(on_demand) = &mut self.snapshots.on_demand {
+            on_demand.unflushed.take_if(|unflushed| *unflushed <= meta.last.index);
         }
-        // The log may be purged up to the snapshot, so the durable state must cover that first.
-        if self.snapshots.stored().index <= meta.last.index
-            && self.removal_due(now).is_some_and(|due| due <= now)
-            && let Some(on_demand) = &mut self.snapshots.on_demand
-        {
-            (on_demand.stored, on_demand.expires, on_demand.is_removal_pending) = (None, None, true);
-            self.snapshots.meta.iter_mut().for_each(|meta| meta.size_bytes = None);
+        if !flush.requests.is_empty() {
+            self.build_snapshot(flush.requests, flush.is_kept);
         }
     }
 
-    /// Records that the state machine has built a snapshot that ends with `last`.
-    pub(super) fn on_stored(&mut self, now: Instant, last: LogId) {
+    /// Records that the state machine has a snapshot that ends with `last`, which a caller is about to open.
+    pub(super) fn on_stored(&mut self, now: Instant, last: LogId, is_kept: bool) {
+        let expires = self.expiry(now);
         let Some(on_demand) = &mut self.snapshots.on_demand else { return };
         on_demand.stored = on_demand.stored.max(Some(last));
-        on_demand.expires = Some(now);
+        on_demand.unflushed = on_demand.unflushed.max(Some(last.index));
+        on_demand.expires = Some(expires);
+        on_demand.is_kept |= is_kept;
         on_demand.backoff.reset();
-        self.on_snapshot_used(now);
     }
 
     /// The same for an installed snapshot, once the purge up to it is staged.
     pub(super) fn on_stored_by_install(&mut self, now: Instant, last: LogId) {
-        self.on_stored(now, last);
+        self.on_stored(now, last, false);
         let write = self.writes.of_all(&self.log);
         self.snapshots.on_demand.iter_mut().for_each(|on_demand| on_demand.purge = Some(write));
     }
 
-    /// Postpones the expiry of the stored snapshot, so that a caller can open it, or a transfer be repeated.
-    pub(super) fn on_snapshot_used(&mut self, now: Instant) {
-        if let Some(expires) = self.snapshots.on_demand.as_mut().and_then(|it| it.expires.as_mut()) {
-            *expires = now + millis(UNUSED_TIMEOUTS * self.config.election_timeout_ms);
+    /// Postpones the expiry of the stored snapshot, if the transfer that has ended could be repeated with it.
+    pub(super) fn on_transfer_ended(&mut self, now: Instant) {
+        let (expires, is_usable) = (self.expiry(now), !self.must_build_for_peer());
+        if let Some(on_demand) = self.snapshots.on_demand.as_mut().filter(|_| is_usable) {
+            on_demand.expires = on_demand.expires.map(|_| expires);
         }
+    }
+
+    fn expiry(&self, now: Instant) -> Instant {
+        now + millis(UNUSED_TIMEOUTS * self.config.election_timeout_ms)
     }
 
     pub(super) fn on_stored_unreadable(&mut self) {

@@ -166,7 +166,9 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     ) -> Result<impl FnOnce(&dyn Fn() -> bool) -> io::Result<()> + Send + use<C, A>, Failure> {
         // A flush into deleted files makes nothing durable.
         self.check_files().map_err(Failure::Fatal)?;
-        self.snapshots.folder().check_room_for_state(self.tree.layers().active.bytes())?;
+        if self.tree.durable() < self.applied.last_applied.index {
+            self.snapshots.folder().check_room_for_state(self.tree.layers().active.bytes())?;
+        }
         let (waiter, flushed) = mpsc::channel();
         self.waiters.push((self.applied.last_applied.index, waiter));
         Ok(move |_: &dyn Fn() -> bool| flushed.recv().map_err(|_| io::Error::other("the flush has failed")))

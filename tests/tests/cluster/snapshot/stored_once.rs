@@ -120,7 +120,7 @@ impl Nodes {
             nodes.nodes.push(node);
         }
         nodes.raft(1).initialize((1..=3).map(|id| (id, ())).collect()).await.unwrap();
-        run_for_ms(1000).await;
+        run_for_ms(7 * nodes.config.election_timeout_ms).await;
         assert_eq!(nodes.raft(1).metrics().latest().leader, Some(1));
         nodes
     }
@@ -129,7 +129,7 @@ impl Nodes {
     async fn with_lagging_node(config: Config) -> Self {
         let nodes = Self::new(config).await;
         nodes.stop(3).await;
-        run_for_ms(2000).await;
+        run_for_ms(10 * nodes.config.election_timeout_ms).await;
         nodes.write(300, MB).await;
         assert!(100 < nodes.purged(1) && nodes.disk(1).builds == 0);
         nodes
@@ -322,4 +322,39 @@ async fn explicit_snapshot_stays_until_a_restart_and_a_purge_beyond_it() {
     assert!(nodes.has_snapshot(2));
     nodes.write(300, MB).await;
     assert!(!nodes.has_snapshot(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_explicit_snapshot_keeps_no_later_one() {
+    let nodes = Nodes::new(Config::default()).await;
+    nodes.disk(1).fails_builds = true;
+    nodes.raft(1).snapshot().await.unwrap_err();
+    nodes.disk(1).fails_builds = false;
+    nodes.raft(1).open_snapshot(0).await.unwrap();
+    run_for_ms(EXPIRY_MS).await;
+    assert!(!nodes.has_snapshot(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn removal_waits_for_one_flush_and_needs_no_later_one() {
+    let nodes = Nodes::new(Config::default()).await;
+    nodes.disk(1).fails_flushes = true;
+    nodes.raft(1).open_snapshot(0).await.unwrap();
+    nodes.raft(2).open_snapshot(0).await.unwrap();
+    run_for_ms(1000).await;
+    nodes.disk(2).fails_flushes = true;
+    run_for_ms(EXPIRY_MS).await;
+    assert_eq!([1, 2].map(|id| nodes.has_snapshot(id)), [true, false]);
+}
+
+/// It may take the space that its successor needs. With this timeout, the builds are retried before it expires.
+#[tokio::test(start_paused = true)]
+async fn failing_builds_do_not_keep_an_outdated_snapshot() {
+    let mut nodes = Nodes::with_lagging_node(Config { election_timeout_ms: 3000, ..Config::default() }).await;
+    nodes.raft(1).open_snapshot(0).await.unwrap();
+    nodes.write(600, MB).await;
+    nodes.disk(1).fails_builds = true;
+    nodes.restart(3).await;
+    run_for_ms(300_000).await;
+    assert!(2 < nodes.disk(1).builds && !nodes.has_snapshot(1));
 }

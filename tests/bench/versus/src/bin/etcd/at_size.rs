@@ -56,7 +56,8 @@ pub(crate) fn measure(
         let plan = if args.options.smoke {
             Plan { keys: values(megabytes), overwrites: values(megabytes), settle: Duration::ZERO }
         } else {
-            let overwritten = args.overwrite.unwrap_or(megabytes).max(OVERWRITTEN_MEGABYTES_MIN);
+            let overwritten =
+                args.overwrite.map_or(megabytes, |most| most.min(megabytes)).max(OVERWRITTEN_MEGABYTES_MIN);
             Plan { keys: values(megabytes), overwrites: values(overwritten), settle: SETTLE }
         };
         let mut systems: Vec<_> = programs.iter().map(|program| (program.clone(), None)).collect();

@@ -58,7 +58,7 @@ struct Args {
     /// With `at-size`: the sizes of the state
     #[arg(long, value_delimiter = ',', default_value = "150,1500")]
     megabytes: Vec<usize>,
-    /// With `at-size`: how much is overwritten; the size of the state by default, and at least 300
+    /// With `at-size`: the most that is overwritten; otherwise as much as the state has, and at least 300
     #[arg(long, value_name = "MEGABYTES")]
     overwrite: Option<usize>,
     /// Number of connections, at most one per client
