@@ -21,10 +21,10 @@ pub struct ConfigArgs {
     /// The heartbeat interval. Default: a fifth of the election timeout
     #[cfg_attr(feature = "cli", arg(long, value_name = "MS"))]
     heartbeat_interval_ms: Option<u64>,
-    /// Build a snapshot after this many entries; 0 disables this trigger. If you set it, see `--snapshot-policy`
+    /// Compact the log, by a snapshot or a flush, after this many entries; 0 disables this trigger. If you set it, see `--snapshot-policy`
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().snapshot_after, value_name = "ENTRIES"))]
     snapshot_after: u64,
-    /// Build a snapshot after this many bytes of entries, and retain at most as many that it covers; 0 for no limit.
+    /// Compact the log after this many bytes of entries, and retain at most as many that are compacted; 0 for no limit.
     /// If you set it, see `--snapshot-policy`
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().snapshot_after_bytes, value_name = "BYTES"))]
     snapshot_after_bytes: u64,

@@ -8,7 +8,7 @@ use futures::channel::oneshot;
 
 use crate::config::Config;
 use crate::driver::{Event, Request};
-use crate::engine::{Input, Reply, RequestId};
+use crate::engine::{Input, Reply, RequestId, SnapshotId};
 use crate::error::{
     ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError, PurgeError, SnapshotError,
     TransferError, WaitError,
@@ -202,7 +202,12 @@ impl<C: TypeConfig> Raft<C> {
         let (reader, opened) = oneshot::channel();
         self.push(Event::OpenSnapshot(reader))?;
         let opened = opened.await.map_err(|_stopped| self.shared().reason())?;
-        opened.map_err(|error| SnapshotError::Failed(AnyError::new(&error)))
+        opened.map_err(|error| {
+            // Otherwise an idle node would offer this snapshot again. No transfer has this id.
+            let input = Input::SnapshotUnreadable { id: SnapshotId(u64::MAX), last: Some(last) };
+            let _ = self.push(Event::input(input));
+            SnapshotError::Failed(AnyError::new(&error))
+        })
     }
 
     /// Durably purges the local log up to and including `upto`. Returns the last purged entry, which may be a later
@@ -211,7 +216,8 @@ impl<C: TypeConfig> Raft<C> {
     /// It overrides [`log_keep_entries`](crate::Config::log_keep_entries),
     /// [`log_keep_bytes`](crate::Tuning::log_keep_bytes) and
     /// [`log_hold_entries_max`](crate::Tuning::log_hold_entries_max), so lagging peers may need a snapshot. It never
-    /// purges beyond the latest snapshot or one that is being sent. A witness keeps what those settings retain, and so may purge less.
+    /// purges beyond the latest snapshot or [flush](crate::guide::disk#a-state-that-is-stored-once), or a snapshot
+    /// that is being sent. A witness keeps what those settings retain, and so may purge less.
     ///
     /// # Errors
     ///

@@ -23,7 +23,7 @@ pub enum AdminCommand<P: Program> {
     Compare(CompareArgs<P>),
     /// Build a snapshot on a node
     Snapshot(SnapshotArgs<P>),
-    /// Purge the log of a node up to its snapshot: for a disk that is nearly full
+    /// Purge the log of a node up to its latest snapshot or flush: for a disk that is nearly full
     Purge(PurgeArgs<P>),
     /// Force an election, even against a healthy leader (`Raft::force_campaign`). Prefer `transfer`
     Campaign(CampaignArgs<P>),

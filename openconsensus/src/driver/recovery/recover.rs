@@ -224,7 +224,7 @@ fn without_snapshot<C: TypeConfig>(
     let Some(lost) = lost else {
         tracing::error!(
             name: "raft.snapshot.damaged", applied = %applied.last_applied, %error,
-            "the current snapshot is unreadable; a new one will be built"
+            "the current snapshot is unreadable; a new one will be built when it is needed"
         );
         return Ok((applied, LogId::ZERO, None));
     };

@@ -67,7 +67,7 @@ pub(crate) async fn flush<C: TypeConfig>(
     let (node, last) = (shared.id, applied.last_applied);
     let input = match result {
         Ok(()) => {
-            tracing::debug!(name: "raft.state.flushed", %node, %last, "made the state durable");
+            tracing::info!(name: "raft.state.flushed", %node, %last, "made the state durable");
             Input::SnapshotBuilt { id, meta: SnapshotMeta::of(&applied, None) }
         }
         Err(error) => {

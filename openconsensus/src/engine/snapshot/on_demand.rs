@@ -148,6 +148,9 @@ impl<C: TypeConfig> Engine<C> {
         if on_demand.expires.is_some_and(|expires| now < expires) {
             return on_demand.expires;
         }
+        if let Some(last) = on_demand.stored.filter(|last| *last != LogId::ZERO) {
+            tracing::info!(name: "raft.snapshot.remove", node = %self.id, %last, "removing an unused snapshot");
+        }
         let id = SnapshotId(self.next_id());
         let on_demand = self.snapshots.on_demand.as_mut()?;
         (on_demand.stored, on_demand.expires, on_demand.removal) = (None, None, Some(id));

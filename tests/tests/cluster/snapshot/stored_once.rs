@@ -358,3 +358,12 @@ async fn failing_builds_do_not_keep_an_outdated_snapshot() {
     run_for_ms(300_000).await;
     assert!(2 < nodes.disk(1).builds && !nodes.has_snapshot(1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn second_backup_replaces_a_snapshot_that_was_deleted() {
+    let nodes = Nodes::new(Config::default()).await;
+    nodes.raft(1).snapshot().await.unwrap();
+    nodes.disk(1).snapshot = None;
+    nodes.raft(1).open_snapshot(0).await.unwrap_err();
+    nodes.raft(1).open_snapshot(0).await.unwrap();
+}
