@@ -116,7 +116,7 @@ groups:
           severity: warning
         annotations:
           summary: The disk of node {{ $labels.node }} has {{ $value | humanize1024 }}B free
-          description: Enlarge it, or remove other files from it. `%name% purge` shortens the log, further after `%name% snapshot`, which needs space for a copy of the state.
+          description: Enlarge it, or remove other files from it. `%name% purge` shortens the log. It frees more after `%name% snapshot`, but a snapshot needs space for a copy of the state.
       - alert: %Name%DiskReserveInUse
         expr: %prefix%_disk_reserve_in_use == 1
         for: 0s

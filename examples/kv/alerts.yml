@@ -116,7 +116,7 @@ groups:
           severity: warning
         annotations:
           summary: The disk of node {{ $labels.node }} has {{ $value | humanize1024 }}B free
-          description: Enlarge it, or remove other files from it. `kv purge` shortens the log, further after `kv snapshot`, which needs space for a copy of the state.
+          description: Enlarge it, or remove other files from it. `kv purge` shortens the log. It frees more after `kv snapshot`, but a snapshot needs space for a copy of the state.
       - alert: KvDiskReserveInUse
         expr: kv_disk_reserve_in_use == 1
         for: 0s
