@@ -419,10 +419,12 @@ impl<C: TypeConfig> WriteQueue<C> {
     fn takeable(&self, state: &State<C>) -> usize {
         let Some(first) = state.chunks.front() else { return 0 };
         let room = self.room(state);
+        // One command alone leaves the links idle while it is on another, or on its way to a disk.
+        let needs_more = || 0 < room.bytes || self.load_in_flight(state).commands == 1;
         match first.count_within(room) {
             0 if self.in_flight() == 0 => first.min_count(),
             // A large command would otherwise wait until the links were idle.
-            0 if 0 < room.bytes && first.min_count() as u64 <= room.commands && self.fits_share(first) => {
+            0 if needs_more() && first.min_count() as u64 <= room.commands && self.fits_share(first) => {
                 first.min_count()
             }
             count => count,

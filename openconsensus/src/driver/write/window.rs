@@ -13,7 +13,7 @@ use crate::types::{Index, Term};
 use super::call_cost::CallCost;
 use super::load::Load;
 
-/// This much may always be in flight, so a light load needs no measurement.
+/// No limit is lower, so a light load needs no measurement.
 pub(super) const FLOOR: Load = Load { commands: 4, bytes: 64 << 10 };
 
 /// The rates per second before the first measurement. The groups of a host each start with them.
@@ -129,11 +129,13 @@ impl Window {
         let commands = gain * apply.limit(2.0 * self.call.fixed()) + apply.within(commit);
         // A forwarded write crosses two links in turn, and gets a horizon for each. So does a burst.
         let needs_one = situation.is_leader && situation.overload.is_some_and(Overload::is_lasting);
-        let second_horizon = if needs_one { 0.0 } else { HORIZON.as_secs_f64() };
+        let horizons = gain.min(GAIN_LOSING_CALLERS) * if needs_one { 1.0 } else { 2.0 };
         // Bytes stay in flight until they are applied.
-        let fixed =
-            gain.clamp(GAIN_LOSING_CALLERS, GAIN_STEADY) * (situation.commit.usual + self.call.fixed());
-        let bytes = replication.limit(second_horizon + fixed);
+        let fixed = situation.commit.usual + self.call.fixed();
+        // The margin becomes a queue on the link, which must not grow with a slow disk until it overflows.
+        let margin =
+            if GAIN_LOSING_CALLERS < gain { fixed.min(GAIN_STEADY * HORIZON.as_secs_f64()) } else { 0.0 };
+        let bytes = replication.within(horizons * HORIZON.as_secs_f64() + fixed + margin);
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
         let load = Load { commands: commands as u64, bytes: bytes as u64 }.max(FLOOR);
@@ -192,15 +194,16 @@ impl Window {
         latency: impl FnOnce() -> CommitLatency,
     ) {
         self.probe.take_if(|probe| probe.term != term);
-        if let Some(probe) = self.probe.take_if(|probe| probe.index.is_some_and(|index| index <= ready)) {
-            let time = now.saturating_duration_since(probe.began).as_secs_f64();
+        let Some(&Probe { index, began, bytes, .. }) = self.probe.as_deref() else { return };
+        let time = now.saturating_duration_since(began).as_secs_f64();
+        // Also before the probe ends: a long fsync that begins later would otherwise excuse the delay so far.
+        if bytes < self.replication.within(time) {
+            self.replication = self.replication.at_most(bytes, time - latency().longest);
+        }
+        if index.is_some_and(|index| index <= ready) {
             // Most of these bytes may have been sent during the previous probe.
-            let longest = time.max(self.commit_seconds[0]);
-            self.commit_seconds = [time, self.commit_seconds[0]];
-            self.replication = self
-                .replication
-                .at_most(probe.bytes, time - latency().longest)
-                .at_least(probe.bytes, longest);
+            self.replication = self.replication.at_least(bytes, time.max(self.commit_seconds[0]));
+            (self.commit_seconds, self.probe) = ([time, self.commit_seconds[0]], None);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use crate::driver::write::load::Load;
-use crate::driver::write::window::{FLOOR, Limit};
+use crate::driver::write::window::Limit;
 use crate::load::{Calls, Overload, Usage};
 use crate::sync::lock;
 use crate::types::TypeConfig;
@@ -56,8 +56,8 @@ impl<C: TypeConfig> WriteQueue<C> {
     pub(super) fn set_window(&self, state: &mut State<C>, Limit { load, occupied, .. }: Limit) {
         let own = self.load_in_flight(state).commands;
         let commands =
-            load.commands.saturating_add(own).saturating_sub(occupied).max(load.commands / RESERVES);
-        (state.limit, state.window) = (load, Load { commands, ..load }.max(FLOOR));
+            load.commands.saturating_add(own).saturating_sub(occupied).max(load.commands.div_ceil(RESERVES));
+        (state.limit, state.window) = (load, Load { commands, ..load });
     }
 
     /// How much more may be in flight.
