@@ -86,14 +86,19 @@ impl<C: TypeConfig> Policy<C> {
         is_late.then_some(Trouble::CommitLate { is_stalled: false })
     }
 
+    /// Not one whose `apply` lags far more than that of the `alternative`, because it would soon hand over again.
     fn successor_with_faster_links(
         &self,
         node: &NodeView<'_, C>,
         view: View<'_, C>,
         trouble: Trouble,
+        alternative: Option<C::NodeId>,
     ) -> Option<C::NodeId> {
         let id = self.fastest_links(node)?.follower;
-        let is_able = view.condition(id).is_some_and(|peer| peer.may_win() && peer.is_healthy());
+        let delay = |id| Some(millis(view.condition(id)?.report?.apply_delay_ms));
+        let delay_max = alternative.and_then(delay).map(|it| it + node.config.stall_timeout() / 4);
+        let is_able = view.condition(id).is_some_and(|peer| peer.may_win() && peer.is_healthy())
+            && delay_max.is_none_or(|max| delay(id) <= Some(max));
         (is_able && matches!(trouble, Trouble::CommitLate { .. }) && self.futile_resignations(node) == 0)
             .then_some(id)
     }
@@ -155,7 +160,8 @@ impl<C: TypeConfig> Policy<C> {
                 Some(Action::Transfer(voters))
             }
             Decision::StepDown(trouble, successor) => {
-                let successor = self.successor_with_faster_links(node, view, trouble).or(successor);
+                let successor =
+                    self.successor_with_faster_links(node, view, trouble, successor).or(successor);
                 self.record_resignation(node, trouble, claimant, successor);
                 // It has the longest log, and would win again if its successor lost.
                 let defers_campaign =

@@ -241,3 +241,53 @@ fn window_shrinks_only_while_callers_still_time_out() {
 fn one_short_call_measures_a_sudden_fixed_cost() {
     check_seed(&Sim::new(9_000_335), Plan::equally_slow, |_, _| {});
 }
+
+/// The same for 0.99 s, and the first slow call has one entry by chance.
+#[test]
+#[ignore = "needs a long run"]
+fn larger_call_confirms_the_fixed_cost_of_the_one_before() {
+    check_seed(&Sim::new(12_000_042), Plan::equally_slow, |_, _| {});
+}
+
+/// Three nodes take writes, a command takes 56 ms, and callers time out after 1.1 s.
+#[test]
+#[ignore = "needs a long run"]
+fn smallest_window_is_shared_among_the_nodes() {
+    check_seed(&Sim::new(11_002_105), Plan::thin_links, check_against_best_leader);
+}
+
+/// The links are overloaded. A long fsync follows their slowdown, or every fsync takes 0.8 s or more.
+#[test]
+#[ignore = "needs a long run"]
+fn slow_disks_do_not_make_the_links_overflow() {
+    check_seed(&Sim::new(11_003_109), Plan::overloaded, check_capacity);
+    check_seed(&Sim::new(12_000_274), Plan::equally_slow, |_, _| {});
+}
+
+/// The follower with the fastest links has lagged since a stall of its saturated state machine.
+#[test]
+#[ignore = "needs a long run"]
+fn successor_of_a_leader_with_thin_links_does_not_lag() {
+    check_seed(&Sim::new(12_000_087), Plan::thin_links, check_against_best_leader);
+}
+
+/// Three callers write through a follower, and one command in 20 takes 1.2 s on each of its two links.
+#[test]
+#[ignore = "needs a long run"]
+fn command_larger_than_the_window_is_not_alone_in_flight() {
+    check_seed(&Sim::new(12_000_483), Plan::one_slow, check_against_best_leader);
+}
+
+/// The links are overloaded, and callers of a follower time out after 1.1 s.
+#[test]
+#[ignore = "needs a long run"]
+fn fewer_bytes_are_in_flight_while_callers_still_time_out() {
+    check_seed(&Sim::new(13_001_266), Plan::one_slow, check_against_best_leader);
+}
+
+/// Each command suddenly takes 0.14 s, and each fsync 1.5 s.
+#[test]
+#[ignore = "needs a long run"]
+fn second_short_call_shows_a_sudden_cost_of_commands() {
+    check_seed(&Sim::new(13_000_011), Plan::equally_slow, |_, _| {});
+}
