@@ -14,6 +14,9 @@ use batch::Batch;
 pub(crate) use batch::NewEntries;
 pub use encoded::EncodedEntries;
 
+/// Few concatenations have more chunks than this.
+const USUAL_CHUNKS_MAX: usize = 16;
+
 /// A view of consecutive entries that is cheap to clone and slice.
 ///
 /// The entry cache, messages, log storage and state machine share one allocation per batch. Indexes are consecutive and
@@ -135,8 +138,8 @@ impl<C: TypeConfig> Entries<C> {
         let Some(first) = parts.next() else { return Self::empty() };
         // A single part, the common case, needs no allocation.
         let Some(second) = parts.next() else { return first };
-        let mut chunks: Vec<Chunk<C>> = Vec::with_capacity(2 + parts.size_hint().0);
-        for part in [first, second].into_iter().chain(parts) {
+        let mut chunks: Vec<Chunk<C>> = Vec::with_capacity(USUAL_CHUNKS_MAX);
+        [first, second].into_iter().chain(parts).for_each(|part| {
             if let (Some(last), Some(first)) = (chunks.last(), part.first()) {
                 check_order(last.last(), first);
             }
@@ -145,7 +148,7 @@ impl<C: TypeConfig> Entries<C> {
                 Repr::One(chunk) => chunks.push(chunk),
                 Repr::Many(many) => chunks.extend_from_slice(&many),
             }
-        }
+        });
         Self { repr: Repr::Many(chunks.into()) }
     }
 

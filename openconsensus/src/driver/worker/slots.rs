@@ -1,6 +1,7 @@
 //! A worker's slab of replicas, and the schedule of visits to them.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::time::{Duration, Instant};
 
 use crate::driver::replica::{Replica, earliest};
@@ -34,11 +35,14 @@ pub(super) struct Slots<C: TypeConfig> {
     free: Vec<usize>,
     groups: GroupMap<Address<C>>,
     /// The slots to visit in this round.
-    due: VecDeque<usize>,
+    due: Vec<usize>,
+    /// How many of them have been visited.
+    visited: usize,
     /// This round's messages, linked into one list per slot.
     envelopes: Vec<Envelope<C>>,
-    /// At most two per slot. A deadline that moves later keeps its earlier timer, so most visits change nothing here.
-    timers: BTreeSet<(Instant, usize)>,
+    /// A deadline that moves later keeps its earlier timer, so most visits change nothing here. A timer that its
+    /// slot no longer names is cancelled, and is never at the top.
+    timers: BinaryHeap<Reverse<(Instant, usize)>>,
     /// The slots that have been visited since they were last settled.
     unsettled: Vec<usize>,
     next_sweep: Option<Instant>,
@@ -76,11 +80,11 @@ impl<C: TypeConfig> Slots<C> {
 
     /// The visits left in this round.
     pub(super) fn due(&self) -> usize {
-        self.due.len()
+        self.due.len() - self.visited
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        earliest(self.timers.first().map(|(at, _)| *at), self.next_sweep)
+        earliest(self.timers.peek().map(|Reverse((at, _))| *at), self.next_sweep)
     }
 
     pub(super) fn insert(&mut self, replica: Box<Replica<C>>) {
@@ -103,7 +107,7 @@ impl<C: TypeConfig> Slots<C> {
     fn schedule(&mut self, index: usize) -> &mut Slot<C> {
         let slot = &mut self.slots[index];
         if !std::mem::replace(&mut slot.is_due, true) {
-            self.due.push_back(index);
+            self.due.push(index);
         }
         slot
     }
@@ -125,10 +129,15 @@ impl<C: TypeConfig> Slots<C> {
 
     /// Schedules the slots whose deadlines have passed.
     pub(super) fn expire(&mut self, round: &mut Round<C>) {
-        while let Some(&(at, index)) = self.timers.first()
-            && at <= round.started
-        {
-            self.timers.pop_first();
+        while let Some(&Reverse((at, index))) = self.timers.peek() {
+            let is_cancelled = self.slots[index].timer != Some(at);
+            if round.started < at && !is_cancelled {
+                break;
+            }
+            self.timers.pop();
+            if is_cancelled {
+                continue;
+            }
             self.slots[index].timer = self.slots[index].later_timer.take();
             if self.slots[index].deadline.is_some_and(|deadline| deadline <= round.started) {
                 self.schedule(index);
@@ -141,18 +150,21 @@ impl<C: TypeConfig> Slots<C> {
         }
     }
 
+    #[inline(always)]
     fn arm(&mut self, index: usize) {
-        let slot = &mut self.slots[index];
+        let slot = &self.slots[index];
         if let Some(deadline) = slot.deadline
             && slot.timer.is_none_or(|timer| deadline < timer)
         {
-            if let Some(later) = slot.timer.replace(deadline)
-                && *slot.later_timer.get_or_insert(later) != later
-            {
-                self.timers.remove(&(later, index));
-            }
-            self.timers.insert((deadline, index));
+            self.set_timer(index, deadline);
         }
+    }
+
+    #[inline(never)]
+    fn set_timer(&mut self, index: usize, deadline: Instant) {
+        let slot = &mut self.slots[index];
+        slot.later_timer = slot.later_timer.or(slot.timer.replace(deadline));
+        self.timers.push(Reverse((deadline, index)));
     }
 
     fn sweep(&mut self, round: &mut Round<C>) {
@@ -167,6 +179,7 @@ impl<C: TypeConfig> Slots<C> {
             slot.is_unsettled
         });
         self.envelopes.shrink_to(KEPT_MESSAGES_MAX);
+        self.timers.shrink_to(2 * self.timers.len());
         self.next_sweep = (!self.unsettled.is_empty()).then(|| round.now + SWEEP_INTERVAL);
     }
 
@@ -176,10 +189,13 @@ impl<C: TypeConfig> Slots<C> {
             if PREFETCHED_SLOTS_MIN <= self.slots.len() {
                 self.prefetch(round);
             }
-            let Some(index) = self.due.pop_front() else { break };
+            let Some(&index) = self.due.get(self.visited) else { break };
+            self.visited += 1;
             self.visit(index, round);
         }
-        if self.due.is_empty() {
+        if self.due() == 0 {
+            self.due.clear();
+            self.visited = 0;
             self.envelopes.clear();
         }
     }
@@ -187,7 +203,8 @@ impl<C: TypeConfig> Slots<C> {
     /// Advances the pipeline of prefetches by one visit. The nearer a visit is, the deeper its pointers are followed.
     #[inline(never)]
     fn prefetch(&self, round: &mut Round<C>) {
-        let slot = |visits_ahead: usize| self.due.get(visits_ahead).map(|index| &self.slots[*index]);
+        let due = &self.due[self.visited..];
+        let slot = |visits_ahead: usize| due.get(visits_ahead).map(|index| &self.slots[*index]);
         slot(SLOT_LEAD).into_iter().for_each(prefetch);
         if let Some(replica) = slot(REPLICA_LEAD).and_then(|slot| slot.replica.as_deref()) {
             round.upcoming.begin(replica);
