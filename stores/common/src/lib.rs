@@ -13,7 +13,10 @@ pub mod reserve;
 pub mod room;
 pub mod watch;
 pub mod worker;
+mod writeback;
 
 pub use error::{About, OpenError, invalid_data};
 pub use identity::Identity;
 pub use lock_guard::LockGuard;
+#[doc(hidden)]
+pub use writeback::Writeback;

@@ -3,11 +3,12 @@
 use std::fmt;
 use std::io;
 use std::marker::PhantomData;
+use std::ops::Bound;
 
 use openconsensus::{ApplyBatch, GroupId, TypeConfig};
 use openconsensus_store_state::{BoxError, misuse};
 use redb::{
-    Key, ReadTransaction, ReadableTable, Table, TableDefinition, TableError, TableHandle, Value,
+    CursorError, Key, ReadTransaction, ReadableTable, Table, TableDefinition, TableError, TableHandle, Value,
     WriteTransaction,
 };
 
@@ -306,12 +307,21 @@ impl<K: Key + 'static, V: Value + 'static> AnyTable for TypedTable<K, V> {
         source: &mut LoadSource<'_>,
     ) -> io::Result<()> {
         let mut table = transaction.open_table(TableDefinition::<K, V>::new(name)).map_err(io_error)?;
+        let mut end = table.upper_bound_mut(Bound::<K::SelfType<'_>>::Unbounded).map_err(io_error)?;
         while let Some((key, value)) = source()? {
             check_width(name, K::fixed_width(), &key)?;
             check_width(name, V::fixed_width(), &value)?;
-            table.insert(K::from_bytes(&key), V::from_bytes(&value)).map_err(io_error)?;
+            match end.insert_before(K::from_bytes(&key), V::from_bytes(&value)) {
+                // Another kind of store may order the keys differently.
+                Err(CursorError::UnorderedKey) => {
+                    end.close().map_err(io_error)?;
+                    table.insert(K::from_bytes(&key), V::from_bytes(&value)).map_err(io_error)?;
+                    end = table.upper_bound_mut(Bound::<K::SelfType<'_>>::Unbounded).map_err(io_error)?;
+                }
+                appended => appended.map_err(io_error)?,
+            }
         }
-        Ok(())
+        end.close().map_err(io_error)
     }
 }
 
@@ -322,5 +332,26 @@ fn check_width(table: &str, width: Option<usize>, bytes: &[u8]) -> io::Result<()
             bytes.len()
         ))),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use redb::Database;
+    use redb::backends::InMemoryBackend;
+
+    use super::*;
+
+    #[test]
+    fn rows_load_in_any_order() {
+        const TABLE: TableDefinition<'_, u64, u64> = TableDefinition::new("rows");
+        let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
+        let transaction = database.begin_write().unwrap();
+        let bytes = |number: u64| number.to_le_bytes().to_vec();
+        let mut rows = [2, 5, 1, 7, 3].into_iter().map(|key| (bytes(key), bytes(10 * key)));
+        StateTable::of(TABLE).load(&transaction, Scope::Whole, &mut || Ok(rows.next())).unwrap();
+        let table = transaction.open_table(TABLE).unwrap();
+        let rows = table.iter().unwrap().map(Result::unwrap).map(|(key, value)| (key.value(), value.value()));
+        assert_eq!(Vec::from_iter(rows), [1, 2, 3, 5, 7].map(|key| (key, 10 * key)));
     }
 }

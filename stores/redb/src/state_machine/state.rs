@@ -283,6 +283,7 @@ impl<C: SendConfig, A: Application<C>> Backend<C> for State<C, A> {
         mut content: impl Read,
     ) -> Result<WriteTransaction, Failure> {
         let transaction = self.begin_durable().map_err(Failure::Fatal)?;
+        self.background.begin_large_transaction();
         content::load(&self.tables, &transaction, &mut content)
             .and_then(|()| load_sessions(&transaction.open_table(SESSIONS).map_err(io_error)?, self.codec))
             .map_err(|error| match error.kind() {
@@ -305,6 +306,7 @@ impl<C: SendConfig, A: Application<C>> Backend<C> for State<C, A> {
         put_current(&transaction, Scope::Whole, self.codec, &current).map_err(Failure::Fatal)?;
         self.commit_durably(transaction).map_err(Failure::Fatal)?;
         if is_install {
+            self.background.end_large_transaction();
             self.applied = current.applied.clone();
         }
         self.current = Some(current);

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use openconsensus_store_common::Writeback;
 use redb::StorageBackend;
 
 use super::integrity::Integrity;
@@ -33,6 +34,8 @@ struct Queue {
     is_open: bool,
     /// redb takes the steps for done, so it may overwrite pages that the durable header still names.
     has_failed: bool,
+    /// Set during a large transaction.
+    writeback: Option<Writeback>,
 }
 
 #[derive(Debug)]
@@ -56,6 +59,16 @@ impl Background {
         // `Integrity` reports a failure to the store.
         let thread = std::thread::Builder::new().name("redb fsync".into()).spawn(move || drop(this.wait()));
         thread.map(drop).or_else(|_| self.wait())
+    }
+
+    /// Fsyncs the pages of a large transaction as they are written.
+    pub(crate) fn begin_large_transaction(&self) {
+        self.lock().writeback.get_or_insert_default();
+    }
+
+    /// Call it only after a durable commit, which has taken the results of those fsyncs.
+    pub(crate) fn end_large_transaction(&self) {
+        self.lock().writeback = None;
     }
 
     /// Blocks until all commits are durable.
@@ -87,7 +100,12 @@ impl Background {
             queue.steps.push(Step::Header(data.into()));
             return Ok(());
         }
-        self.execute(&mut queue).and_then(|()| self.file.write(offset, data))
+        self.execute(&mut queue).and_then(|()| self.file.write(offset, data))?;
+        let Some(writeback) = &mut queue.writeback else { return Ok(()) };
+        writeback.add(data.len() as u64, || {
+            let file = self.file.clone();
+            move || file.sync_data()
+        })
     }
 
     pub(super) fn set_len(&self, len: u64) -> io::Result<()> {
@@ -97,6 +115,7 @@ impl Background {
 
     pub(super) fn sync_data(&self) -> io::Result<()> {
         let mut queue = self.lock();
+        queue.writeback.as_mut().map_or(Ok(()), Writeback::wait)?;
         if queue.is_open {
             queue.steps.push(Step::Fsync);
             self.is_busy.store(true, Ordering::Relaxed);
@@ -201,6 +220,18 @@ mod tests {
         let expected = ["write 4096", "fsync", "write 0", "fsync", "write 8192", "length 9"];
         assert_eq!(*file.changes.lock().unwrap(), expected);
         assert!(!background.is_busy());
+    }
+
+    #[test]
+    fn commit_fails_if_the_fsync_of_an_earlier_part_did() {
+        let (background, file, results) = after_commit();
+        for result in [Ok(()), Ok(()), Err(io::Error::other("the disk is gone")), Ok(())] {
+            results.send(result).unwrap();
+        }
+        background.begin_large_transaction();
+        background.write(8192, &vec![0; 8 << 20]).unwrap();
+        assert!(background.sync_data().unwrap_err().to_string().contains("the disk is gone"));
+        assert_eq!(file.changes.lock().unwrap()[4..], ["write 8192", "fsync"]);
     }
 
     #[test]

@@ -16,6 +16,9 @@ const PAIR: u8 = 2;
 /// How many pairs are written between two checks for cancellation.
 const PAIRS_PER_CHECK: u64 = 1024;
 
+/// The buffer of a longer key or value grows with the data read, so that a corrupt length cannot exhaust memory.
+const RESERVED_BYTES_MAX: usize = 1 << 20;
+
 /// The table of the rows of [`ApplyBatch::session_rows`](openconsensus::ApplyBatch::session_rows).
 pub const SESSIONS: &str = "openconsensus.sessions";
 /// The table that holds the encoded state of the snapshot store, in numbered parts.
@@ -193,8 +196,7 @@ fn take(input: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut len = [0; 4];
     read_exact(input, &mut len)?;
     let len = u32::from_le_bytes(len);
-    // The buffer grows with the data read, so that a corrupt length cannot exhaust memory.
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(RESERVED_BYTES_MAX.min(len as usize));
     if input.take(len.into()).read_to_end(&mut bytes)? < len as usize {
         return Err(invalid_data("the snapshot ends within a record"));
     }

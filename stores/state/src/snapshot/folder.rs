@@ -6,13 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::{About, OpenError};
-use openconsensus_store_common::{files, room};
+use openconsensus_store_common::{Writeback, files, room};
 
 /// Free space is checked again after this many bytes of a snapshot.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
-
-/// A snapshot is fsynced after this many bytes. One fsync of the whole file would delay those of the log.
-const FSYNC_BYTES: u64 = 2 * SPACE_CHECK_BYTES;
 
 /// Freeing a file of this size takes long enough to delay `apply`.
 const LARGE_FILE_BYTES: u64 = 64 << 20;
@@ -94,7 +91,8 @@ impl Folder {
             .truncate(true)
             .open(&path)
             .map_err(|error| self.failed("create", error))?;
-        Ok(Unfinished { file: Some(file), path, folder: self.clone(), unchecked_bytes: 0, unsynced_bytes: 0 })
+        let (folder, writeback) = (self.clone(), Writeback::default());
+        Ok(Unfinished { file: Some(file), path, folder, unchecked_bytes: 0, writeback })
     }
 
     /// Names this directory in `error`, which a store would otherwise report under the path of its state. Keeps the kind.
@@ -216,8 +214,7 @@ pub struct Unfinished {
     folder: Folder,
     /// The bytes written since the last check of free space.
     unchecked_bytes: u64,
-    /// The same since the last fsync.
-    unsynced_bytes: u64,
+    writeback: Writeback,
 }
 
 impl Unfinished {
@@ -228,6 +225,8 @@ impl Unfinished {
 
     /// Durably renames the file to `name`. The caller has fsynced it.
     pub fn finish(mut self, name: &str) -> io::Result<()> {
+        // An error may have gone to the fsync of a part, and not to the caller's.
+        self.writeback.wait().map_err(|error| self.folder.failed("fsync", error))?;
         files::rename(&self.path, &self.folder.path(name))
             .map_err(|error| self.folder.failed("rename", error))?;
         self.file = None;
@@ -246,11 +245,11 @@ impl Write for Unfinished {
         if SPACE_CHECK_BYTES <= self.unchecked_bytes {
             self.unchecked_bytes = 0;
         }
-        self.unsynced_bytes += written as u64;
-        if FSYNC_BYTES <= self.unsynced_bytes {
-            self.unsynced_bytes = 0;
-            self.file().sync_data().map_err(|error| self.folder.failed("fsync", error))?;
-        }
+        let fsync = || {
+            let file = self.file.as_ref().map(File::try_clone);
+            move || file.map_or(Ok(()), |file| file?.sync_data())
+        };
+        self.writeback.add(written as u64, fsync).map_err(|error| self.folder.failed("fsync", error))?;
         Ok(written)
     }
 
