@@ -189,15 +189,15 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         if !self.waiters.is_empty() && !is_awaited {
             // A caller may have stopped waiting.
             self.waiters.drain(..).for_each(|(_, waiter)| waiter.send(()).unwrap_or(()));
-            self.check_size()?;
+            self.check_size();
         }
         Ok(())
     }
 
     /// Frees the space of deleted rows from time to time, as the build of a snapshot does.
-    fn check_size(&mut self) -> io::Result<()> {
+    fn check_size(&mut self) {
         if !self.size_check.begin(self.tree.layers().stored.database.bytes()) {
-            return Ok(());
+            return;
         }
         let (view, shrink_to) = (self.capture_view(), self.tree.shrinker());
         let measure = move || {
@@ -207,7 +207,8 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
                 shrink_to(size.0);
             }
         };
-        thread::Builder::new().name("fjall size".into()).spawn(measure).map(drop)
+        // If the thread cannot start, the space is freed after the next measurement.
+        drop(thread::Builder::new().name("fjall size".into()).spawn(measure));
     }
 
     /// Durably removes the record of the current snapshot.
