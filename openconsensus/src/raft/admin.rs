@@ -203,8 +203,8 @@ impl<C: TypeConfig> Raft<C> {
         self.push(Event::OpenSnapshot(reader))?;
         let opened = opened.await.map_err(|_stopped| self.shared().reason())?;
         opened.map_err(|error| {
-            // Otherwise an idle node would offer this snapshot again. No transfer has this id.
-            let input = Input::SnapshotUnreadable { id: SnapshotId(u64::MAX), last: Some(last) };
+            // Otherwise an idle node would offer this snapshot again.
+            let input = Input::SnapshotUnreadable { id: NO_TRANSFER, last: Some(last) };
             let _ = self.push(Event::input(input));
             SnapshotError::Failed(AnyError::new(&error))
         })
@@ -344,6 +344,9 @@ impl<C: TypeConfig> Raft<C> {
         receiver.await.map_err(|_| self.shared().reason())
     }
 }
+
+/// The engine gives this id to no transfer.
+const NO_TRANSFER: SnapshotId = SnapshotId(u64::MAX);
 
 /// A placeholder, which the worker replaces with the real request id.
 pub(super) const UNASSIGNED_ID: RequestId = RequestId(0);

@@ -11,7 +11,7 @@ pub struct Options {
     /// Flushes the write buffer at this size. A lower value shortens replay after a crash, and causes more compaction. The store holds
     /// two buffers, and an old view or a snapshot in progress holds up to two more. Default 64 MiB.
     pub write_buffer_bytes: u64,
-    /// How many snapshot files to keep, including the current one. With 1, the default, the state is
+    /// How many snapshot files to keep, including the current one. With 0, or the default of 1, the state is
     /// [stored once](openconsensus::guide::disk#a-state-that-is-stored-once). With more, the node also builds
     /// snapshots to compact its log. Older ones are for operators; the store never reads them.
     pub snapshots_kept: usize,

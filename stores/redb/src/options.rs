@@ -14,7 +14,7 @@ pub struct Options {
     pub state_sync_bytes_max: u64,
     /// Fsyncs the state after this idle time. Default 200.
     pub state_sync_idle_ms: u64,
-    /// How many snapshot files to keep, including the current one. With 1, the default, the state is
+    /// How many snapshot files to keep, including the current one. With 0, or the default of 1, the state is
     /// [stored once](openconsensus::guide::disk#a-state-that-is-stored-once), except in a group. With more, the node also builds
     /// snapshots to compact its log. Older ones are for operators; the store never reads them.
     pub snapshots_kept: usize,
