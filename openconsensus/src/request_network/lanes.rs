@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::clock::Clock;
-use crate::message::Message;
+use crate::message::{Body, Message};
 use crate::network::NetworkError;
 use crate::receiver::Receiver;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync};
@@ -118,11 +118,17 @@ impl<C: TypeConfig> Lanes<C> {
     }
 
     /// Queues messages for a return address, or drops them if there is none.
-    pub(crate) fn respond(&self, peer: C::NodeId, node: Option<C::Node>, messages: Vec<Message<C>>) {
-        match node {
-            Some(node) => self.queue(peer, &node, Kind::Response, messages),
-            None => tracing::debug!(name: "raft.network.unknown", %peer, "the peer has no known address"),
+    pub(crate) fn respond(&self, peer: C::NodeId, node: Option<C::Node>, mut messages: Vec<Message<C>>) {
+        let Some(node) = node else {
+            return tracing::debug!(name: "raft.network.unknown", %peer, "the peer has no known address");
+        };
+        // A leader also sends its appends here after a failure, in case the peer has moved. If it has not, these
+        // copies would take half of a link on which the originals already wait.
+        let has_backlog = |lane: &Lane<C>| lane.node == node && lane.next_bytes().is_some();
+        if lock(&self.0.lanes).get(&(peer, Kind::Bulk)).is_some_and(has_backlog) {
+            messages.retain(|message| !matches!(message.body, Body::Append { .. }));
         }
+        self.queue(peer, &node, Kind::Response, messages);
     }
 
     /// The error of a lane to `peer` whose latest call failed, or that cannot deliver a large message.

@@ -203,6 +203,17 @@ fn non_member_is_reached_at_remembered_address() {
 }
 
 #[test]
+fn copies_of_appends_are_dropped_while_the_originals_wait_for_the_same_address() {
+    let fixture = Fixture::new(RequestNetworkLimits::default());
+    fixture.network.remember(2, ());
+    fixture.send([append(1)]);
+    fixture.send([append(2)]);
+    fixture.network.send(2, None, vec![append(2), heartbeat(1)]);
+    fixture.runtime.run();
+    assert_eq!(fixture.in_flight(), [["a1"], ["h1"]]);
+}
+
+#[test]
 fn dropping_the_network_ends_its_tasks() {
     let fixture = Fixture::new(RequestNetworkLimits::default());
     fixture.send([heartbeat(1), append(1)]);
