@@ -125,13 +125,22 @@ fn subsequence_of_events_is_a_valid_run() {
 
 /// The first run that detects the injected bug.
 fn detect(sabotage: Sabotage) -> Run {
-    let found = (0..200).map(|seed| run(seed, Some(sabotage))).find(|run| run.violation.is_some());
+    detect_by(sabotage, "")
+}
+
+/// The same for the check whose message contains `text`.
+fn detect_by(sabotage: Sabotage, text: &str) -> Run {
+    let is_detected = |run: &Run| run.violation.as_ref().is_some_and(|it| it.message.contains(text));
+    let found = (0..200).map(|seed| run(seed, Some(sabotage))).find(is_detected);
     found.unwrap_or_else(|| panic!("{sabotage} was not detected in 200 runs"))
 }
 
 /// The first run that detects the injected bug, and its minimised report.
 fn story(sabotage: Sabotage, effort: Effort) -> (Run, Story) {
-    let run = detect(sabotage);
+    story_of(sabotage, detect(sabotage), effort)
+}
+
+fn story_of(sabotage: Sabotage, run: Run, effort: Effort) -> (Run, Story) {
     let story = Story::of(&run, effort);
     let minimal = &story.minimised.run;
     assert_eq!(
@@ -197,12 +206,12 @@ fn detects_failure_to_converge() {
     assert!(run.violation.is_some_and(|violation| violation.in_calm));
 }
 
-/// Leases are safe only within the configured clock drift.
+/// Leases are safe only within the configured clock drift. The same drift also fails the checks of log time.
 #[test]
 #[ignore = "needs a long run"]
 fn detects_excessive_clock_drift() {
-    let (run, _) = story(Sabotage::SkewClocks, EFFORT);
-    assert!(message(&run).contains("was committed when it was asked for"), "{}", message(&run));
+    let stale_read = detect_by(Sabotage::SkewClocks, "was committed when it was asked for");
+    story_of(Sabotage::SkewClocks, stale_read, EFFORT);
 }
 
 #[test]
