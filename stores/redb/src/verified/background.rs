@@ -101,10 +101,22 @@ impl Background {
             return Ok(());
         }
         self.execute(&mut queue).and_then(|()| self.file.write(offset, data))?;
-        let Some(writeback) = &mut queue.writeback else { return Ok(()) };
-        writeback.add(data.len() as u64, || {
+        let fsync = || {
             let file = self.file.clone();
             move || file.sync_data()
+        };
+        self.with_writeback(&mut queue, |writeback| writeback.add(data.len() as u64, fsync))
+    }
+
+    /// A failure is final. redb retries some failed writes, but the pages that an fsync has lost are others.
+    fn with_writeback(
+        &self,
+        queue: &mut Queue,
+        step: impl FnOnce(&mut Writeback) -> io::Result<()>,
+    ) -> io::Result<()> {
+        queue.writeback.as_mut().map_or(Ok(()), step).inspect_err(|error| {
+            queue.has_failed = true;
+            self.integrity.record(error);
         })
     }
 
@@ -115,7 +127,7 @@ impl Background {
 
     pub(super) fn sync_data(&self) -> io::Result<()> {
         let mut queue = self.lock();
-        queue.writeback.as_mut().map_or(Ok(()), Writeback::wait)?;
+        self.with_writeback(&mut queue, Writeback::wait)?;
         if queue.is_open {
             queue.steps.push(Step::Fsync);
             self.is_busy.store(true, Ordering::Relaxed);
@@ -230,7 +242,9 @@ mod tests {
         }
         background.begin_large_transaction();
         background.write(8192, &vec![0; 8 << 20]).unwrap();
-        assert!(background.sync_data().unwrap_err().to_string().contains("the disk is gone"));
+        for result in [background.sync_data(), background.write(4096, &[1]), background.sync_data()] {
+            assert!(result.unwrap_err().to_string().contains("the disk is gone"));
+        }
         assert_eq!(file.changes.lock().unwrap()[4..], ["write 8192", "fsync"]);
     }
 
