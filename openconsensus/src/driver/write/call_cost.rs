@@ -59,7 +59,7 @@ impl CallCost {
     /// Whether the call that begins now should have only one entry.
     pub(crate) fn begin_measurement(&mut self, now: Instant) -> bool {
         let interval = HORIZON + Duration::from_secs_f64(TIME_PER_MEASUREMENT * self.single());
-        // Callers may not outlast two long calls that serve one each.
+        // Waiting callers could time out during a second long call with only one entry.
         let repeats_long_call = self.was_single && HORIZON.as_secs_f64() <= self.singles[0];
         let is_due = !repeats_long_call && self.measured_at.is_none_or(|at| at + interval <= now);
         if is_due {

@@ -419,7 +419,7 @@ impl<C: TypeConfig> WriteQueue<C> {
     fn takeable(&self, state: &State<C>) -> usize {
         let Some(first) = state.chunks.front() else { return 0 };
         let room = self.room(state);
-        // One command alone leaves the links idle while it is on another, or on its way to a disk.
+        // With only one command in flight, each link idles while that command crosses another or is fsynced.
         let needs_more = || 0 < room.bytes || self.load_in_flight(state).commands == 1;
         match first.count_within(room) {
             0 if self.in_flight() == 0 => first.min_count(),

@@ -86,7 +86,8 @@ impl<C: TypeConfig> Policy<C> {
         is_late.then_some(Trouble::CommitLate { is_stalled: false })
     }
 
-    /// Not one whose `apply` lags far more than that of the `alternative`, because it would soon hand over again.
+    /// The voter with the fastest links, unless its `apply` lags far more than that of the `alternative`. Such a
+    /// leader would soon hand over again.
     fn successor_with_faster_links(
         &self,
         node: &NodeView<'_, C>,
