@@ -12,7 +12,7 @@ pub(crate) enum Scope {
     /// The database has only this state.
     Whole,
     Group(GroupId),
-    /// Tables that will replace those of a group once they are complete.
+    /// Tables that will replace those of a state once they are complete.
     Staged(u64),
 }
 

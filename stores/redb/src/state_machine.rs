@@ -5,6 +5,7 @@ pub(crate) mod content;
 mod dirty_pages;
 mod opened;
 pub(crate) mod records;
+mod staged;
 mod state;
 pub(crate) mod tables;
 pub(crate) mod unsynced;

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use openconsensus::{AppliedState, SessionRow, SnapshotMeta};
 use openconsensus_store_common::files;
 use openconsensus_store_state::protocol::{self, Backend, Failure, SnapshotDir};
-use openconsensus_store_state::snapshot::content::TableReader;
 use openconsensus_store_state::snapshot::{Built, Current, Unfinished};
 use openconsensus_store_state::{BoxError, SendConfig};
 use redb::ReadTransaction;
@@ -23,13 +22,6 @@ use crate::state_machine::content;
 use crate::state_machine::records::{get_applied, get_current, put_applied, put_current};
 use crate::state_machine::tables::{read_sessions, store_sessions};
 use crate::state_machine::unsynced::tables_bytes_max;
-
-/// An install writes about this much in one transaction, so that the batches of other groups run in between.
-const BATCH_BYTES: u64 = 1 << 20;
-/// The memory overhead of one pair.
-const PAIR_BYTES: u64 = 64;
-
-type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// One snapshot operation on a group.
 pub(super) struct Snapshots<'a, C: SendConfig> {
@@ -116,20 +108,17 @@ impl<'a, C: SendConfig> Backend<C> for Snapshots<'a, C> {
 
     fn stage(&mut self, _: &AppliedState<C>, content: impl Read) -> Result<Self::Staged, Failure> {
         let staged = Staged::create(self.states)?;
-        let (scope, mut content) = (staged.scope, TableReader::new(content)?);
-        while let Some(head) = content.next_table()? {
-            let table = content::position(&self.states.tables, &head)?;
-            while let Some((pairs, bytes)) = next_batch(&mut content)? {
-                self.check_wanted()?;
-                // Other groups use up free space meanwhile.
-                self.dir.folder().check_room(tables_bytes_max(bytes))?;
-                let tables = self.states.tables.clone();
-                block_on(self.states.write(bytes, move |transaction| {
-                    let mut pairs = pairs.iter().cloned();
-                    tables[table].load(transaction, scope, &mut || Ok(pairs.next()))
-                }))?;
-            }
-        }
+        let scope = staged.scope;
+        content::read_batches(&self.states.tables, content, |table, pairs, bytes| {
+            self.check_wanted()?;
+            // Other groups use up free space meanwhile.
+            self.dir.folder().check_room(tables_bytes_max(bytes))?;
+            let tables = self.states.tables.clone();
+            block_on(self.states.write(bytes, move |transaction| {
+                let mut pairs = pairs.iter().cloned();
+                tables[table].load(transaction, scope, &mut || Ok(pairs.next()))
+            }))
+        })?;
         read_sessions(&self.states.read()?, scope, self.states.codec)?;
         Ok(staged)
     }
@@ -167,18 +156,6 @@ impl<'a, C: SendConfig> Backend<C> for Snapshots<'a, C> {
         let _locked = self.lock()?;
         step(self)
     }
-}
-
-/// The next pairs of the current table and their size, or `None` at its end.
-fn next_batch(content: &mut TableReader<impl Read>) -> io::Result<Option<(Pairs, u64)>> {
-    let (mut pairs, mut bytes) = (Vec::new(), 0);
-    while bytes < BATCH_BYTES
-        && let Some((key, value)) = content.next_pair()?
-    {
-        bytes += PAIR_BYTES + (key.len() + value.len()) as u64;
-        pairs.push((key, value));
-    }
-    Ok((!pairs.is_empty()).then_some((pairs, bytes)))
 }
 
 /// Tables that no group uses yet. Dropping it deletes them; after a crash, opening does.

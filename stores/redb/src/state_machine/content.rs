@@ -4,11 +4,18 @@ use std::io::{self, Read, Write};
 
 use openconsensus::StateDigest;
 use openconsensus_store_state::snapshot::content::{TableDigest, TableHead, TableReader, TableWriter};
-use redb::{ReadTransaction, WriteTransaction};
+use redb::ReadTransaction;
 
 use crate::application::StateTable;
-use crate::error::io_error;
 use crate::scope::Scope;
+
+/// An install writes about this much in one transaction. redb then computes the checksums of the pages while they
+/// are in its cache, and the batches of other groups run in between.
+const BATCH_BYTES: u64 = 1 << 20;
+/// The memory overhead of one pair.
+const PAIR_BYTES: u64 = 64;
+
+type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// Writes all `tables`. Fails soon after `is_wanted` returns false.
 pub(crate) fn dump(
@@ -41,28 +48,37 @@ pub(crate) fn digest(
     Ok(digest.finish())
 }
 
-/// Replaces the rows of `tables` with the content of a snapshot. A table that the snapshot lacks becomes empty. An
-/// empty table in the snapshot need not be declared.
-pub(crate) fn load(
+/// Reads the content of a snapshot in batches. Passes each to `write`, with the position of its table in `tables`
+/// and its size. An empty table in the snapshot need not be declared.
+pub(crate) fn read_batches(
     tables: &[StateTable],
-    transaction: &WriteTransaction,
-    input: &mut impl Read,
+    input: impl Read,
+    mut write: impl FnMut(usize, Pairs, u64) -> io::Result<()>,
 ) -> io::Result<()> {
-    for table in tables {
-        table
-            .delete(transaction, Scope::Whole)
-            .and_then(|()| table.create(transaction, Scope::Whole))
-            .map_err(io_error)?;
-    }
-    let mut reader = TableReader::new(input)?;
-    while let Some(head) = reader.next_table()? {
-        tables[position(tables, &head)?].load(transaction, Scope::Whole, &mut || reader.next_pair())?;
+    let mut content = TableReader::new(input)?;
+    while let Some(head) = content.next_table()? {
+        let table = position(tables, &head)?;
+        while let Some((pairs, bytes)) = next_batch(&mut content)? {
+            write(table, pairs, bytes)?;
+        }
     }
     Ok(())
 }
 
+/// The next pairs of the current table and their size, or `None` at its end.
+fn next_batch(content: &mut TableReader<impl Read>) -> io::Result<Option<(Pairs, u64)>> {
+    let (mut pairs, mut bytes) = (Vec::new(), 0);
+    while bytes < BATCH_BYTES
+        && let Some((key, value)) = content.next_pair()?
+    {
+        bytes += PAIR_BYTES + (key.len() + value.len()) as u64;
+        pairs.push((key, value));
+    }
+    Ok((!pairs.is_empty()).then_some((pairs, bytes)))
+}
+
 /// Finds the declaration of a snapshot's table.
-pub(crate) fn position(tables: &[StateTable], head: &TableHead) -> io::Result<usize> {
+fn position(tables: &[StateTable], head: &TableHead) -> io::Result<usize> {
     let at = tables.iter().position(|table| table.name() == head.name).ok_or_else(|| head.undeclared())?;
     let (key, value) = tables[at].types();
     head.check_types(&key, &value).map(|()| at)

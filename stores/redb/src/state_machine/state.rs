@@ -24,6 +24,7 @@ use super::checked::CheckedState;
 use super::content;
 use super::dirty_pages::DirtyPages;
 use super::records::{put_applied, put_current, remove_current};
+use super::staged::{Staged, begin_volatile};
 use super::tables::{SESSIONS, load_sessions, read_sessions, store_sessions};
 use super::unsynced::{Unsynced, tables_bytes_max};
 
@@ -109,7 +110,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         // An error below rolls back all uncommitted batches. The node applies them again from the log after a restart.
         let transaction = match self.pending.take() {
             Some(transaction) => transaction,
-            None => self.begin_volatile()?,
+            None => begin_volatile(&self.database)?,
         };
         let tables = Transaction::new(&transaction, &self.tables);
         let responses = catch_panic(|| apply_batch(&self.application, &tables, batch));
@@ -150,12 +151,6 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     pub(super) fn sessions(&mut self) -> io::Result<Sessions<C>> {
         self.commit_pending()?;
         read_sessions(&self.database.begin_read().map_err(io_error)?, Scope::Whole, self.codec)
-    }
-
-    fn begin_volatile(&self) -> io::Result<WriteTransaction> {
-        let mut transaction = self.database.begin_write().map_err(io_error)?;
-        transaction.set_durability(Durability::None).map_err(io_error)?;
-        Ok(transaction)
     }
 
     /// Commits the pending batches without an fsync, so that readers see them. An error loses them, so it must fail the
@@ -213,6 +208,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     fn on_synced(&mut self) {
         self.dirty_pages.on_commit(self.unsynced.written_bytes(), self.background.take_written_bytes());
         self.unsynced.clear();
+        self.background.end_writeback();
     }
 
     /// As [`sync`](Self::sync), but another thread waits for the disk.
@@ -262,8 +258,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
 }
 
 impl<C: SendConfig, A: Application<C>> Backend<C> for State<C, A> {
-    /// An uncommitted transaction that replaces all tables and the applied state.
-    type Staged = WriteTransaction;
+    type Staged = Staged;
 
     fn dir(&self) -> &SnapshotDir<C> {
         &self.snapshots
@@ -277,22 +272,15 @@ impl<C: SendConfig, A: Application<C>> Backend<C> for State<C, A> {
         tables_bytes_max(size_bytes).saturating_add(self.unsynced.space_bytes())
     }
 
-    fn stage(
-        &mut self,
-        applied: &AppliedState<C>,
-        mut content: impl Read,
-    ) -> Result<WriteTransaction, Failure> {
-        let transaction = self.begin_durable().map_err(Failure::Fatal)?;
-        self.background.begin_large_transaction();
-        content::load(&self.tables, &transaction, &mut content)
-            .and_then(|()| load_sessions(&transaction.open_table(SESSIONS).map_err(io_error)?, self.codec))
-            .map_err(|error| match error.kind() {
-                io::ErrorKind::InvalidData | io::ErrorKind::Unsupported => Failure::Rejected(error),
-                // redb is unusable after an I/O error.
-                _ => Failure::Fatal(error),
-            })?;
-        put_applied(&transaction, Scope::Whole, self.codec, applied).map_err(Failure::Fatal)?;
-        Ok(transaction)
+    fn stage(&mut self, _: &AppliedState<C>, content: impl Read) -> Result<Staged, Failure> {
+        self.commit_pending().map_err(Failure::Fatal)?;
+        self.background.begin_writeback();
+        let staged = Staged::load(self.database.clone(), self.tables.clone(), self.codec, content);
+        staged.map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::Unsupported => Failure::Rejected(error),
+            // redb is unusable after an I/O error.
+            _ => Failure::Fatal(error),
+        })
     }
 
     /// The commit also writes all unsynced batches, and running out of space then would be fatal.
@@ -300,13 +288,19 @@ impl<C: SendConfig, A: Application<C>> Backend<C> for State<C, A> {
         Ok(self.snapshots.folder().check_room_for_state(self.unsynced.space_bytes())?)
     }
 
-    fn commit(&mut self, current: Current<C>, staged: Option<WriteTransaction>) -> Result<(), Failure> {
+    fn commit(&mut self, current: Current<C>, staged: Option<Staged>) -> Result<(), Failure> {
         let is_install = staged.is_some();
-        let transaction = staged.map_or_else(|| self.begin_durable(), Ok).map_err(Failure::Fatal)?;
-        put_current(&transaction, Scope::Whole, self.codec, &current).map_err(Failure::Fatal)?;
-        self.commit_durably(transaction).map_err(Failure::Fatal)?;
+        let commit = || {
+            let transaction = self.begin_durable()?;
+            if let Some(staged) = staged {
+                staged.swap_in(&transaction)?;
+                put_applied(&transaction, Scope::Whole, self.codec, &current.applied)?;
+            }
+            put_current(&transaction, Scope::Whole, self.codec, &current)?;
+            self.commit_durably(transaction)
+        };
+        commit().map_err(Failure::Fatal)?;
         if is_install {
-            self.background.end_large_transaction();
             self.applied = current.applied.clone();
         }
         self.current = Some(current);

@@ -34,7 +34,7 @@ struct Queue {
     is_open: bool,
     /// redb takes the steps for done, so it may overwrite pages that the durable header still names.
     has_failed: bool,
-    /// Set during a large transaction.
+    /// Set while the pages of an install are written.
     writeback: Option<Writeback>,
 }
 
@@ -61,13 +61,13 @@ impl Background {
         thread.map(drop).or_else(|_| self.wait())
     }
 
-    /// Fsyncs the pages of a large transaction as they are written.
-    pub(crate) fn begin_large_transaction(&self) {
+    /// Fsyncs pages as they are written, so that a large commit has few left.
+    pub(crate) fn begin_writeback(&self) {
         self.lock().writeback.get_or_insert_default();
     }
 
     /// Call it only after a durable commit, which has taken the results of those fsyncs.
-    pub(crate) fn end_large_transaction(&self) {
+    pub(crate) fn end_writeback(&self) {
         self.lock().writeback = None;
     }
 
@@ -240,7 +240,7 @@ mod tests {
         for result in [Ok(()), Ok(()), Err(io::Error::other("the disk is gone")), Ok(())] {
             results.send(result).unwrap();
         }
-        background.begin_large_transaction();
+        background.begin_writeback();
         background.write(8192, &vec![0; 8 << 20]).unwrap();
         for result in [background.sync_data(), background.write(4096, &[1]), background.sync_data()] {
             assert!(result.unwrap_err().to_string().contains("the disk is gone"));
