@@ -9,6 +9,7 @@
 mod compaction;
 mod verify;
 mod version;
+mod writeback;
 
 use std::fs::{self, File};
 use std::io;
@@ -135,14 +136,17 @@ impl Database {
 
     /// Adds changes, which must be in key order, in one atomic and durable step.
     pub(crate) fn ingest(&self, changes: impl Iterator<Item = io::Result<Change>>) -> io::Result<()> {
-        let mut ingestion = self.tree.ingestion().map_err(io_error)?;
-        for change in changes {
-            match change? {
-                (key, Some(value)) => ingestion.write(key, value),
-                (key, None) => ingestion.write_tombstone(key),
+        let ingestion = self.with_writeback(|| {
+            let mut ingestion = self.tree.ingestion().map_err(io_error)?;
+            for change in changes {
+                match change? {
+                    (key, Some(value)) => ingestion.write(key, value),
+                    (key, None) => ingestion.write_tombstone(key),
+                }
+                .map_err(io_error)?;
             }
-            .map_err(io_error)?;
-        }
+            io::Result::Ok(ingestion)
+        })?;
         let mut latest = self.latest();
         ingestion.finish().map_err(io_error)?;
         *latest = Arc::new(RwLock::new(Version::of(&self.tree)));
@@ -160,11 +164,11 @@ impl Database {
         if !is_full {
             let leveled =
                 Leveled::default().with_l0_threshold(LEVEL_0_FILES).with_table_target_size(TABLE_FILE_BYTES);
-            guarded(|| self.tree.compact(Arc::new(leveled), KEEP_NO_HISTORY))?;
+            self.with_writeback(|| guarded(|| self.tree.compact(Arc::new(leveled), KEEP_NO_HISTORY)))?;
         }
         // Leveled compaction does nothing if it finds no step for its fullest level. A flush must not wait for ever.
         if is_full || (levels.is_backlogged() && !has_changed()) {
-            guarded(|| self.tree.major_compact(TABLE_FILE_BYTES, KEEP_NO_HISTORY))?;
+            self.with_writeback(|| guarded(|| self.tree.major_compact(TABLE_FILE_BYTES, KEEP_NO_HISTORY)))?;
         }
         let latest = self.latest();
         let new = Version::of(&self.tree);
@@ -189,6 +193,11 @@ impl Database {
     /// The rows as of now.
     pub(crate) fn stored(self: &Arc<Self>) -> Stored {
         Stored { content: self.latest().clone(), database: self.clone() }
+    }
+
+    fn with_writeback<T>(&self, write: impl FnOnce() -> T) -> T {
+        let tables = self.files.path.join("keyspaces").join(TREES[1]).join("tables");
+        writeback::during(&tables, || self.tree.next_table_id(), write)
     }
 
     fn latest(&self) -> MutexGuard<'_, Content> {
