@@ -1,26 +1,17 @@
-//! The test layers: how each is built and run, and its verdict on a mutant.
+//! The test layers: which tests each has, and how they are built.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::path::Path;
 
 use clap::ValueEnum;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::copy::Copy;
-
-/// A test binary that runs longer than this counts as hung.
-const DEADLINE: Duration = Duration::from_secs(180);
-/// How often to check whether a test binary has exited.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A mutant may make a test allocate without bound.
-const MEMORY_KIB_MAX: u64 = 8 * 1024 * 1024;
+use crate::program::{Program, Tests, Verdict};
 
 /// A group of tests. The variants are ordered from cheapest to most expensive.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -55,40 +46,6 @@ pub(crate) enum Layer {
     Discovery,
     /// The service's autopilot, and its recovery with witnesses.
     Placement,
-}
-
-/// The result of running a layer on a mutant.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// These tests failed.
-    Caught(Vec<String>),
-    /// A test binary missed the deadline, and none of its tests had failed.
-    Hung,
-    /// This many tests ran, and all passed.
-    Passed(usize),
-}
-
-impl Verdict {
-    pub(crate) fn is_caught(&self) -> bool {
-        match self {
-            Self::Caught(_) | Self::Hung => true,
-            Self::Passed(_) => false,
-        }
-    }
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Caught(tests) => match tests.as_slice() {
-                [] => write!(f, "caught: the tests exited without a result"),
-                [first] => write!(f, "caught by {first}"),
-                [first, rest @ ..] => write!(f, "caught by {first} and {} more", rest.len()),
-            },
-            Self::Hung => write!(f, "caught: timed out after {} s", DEADLINE.as_secs()),
-            Self::Passed(count) => write!(f, "{count} tests passed"),
-        }
-    }
 }
 
 impl fmt::Display for Layer {
@@ -170,49 +127,36 @@ impl Layer {
 /// A package, one of its test targets, and a test name filter.
 type Part = (&'static str, &'static str, &'static str);
 
-/// Builds and runs the layers in order. A layer stops at the first of its parts that catches the mutant.
+/// Builds and runs the layers in order.
 pub(crate) fn run(copy: &Copy, layers: &BTreeSet<Layer>) -> Result<Vec<(Layer, Verdict)>, Box<dyn Error>> {
-    let mut built = BTreeMap::new();
-    let mut verdicts = Vec::new();
-    for layer in layers {
-        let mut verdict = Verdict::Passed(0);
-        for (package, target, names) in layer.parts() {
+    let mut built = Built::new();
+    layers.iter().map(|layer| Ok((*layer, run_layer(copy, *layer, &mut built)?))).collect()
+}
+
+/// The programs of each package and target.
+type Built = BTreeMap<(&'static str, &'static str), Vec<Program>>;
+
+/// Stops at the first test that catches the mutant. The ignored tests run last, because they are slow.
+fn run_layer(copy: &Copy, layer: Layer, built: &mut Built) -> Result<Verdict, Box<dyn Error>> {
+    let mut passed = 0;
+    for tests in [Tests::DEFAULT, Tests::IGNORED] {
+        for &(package, target, names) in layer.parts() {
             let programs = match built.entry((package, target)) {
                 Entry::Occupied(programs) => programs.into_mut(),
                 Entry::Vacant(vacant) => vacant.insert(build(copy, package, target)?),
             };
             for program in programs {
-                verdict = join(verdict, execute(program, names)?);
+                match program.run(names, tests)? {
+                    Verdict::Passed(count) => passed += count,
+                    verdict => return Ok(verdict),
+                }
             }
-            if verdict.is_caught() {
-                break;
-            }
         }
-        if verdict == Verdict::Passed(0) {
-            return Err(format!("layer `{layer}` has no tests").into());
-        }
-        verdicts.push((*layer, verdict));
     }
-    Ok(verdicts)
-}
-
-fn join(a: Verdict, b: Verdict) -> Verdict {
-    match (a, b) {
-        (Verdict::Passed(a), Verdict::Passed(b)) => Verdict::Passed(a + b),
-        (Verdict::Caught(mut a), Verdict::Caught(b)) => {
-            a.extend(b);
-            Verdict::Caught(a)
-        }
-        (caught @ Verdict::Caught(_), _) | (_, caught @ Verdict::Caught(_)) => caught,
-        (Verdict::Hung, _) | (_, Verdict::Hung) => Verdict::Hung,
+    if passed == 0 {
+        return Err(format!("layer `{layer}` has no tests").into());
     }
-}
-
-/// A test binary, and the directory in which cargo would run it.
-#[derive(Debug)]
-struct Program {
-    executable: PathBuf,
-    dir: PathBuf,
+    Ok(Verdict::Passed(passed))
 }
 
 fn build(copy: &Copy, package: &str, target: &str) -> Result<Vec<Program>, Box<dyn Error>> {
@@ -242,48 +186,4 @@ fn build(copy: &Copy, package: &str, target: &str) -> Result<Vec<Program>, Box<d
         Some(Program { executable: executable.into(), dir })
     };
     Ok(messages.filter_map(program).collect())
-}
-
-fn execute(program: &Program, names: &str) -> Result<Verdict, Box<dyn Error>> {
-    let log = log_path(&program.executable);
-    let file = std::fs::File::create(&log)?;
-    let mut child = Command::new("sh")
-        .args(["-c", &format!("ulimit -v {MEMORY_KIB_MAX}; exec \"$0\" \"$@\"")])
-        .arg(&program.executable)
-        .args([names, "--include-ignored"])
-        .current_dir(&program.dir)
-        .stdin(Stdio::null())
-        .stdout(file)
-        .stderr(Stdio::null())
-        .spawn()?;
-    let begin = Instant::now();
-    let status = loop {
-        if let Some(status) = child.try_wait()? {
-            break Some(status);
-        }
-        if DEADLINE < begin.elapsed() {
-            child.kill()?;
-            child.wait()?;
-            break None;
-        }
-        thread::sleep(POLL_INTERVAL);
-    };
-    let text = String::from_utf8_lossy(&std::fs::read(&log)?).into_owned();
-    let ended = |with: &str| -> Vec<String> {
-        let name = |line: &str| Some(line.strip_prefix("test ")?.strip_suffix(with)?.to_owned());
-        text.lines().filter_map(name).collect()
-    };
-    Ok(match status {
-        Some(status) if status.success() => Verdict::Passed(ended(" ... ok").len()),
-        Some(_) => Verdict::Caught(ended(" ... FAILED")),
-        None => match ended(" ... FAILED") {
-            failed if failed.is_empty() => Verdict::Hung,
-            failed => Verdict::Caught(failed),
-        },
-    })
-}
-
-/// The log is next to the test binary, so that `cargo clean` removes both.
-fn log_path(executable: &Path) -> PathBuf {
-    executable.with_extension("breaks.log")
 }

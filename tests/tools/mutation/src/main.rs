@@ -6,6 +6,7 @@
 mod breaks;
 mod copy;
 mod layers;
+mod program;
 mod selection;
 
 use std::collections::BTreeSet;
@@ -18,7 +19,8 @@ use clap::Parser;
 
 use breaks::Mutant;
 use copy::Copy;
-use layers::{Layer, Verdict};
+use layers::Layer;
+use program::Verdict;
 use selection::Selection;
 
 /// Applies mutants one at a time to a copy of the workspace, and runs the test layers that must catch them.
