@@ -2,7 +2,7 @@
 //! The `simulate_driver` program runs thousands of seeds.
 
 use openconsensus_tests::FeaturePairs;
-use openconsensus_tests::sim_runtime::{FeatureCampaign, KvCampaign, for_seeds};
+use openconsensus_tests::sim_runtime::{FeatureCampaign, KvCampaign, Sim, for_seeds};
 
 #[test]
 fn few_seeds_combine_every_pair_of_features() {
@@ -17,4 +17,11 @@ fn history_is_linearizable_under_random_faults() {
     for_seeds("cargo test -p openconsensus-tests --test driver churn -- --include-ignored", 2, |sim| {
         KvCampaign::of_seed(sim.seed()).run(sim);
     });
+}
+
+/// A node with a slow disk becomes leader just after the repair, and the clients stop.
+#[test]
+#[ignore = "needs a long run"]
+fn idle_leader_stays_although_its_disk_was_slow() {
+    FeatureCampaign::of_seed(14_000_551).run(&Sim::new(14_000_551));
 }

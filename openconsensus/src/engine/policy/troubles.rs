@@ -50,8 +50,10 @@ impl<C: TypeConfig> Policy<C> {
             .delay_fault(node)
             .filter(|fault| !may_be_overload(node, *fault) || self.tolerance(node) <= delay)
             .or_else(|| self.is_hung_on_trial(node).then_some(HealthFault::ApplyStalled));
-        // If a change of leader was in vain, it is leading that makes a node slow.
-        let outpaced = self.speeds.fault(node.now).filter(|_| self.futile_resignations(node) == 0);
+        // Idle stores may have recovered. If a change of leader was in vain, it is leading that makes a node slow.
+        let is_busy = || applied.min(node.log.stable()) < node.log.last().index;
+        let outpaced =
+            self.speeds.fault(node.now).filter(|_| is_busy() && self.futile_resignations(node) == 0);
         let troubles = [
             (node.config.tuning.check_quorum && !checks.has_quorum_contact).then_some(Trouble::NoQuorum),
             node.is_disk_stalled().then_some(Trouble::DiskStalled),
