@@ -30,6 +30,7 @@ use crate::keys::Span;
 
 use compaction::{LEVEL_0_FILES, Levels};
 use version::Version;
+use writeback::TableFiles;
 
 const KEYSPACE: &str = "state";
 /// The directories of fjall's list of keyspaces, and of [`KEYSPACE`].
@@ -48,6 +49,7 @@ pub(crate) struct Database {
     /// Locked while an ingestion finishes, so that no content gets a version with later rows.
     latest: Mutex<Content>,
     tree: AnyTree,
+    tables: TableFiles,
     /// The files of fjall's list of keyspaces, which never changes.
     list_files: Vec<PathBuf>,
     /// Dropped last, when the tree has closed its files.
@@ -98,9 +100,11 @@ impl Database {
 
     fn start(files: Files, cache_bytes: u64) -> io::Result<Arc<Self>> {
         let (path, next) = (files.path.join("keyspaces").join(TREES[1]), SequenceNumberCounter::default());
+        let tables = TableFiles(path.join("tables").into());
         let config = Config::new(path, next.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_FILES_MAX))))
+            .with_compaction_filter_factory(Some(Arc::new(tables.clone())))
             // Otherwise the format would depend on whether another crate enables fjall's `lz4`.
             .data_block_compression_policy(CompressionPolicy::disabled())
             // A whole filter or index can exceed a shard of the cache, and then every get reads it again.
@@ -112,7 +116,7 @@ impl Database {
         next.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
         let latest = Mutex::new(Arc::new(RwLock::new(Version::of(&tree))));
         let list_files = verify::required_files(&files.path.join("keyspaces").join(TREES[0]))?;
-        Ok(Arc::new(Self { latest, tree, list_files, files }))
+        Ok(Arc::new(Self { latest, tree, tables, list_files, files }))
     }
 
     /// Fails unless the files that [`open`](Self::open) needs exist.
@@ -120,7 +124,7 @@ impl Database {
         let state = self.files.path.join("keyspaces").join(TREES[1]);
         // No compaction deletes the tables of a version that is held.
         let version = self.tree.current_version();
-        let tables = version.iter_tables().map(|table| state.join("tables").join(table.id().to_string()));
+        let tables = version.iter_tables().map(|table| self.tables.0.join(table.id().to_string()));
         let fixed = [self.files.path.join("version"), state.join("current")];
         self.list_files.iter().try_for_each(|path| watch::check_exists(path))?;
         fixed.into_iter().chain(tables).try_for_each(|path| watch::check_exists(&path))?;
@@ -136,17 +140,17 @@ impl Database {
 
     /// Adds changes, which must be in key order, in one atomic and durable step.
     pub(crate) fn ingest(&self, changes: impl Iterator<Item = io::Result<Change>>) -> io::Result<()> {
-        let ingestion = self.with_writeback(|| {
-            let mut ingestion = self.tree.ingestion().map_err(io_error)?;
-            for change in changes {
-                match change? {
-                    (key, Some(value)) => ingestion.write(key, value),
-                    (key, None) => ingestion.write_tombstone(key),
-                }
-                .map_err(io_error)?;
+        let mut ingestion = self.tree.ingestion().map_err(io_error)?;
+        let mut writeback = self.tables.writeback();
+        for change in changes {
+            let (key, value) = change?;
+            writeback.add(&key, value.as_deref().unwrap_or_default());
+            match value {
+                Some(value) => ingestion.write(key, value),
+                None => ingestion.write_tombstone(key),
             }
-            io::Result::Ok(ingestion)
-        })?;
+            .map_err(io_error)?;
+        }
         let mut latest = self.latest();
         ingestion.finish().map_err(io_error)?;
         *latest = Arc::new(RwLock::new(Version::of(&self.tree)));
@@ -164,11 +168,11 @@ impl Database {
         if !is_full {
             let leveled =
                 Leveled::default().with_l0_threshold(LEVEL_0_FILES).with_table_target_size(TABLE_FILE_BYTES);
-            self.with_writeback(|| guarded(|| self.tree.compact(Arc::new(leveled), KEEP_NO_HISTORY)))?;
+            guarded(|| self.tree.compact(Arc::new(leveled), KEEP_NO_HISTORY))?;
         }
         // Leveled compaction does nothing if it finds no step for its fullest level. A flush must not wait for ever.
         if is_full || (levels.is_backlogged() && !has_changed()) {
-            self.with_writeback(|| guarded(|| self.tree.major_compact(TABLE_FILE_BYTES, KEEP_NO_HISTORY)))?;
+            guarded(|| self.tree.major_compact(TABLE_FILE_BYTES, KEEP_NO_HISTORY))?;
         }
         let latest = self.latest();
         let new = Version::of(&self.tree);
@@ -193,11 +197,6 @@ impl Database {
     /// The rows as of now.
     pub(crate) fn stored(self: &Arc<Self>) -> Stored {
         Stored { content: self.latest().clone(), database: self.clone() }
-    }
-
-    fn with_writeback<T>(&self, write: impl FnOnce() -> T) -> T {
-        let tables = self.files.path.join("keyspaces").join(TREES[1]).join("tables");
-        writeback::during(&tables, || self.tree.next_table_id(), write)
     }
 
     fn latest(&self) -> MutexGuard<'_, Content> {
