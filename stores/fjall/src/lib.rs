@@ -15,6 +15,8 @@
 //! A flush adds rows, sessions and the applied state to the tree in one atomic, fsynced step. So a crash rolls all
 //! three back to the same entry, and the node replays the log from there.
 //!
+//! On Linux, flushes and compactions fsync their files in parts, so that the fsyncs of the log do not wait long.
+//!
 //! Installing a snapshot streams it into a new database, and then switches to that atomically.
 //!
 //! # Corruption

@@ -11,7 +11,7 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_redb::kv::{KvApplication, KvReader};
-use openconsensus_redb::redb::{ReadableTable, TableDefinition};
+use openconsensus_redb::redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
 use openconsensus_redb::{
     Application, BoxError, Identity, OpenError, RedbStateMachine, StateTable, Transaction,
 };
@@ -173,6 +173,29 @@ fn corrupt_or_truncated_stream_changes_nothing() {
             }
         }
     });
+}
+
+/// An install commits this much in several transactions.
+#[test]
+fn large_snapshot_leaves_no_rows_unless_it_is_complete() {
+    let (dir, leader_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut leader = open_state(leader_dir.path());
+    apply(&mut leader, (0..35).map(|key| put(key.to_string(), [7; 100_000])));
+    let meta = build(&mut leader);
+    let bytes = block_on(bytes_of(current(&mut leader))).unwrap();
+    let mut state = open_state(dir.path());
+    let error = block_on(state.install_snapshot(snapshot_of(&meta, &bytes[..bytes.len() - 1]))).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+    assert_eq!(pairs(&state).len(), 0);
+    drop(state);
+    let database = Database::open(dir.path().join("state.redb")).unwrap();
+    let view = database.begin_read().unwrap();
+    let names: Vec<_> = view.list_tables().unwrap().map(|table| table.name().to_owned()).collect();
+    assert!(!names.concat().contains("staged"), "{names:?}");
+    drop((view, database));
+    let mut state = open_state(dir.path());
+    block_on(state.install_snapshot(snapshot_of(&meta, &bytes))).unwrap();
+    assert!(pairs(&state) == pairs(&leader));
 }
 
 #[test]
