@@ -1,7 +1,7 @@
 //! The test layers: which tests each has, and how they are built.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt;
 use std::path::Path;
@@ -127,36 +127,60 @@ impl Layer {
 /// A package, one of its test targets, and a test name filter.
 type Part = (&'static str, &'static str, &'static str);
 
-/// Builds and runs the layers in order.
-pub(crate) fn run(copy: &Copy, layers: &BTreeSet<Layer>) -> Result<Vec<(Layer, Verdict)>, Box<dyn Error>> {
-    let mut built = Built::new();
-    layers.iter().map(|layer| Ok((*layer, run_layer(copy, *layer, &mut built)?))).collect()
+/// Builds the tests of the copy on demand, and runs them. The copy must not change meanwhile.
+pub(crate) struct Runner<'a> {
+    copy: &'a Copy,
+    /// The programs of each package and target.
+    built: BTreeMap<(&'static str, &'static str), Vec<Program>>,
 }
 
-/// The programs of each package and target.
-type Built = BTreeMap<(&'static str, &'static str), Vec<Program>>;
+impl<'a> Runner<'a> {
+    pub(crate) fn new(copy: &'a Copy) -> Self {
+        Self { copy, built: BTreeMap::new() }
+    }
 
-/// Stops at the first test that catches the mutant. The ignored tests run last, because they are slow.
-fn run_layer(copy: &Copy, layer: Layer, built: &mut Built) -> Result<Verdict, Box<dyn Error>> {
-    let mut passed = 0;
-    for tests in [Tests::DEFAULT, Tests::IGNORED] {
-        for &(package, target, names) in layer.parts() {
-            let programs = match built.entry((package, target)) {
-                Entry::Occupied(programs) => programs.into_mut(),
-                Entry::Vacant(vacant) => vacant.insert(build(copy, package, target)?),
-            };
-            for program in programs {
-                match program.run(names, tests)? {
-                    Verdict::Passed(count) => passed += count,
-                    verdict => return Ok(verdict),
+    /// Stops at the first test that catches the mutant. The ignored tests run last, because they are slow.
+    pub(crate) fn run(&mut self, layer: Layer) -> Result<Verdict, Box<dyn Error>> {
+        self.run_tests(layer, None, &[Tests::DEFAULT, Tests::IGNORED])
+    }
+
+    /// Runs the tests that gave `verdict`, for a comparison without the mutant.
+    pub(crate) fn repeat(&mut self, layer: Layer, verdict: &Verdict) -> Result<Verdict, Box<dyn Error>> {
+        match verdict {
+            Verdict::Failed(test) => self.run_tests(layer, Some(test), &[Tests::DEFAULT, Tests::IGNORED]),
+            _ => self.run_tests(layer, None, &[Tests::DEFAULT]),
+        }
+    }
+
+    fn run_tests(
+        &mut self,
+        layer: Layer,
+        only: Option<&str>,
+        kinds: &[Tests],
+    ) -> Result<Verdict, Box<dyn Error>> {
+        let mut passed = 0;
+        for tests in kinds {
+            for &(package, target, names) in layer.parts() {
+                if only.is_some_and(|test| 0 < passed || !test.contains(names)) {
+                    continue;
+                }
+                let programs = match self.built.entry((package, target)) {
+                    Entry::Occupied(programs) => programs.into_mut(),
+                    Entry::Vacant(vacant) => vacant.insert(build(self.copy, package, target)?),
+                };
+                for program in programs {
+                    match program.run(only.unwrap_or(names), *tests)? {
+                        Verdict::Passed(count) => passed += count,
+                        verdict => return Ok(verdict),
+                    }
                 }
             }
         }
+        if passed == 0 {
+            return Err(format!("layer `{layer}` has no tests").into());
+        }
+        Ok(Verdict::Passed(passed))
     }
-    if passed == 0 {
-        return Err(format!("layer `{layer}` has no tests").into());
-    }
-    Ok(Verdict::Passed(passed))
 }
 
 fn build(copy: &Copy, package: &str, target: &str) -> Result<Vec<Program>, Box<dyn Error>> {

@@ -1,7 +1,8 @@
 //! Applies each mutant of `breaks/` to a copy of the workspace and reports which test layers catch it.
 //!
 //! A mutant is a plausible bug that compiles and usually works. Each names the layers that must catch it. The command
-//! fails if one of them misses it, if it does not compile, or if its text is no longer in the source.
+//! fails if one of them misses it, if it does not compile, or if its text is no longer in the source. At the end,
+//! the tests that caught a mutant must pass without one.
 
 mod breaks;
 mod copy;
@@ -19,7 +20,7 @@ use clap::Parser;
 
 use breaks::Mutant;
 use copy::Copy;
-use layers::Layer;
+use layers::{Layer, Runner};
 use program::Verdict;
 use selection::Selection;
 
@@ -72,7 +73,7 @@ fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
         check(&copy, chosen)?;
         return Ok(true);
     }
-    let mut missed = Vec::new();
+    let (mut missed, mut catches) = (Vec::new(), Vec::new());
     for (number, mutant) in chosen.iter().enumerate() {
         let begin = Instant::now();
         let wanted = mutant.caught_by.iter().chain(&args.also).copied().collect();
@@ -94,12 +95,27 @@ fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
         if !is_caught {
             missed.push(mutant.name.as_str());
         }
+        catches.extend(verdicts.into_iter().filter(|(_, verdict)| verdict.is_caught()));
     }
+    check_without_mutants(&copy, &catches)?;
     println!("{} of {} mutants caught", chosen.len() - missed.len(), chosen.len());
     for name in &missed {
         println!("missed: {name}");
     }
     Ok(missed.is_empty())
+}
+
+/// A test that fails anyway, as for lack of a tool, would seem to catch every mutant.
+fn check_without_mutants(copy: &Copy, catches: &[(Layer, Verdict)]) -> Result<(), Box<dyn Error>> {
+    let mut runner = Runner::new(copy);
+    for (layer, verdict) in catches {
+        if !matches!(runner.repeat(*layer, verdict)?, Verdict::Passed(_)) {
+            return Err(
+                format!("layer `{layer}` also fails without a mutant, so this is void: {verdict}").into()
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Type-checks the mutants. Each round applies all that still match the mutated source.
@@ -141,7 +157,9 @@ fn run_mutant(
 ) -> Result<Vec<(Layer, Verdict)>, Box<dyn Error>> {
     let before = copy.read(&mutant.file)?;
     copy.write(&mutant.file, &mutant.apply(&before)?)?;
-    let verdicts = layers::run(copy, wanted);
+    let mut runner = Runner::new(copy);
+    let verdicts: Result<_, Box<dyn Error>> =
+        wanted.iter().map(|layer| Ok((*layer, runner.run(*layer)?))).collect();
     copy.write(&mutant.file, &before)?;
     verdicts.map_err(|error| format!("{}: {error}", mutant.name).into())
 }
