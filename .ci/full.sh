@@ -1,6 +1,6 @@
 # The gates that `.ci/run --full` adds.
 
-readonly FULL_TEST_GATES=(opt_in shards ignored slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
+readonly FULL_TEST_GATES=(opt_in shards ignored liveness slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
 # These run beside the others, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package licences)
 
@@ -46,10 +46,14 @@ gate_conformance() { # The runs of the conformance suites that `test` ignores. P
 
 gate_ignored() { # The tests that run long, mount a disk or need promtool.
   need_promtool
-  cargo test --workspace --no-fail-fast -- --ignored "${ALONE[@]/#/--skip=}"
+  cargo test --workspace --no-fail-fast -- --ignored --skip=liveness:: "${ALONE[@]/#/--skip=}"
   cargo test --workspace --test sim -- --ignored
   cargo test --workspace --test it -- --ignored --test-threads 1 --exact "${ALONE[@]}"
   FUZZ_SCALE=10 cargo test --workspace --test replay
+}
+
+gate_liveness() { # The long simulations of bursts, overload and slow nodes. With `ignored`, they could exceed a gate's time.
+  cargo test --workspace --no-fail-fast -- --ignored liveness::
 }
 
 gate_slow_targets() { # Mixed builds, nodes on the snapshot store, and all unit and power loss tests.
