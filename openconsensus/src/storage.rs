@@ -295,9 +295,11 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>>;
 
     /// Returns a future that resolves once all entries that were applied before this call survive a power loss
-    /// without a snapshot. It runs concurrently with `apply`, and the call itself must be cheap.
+    /// without a snapshot. That includes what a killed process left in the page cache, so fsync even if nothing was
+    /// applied since the start. It runs concurrently with `apply`, and the call itself must be cheap.
     ///
-    /// Implement it if the state is on disk, so that it is [stored once](crate::guide::disk#a-state-that-is-stored-once).
+    /// Implement it and [`remove_snapshot`](Self::remove_snapshot) if the state is on disk, so that it is
+    /// [stored once](crate::guide::disk#a-state-that-is-stored-once).
     /// The node then calls it in place of each automatic snapshot, and purges the log up to those entries. It
     /// builds a snapshot only for a peer or on request, and that must cover them too.
     ///

@@ -66,7 +66,7 @@ impl Staged {
 impl Drop for Staged {
     fn drop(&mut self) {
         if !self.is_swapped_in {
-            // If this fails, the next install or the next opening deletes them.
+            // After an I/O error redb commits nothing more, so the tables never become durable.
             drop(self.change_tables(|table, transaction| table.delete(transaction, SCOPE)));
         }
     }

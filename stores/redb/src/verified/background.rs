@@ -2,7 +2,7 @@
 //!
 //! A commit writes its pages, fsyncs, writes the header, and fsyncs again. The last three steps can wait in a
 //! queue. Every other change executes that queue first, so the file sees all in redb's order, and a crash leaves
-//! what it could leave anyway. Reads of pages need no order, and do not wait.
+//! what it could leave anyway. Reads of pages need no order, and do not execute it.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
