@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
+
+use tokio::net::TcpSocket;
 
 /// Below the ephemeral range, so that no outgoing connection takes the port of a killed node before it restarts.
 const PORTS: Range<u16> = 10_240..32_000;
@@ -19,11 +21,7 @@ static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 /// No such ports were found.
 pub fn free_ports(count: u16) -> io::Result<u16> {
     let mut allocated = ALLOCATED.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_free = |port| {
-        PORTS.contains(&port)
-            && !allocated.contains(&port)
-            && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
-    };
+    let is_free = |port| PORTS.contains(&port) && !allocated.contains(&port) && probe(port).is_ok();
     let mut candidates = std::iter::repeat_with(|| fastrand::u16(PORTS)).take(PORTS.len());
     let Some(first) = candidates.find(|first| (*first..first.saturating_add(count)).all(is_free)) else {
         let message = format!("found no {count} free ports from {} to {}", PORTS.start, PORTS.end - 1);
@@ -31,6 +29,14 @@ pub fn free_ports(count: u16) -> io::Result<u16> {
     };
     allocated.extend(first..first + count);
     Ok(first)
+}
+
+/// Binds `port` without listening. A child that another thread is spawning holds a copy of the socket until it
+/// executes its program, and the copy of a listener would block the port.
+pub(crate) fn probe(port: u16) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(cfg!(unix))?;
+    socket.bind((Ipv4Addr::LOCALHOST, port).into()).map(|()| socket)
 }
 
 /// Returns `count` distinct loopback addresses that are free now.

@@ -171,6 +171,15 @@ fn free_ports_are_distinct_and_can_be_bound() {
     assert!((0..20).any(|_| bind_all().is_ok()));
 }
 
+#[test]
+#[cfg(target_os = "linux")]
+fn open_probe_does_not_block_its_port() {
+    let address = free_addresses(1).unwrap()[0];
+    let _inherited = crate::ports::probe(address.port()).unwrap();
+    let _listener = TcpListener::bind(address).unwrap();
+    assert_eq!(crate::ports::probe(address.port()).unwrap_err().kind(), std::io::ErrorKind::AddrInUse);
+}
+
 #[tokio::test]
 async fn polling_returns_the_last_error_on_timeout() {
     let (timeout, mut checks) = (Duration::from_millis(20), 0);
