@@ -134,8 +134,7 @@ fn at_size() -> Vec<Figure> {
         figure(1500, "peak_disk_mb", "peak MB on a node's disk (lower is better)"),
         figure(1500, "written_per_byte", "bytes written for each byte put (lower is better)")
             .adverse(Some("bytes written for puts on a state of 1.5 GB")),
-        figure(1500, "replace_s", "seconds to replace a node (lower is better)")
-            .adverse(Some("time to replace a node with a state of 1.5 GB")),
+        figure(1500, "replace_s", "seconds to replace a node (lower is better)"),
         figure(1500, "restart_s", "seconds to restart after a kill (lower is better)"),
     ]
 }
