@@ -175,9 +175,9 @@ fn free_ports_are_distinct_and_can_be_bound() {
 #[cfg(target_os = "linux")]
 fn open_probe_does_not_block_its_port() {
     let address = free_addresses(1).unwrap()[0];
-    let _inherited = crate::ports::probe(address.port()).unwrap();
+    let _inherited = ports::probe(address.port()).unwrap();
     let _listener = TcpListener::bind(address).unwrap();
-    assert_eq!(crate::ports::probe(address.port()).unwrap_err().kind(), std::io::ErrorKind::AddrInUse);
+    assert_eq!(ports::probe(address.port()).unwrap_err().kind(), ErrorKind::AddrInUse);
 }
 
 #[tokio::test]
