@@ -21,7 +21,6 @@ fn history_is_linearizable_under_random_faults() {
 
 /// A node with a slow disk becomes leader just after the repair, and the clients stop.
 #[test]
-#[ignore = "needs a long run"]
 fn idle_leader_stays_although_its_disk_was_slow() {
     FeatureCampaign::of_seed(14_000_551).run(&Sim::new(14_000_551));
 }
