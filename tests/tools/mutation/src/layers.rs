@@ -1,4 +1,4 @@
-//! The test layers: which tests each has, and how they are built.
+//! The test layers: which tests each has, and in which order they run.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -161,6 +161,7 @@ impl<'a> Runner<'a> {
         let mut passed = 0;
         for tests in kinds {
             for &(package, target, names) in layer.parts() {
+                // A single test is in one part, so the others need no build.
                 if only.is_some_and(|test| 0 < passed || !test.contains(names)) {
                     continue;
                 }

@@ -110,9 +110,10 @@ fn check_without_mutants(copy: &Copy, catches: &[(Layer, Verdict)]) -> Result<()
     let mut runner = Runner::new(copy);
     for (layer, verdict) in catches {
         if !matches!(runner.repeat(*layer, verdict)?, Verdict::Passed(_)) {
-            return Err(
-                format!("layer `{layer}` also fails without a mutant, so this is void: {verdict}").into()
-            );
+            return Err(format!(
+                "layer `{layer}` also fails without a mutant ({verdict}); make it pass first"
+            )
+            .into());
         }
     }
     Ok(())
