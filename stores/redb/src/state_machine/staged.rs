@@ -16,7 +16,7 @@ use super::tables::read_sessions;
 /// A state has one install at a time.
 const SCOPE: Scope = Scope::Staged(0);
 
-/// Tables that no reader opens. No commit of theirs is durable, so a crash leaves none.
+/// Tables that no reader opens. They are written without a durable commit, so a crash discards them.
 ///
 /// Dropping it deletes them, and waits for any write transaction that is open.
 pub(super) struct Staged {

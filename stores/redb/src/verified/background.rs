@@ -2,7 +2,7 @@
 //!
 //! A commit writes its pages, fsyncs, writes the header, and fsyncs again. The last three steps can wait in a
 //! queue. Every other change executes that queue first, so the file sees all in redb's order, and a crash leaves
-//! what it could leave anyway. Reads of pages need no order, and do not execute it.
+//! what it could leave anyway. Reads of pages need no order, and leave the queue alone.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -108,7 +108,7 @@ impl Background {
         self.with_writeback(&mut queue, |writeback| writeback.add(data.len() as u64, fsync))
     }
 
-    /// A failure is final. redb retries some failed writes, but the pages that an fsync has lost are others.
+    /// A failure is final. redb would retry only the write that got the error, not the pages that the fsync lost.
     fn with_writeback(
         &self,
         queue: &mut Queue,
