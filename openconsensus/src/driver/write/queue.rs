@@ -17,7 +17,7 @@ use crate::types::{Commands, SessionWrite, TypeConfig};
 
 use super::load::Load;
 use super::responders::{Responder, Responders, ResponseHandle};
-use super::window::{FLOOR, Limit};
+use super::window::{FLOOR, Limit, floor};
 
 use chunk::Chunk;
 pub(crate) use chunk::EnqueueMode;
@@ -262,7 +262,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         limit: impl FnOnce() -> Limit,
     ) -> Option<Taken<C>> {
         let mut state = lock(&self.state);
-        let is_timed = !(state.queued + self.load_in_flight(&state)).fits(FLOOR);
+        let is_timed = !(state.queued + self.load_in_flight(&state)).fits(floor(state.overload));
         if is_timed {
             let limit = limit();
             self.set_window(&mut state, limit);

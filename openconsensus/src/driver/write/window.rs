@@ -13,8 +13,11 @@ use crate::types::{Index, Term};
 use super::call_cost::CallCost;
 use super::load::Load;
 
-/// No limit is lower, so a light load needs no measurement.
+/// A load within this is light. It is always admitted, so it needs no measurement.
 pub(super) const FLOOR: Load = Load { commands: 4, bytes: 64 << 10 };
+
+/// The same once callers time out. The floors of all nodes add up, and on a thin link would outlast their timeout.
+const FLOOR_LOSING_CALLERS: Load = Load { bytes: FLOOR.bytes / 8, ..FLOOR };
 
 /// The rates per second before the first measurement. The groups of a host each start with them.
 const INITIAL: Load = Load { commands: 64, bytes: 1 << 20 };
@@ -92,6 +95,12 @@ impl Limit {
         Self { load: Load { commands: u64::MAX, bytes: u64::MAX }, occupied: 0, unsplit_bytes: u64::MAX };
 }
 
+/// The lowest limit.
+#[inline]
+pub(super) fn floor(overload: Option<Overload>) -> Load {
+    if overload.is_some_and(Overload::loses_callers) { FLOOR_LOSING_CALLERS } else { FLOOR }
+}
+
 impl Window {
     pub(crate) fn new() -> Self {
         Self {
@@ -138,7 +147,7 @@ impl Window {
         let bytes = replication.within(horizons * HORIZON.as_secs_f64() + fixed + margin);
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
-        let load = Load { commands: commands as u64, bytes: bytes as u64 }.max(FLOOR);
+        let load = Load { commands: commands as u64, bytes: bytes as u64 }.max(floor(situation.overload));
         Limit { load, occupied, unsplit_bytes: replication.within(situation.commit.usual) as u64 }
     }
 

@@ -291,3 +291,10 @@ fn fewer_bytes_are_in_flight_while_callers_still_time_out() {
 fn second_short_call_shows_a_sudden_cost_of_commands() {
     check_seed(&Sim::new(13_000_011), Plan::equally_slow, |_, _| {});
 }
+
+/// Four nodes take writes, a command takes 0.19 s on a link, and callers time out after 1.3 s.
+#[test]
+#[ignore = "needs a long run"]
+fn floors_of_all_nodes_do_not_outlast_a_short_timeout() {
+    check_seed(&Sim::new(11), Plan::thin_links, check_against_best_leader);
+}
