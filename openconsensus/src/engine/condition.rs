@@ -84,8 +84,12 @@ impl<C: TypeConfig> View<'_, C> {
 
     /// Whether the voters could commit without this leader, and without waiting for a snapshot.
     pub(in crate::engine) fn has_quorum_elsewhere(self) -> bool {
-        let helps = |peer: PeerCondition| peer.is_reachable() && peer.is_prompt() && !peer.needs_snapshot();
-        self.log.membership().is_quorum(|id| self.condition(id).is_some_and(helps))
+        self.log.membership().is_quorum(|id| self.condition(id).is_some_and(helps_to_commit))
+    }
+
+    /// Whether the voters, this leader included, could commit without waiting for a snapshot.
+    pub(in crate::engine) fn has_quorum_without_snapshot(self) -> bool {
+        self.log.membership().is_quorum(|id| self.condition(id).is_none_or(helps_to_commit))
     }
 
     /// Whether each witness that votes in `next` has and keeps the committed entries that member `id` lacks.
@@ -152,4 +156,8 @@ impl<C: TypeConfig> View<'_, C> {
         let purged_bytes = purged.saturating_sub(matched).saturating_mul(average);
         purged_bytes.saturating_add(sizes.between(matched, self.log.committed()))
     }
+}
+
+fn helps_to_commit(peer: PeerCondition) -> bool {
+    peer.is_reachable() && peer.is_prompt() && !peer.needs_snapshot()
 }

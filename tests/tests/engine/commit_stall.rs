@@ -335,22 +335,27 @@ fn snapshot_needed_for_quorum_is_not_a_stall() {
     assert_eq!(cluster.commands(3), [1, 7], "{}", cluster.describe());
 }
 
-/// The snapshot would complete the leader's quorum, but hangs. Three other voters could commit without it.
+/// The snapshot would complete the leader's quorum, but hangs. Another leader could commit without it: of three voters,
+/// with the acknowledgement of this one.
 #[test]
 fn hung_snapshot_to_voter_does_not_mask_stall() {
-    let mut cluster = led_by_node_1(5);
-    cluster.isolate(&[5]);
-    cluster.write(1, 1);
-    cluster.settle();
-    cluster.build_snapshot(1);
-    cluster.settle();
-    cluster.purge_log(1, cluster.committed(1));
-    cluster.settle();
-    cluster.heal();
-    intercept_snapshot(&mut cluster);
-    cluster.write(1, 7);
-    cluster.run_but(FAILOVER_MS, |msg| msg.is_snapshot() || msg.from == 1 && 2 < msg.to && msg.is_append());
-    assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
+    for voters in [3, 5] {
+        let mut cluster = led_by_node_1(voters);
+        cluster.isolate(&[voters]);
+        cluster.write(1, 1);
+        cluster.settle();
+        cluster.build_snapshot(1);
+        cluster.settle();
+        cluster.purge_log(1, cluster.committed(1));
+        cluster.settle();
+        cluster.heal();
+        intercept_snapshot(&mut cluster);
+        cluster.write(1, 7);
+        cluster.run_but(FAILOVER_MS, |msg| {
+            msg.is_snapshot() || msg.from == 1 && voters / 2 < msg.to && msg.is_append()
+        });
+        assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
+    }
 }
 
 /// Nothing shows the fault of the first successor before it leads.

@@ -132,11 +132,11 @@ impl<C: TypeConfig> Policy<C> {
         let membership = node.log.membership();
         let is_awaited = |id| view.leader.peers.get(&id).is_some_and(Progress::awaits_snapshot);
         let is_advanced = |id| view.leader.peers.get(&id).is_none_or(|peer| matched < peer.matched());
-        // Another leader would wait too: for zones that are down or sick, or for the snapshot that completes the quorum.
+        // Another leader would wait too: for zones that are down or sick, or for a snapshot that every quorum needs.
         let is_excused = !membership.spans_commit_zones(|id| view.serves_zone(id, matched))
             || membership.all_voters().any(is_awaited)
                 && membership.is_quorum(|id| is_awaited(id) || is_advanced(id))
-                && !view.has_quorum_elsewhere();
+                && !view.has_quorum_without_snapshot();
         let reached = if is_excused { node.log.last().index } else { matched.max(node.log.committed()) };
         // A witness that bootstraps a cluster is its only voter at first.
         if !node.is_witness || membership.full_voters().next().is_none() {
