@@ -89,8 +89,13 @@ fn expected_faults(view: &View<'_>, leader: u64, id: u64) -> Vec<HealthFault> {
     if faults.is_cut(leader, id) || !view.nodes.contains_key(&id) {
         return vec![Unreachable];
     }
+    let node = &view.nodes[&id];
+    let is_only_installing = node.is_installing_snapshot && node.applied.index == node.committed;
     let own = faults.of(id).flat_map(|fault| match fault {
-        Fault::StuckApply if faults.lagging == Some(id) => &[ApplyStalled, LogLagging][..],
+        // It needed a snapshot before its first call of `apply`. A hung install looks like a long one.
+        Fault::StuckApply if faults.lagging == Some(id) || is_only_installing => {
+            &[ApplyStalled, LogLagging][..]
+        }
         Fault::StuckApply => &[ApplyStalled],
         // It drops entries beyond its limit, and later needs a snapshot.
         Fault::SlowApply(_) => &[ApplySlow, LogLagging],
