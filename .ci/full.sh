@@ -221,7 +221,7 @@ simulate() {
   target/release/simulate_driver --from $((1 + $1)) --seeds "$DRIVER_SEEDS"
   local -x SEEDS_AFTER=$1
   SEEDS=$DIFFERENTIAL_SEEDS cargo test --workspace --test driver differential
-  SEEDS=$USEFUL_WORK_SEEDS cargo test --workspace --test driver useful_work -- --ignored
+  SEEDS=$USEFUL_WORK_SEEDS cargo test "${OPTIMIZED[@]}" --test driver useful_work -- --ignored
   # With more than one seed, the scenarios of shards also check that a seed reproduces its run.
   SEEDS=2 cargo test --workspace --test sim
 }
