@@ -225,7 +225,8 @@ pub enum WriteError<C: TypeConfig> {
     },
     /// Never appended: the node is overloaded. Back off and retry.
     ///
-    /// A write that is willing to wait gets it only if it was forwarded, or while other callers time out in the same queue.
+    /// A write that is willing to wait gets it only if it was forwarded, while other callers time out in the same queue,
+    /// or on a follower whose state machine hangs.
     #[error(
         "busy: {bytes} bytes are queued or in flight, the limit uncommitted_bytes_max is {limit} (capped by the node's recent throughput)"
     )]

@@ -129,6 +129,33 @@ fn writes_that_wait_for_a_hung_apply_end_as_unknown_after_the_hand_over() {
 }
 
 #[test]
+fn writes_queued_on_a_hung_follower_with_a_full_log_get_a_response() {
+    for_seeds("cargo test -p openconsensus-tests --test driver hung_follower", 1, |sim| {
+        sim.run(async {
+            let limit = Config::default().uncommitted_bytes_max;
+            let options = NodeOptions::default().log_hold_bytes_max(limit);
+            let fleet = Fleet::with_two_lanes(sim, Mode::Standalone, options).await;
+            let leader = fleet.bootstrap(1, &VOTERS).await;
+            fleet.replica(1, 2).unwrap().apply_faults.stall();
+            let size = 1 << 19;
+            for _ in 0..2 * limit / size {
+                leader.write(size).await.unwrap();
+            }
+            let follower = fleet.live(1, 2).unwrap();
+            let writes = join_all((0..100).map(|_| follower.write(1)));
+            let outcomes = fleet.within(2 * fleet.recovery_max(), "the writes", writes).await;
+            let count = |is_it: fn(&WriteError<_>) -> bool| {
+                outcomes.iter().filter(|outcome| outcome.as_ref().is_err_and(is_it)).count() as u64
+            };
+            let forwarded = count(|error| matches!(error, WriteError::Unknown { .. }));
+            assert_eq!(forwarded + count(|error| matches!(error, WriteError::Busy { .. })), 100);
+            let applied = leader.write(1).await.unwrap();
+            assert_eq!(applied, 2 * limit / size + forwarded + 1, "a rejected write was applied");
+        });
+    });
+}
+
+#[test]
 fn outpaced_follower_still_replaces_a_hung_leader() {
     in_both_modes(async |fleet| {
         let leader = fleet.bootstrap(1, &VOTERS).await;

@@ -1,7 +1,7 @@
 //! Applies the window and the rule for [`Overload`] to the write queue.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::driver::write::load::Load;
 use crate::driver::write::window::Limit;
@@ -45,6 +45,16 @@ impl<C: TypeConfig> WriteQueue<C> {
             shed.into_iter().for_each(|mut responder| responder.fail(&busy));
         }
         Some(overload)
+    }
+
+    /// Rejects all queued writes if the first has waited for `limit`.
+    pub(crate) fn reject_if_stuck(&self, now: Instant, limit: Duration) {
+        let state = lock(&self.state);
+        if state.chunks.front().is_some_and(|first| first.since + limit <= now) {
+            let busy = self.busy(&state).into();
+            drop(state);
+            self.take_all().for_each(|mut responder| responder.fail(&busy));
+        }
     }
 
     #[inline]
