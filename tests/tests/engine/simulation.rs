@@ -35,6 +35,12 @@ fn fail(run: &Run) -> ! {
     panic!("{}\n{files}", story.summary);
 }
 
+/// Leadership returns to a node that could not reach a zone, and its state machine hangs later.
+#[test]
+fn back_off_for_another_fault_does_not_keep_a_hung_leader() {
+    campaign(90_000_989..90_000_990, 1, None, &|_| {}).violations.iter().for_each(|run| fail(run));
+}
+
 /// Checks at every step the properties of figure 3, durability, the membership change rules, linearizable reads and
 /// correct client replies. Meanwhile messages are lost, duplicated and reordered, disks stall or fail, clocks drift,
 /// nodes crash, memberships change, leadership is transferred, and snapshots are built and sent. Once the faults stop,

@@ -74,17 +74,32 @@ pub(super) struct Resignation {
     count: u32,
     /// The commit index minus the term. Each term starts with a no-op entry, so this grows only with commands.
     commands: i64,
-    is_commit_slow: bool,
+    cause: Cause,
     /// Its successor was invited or lagged, and has failed if leadership returns soon.
     may_return: bool,
 }
 
-fingerprint!(Resignation { value: term, count, commands, is_commit_slow, may_return; past: at });
+fingerprint!(Resignation { value: term, count, commands, cause, may_return; past: at });
+
+/// Why a node gave up leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Cause {
+    SlowCommits,
+    SlowStores,
+    /// One that no load explains, such as zones that it cannot reach.
+    Fault,
+}
 
 impl<C: TypeConfig> Policy<C> {
     /// How long this leader may delay its writes.
     pub(super) fn tolerance(&self, node: &NodeView<'_, C>) -> Duration {
         node.config.stall_timeout() * (1 << self.futile_resignations(node).min(DOUBLINGS_MAX))
+    }
+
+    /// The same for its state machine. A futile change of leader for another fault is no sign that all are slow.
+    pub(super) fn apply_tolerance(&self, node: &NodeView<'_, C>) -> Duration {
+        let was_slow = self.resignation.as_ref().is_some_and(|last| last.cause != Cause::Fault);
+        if was_slow { self.tolerance(node) } else { node.config.stall_timeout() }
     }
 
     /// How often in a row this leader has given up leadership in vain.
@@ -134,12 +149,7 @@ impl<C: TypeConfig> Policy<C> {
     }
 
     /// Records that this leader gives up leadership. Repeated attempts in one term count once.
-    pub(super) fn note_resignation(
-        &mut self,
-        node: &NodeView<'_, C>,
-        is_commit_slow: bool,
-        may_return: bool,
-    ) {
+    pub(super) fn note_resignation(&mut self, node: &NodeView<'_, C>, cause: Cause, may_return: bool) {
         let count = match self.resignation.as_deref() {
             Some(last) if last.term == node.term => last.count,
             // Being slow after a slow predecessor is a failed change of leader too, unless
@@ -151,14 +161,16 @@ impl<C: TypeConfig> Policy<C> {
         };
         let (term, commands) = (node.term, commands(node));
         self.resignation =
-            Some(Box::new(Resignation { term, at: node.now, count, commands, is_commit_slow, may_return }));
+            Some(Box::new(Resignation { term, at: node.now, count, commands, cause, may_return }));
     }
 
     /// Whether this node has recently stepped down for slow commits.
     #[inline]
     pub(in crate::engine) fn has_committed_slowly(&self, now: Instant, config: &ValidConfig) -> bool {
         let period = || millis(COMMIT_SLOW_TIMEOUTS * config.election_timeout_ms_max());
-        self.resignation.as_ref().is_some_and(|last| last.is_commit_slow && now < last.at + period())
+        self.resignation
+            .as_ref()
+            .is_some_and(|last| last.cause == Cause::SlowCommits && now < last.at + period())
     }
 
     /// Whether this leader has replaced a slow one, and has seen a recent sign that it is slow too.

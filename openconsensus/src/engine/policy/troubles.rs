@@ -7,6 +7,7 @@ use crate::health::HealthFault;
 use crate::health::condition::Lag;
 use crate::types::TypeConfig;
 
+use super::backoff::Cause;
 use super::decision::{Attempt, Decision, Situation, Trouble};
 use super::rehearsal::Purpose;
 use super::{Action, NodeView, Policy};
@@ -48,7 +49,7 @@ impl<C: TypeConfig> Policy<C> {
         let (delay, applied) = (self.apply_delay.current(node.now), node.log.applied().index);
         let apply_fault = self
             .delay_fault(node)
-            .filter(|fault| !may_be_overload(node, *fault) || self.tolerance(node) <= delay)
+            .filter(|fault| !may_be_overload(node, *fault) || self.apply_tolerance(node) <= delay)
             .or_else(|| self.is_hung_on_trial(node).then_some(HealthFault::ApplyStalled));
         // Idle stores may have recovered. If a change of leader was in vain, it is leading that makes a node slow.
         let is_busy = || applied.min(node.log.stable()) < node.log.last().index;
@@ -195,17 +196,18 @@ impl<C: TypeConfig> Policy<C> {
         claimant: Option<C::NodeId>,
         successor: Option<C::NodeId>,
     ) {
-        let is_slow = match trouble {
-            Trouble::CommitLate { .. } | Trouble::Outpaced(_) => true,
-            Trouble::ApplyLate { fault, .. } => may_be_overload(node, fault),
-            _ => false,
+        let cause = match trouble {
+            Trouble::CommitLate { .. } => Cause::SlowCommits,
+            Trouble::Outpaced(_) => Cause::SlowStores,
+            Trouble::ApplyLate { fault, .. } if may_be_overload(node, fault) => Cause::SlowStores,
+            _ => Cause::Fault,
         };
         let was_invited = claimant.is_some() && trouble != Trouble::Outranked;
-        if is_slow || was_invited {
+        if cause != Cause::Fault || was_invited {
             let lags =
                 successor.and_then(|id| node.peers()?.condition(id)).is_some_and(|peer| !peer.is_fit());
             let may_return = was_invited || lags && matches!(trouble, Trouble::Outpaced(_));
-            self.note_resignation(node, matches!(trouble, Trouble::CommitLate { .. }), may_return);
+            self.note_resignation(node, cause, may_return);
         }
         let (node, term, target) = (node.id, node.term, successor.map(tracing::field::display));
         let unhealthy = |fault: HealthFault| {
