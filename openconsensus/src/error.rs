@@ -226,7 +226,7 @@ pub enum WriteError<C: TypeConfig> {
     /// Never appended: the node is overloaded. Back off and retry.
     ///
     /// A write that is willing to wait gets it only if it was forwarded, while other callers time out in the same queue,
-    /// or on a follower whose state machine hangs.
+    /// or after a long wait on a follower that lags.
     #[error(
         "busy: {bytes} bytes are queued or in flight, the limit uncommitted_bytes_max is {limit} (capped by the node's recent throughput)"
     )]

@@ -232,7 +232,7 @@ impl<C: TypeConfig> Replica<C> {
             self.compare_newcomers();
         }
         if is_due {
-            self.pending.expire(round.now);
+            self.expire_writes(round.now);
             self.requests.expire(round.now, &mut round.times);
         }
         self.limit_hung_writes(round.now);

@@ -99,8 +99,8 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    /// Fails the writes that wait for a hung state machine, unless this node leads. Their callers can then retry on
-    /// another node.
+    /// Fails the writes that wait for a hung state machine as `Unknown`, unless this node leads. Their callers
+    /// can then retry on another node.
     #[inline(always)]
     pub(super) fn limit_hung_writes(&mut self, now: Instant) {
         if self.engine.leading_term().is_none()
@@ -113,14 +113,23 @@ impl<C: TypeConfig> Replica<C> {
 
     #[inline(never)]
     fn abandon_if_hung(&mut self, now: Instant, began: Instant) {
-        let tuning = &self.engine.config().tuning;
-        let limit = Duration::from_millis(tuning.write_stall_timeout_ms + tuning.write_outcome_timeout_ms);
-        if began + limit <= now {
+        if began + self.stuck_write_timeout() <= now {
             self.shared.applying.abandon();
             self.machine.abandon_queued_writes();
-            // Once the log is full, each forwarded write waits for a timeout, and the window admits only a few at a time.
-            self.shared.writes.reject_if_stuck(now, limit);
         }
+    }
+
+    /// Fails the appended writes whose deadline has passed. A follower that gets no entries in time would do the same
+    /// to its queued writes, a window at a time, so it rejects them once they have waited long.
+    pub(super) fn expire_writes(&mut self, now: Instant) {
+        if self.pending.expire(now) && self.engine.leading_term().is_none() {
+            self.shared.writes.reject_if_stuck(now, self.stuck_write_timeout());
+        }
+    }
+
+    fn stuck_write_timeout(&self) -> Duration {
+        let tuning = &self.engine.config().tuning;
+        Duration::from_millis(tuning.write_stall_timeout_ms + tuning.write_outcome_timeout_ms)
     }
 }
 

@@ -139,9 +139,11 @@ impl<C: TypeConfig> Pending<C> {
         self.orphans.iter().map(|(_, deadline)| *deadline).min()
     }
 
-    /// Fails the orphans whose deadline has passed as `Unknown`.
-    pub(crate) fn expire(&mut self, now: Instant) {
+    /// Fails the orphans whose deadline has passed as `Unknown`. Returns whether there were any.
+    pub(crate) fn expire(&mut self, now: Instant) -> bool {
+        let before = self.orphans.len();
         self.orphans.retain(|(_, deadline)| now < *deadline);
+        self.orphans.len() < before
     }
 }
 
