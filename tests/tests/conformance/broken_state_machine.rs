@@ -109,6 +109,8 @@ enum Fault {
     SnapshotNotRemoved,
     /// The same, but a snapshot is of an earlier flush.
     SnapshotBeforeDurable,
+    /// `make_durable` returns `None` until an entry is applied.
+    NotDurableAtStart,
 }
 
 impl Fault {
@@ -462,13 +464,16 @@ impl RaftStateMachine<Kv> for Broken {
 
     fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
         let (fault, disk) = (self.fault, self.disk.clone());
-        fault.is_stored_once().then_some(Box::pin(async move {
-            disk.write(|stored| {
-                if fault != Fault::NotMadeDurable {
-                    stored.durable = (stored.pairs.clone(), stored.applied.clone());
-                }
-            })
-        }))
+        let has_applied = 0 < disk.lock().stored.applied.last_applied.index;
+        (fault.is_stored_once() || fault == Fault::NotDurableAtStart && has_applied).then_some(Box::pin(
+            async move {
+                disk.write(|stored| {
+                    if fault != Fault::NotMadeDurable {
+                        stored.durable = (stored.pairs.clone(), stored.applied.clone());
+                    }
+                })
+            },
+        ))
     }
 
     async fn remove_snapshot(&mut self) -> io::Result<()> {
@@ -644,7 +649,7 @@ fn catches_wrong_snapshot_installs() {
 fn state_that_is_stored_once_must_be_durable() {
     let machines = Machines { fault: Fault::StoredOnce, instances: AtomicU64::new(0) };
     block_on(check_state_machine(&machines)).assert_passed_except(&[]);
-    for fault in [Fault::SnapshotNotRemoved, Fault::SnapshotBeforeDurable] {
+    for fault in [Fault::NotDurableAtStart, Fault::SnapshotNotRemoved, Fault::SnapshotBeforeDurable] {
         assert_caught(fault, "a_durable_state_needs_no_snapshot");
     }
 }

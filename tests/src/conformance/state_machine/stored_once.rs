@@ -1,4 +1,4 @@
-//! A state that is durable without a snapshot. These checks pass at once if `make_durable` returns `None`.
+//! A state that is durable without a snapshot. These checks pass if `make_durable` always returns `None`.
 
 use futures::future::join;
 use openconsensus::{Index, RaftStateMachine, TypeConfig};
@@ -18,7 +18,12 @@ where
     let mut subject = Subject::new(factory, &scenario).await?;
     // A node asks this at start, and drops the future.
     if subject.machine().make_durable().is_none() {
-        return Ok(());
+        subject.apply_to(10).await?;
+        return ensure(
+            subject.machine().make_durable().is_none(),
+            "`make_durable` returns `None` at start, and `Some` after an `apply`",
+            "`Some` always or never; the node asks only at start, so the state is stored twice",
+        );
     }
     ensure_ok("removing a snapshot where there is none", subject.machine().remove_snapshot().await)?;
     subject.apply_to(10).await?;
