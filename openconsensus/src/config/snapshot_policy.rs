@@ -8,7 +8,8 @@ pub(super) const DEFAULT_BYTES: u64 = SNAPSHOT_AFTER_BYTES + 1;
 
 /// When [`snapshot_after_entries`](crate::Config::snapshot_after_entries) and
 /// [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) start a snapshot. Set it with
-/// [`NodeOptions::snapshot_policy`](crate::NodeOptions::snapshot_policy).
+/// [`NodeOptions::snapshot_policy`](crate::NodeOptions::snapshot_policy). It has no effect on a state that is
+/// [stored once](crate::guide::disk#a-state-that-is-stored-once).
 ///
 /// ```
 /// use openconsensus::{Config, NodeOptions, SnapshotPolicy};

@@ -100,8 +100,8 @@ enum ConfigCommand<P: Program> {
     Set {
         #[command(flatten)]
         node: NodeArgs<P>,
-        /// Options of `serve` without the dashes, such as snapshot-after=1000 or log=debug. An empty value restores
-        /// a derived default
+        /// Settings that `config show` lists, such as snapshot-after=1000 or log=debug. An empty value restores a
+        /// derived default
         #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_change)]
         changes: Vec<(String, String)>,
     },

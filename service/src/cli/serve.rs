@@ -105,7 +105,8 @@ pub struct ServeArgs<P: Service> {
     #[command(flatten, next_help_heading = "Timeouts and limits")]
     config: ConfigArgs,
     /// Whether `--snapshot-after` and `--snapshot-after-bytes` also wait until the entries are as large as the latest
-    /// snapshot (proportional), or not (fixed). Default: proportional for a trigger at its default, otherwise fixed
+    /// snapshot (proportional), or not (fixed). Default: proportional for a trigger at its default, otherwise fixed.
+    /// It has no effect on a state that is stored once, as on redb or fjall
     #[arg(long, help_heading = "Timeouts and limits", value_name = "POLICY", value_parser = snapshot_policy_parser())]
     snapshot_policy: Option<SnapshotPolicy>,
     /// Maximum client connections, lowered to fit the open-file limit. Peers, probes and admin calls do not count
