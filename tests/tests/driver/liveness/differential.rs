@@ -6,7 +6,7 @@ mod depositions;
 use std::time::Duration;
 
 use futures::future::join_all;
-use openconsensus::{GroupId, MembershipChange, Raft, TypeConfig};
+use openconsensus::{GroupId, Membership, MembershipChange, Raft, TypeConfig};
 use openconsensus_tests::LinkFaults;
 use openconsensus_tests::sim_runtime::{Sim, for_seeds};
 
@@ -302,8 +302,13 @@ async fn call_until_served(fleet: &Fleet, group: GroupId, raft: Raft<Counter>) {
             fleet.world.let_pass(ms(50)).await;
         }
     };
+    // A wiped host creates the node again if it is still being invited. The member is the store that was lost.
+    let (id, store) = (raft.id(), raft.metrics().latest().store);
+    let is_member = |membership: &Membership<Counter>| {
+        membership.is_member(id) && membership.store(id).is_none_or(|bound| bound == store)
+    };
     let left = async {
-        while fleet.leader(group).is_none_or(|leader| leader.membership.membership.is_member(raft.id())) {
+        while fleet.leader(group).is_none_or(|leader| is_member(&leader.membership.membership)) {
             fleet.world.let_pass(ms(200)).await;
         }
     };
