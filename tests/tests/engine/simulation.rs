@@ -38,7 +38,9 @@ fn fail(run: &Run) -> ! {
 /// Leadership returns to a node that could not reach a zone, and its state machine hangs later.
 #[test]
 fn back_off_for_another_fault_does_not_keep_a_hung_leader() {
-    campaign(90_000_989..90_000_990, 1, None, &|_| {}).violations.iter().for_each(|run| fail(run));
+    if let Some(run) = campaign(90_000_989..90_000_990, 1, None, &|_| {}).violations.first() {
+        fail(run);
+    }
 }
 
 /// Checks at every step the properties of figure 3, durability, the membership change rules, linearizable reads and

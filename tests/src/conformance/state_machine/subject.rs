@@ -190,7 +190,7 @@ where
             &applied,
             &self.scenario.applied[self.at as usize],
         )?;
-        self.check(&format!("{what}, with `applied_state` at entry {}", applied.last_applied)).await?;
+        self.check(&format!("{what}, with its applied state at entry {}", applied.last_applied)).await?;
         if let Some(snapshot) = self.find_current(what).await?
             && index < snapshot.meta.last.index
         {
