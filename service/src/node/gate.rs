@@ -104,3 +104,22 @@ impl HttpBody for GatedBody {
         self.body.is_end_stream()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::executor::block_on;
+    use http_body_util::{BodyExt, StreamBody};
+
+    use super::*;
+
+    #[test]
+    fn open_stream_ends_when_the_gate_closes() {
+        let frames = futures::stream::repeat_with(|| Ok::<_, Status>(Frame::data(Bytes::from("write"))));
+        let gate = Gate::undecided();
+        gate.set(None);
+        let mut body = GatedBody { body: Body::new(StreamBody::new(frames)), gate: gate.clone() };
+        assert!(block_on(body.frame()).unwrap().is_ok());
+        gate.set(Some("a rival serves".into()));
+        assert_eq!(block_on(body.frame()).unwrap().unwrap_err().message(), "a rival serves");
+    }
+}

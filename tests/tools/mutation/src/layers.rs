@@ -111,6 +111,7 @@ impl Layer {
             Self::Wal => &[("openconsensus-wal", "--test=it", ""), ("openconsensus-wal", "--lib", "")],
             Self::Grpc => &[("openconsensus-network-grpc", "--tests", "")],
             Self::Discovery => &[
+                ("openconsensus-service", "--lib", "node::gate::"),
                 ("openconsensus-service", "--test=it", "discovery::readiness::"),
                 ("openconsensus-service", "--test=it", "discovery::clusters::"),
                 ("openconsensus-service", "--test=it", "discovery::mistakes::"),
