@@ -277,6 +277,19 @@ fn with_a_learner_that_needs_a_snapshot() -> Cluster {
     cluster
 }
 
+/// That voter is the last one.
+fn with_an_isolated_voter_that_needs_a_snapshot(voters: u64) -> Cluster {
+    let mut cluster = led_by_node_1(voters);
+    cluster.isolate(&[voters]);
+    cluster.write(1, 1);
+    cluster.settle();
+    cluster.build_snapshot(1);
+    cluster.settle();
+    cluster.purge_log(1, cluster.committed(1));
+    cluster.settle();
+    cluster
+}
+
 /// Runs until node 1 sends a snapshot, and intercepts it.
 fn intercept_snapshot(cluster: &mut Cluster) -> Letter {
     for _ in 0..1_000 {
@@ -315,14 +328,7 @@ fn snapshot_to_learner_does_not_mask_stall() {
 /// before it arrives.
 #[test]
 fn snapshot_needed_for_quorum_is_not_a_stall() {
-    let mut cluster = led_by_node_1(3);
-    cluster.isolate(&[3]);
-    cluster.write(1, 1);
-    cluster.settle();
-    cluster.build_snapshot(1);
-    cluster.settle();
-    cluster.purge_log(1, cluster.committed(1));
-    cluster.settle();
+    let mut cluster = with_an_isolated_voter_that_needs_a_snapshot(3);
     cluster.crash(2);
     cluster.heal();
     cluster.write(1, 7);
@@ -335,19 +341,12 @@ fn snapshot_needed_for_quorum_is_not_a_stall() {
     assert_eq!(cluster.commands(3), [1, 7], "{}", cluster.describe());
 }
 
-/// The snapshot would complete the leader's quorum, but hangs. Another leader could commit without it: of three voters,
-/// with the acknowledgement of this one.
+/// The snapshot would complete the leader's quorum, but hangs. Another leader could commit without it. With three
+/// voters, that successor needs the acknowledgement of the old leader.
 #[test]
 fn hung_snapshot_to_voter_does_not_mask_stall() {
     for voters in [3, 5] {
-        let mut cluster = led_by_node_1(voters);
-        cluster.isolate(&[voters]);
-        cluster.write(1, 1);
-        cluster.settle();
-        cluster.build_snapshot(1);
-        cluster.settle();
-        cluster.purge_log(1, cluster.committed(1));
-        cluster.settle();
+        let mut cluster = with_an_isolated_voter_that_needs_a_snapshot(voters);
         cluster.heal();
         intercept_snapshot(&mut cluster);
         cluster.write(1, 7);
