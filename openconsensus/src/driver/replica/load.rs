@@ -119,8 +119,8 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    /// Fails the appended writes whose deadline has passed. A follower that gets no entries in time would do the same
-    /// to its queued writes, a window at a time, so it rejects them once they have waited long.
+    /// Fails the appended writes whose deadline has passed. A follower then also rejects its queue, if that has
+    /// waited long. Otherwise the queued writes would time out in turn, one window after another.
     pub(super) fn expire_writes(&mut self, now: Instant) {
         if self.pending.expire(now) && self.engine.leading_term().is_none() {
             self.shared.writes.reject_if_stuck(now, self.stuck_write_timeout());

@@ -13,10 +13,11 @@ use crate::types::{Index, Term};
 use super::call_cost::CallCost;
 use super::load::Load;
 
-/// A load within this is light. It is always admitted, so it needs no measurement.
+/// The lowest limit, unless callers time out. A load within the lowest limit needs no measurement.
 pub(super) const FLOOR: Load = Load { commands: 4, bytes: 64 << 10 };
 
-/// The same once callers time out. The floors of all nodes add up, and on a thin link would outlast their timeout.
+/// The lowest limit once callers time out. Each node keeps its floor in flight, and a thin link may take longer than
+/// their timeout to carry the sum.
 const FLOOR_LOSING_CALLERS: Load = Load { bytes: FLOOR.bytes / 8, ..FLOOR };
 
 /// The rates per second before the first measurement. The groups of a host each start with them.

@@ -96,7 +96,7 @@ impl<C: TypeConfig> Policy<C> {
         node.config.stall_timeout() * (1 << self.futile_resignations(node).min(DOUBLINGS_MAX))
     }
 
-    /// The same for its state machine. A futile change of leader for another fault is no sign that all are slow.
+    /// How long its state machine may delay writes. The back-off applies only if it last resigned for being slow.
     pub(super) fn apply_tolerance(&self, node: &NodeView<'_, C>) -> Duration {
         let was_slow = self.resignation.as_ref().is_some_and(|last| last.cause != Cause::Fault);
         if was_slow { self.tolerance(node) } else { node.config.stall_timeout() }

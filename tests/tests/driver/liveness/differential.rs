@@ -302,7 +302,7 @@ async fn call_until_served(fleet: &Fleet, group: GroupId, raft: Raft<Counter>) {
             fleet.world.let_pass(ms(50)).await;
         }
     };
-    // A wiped host creates the node again if it is still being invited. The member is the store that was lost.
+    // A wiped host that is still being invited creates the node again, with a new store. That node is no member.
     let (id, store) = (raft.id(), raft.metrics().latest().store);
     let is_member = |membership: &Membership<Counter>| {
         membership.is_member(id) && membership.store(id).is_none_or(|bound| bound == store)
