@@ -162,16 +162,30 @@ impl Window {
     #[inline]
     pub(crate) fn on_applied(&mut self, entries: u64, time: f64) {
         let (amount, previous) = (entries as f64, self.call.batch);
-        self.call.observe(entries, time);
         if time <= RESOLUTION.as_secs_f64() {
+            self.call.observe(entries, time);
             self.apply = self.apply.at_least(amount, time);
             return;
         }
+        self.observe_slow_call(entries, time);
         // The costs of commands vary, so neither one command nor one lucky batch is a sample of the others.
         let usual = if entries == 1 { self.call.single() } else { time };
         let (more, more_time) = previous.filter(|(more, _)| amount < 2.0 * more).unwrap_or_default();
         self.apply =
             self.apply.at_least(amount + more, time + more_time).at_most(amount, usual - self.call.fixed());
+    }
+
+    /// Until a sudden fixed time is measured, it lowers the rate. This undoes that: the rate would recover so slowly
+    /// that callers time out.
+    fn observe_slow_call(&mut self, entries: u64, time: f64) {
+        let known = self.call.fixed();
+        self.call.observe(entries, time);
+        let fixed = self.call.fixed();
+        if HORIZON.as_secs_f64() < 2.0 * (fixed - known)
+            && let Some((more, time)) = self.call.batch
+        {
+            self.apply = self.apply.at_least(more + 1.0, time - fixed);
+        }
     }
 
     /// Times `request`, unless another write is being timed. `bytes` are in flight with it.

@@ -249,6 +249,13 @@ fn larger_call_confirms_the_fixed_cost_of_the_one_before() {
     check_seed(&Sim::new(12_000_042), Plan::equally_slow, |_, _| {});
 }
 
+/// The same for 0.68 s, under a load that only batches of hundreds keep up with.
+#[test]
+#[ignore = "needs a long run"]
+fn rate_recovers_once_a_sudden_fixed_cost_is_measured() {
+    check_seed(&Sim::new(14_000_119), Plan::equally_slow, |_, _| {});
+}
+
 /// Three nodes take writes, a command takes 56 ms, and callers time out after 1.1 s.
 #[test]
 #[ignore = "needs a long run"]
