@@ -35,12 +35,22 @@ fn fail(run: &Run) -> ! {
     panic!("{}\n{files}", story.summary);
 }
 
+fn check_seed(seed: u64) {
+    if let Some(run) = campaign(seed..seed + 1, 1, None, &|_| {}).violations.first() {
+        fail(run);
+    }
+}
+
 /// Leadership returns to a node that could not reach a zone, and its state machine hangs later.
 #[test]
 fn back_off_for_another_fault_does_not_keep_a_hung_leader() {
-    if let Some(run) = campaign(90_000_989..90_000_990, 1, None, &|_| {}).violations.first() {
-        fail(run);
-    }
+    check_seed(90_000_989);
+}
+
+/// The only other full voter needs a snapshot, and the invitation of the witness waits on a thin link.
+#[test]
+fn hung_leader_gives_up_although_its_witness_is_hard_to_reach() {
+    check_seed(91_001_073);
 }
 
 /// Checks at every step the properties of figure 3, durability, the membership change rules, linearizable reads and

@@ -234,8 +234,14 @@ impl<I: Copy + Ord> Situation<'_, I> {
         if !self.voters.iter().any(|(_, peer)| !peer.is_witness && may_be_better(peer)) {
             return Decision::Stay;
         }
+        // If the invitation may not reach a witness, the voter that needs its log can show the same quorum.
+        let has_silent_witness =
+            self.voters.iter().any(|(_, peer)| peer.is_witness && peer.reach == Reach::Silent);
+        let is_invited = |peer: &PeerCondition| {
+            peer.is_witness || has_silent_witness && peer.needs_snapshot() && better(peer)
+        };
         self.accept_claim(trouble)
-            .unwrap_or_else(|| self.invite(|peer| peer.is_witness.then_some(Purpose::ShowQuorum)))
+            .unwrap_or_else(|| self.invite(|peer| is_invited(peer).then_some(Purpose::ShowQuorum)))
     }
 
     fn invite(&self, purpose: impl Fn(&PeerCondition) -> Option<Purpose>) -> Decision<I> {
