@@ -92,7 +92,9 @@ impl<C: TypeConfig> Engine<C> {
         let starts_alone = self.voted_for.is_none() && self.log.membership().is_quorum(|id| id == self.id);
         if !is_allowed || !self.is_electable(now) {
             self.skip_election(now);
-        } else if self.is_saving_vote() && !starts_alone {
+        } else if self.is_saving_vote() && !starts_alone
+            || self.policy.awaits_successor(now, self.term, &self.config)
+        {
             self.restart_election_timer(now);
         } else {
             self.campaign(now);

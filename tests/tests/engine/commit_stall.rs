@@ -233,6 +233,50 @@ fn leader_with_congested_links_is_not_reelected() {
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
 }
 
+/// Node 3 gets no entries from node 1, and the link to node 2 is congested. Returns the heartbeats that still queue on
+/// it when node 1 steps down.
+fn step_down_after_an_invitation() -> (Cluster, Vec<Letter>) {
+    let mut cluster = led_by_node_1(3);
+    cluster.sends_advisories = true;
+    cluster.write(1, 7);
+    cluster.run_but(100, |msg| msg.to == 3 && msg.is_append());
+    cluster.write(1, 8);
+    let queue = RefCell::new(Vec::new());
+    for _ in 0..FAILOVER_MS / 10 {
+        cluster.run_but(10, |msg| {
+            let is_queued = (msg.from, msg.to) == (1, 2);
+            queue.borrow_mut().extend((is_queued && msg.is_heartbeat()).then(|| msg.clone()));
+            is_queued || msg.is_append()
+        });
+        if !cluster.is_leader(1) {
+            return (cluster, queue.take());
+        }
+    }
+    panic!("node 1 still leads:\n{}", cluster.describe());
+}
+
+/// Node 3 would vote for node 1, and the old heartbeats keep node 2 from campaigning. Their responses queue too.
+#[test]
+fn leader_that_steps_down_for_a_quorum_waits_for_its_queued_heartbeats() {
+    let (mut cluster, queue) = step_down_after_an_invitation();
+    let term = cluster.term(1);
+    let is_lost = |msg: &Letter| msg.from + msg.to == 3 || msg.from == 1 && msg.is_append();
+    for heartbeat in queue.into_iter().take(10) {
+        cluster.deliver(heartbeat);
+        cluster.run_but(ELECTION_TIMEOUT_MS * 2 / 5, is_lost);
+    }
+    cluster.run_but(2 * ELECTION_TIMEOUT_MS, is_lost);
+    assert_eq!((cluster.leader(), cluster.term(2)), (Some(2), term + 1), "{}", cluster.describe());
+}
+
+#[test]
+fn leader_that_steps_down_for_a_quorum_returns_if_that_quorum_fails() {
+    let (mut cluster, _) = step_down_after_an_invitation();
+    cluster.crash(2);
+    cluster.run(14 * ELECTION_TIMEOUT_MS);
+    assert_eq!(cluster.leader(), Some(1), "{}", cluster.describe());
+}
+
 /// The leader has appended its own removal, so no voter asks for its vote. Only their responses show that they are alive.
 #[test]
 fn removed_leader_with_congested_links_is_not_reelected() {

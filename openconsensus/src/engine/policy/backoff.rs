@@ -173,6 +173,13 @@ impl<C: TypeConfig> Policy<C> {
             .is_some_and(|last| last.cause == Cause::SlowCommits && now < last.at + period())
     }
 
+    /// Whether it has done so in `term`, after an invited voter had shown a quorum without it. It then does not
+    /// campaign, because its messages may queue on its links for seconds, and restart the election timers of the others.
+    pub(in crate::engine) fn awaits_successor(&self, now: Instant, term: Term, config: &ValidConfig) -> bool {
+        self.has_committed_slowly(now, config)
+            && self.resignation.as_ref().is_some_and(|last| last.term == term && last.may_return)
+    }
+
     /// Whether this leader has replaced a slow one, and has seen a recent sign that it is slow too.
     fn suspects_overload(&self, node: &NodeView<'_, C>) -> bool {
         let overloaded_at = self.tenure.as_ref().and_then(|tenure| tenure.succession.overloaded_at);
