@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openconsensus::{Config, Raft, RaftMetrics, RoleName, StartError, Tuning, TypeConfig};
+use openconsensus::{BoxFuture, Config, Raft, RaftMetrics, RoleName, StartError, Tuning, TypeConfig};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_memstore::{KvDisk, KvReader, MemLog, MemStateMachine};
 use tokio::time::timeout;
@@ -146,6 +146,15 @@ impl Cluster {
 
     /// Like [`start`](Self::start), but returns a start error instead of panicking.
     pub async fn try_start(&self, id: u64) -> Result<Raft<Kv>, StartError> {
+        self.launch_boxed(id).await
+    }
+
+    /// The box makes this crate compile the node. Without optimization, all test programs then share that code.
+    fn launch_boxed(&self, id: u64) -> BoxFuture<'_, Result<Raft<Kv>, StartError>> {
+        Box::pin(self.launch(id))
+    }
+
+    async fn launch(&self, id: u64) -> Result<Raft<Kv>, StartError> {
         let options = &self.shared.options;
         let (log, machine, runtime) = {
             let mut nodes = self.nodes();
