@@ -14,7 +14,8 @@ use crate::common::*;
 /// `size` pseudo-random bytes, and a stream of them in chunks of up to 1 MiB.
 fn image(size: usize) -> (Vec<u8>, SnapshotStream) {
     let mut rng = fastrand::Rng::with_seed(7);
-    let bytes: Vec<u8> = std::iter::repeat_with(|| rng.u8(..)).take(size).collect();
+    let mut bytes = vec![0; size];
+    rng.fill(&mut bytes);
     let mut remaining = Bytes::from(bytes.clone());
     let mut chunks = Vec::new();
     while !remaining.is_empty() {

@@ -38,8 +38,10 @@ const KEYS: u64 = 13;
 impl Samples<Kv> for KvSamples {
     fn command(&self, number: u64, bytes: usize) -> Command {
         let key = format!("key {}", number % KEYS);
-        let mut value = number.to_le_bytes().to_vec();
-        value.resize(value.len().max(bytes), number as u8);
+        let prefix = number.to_le_bytes();
+        // Without optimization, this is much faster than `resize`.
+        let mut value = vec![number as u8; bytes.max(prefix.len())];
+        value[..prefix.len()].copy_from_slice(&prefix);
         match number % 7 {
             3 => Command::Batch(vec![
                 Command::Put { key, value },

@@ -23,7 +23,8 @@ pub(super) type Ended = oneshot::Receiver<Result<InstallSnapshotResponse, Networ
 /// `size` pseudo-random bytes, and a stream of them in chunks of many sizes, including empty ones.
 pub(super) fn bytes_of(size: usize) -> (Vec<u8>, SnapshotStream) {
     let mut random = Rng::with_seed(size as u64);
-    let bytes: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(size).collect();
+    let mut bytes = vec![0; size];
+    random.fill(&mut bytes);
     let mut remaining = Bytes::from(bytes.clone());
     let mut chunks = vec![Ok(Bytes::new())];
     while !remaining.is_empty() {
