@@ -188,6 +188,23 @@ fn leader_that_steps_down_for_a_successor_campaigns_last() {
     }
 }
 
+/// Over thin links node 1 could win the election, and would lose its quorum again. Node 2 may do better.
+#[test]
+fn leader_without_a_quorum_campaigns_last_only_if_it_reaches_a_voter() {
+    for (cut, campaigns) in [(&[3, 4][..], false), (&[2, 3, 4], true)] {
+        let mut cluster = led_by_1(Cluster::with_config(4, config()));
+        let is_lost = |letter: &Letter| letter.is_vote_request() || cut.contains(&letter.from);
+        let requests = |cluster: &Cluster| cluster.metrics(1).counters.sent.vote_requests;
+        let before = requests(&cluster);
+        for _ in 0..2 * TIMEOUT / 10 {
+            cluster.run_but(if cluster.is_leader(1) { 10 } else { 0 }, is_lost);
+        }
+        assert!(!cluster.is_leader(1), "{}", cluster.describe());
+        cluster.run_but(2 * TIMEOUT, is_lost);
+        assert_eq!(before < requests(&cluster), campaigns, "{}", cluster.describe());
+    }
+}
+
 /// With node 3 down, the leader cannot tell that all voters share its delay.
 #[test]
 fn leader_stays_if_the_other_voter_applies_only_a_little_sooner() {

@@ -8,7 +8,7 @@ use crate::health::condition::Lag;
 use crate::types::TypeConfig;
 
 use super::backoff::Cause;
-use super::decision::{Attempt, Decision, Situation, Trouble};
+use super::decision::{Attempt, Decision, Situation, Trouble, immediate_successor};
 use super::rehearsal::Purpose;
 use super::{Action, NodeView, Policy};
 
@@ -168,8 +168,12 @@ impl<C: TypeConfig> Policy<C> {
                     self.successor_with_faster_links(node, view, trouble, successor).or(successor);
                 self.record_resignation(node, trouble, claimant, successor);
                 // It has the longest log, and would win again if its successor lost.
-                let defers_campaign =
-                    node.is_witness || !matches!(trouble, Trouble::NoQuorum | Trouble::DiskStalled);
+                let defers_campaign = node.is_witness
+                    || match trouble {
+                        // A voter that it still reaches may reach more.
+                        Trouble::NoQuorum => immediate_successor(voters, 0).is_some(),
+                        _ => trouble != Trouble::DiskStalled,
+                    };
                 Some(Action::StepDown { successor, defers_campaign })
             }
         }
