@@ -260,7 +260,8 @@ fn step_down_after_an_invitation() -> (Cluster, Vec<Letter>) {
 fn leader_that_steps_down_for_a_quorum_waits_for_its_queued_heartbeats() {
     let (mut cluster, queue) = step_down_after_an_invitation();
     let term = cluster.term(1);
-    let is_lost = |msg: &Letter| msg.from + msg.to == 3 || msg.from == 1 && msg.is_append();
+    let is_lost =
+        |msg: &Letter| matches!((msg.from, msg.to), (1, 2) | (2, 1)) || msg.from == 1 && msg.is_append();
     for heartbeat in queue.into_iter().take(10) {
         cluster.deliver(heartbeat);
         cluster.run_but(ELECTION_TIMEOUT_MS * 2 / 5, is_lost);

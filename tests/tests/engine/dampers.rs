@@ -1,6 +1,7 @@
 //! Rules that delay a change of leader or choose the successor, each in a situation that goes wrong without it.
 
 use std::cell::RefCell;
+use std::time::Duration;
 
 use openconsensus::engine::{Input, Reply};
 use openconsensus::{Body, Config, Tuning};
@@ -196,10 +197,11 @@ fn leader_without_a_quorum_campaigns_last_only_if_it_reaches_a_voter() {
         let is_lost = |letter: &Letter| letter.is_vote_request() || cut.contains(&letter.from);
         let requests = |cluster: &Cluster| cluster.metrics(1).counters.sent.vote_requests;
         let before = requests(&cluster);
-        for _ in 0..2 * TIMEOUT / 10 {
-            cluster.run_but(if cluster.is_leader(1) { 10 } else { 0 }, is_lost);
+        let deadline = cluster.now + Duration::from_millis(2 * TIMEOUT);
+        while cluster.is_leader(1) {
+            assert!(cluster.now < deadline, "{}", cluster.describe());
+            cluster.run_but(10, is_lost);
         }
-        assert!(!cluster.is_leader(1), "{}", cluster.describe());
         cluster.run_but(2 * TIMEOUT, is_lost);
         assert_eq!(before < requests(&cluster), campaigns, "{}", cluster.describe());
     }
