@@ -175,8 +175,8 @@ impl Window {
             self.apply.at_least(amount + more, time + more_time).at_most(amount, usual - self.call.fixed());
     }
 
-    /// Until a sudden fixed time is measured, it lowers the rate. This undoes that: the rate would recover so slowly
-    /// that callers time out.
+    /// A sudden fixed time looks like a lower rate until it is measured. This then restores the rate, which would
+    /// otherwise recover so slowly that callers time out.
     fn observe_slow_call(&mut self, entries: u64, time: f64) {
         let known = self.call.fixed();
         self.call.observe(entries, time);

@@ -173,8 +173,9 @@ impl<C: TypeConfig> Policy<C> {
             .is_some_and(|last| last.cause == Cause::SlowCommits && now < last.at + period())
     }
 
-    /// Whether it has done so in `term`, after an invited voter had shown a quorum without it. It then does not
-    /// campaign, because its messages may queue on its links for seconds, and restart the election timers of the others.
+    /// Whether this node has recently stepped down in `term` for slow commits, after an invited voter had shown a quorum
+    /// without it. It then does not campaign. Its messages may queue on its links for seconds, and restart the election
+    /// timers of the others.
     pub(in crate::engine) fn awaits_successor(&self, now: Instant, term: Term, config: &ValidConfig) -> bool {
         self.has_committed_slowly(now, config)
             && self.resignation.as_ref().is_some_and(|last| last.term == term && last.may_return)

@@ -234,14 +234,20 @@ impl<I: Copy + Ord> Situation<'_, I> {
         if !self.voters.iter().any(|(_, peer)| !peer.is_witness && may_be_better(peer)) {
             return Decision::Stay;
         }
-        // If the invitation may not reach a witness, the voter that needs its log can show the same quorum.
-        let has_silent_witness =
-            self.voters.iter().any(|(_, peer)| peer.is_witness && peer.reach == Reach::Silent);
-        let is_invited = |peer: &PeerCondition| {
-            peer.is_witness || has_silent_witness && peer.needs_snapshot() && better(peer)
-        };
+        let is_invited =
+            |peer: &PeerCondition| peer.is_witness || better(peer) && self.needs_silent_witness(peer);
         self.accept_claim(trouble)
             .unwrap_or_else(|| self.invite(|peer| is_invited(peer).then_some(Purpose::ShowQuorum)))
+    }
+
+    /// Whether a silent witness has the entries that `voter` lacks, and no full voter is up to date. The witness may
+    /// miss its invitation, but `voter` can show the same quorum. In other cases, a step-down would abort its snapshot
+    /// in vain.
+    fn needs_silent_witness(&self, voter: &PeerCondition) -> bool {
+        let mut peers = self.voters.iter().map(|(_, peer)| peer);
+        let has_entries = |peer: &PeerCondition| peer.purged.is_some_and(|purged| purged <= voter.matched);
+        peers.clone().all(|peer| peer.is_witness || !peer.can_acknowledge())
+            && peers.any(|peer| peer.is_witness && peer.reach == Reach::Silent && has_entries(peer))
     }
 
     fn invite(&self, purpose: impl Fn(&PeerCondition) -> Option<Purpose>) -> Decision<I> {

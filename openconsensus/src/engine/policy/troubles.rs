@@ -170,7 +170,7 @@ impl<C: TypeConfig> Policy<C> {
                 // It has the longest log, and would win again if its successor lost.
                 let defers_campaign = node.is_witness
                     || match trouble {
-                        // A voter that it still reaches may reach more.
+                        // A voter that it still reaches may itself reach a quorum.
                         Trouble::NoQuorum => immediate_successor(voters, 0).is_some(),
                         _ => trouble != Trouble::DiskStalled,
                     };
