@@ -83,7 +83,9 @@ impl HealthFault {
             Self::Unreachable => {
                 "check its process, the errors that it logs, and its network path to the leader"
             }
-            Self::DataLost => "replace it with an empty node under a new id",
+            Self::DataLost => {
+                "replace it with an empty node or, outside Multi-Raft, remove it and add it again empty"
+            }
             Self::WrongAddress => "correct its address in the membership",
             Self::DiskStalled => "check the disk of its log, and replace the node if the disk has failed",
             Self::DiskSlow => "move its log to a faster or less busy disk",

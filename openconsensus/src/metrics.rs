@@ -121,8 +121,9 @@ pub struct PeerMetrics {
     pub active: bool,
     /// Whether the network reported it unreachable and it has not responded since.
     pub unreachable: bool,
-    /// Whether it has lost data and **needs replacing** under a new id: it was wiped or started from an old copy. The
-    /// leader ignores it, because it may also have forgotten a vote.
+    /// Whether it has lost data and **needs replacing**: it was wiped or started from an old copy. The leader ignores
+    /// it, because it may also have forgotten a vote. Replace it with an empty node under a new id, or
+    /// [remove it and add it again](crate::guide::membership#reusing-a-node-id).
     #[doc(alias = "data_lost")]
     pub replaced: bool,
     /// Set if a node of another cluster responds at its address. The leader ignores it. Correct the address.

@@ -134,7 +134,7 @@ pub const SERIES: &[Series] = &[
     gauge(
         "openconsensus_peer_replaced",
         &["peer"],
-        "1 if a peer lost data and must be replaced under a new id, else 0",
+        "1 if a peer lost data and must be replaced with an empty node, else 0",
     ),
     gauge(
         "openconsensus_peer_fault",
