@@ -5,6 +5,7 @@
 //!
 //! ```
 //! # use openconsensus::{Raft, RaftLogStorage, RaftStateMachine, TokioRuntime, TypeConfig};
+//! use openconsensus::MessagePackCodec; // With the feature `msgpack`.
 //! use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 //!
 //! # #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +23,7 @@
 //! ) -> Result<(), Box<dyn std::error::Error>> {
 //!     let server = GrpcServer::bind("127.0.0.1:7001").await?;
 //!     let address = server.local_addr().to_string();
-//!     let network = GrpcNetwork::<Counter>::new(GrpcConfig::new("counters"), 1)?;
+//!     let network = GrpcNetwork::<Counter, MessagePackCodec>::new(GrpcConfig::new("counters"), 1)?;
 //!     let config = openconsensus::Config::default();
 //!     let raft = Raft::start(1, config, TokioRuntime, network.clone(), log, state_machine).await?;
 //!     let serving = server.serve(network.service(raft.clone()), None);
@@ -84,13 +85,14 @@
 //! # async fn serve<C>() -> Result<(), Box<dyn std::error::Error>>
 //! # where
 //! #     C: openconsensus::TypeConfig<NodeId = u64>,
-//! #     openconsensus::PostcardCodec: openconsensus::EntryCodec<C>,
+//! #     openconsensus::MessagePackCodec: openconsensus::EntryCodec<C>,
 //! # {
+//! # use openconsensus::MessagePackCodec;
 //! # use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Tls, TlsConfig};
 //! let tls = Tls::new(TlsConfig::new("counters", "node-1.pem", "node-1-key.pem", "ca.pem"))?;
 //! let server = GrpcServer::bind("10.0.0.1:7001").await?.with_tls(tls.clone());
 //! let network =
-//!     GrpcNetwork::<C>::with_connector(GrpcConfig::new("counters"), tls, 1)?;
+//!     GrpcNetwork::<C, MessagePackCodec>::with_connector(GrpcConfig::new("counters"), tls, 1)?;
 //! # Ok(())
 //! # }
 //! ```

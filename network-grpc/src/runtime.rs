@@ -10,11 +10,11 @@ use futures::FutureExt as _;
 /// [`GrpcServer`](crate::GrpcServer) then work from any thread.
 ///
 /// ```
-/// # use openconsensus::{EntryCodec, PostcardCodec, TypeConfig};
+/// # use openconsensus::{EntryCodec, MessagePackCodec, TypeConfig};
 /// use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, with_tokio};
 ///
-/// # fn create<C: TypeConfig<NodeId = u64>>() -> Result<(), Box<dyn std::error::Error>> where PostcardCodec: EntryCodec<C> {
-/// let network = with_tokio(|| GrpcNetwork::<C>::new(GrpcConfig::new("counters"), 1))?;
+/// # fn create<C: TypeConfig<NodeId = u64>>() -> Result<(), Box<dyn std::error::Error>> where MessagePackCodec: EntryCodec<C> {
+/// let network = with_tokio(|| GrpcNetwork::<C, MessagePackCodec>::new(GrpcConfig::new("counters"), 1))?;
 /// # Ok(())
 /// # }
 /// ```

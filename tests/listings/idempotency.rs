@@ -52,13 +52,16 @@ impl Application<Self> for Shop {
 }
 
 use futures::executor::block_on;
-use openconsensus::{Entry, LogId, LogTime, Payload, RaftStateMachine};
-use openconsensus_redb::{Identity, RedbStateMachine};
+use openconsensus::{Entry, LogId, LogTime, MessagePackCodec, Payload, RaftStateMachine};
+use openconsensus_redb::{Identity, Options, RedbStateMachine};
 
 fn main() {
     let dir = tempfile::tempdir().unwrap();
+    let identity = Identity::new("shop", 1);
     let (state, snapshots) = (dir.path().join("state.redb"), dir.path().join("snapshots"));
-    let mut machine = RedbStateMachine::open(state, snapshots, &Identity::new("shop", 1), Shop).unwrap();
+    let options = Options::default();
+    let mut machine =
+        RedbStateMachine::open_with_codec(state, snapshots, &identity, Shop, MessagePackCodec, &options).unwrap();
     let mut order = |ms, key: &str| {
         let before = block_on(machine.applied_state()).unwrap();
         let payload = Payload::Command((key.to_owned(), "tea".to_owned()));

@@ -86,14 +86,16 @@ impl Application<Locks> for LockService {
 }
 
 use futures::executor::block_on;
-use openconsensus::{Entry, LogTime, Payload, RaftStateMachine};
-use openconsensus_redb::{Identity, RedbStateMachine};
+use openconsensus::{Entry, LogTime, MessagePackCodec, Payload, RaftStateMachine};
+use openconsensus_redb::{Identity, Options, RedbStateMachine};
 
 fn main() {
     let dir = tempfile::tempdir().unwrap();
     let identity = Identity { cluster: "locks".into(), node: "1".into() };
     let (state, snapshots) = (dir.path().join("state.redb"), dir.path().join("snapshots"));
-    let mut machine = RedbStateMachine::open(state, snapshots, &identity, LockService).unwrap();
+    let options = Options::default();
+    let mut machine =
+        RedbStateMachine::open_with_codec(state, snapshots, &identity, LockService, MessagePackCodec, &options).unwrap();
     let mut index = 0;
     let mut apply = |ms, command| {
         index += 1;

@@ -42,12 +42,12 @@ type Accept<'a> = Box<dyn FnOnce(Option<&Scan>) -> Result<(), OpenError> + 'a>;
 ///
 /// ```
 /// use futures::executor::block_on;
-/// use openconsensus::{Entry, LogId, Payload, PostcardCodec, RaftLogStorage};
+/// use openconsensus::{Entry, LogId, MessagePackCodec, Payload, RaftLogStorage};
 /// use openconsensus_memstore::kv::Kv;
 /// use openconsensus_wal::{HostLog, Identity, WalOptions};
 ///
 /// let dir = tempfile::tempdir()?;
-/// let host = HostLog::<Kv, PostcardCodec>::open(dir.path(), &Identity::new("example", 1), &WalOptions::default())?;
+/// let host = HostLog::<Kv, MessagePackCodec>::open(dir.path(), &Identity::new("example", 1), &WalOptions::default())?;
 /// for number in [7, 8] {
 ///     let mut group = block_on(host.group(number))?;
 ///     block_on(group.append(vec![Entry::new(LogId::new(1, 1), Payload::Blank)].into(), 0))?;

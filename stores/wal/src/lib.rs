@@ -7,18 +7,18 @@
 //!
 //! ```
 //! use futures::executor::block_on;
-//! use openconsensus::{Entry, LogId, Payload, PostcardCodec, RaftLogStorage};
+//! use openconsensus::{Entry, LogId, MessagePackCodec, Payload, RaftLogStorage};
 //! use openconsensus_memstore::kv::Kv;
 //! use openconsensus_wal::{Identity, WalLog, WalOptions};
 //!
 //! let dir = tempfile::tempdir()?;
 //! let identity = Identity::new("example", 1);
 //! let options = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
-//! let mut log = WalLog::<Kv, PostcardCodec>::open(dir.path(), &identity, &options)?;
+//! let mut log = WalLog::<Kv, MessagePackCodec>::open(dir.path(), &identity, &options)?;
 //! let first = Entry::new(LogId::new(1, 1), Payload::Blank);
 //! block_on(log.append(vec![first].into(), 0))?;
 //! drop(log);
-//! let log = WalLog::<Kv, PostcardCodec>::open(dir.path(), &identity, &options)?;
+//! let log = WalLog::<Kv, MessagePackCodec>::open(dir.path(), &identity, &options)?;
 //! assert_eq!(log.opened_state().last, LogId::new(1, 1));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
