@@ -344,7 +344,8 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     fn current_snapshot(&mut self) -> impl Future<Output = io::Result<Option<Snapshot<C>>>> + MaybeSend;
 
     /// Replaces the whole state with a snapshot and makes that the current snapshot, atomically even across a crash.
-    /// The snapshot is never older than the state.
+    /// It must be durable when the future resolves, because the node then purges its log. The snapshot is never older
+    /// than the state.
     ///
     /// # Errors
     ///
