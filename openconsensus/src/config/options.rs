@@ -25,6 +25,7 @@ pub struct NodeOptions {
     pub(crate) follower_batching_ms: Option<u64>,
     pub(super) snapshot_policy: Option<SnapshotPolicy>,
     pub(crate) lacks_load_control: bool,
+    pub(crate) keeps_slow_leader: bool,
 }
 
 impl NodeOptions {
@@ -67,8 +68,18 @@ impl NodeOptions {
         self
     }
 
-    /// Limits writes by `uncommitted_bytes_max` alone. The simulators compare load control with this.
-    #[doc(hidden)]
+    /// Keeps leadership on this node even if another voter is [faster](crate::guide::health#a-slow-node). The node
+    /// still reports its slow store, and still gives up leadership if it is [stuck](crate::guide::health#the-rules).
+    /// Only the leader's setting counts, so set it on each voter that should keep leadership.
+    #[must_use]
+    pub fn without_slow_leader_transfer(mut self) -> Self {
+        self.keeps_slow_leader = true;
+        self
+    }
+
+    /// Limits the writes in flight by [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) alone, and not by
+    /// the measured rates of `apply` and replication. Use it if the application has its own admission control. Without
+    /// any, an overloaded node spends most of its time on writes whose callers have timed out.
     #[must_use]
     pub fn without_load_control(mut self) -> Self {
         self.lacks_load_control = true;

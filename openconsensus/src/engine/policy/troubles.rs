@@ -115,7 +115,7 @@ impl<C: TypeConfig> Policy<C> {
                     || node.peers().is_some_and(|view| view.shares_delay(delay))
                     || !self.can_elect(node)
             }
-            Trouble::Outpaced(_) => !self.can_elect(node),
+            Trouble::Outpaced(_) => node.config.options().keeps_slow_leader || !self.can_elect(node),
             Trouble::CommitLate { is_stalled: false } => !node.is_witness && !self.can_elect(node),
             _ => false,
         }
