@@ -180,7 +180,7 @@ pub enum Body<C: TypeConfig> {
     /// The response to a `ChangeRequest`. The requester learns the outcome from its log.
     ChangeResponse {
         /// As in the request. With the top bit set, it names a `WriteRequest`, and `answer` says why its schema version is rejected.
-        /// With the top 48 bits set, the message is a ping, and `answer` is its padding.
+        /// With the top 48 bits set, the message is a ping of release 0.1.5, and is ignored.
         number: u64,
         /// The first entry of the change, or why it was rejected.
         answer: Result<LogId, Box<ChangeMembershipError<C>>>,
@@ -389,7 +389,6 @@ impl<C: TypeConfig> Message<C> {
             Body::Append { .. } | Body::WriteRequest { .. } | Body::ChangeRequest { .. } => true,
             // It is small, but the appends that follow it must not overtake it.
             Body::Compare(message) => matches!(**message, Compare::Request { .. }),
-            Body::ChangeResponse { .. } => self.body.ping_bytes().is_some(),
             _ => false,
         }
     }
@@ -403,7 +402,6 @@ impl<C: TypeConfig> Message<C> {
             Body::Append { entries, .. } | Body::WriteRequest { commands: entries, .. } => {
                 entries.size_bytes()
             }
-            Body::ChangeResponse { .. } => self.body.ping_bytes().unwrap_or(0),
             _ => 0,
         };
         Self::OVERHEAD_BYTES + entries

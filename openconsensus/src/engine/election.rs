@@ -60,23 +60,14 @@ impl<C: TypeConfig> Campaign<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    pub(super) fn restart_election_timer(&mut self, now: Instant) {
-        // This node has recently stepped down for slow commits. If its successor fails too, a healthy voter should win first.
-        if self.policy.has_committed_slowly(now, &self.config) {
-            self.defer_campaign(now)
-        } else {
-            self.draw_election_timeout(now)
-        }
-    }
-
     /// Leaves the other voters time for a first election timeout, and for one split vote.
     #[cold]
     pub(super) fn defer_campaign(&mut self, now: Instant) {
-        self.draw_election_timeout(now + 2 * millis(self.config.election_timeout_ms_max()));
+        self.restart_election_timer(now + 2 * millis(self.config.election_timeout_ms_max()));
     }
 
     /// The timeout is randomized so that split votes are rare and resolve quickly (Raft paper, 5.2).
-    fn draw_election_timeout(&mut self, now: Instant) {
+    pub(super) fn restart_election_timer(&mut self, now: Instant) {
         let low = self.config.election_timeout_ms * 1000;
         let high = self.config.election_timeout_ms_max() * 1000;
         let timeout = std::time::Duration::from_micros(self.rng.between(low, high));
@@ -92,9 +83,7 @@ impl<C: TypeConfig> Engine<C> {
         let starts_alone = self.voted_for.is_none() && self.log.membership().is_quorum(|id| id == self.id);
         if !is_allowed || !self.is_electable(now) {
             self.skip_election(now);
-        } else if self.is_saving_vote() && !starts_alone
-            || self.policy.awaits_successor(now, self.term, &self.config)
-        {
+        } else if self.is_saving_vote() && !starts_alone {
             self.restart_election_timer(now);
         } else {
             self.campaign(now);
@@ -302,7 +291,6 @@ impl<C: TypeConfig> Engine<C> {
         last: LogId,
     ) {
         self.notify_if_removed(from, campaign);
-        self.note_live_voter(now, from);
         let rejection = Body::VoteResponse { kind, campaign, granted: false };
         // An empty store never votes: it may replace a wiped one that had voted and acknowledged entries.
         if self.log.membership().is_empty() {
@@ -382,7 +370,6 @@ impl<C: TypeConfig> Engine<C> {
         campaign_id: u64,
         granted: bool,
     ) {
-        self.note_live_voter(now, from);
         // A pre-vote changes neither term, vote nor log, so this is as safe as a longer election timeout.
         if let Role::PreCandidate(pre_vote) = &mut self.role
             && let Some(campaign) =

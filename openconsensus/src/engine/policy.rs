@@ -16,19 +16,17 @@ mod priority;
 mod rehearsal;
 mod troubles;
 
-use std::collections::BTreeSet;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
 use crate::types::TypeConfig;
 
-use super::{Role, fingerprint, millis};
+use super::{fingerprint, millis};
 
-use backoff::{Resignation, Succession};
+use backoff::{Backoff, Resignation};
 use commit_watch::CommitWatch;
 pub(super) use decision::{immediate_successor, ranked};
 pub(super) use health::apply_delay::{ApplyDelay, Sample};
-use health::links::Links;
 pub(super) use health::report::ReceivedReport;
 use health::report::SentReport;
 use health::speed::Speeds;
@@ -49,12 +47,8 @@ pub(super) struct Policy<C: TypeConfig> {
     resignation: Option<Box<Resignation>>,
     /// On a witness: the voters that it has followed, the latest last.
     former_leaders: Vec<C::NodeId>,
-    /// The peers that have responded to a heartbeat, or taken part in an election, since this node last
-    /// stopped leading.
-    live_peers: BTreeSet<C::NodeId>,
     apply_delay: ApplyDelay,
     speeds: Speeds<C>,
-    links: Option<Box<Links<C>>>,
     sent_report: SentReport,
     /// See [`Input::DiskFull`](super::Input::DiskFull).
     is_disk_full: bool,
@@ -67,23 +61,28 @@ fingerprint! { Policy<C> {
     value: is_disk_full;
     part: apply_delay;
     parts: tenure, priorities, resignation, rehearsal;
-    // Only the driver times stores and links. Any health report may be lost, so it does not matter when the
-    // next one is due. Live peers only lengthen an election timeout, and former leaders only choose among
-    // transfers that are all safe.
-    nothing: is_commit_blocked, sent_report, live_peers, former_leaders, speeds, links
+    // Only the driver times stores. Any health report may be lost, so it does not matter when the next one is due.
+    // Former leaders only choose among transfers that are all safe.
+    nothing: is_commit_blocked, sent_report, former_leaders, speeds
 } }
 
 /// The policy's state for one term as leader.
 #[derive(Clone, Debug)]
 struct Tenure<C: TypeConfig> {
-    succession: Succession<C>,
+    /// The leader that transferred leadership to this one.
+    predecessor: Option<C::NodeId>,
+    backoff: Backoff,
     commit_watch: CommitWatch,
     /// The earliest time for another transfer of the leader's own accord.
     transfer_not_before: Option<Instant>,
     invite_not_before: Option<Instant>,
 }
 
-fingerprint!(Tenure<C> { deadline: transfer_not_before, invite_not_before; part: succession, commit_watch });
+fingerprint! { Tenure<C> {
+    node: predecessor;
+    deadline: transfer_not_before, invite_not_before;
+    part: backoff, commit_watch
+} }
 
 impl<C: TypeConfig> Policy<C> {
     pub(super) fn new(now: Instant) -> Self {
@@ -92,10 +91,8 @@ impl<C: TypeConfig> Policy<C> {
             is_commit_blocked: false,
             resignation: None,
             former_leaders: Vec::new(),
-            live_peers: BTreeSet::new(),
             apply_delay: ApplyDelay::default(),
             speeds: Speeds::default(),
-            links: None,
             sent_report: SentReport::none(now),
             is_disk_full: false,
             rehearsal: None,
@@ -106,7 +103,8 @@ impl<C: TypeConfig> Policy<C> {
     /// This node leads. `predecessor` has transferred leadership to it.
     pub(super) fn on_elected(&mut self, now: Instant, predecessor: Option<C::NodeId>) {
         self.tenure = Some(Box::new(Tenure {
-            succession: Succession::new(now, predecessor),
+            predecessor,
+            backoff: Backoff::after(self.resignation.as_deref(), now),
             commit_watch: CommitWatch::default(),
             transfer_not_before: None,
             invite_not_before: None,
@@ -115,10 +113,7 @@ impl<C: TypeConfig> Policy<C> {
 
     /// This node stops leading, campaigning or following its leader.
     pub(super) fn on_role_ended(&mut self) {
-        if self.tenure.take().is_some() {
-            self.is_commit_blocked = false;
-            self.live_peers.clear();
-        }
+        (self.tenure, self.is_commit_blocked) = (None, false);
         self.cancel_probation();
         self.rehearsal = None;
     }
@@ -149,31 +144,8 @@ impl<C: TypeConfig> Policy<C> {
         &self.apply_delay
     }
 
-    /// The leader that transferred leadership to this one.
     fn predecessor(&self) -> Option<C::NodeId> {
-        self.tenure.as_ref()?.succession.predecessor
-    }
-
-    /// Handles a heartbeat response after this node has stepped down. Its messages are still arriving, as over congested links, and
-    /// restart the followers' election timers. It lets those expire first, or it would win every election and fail again.
-    pub(super) fn on_late_heartbeat_response(
-        &mut self,
-        node: &NodeView<'_, C>,
-        from: C::NodeId,
-    ) -> Option<Action<C>> {
-        let (Role::Follower(None) | Role::PreCandidate(_)) = node.role else { return None };
-        self.live_peers.insert(from);
-        // Otherwise this node may be the only one that can win.
-        let has_live_quorum = node.log.membership().is_quorum(|id| self.live_peers.contains(&id));
-        has_live_quorum.then_some(Action::StepDown { successor: None, defers_campaign: true })
-    }
-
-    /// Handles a vote request or response, which shows that a voter is alive although it sends no late heartbeat responses. Requests come
-    /// from voters that do not hear this node. Responses come from those that have appended its removal, and do not ask for its vote.
-    pub(super) fn note_live_voter(&mut self, node: &NodeView<'_, C>, from: C::NodeId) {
-        if node.voted_for == Some(node.id) && node.log.membership().is_voter(from) {
-            self.live_peers.insert(from);
-        }
+        self.tenure.as_ref()?.predecessor
     }
 
     /// Records that this node has begun to follow `leader`.

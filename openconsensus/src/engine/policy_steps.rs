@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::health::{Health, HealthFault};
 use crate::message::Body;
-use crate::message::signal::{LinkSignal, Report, Signal};
+use crate::message::signal::{Report, Signal};
 use crate::types::{Index, Term, TypeConfig};
 
 use super::election::transfer::Origin;
@@ -20,7 +20,6 @@ macro_rules! node_view {
             now: $now,
             id: $engine.id,
             term: $engine.term,
-            voted_for: $engine.voted_for,
             role: &$engine.role,
             config: &$engine.config,
             log: &$engine.log,
@@ -29,6 +28,7 @@ macro_rules! node_view {
             clock: &$engine.clock,
             is_witness: $engine.is_witness(),
             is_quiesced: $engine.is_resting(),
+            has_paused_elections: $engine.elections_paused,
             process: $engine.process,
             next_id: $engine.last_id + 1,
         }
@@ -48,14 +48,13 @@ impl<C: TypeConfig> Engine<C> {
                     leader.begin_transfer(&mut cx, now, Origin::Policy, first, voters.into_iter().collect());
                 }
             }
-            Action::StepDown { successor, defers_campaign } => {
+            Action::StepDown { successor } => {
                 if let (Some(successor), Some((leader, mut cx))) = (successor, self.leading()) {
                     leader.send_timeout_now(&mut cx, successor);
                 }
                 self.step_down(now);
-                if defers_campaign {
-                    self.defer_campaign(now);
-                }
+                // It has the longest log, and would win again if its successor lost.
+                self.defer_campaign(now);
             }
             // An invitation is a transfer request in the opposite direction.
             Action::Invite(voters) => {
@@ -75,13 +74,6 @@ impl<C: TypeConfig> Engine<C> {
                         Signal::Rehearsal { id, last }.into(),
                     );
                 }
-            }
-            // It goes to all members, as entries do, because they may share one uplink.
-            Action::Ping { bytes } => {
-                let ping = PolicySignal::Link(LinkSignal::Ping { id: self.next_id() as u16, bytes });
-                let peers: Vec<_> =
-                    self.log.membership().nodes().keys().copied().filter(|id| *id != self.id).collect();
-                peers.into_iter().for_each(|peer| self.send(peer, body_of(ping)));
             }
             Action::Signal(peer, signal) => self.send(peer, body_of(signal)),
             Action::Broadcast(peers, signal) => {
@@ -123,13 +115,6 @@ impl<C: TypeConfig> Engine<C> {
         self.execute(now, action);
     }
 
-    pub(crate) fn compare_links(&mut self, now: Instant, permits: impl FnOnce() -> bool) {
-        if self.policy.is_watching_links() {
-            let action = self.policy.compare_links(&node_view!(self, now), permits);
-            self.execute(now, action);
-        }
-    }
-
     pub(super) fn delay_fault(&self, now: Instant) -> Option<HealthFault> {
         self.policy.delay_fault(&node_view!(self, now))
     }
@@ -139,8 +124,6 @@ impl<C: TypeConfig> Engine<C> {
         if !self.is_resting() {
             self.policy.note_own_leadership(&node_view!(self, now));
         }
-        let action = self.policy.watch_links(&node_view!(self, now));
-        self.execute(now, action);
         let Some((leader, cx)) = self.leading() else { return };
         let matched = leader.quorum_matched(&cx, Progress::matched);
         self.policy.watch_commits(&node_view!(self, now), matched);
@@ -206,13 +189,12 @@ impl<C: TypeConfig> Engine<C> {
         self.execute(now, action);
     }
 
-    pub(super) fn on_late_heartbeat_response(&mut self, now: Instant, from: C::NodeId) {
-        let action = self.policy.on_late_heartbeat_response(&node_view!(self, now), from);
-        self.execute(now, action);
-    }
-
-    pub(super) fn note_live_voter(&mut self, now: Instant, from: C::NodeId) {
-        self.policy.note_live_voter(&node_view!(self, now), from);
+    /// Handles a heartbeat response after this node has stepped down. Its heartbeats are still arriving, as over a
+    /// congested uplink, and restart the followers' election timers. To campaign last, it must restart its own too.
+    pub(super) fn on_late_heartbeat_response(&mut self, now: Instant) {
+        if let Role::Follower(None) | Role::PreCandidate(_) = self.role {
+            self.execute(now, Some(Action::StepDown { successor: None }));
+        }
     }
 
     #[cold]
@@ -225,17 +207,10 @@ impl<C: TypeConfig> Engine<C> {
         self.execute(now, action);
     }
 
-    #[cold]
-    pub(super) fn on_link_signal(&mut self, now: Instant, from: C::NodeId, signal: LinkSignal) {
-        let action = self.policy.on_link_signal(&node_view!(self, now), from, signal);
-        self.execute(now, action);
-    }
-
     pub(super) fn on_health_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        let delayed_until = self.policy.on_health_report(now, &self.config, from, peer.report, report);
-        peer.report = Some(ReceivedReport { report, at: now, delayed_until });
+        peer.report = Some(ReceivedReport::new(now, &self.config, peer.report, report));
     }
 
     pub(super) fn report_health(&mut self, now: Instant, leader: C::NodeId) {
@@ -269,7 +244,6 @@ fn body_of<C: TypeConfig>(signal: PolicySignal<C>) -> Body<C> {
         PolicySignal::Report(report) => Signal::Report(report).into(),
         PolicySignal::SpeedRequest { needs_fixed_time } => Signal::SpeedRequest { needs_fixed_time }.into(),
         PolicySignal::Speed(speed) => Signal::Speed(speed).into(),
-        PolicySignal::Link(signal) => signal.body(),
         PolicySignal::Claim { id, preferred } => Signal::Claim { id, preferred }.into(),
     }
 }

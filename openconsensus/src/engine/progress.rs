@@ -3,7 +3,6 @@
 pub(super) mod peers;
 
 use std::collections::VecDeque;
-use std::num::NonZero;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
@@ -47,8 +46,6 @@ pub(super) struct Progress {
     /// Entries up to this index may have been sent before, by this leader or another. An acknowledgement of them may be
     /// old, so it does not prove that the peer is alive.
     sent: Index,
-    /// The value of `sent` when pipelining last resumed before it.
-    resent: Option<NonZero<Index>>,
     /// The latest time at which the peer was certainly alive: the send time of a message to which it has responded.
     pub(super) contact: Option<Instant>,
     /// The network has reported the peer as unreachable, and it has not responded to a heartbeat since.
@@ -100,7 +97,7 @@ fingerprint! { Progress {
     deadline: lease_until, not_before, removal_deadline;
     parts: report;
     // These only choose among successors, and postpone membership changes.
-    nothing: timed, slow_for, resent
+    nothing: timed, slow_for
 } }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -372,14 +369,6 @@ impl Progress {
         self.state = ProgressState::Replicate;
         self.inflight = Inflight::default();
         self.next = self.matched + 1;
-        if self.next <= self.sent {
-            self.resent = NonZero::new(self.sent);
-        }
-    }
-
-    /// Whether the link may carry entries twice: the peer has acknowledged none that followed the repeated ones.
-    pub(super) fn is_resending(&self) -> bool {
-        self.resent.is_some_and(|last| self.matched <= last.get())
     }
 
     /// Handles the rejection of an append whose previous index was `rejected`. Returns whether the leader must probe

@@ -97,7 +97,7 @@ impl<C: TypeConfig> Engine<C> {
             Signal::Report(report) => self.on_health_report(now, from, report),
             Signal::SpeedRequest { needs_fixed_time } => self.on_speed_request(now, from, needs_fixed_time),
             Signal::Speed(speed) => self.policy.on_speed(from, speed),
-            Signal::Link(signal) => self.on_link_signal(now, from, signal),
+            Signal::Retired => {}
             Signal::TransferNotice(answer) => self.on_transfer_notice(now, from, &answer),
             Signal::WriteRejected { number, error } => self.on_write_rejected(number, *error),
             Signal::Claim { preferred: Some(_), .. } => self.on_priority_request(now, from),
@@ -218,7 +218,7 @@ impl<C: TypeConfig> Engine<C> {
                 if let Some((leader, cx)) = self.leading() {
                     leader.on_heartbeat_response(&cx, from, round, promise_ms, election_timeout_ms);
                 } else {
-                    self.on_late_heartbeat_response(now, from);
+                    self.on_late_heartbeat_response(now);
                 }
                 self.note_awake(now, from, round);
                 self.schedule_tick(now);

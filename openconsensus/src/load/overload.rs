@@ -44,20 +44,12 @@ pub struct Overload {
     start: Option<(Instant, Calls)>,
     is_lasting: bool,
     loses_callers: bool,
-    /// They also timed out in the latest horizon, although the queue was already short.
-    keeps_losing_callers: bool,
 }
 
 impl Overload {
     /// The state that follows `previous`.
     pub fn next(previous: Option<Self>, now: Instant, usage: Usage, calls: Calls) -> Option<Self> {
-        let new = Self {
-            busy_at: now,
-            start: None,
-            is_lasting: false,
-            loses_callers: false,
-            keeps_losing_callers: false,
-        };
+        let new = Self { busy_at: now, start: None, is_lasting: false, loses_callers: false };
         match usage {
             Usage::Idle => None,
             Usage::Light => {
@@ -82,9 +74,7 @@ impl Overload {
                 _ => completed <= abandoned * COMPLETED_PER_ABANDONED,
             };
             // One abandoned write is an ordinary cancellation.
-            let is_losing = 1 < abandoned && is_common;
-            self.keeps_losing_callers = self.loses_callers && is_losing;
-            self.loses_callers |= is_losing;
+            self.loses_callers |= 1 < abandoned && is_common;
             (self.start, self.is_lasting) = (Some((now, calls)), true);
         }
         Self { busy_at: now, ..self }
@@ -98,10 +88,5 @@ impl Overload {
     /// Whether to reject the others too. A long FIFO queue would serve only those whose time is nearly up.
     pub fn loses_callers(self) -> bool {
         self.loses_callers
-    }
-
-    /// Whether callers still time out, so that even a short queue and the window are too long for them.
-    pub(crate) fn keeps_losing_callers(self) -> bool {
-        self.keeps_losing_callers
     }
 }

@@ -1,4 +1,4 @@
-//! The rule for admission: keep in flight what a stage completes in its fixed latency plus the horizon.
+//! The rule for admission: keep in flight what a stage completes in its fixed latency plus a short backlog.
 
 use super::{HORIZON, RESOLUTION};
 

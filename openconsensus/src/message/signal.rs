@@ -16,17 +16,14 @@
 //! | 31 to 0 | the apply delay in milliseconds |
 //!
 //! A speed is three times in seconds, each as the 31 bits of an `f32` without its sign. The `index` is the
-//! time per entry. The `read` has `0b11`, the time of an fsync, and the time of a call of `apply`.
-
-mod link;
+//! time per entry, with bit 31 set if the sender's elections are paused. Release 0.1.5 ignores that bit.
+//! The `read` has `0b11`, the time of an fsync, and the time of a call of `apply`.
 
 use crate::error::ChangeMembershipError;
 use crate::health::{HealthFault, NodeHealth};
 use crate::types::{Index, Introduction, LogId, TypeConfig};
 
 use super::{Body, TransferAnswer, VoteKind};
-
-pub(crate) use link::LinkSignal;
 
 const TOP: u64 = 1 << 63;
 const RETAINED_SHIFT: u32 = 40;
@@ -36,8 +33,12 @@ const FAULT_SHIFT: u32 = 32;
 const CLOCK_AHEAD: u8 = u8::MAX;
 const SPEED: u64 = 0b11 << 62;
 const SPEED_REQUEST: u64 = u64::MAX - 1;
+/// The first ids of [`Signal::Retired`]. They must not be used again.
+const RETIRED_READS: u64 = SPEED_REQUEST - 3;
+const RETIRED_CHANGES: u64 = u64::MAX << u16::BITS;
 const TIME_BITS: u32 = 31;
 const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
+const PAUSED: u64 = 1 << TIME_BITS;
 
 /// The faults that a node can detect in itself. The order is part of the wire format.
 const FAULTS: [HealthFault; 7] = [
@@ -60,7 +61,8 @@ pub(crate) enum Signal<C: TypeConfig> {
         needs_fixed_time: bool,
     },
     Speed(Speed),
-    Link(LinkSignal),
+    /// One of the four messages with which release 0.1.5 times its links. It needs no response.
+    Retired,
     /// The leader asks a member for its [`Compare::Status`](super::Compare::Status).
     ComparisonPoll,
     /// The leader has begun or aborted a transfer, or a follower acknowledges the former.
@@ -115,6 +117,8 @@ pub(crate) struct Speed {
     /// For each call of `apply`, and further for each entry.
     pub(crate) call: f32,
     pub(crate) entry: f32,
+    /// The operator does not want it to lead, however fast it is.
+    pub(crate) has_paused_elections: bool,
 }
 
 impl<C: TypeConfig> Signal<C> {
@@ -128,18 +132,17 @@ impl<C: TypeConfig> Signal<C> {
 
     #[inline(never)]
     fn decode(body: &Body<C>) -> Option<Self> {
-        if let Some(signal) = LinkSignal::of(body) {
-            return Some(Self::Link(signal));
-        }
         Some(match *body {
             Body::ReadResponse { read: u64::MAX, .. } => Self::ComparisonPoll,
             Body::ReadResponse { read: SPEED_REQUEST, index } => {
                 Self::SpeedRequest { needs_fixed_time: index != 0 }
             }
+            Body::ReadResponse { read: RETIRED_READS.., .. }
+            | Body::ChangeResponse { number: RETIRED_CHANGES.., .. } => Self::Retired,
             Body::ReadResponse { read: read @ SPEED.., index } => {
                 let [fsync, call, entry] =
                     [read >> TIME_BITS, read, index].map(|bits| f32::from_bits((bits & TIME_MASK) as u32));
-                Self::Speed(Speed { fsync, call, entry })
+                Self::Speed(Speed { fsync, call, entry, has_paused_elections: index & PAUSED != 0 })
             }
             Body::ReadResponse { read, index } if Report::is_in(read) => {
                 Self::Report(Report::decode(read, index))
@@ -171,12 +174,13 @@ impl<C: TypeConfig> From<Signal<C>> for Body<C> {
             Signal::SpeedRequest { needs_fixed_time } => {
                 Self::ReadResponse { read: SPEED_REQUEST, index: needs_fixed_time.into() }
             }
-            Signal::Speed(Speed { fsync, call, entry }) => {
-                let [fsync, call, index] =
+            Signal::Speed(Speed { fsync, call, entry, has_paused_elections }) => {
+                let [fsync, call, entry] =
                     [fsync, call, entry].map(|time| u64::from(time.to_bits()) & TIME_MASK);
+                let index = if has_paused_elections { entry | PAUSED } else { entry };
                 Self::ReadResponse { read: SPEED | fsync << TIME_BITS | call, index }
             }
-            Signal::Link(signal) => signal.body(),
+            Signal::Retired => Self::ReadResponse { read: RETIRED_READS, index: 0 },
             Signal::ComparisonPoll => Self::ReadResponse { read: u64::MAX, index: 0 },
             Signal::TransferNotice(answer) => Self::TransferResponse { transfer: 0, answer },
             Signal::WriteRejected { number, error } => {
@@ -242,7 +246,7 @@ impl<C: TypeConfig> Body<C> {
         }
     }
 
-    /// Whether it is a health report, or a small message of a comparison of speeds or links.
+    /// Whether it is a health report, or belongs to a comparison of speeds.
     #[inline]
     pub(crate) fn is_about_health(&self) -> bool {
         matches!(self, Self::ReadResponse { read: TOP..=SPEED_REQUEST, .. })
@@ -277,13 +281,17 @@ mod tests {
         let (last, kind, answer) = (LogId::new(1, 2), VoteKind::Pre, TransferAnswer::Begun { target: 3 });
         let error = Box::new(ChangeMembershipError::Empty);
         let who = Introduction { store: StoreId::NONE, cluster: ClusterId::NONE, is_founding: false };
-        let rows: [(Signal<U64>, Body<U64>); 15] = [
+        let rows: [(Signal<U64>, Body<U64>); 16] = [
             (
                 Signal::SpeedRequest { needs_fixed_time: true },
                 Body::ReadResponse { read: 0xFFFF_FFFF_FFFF_FFFE, index: 1 },
             ),
             (
-                Signal::Speed(Speed { fsync: 2.0, call: 1.0, entry: 0.5 }),
+                Signal::Speed(Speed { fsync: 2.0, call: 1.0, entry: 0.5, has_paused_elections: true }),
+                Body::ReadResponse { read: 0xE000_0000_3F80_0000, index: 0xBF00_0000 },
+            ),
+            (
+                Signal::Speed(Speed { fsync: 2.0, call: 1.0, entry: 0.5, has_paused_elections: false }),
                 Body::ReadResponse { read: 0xE000_0000_3F80_0000, index: 0x3F00_0000 },
             ),
             (
@@ -320,6 +328,16 @@ mod tests {
             assert_eq!(format!("{:?}", Body::from(signal)), format!("{body:?}"));
         }
         assert!(Signal::of(&Body::<U64>::ReadResponse { read: TOP - 1, index: 7 }).is_none());
+    }
+
+    #[test]
+    fn link_timings_of_an_earlier_release_are_taken_for_no_other_signal() {
+        let answer = Err(Box::new(ChangeMembershipError::Empty));
+        let ping = Body::<U64>::ChangeResponse { number: 0xFFFF_FFFF_FFFF_0005, answer };
+        let others = [2, 3, 4].map(|offset| Body::ReadResponse { read: u64::MAX - offset, index: 5 });
+        for body in others.into_iter().chain([ping]) {
+            assert!(matches!(Signal::of(&body), Some(Signal::Retired)), "{body:?}");
+        }
     }
 
     #[test]

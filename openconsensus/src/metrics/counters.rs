@@ -128,7 +128,6 @@ impl MessageCounters {
             Body::WriteRequest { .. } => &mut self.write_requests,
             Body::WriteResponse { .. } => &mut self.write_responses,
             Body::ChangeRequest { .. } => &mut self.change_requests,
-            body @ Body::ChangeResponse { .. } if body.ping_bytes().is_some() => return,
             Body::ChangeResponse { .. } => &mut self.change_responses,
             Body::TimeoutNow => &mut self.timeout_nows,
             Body::TimeoutNowDeclined => &mut self.timeout_nows_declined,

@@ -98,8 +98,6 @@ pub(super) fn size_bytes<C: TypeConfig>(messages: &[Message<C>]) -> u64 {
         Body::Append { entries, .. } | Body::WriteRequest { commands: entries, .. } => {
             HEADER_BYTES + entries.size_bytes()
         }
-        // A ping with padding.
-        Body::ChangeResponse { .. } if message.is_bulk() => message.size_bytes(),
         _ => HEADER_BYTES,
     };
     messages.iter().map(size).sum()

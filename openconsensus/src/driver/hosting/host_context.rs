@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 use crate::message::{Between, Message};
 use crate::sync::lock;
@@ -20,7 +19,6 @@ pub(crate) struct HostState<C: TypeConfig> {
     pub(crate) stalled: Mutex<BTreeSet<GroupId>>,
     /// The log that the groups hold for slow peers and state machines.
     pub(crate) held_log_bytes: Arc<AtomicU64>,
-    next_link_comparison: Mutex<Option<Instant>>,
 }
 
 /// A hosted node's id and group, and the state of its host.
@@ -37,19 +35,7 @@ impl<C: TypeConfig> HostState<C> {
             watchers: Watchers::default(),
             stalled: Mutex::default(),
             held_log_bytes: Arc::default(),
-            next_link_comparison: Mutex::default(),
         })
-    }
-
-    /// Permits one per `interval`. The groups share their links, so their pings would add up, and their leaders
-    /// would all step down at once.
-    pub(crate) fn permits_link_comparison(&self, now: Instant, interval: Duration) -> bool {
-        let mut next = lock(&self.next_link_comparison);
-        let is_due = *next <= Some(now);
-        if is_due {
-            *next = Some(now + interval);
-        }
-        is_due
     }
 
     pub(crate) fn set_stalled(&self, group: GroupId, is_stalled: bool) {

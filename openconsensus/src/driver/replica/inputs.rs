@@ -66,7 +66,6 @@ impl<C: TypeConfig> Replica<C> {
             // An idle leader, too, notices that its clock was set.
             self.read_wall_clock(round);
             self.engine.step(now, Input::Timeout);
-            self.compare_links(now);
         }
         if self.has_writes || reasons.contains(Reasons::WRITES) {
             self.submit_writes(round);

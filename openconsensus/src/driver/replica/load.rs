@@ -24,8 +24,7 @@ impl<C: TypeConfig> Replica<C> {
             applying: self.machine.applying(),
             unapplied: last.saturating_sub(self.engine.applied().index),
             commit: commit_latency(&self.engine, &self.log, now),
-            is_leader: self.engine.leading_term().is_some(),
-            overload: self.overload,
+            loses_callers: self.overload.is_some_and(Overload::loses_callers),
         })
     }
 
@@ -55,22 +54,12 @@ impl<C: TypeConfig> Replica<C> {
         self.overload.map(|_| now + RESOLUTION)
     }
 
-    #[inline(never)]
-    pub(super) fn compare_links(&mut self, now: Instant) {
-        let (host, interval) = (self.hosted.as_ref(), self.engine.config().stall_timeout());
-        self.engine.compare_links(now, || {
-            host.is_none_or(|(context, _)| context.host_state.permits_link_comparison(now, interval))
-        });
-    }
-
     /// The most entries for the call of `apply` that begins now.
     #[inline]
     pub(super) fn next_apply_size(&mut self, now: Instant) -> u64 {
         let needs_cost = std::mem::take(&mut self.window.call.is_needed) || self.engine.is_speed_wanted();
         if needs_cost && self.window.call.begin_measurement(now) {
             1
-        } else if self.overload.is_some_and(Overload::is_lasting) {
-            self.window.short_call().min(self.engine.config().tuning.apply_entries_max)
         } else {
             self.engine.config().tuning.apply_entries_max
         }

@@ -9,9 +9,6 @@ use crate::load::HORIZON;
 /// Calls that are cut short for a measurement take at most one part in this many of the time.
 const TIME_PER_MEASUREMENT: f64 = 100.0;
 
-/// Calls that differ by less than this factor take the same time.
-const SAME_TIME: f64 = 1.125;
-
 /// Times are in seconds.
 #[derive(Debug, Default)]
 pub(crate) struct CallCost {
@@ -19,8 +16,6 @@ pub(crate) struct CallCost {
     singles: [f64; 2],
     /// The latest larger call: its entries after the first, and its time.
     pub(super) batch: Option<(f64, f64)>,
-    /// Whether the latest call had one entry.
-    was_single: bool,
     measured_at: Option<Instant>,
     /// An overload has lasted since the previous call began. It may end with that call, and return with the next.
     pub(crate) is_needed: bool,
@@ -47,21 +42,12 @@ impl CallCost {
             self.singles = self.singles.map(|single| single.min(time));
             self.batch = Some(((entries - 1) as f64, time));
         }
-        // A larger call that takes as long confirms a single one before or after it. That saves a measurement.
-        let single = self.singles[0];
-        if (std::mem::replace(&mut self.was_single, entries <= 1) || entries <= 1)
-            && self.batch.is_some_and(|(_, larger)| (single..SAME_TIME * single).contains(&larger))
-        {
-            self.singles[1] = single;
-        }
     }
 
     /// Whether the call that begins now should have only one entry.
     pub(crate) fn begin_measurement(&mut self, now: Instant) -> bool {
         let interval = HORIZON + Duration::from_secs_f64(TIME_PER_MEASUREMENT * self.single());
-        // Waiting callers could time out during a second long call with only one entry.
-        let repeats_long_call = self.was_single && HORIZON.as_secs_f64() <= self.singles[0];
-        let is_due = !repeats_long_call && self.measured_at.is_none_or(|at| at + interval <= now);
+        let is_due = self.measured_at.is_none_or(|at| at + interval <= now);
         if is_due {
             self.measured_at = Some(now);
         }

@@ -17,7 +17,7 @@ use crate::types::{Commands, SessionWrite, TypeConfig};
 
 use super::load::Load;
 use super::responders::{Responder, Responders, ResponseHandle};
-use super::window::{FLOOR, Limit, floor};
+use super::window::{FLOOR, Limit};
 
 use chunk::Chunk;
 pub(crate) use chunk::EnqueueMode;
@@ -262,7 +262,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         limit: impl FnOnce() -> Limit,
     ) -> Option<Taken<C>> {
         let mut state = lock(&self.state);
-        let is_timed = !(state.queued + self.load_in_flight(&state)).fits(floor(state.overload));
+        let is_timed = !(state.queued + self.load_in_flight(&state)).fits(FLOOR);
         if is_timed {
             let limit = limit();
             self.set_window(&mut state, limit);
@@ -419,12 +419,10 @@ impl<C: TypeConfig> WriteQueue<C> {
     fn takeable(&self, state: &State<C>) -> usize {
         let Some(first) = state.chunks.front() else { return 0 };
         let room = self.room(state);
-        // With only one command in flight, each link idles while that command crosses another or is fsynced.
-        let needs_more = || 0 < room.bytes || self.load_in_flight(state).commands == 1;
         match first.count_within(room) {
             0 if self.in_flight() == 0 => first.min_count(),
             // A large command would otherwise wait until the links were idle.
-            0 if needs_more() && first.min_count() as u64 <= room.commands && self.fits_share(first) => {
+            0 if 0 < room.bytes && first.min_count() as u64 <= room.commands && self.fits_share(first) => {
                 first.min_count()
             }
             count => count,

@@ -1,39 +1,28 @@
-//! How many writes a node keeps in flight: the [`Rate`] of `apply` limits their number, and that of
-//! replication their size.
+//! How many writes a node keeps in flight: `rate × (fixed latency + backlog)`. The [`Rate`] of `apply` limits their
+//! number, and that of replication their size.
 //!
 //! A limit in bytes alone admits minutes of work for a slow state machine, and an appended write cannot be
 //! cancelled.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::engine::RequestId;
-use crate::load::{HORIZON, Overload, RESOLUTION, Rate};
+use crate::load::{HORIZON, RESOLUTION, Rate};
 use crate::types::{Index, Term};
 
 use super::call_cost::CallCost;
 use super::load::Load;
 
-/// The lowest limit, unless callers time out. A load within the lowest limit needs no measurement.
+/// The lowest limit. A load within it needs no measurement.
 pub(super) const FLOOR: Load = Load { commands: 4, bytes: 64 << 10 };
-
-/// The lowest limit once callers time out. Each node keeps its floor in flight, and a thin link may take longer than
-/// their timeout to carry the sum.
-const FLOOR_LOSING_CALLERS: Load = Load { bytes: FLOOR.bytes / 8, ..FLOOR };
 
 /// The rates per second before the first measurement. The groups of a host each start with them.
 const INITIAL: Load = Load { commands: 64, bytes: 1 << 20 };
 
-/// The backlog of `apply` in horizons, once callers time out.
-const GAIN_LOSING_CALLERS: f64 = 1.0;
-/// The same while they still do.
-const GAIN_STILL_LOSING: f64 = GAIN_LOSING_CALLERS / 2.0;
-/// When in doubt, admit: a longer backlog does no harm until then.
-const GAIN_STEADY: f64 = 2.0;
-/// A burst that waits for no earlier call of `apply` may use that time too.
-const GAIN_BURST: f64 = 2.0 * GAIN_STEADY;
-
-/// A call of `apply` that is cut short spends at most one part in this many on its fixed time.
-const TIME_PER_FIXED_TIME: f64 = 20.0;
+/// How long the writes in flight may queue.
+const BACKLOG: Duration = HORIZON.saturating_mul(2);
+/// The same once callers time out.
+const SHORT_BACKLOG: Duration = HORIZON;
 
 /// Times are in seconds.
 #[derive(Debug)]
@@ -43,8 +32,8 @@ pub(crate) struct Window {
     pub(crate) call: CallCost,
     /// In bytes.
     replication: Rate,
-    /// How long the latest probe took, and the one before it.
-    commit_seconds: [f64; 2],
+    /// How long the latest probe took.
+    commit_seconds: f64,
     probe: Option<Box<Probe>>,
 }
 
@@ -68,8 +57,7 @@ pub(crate) struct Situation {
     /// The entries that are on their way to the state machine, or in that call.
     pub(crate) unapplied: u64,
     pub(crate) commit: CommitLatency,
-    pub(crate) is_leader: bool,
-    pub(crate) overload: Option<Overload>,
+    pub(crate) loses_callers: bool,
 }
 
 /// The fixed part of a commit, in seconds.
@@ -96,19 +84,13 @@ impl Limit {
         Self { load: Load { commands: u64::MAX, bytes: u64::MAX }, occupied: 0, unsplit_bytes: u64::MAX };
 }
 
-/// The lowest limit.
-#[inline]
-pub(super) fn floor(overload: Option<Overload>) -> Load {
-    if overload.is_some_and(Overload::loses_callers) { FLOOR_LOSING_CALLERS } else { FLOOR }
-}
-
 impl Window {
     pub(crate) fn new() -> Self {
         Self {
             apply: Rate::new(INITIAL.commands as f64, 1.0),
             call: CallCost::default(),
             replication: Rate::new(INITIAL.bytes as f64, 1.0),
-            commit_seconds: [0.0; 2],
+            commit_seconds: 0.0,
             probe: None,
         }
     }
@@ -121,71 +103,29 @@ impl Window {
         // A batch in flight shows a drop of the rate before it ends.
         let apply = self.apply.at_most(entries, applying - self.call.fixed());
         let replication = self.replication.at_most(bytes, committing - situation.commit.longest);
-        let gain = match situation.overload {
-            Some(overload) if overload.keeps_losing_callers() => GAIN_STILL_LOSING,
-            Some(overload) if overload.loses_callers() => GAIN_LOSING_CALLERS,
-            Some(overload) if overload.is_lasting() => GAIN_STEADY,
-            _ if HORIZON.as_secs_f64() / 2.0 < applying => GAIN_STEADY,
-            Some(_) | None => GAIN_BURST,
-        };
-        // An entry waits for the call in flight, and for its own. Before its commit it does not wait for
-        // `apply` at all, so a slow disk widens the window.
-        let [latest, previous] = self.commit_seconds;
-        let mut commit = committing.max(latest).max(situation.commit.usual);
-        if situation.overload.is_some_and(Overload::loses_callers) {
-            // `apply` would never catch up with all that one long fsync admitted.
-            commit = commit.min(latest.min(previous) + HORIZON.as_secs_f64());
-        }
-        let commands = gain * apply.limit(2.0 * self.call.fixed()) + apply.within(commit);
-        // A forwarded write crosses two links in turn, and gets a horizon for each. So does a burst.
-        let needs_one = situation.is_leader && situation.overload.is_some_and(Overload::is_lasting);
-        let horizons = gain.min(GAIN_LOSING_CALLERS) * if needs_one { 1.0 } else { 2.0 };
-        // Bytes stay in flight until they are applied.
-        let fixed = situation.commit.usual + self.call.fixed();
-        // The margin becomes a queue on the link, which must not grow with a slow disk until it overflows.
-        let margin =
-            if GAIN_LOSING_CALLERS < gain { fixed.min(GAIN_STEADY * HORIZON.as_secs_f64()) } else { 0.0 };
-        let bytes = replication.within(horizons * HORIZON.as_secs_f64() + fixed + margin);
+        // After its commit, an entry waits for the call of `apply` in flight, and for its own.
+        let fixed = situation.commit.usual + 2.0 * self.call.fixed();
+        let time = fixed + if situation.loses_callers { SHORT_BACKLOG } else { BACKLOG }.as_secs_f64();
+        let load =
+            Load { commands: apply.within(time) as u64, bytes: replication.within(time) as u64 }.max(FLOOR);
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
-        let load = Load { commands: commands as u64, bytes: bytes as u64 }.max(floor(situation.overload));
         Limit { load, occupied, unsplit_bytes: replication.within(situation.commit.usual) as u64 }
-    }
-
-    /// The most entries for a call of `apply` under overload. All its callers wait for its end, so in one long
-    /// call they would all time out.
-    pub(crate) fn short_call(&self) -> u64 {
-        let time = GAIN_STEADY * HORIZON.as_secs_f64() + TIME_PER_FIXED_TIME * self.call.single();
-        (self.apply.within(time) as u64).max(FLOOR.commands)
     }
 
     #[inline]
     pub(crate) fn on_applied(&mut self, entries: u64, time: f64) {
         let (amount, previous) = (entries as f64, self.call.batch);
+        self.call.observe(entries, time);
         if time <= RESOLUTION.as_secs_f64() {
-            self.call.observe(entries, time);
             self.apply = self.apply.at_least(amount, time);
             return;
         }
-        self.observe_slow_call(entries, time);
         // The costs of commands vary, so neither one command nor one lucky batch is a sample of the others.
         let usual = if entries == 1 { self.call.single() } else { time };
         let (more, more_time) = previous.filter(|(more, _)| amount < 2.0 * more).unwrap_or_default();
         self.apply =
             self.apply.at_least(amount + more, time + more_time).at_most(amount, usual - self.call.fixed());
-    }
-
-    /// A sudden fixed time looks like a lower rate until it is measured. This then restores the rate, which would
-    /// otherwise recover so slowly that callers time out.
-    fn observe_slow_call(&mut self, entries: u64, time: f64) {
-        let known = self.call.fixed();
-        self.call.observe(entries, time);
-        let fixed = self.call.fixed();
-        if HORIZON.as_secs_f64() < 2.0 * (fixed - known)
-            && let Some((more, time)) = self.call.batch
-        {
-            self.apply = self.apply.at_least(more + 1.0, time - fixed);
-        }
     }
 
     /// Times `request`, unless another write is being timed. `bytes` are in flight with it.
@@ -226,8 +166,8 @@ impl Window {
         }
         if index.is_some_and(|index| index <= ready) {
             // Most of these bytes may have been sent during the previous probe.
-            self.replication = self.replication.at_least(bytes, time.max(self.commit_seconds[0]));
-            (self.commit_seconds, self.probe) = ([time, self.commit_seconds[0]], None);
+            self.replication = self.replication.at_least(bytes, time.max(self.commit_seconds));
+            (self.commit_seconds, self.probe) = (time, None);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Measures how long a leader's entries wait for a quorum. They wait if heartbeats arrive but appends are lost, if no follower can accept
-//! the next entry, or if the links are too thin for the load.
+//! Measures for how long a leader's replication has made no progress. That happens if heartbeats arrive but appends are
+//! lost, or if no follower can accept the next entry.
 
 use std::time::{Duration, Instant};
 
@@ -13,117 +13,94 @@ use super::{NodeView, Policy};
 /// The slowest assumed transfer rate, about 1 MiB/s. The time that entries take at this rate does not count as a delay.
 const SLOWEST_BYTES_PER_MS: u64 = 1 << 10;
 
-/// If no follower's links have twice that rate, the watch only looks for broken links. It then assumes a rate that
-/// is this many times lower.
-const THIN_CREDIT_FACTOR: u32 = 8;
-
-/// How many entries are timed at once, at equal intervals across the timeout.
-const SAMPLES_MAX: u32 = 8;
-
 #[derive(Clone, Debug, Default)]
 pub(super) struct CommitWatch {
-    /// The index that replication had reached at the previous tick.
-    reached: Index,
-    /// The entries that are being timed, oldest first.
-    samples: Vec<Sample>,
-    /// The index that was durable on a quorum at the previous tick, and since when.
-    matched: Index,
-    since: Option<Instant>,
-    is_late: bool,
+    /// The index that is durable on a quorum and in the required zones. Clients wait for it.
+    matched: Mark,
+    /// The index that [counts as replicated](Policy::reached). This leader is to blame if it does not advance.
+    reached: Mark,
     is_stalled: bool,
+    /// The time of the latest tick. A quiesced leader may have made progress since.
+    tick: Option<Instant>,
 }
 
-/// The entry at `index` has waited since `at`.
-#[derive(Clone, Copy, Debug)]
-struct Sample {
+/// An index at the previous tick.
+#[derive(Clone, Copy, Debug, Default)]
+struct Mark {
     index: Index,
-    at: Instant,
+    /// Since when later entries have waited, if there are any.
+    since: Option<Instant>,
 }
 
-// `reached` and `matched` only decide when the leader gives up leadership, which is safe at any time.
-fingerprint!(CommitWatch { value: is_late, is_stalled; past: since; parts: samples; nothing: reached, matched });
-fingerprint!(Sample { value: index; past: at });
+fingerprint!(CommitWatch { value: is_stalled; part: matched, reached; nothing: tick });
+// The index only decides when the leader gives up leadership, which is safe at any time.
+fingerprint!(Mark { past: since; nothing: index });
+
+impl Mark {
+    /// Progress restarts the wait.
+    fn advance<C: TypeConfig>(&mut self, node: &NodeView<'_, C>, index: Index) {
+        let since = self.since.filter(|_| index <= self.index).unwrap_or(node.now);
+        *self = Self { index, since: (index < node.log.last().index).then_some(since) };
+    }
+
+    /// Progress only extends the wait, by the time to transfer those entries.
+    fn advance_by_size<C: TypeConfig>(&mut self, node: &NodeView<'_, C>, index: Index) {
+        let earned = transfer_time(node.log.sizes().between(self.index, index));
+        let since = self.since.map_or(node.now, |since| node.now.min(since + earned));
+        *self = Self { index, since: (index < node.log.last().index).then_some(since) };
+    }
+
+    /// Whether entries have waited for `timeout`, and for the transfer of the next append. A large entry is
+    /// acknowledged only once all of it has arrived.
+    fn is_overdue<C: TypeConfig>(self, node: &NodeView<'_, C>, timeout: Duration) -> bool {
+        let Some(due) = self.since.map(|since| since + timeout).filter(|due| *due <= node.now) else {
+            return false;
+        };
+        let bytes_max = node.config.tuning.append_bytes_max;
+        let unread = || bytes_max.min(node.log.sizes().between(self.index, node.log.last().index));
+        let bytes = node.log.recent(self.index + 1, bytes_max).map_or_else(unread, |next| next.size_bytes());
+        due + transfer_time(bytes) <= node.now
+    }
+}
+
+fn transfer_time(bytes: u64) -> Duration {
+    millis(bytes / SLOWEST_BYTES_PER_MS)
+}
 
 impl CommitWatch {
     /// The index that is durable on a quorum and in the required zones, if pending entries have not advanced it for the stall timeout.
     #[inline]
     pub(super) fn stalled_at(&self) -> Option<Index> {
-        self.is_stalled.then_some(self.matched)
+        self.is_stalled.then_some(self.matched.index)
     }
 
-    pub(super) fn trouble(&self) -> Option<Trouble> {
-        self.is_late.then_some(Trouble::CommitLate { is_stalled: self.is_stalled })
+    pub(super) fn trouble<C: TypeConfig>(&self, node: &NodeView<'_, C>) -> Option<Trouble> {
+        let is_late = self.reached.since? + node.config.stall_timeout() <= self.tick?;
+        is_late.then_some(Trouble::CommitLate { is_stalled: self.is_stalled })
     }
 
-    /// Records that replication has `reached` an index, with entries that deserve the time `credit`. Returns how long the oldest other
-    /// entry has waited.
-    fn observe(
-        &mut self,
-        now: Instant,
-        reached: Index,
-        credit: Duration,
-        last: Index,
-        timeout: Duration,
-    ) -> Duration {
-        self.reached = reached;
-        if last <= reached {
-            self.samples = Vec::new();
-            return Duration::ZERO;
-        }
-        self.samples.retain(|sample| reached < sample.index);
-        self.samples.iter_mut().for_each(|sample| sample.at = now.min(sample.at + credit));
-        let is_due = |latest: &Sample| latest.index < last && latest.at + timeout / SAMPLES_MAX <= now;
-        if self.samples.len() < SAMPLES_MAX as usize && self.samples.last().is_none_or(is_due) {
-            self.samples.push(Sample { index: last, at: now });
-        }
-        now.saturating_duration_since(self.samples[0].at)
+    pub(super) fn exceeds<C: TypeConfig>(&self, node: &NodeView<'_, C>, tolerance: Duration) -> bool {
+        self.reached.is_overdue(node, tolerance)
     }
 }
 
 impl<C: TypeConfig> Policy<C> {
     /// Runs at each tick of a leader. `matched` is durable on a quorum and in the required zones.
     pub(in crate::engine) fn watch_commits(&mut self, node: &NodeView<'_, C>, matched: Index) {
-        let Some(tenure) = &mut self.tenure else { return };
         let last = node.log.last().index;
-        if last <= node.log.committed() && !node.log.membership().is_witness(node.id) {
-            tenure.commit_watch = CommitWatch { reached: last, matched: last, ..CommitWatch::default() };
-            self.is_commit_blocked = false;
-            // The state machine may still be late.
-            return self.note_delay(node, Duration::ZERO);
+        let is_idle = last <= node.log.committed() && !node.is_witness;
+        let (matched, reached) = if is_idle { (last, last) } else { (matched, self.reached(node, matched)) };
+        let Some(watch) = self.tenure.as_mut().map(|tenure| &mut tenure.commit_watch) else { return };
+        watch.tick = Some(node.now);
+        watch.matched.advance(node, matched);
+        if node.is_witness {
+            // It serves no client until a full voter has caught up, so slow progress is not enough.
+            watch.reached.advance_by_size(node, reached);
+        } else {
+            watch.reached.advance(node, reached);
         }
-        let reached = self.reached(node, matched);
-        let trial = self.trial_timeout(node);
-        let time_of = |bytes| millis(bytes / SLOWEST_BYTES_PER_MS);
-        let all_are_thin = self.fastest_links(node).is_some_and(|best| time_of(best.bytes / 2) <= best.time);
-        let link_factor = if all_are_thin { THIN_CREDIT_FACTOR } else { 1 };
-        // A trial may end before the comparison.
-        let credit_factor = trial.map_or(link_factor, |_| THIN_CREDIT_FACTOR);
-        let timeout = trial.unwrap_or_else(|| self.tolerance(node));
-        let allowance = if node.is_witness { Duration::ZERO } else { self.disk_allowance(node) };
-        // A pause of all disks has ended no period yet, and may be longer than a trial.
-        let busy_since = node.writes.busy_since().filter(|_| trial.is_some());
-        let allowance =
-            allowance.max(busy_since.map_or(Duration::ZERO, |at| node.now.saturating_duration_since(at)));
-        let Some(tenure) = &mut self.tenure else { return };
-        let (watch, append_bytes_max) = (&mut tenure.commit_watch, node.config.tuning.append_bytes_max);
-        // A large entry is acknowledged only once all of it has arrived.
-        let next_append = |after: Index| {
-            let unread = || append_bytes_max.min(node.log.sizes().between(after, last));
-            time_of(
-                node.log.recent(after + 1, append_bytes_max).map_or_else(unread, |next| next.size_bytes()),
-            )
-        };
-        let credit = credit_factor * time_of(node.log.sizes().between(watch.reached, reached));
-        let waited = watch.observe(node.now, reached, credit, last, timeout);
-        let since = watch.since.filter(|_| watch.matched == matched && matched < last).unwrap_or(node.now);
-        (watch.matched, watch.since) = (matched, Some(since));
-        let stall_timeout = node.config.stall_timeout();
-        watch.is_stalled =
-            since + stall_timeout <= node.now && since + stall_timeout + next_append(matched) <= node.now;
-        let blamed = if watch.is_stalled { waited } else { waited.saturating_sub(allowance) };
-        watch.is_late = timeout <= blamed && timeout + link_factor * next_append(reached) <= blamed;
+        watch.is_stalled = watch.matched.is_overdue(node, node.config.stall_timeout());
         self.is_commit_blocked = watch.is_stalled;
-        self.note_delay(node, waited);
     }
 
     /// The index that counts as replicated, given the one that is durable on a quorum.

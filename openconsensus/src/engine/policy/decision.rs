@@ -19,7 +19,8 @@ use super::rehearsal::Purpose;
 pub(super) enum Trouble {
     NoQuorum,
     DiskStalled,
-    /// Entries take too long to reach a quorum or, on a witness, a full voter. `is_stalled` means that none does.
+    /// The commit index does not advance or, on a witness, no full voter catches up in time. `is_stalled` means that no
+    /// further entry reaches a quorum.
     CommitLate {
         is_stalled: bool,
     },
@@ -33,7 +34,7 @@ pub(super) enum Trouble {
         delay: Duration,
         applied: Index,
     },
-    /// A store is clearly slower than that of another voter.
+    /// A store is slow, and another voter would serve writes much faster.
     Outpaced(HealthFault),
     DiskFull,
     /// Too few zones accept entries, but enough might with the members that this leader cannot reach.
@@ -67,7 +68,7 @@ pub(super) struct Situation<'a, I> {
     /// The most serious first.
     pub(super) troubles: &'a [Trouble],
     pub(super) voters: &'a [(I, PeerCondition)],
-    /// Those whose stores would serve writes clearly faster.
+    /// Those that would serve writes much faster.
     pub(super) faster: &'a [I],
     /// The leader that transferred leadership to this one.
     pub(super) predecessor: Option<I>,
@@ -76,8 +77,8 @@ pub(super) struct Situation<'a, I> {
     /// The voter that has just passed a rehearsal.
     pub(super) claimant: Option<I>,
     pub(super) attempt: Attempt,
-    /// How often in a row this node has given up leadership in vain.
-    pub(super) futile_resignations: usize,
+    /// How often in a row leadership has returned to this node soon after it resigned.
+    pub(super) returns: usize,
 }
 
 /// The ids of the `voters` that `admits` selects, from best to worst.
@@ -94,18 +95,18 @@ fn best_first<I: Copy + Ord>(mut voters: Vec<&(I, PeerCondition)>) -> Vec<I> {
     voters.into_iter().map(|(id, _)| *id).collect()
 }
 
-/// The voter to tell to campaign at once: the best that may win, or the next best after each of
-/// `futile_resignations`. A witness qualifies only while another full voter is alive, since it could
+/// The voter to tell to campaign at once: the best that may win, or the next best after each of the
+/// `returns` of leadership. A witness qualifies only while another full voter is alive, since it could
 /// otherwise only return leadership.
 pub(in crate::engine) fn immediate_successor<I: Copy + Ord>(
     voters: &[(I, PeerCondition)],
-    futile_resignations: usize,
+    returns: usize,
 ) -> Option<I> {
     voters.iter().find(|(_, peer)| !peer.is_witness && peer.is_active() && peer.reach != Reach::Presumed)?;
     // The leader cannot wait for a voter to catch up, so the longest log counts for more than a priority.
     let voters: Vec<_> =
         voters.iter().map(|(id, peer)| (*id, PeerCondition { priority: 0, ..*peer })).collect();
-    ranked(&voters, |_, peer| peer.may_win()).into_iter().cycle().nth(futile_resignations)
+    ranked(&voters, |_, peer| peer.may_win()).into_iter().cycle().nth(returns)
 }
 
 /// The full voters that a witness can catch up: the healthy ones, if there are any. Its predecessor has given
@@ -140,12 +141,12 @@ impl<I: Copy + Ord> Situation<'_, I> {
         match trouble {
             Trouble::NoQuorum | Trouble::WitnessStuck => Decision::StepDown(trouble, None),
             Trouble::DiskStalled => {
-                let successor = immediate_successor(self.voters, self.futile_resignations)
+                let successor = immediate_successor(self.voters, self.returns)
                     .filter(|_| self.attempt != Attempt::Running);
                 Decision::StepDown(trouble, successor)
             }
             _ if self.attempt == Attempt::Running => Decision::Stay,
-            Trouble::CommitLate { .. } => self.replace_slow_leader(trouble),
+            Trouble::CommitLate { .. } => self.replace_stuck_leader(trouble),
             Trouble::Witness => {
                 let mut voters = after_witness(self.voters, self.predecessor);
                 // A leader that has failed is up to date first, and may not know that its links are too slow.
@@ -181,7 +182,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 self.invite(|peer| Some(if could_lead(peer) { Purpose::Lead } else { Purpose::ShowQuorum }))
             }),
             Trouble::Outranked => {
-                let is_better = |peer: PeerCondition| peer.is_fit() && peer.is_healthy() && !peer.is_outpaced;
+                let is_better = |peer: PeerCondition| peer.is_fit() && peer.is_healthy();
                 let claimant = self.claimant.filter(|id| self.condition(*id).is_some_and(is_better));
                 claimant.map_or(Decision::Stay, |id| Decision::Transfer(trouble, vec![id]))
             }
@@ -202,9 +203,9 @@ impl<I: Copy + Ord> Situation<'_, I> {
             .or_else(|| Some(Decision::StepDown(trouble, Some(*overdue.first()?))))
     }
 
-    /// A transfer would need the links that are too slow, so the leader steps down. Only leading shows
+    /// A transfer would need the links that carry no entries, so the leader steps down. Only leading shows
     /// whether the links of its successor carry entries any better.
-    fn replace_slow_leader(&self, trouble: Trouble) -> Decision<I> {
+    fn replace_stuck_leader(&self, trouble: Trouble) -> Decision<I> {
         if self.troubles.contains(&Trouble::Witness) {
             let ready = ranked(self.voters, |_, peer| {
                 !peer.is_witness && peer.is_active() && peer.holds == Holds::All
@@ -216,7 +217,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 return Decision::StepDown(Trouble::WitnessStuck, None);
             }
         }
-        match (immediate_successor(self.voters, self.futile_resignations), self.claimant) {
+        match (immediate_successor(self.voters, self.returns), self.claimant) {
             (Some(successor), _) => Decision::StepDown(trouble, Some(successor)),
             (None, Some(claimant)) => self.step_down_for(trouble, claimant),
             (None, None) if self.voters.iter().any(|(_, peer)| peer.reach == Reach::Silent) => {

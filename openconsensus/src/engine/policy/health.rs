@@ -3,12 +3,10 @@
 //! A node is slow if its entries wait long between commit and apply, see [`apply_delay`], or if its peers
 //! have a clearly higher [`speed`]. Each follower [`report`]s that to the leader, which adds what it sees of
 //! the follower's link and log. The result is that peer's [condition](crate::engine::condition), on which
-//! the policy, membership changes and the zone rule all rest. A leader also compares its [`links`] with those
-//! of its followers.
+//! the policy, membership changes and the zone rule all rest.
 
 pub(super) mod apply_delay;
 mod latency;
-pub(super) mod links;
 pub(super) mod report;
 pub(super) mod speed;
 
@@ -43,7 +41,7 @@ impl<C: TypeConfig> Policy<C> {
             Some(HealthFault::DiskStalled)
         } else {
             self.delay_fault(node)
-                .or(self.has_committed_slowly(node.now, node.config).then_some(HealthFault::CommitSlow))
+                .or(self.has_failed_to_commit(node.now).then_some(HealthFault::CommitSlow))
                 .or(self.is_disk_full.then_some(HealthFault::DiskFull))
                 .or(node.snapshots.is_failing(node.now).then_some(HealthFault::SnapshotFailing))
                 .or(self.speeds.fault(node.now))

@@ -10,7 +10,7 @@ use crate::engine::log::Log;
 use crate::engine::log::clock::LogClock;
 use crate::engine::log::writes::Writes;
 use crate::engine::snapshot::Snapshots;
-use crate::message::signal::{LinkSignal, Report, Speed};
+use crate::message::signal::{Report, Speed};
 use crate::types::{Term, TypeConfig};
 
 /// A node's state at one time, read-only.
@@ -18,7 +18,6 @@ pub(in crate::engine) struct NodeView<'a, C: TypeConfig> {
     pub(in crate::engine) now: Instant,
     pub(in crate::engine) id: C::NodeId,
     pub(in crate::engine) term: Term,
-    pub(in crate::engine) voted_for: Option<C::NodeId>,
     pub(in crate::engine) role: &'a Role<C>,
     pub(in crate::engine) config: &'a ValidConfig,
     pub(in crate::engine) log: &'a Log<C>,
@@ -27,9 +26,10 @@ pub(in crate::engine) struct NodeView<'a, C: TypeConfig> {
     pub(in crate::engine) clock: &'a LogClock,
     pub(in crate::engine) is_witness: bool,
     pub(in crate::engine) is_quiesced: bool,
+    pub(in crate::engine) has_paused_elections: bool,
     /// A random number that differs between processes.
     pub(in crate::engine) process: u64,
-    /// The id that the engine gives to a [`Ping`](Action::Ping) or [`Rehearse`](Action::Rehearse) action.
+    /// The id that the engine gives to a [`Rehearse`](Action::Rehearse) action.
     pub(in crate::engine) next_id: u64,
 }
 
@@ -38,19 +38,14 @@ pub(in crate::engine) struct NodeView<'a, C: TypeConfig> {
 pub(in crate::engine) enum Action<C: TypeConfig> {
     /// Transfer leadership to the first of these voters, and fall back on the others.
     Transfer(Vec<C::NodeId>),
-    /// Become a follower in the same term. A leader first tells `successor` to campaign.
+    /// Become a follower in the same term, and campaign last. A leader first tells `successor` to campaign.
     StepDown {
         successor: Option<C::NodeId>,
-        defers_campaign: bool,
     },
     /// Invite each of these voters to a rehearsal, with the target that its invitation names.
     Invite(Vec<(C::NodeId, Option<C::NodeId>)>),
     /// Rewrite the unchanged hard state, and then ask these members for a response.
     Rehearse(Vec<C::NodeId>),
-    /// Send a ping of this size to all members.
-    Ping {
-        bytes: u64,
-    },
     Signal(C::NodeId, PolicySignal<C>),
     Broadcast(Vec<C::NodeId>, PolicySignal<C>),
     /// Wake this quiesced follower no later than then.
@@ -64,7 +59,6 @@ pub(in crate::engine) enum PolicySignal<C: TypeConfig> {
     Report(Report),
     SpeedRequest { needs_fixed_time: bool },
     Speed(Speed),
-    Link(LinkSignal),
     Claim { id: u64, preferred: Option<C::NodeId> },
 }
 

@@ -1,14 +1,11 @@
 //! When a leader gives up leadership of its own accord: lists its troubles, leaves the
 //! [decision](super::decision) to a pure function, and turns that into an action.
 
-use crate::engine::condition::View;
 use crate::engine::millis;
 use crate::health::HealthFault;
-use crate::health::condition::Lag;
 use crate::types::TypeConfig;
 
-use super::backoff::Cause;
-use super::decision::{Attempt, Decision, Situation, Trouble, immediate_successor};
+use super::decision::{Attempt, Decision, Situation, Trouble};
 use super::rehearsal::Purpose;
 use super::{Action, NodeView, Policy};
 
@@ -31,7 +28,11 @@ impl<C: TypeConfig> Policy<C> {
         checks: LeaderChecks,
         claimant: Option<C::NodeId>,
     ) -> Option<Action<C>> {
-        let troubles = self.troubles(node, checks);
+        let mut troubles = self.troubles(node, checks);
+        if !troubles.is_empty() {
+            self.tenure.as_mut()?.backoff.note_trouble(node.now, node.config);
+        }
+        troubles.retain(|trouble| !self.tolerates(node, *trouble));
         if troubles.is_empty() { None } else { self.decide(node, &troubles, claimant) }
     }
 
@@ -47,76 +48,35 @@ impl<C: TypeConfig> Policy<C> {
     fn troubles(&self, node: &NodeView<'_, C>, checks: LeaderChecks) -> Vec<Trouble> {
         let (Some(view), Some(tenure)) = (node.peers(), &self.tenure) else { return Vec::new() };
         let (delay, applied) = (self.apply_delay.current(node.now), node.log.applied().index);
-        let apply_fault = self
-            .delay_fault(node)
-            .filter(|fault| !may_be_overload(node, *fault) || self.apply_tolerance(node) <= delay)
-            .or_else(|| self.is_hung_on_trial(node).then_some(HealthFault::ApplyStalled));
-        // Idle stores may have recovered. If a change of leader was in vain, it is leading that makes a node slow.
-        let is_busy = || applied.min(node.log.stable()) < node.log.last().index;
-        let outpaced =
-            self.speeds.fault(node.now).filter(|_| is_busy() && self.futile_resignations(node) == 0);
         let troubles = [
             (node.config.tuning.check_quorum && !checks.has_quorum_contact).then_some(Trouble::NoQuorum),
             node.is_disk_stalled().then_some(Trouble::DiskStalled),
-            tenure.commit_watch.trouble().or_else(|| self.link_trouble(node, view)),
+            tenure.commit_watch.trouble(node),
             node.is_witness.then_some(Trouble::Witness),
             checks.must_resign_for_clock.then_some(Trouble::ClockAhead),
-            apply_fault.map(|fault| Trouble::ApplyLate { fault, delay, applied }),
-            outpaced.map(Trouble::Outpaced),
+            self.delay_fault(node).map(|fault| Trouble::ApplyLate { fault, delay, applied }),
+            self.outpaced_fault(node).map(Trouble::Outpaced),
             self.is_disk_full.then_some(Trouble::DiskFull),
             view.may_be_cut_off_from_zones(tenure.commit_watch.stalled_at()).then_some(Trouble::ZonesCutOff),
         ];
-        troubles.into_iter().flatten().filter(|trouble| !self.endures(node, *trouble)).collect()
+        troubles.into_iter().flatten().collect()
     }
 
-    /// Whether the state machine of a new leader has applied nothing for the time of its trial. As a follower it
-    /// could not know that it hangs, if its predecessor committed nothing.
-    fn is_hung_on_trial(&self, node: &NodeView<'_, C>) -> bool {
-        let is_applying = node.log.applied().index < node.log.dispatched();
-        let backlog = self.apply_delay.backlog().filter(|_| is_applying && !node.is_ready());
-        backlog
-            .is_some_and(|it| self.trial_timeout(node).is_some_and(|time| it.progress_at + time <= node.now))
-    }
-
-    /// Without a quorum elsewhere, a successor would need the vote of this leader, whose log is longer. And a
-    /// snapshot would occupy the links of any leader.
-    fn link_trouble(&self, node: &NodeView<'_, C>, view: View<'_, C>) -> Option<Trouble> {
-        let gets_snapshot =
-            |id| view.condition(id).is_some_and(|peer| peer.is_reachable() && peer.lag == Lag::Snapshot);
-        let is_late = self.links_late_for(node)? >= self.tolerance(node)
-            && view.has_quorum_elsewhere()
-            && !view.leader.peers.iter().any(|(id, _)| gets_snapshot(*id));
-        is_late.then_some(Trouble::CommitLate { is_stalled: false })
-    }
-
-    /// The voter with the fastest links, unless its `apply` lags far more than that of the `alternative`. Such a
-    /// leader would soon hand over again.
-    fn successor_with_faster_links(
-        &self,
-        node: &NodeView<'_, C>,
-        view: View<'_, C>,
-        trouble: Trouble,
-        alternative: Option<C::NodeId>,
-    ) -> Option<C::NodeId> {
-        let id = self.fastest_links(node)?.follower;
-        let delay = |id| Some(millis(view.condition(id)?.report?.apply_delay_ms));
-        let delay_max = alternative.and_then(delay).map(|it| it + node.config.stall_timeout() / 4);
-        let is_able = view.condition(id).is_some_and(|peer| peer.may_win() && peer.is_healthy())
-            && delay_max.is_none_or(|max| delay(id) <= Some(max));
-        (is_able && matches!(trouble, Trouble::CommitLate { .. }) && self.futile_resignations(node) == 0)
-            .then_some(id)
-    }
-
-    /// A leader that still commits stays if the others are as slow, or could not elect a successor.
-    fn endures(&self, node: &NodeView<'_, C>, trouble: Trouble) -> bool {
+    /// A leader stays until a delay exceeds its tolerance. One that still commits also stays if the others are as slow,
+    /// or could not elect a successor.
+    fn tolerates(&self, node: &NodeView<'_, C>, trouble: Trouble) -> bool {
+        let tolerance = self.tolerance(node);
         match trouble {
+            Trouble::CommitLate { .. } => {
+                self.tenure.as_ref().is_none_or(|tenure| !tenure.commit_watch.exceeds(node, tolerance))
+            }
             Trouble::ApplyLate { fault, delay, .. } => {
-                node.is_ready() && self.keeps_pace(node, fault)
+                may_be_overload(node, fault) && delay < tolerance
+                    || node.is_ready() && self.keeps_pace(node, fault)
                     || node.peers().is_some_and(|view| view.shares_delay(delay))
                     || !self.can_elect(node)
             }
-            Trouble::Outpaced(_) => node.config.options().keeps_slow_leader || !self.can_elect(node),
-            Trouble::CommitLate { is_stalled: false } => !node.is_witness && !self.can_elect(node),
+            Trouble::Outpaced(_) => !self.has_long_been_outpaced(node) || !self.can_elect(node),
             _ => false,
         }
     }
@@ -136,11 +96,11 @@ impl<C: TypeConfig> Policy<C> {
             _ => Attempt::None,
         };
         let (voters, predecessor) = (&view.successors(), self.predecessor());
-        let futile_resignations = self.futile_resignations(node) as usize;
+        let returns = tenure.backoff.returns as usize;
         // After that time, a leader that may fail again is better than none.
         let is_new = node.now < view.leader.since + millis(node.config.election_timeout_ms_max());
         let former_leaders = if is_new { &self.former_leaders[..] } else { &[] };
-        let faster = &mut self.faster_peers(node);
+        let faster = &mut self.faster_voters(node);
         // A voter that lags cannot win if it needs this leader's vote.
         faster.retain(|id| {
             view.has_quorum_elsewhere() || view.condition(*id).is_some_and(|peer| peer.is_fit())
@@ -153,7 +113,7 @@ impl<C: TypeConfig> Policy<C> {
             former_leaders,
             claimant,
             attempt,
-            futile_resignations,
+            returns,
         })
         .decide()
         {
@@ -164,17 +124,8 @@ impl<C: TypeConfig> Policy<C> {
                 Some(Action::Transfer(voters))
             }
             Decision::StepDown(trouble, successor) => {
-                let successor =
-                    self.successor_with_faster_links(node, view, trouble, successor).or(successor);
                 self.record_resignation(node, trouble, claimant, successor);
-                // It has the longest log, and would win again if its successor lost.
-                let defers_campaign = node.is_witness
-                    || match trouble {
-                        // A voter that it still reaches may itself reach a quorum.
-                        Trouble::NoQuorum => immediate_successor(voters, 0).is_some(),
-                        _ => trouble != Trouble::DiskStalled,
-                    };
-                Some(Action::StepDown { successor, defers_campaign })
+                Some(Action::StepDown { successor })
             }
         }
     }
@@ -200,18 +151,14 @@ impl<C: TypeConfig> Policy<C> {
         claimant: Option<C::NodeId>,
         successor: Option<C::NodeId>,
     ) {
-        let cause = match trouble {
-            Trouble::CommitLate { .. } => Cause::SlowCommits,
-            Trouble::Outpaced(_) => Cause::SlowStores,
-            Trouble::ApplyLate { fault, .. } if may_be_overload(node, fault) => Cause::SlowStores,
-            _ => Cause::Fault,
+        let may_not_help = match trouble {
+            Trouble::CommitLate { .. } | Trouble::ApplyLate { .. } | Trouble::Outpaced(_) => true,
+            Trouble::Outranked => false,
+            // An invited voter has shown only its reach, and may pass leadership to a node with the same trouble.
+            _ => claimant.is_some(),
         };
-        let was_invited = claimant.is_some() && trouble != Trouble::Outranked;
-        if cause != Cause::Fault || was_invited {
-            let lags =
-                successor.and_then(|id| node.peers()?.condition(id)).is_some_and(|peer| !peer.is_fit());
-            let may_return = was_invited || lags && matches!(trouble, Trouble::Outpaced(_));
-            self.note_resignation(node, cause, may_return);
+        if may_not_help {
+            self.note_resignation(node, trouble);
         }
         let (node, term, target) = (node.id, node.term, successor.map(tracing::field::display));
         let unhealthy = |fault: HealthFault| {

@@ -8,7 +8,7 @@ const APPLY: Trouble =
 
 /// Node 1 leads, and `voters` describes the nodes from 2 on. A voter may also be the `claimant` or the `predecessor`, and have led `earlier`
 /// or `lately`.
-fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, futile_resignations: usize) -> String {
+fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, returns: usize) -> String {
     let words = || (2_u64..).zip(voters.split(','));
     let marked = |mark| words().find_map(|(id, words)| words.contains(mark).then_some(id));
     let condition = |words: &str| {
@@ -33,7 +33,7 @@ fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, futile_resignati
         former_leaders,
         claimant,
         attempt,
-        futile_resignations,
+        returns,
     })
     .decide()
     {
@@ -92,8 +92,7 @@ fn leader_that_cannot_commit_steps_down_only_for_a_voter_that_may_win() {
             ("silent, far claimant", "step down"),
         ],
     );
-    let successors = [0, 1, 2]
-        .map(|futile_resignations| decide(&[LATE], "ok, committed", Attempt::None, futile_resignations));
+    let successors = [0, 1, 2].map(|returns| decide(&[LATE], "ok, committed", Attempt::None, returns));
     assert_eq!(successors, ["step down for 2", "step down for 3", "step down for 2"]);
 }
 
@@ -180,6 +179,7 @@ fn witness_waits_for_a_healthy_voter_as_long_as_one_catches_up() {
 fn leader_transfers_to_a_priority_only_if_that_voter_is_fit() {
     let rows = [
         ("claimant, ok", "transfer to [2]"),
+        ("claimant outpaced, ok", "transfer to [2]"),
         ("claimant overdue, ok", "stay"),
         ("claimant full, ok", "stay"),
     ];

@@ -49,6 +49,18 @@ pub(in crate::engine) struct ReceivedReport {
 
 fingerprint!(ReceivedReport { value: report; past: at; nothing: delayed_until });
 
+impl ReceivedReport {
+    pub(in crate::engine) fn new(
+        now: Instant,
+        config: &ValidConfig,
+        previous: Option<Self>,
+        report: Report,
+    ) -> Self {
+        let until = now + millis(report.health.apply_delay_ms).min(EXCUSE_TIMEOUTS * config.stall_timeout());
+        Self { report, at: now, delayed_until: previous.map_or(until, |it| it.delayed_until.max(until)) }
+    }
+}
+
 impl<C: TypeConfig> Policy<C> {
     /// Reports to `leader` at once if the fault, the term or the log start of a witness has changed, and otherwise at most once per election timeout.
     pub(in crate::engine) fn report_health(
@@ -95,22 +107,5 @@ impl<C: TypeConfig> Policy<C> {
     /// Has a quiesced follower send its next reports even without news.
     pub(in crate::engine) fn repeat_reports(&mut self) {
         self.sent_report.repeats = RECOVERY_REPORTS;
-    }
-
-    /// Returns until when the delays that `from` has reported may explain those of the leader.
-    pub(in crate::engine) fn on_health_report(
-        &mut self,
-        now: Instant,
-        config: &ValidConfig,
-        from: C::NodeId,
-        previous: Option<ReceivedReport>,
-        report: Report,
-    ) -> Instant {
-        let until = now + millis(report.health.apply_delay_ms).min(EXCUSE_TIMEOUTS * config.stall_timeout());
-        let delayed_until = previous.map_or(until, |previous| previous.delayed_until.max(until));
-        if let (None, Some(tenure)) = (previous, &mut self.tenure) {
-            tenure.succession.on_first_report(from, report.health, config.tuning.write_stall_timeout_ms);
-        }
-        delayed_until
     }
 }

@@ -4,8 +4,10 @@
 //! does. A node whose calls are long asks its peers for their speed, and works out how long they would take
 //! for the same calls. Times are in seconds.
 
+mod slow_leader;
+
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
 use crate::engine::millis;
@@ -14,14 +16,13 @@ use crate::health::HealthFault;
 use crate::message::signal::Speed;
 use crate::types::TypeConfig;
 
-/// A peer is clearly faster if it beats a call by both. The factor is below 2, so that a leader that stays
-/// serves half of what the best would.
+/// A peer is clearly faster if it beats a call by both.
 const FASTER_FACTOR: f64 = 1.75;
-pub(super) const FASTER_SECONDS: f64 = 0.05;
+const FASTER_SECONDS: f64 = 0.05;
 
 /// A store is slow once a peer was clearly faster in this many more periods than not. That many periods last
 /// a stall timeout, unless single calls take longer. A period of `apply` counts by the time that it lost.
-pub(super) const PERIODS: u32 = 8;
+const PERIODS: u32 = 8;
 
 /// One period in which a disk keeps pace cancels this many others. Equal disks differ often, because the times
 /// of fsync have heavy tails.
@@ -31,7 +32,7 @@ const FAST_FSYNC_WEIGHT: u32 = 3;
 const DISK_BYTES_PER_SECOND: f64 = 32e6;
 
 /// For how many stall timeouts a measurement holds. An idle node cannot show that it has recovered.
-pub(super) const VALID_TIMEOUTS: u32 = 4;
+const VALID_TIMEOUTS: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Store {
@@ -88,6 +89,9 @@ struct Comparison<C: TypeConfig> {
     peers: BTreeMap<C::NodeId, (Speed, Instant)>,
     log: Record,
     machine: Record,
+    /// Rises with time while this node leads and a transfer would pay, and otherwise falls. It was updated at `timed_at`.
+    outpaced_for: Duration,
+    timed_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -143,6 +147,7 @@ impl<C: TypeConfig> Speeds<C> {
             fsync: latest.fsync.max(average.fsync),
             call: latest.call.max(average.call),
             entry: latest.entry.max(average.entry),
+            ..latest
         }
     }
 
@@ -169,10 +174,6 @@ impl<C: TypeConfig> Speeds<C> {
 
     fn comparison(&self, now: Instant) -> Option<&Comparison<C>> {
         self.comparison.as_deref().filter(|comparison| now < comparison.valid_until)
-    }
-
-    pub(super) fn is_measured(&self) -> bool {
-        self.is_measured
     }
 
     pub(super) fn is_comparing(&self) -> bool {
@@ -208,8 +209,16 @@ impl<C: TypeConfig> Policy<C> {
         if asks {
             let (valid_until, none) =
                 (node.now + node.config.stall_timeout() * VALID_TIMEOUTS, Record::default());
-            let new =
-                || Box::new(Comparison { valid_until, peers: BTreeMap::new(), log: none, machine: none });
+            let new = || {
+                Box::new(Comparison {
+                    valid_until,
+                    peers: BTreeMap::new(),
+                    log: none,
+                    machine: none,
+                    outpaced_for: Duration::ZERO,
+                    timed_at: node.now,
+                })
+            };
             self.speeds.comparison.get_or_insert_with(new).valid_until = valid_until;
         }
         let Comparison { peers, log, machine, .. } = self.speeds.comparison.as_deref_mut()?;
@@ -231,6 +240,7 @@ impl<C: TypeConfig> Policy<C> {
         record.kept_pace = periods == Some(0);
         record.count(store, periods.unwrap_or(0));
         let needs_fixed_time = 0 < machine.score;
+        self.time_slowness(node);
         asks.then(|| Self::ask_for_speeds(node, needs_fixed_time))
     }
 
@@ -257,7 +267,8 @@ impl<C: TypeConfig> Policy<C> {
             // A long call that is still in flight shows only in the delay.
             let (own, delay) = (self.speeds.own(), self.apply_delay.current(node.now).as_secs_f32());
             let expected = own.entry * node.log.committed().saturating_sub(node.log.applied().index) as f32;
-            Action::Signal(from, PolicySignal::Speed(Speed { call: own.call.max(delay - expected), ..own }))
+            let (call, has_paused_elections) = (own.call.max(delay - expected), node.has_paused_elections);
+            Action::Signal(from, PolicySignal::Speed(Speed { call, has_paused_elections, ..own }))
         })
     }
 
@@ -280,18 +291,6 @@ impl<C: TypeConfig> Policy<C> {
                 fault == HealthFault::ApplySlow || fault == HealthFault::DiskSlow && it.log.score <= 1;
             may_be_equal && others.all(|id| it.peers.get(&id).is_some_and(is_no_faster))
         })
-    }
-
-    /// The peers that would shorten this node's writes, with both stores counted.
-    pub(in crate::engine::policy) fn faster_peers(&self, node: &NodeView<'_, C>) -> Vec<C::NodeId> {
-        let Some(Comparison { peers, log, machine, .. }) = self.speeds.comparison(node.now) else {
-            return Vec::new();
-        };
-        let faster = peers.iter().filter(|(_, (speed, _))| {
-            let time = speed.of_append(log.amount) + speed.of_apply(machine.amount);
-            time + FASTER_SECONDS <= log.time + machine.time
-        });
-        faster.map(|(id, _)| *id).collect()
     }
 
     /// Whether an election could succeed. Without pre-vote, it needs two fsyncs in a row within its timeout.
