@@ -17,5 +17,6 @@ mod priority;
 mod quiescence;
 mod removal;
 mod slow_elections;
+mod slow_leader;
 mod succession;
 mod useful_work;

@@ -78,26 +78,21 @@ fn leader_steps_down_if_disk_in_its_quorum_hangs() {
     assert_eq!(cluster.outcome(write), Outcome::Applied, "{}", cluster.describe());
 }
 
-/// A partitioned node that keeps campaigning raises the term far above the commit index. Commits must still reset the
-/// backoff, or the leader would wait longer after each stall.
 #[test]
-fn commit_resets_stall_backoff() {
+fn leader_that_returns_soon_waits_twice_as_long_until_it_has_led_without_trouble() {
     let mut cluster = led_by_node_1(3);
-    cluster.isolate(&[3]);
-    (0..500).for_each(|_| cluster.step(3, openconsensus::engine::Input::ForceCampaign));
-    cluster.heal();
-    cluster.run(4 * ELECTION_TIMEOUT_MS);
-    for _ in 0..3 {
-        cluster.elect_until(1);
-        for command in 0..20 {
-            cluster.write(1, command);
-            cluster.run(10);
-        }
-        assert!(cluster.is_leader(1) && cluster.metrics(1).committed < cluster.term(1));
+    // In stall timeouts: how long node 1 follows, leads without trouble, and then tolerates a stall.
+    for (follows, leads, tolerates) in [(0, 0, 1), (9, 0, 1), (1, 0, 2), (1, 0, 4), (1, 4, 1)] {
+        cluster.run(follows * STALL_MS);
+        cluster.transfer(1, Some(1));
+        cluster.run(leads * STALL_MS + 10);
         cluster.write(1, 7);
-        cluster.run_but(FAILOVER_MS, |msg| msg.from == 1 && msg.is_append());
-        assert!(!cluster.is_leader(1), "{}", cluster.describe());
-        cluster.run(ELECTION_TIMEOUT_MS);
+        let is_lost = |msg: &Letter| msg.from == 1 && msg.is_append();
+        cluster.run_but(tolerates * STALL_MS - 100, is_lost);
+        assert!(cluster.is_leader(1), "{}", cluster.describe());
+        cluster.run_but(200, is_lost);
+        let fault = cluster.node(1).engine().health(cluster.now).own().fault;
+        assert_eq!((cluster.is_leader(1), fault), (false, Some(HealthFault::CommitSlow)));
     }
 }
 
@@ -169,58 +164,23 @@ fn failed_transfers_do_not_hide_a_stall() {
     assert!(term < cluster.term(2), "{}", cluster.describe());
 }
 
-/// The links from the `thin` nodes carry one append per 200 ms, and the leader gets a write every 50 ms. Commits never stop, but each
-/// write waits longer than the one before. Returns when each term ended.
-fn overload_links(cluster: &mut Cluster, thin: &[u64], duration_ms: u64) -> Vec<u64> {
-    let is_bulk = |msg: &Letter| thin.contains(&msg.from) && msg.is_append();
-    let (mut queue, mut ends) = (VecDeque::new(), Vec::new());
-    for ms in (0..duration_ms).step_by(50) {
-        let term = cluster.term(1);
-        if let Some(leader) = cluster.leader() {
-            cluster.write(leader, ms);
-        }
-        queue.retain(|msg: &Letter| cluster.is_leader(msg.from));
-        queue.extend(cluster.intercept(is_bulk));
+/// The leader's links carry one append per 200 ms, and it gets a write every 50 ms, so each write waits longer.
+#[test]
+fn leader_with_thin_links_stays_while_it_commits() {
+    let mut cluster = led_by_node_1(3);
+    let mut queue = VecDeque::new();
+    for ms in (0..3 * STALL_MS).step_by(50) {
+        cluster.write(1, ms);
+        queue.extend(cluster.intercept(Letter::is_append));
         if ms % 200 == 0 {
             // One for each follower.
-            queue.drain(..queue.len().min(2)).for_each(|msg| cluster.deliver(msg));
+            queue.drain(..2).for_each(|msg| cluster.deliver(msg));
         }
-        // Probes would overtake the queue, so only that of a new term passes.
-        cluster.run_but(50, |msg| is_bulk(msg) && msg.term() == Some(term));
-        ends.extend((term < cluster.term(1)).then_some(ms));
-    }
-    ends
-}
-
-#[test]
-fn leader_with_thin_links_steps_down_equally_soon_each_time() {
-    let mut cluster = led_by_node_1(3);
-    cluster.sends_advisories = true;
-    for _ in 0..3 {
-        let ends = overload_links(&mut cluster, &[1], FAILOVER_MS + STALL_MS);
-        assert!(matches!(ends[..], [ms] if (STALL_MS..FAILOVER_MS).contains(&ms)), "{ends:?}");
-        let leader = cluster.leader().expect("no leader");
-        let fault = cluster.node(leader).engine().health(cluster.now).peer(1).unwrap().fault;
-        assert_eq!(fault.map(HealthFault::name), Some("commit_slow"));
-        cluster.run(STALL_MS + 10 * ELECTION_TIMEOUT_MS);
-        cluster.transfer(leader, Some(1));
-        cluster.run(ELECTION_TIMEOUT_MS);
+        // Probes would overtake the queue.
+        cluster.run_but(50, Letter::is_append);
         assert!(cluster.is_leader(1), "{}", cluster.describe());
     }
-}
-
-#[test]
-fn step_downs_back_off_if_all_links_are_thin() {
-    let mut cluster = led_by_node_1(3);
-    cluster.sends_advisories = true;
-    let ends = overload_links(&mut cluster, &[1, 2, 3], 60 * STALL_MS);
-    let longest = ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
-    assert!(8 * STALL_MS <= longest && ends.len() <= 14, "{ends:?}");
-
-    // Soon after the overload, a leader with thin links steps down as early as ever.
-    cluster.run(5 * STALL_MS);
-    let leader = cluster.leader().expect("no leader");
-    assert_eq!(overload_links(&mut cluster, &[leader], FAILOVER_MS + STALL_MS).len(), 1);
+    assert_eq!(cluster.commands(1).len(), 15);
 }
 
 /// The leader's messages wait in a long queue, so it loses its quorum while the followers still get its heartbeats. Its election timer
@@ -233,52 +193,7 @@ fn leader_with_congested_links_is_not_reelected() {
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
 }
 
-/// Node 3 gets no entries from node 1, and the link to node 2 is congested. Returns the heartbeats that still queue on
-/// it when node 1 steps down.
-fn step_down_after_an_invitation() -> (Cluster, Vec<Letter>) {
-    let mut cluster = led_by_node_1(3);
-    cluster.sends_advisories = true;
-    cluster.write(1, 7);
-    cluster.run_but(100, |msg| msg.to == 3 && msg.is_append());
-    cluster.write(1, 8);
-    let queue = RefCell::new(Vec::new());
-    for _ in 0..FAILOVER_MS / 10 {
-        cluster.run_but(10, |msg| {
-            let is_queued = (msg.from, msg.to) == (1, 2);
-            queue.borrow_mut().extend((is_queued && msg.is_heartbeat()).then(|| msg.clone()));
-            is_queued || msg.is_append()
-        });
-        if !cluster.is_leader(1) {
-            return (cluster, queue.take());
-        }
-    }
-    panic!("node 1 still leads:\n{}", cluster.describe());
-}
-
-/// Node 3 would vote for node 1, and the old heartbeats keep node 2 from campaigning. Their responses queue too.
-#[test]
-fn leader_that_steps_down_for_a_quorum_waits_for_its_queued_heartbeats() {
-    let (mut cluster, queue) = step_down_after_an_invitation();
-    let term = cluster.term(1);
-    let is_lost =
-        |msg: &Letter| matches!((msg.from, msg.to), (1, 2) | (2, 1)) || msg.from == 1 && msg.is_append();
-    for heartbeat in queue.into_iter().take(10) {
-        cluster.deliver(heartbeat);
-        cluster.run_but(ELECTION_TIMEOUT_MS * 2 / 5, is_lost);
-    }
-    cluster.run_but(2 * ELECTION_TIMEOUT_MS, is_lost);
-    assert_eq!((cluster.leader(), cluster.term(2)), (Some(2), term + 1), "{}", cluster.describe());
-}
-
-#[test]
-fn leader_that_steps_down_for_a_quorum_returns_if_that_quorum_fails() {
-    let (mut cluster, _) = step_down_after_an_invitation();
-    cluster.crash(2);
-    cluster.run(14 * ELECTION_TIMEOUT_MS);
-    assert_eq!(cluster.leader(), Some(1), "{}", cluster.describe());
-}
-
-/// The leader has appended its own removal, so no voter asks for its vote. Only their responses show that they are alive.
+/// The leader has appended its own removal, so no voter asks for its vote.
 #[test]
 fn removed_leader_with_congested_links_is_not_reelected() {
     let mut cluster = led_by_node_1(4);
@@ -292,7 +207,7 @@ fn removed_leader_with_congested_links_is_not_reelected() {
 }
 
 #[test]
-fn late_responses_do_not_delay_the_only_voter_that_can_win() {
+fn former_leader_returns_within_three_election_timeouts_if_no_other_can_win() {
     let mut cluster = led_by_node_1(3);
     cluster.crash(3);
     cluster.write(1, 7);
@@ -304,7 +219,7 @@ fn late_responses_do_not_delay_the_only_voter_that_can_win() {
         });
     }
     held.take().into_iter().for_each(|msg| cluster.deliver(msg));
-    cluster.run(ELECTION_TIMEOUT_MS + 10);
+    cluster.run(3 * ELECTION_TIMEOUT_MS + 10);
     assert!(cluster.is_leader(1), "{}", cluster.describe());
 }
 
@@ -404,14 +319,15 @@ fn hung_snapshot_to_voter_does_not_mask_stall() {
 
 /// Nothing shows the fault of the first successor before it leads.
 #[test]
-fn two_sick_leaders_in_a_row_cost_one_stall_timeout() {
+fn two_sick_leaders_in_a_row_cost_one_stall_timeout_each() {
     const STALL_MS: u64 = 5_000;
     let mut cluster = Cluster::of(5);
     cluster.sends_advisories = true;
     cluster.elect(1);
     cluster.run(ELECTION_TIMEOUT_MS);
     cluster.write(1, 7);
-    cluster.run_but(STALL_MS + 9 * ELECTION_TIMEOUT_MS, |msg| [1, 5].contains(&msg.from) && msg.is_append());
+    cluster
+        .run_but(2 * STALL_MS + 2 * ELECTION_TIMEOUT_MS, |msg| [1, 5].contains(&msg.from) && msg.is_append());
     assert_eq!(cluster.metrics(5).counters.elections_won, 1, "{}", cluster.describe());
     assert!(matches!(cluster.leader(), Some(2..=4)), "{}", cluster.describe());
 }

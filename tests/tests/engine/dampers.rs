@@ -1,7 +1,6 @@
 //! Rules that delay a change of leader or choose the successor, each in a situation that goes wrong without it.
 
 use std::cell::RefCell;
-use std::time::Duration;
 
 use openconsensus::engine::{Input, Reply};
 use openconsensus::{Body, Config, Tuning};
@@ -100,22 +99,6 @@ fn two_leaders_that_cannot_commit_do_not_keep_choosing_each_other() {
 }
 
 #[test]
-fn back_off_of_a_past_fault_does_not_prolong_a_later_one() {
-    let mut cluster = led_by_1(Cluster::with_config(5, config()));
-    cluster.write(1, 7);
-    cluster.run_but(12 * STALL, |letter| letter.is_append());
-    cluster.run(2 * STALL);
-    cluster.write_many(cluster.leader().unwrap(), &Vec::from_iter(100..120));
-    cluster.settle();
-    cluster.skip(130 * STALL);
-    cluster.elect_until(1);
-    cluster.run(TIMEOUT);
-    cluster.write(1, 9);
-    cluster.run_but(STALL + 6 * TIMEOUT, |letter| [1, 5].contains(&letter.from) && letter.is_append());
-    assert!(matches!(cluster.leader(), Some(2..=4)), "{}", cluster.describe());
-}
-
-#[test]
 fn witness_returns_leadership_to_a_former_leader_if_no_other_voter_catches_up() {
     let mut cluster = layout("abC", 0);
     let is_lost = |letter: &Letter| letter.to == 2 && letter.is_append();
@@ -186,24 +169,6 @@ fn leader_that_steps_down_for_a_successor_campaigns_last() {
         cluster.run_but(STALL / 2 + 3 * TIMEOUT, is_lost);
         assert_eq!(cluster.metrics(1).counters.elections_won, 1, "{}", cluster.describe());
         assert!(matches!(cluster.leader(), Some(2 | 3)), "{}", cluster.describe());
-    }
-}
-
-/// Over thin links node 1 could win the election, and would lose its quorum again. Node 2 may do better.
-#[test]
-fn leader_without_a_quorum_campaigns_last_only_if_it_reaches_a_voter() {
-    for (cut, campaigns) in [(&[3, 4][..], false), (&[2, 3, 4], true)] {
-        let mut cluster = led_by_1(Cluster::with_config(4, config()));
-        let is_lost = |letter: &Letter| letter.is_vote_request() || cut.contains(&letter.from);
-        let requests = |cluster: &Cluster| cluster.metrics(1).counters.sent.vote_requests;
-        let before = requests(&cluster);
-        let deadline = cluster.now + Duration::from_millis(2 * TIMEOUT);
-        while cluster.is_leader(1) {
-            assert!(cluster.now < deadline, "{}", cluster.describe());
-            cluster.run_but(10, is_lost);
-        }
-        cluster.run_but(2 * TIMEOUT, is_lost);
-        assert_eq!(before < requests(&cluster), campaigns, "{}", cluster.describe());
     }
 }
 

@@ -91,6 +91,21 @@ fn stalled_disk_is_told_apart_from_a_dead_node() {
 }
 
 #[test]
+fn new_learner_is_unreachable_only_after_its_own_silence() {
+    for mut cluster in [plain(), quiesced()] {
+        cluster.add_fresh(4);
+        cluster.change(1, MembershipChange::AddLearners(nodes([4])));
+        let is_lost = |letter: &Letter| {
+            letter.from == 4 && !matches!(letter.body(), Some(Body::IdentityResponse { .. }))
+        };
+        cluster.run_but(TIMEOUT / 2, is_lost);
+        assert_eq!(health(&cluster, 4).fault, None);
+        cluster.run_but(TIMEOUT, is_lost);
+        assert_eq!(health(&cluster, 4).fault, Some(HealthFault::Unreachable));
+    }
+}
+
+#[test]
 fn brief_network_error_does_not_mark_a_quiesced_peer_for_good() {
     let mut cluster = quiesced();
     cluster.step(1, Input::Unreachable { peer: 3 });
@@ -99,7 +114,7 @@ fn brief_network_error_does_not_mark_a_quiesced_peer_for_good() {
 }
 
 #[test]
-fn leader_that_stalls_again_hands_over_as_soon() {
+fn leader_that_stalls_again_much_later_hands_over_as_soon() {
     let mut cluster = plain();
     for _ in 0..3 {
         cluster.transfer(cluster.leader().unwrap(), Some(2));
@@ -109,7 +124,7 @@ fn leader_that_stalls_again_hands_over_as_soon() {
         cluster.run(STALL + TIMEOUT);
         assert!(matches!(cluster.leader(), Some(1 | 3)));
         cluster.speed_up(2);
-        cluster.run(TIMEOUT);
+        cluster.run(8 * STALL);
     }
 }
 

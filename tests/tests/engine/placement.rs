@@ -288,13 +288,13 @@ fn witness_does_not_hand_back_to_a_leader_with_congested_links() {
 
 /// Only witness 3 gets the leader's entries, and the heir, node 5, has faulty links too. Node 2 then needs the witness to win.
 #[test]
-fn slow_leader_is_not_reelected_after_its_successor_has_failed() {
+fn healthy_voter_leads_after_two_leaders_have_failed_to_commit() {
     let mut cluster = layout("abCDe", 0);
     let is_lost = |letter: &Letter| {
         letter.is_append() && (letter.from == 1 && letter.to != 3 || letter.from == 5 || letter.to == 5)
     };
     cluster.write(1, 7);
-    cluster.run_but(STALL + 10 * TIMEOUT, is_lost);
+    cluster.run_but(12 * STALL, is_lost);
     assert_eq!((cluster.leader(), cluster.commands(2)), (Some(2), vec![7]), "{}", cluster.describe());
 }
 

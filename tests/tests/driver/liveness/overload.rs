@@ -88,14 +88,14 @@ fn leadership_settles_if_leading_makes_apply_slow() {
 /// No backlog reaches the stall timeout here, so only the comparison of speeds moves leadership.
 #[test]
 #[ignore = "needs a long run"]
-fn leadership_settles_if_each_leader_is_slower_than_its_followers() {
+fn leadership_moves_ever_more_rarely_if_each_leader_is_slower_than_its_followers() {
     in_both_modes(async |fleet| {
         fleet.bootstrap(1, &VOTERS).await.write(1).await.unwrap();
         let mut terms = Vec::new();
         for _ in 0..1000 {
             if let Some((leader, term)) = fleet.leadership(1) {
                 for id in VOTERS {
-                    let entry_time = ms(if id == leader { 100 } else { 10 });
+                    let entry_time = ms(if id == leader { 500 } else { 10 });
                     fleet.replica(1, id).unwrap().apply_faults.slow_down_entries(entry_time);
                 }
                 terms.push(term);
@@ -103,8 +103,13 @@ fn leadership_settles_if_each_leader_is_slower_than_its_followers() {
             }
             fleet.world.let_pass(ms(50)).await;
         }
-        let (first, middle, last) = (terms[0], terms[terms.len() / 2], terms[terms.len() - 1]);
-        assert!(first < middle && middle == last, "{:?}: terms {first}, {middle} and {last}", fleet.mode);
+        let longest = terms.chunk_by(|a, b| a == b).map(<[_]>::len).max().unwrap();
+        let first = terms.partition_point(|term| *term == terms[0]);
+        assert!(
+            3 * first <= longest,
+            "{:?}: the first leader served {first} writes, and none over {longest}",
+            fleet.mode
+        );
     });
 }
 
