@@ -97,11 +97,12 @@ pub struct Tuning {
     /// campaigns nor acknowledges heartbeats.
     ///
     /// A leader also asks another voter to take over when it has uncommitted entries and no quorum has made progress
-    /// for this long. The wait doubles if that does not help. It does the same when committed entries wait this long to be applied, and
-    /// another voter is [healthy](crate::guide::health).
+    /// for this long. It does the same when committed entries wait this long to be applied, and after six times
+    /// as long if another voter is much faster. These waits double if that does not help. See
+    /// [the rules](crate::guide::health#the-rules).
     ///
-    /// It must exceed a round trip, a slow
-    /// fsync and the time to write `uncommitted_bytes_max` bytes. 10 to 3,600,000; default 5000.
+    /// It must exceed a round trip, a slow fsync and the time to write `uncommitted_bytes_max` bytes. 10 to 3,600,000;
+    /// default 5000.
     pub write_stall_timeout_ms: u64,
     /// The maximum bytes of entries per append. A larger entry is sent alone. 1 KiB to 1 GiB; default 1 MiB.
     pub append_bytes_max: u64,

@@ -32,7 +32,7 @@ pub enum HealthFault {
     /// Its state machine makes progress, but committed entries wait for the stall timeout, or it is
     /// [clearly slower](crate::guide::health#a-slow-node) than a peer's.
     ApplySlow,
-    /// It has just given up leadership, because its entries did not reach a quorum in time. This lasts for ten maximum
+    /// It has just given up leadership, because its entries did not reach a quorum. This lasts for ten maximum
     /// election timeouts.
     CommitSlow,
     /// It needs a snapshot, lags by more than [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) unsent

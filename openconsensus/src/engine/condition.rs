@@ -109,9 +109,8 @@ impl<C: TypeConfig> View<'_, C> {
         if let Some(wrong_store) = peer.wrong_store {
             return wrong_store.cluster.map_or(Reach::DataLost, |_| Reach::WrongAddress);
         }
-        let alive_at = peer.alive_at(now);
         // A host gives up on a peer sooner, and its quiesced leader has no later tick at which to publish that.
-        if peer.presence.is_absent() || alive_at.unwrap_or(self.leader.since) + timeout <= now {
+        if peer.presence.is_absent() || peer.silent_since(now, self.leader.since) + timeout <= now {
             let report = peer.report.filter(|received| now < received.at + timeout * REPORT_TIMEOUTS);
             let fault = report.and_then(|received| received.report.health.fault);
             if fault == Some(HealthFault::DiskStalled) { Reach::DiskStalled } else { Reach::Silent }
@@ -119,7 +118,7 @@ impl<C: TypeConfig> View<'_, C> {
             // Only a heartbeat response clears the error, and a quiesced peer sends none. Its host's heartbeats vouch for it instead.
             Reach::Failing
         } else {
-            alive_at.map_or(Reach::Presumed, |_| Reach::Alive)
+            peer.alive_at(now).map_or(Reach::Presumed, |_| Reach::Alive)
         }
     }
 

@@ -46,6 +46,8 @@ pub(super) struct Progress {
     /// Entries up to this index may have been sent before, by this leader or another. An acknowledgement of them may be
     /// old, so it does not prove that the peer is alive.
     sent: Index,
+    /// When this leader added the peer to the membership, if it did.
+    pub(super) added_at: Option<Instant>,
     /// The latest time at which the peer was certainly alive: the send time of a message to which it has responded.
     pub(super) contact: Option<Instant>,
     /// The network has reported the peer as unreachable, and it has not responded to a heartbeat since.
@@ -93,7 +95,7 @@ fingerprint! { Progress {
     value: matched, next, sent, state, inflight, window, oldest, log_read, failures;
     value: acked_round, commit_sent, is_unreachable, election_timeout_ms, wrong_store;
     value: presence, commit_acked, commit_awaited, returned_at, returned_in;
-    past: contact, host_alive_until, snapshot_delayed_since;
+    past: added_at, contact, host_alive_until, snapshot_delayed_since;
     deadline: lease_until, not_before, removal_deadline;
     parts: report;
     // These only choose among successors, and postpone membership changes.
@@ -237,6 +239,11 @@ impl Progress {
     /// quiesced.
     pub(super) fn alive_at(&self, now: Instant) -> Option<Instant> {
         if self.presence == Presence::Quiesced { Some(now) } else { self.contact.max(self.host_alive_until) }
+    }
+
+    /// Since when nothing has shown the peer alive. It could not respond before the `election`, or before it was added.
+    pub(super) fn silent_since(&self, now: Instant, election: Instant) -> Instant {
+        self.alive_at(now).or(self.added_at).unwrap_or(election)
     }
 
     /// Whether there is evidence that the peer was alive within the last `ms`.

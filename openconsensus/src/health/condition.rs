@@ -42,7 +42,7 @@ pub(crate) enum Reach {
     Silent,
     /// It was alive within that time, but the network has since reported an error.
     Failing,
-    /// The leader is too new to tell.
+    /// The leader or the peer is too new to tell.
     Presumed,
     Alive,
 }

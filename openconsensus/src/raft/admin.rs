@@ -258,6 +258,7 @@ impl<C: TypeConfig> Raft<C> {
     /// [`elections_paused`](crate::RaftMetrics::elections_paused).
     ///
     /// The node still votes, follows and leads, and [`campaign`](Self::campaign) and leadership transfers still work.
+    /// A leader that is merely [slow](crate::guide::health#a-slow-node) does not choose it, but a stuck one may.
     /// An election in progress may still succeed, but a pre-vote is abandoned. With all voters paused there is no
     /// failover.
     ///

@@ -64,7 +64,7 @@ pub(super) fn may_quiesce_without(
     now: Instant,
     peer: &Progress,
 ) -> bool {
-    peer.alive_at(now).unwrap_or(since) + millis(2 * config.election_timeout_ms_max()) <= now
+    peer.silent_since(now, since) + millis(2 * config.election_timeout_ms_max()) <= now
 }
 
 impl Duty {

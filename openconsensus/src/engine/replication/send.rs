@@ -29,15 +29,18 @@ impl<C: TypeConfig> Leader<C> {
             let last = cx.log.last().index;
             let sent = if is_readded { last } else { self.term_start - 1 };
             let former_store = cx.log.committed_membership().membership.store(*id);
-            let has_returned = self.term_start <= at.log_id.index
-                && former_store.is_some_and(|store| Some(store) != at.membership.store(*id));
-            if has_returned {
+            let is_own_change = self.term_start <= at.log_id.index;
+            let has_returned =
+                is_own_change && former_store.is_some_and(|store| Some(store) != at.membership.store(*id));
+            let mut progress = if has_returned {
                 // These were meant for the former member, but would be addressed to the new store.
                 cx.effects.messages.retain(|(peer, _)| peer != id);
-                self.peers.insert_if_new(*id, Progress::of_returned(at.log_id.index, last, self.round));
+                Progress::of_returned(at.log_id.index, last, self.round)
             } else {
-                self.peers.insert_if_new(*id, Progress::new(last, sent));
-            }
+                Progress::new(last, sent)
+            };
+            progress.added_at = is_own_change.then_some(now);
+            self.peers.insert_if_new(*id, progress);
         }
         // Keep replicating to a removed node for a while, so that it learns of its removal.
         let removal_deadline = now + 4 * millis(cx.config.election_timeout_ms_max());
