@@ -46,6 +46,8 @@ pub mod simulation;
 #[doc(hidden)]
 pub mod snapshot_isolation;
 mod store_faults;
+#[doc(hidden)]
+pub mod verdict;
 mod writes;
 
 pub use any_runtime::{AnyRuntime, Notes};

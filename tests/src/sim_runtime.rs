@@ -62,5 +62,7 @@ pub use memory::check_memory;
 pub use options::SimOptions;
 pub use runtime::{Sim, SimRuntime};
 pub use seeds::{SeedFailure, SeedRun, for_seeds, run_seed};
+#[doc(hidden)]
+pub use seeds::{for_seeds_with_budget, selected_seeds};
 pub use trace::TraceText;
 pub use workload::{KvWorkload, WorkloadOptions};

@@ -21,6 +21,9 @@
 //! | `priority.rs` | leadership settles on the preferred voter, and avoids a faulty one | calm phase |
 //! | `promise.rs`, `calls.rs`, `limits.rs` | faults that never heal do not stop a healthy quorum, leave a call without a response, or exhaust a disk or memory | after the calm phase |
 //!
+//! A run that misses a deadline continues. If it recovers, it has no violation but a [delay](Run::delay), which counts
+//! against a [budget](crate::verdict).
+//!
 //! To run many seeds: `cargo run --release -p openconsensus-tests --bin simulate -- --seeds 1000`.
 
 mod agenda;
@@ -60,7 +63,7 @@ mod world;
 pub use campaign::{CAMPAIGN_SEEDS_MIN, PAIR_SEEDS_MIN, Report, campaign};
 pub use coverage::{Count, Coverage};
 pub use event::Event;
-pub use failure_report::{Story, command};
+pub use failure_report::{Story, command, seed_command};
 pub use minimise::{Effort, Minimised, minimise};
 pub use priority::failover_times;
 pub use run::{Run, Violation, replay, run};

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use openconsensus_tests::simulation::{
-    Effort, PAIR_SEEDS_MIN, Report, Run, Sabotage, Story, campaign, replay, run,
+    Effort, PAIR_SEEDS_MIN, Report, Run, Sabotage, Story, campaign, replay, run, seed_command,
 };
+use openconsensus_tests::verdict::{Tally, Verdict};
 
 const USAGE: &str = "\
 Simulates clusters of engines under faults and checks Raft's safety and liveness.
@@ -23,12 +24,14 @@ usage: simulate [--seeds N] [--from SEED] [--threads N] [--sabotage NAME] [--out
   --threads N           number of threads (default: one per core)
   --seed SEED           run one seed and print its coverage and hash
   --trace               print every event and message of that seed
-  --list                run all seeds on one thread, and print each violation without shrinking it
+  --list                print each violation in full, instead of the coverage and a shrunk violation
   --sabotage NAME       inject a bug that the oracles must detect: ack-before-flush, lose-completed-write,
                         forget-vote, steal-votes, skip-command, read-at-once, answer-by-index, stay-cut,
                         skew-clocks, miss-suspensions
   --out DIR             directory for the report of a violation (default target/simulation)
-  --minimise-seconds N  time limit for shrinking a violation (default 30)";
+  --minimise-seconds N  time limit for shrinking a violation (default 30)
+
+All seeds run. The exit code is 1 if a run is wrong or coverage is missing, and 3 if too many runs recover late.";
 
 struct Options {
     seeds: u64,
@@ -56,7 +59,6 @@ fn main() -> ExitCode {
     };
     match options.seed {
         Some(seed) => run_one(seed, &options),
-        None if options.list => list_violations(&options),
         None => run_many(&options),
     }
 }
@@ -103,7 +105,15 @@ fn run_one(seed: u64, options: &Options) -> ExitCode {
     }
     println!("{}", run.coverage);
     println!("seed {seed}: {} events, {} steps, hash {:016x}", run.events.len(), run.steps, run.hash);
-    if run.violation.is_some() { report_violation(&run, options) } else { ExitCode::SUCCESS }
+    if let Some(delay) = run.delay() {
+        println!("{}", delay.what);
+    }
+    if run.violation.is_some() {
+        report_violation(&run, options);
+    }
+    let (mut tally, delay) = (Tally::default(), run.delay().cloned());
+    tally.add(seed, run.violation.map_or(Ok(delay), |violation| Err(violation.message)));
+    conclude(&tally, options)
 }
 
 fn run_many(options: &Options) -> ExitCode {
@@ -119,38 +129,40 @@ fn run_many(options: &Options) -> ExitCode {
     if is_terminal {
         eprintln!();
     }
+    if options.list {
+        for run in &report.violations {
+            run.violation.iter().for_each(|violation| println!("seed {}: {}", run.seed, violation.message));
+        }
+        return conclude(&report.tally(), options);
+    }
     print_report(&report, begin.elapsed());
     if let Some(run) = report.violations.first() {
-        return report_violation(run, options);
+        report_violation(run, options);
     }
+    let is_covered = check_coverage(&report);
+    let code = conclude(&report.tally(), options);
+    if is_covered { code } else { Verdict::Wrong.into() }
+}
+
+fn conclude(tally: &Tally, options: &Options) -> ExitCode {
+    println!("{}", tally.describe(|seed| seed_command(seed, options.sabotage)));
+    tally.verdict().into()
+}
+
+/// Prints what the runs have not exercised, and returns whether they have exercised enough.
+fn check_coverage(report: &Report) -> bool {
     let never_met: Vec<String> =
         report.coverage.never_met().iter().map(|(a, b)| format!("{a} + {b}")).collect();
     if never_met.is_empty() {
         println!("every pair of features that can meet has met");
     } else {
         println!("features that never met: {}", never_met.join(", "));
-        if PAIR_SEEDS_MIN <= report.runs {
-            return ExitCode::FAILURE;
-        }
     }
     let missing = report.missing();
     if !missing.is_empty() {
         eprintln!("missing coverage: these runs had no {}", missing.join(", no "));
-        return ExitCode::FAILURE;
     }
-    ExitCode::SUCCESS
-}
-
-fn list_violations(options: &Options) -> ExitCode {
-    let mut failed = 0;
-    for seed in options.from..options.from.saturating_add(options.seeds) {
-        if let Some(violation) = run(seed, options.sabotage).violation {
-            println!("seed {seed}: {}", violation.message);
-            failed += 1;
-        }
-    }
-    println!("{failed} of {} seeds violate an oracle", options.seeds);
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    missing.is_empty() && (never_met.is_empty() || report.runs < PAIR_SEEDS_MIN)
 }
 
 fn print_report(report: &Report, elapsed: Duration) {
@@ -181,7 +193,7 @@ fn cpu_seconds() -> Option<f64> {
 }
 
 /// Shrinks a violation, prints its summary and saves its report.
-fn report_violation(run: &Run, options: &Options) -> ExitCode {
+fn report_violation(run: &Run, options: &Options) {
     eprintln!("seed {} violates an oracle; shrinking its events", run.seed);
     let story = Story::of(run, options.effort);
     eprintln!("{}", story.summary);
@@ -189,5 +201,4 @@ fn report_violation(run: &Run, options: &Options) -> ExitCode {
         Ok((text, html)) => eprintln!("trace: {}\ndiagram: {}", text.display(), html.display()),
         Err(error) => eprintln!("cannot write the report to {}: {error}", options.out.display()),
     }
-    ExitCode::FAILURE
 }

@@ -5,7 +5,7 @@ use std::io::{IsTerminal, stderr};
 use std::num::NonZero;
 use std::process::ExitCode;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use openconsensus_tests::FeaturePairs;
@@ -14,6 +14,7 @@ use openconsensus_tests::panics::catch;
 use openconsensus_tests::sim_runtime::{
     Coverage, FeatureCampaign, FeatureReport, SeedFailure, Sim, TraceText, run_seed,
 };
+use openconsensus_tests::verdict::{Tally, Verdict};
 
 const USAGE: &str = "\
 Simulates whole clusters, the real driver on simulated disks and links, and checks what their clients see.
@@ -24,10 +25,11 @@ usage: simulate_driver [--seeds N] [--from SEED] [--threads N] [--keep-going]
   --seeds N      number of seeds (default 200)
   --from SEED    first seed (default 1)
   --threads N    number of threads (default: one per core)
-  --keep-going   list every seed that fails, instead of tracing the first
+  --keep-going   only list the seeds that fail, without the trace of the first
   --trace WHAT   print the seed's trace: events, or all, which adds every scheduler decision
 
-The environment variable SEED selects one seed. SIM_TRACE=all adds scheduler decisions to the trace of a failure.";
+The environment variable SEED selects one seed. SIM_TRACE=all adds scheduler decisions to the trace of a failure.
+All seeds run. The exit code is 1 if a run is wrong or coverage is missing, and 3 if too many runs recover late.";
 
 const REPEAT: &str = "cargo run --release -p openconsensus-tests --bin simulate_driver";
 
@@ -35,7 +37,7 @@ const REPEAT: &str = "cargo run --release -p openconsensus-tests --bin simulate_
 const COVERAGE_SEEDS_MIN: u64 = 1000;
 
 struct Options {
-    keeps_going: bool,
+    omits_trace: bool,
     seeds: u64,
     from: u64,
     threads: usize,
@@ -52,9 +54,9 @@ struct Total {
     pairs: FeaturePairs,
     elapsed: Duration,
     decisions: u64,
+    /// The failure with the lowest seed.
     failure: Option<SeedFailure>,
-    /// The number of seeds that `--keep-going` has listed.
-    failed: u64,
+    tally: Tally,
 }
 
 fn main() -> ExitCode {
@@ -84,14 +86,14 @@ fn main() -> ExitCode {
 /// Returns `None` for `--help`.
 fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, String> {
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
-    let mut options = Options { keeps_going: false, seeds: 200, from: 1, threads, trace: None };
+    let mut options = Options { omits_trace: false, seeds: 200, from: 1, threads, trace: None };
     while let Some(name) = args.next() {
         let mut value = || args.next().ok_or_else(|| format!("{name} needs a value"));
         let number = |value: String| value.parse::<u64>().map_err(|_| format!("{value} is not a number"));
         match name.as_str() {
             "--help" | "-h" => return Ok(None),
             "--seeds" => options.seeds = number(value()?)?,
-            "--keep-going" => options.keeps_going = true,
+            "--keep-going" => options.omits_trace = true,
             "--from" => options.from = number(value()?)?,
             "--threads" => options.threads = number(value()?)?.max(1) as usize,
             "--trace" => {
@@ -113,17 +115,22 @@ fn run_one(seed: u64, trace: Option<TraceText>) -> ExitCode {
     if let Some(text) = trace {
         let sim = Sim::with_trace(seed, text);
         // The identical run below reports a panic.
-        let _ = catch(|| campaign.run(&sim));
+        let _ = catch(|| campaign.run_allowing_delay(&sim));
         print!("{}", sim.trace());
     }
     let report = Mutex::new(None);
-    match run_seed(seed, |sim| *lock(&report) = Some(campaign.run(sim))) {
+    let mut tally = Tally::default();
+    match run_seed(seed, |sim| *lock(&report) = Some(campaign.run_allowing_delay(sim))) {
         Ok(run) => {
             println!("{:?}\n{run}", lock(&report));
-            ExitCode::SUCCESS
+            tally.add(seed, Ok(lock(&report).take().and_then(|report| report.delay)));
         }
-        Err(failure) => report_failure(&failure),
+        Err(failure) => {
+            eprintln!("{}", failure.describe(REPEAT));
+            tally.add(seed, Err(failure.panic));
+        }
     }
+    conclude(&tally)
 }
 
 fn run_many(options: &Options) -> ExitCode {
@@ -140,43 +147,35 @@ fn run_many(options: &Options) -> ExitCode {
     let Counts { returned, absent, unknown } = total.operations;
     println!("{returned:>12} operations returned, {absent} not applied, {unknown} with unknown outcome");
     println!("{}", total.pairs);
-    if let Some(failure) = &total.failure {
-        return report_failure(failure);
+    if let Some(failure) = total.failure.filter(|_| !options.omits_trace) {
+        eprintln!("{}", failure.describe(REPEAT));
     }
-    if 0 < total.failed {
-        eprintln!("{} seeds failed", total.failed);
-        return ExitCode::FAILURE;
+    let code = conclude(&total.tally);
+    if options.seeds < COVERAGE_SEEDS_MIN {
+        return code;
     }
     let missing: Vec<&str> =
         counts.into_iter().filter(|(_, count)| *count == 0).map(|(what, _)| what).collect();
-    if options.seeds < COVERAGE_SEEDS_MIN {
-        return ExitCode::SUCCESS;
-    }
     if !missing.is_empty() {
         eprintln!("missing coverage: these runs had no {}", missing.join(", no "));
     }
-    if missing.is_empty() && total.pairs.never_met().is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if missing.is_empty() && total.pairs.never_met().is_empty() { code } else { Verdict::Wrong.into() }
 }
 
-/// Runs the seeds, until one fails unless `keeps_going`.
 fn run_on_threads(options: &Options) -> Total {
     let total = Mutex::new(Total::default());
     let is_terminal = stderr().is_terminal();
-    let (next, has_failed) = (AtomicU64::new(options.from), AtomicBool::new(false));
+    let next = AtomicU64::new(options.from);
     let end = options.from.saturating_add(options.seeds);
     let work = || {
-        while !has_failed.load(Ordering::SeqCst) {
+        loop {
             let seed = next.fetch_add(1, Ordering::SeqCst);
             if end <= seed {
                 return;
             }
             let report = Mutex::new(None);
             let campaign = FeatureCampaign::of_seed(seed);
-            let result = run_seed(seed, |sim| *lock(&report) = Some(campaign.run(sim)));
+            let result = run_seed(seed, |sim| *lock(&report) = Some(campaign.run_allowing_delay(sim)));
             let mut total = lock(&total);
             match result {
                 Ok(run) => {
@@ -185,15 +184,14 @@ fn run_on_threads(options: &Options) -> Total {
                     total.pairs.record(campaign.features());
                     if let Some(report) = &*lock(&report) {
                         total.add(report);
+                        total.tally.add(seed, Ok(report.delay.clone()));
                     }
                 }
-                Err(failure) if options.keeps_going => {
-                    eprintln!("seed {seed}: {}", failure.panic.lines().next().unwrap_or_default());
-                    total.failed += 1;
-                }
                 Err(failure) => {
-                    total.failure.get_or_insert(failure);
-                    has_failed.store(true, Ordering::SeqCst);
+                    total.tally.add(seed, Err(failure.panic.clone()));
+                    if total.failure.as_ref().is_none_or(|first| seed < first.run.seed) {
+                        total.failure = Some(failure);
+                    }
                 }
             }
             total.seeds += 1;
@@ -225,9 +223,9 @@ impl Total {
     }
 }
 
-fn report_failure(failure: &SeedFailure) -> ExitCode {
-    eprintln!("{}", failure.describe(REPEAT));
-    ExitCode::FAILURE
+fn conclude(tally: &Tally) -> ExitCode {
+    println!("{}", tally.describe(|seed| format!("SEED={seed} {REPEAT}")));
+    tally.verdict().into()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {

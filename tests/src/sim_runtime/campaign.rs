@@ -27,6 +27,7 @@ use crate::client::{Outcome, put};
 use crate::cluster::StateKind;
 use crate::linearizability::{Counts, KvModel, Limits, check};
 use crate::network::Traffic;
+use crate::verdict::Delay;
 use features::{Features, Phases};
 use forming::assign_zones;
 pub(super) use forming::form;
@@ -93,6 +94,9 @@ pub struct FeatureReport {
     pub totals: CampaignReport,
     /// Everything that lasting faults can exercise, and whether this run did.
     pub events: Vec<(&'static str, bool)>,
+    /// What was overdue, if the cluster has missed a deadline and then recovered.
+    #[doc(hidden)]
+    pub delay: Option<Delay>,
 }
 
 impl KvCampaign {
@@ -174,6 +178,16 @@ impl FeatureCampaign {
     ///
     /// As [`KvCampaign::run`], and if the cluster breaks its [promise](openconsensus::guide::health#the-promise).
     pub fn run(&self, sim: &Sim) -> FeatureReport {
+        let report = self.run_allowing_delay(sim);
+        if let Some(delay) = report.delay.as_ref().filter(|delay| delay.is_late) {
+            panic!("the cluster recovers late: {}", delay.what);
+        }
+        report
+    }
+
+    /// Like [`run`](Self::run), but only reports a late recovery.
+    #[doc(hidden)]
+    pub fn run_allowing_delay(&self, sim: &Sim) -> FeatureReport {
         sim.run(self.run_in(sim))
     }
 
@@ -186,21 +200,22 @@ impl FeatureCampaign {
         }
         let learners = (1..=features.learners).map(|number| base.voters + number).collect();
         let group = form(&hosts, &site, ONLY_GROUP, &(1..=base.voters).collect(), &learners).await;
-        let (mut operations, mut events) = (Counts::default(), BTreeSet::new());
+        let (mut operations, mut events, mut delays) = (Counts::default(), BTreeSet::new(), [None, None]);
         if features.faults != Phases::Lasting {
-            operations = self.run_transient_faults(&group).await;
+            (operations, delays[0]) = self.run_transient_faults(&group).await;
         }
         if features.faults != Phases::Transient {
             assign_zones(&group, &site).await;
-            events = lasting::run(&group, &site).await;
+            (events, delays[1]) = lasting::run(&group, &site).await;
             join_all(hosts.groups().iter().map(SimGroup::converge)).await;
         }
         let totals =
             CampaignReport { coverage: group.coverage(), traffic: group.network().traffic(), operations };
-        FeatureReport { totals, events: lasting::EVENTS.map(|event| (event, events.contains(event))).into() }
+        let events = lasting::EVENTS.map(|event| (event, events.contains(event))).into();
+        FeatureReport { totals, events, delay: Delay::worst(delays) }
     }
 
-    async fn run_transient_faults(&self, group: &Group) -> Counts {
+    async fn run_transient_faults(&self, group: &Group) -> (Counts, Option<Delay>) {
         let base = &self.base;
         let read_key = |stores: &Stores, key: &str| stores.reader(ONLY_GROUP).get(key);
         let workload = KvWorkload::start(group, base.workload, read_key);
@@ -221,7 +236,7 @@ impl FeatureCampaign {
             let all_replaced = || (!group.has_lost_disks()).then_some(());
             group.until(RECOVERY_MAX, "lost members to be replaced", all_replaced).await;
         }
-        self.assert_write_recovers(group).await;
+        let delay = self.await_write(group).await;
         let misbehaving = (!is_quiet).then(|| MisbehavingClients::start(group));
         let goal = workload.returned() + if is_quiet { 3 } else { 20 };
         group.until(RECOVERY_MAX, "more responses", || (goal <= workload.returned()).then_some(())).await;
@@ -237,7 +252,7 @@ impl FeatureCampaign {
             assert_eq!(voters, base.voters, "the number of voters changed without a request: {membership}");
         }
         check(&KvModel::new(), &history, &Limits::default()).assert_linearizable();
-        history.counts()
+        (history.counts(), delay)
     }
 
     /// Tells random nodes that their disks are full, or no longer are. In the end none is.
@@ -255,9 +270,9 @@ impl FeatureCampaign {
         group.nodes().iter().for_each(|node| drop(node.raft.set_disk_full(false)));
     }
 
-    /// Asserts that a write is acknowledged within [`RECOVERY_TIMEOUTS_MAX`] election timeouts. A witness may be elected first, and a
+    /// Waits for an acknowledged write, which is late after [`RECOVERY_TIMEOUTS_MAX`] election timeouts. A witness may be elected first, and a
     /// zone may have to catch up, so those get the time of the promise.
-    async fn assert_write_recovers(&self, group: &Group) {
+    async fn await_write(&self, group: &Group) -> Option<Delay> {
         let config = &self.base.options.config;
         let is_plain = self.features.witnesses.is_empty() && self.features.zones.is_empty();
         let limit_ms = RECOVERY_TIMEOUTS_MAX * config.election_timeout_ms_max();
@@ -266,9 +281,11 @@ impl FeatureCampaign {
         loop {
             let outcome = group.write_within(put("repaired", "yes"), limit).await;
             let took = world.elapsed() - begin;
-            assert!(took <= limit, "{outcome:?} {took:?} after the repair, not within {limit:?}: {group:?}");
+            assert!(took <= RECOVERY_MAX, "no recovery: {outcome:?} {took:?} after the repair: {group:?}");
             if matches!(outcome, Outcome::Applied(_)) {
-                return;
+                let what =
+                    format!("the first write succeeds {took:?} after the repair, not within {limit:?}");
+                return (limit < took).then(|| Delay::late(what));
             }
             world.let_pass(Duration::from_millis(5)).await;
         }

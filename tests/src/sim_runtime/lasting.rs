@@ -15,6 +15,7 @@ use openconsensus::{Config, GroupId, HealthFault, RoleName, Tuning};
 
 use super::campaign::{Group, LARGE_BYTES, Site, form};
 use super::program::ONLY_GROUP;
+use crate::verdict::Delay;
 use faults::Faults;
 use intervention::Intervention;
 use leadership::Leaders;
@@ -76,12 +77,13 @@ pub(super) fn limit(config: Config, random: &mut fastrand::Rng) -> Config {
     }
 }
 
-/// Injects lasting faults into a converged group, checks the promise, and repairs them. Returns the [`EVENTS`] that occurred.
+/// Injects lasting faults into a converged group, checks the promise, and repairs them. Returns the [`EVENTS`] that occurred,
+/// and what was overdue.
 ///
 /// # Panics
 ///
 /// At the first violation.
-pub(super) async fn run(busy: &Group, site: &Site) -> BTreeSet<&'static str> {
+pub(super) async fn run(busy: &Group, site: &Site) -> (BTreeSet<&'static str>, Option<Delay>) {
     let (world, mut random) = (busy.world(), busy.world().generator());
     let membership = busy.metrics(busy.leader().await).membership.membership.clone();
     let idle = if site.features.is_hosted {
@@ -109,18 +111,23 @@ pub(super) async fn run(busy: &Group, site: &Site) -> BTreeSet<&'static str> {
     faults.inject(busy, site).await;
     let mut operator = Intervention::draw(&mut random, busy, site, promise.recovery_max);
     // Priorities move leadership only after a probation.
-    let end =
+    let mut end =
         operator.at + promise.recovery_max.mul_f64(if site.features.has_priorities() { 2.0 } else { 1.3 });
-    while world.elapsed() < end {
+    while world.elapsed() < end || promise.is_pending() || idle.as_ref().is_some_and(Promise::is_pending) {
         promise.tick(&faults, true);
         idle.iter_mut().for_each(|idle| idle.tick(&faults, false));
-        operator.tick(&mut faults, &mut promise);
+        // The operator waits for a late recovery, because a membership change could hide an outage.
+        if operator.is_waiting() && promise.is_overdue() {
+            end += TICK;
+        } else {
+            operator.tick(&mut faults, &mut promise);
+        }
         world.let_pass(TICK).await;
     }
     if let Some(idle) = &mut idle {
         // Some faults show only under load, so the idle group gets the whole recovery time from its first call.
         let end = world.elapsed() + idle.recovery_max + 2 * TICK;
-        while !idle.probes.has_written() && world.elapsed() <= end {
+        while !idle.probes.has_written() && world.elapsed() <= end || idle.is_overdue() {
             idle.tick(&faults, true);
             world.let_pass(TICK).await;
         }
@@ -130,5 +137,6 @@ pub(super) async fn run(busy: &Group, site: &Site) -> BTreeSet<&'static str> {
     busy.repair().await;
     busy.world().let_pass(faults.longest_delay()).await;
     let lagged = faults.lagging.map(|_| EVENTS[2]);
-    promise.events().into_iter().chain(operator.event()).chain(lagged).collect()
+    let events = promise.events().into_iter().chain(operator.event()).chain(lagged).collect();
+    (events, Delay::worst([promise.recovery.delay, idle.and_then(|idle| idle.recovery.delay)]))
 }

@@ -1,9 +1,12 @@
 //! Runs a simulation for many seeds, and reruns a failing seed to capture its trace.
 
+use std::cell::Cell;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::panics::{Caught, catch};
+use crate::verdict::{Delay, Tally, Verdict};
 
 use super::runtime::Sim;
 use super::trace::TraceText;
@@ -43,28 +46,45 @@ pub struct SeedFailure {
 ///
 /// # Panics
 ///
-/// If a simulation panics, with its seed, the command that reproduces it and the end of its trace. Also if the two runs
-/// of the first seed differ.
+/// After the last seed, if a simulation has panicked. The message lists each such seed with the command that reproduces
+/// it, and has the end of the first one's trace. Also if the two runs of the first seed differ.
 pub fn for_seeds(repeat: &str, seeds: u64, simulation: impl Fn(&Sim)) {
-    run_seeds(repeat, seeds, &simulation);
+    for_seeds_with_budget(repeat, seeds, &|sim| {
+        simulation(sim);
+        None
+    });
 }
 
 /// The private functions take this, so that they are not compiled again for each test.
 type Simulation<'a> = &'a dyn Fn(&Sim);
 
-fn run_seeds(repeat: &str, seeds: u64, simulation: Simulation<'_>) {
+/// Like [`for_seeds`], but a run may be late. Also panics if too many are.
+pub fn for_seeds_with_budget(repeat: &str, seeds: u64, simulation: &dyn Fn(&Sim) -> Option<Delay>) {
+    let (seeds, delay) = (selected_seeds(seeds), Cell::new(None));
+    let simulation = &|sim: &Sim| delay.set(simulation(sim));
+    let (mut tally, mut trace) = (Tally::default(), String::new());
+    for seed in seeds.clone() {
+        let result = run_or_trace(seed, simulation);
+        match &result {
+            Ok(run) if seed == *seeds.start() => assert_deterministic(*run, simulation),
+            Err(failure) if trace.is_empty() => trace = failure.describe(repeat),
+            Ok(_) | Err(_) => {}
+        }
+        tally.add(seed, result.map(|_| delay.take()).map_err(|failure| failure.panic));
+    }
+    let summary = tally.describe(|seed| format!("SEED={seed} {repeat}"));
+    assert!(tally.verdict() == Verdict::Passed, "{trace}{summary}");
+    if 0 < tally.late_runs() {
+        println!("{summary}");
+    }
+}
+
+/// The seeds that [`for_seeds`] runs: `1..=seeds`, unless the environment selects others.
+pub fn selected_seeds(seeds: u64) -> RangeInclusive<u64> {
     let after = number("SEEDS_AFTER").unwrap_or(0);
-    let seeds = match number("SEED") {
+    match number("SEED") {
         Some(seed) => seed..=seed,
         None => after + 1..=after + number("SEEDS").unwrap_or(seeds),
-    };
-    let first = *seeds.start();
-    for seed in seeds {
-        match run_or_trace(seed, simulation) {
-            Ok(run) if seed == first => assert_deterministic(run, simulation),
-            Ok(_) => {}
-            Err(failure) => panic!("{}", failure.describe(repeat)),
-        }
     }
 }
 

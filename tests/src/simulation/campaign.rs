@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use super::coverage::Coverage;
 use super::run::{Run, run};
 use super::sabotage::Sabotage;
+use crate::verdict::Tally;
 
 /// With at least this many seeds, every [`Count`](super::Count) is expected to be nonzero.
 pub const CAMPAIGN_SEEDS_MIN: u64 = 200;
@@ -23,7 +24,7 @@ pub struct Report {
     pub steps: u64,
     /// The total coverage.
     pub coverage: Coverage,
-    /// The runs that violated an oracle, sorted by seed. No run starts after the first violation.
+    /// The runs that violated an oracle, sorted by seed.
     pub violations: Vec<Run>,
 }
 
@@ -32,6 +33,13 @@ impl Report {
     /// Empty below [`CAMPAIGN_SEEDS_MIN`] runs.
     pub fn missing(&self) -> Vec<&'static str> {
         if self.runs < CAMPAIGN_SEEDS_MIN { Vec::new() } else { self.coverage.missing() }
+    }
+
+    /// The wrong and the late runs.
+    pub fn tally(&self) -> Tally {
+        let failure = |run: &Run| Some((run.seed, run.violation.clone()?.message));
+        let failures = self.violations.iter().filter_map(failure).collect();
+        Tally { runs: self.runs, failures, delays: self.coverage.delays.clone() }
     }
 
     fn add(&mut self, run: Run) {
@@ -44,8 +52,7 @@ impl Report {
     }
 }
 
-/// Runs `seeds` on `threads` threads, and stops at the first violation. Calls `progress` after each run with its number
-/// of steps.
+/// Runs all `seeds` on `threads` threads. Calls `progress` after each run with its number of steps.
 pub fn campaign(
     seeds: Range<u64>,
     threads: usize,
@@ -62,9 +69,6 @@ pub fn campaign(
             }
             let run = run(seed, sabotage);
             progress(run.steps);
-            if run.violation.is_some() {
-                next.store(seeds.end, Ordering::Relaxed);
-            }
             report.lock().unwrap_or_else(PoisonError::into_inner).add(run);
         }
     };

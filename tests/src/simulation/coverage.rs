@@ -1,9 +1,11 @@
 //! Counts what happens in runs, to detect when the simulator stops exercising something.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use super::features;
 use crate::FeaturePairs;
+use crate::verdict::Delay;
 
 macro_rules! counts {
     ($($name:ident $text:literal,)*) => {
@@ -159,6 +161,8 @@ pub struct Coverage {
     pub zone_outages_checked: u64,
     /// The features that runs have exercised together.
     pub(super) pairs: FeaturePairs,
+    /// The runs that recovered after a delay, by seed.
+    pub(super) delays: BTreeMap<u64, Delay>,
 }
 
 impl Default for Coverage {
@@ -171,6 +175,7 @@ impl Default for Coverage {
             leases_checked: 0,
             zone_outages_checked: 0,
             pairs: FeaturePairs::default(),
+            delays: BTreeMap::new(),
         }
     }
 }
@@ -202,6 +207,7 @@ impl Coverage {
         self.leases_checked += other.leases_checked;
         self.zone_outages_checked += other.zone_outages_checked;
         self.pairs.add(&other.pairs);
+        self.delays.extend(other.delays.clone());
     }
 
     /// The pairs of features that can meet, but that no run has exercised together.

@@ -7,6 +7,7 @@ use std::{fs, io};
 use super::minimise::{Effort, Minimised, minimise};
 use super::plan::Plan;
 use super::run::Run;
+use super::sabotage::Sabotage;
 
 /// The maximum number of trace entries in a diagram.
 const SIGHTS_MAX: usize = 600;
@@ -88,7 +89,11 @@ impl Story {
 
 /// The shell command that reproduces a run.
 pub fn command(run: &Run) -> String {
-    let seed = run.seed;
-    let sabotage = run.sabotage.map(|sabotage| format!(" --sabotage {sabotage}")).unwrap_or_default();
+    seed_command(run.seed, run.sabotage)
+}
+
+/// The shell command that runs `seed`.
+pub fn seed_command(seed: u64, sabotage: Option<Sabotage>) -> String {
+    let sabotage = sabotage.map(|sabotage| format!(" --sabotage {sabotage}")).unwrap_or_default();
     format!("cargo run --release -p openconsensus-tests --bin simulate -- --seed {seed}{sabotage}")
 }

@@ -19,6 +19,7 @@ use super::priority::priority_in;
 use super::world::World;
 use crate::engines::Test;
 use crate::engines::placement::has_enough_zones;
+use crate::verdict::FaultCount;
 
 /// A delay that outlasts every run.
 const NEVER_US: u64 = 1 << 50;
@@ -53,6 +54,8 @@ pub(super) enum Fault {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Faults {
     pub(super) all: Vec<Fault>,
+    /// Each sick or lagging node is a fault, and so are all links that one cause breaks.
+    pub(super) count: FaultCount,
     /// When each thin link will have sent what it has queued.
     busy_until_us: BTreeMap<(u64, u64), u64>,
     /// How many writes the current fsync of each slow disk covers.
@@ -118,6 +121,19 @@ impl Faults {
     pub(super) fn can_respond(&self, id: u64, others: Ids) -> bool {
         let is_up = !self.all.contains(&Fault::Dead { node: id }) && self.delay_us(Due::Disk(id)).is_none();
         is_up && self.is_connected(others.iter().chain([id]).collect())
+    }
+
+    /// Whether the commits of `leader` wait for its own slow disk, a sick peer or a faulty link.
+    pub(super) fn delays_commits(&self, leader: u64, membership: &Membership<Test>) -> bool {
+        let is_prompt =
+            |id| id == leader || !self.is_sick(id) && self.is_connected(Ids::from_iter([leader, id]));
+        self.delay_us(Due::Disk(leader)).is_some()
+            || !membership.is_quorum(is_prompt)
+            || !has_enough_zones(membership, is_prompt)
+    }
+
+    pub(super) fn has_thin_link(&self, id: u64) -> bool {
+        self.all.iter().any(|fault| matches!(*fault, Fault::Thin { from, to, .. } if from == id || to == id))
     }
 
     /// Whether the links between `ids` are intact in both directions.
@@ -260,7 +276,10 @@ impl Planner {
                 0..70 => self.node_faults(node, membership, leader),
                 _ => self.link_faults(node, membership, leader),
             };
-            let together = Faults::new([faults.all.clone(), more].concat());
+            let is_one =
+                faults.all.is_empty() && (more.len() == 1 || more.iter().all(|it| it.link().is_some()));
+            let count = if is_one { FaultCount::One } else { FaultCount::Several };
+            let together = Faults { count, ..Faults::new([faults.all.clone(), more].concat()) };
             let has_quorum =
                 together.healthy_quorums(membership).iter().any(|it| it.has_zones || !needs_zones);
             if 0 < causes && (has_quorum || !needs_quorum) {

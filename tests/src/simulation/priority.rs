@@ -15,7 +15,7 @@ use super::layout::Layout;
 use super::messages::Sent;
 use super::plan::{Bootstrap, Plan, one_of};
 use super::planner::Planner;
-use super::run::{advance, converge, restart_all};
+use super::run::{advance, converge, expect_by_now, restart_all};
 use super::world::World;
 use crate::engines::placement::has_enough_zones;
 use crate::engines::{Priorities, Test};
@@ -134,7 +134,8 @@ impl Planner {
         advance(self, world, until_us);
     }
 
-    /// Runs until `holds`, and panics with `failure` after `timeouts`.
+    /// Runs until `holds`, and is late with `failure` after `timeouts`.
+    #[track_caller]
     fn advance_until(
         &mut self,
         world: &mut World,
@@ -143,10 +144,10 @@ impl Planner {
         holds: impl Fn(&World) -> bool,
     ) {
         let until_us = world.now_us + timeouts * self.plan.election_us;
-        while !holds(world) {
-            assert!(world.now_us < until_us, "{failure} after {timeouts} timeouts:\n{}", world.describe());
+        while !holds(world) && world.now_us < until_us {
             advance(self, world, world.now_us + 1);
         }
+        expect_by_now(self, world, &format!("{failure} after {timeouts} timeouts"), holds);
     }
 
     fn crash_now(&mut self, world: &mut World, node: u64) {
@@ -293,6 +294,7 @@ pub fn failover_times(seed: u64) -> [u64; 2] {
         advance(planner, world, crashed_us + 300);
         let _after = Priorities::set(after);
         planner.advance_until(world, 20, "no failover", |world| world.leader().is_some());
+        assert_eq!(world.delay, None);
         world.now_us - crashed_us
     })
 }

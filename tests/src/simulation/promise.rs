@@ -8,6 +8,9 @@
 //! - Logs and memory stay within their [limits](super::limits).
 //! - A request for a zone that lags is rejected, or commits within the bound.
 //!
+//! A run that misses the bound continues, and [`Recovery`] judges it. A full voter whose commits are late but advance may
+//! keep leading, so the bound counts from its latest commit.
+//!
 //! With too few zones, reads still resume, unless a leader with uncommitted entries has crashed or is cut off from its successor. With
 //! or without a quorum, [every call gets a response](super::calls).
 //!
@@ -16,8 +19,9 @@
 //! full disk. Where witnesses or zones need invitations, a quorum must not depend on either release.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use openconsensus::{Membership, Term};
+use openconsensus::{LogId, Membership, Term};
 
 use super::calls::{Calls, response_bound_us};
 use super::event::{Change, EventKind, Ids};
@@ -33,6 +37,7 @@ use super::trace::Sight;
 use super::world::World;
 use crate::engines::Test;
 use crate::engines::placement::zones_of;
+use crate::verdict::{Delay, Recovery};
 
 // All of these are in maximum election timeouts.
 /// What the bound adds to the stall timeout.
@@ -63,11 +68,13 @@ pub(super) fn check_promise(plan: &Plan, planner: &mut Planner, world: &mut Worl
     }
     let observed_us = (promise.bound_us + OBSERVATION * plan.election_us)
         .max(response_bound_us(plan, promise.bound_us) + 2 * step_us);
-    for step in 0..(idle_us + observed_us) / step_us {
+    let (mut step, steps) = (0, (idle_us + observed_us) / step_us);
+    while step < steps || promise.recovery.is_pending(Duration::from_micros(world.now_us)) {
         if idle_us <= step * step_us && (step - idle_us / step_us).is_multiple_of(period) {
             promise.calls.submit(planner, world);
         }
-        advance(planner, world, promise.onset_us + (step + 1) * step_us);
+        step += 1;
+        advance(planner, world, promise.onset_us + step * step_us);
         promise.check(world);
     }
     if promise.is_owed && promise.owes_writes() {
@@ -78,6 +85,7 @@ pub(super) fn check_promise(plan: &Plan, planner: &mut Planner, world: &mut Worl
     } else if promise.is_owed && !promise.quorums.is_empty() {
         world.coverage.zone_outages_checked += 1;
     }
+    world.delay = Delay::worst([world.delay.take(), promise.recovery.delay]);
 }
 
 /// Restores the planned layout as far as the fault phase has left nodes for it, and idles. The group may quiesce meanwhile, and a
@@ -175,6 +183,11 @@ struct Promise<'a> {
     is_owed: bool,
     onset_us: u64,
     bound_us: u64,
+    /// When the clients begin to call.
+    load_us: u64,
+    recovery: Recovery,
+    /// The last entry that the leader had applied at the previous check.
+    applied: LogId,
     calls: Calls,
     /// From this time on there must be a leader, and it must stay.
     settles_us: u64,
@@ -202,6 +215,7 @@ impl<'a> Promise<'a> {
             1 < membership.commit_zones() || membership.voters().iter().any(|id| membership.is_witness(*id));
         let mut quorums = faults.healthy_quorums(&membership);
         quorums.retain(|quorum| !has_placement || !old.all.iter().any(|id| quorum.voters.contains(id)));
+        let bound_us = plan.stall_us() + RESUME * plan.election_us;
         let mut promise = Self {
             is_owed: !old.silent.iter().any(|id| id == leader || faults.is_sick(id))
                 && !old.all.iter().any(|node| faults.all.contains(&Fault::FullDisk { node })),
@@ -211,7 +225,10 @@ impl<'a> Promise<'a> {
             membership,
             quorums,
             onset_us,
-            bound_us: plan.stall_us() + RESUME * plan.election_us,
+            bound_us,
+            load_us: calls.writing_since_us.values().copied().min().unwrap_or(onset_us),
+            recovery: Recovery::new(Duration::from_micros(bound_us)),
+            applied: LogId::default(),
             calls,
             settles_us: onset_us,
             settled: Some((leader, first_term)),
@@ -248,7 +265,7 @@ impl<'a> Promise<'a> {
 
     fn check(&mut self, world: &mut World) {
         if let Some(call) = self.calls.poll(self.plan, &self.faults, self.bound_us, world) {
-            panic!("a call gets no response: {call}{}", self.context(world));
+            self.miss(world, &format!("a call gets no response: {call}"));
         }
         let old = self.plan.old_nodes;
         let has_chosen =
@@ -266,6 +283,7 @@ impl<'a> Promise<'a> {
         if !self.is_owed {
             return;
         }
+        self.credit_late_commits(world);
         self.check_service(world);
         if self.owes_writes() {
             for transfer in std::mem::take(&mut world.priority_transfers) {
@@ -293,23 +311,40 @@ impl<'a> Promise<'a> {
         })
     }
 
-    fn check_service(&self, world: &World) {
-        for Quorum { voters, has_zones } in &self.quorums {
-            let is_served = |since_us: &BTreeMap<u64, u64>| {
-                voters.iter().any(|id| world.now_us < since_us[&id] + self.bound_us)
+    /// Records that `what` is overdue, and panics if that is an outage.
+    #[track_caller]
+    fn miss(&mut self, world: &World, what: &str) {
+        let [onset, now] = [self.load_us, world.now_us].map(Duration::from_micros);
+        let what = format!("{what}{}", self.context(world));
+        if let Err(outage) = self.recovery.miss(self.faults.count, onset, now, what) {
+            panic!("{outage}");
+        }
+    }
+
+    /// Counts a late commit as service, unless it is the first of its term. Thin links also delay reads.
+    fn credit_late_commits(&mut self, world: &World) {
+        let Some(leader) = world.leader().filter(|id| !self.membership.is_witness(*id)) else { return };
+        let before = std::mem::replace(&mut self.applied, world.nodes[&leader].engine().applied());
+        let has_advanced = before.term == self.applied.term && before.index < self.applied.index;
+        if has_advanced && self.faults.delays_commits(leader, &self.membership) {
+            let reads =
+                self.calls.reading_since_us.values_mut().filter(|_| self.faults.has_thin_link(leader));
+            for since_us in self.calls.writing_since_us.values_mut().chain(reads) {
+                *since_us = world.now_us.max(*since_us);
+            }
+        }
+    }
+
+    fn check_service(&mut self, world: &World) {
+        for Quorum { voters, has_zones } in self.quorums.clone() {
+            let is_overdue = |since_us: &BTreeMap<u64, u64>| {
+                voters.iter().all(|id| since_us[&id] + self.bound_us <= world.now_us)
             };
-            let has_writes = !has_zones || is_served(&self.calls.writing_since_us);
-            assert!(
-                has_writes,
-                "writes through the healthy quorum {voters} do not resume{}",
-                self.context(world)
-            );
-            let has_reads = !has_zones && self.owes_writes() || is_served(&self.calls.reading_since_us);
-            assert!(
-                has_reads,
-                "reads through the healthy quorum {voters} do not resume{}",
-                self.context(world)
-            );
+            if has_zones && is_overdue(&self.calls.writing_since_us) {
+                self.miss(world, &format!("writes through the healthy quorum {voters} do not resume"));
+            } else if (has_zones || !self.owes_writes()) && is_overdue(&self.calls.reading_since_us) {
+                self.miss(world, &format!("reads through the healthy quorum {voters} do not resume"));
+            }
         }
     }
 
@@ -332,11 +367,9 @@ impl<'a> Promise<'a> {
         self.calls.change(planner, world, leader, Change::SetCommitZones(required), Ids::default());
         let is_accepted = world.nodes[&leader].engine().membership().commit_zones() == required;
         while is_accepted && world.seen_membership.commit_zones() < required {
-            assert!(
-                world.now_us < until_us,
-                "a request for {required} zones stops the cluster{}",
-                self.context(world)
-            );
+            if until_us <= world.now_us {
+                self.miss(world, &format!("a request for {required} zones stops the cluster"));
+            }
             self.calls.submit(planner, world);
             advance(planner, world, world.now_us + self.calls.period_us);
         }
@@ -371,15 +404,24 @@ impl<'a> Promise<'a> {
         // A late hand-over may be in progress just now.
         let latest = world.seen_leader.map(|(term, id)| (id, term));
         let (leader, term) = self.settled.or(current).or(latest).expect("there was a leader at the onset");
-        self.settled = Some((leader, term));
+        let had_settled = self.settled.replace((leader, term)).is_some();
         if current == self.settled {
             let is_stalled = 2 * self.plan.stall_us() <= self.faults.write_delay_us(leader)
                 || world.envs[leader as usize].is_disk_full;
-            assert!(!is_stalled, "the stalled node {leader} keeps leading{}", self.context(world));
+            if is_stalled {
+                self.miss(world, &format!("the stalled node {leader} keeps leading"));
+            }
             return;
         }
-        assert!(!self.is_in_quorum(leader), "the healthy leader {leader} is deposed{}", self.context(world));
-        assert!(!self.has_late_handover, "leadership does not settle{}", self.context(world));
+        let is_healthy = self.is_in_quorum(leader);
+        assert!(
+            !(is_healthy && had_settled),
+            "the healthy leader {leader} is deposed{}",
+            self.context(world)
+        );
+        if is_healthy || self.has_late_handover {
+            self.miss(world, "leadership does not settle");
+        }
         self.has_late_handover = true;
         self.unsettle_until(world.now_us + RESUME * self.plan.election_us);
     }
@@ -388,12 +430,13 @@ impl<'a> Promise<'a> {
         let leaders = world.seen_leader.map_or(0, |(term, _)| term - self.first_term) + 1;
         let writes_within =
             |us: u64| us.div_ceil(self.calls.period_us) * self.calls.writing_since_us.len() as u64;
+        let missed_us = self.recovery.missed_at().map_or(0, |at| at.as_micros() as u64 - self.onset_us);
         for (id, node) in
             world.nodes.iter().filter(|(id, node)| node.is_alive() && self.membership.is_member(**id))
         {
             let metrics = node.metrics(world.clock_of(*id));
             let has_led = 0 < metrics.counters.elections_won;
-            let unnoticed_us = if has_led { self.bound_us } else { self.plan.election_us };
+            let unnoticed_us = if has_led { self.bound_us.max(missed_us) } else { self.plan.election_us };
             let backlog = self.faults.is_sick(*id).then(|| writes_within(unnoticed_us));
             if let Some((what, value, limit)) = limits::exceeded(self.plan, &metrics, backlog, leaders) {
                 panic!("node {id} has {value} {what}, above its limit of {limit}{}", self.context(world));

@@ -5,7 +5,7 @@ use super::event::EventKind;
 use super::features::Feature;
 use super::plan::Plan;
 use super::planner::Planner;
-use super::run::advance;
+use super::run::{advance, expect_by_now};
 use super::world::World;
 use crate::engines::What;
 use crate::engines::placement::has_enough_zones;
@@ -69,7 +69,9 @@ pub(super) fn check_quiescence(plan: &Plan, planner: &mut Planner, world: &mut W
     let before = world.seen_leader;
     planner.immediate.push_back(EventKind::Crash { node: leader, writes: 0, parts: 0, loses_state: false });
     advance(planner, world, world.now_us + 2 * plan.election_us + plan.election_us / 2);
-    assert!(before < world.seen_leader, "no leader after two election timeouts:\n{}", world.describe());
+    expect_by_now(planner, world, "no leader after two election timeouts", |world| {
+        before < world.seen_leader
+    });
     planner.run_now(world, EventKind::Restart { node: leader });
 }
 
@@ -106,7 +108,8 @@ fn check_lagging_follower(plan: &Plan, planner: &mut Planner, world: &mut World,
         planner.immediate.push_back(next);
     }
     advance(planner, world, world.now_us + 5 * plan.election_us);
-    let engine = world.nodes[&follower].engine();
-    let has_healed = upto <= engine.applied().index && engine.is_resting();
-    assert!(has_healed, "node {follower} has not caught up and quiesced:\n{}", world.describe());
+    expect_by_now(planner, world, &format!("node {follower} has not caught up and quiesced"), |world| {
+        let engine = world.nodes[&follower].engine();
+        upto <= engine.applied().index && engine.is_resting()
+    });
 }

@@ -5,6 +5,7 @@ use openconsensus::RoleName;
 
 use crate::engines::Priorities;
 use crate::panics::{Caught, catch};
+use crate::verdict::Delay;
 
 use super::coverage::Coverage;
 use super::event::{Event, EventKind};
@@ -24,6 +25,8 @@ use super::world::World;
 const CALM_TIMEOUTS: u64 = 20;
 /// It gets up to this many more, as long as it is still working off a backlog.
 const BACKLOG_TIMEOUTS_MAX: u64 = 500;
+/// Without faults, a cluster that is late by this many election timeouts has an outage.
+const LATE_TIMEOUTS_MAX: u64 = 60;
 
 /// A failed oracle check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +58,13 @@ pub struct Run {
     pub violation: Option<Violation>,
     /// The trace, if one was requested.
     pub trace: Option<Trace>,
+}
+
+impl Run {
+    /// What was overdue, if the run has missed a deadline and then recovered.
+    pub fn delay(&self) -> Option<&Delay> {
+        self.coverage.delays.get(&self.seed)
+    }
 }
 
 /// Runs both phases for `seed`.
@@ -110,6 +120,9 @@ fn run_phases(
         }
     });
     world.count_engines();
+    if let (Ok(()), Some(delay)) = (&result, world.delay.take()) {
+        world.coverage.delays.insert(plan.seed, delay);
+    }
     Run {
         seed: plan.seed,
         sabotage,
@@ -135,7 +148,7 @@ fn run_calm_phase(plan: &Plan, world: &mut World) {
     let start = world.now_us;
     let mut advance = |world: &mut World, until_us: u64| advance(&mut planner, world, until_us);
     advance(world, start + CALM_TIMEOUTS * plan.election_us / 2);
-    let terms: Vec<_> = statuses(world).into_iter().map(|(id, status)| (id, status.term)).collect();
+    let mut earlier = statuses(world);
     advance(world, start + CALM_TIMEOUTS * plan.election_us);
     // A long backlog gets extra time, but only while the nodes make progress.
     let mut before = total_progress(world);
@@ -148,7 +161,14 @@ fn run_calm_phase(plan: &Plan, world: &mut World) {
         }
         before = done;
     }
-    check_convergence(world, &terms);
+    let outage_us = world.now_us + LATE_TIMEOUTS_MAX * plan.election_us;
+    while let Err(what) = check_convergence(world, &earlier) {
+        assert!(world.now_us < outage_us, "{what}:\n{}", world.describe());
+        world.delay.get_or_insert(Delay::late(what));
+        earlier = statuses(world);
+        let until_us = world.now_us + CALM_TIMEOUTS * plan.election_us;
+        advance(world, until_us);
+    }
     // With unbounded clock drift, a leader may be deposed at any time.
     if world.sabotage == Some(Sabotage::SkewClocks) {
         return;
@@ -200,6 +220,22 @@ pub(super) fn advance(planner: &mut Planner, world: &mut World, until_us: u64) {
     }
 }
 
+/// Expects that `holds` by now. Otherwise the run is late with `what`, and continues until it does.
+#[track_caller]
+pub(super) fn expect_by_now(
+    planner: &mut Planner,
+    world: &mut World,
+    what: &str,
+    holds: impl Fn(&World) -> bool,
+) {
+    let outage_us = world.now_us + LATE_TIMEOUTS_MAX * planner.plan.election_us;
+    while !holds(world) {
+        assert!(world.now_us < outage_us, "no recovery: {what}:\n{}", world.describe());
+        world.delay.get_or_insert_with(|| Delay::late(what));
+        advance(planner, world, world.now_us + 1);
+    }
+}
+
 /// Drops the leader's appends for a while and reports its peers as unreachable. However far the leader has backed off,
 /// a pending write must commit within two heartbeat intervals after the links heal. It probes every peer with the first
 /// heartbeat and sends entries on the response. The second interval allows for clock drift and disk latency.
@@ -222,13 +258,10 @@ fn check_recovery(plan: &Plan, planner: &mut Planner, world: &mut World) {
     planner.immediate.push_back(EventKind::HealAll);
     let until_us = world.now_us + 2 * interval_us;
     advance(planner, world, until_us);
-    let engine = world.nodes[&leader].engine();
-    let is_committed = engine.term() == term && engine.committed() == engine.last().index;
-    assert!(
-        is_committed,
-        "a write is still uncommitted two heartbeats after the links healed:\n{}",
-        world.describe()
-    );
+    expect_by_now(planner, world, "a write is uncommitted two heartbeats after the links healed", |world| {
+        let engine = world.nodes[&leader].engine();
+        engine.term() == term && engine.committed() == engine.last().index
+    });
 }
 
 /// The sum of all last and applied indexes.
@@ -251,36 +284,34 @@ fn statuses(world: &World) -> Vec<(u64, NodeStatus)> {
     world.nodes.values().filter_map(status).collect()
 }
 
-/// Checks convergence: all members follow one leader in a term that has not changed since `terms` was sampled. Their
+/// Checks convergence: all members follow one leader in a term that has not changed since `earlier` was sampled. Their
 /// logs are equal, committed and applied. No request is pending, and no snapshot is in flight.
-fn check_convergence(world: &mut World, terms: &[(u64, u64)]) {
+fn check_convergence(world: &mut World, earlier: &[(u64, NodeStatus)]) -> Result<(), String> {
     let leaders: Vec<u64> = world
         .nodes
         .values()
         .filter(|node| node.engine.as_ref().is_some_and(|engine| engine.role() == RoleName::Leader))
         .map(|node| node.id)
         .collect();
-    let [leader] = leaders[..] else {
-        panic!(
-            "the leaders are {leaders:?} after {CALM_TIMEOUTS} election timeouts without faults:\n{}",
-            world.describe()
-        );
-    };
+    let [leader] = leaders[..] else { return Err(format!("the leaders are {leaders:?} without faults")) };
     let engine = world.nodes[&leader].engine();
-    let membership = engine.membership().clone();
-    assert!(!membership.is_joint(), "a joint membership is never left:\n{}", world.describe());
-    let last = engine.last();
+    let (membership, last) = (engine.membership(), engine.last());
+    if membership.is_joint() {
+        return Err("a joint membership is not left".into());
+    }
     let expected =
         NodeStatus { leader: Some(leader), term: engine.term(), last, committed: last.index, applied: last };
-    for (id, status) in statuses(world) {
-        if membership.is_member(id) {
-            let view = world.describe();
-            assert_eq!(status, expected, "node {id} has not converged with leader {leader}:\n{view}");
-            let before = terms.iter().find(|(node, _)| *node == id).map(|(_, term)| *term);
-            assert_eq!(before, Some(status.term), "the term of node {id} keeps growing:\n{view}");
+    for (id, status) in statuses(world).into_iter().filter(|(id, _)| membership.is_member(*id)) {
+        if status != expected {
+            return Err(format!("node {id} has not converged: {status:?}, not {expected:?}"));
+        }
+        if !earlier.iter().any(|(node, before)| (*node, before.term) == (id, status.term)) {
+            return Err(format!("the term of node {id} keeps growing"));
         }
     }
     let waiting = world.clients.waiting();
-    assert!(waiting.is_empty(), "requests never complete: {waiting:?}:\n{}", world.describe());
-    assert!(!world.has_snapshots_in_flight(), "snapshot transfers never end:\n{}", world.describe());
+    if !waiting.is_empty() {
+        return Err(format!("requests do not complete: {waiting:?}"));
+    }
+    if world.has_snapshots_in_flight() { Err("snapshot transfers do not end".into()) } else { Ok(()) }
 }

@@ -27,6 +27,7 @@ use super::suspend::Suspended;
 use super::trace::{Sight, Trace, describe};
 use crate::engines::node::{Arrival, Installation, Node, Work};
 use crate::engines::{Disk, Oracle, Test, What};
+use crate::verdict::Delay;
 
 /// The complete state of a simulation.
 pub(super) struct World {
@@ -42,6 +43,7 @@ pub(super) struct World {
     pub(super) messages: Messages,
     pub(super) links: Links,
     pub(super) coverage: Coverage,
+    pub(super) delay: Option<Delay>,
     pub(super) sabotage: Option<Sabotage>,
     pub(super) trace: Option<Trace>,
     /// The number of engine steps so far.
@@ -148,6 +150,7 @@ impl World {
             start: Instant::now(),
             config,
             seed: plan.seed,
+            delay: None,
             oracle: Oracle::default(),
             clients,
             messages: Messages::new(),

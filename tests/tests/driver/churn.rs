@@ -19,14 +19,19 @@ fn history_is_linearizable_under_random_faults() {
     });
 }
 
+/// A named seed must meet the bound for one fault, even if it has several.
+fn check_seed(seed: u64) {
+    assert_eq!(FeatureCampaign::of_seed(seed).run(&Sim::new(seed)).delay, None);
+}
+
 /// A node with a slow disk becomes leader just after the repair, and the clients stop.
 #[test]
 fn idle_leader_stays_although_its_disk_was_slow() {
-    FeatureCampaign::of_seed(14_000_551).run(&Sim::new(14_000_551));
+    check_seed(14_000_551);
 }
 
 /// A former leader with a slow disk keeps needing snapshots, and has a queue of writes.
 #[test]
 fn writes_queued_on_a_lagging_follower_get_a_response() {
-    FeatureCampaign::of_seed(90_002_465).run(&Sim::new(90_002_465));
+    check_seed(90_002_465);
 }

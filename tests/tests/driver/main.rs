@@ -13,5 +13,6 @@ mod liveness;
 mod lost_disks;
 mod many_groups;
 mod sessions;
+mod verdicts;
 mod witnesses;
 mod zones;

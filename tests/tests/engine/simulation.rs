@@ -11,17 +11,21 @@ use std::time::Duration;
 
 use openconsensus_tests::simulation::{
     CAMPAIGN_SEEDS_MIN, Count, Effort, Report, Run, Sabotage, Story, campaign, command, failover_times,
-    replay, run,
+    replay, run, seed_command,
 };
+use openconsensus_tests::verdict::Verdict;
 
 /// The budget for minimising a failing run.
 const EFFORT: Effort = Effort { replays_max: 30, time_max: Duration::from_secs(20) };
+
+/// None of these seeds may be late. Only longer runs have a budget.
+const SEEDS: u64 = 80;
 
 fn seeds() -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|value| value.parse().expect("a seed is a number"));
     match (number("SEED"), number("SEEDS")) {
         (Some(seed), _) => seed..seed + 1,
-        (None, count) => 0..count.unwrap_or(80),
+        (None, count) => 0..count.unwrap_or(SEEDS),
     }
 }
 
@@ -35,10 +39,13 @@ fn fail(run: &Run) -> ! {
     panic!("{}\n{files}", story.summary);
 }
 
+/// A named seed must meet the bound for one fault, even if it has several.
 fn check_seed(seed: u64) {
-    if let Some(run) = campaign(seed..seed + 1, 1, None, &|_| {}).violations.first() {
-        fail(run);
+    let run = run(seed, None);
+    if run.violation.is_some() {
+        fail(&run);
     }
+    assert_eq!(run.delay(), None, "repeat with: {}", command(&run));
 }
 
 /// Leadership returns to a node that could not reach a zone, and its state machine hangs later.
@@ -62,9 +69,13 @@ fn safety_and_liveness_hold_under_random_faults() {
     let seeds = seeds();
     let threads = std::thread::available_parallelism().map_or(1, |threads| threads.get());
     let report = campaign(seeds.clone(), threads, None, &|_| {});
+    let tally = report.tally();
+    println!("{}", tally.describe(|seed| seed_command(seed, None)));
     if let Some(run) = report.violations.first() {
         fail(run);
     }
+    assert_eq!(tally.verdict(), Verdict::Passed);
+    assert!(SEEDS < report.runs || tally.late_runs() == 0, "a run is late");
     assert_eq!(report.missing(), Vec::<&str>::new(), "events not covered in {} runs", report.runs);
     if 40 <= report.runs {
         let often = [

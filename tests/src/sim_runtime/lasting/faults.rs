@@ -9,6 +9,7 @@ use super::probes::Probes;
 use super::promise::{Owed, owed_by};
 use crate::network::BACKLOG_MAX;
 use crate::sim_runtime::campaign::{Group, LARGE_BYTES, RankedKv, Site};
+use crate::verdict::FaultCount;
 
 /// How often faults are drawn until they leave something to promise.
 const DRAWS_MAX: usize = 20;
@@ -199,6 +200,12 @@ impl Faults {
             _ => Duration::ZERO,
         };
         self.sick.iter().map(time).max().unwrap_or_default()
+    }
+
+    /// A lagging node counts as a fault, and the fault of a zone counts for each of its nodes.
+    pub(super) fn count(&self) -> FaultCount {
+        let count = self.sick.len() + usize::from(self.lagging.is_some());
+        if count <= 1 { FaultCount::One } else { FaultCount::Several }
     }
 
     pub(super) fn of(&self, id: u64) -> impl Iterator<Item = &Fault> {

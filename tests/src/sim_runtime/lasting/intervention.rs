@@ -68,6 +68,10 @@ impl Intervention {
         }
     }
 
+    pub(super) fn is_waiting(&self) -> bool {
+        self.step == Step::Waiting
+    }
+
     pub(super) fn event(&self) -> Option<&'static str> {
         match (self.step, *lock(&self.is_accepted)) {
             (Step::Deleted, _) => Some(EVENTS[3]),

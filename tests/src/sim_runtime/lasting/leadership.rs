@@ -4,14 +4,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openconsensus::{RoleName, Term};
+use openconsensus::{RaftMetrics, RoleName, Term};
 
 use super::faults::Fault;
 use super::promise::{Owed, View};
-use crate::sim_runtime::campaign::{Group, Site};
+use crate::sim_runtime::campaign::{Group, RankedKv, Site};
 
-/// A leader with a slow disk hands over within this many of its own log writes.
+/// A node notices a slow store within this many calls of it.
 const SLOW_CALLS_MAX: u32 = 12;
+/// A leader then hands over within this many stall timeouts: 40 s by default.
+const SLOW_STALL_TIMEOUTS_MAX: u64 = 8;
 
 pub(super) struct Leaders {
     site: Site,
@@ -22,6 +24,8 @@ pub(super) struct Leaders {
     voters: Vec<u64>,
     /// The full nodes that have been in a quorum that owes writes at every tick, and that the operator has left alone.
     pub(super) always_able: BTreeSet<u64>,
+    /// Whether the leader is slow, and has yet to hand over.
+    pub(super) awaits_transfer: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +53,7 @@ impl Leaders {
             history: first.into_iter().collect(),
             has_lost_first: false,
             always_able,
+            awaits_transfer: false,
         }
     }
 
@@ -83,6 +88,7 @@ impl Leaders {
     /// Returns since when the current leader leads, if writes are owed.
     pub(super) fn check(&mut self, view: &View<'_>) -> Option<Duration> {
         self.always_able.retain(|id| view.able.contains(id));
+        self.awaits_transfer = false;
         let leader = view.leader.as_ref()?;
         let (id, term, is_late) = (leader.id, leader.term, view.is_due && view.owed == Owed::Writes);
         if self.history.last().is_none_or(|last| last.term < term) {
@@ -97,31 +103,42 @@ impl Leaders {
             view.fail("healthy leaders stay", format_args!("{history:?}"));
         }
         // Each voter with a higher priority may try once, and lose leadership again. Its back-off outlasts the run.
-        // A leader with faulty links may serve until its backlog has grown, and then hand over once.
+        // A leader that is slow or has faulty links may serve for a while, and then hand over once.
         let is_late_hand_over = |pair: &[Leadership]| {
             pair[1].is_late && pair[0].id != pair[1].id && !view.able.contains(&pair[0].id)
         };
         let late_max =
             2 * voters().map(outranking).max()? + usize::from(history.windows(2).any(is_late_hand_over));
-        if late_max < history.iter().filter(|leader| leader.is_late).count() {
-            view.fail("leadership settles", format_args!("{history:?}"));
+        let late = history.iter().filter(|leader| leader.is_late).count();
+        if late_max < late && current.is_late && current.since == view.now {
+            view.miss("leadership settles", format_args!("{history:?}"));
         }
-        let is_unfit = |fault: &Fault| match fault {
-            Fault::DiskFull | Fault::StuckApply | Fault::SlowApply(_) | Fault::StalledFsync => true,
-            // It compares its speed with that of the voters that it reaches, which old nodes do not report.
-            Fault::SlowFsync(time) => {
-                let is_peer = |peer: u64| view.able.contains(&peer) && view.faults.is_connected(id, peer);
-                let membership = &leader.membership.membership;
-                view.changed_at.max(current.since) + *time * SLOW_CALLS_MAX < view.now
-                    && features.old_nodes.is_empty()
-                    && membership.is_quorum(is_peer)
-                    && membership.full_voters().any(is_peer)
-            }
-            _ => false,
-        };
-        if view.is_busy && view.is_due && view.faults.has(id, is_unfit) {
-            view.fail("sick leaders yield", format_args!("{history:?}"));
+        let is_stuck =
+            |fault: &Fault| matches!(fault, Fault::DiskFull | Fault::StuckApply | Fault::StalledFsync);
+        let transfer_max = transfer_max(view, leader).filter(|_| view.is_busy);
+        self.awaits_transfer = transfer_max.is_some();
+        let has_stayed =
+            transfer_max.is_some_and(|time| view.changed_at.max(current.since) + time < view.now);
+        if view.is_busy && view.is_due && (has_stayed || view.faults.has(id, is_stuck)) {
+            view.miss("sick leaders yield", format_args!("{history:?}"));
         }
         (current.term == term).then_some(current.since)
     }
+}
+
+/// The time in which `leader` must hand over, if it is slow. Either fault costs each write over half an election timeout.
+fn transfer_max(view: &View<'_>, leader: &RaftMetrics<RankedKv>) -> Option<Duration> {
+    // It compares its speed with that of the voters that it reaches, which old nodes do not report.
+    let is_peer = |peer: u64| view.able.contains(&peer) && view.faults.is_connected(leader.id, peer);
+    let membership = &leader.membership.membership;
+    let can_compare = view.site.features.old_nodes.is_empty()
+        && membership.is_quorum(is_peer)
+        && membership.full_voters().any(is_peer);
+    let call = view.faults.of(leader.id).filter_map(|fault| match fault {
+        Fault::SlowApply(time) => Some(*time),
+        Fault::SlowFsync(time) if can_compare => Some(*time),
+        _ => None,
+    });
+    let stall_ms = view.group.shared.options.config.tuning.write_stall_timeout_ms;
+    Some(call.max()? * SLOW_CALLS_MAX + Duration::from_millis(SLOW_STALL_TIMEOUTS_MAX * stall_ms))
 }

@@ -9,8 +9,10 @@ use openconsensus_memstore::kv::Command;
 
 use crate::client::put;
 use crate::sim_runtime::campaign::{Group, LARGE_KEY, RankedKv, Site};
-use crate::sim_runtime::group::RECOVERY_MAX;
 use crate::sim_runtime::hosts::lock;
+
+/// Longer than any run, so that it hides no missing response.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// All nodes apply one log, which the group's oracle checks. So the calls are linearizable if each takes effect at an index that is at
 /// least that of every call which has ended before it began.
@@ -71,7 +73,7 @@ impl Probes {
         lock(&seen).writes.push(Write { node, began: group.world().elapsed(), is_ok: false });
         self.call("write", node, async move {
             let (outcome, oracle) =
-                (group.write_at(node, command, RECOVERY_MAX).await, &group.observed.oracle);
+                (group.write_at(node, command, WRITE_TIMEOUT).await, &group.observed.oracle);
             // The oracle reports an acknowledged write that was not applied.
             let Some(index) = outcome.ok().and_then(|_| oracle.index_of(&shown)) else { return };
             let (zones, seen) = (zones_with(&group, &site, index), &mut *lock(&seen));

@@ -5,13 +5,17 @@
 //! - otherwise reads do, unless a leader was lost.
 //!
 //! Every node's log and memory stay bounded. Even without such a quorum, every call gets a response.
+//!
+//! A run that misses the recovery time continues, and [`Recovery`] judges it. A full voter whose commits are late but advance
+//! may keep leading, so that time counts from its latest commit.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::{Index, Membership, RaftMetrics, RoleName};
+use openconsensus::{Index, LogId, Membership, RaftMetrics, RoleName};
 
 use super::diagnosis::Diagnosis;
 use super::faults::{Fault, Faults};
@@ -20,6 +24,7 @@ use super::probes::{Pending, Probes, Write};
 use super::{EVENTS, HOLD_BYTES, TICK};
 use crate::sim_runtime::campaign::{Group, LARGE_BYTES, RankedKv, Site, SnapshotView};
 use crate::sim_runtime::hosts::lock;
+use crate::verdict::Recovery;
 
 /// What the cluster must serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +70,8 @@ pub(super) struct View<'a> {
     /// The last change of circumstances, and whether the recovery time has passed since.
     pub(super) changed_at: Duration,
     pub(super) is_due: bool,
+    /// The first clause that is overdue at this tick.
+    missed: OnceCell<String>,
 }
 
 pub(super) struct Promise {
@@ -72,6 +79,11 @@ pub(super) struct Promise {
     site: Site,
     pub(super) probes: Probes,
     pub(super) recovery_max: Duration,
+    pub(super) recovery: Recovery,
+    /// The last entry that the leader had applied at the previous tick.
+    applied: LogId,
+    /// When a late commit last counted as a write or as a read.
+    credited_at: BTreeMap<Owed, Duration>,
     /// The zone rule that the operator wants, and has been able to ask for.
     pub(super) commit_zones: u32,
     /// What is owed, and since when.
@@ -100,6 +112,9 @@ impl Promise {
             site: site.clone(),
             probes: Probes::new(group, site, commit_zones),
             recovery_max,
+            recovery: Recovery::new(recovery_max),
+            applied: LogId::default(),
+            credited_at: BTreeMap::new(),
             commit_zones,
             owed: None,
             changed_at: Duration::ZERO,
@@ -141,16 +156,35 @@ impl Promise {
         }
         let leading = view.nodes.values().filter(|node| node.role == RoleName::Leader);
         self.led_at.extend(leading.map(|node| (node.id, view.now)));
+        self.credit_late_commits(&view);
         self.check_service(&view);
         self.check_responses(&view);
         view.check_log_sizes();
         if let Some(since) = self.leaders.check(&view) {
-            self.diagnosis.check(&view, since);
             self.check_useful_work(&view, since);
+            // A diagnosis is due only once the cluster has recovered.
+            view.is_due &= view.missed.get().is_none()
+                && self.recovery.missed_at().is_none_or(|at| at + self.recovery_max < view.now);
+            self.diagnosis.check(&view, since);
+        }
+        if let Some(what) = view.missed.take()
+            && let Err(outage) = self.recovery.miss(faults.count(), self.changed_at, view.now, what)
+        {
+            view.abort(&outage);
         }
         if is_busy {
             self.call(&view);
         }
+    }
+
+    /// Whether a clause was overdue at the latest tick.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.recovery.missed_at().is_some_and(|at| self.group.world().elapsed() < at + 2 * TICK)
+    }
+
+    /// Whether the run must continue, to show that the cluster recovers or that a slow leader leaves.
+    pub(super) fn is_pending(&self) -> bool {
+        self.recovery.is_pending(self.group.world().elapsed()) || self.leaders.awaits_transfer
     }
 
     pub(super) fn events(&self) -> Vec<&'static str> {
@@ -203,6 +237,19 @@ impl Promise {
         }
     }
 
+    /// Counts a late commit as service, unless it is the first of its term. Thin links also delay reads.
+    fn credit_late_commits(&mut self, view: &View<'_>) {
+        let Some(leader) = view.leader.as_ref().filter(|leader| !leader.store.is_witness()) else { return };
+        let before = std::mem::replace(&mut self.applied, leader.applied);
+        let has_advanced = before.term == self.applied.term && before.index < self.applied.index;
+        if has_advanced && view.has_late_commits(leader) {
+            self.credited_at.insert(Owed::Writes, view.now);
+            if view.nodes.keys().any(|peer| view.faults.is_thin(leader.id, *peer)) {
+                self.credited_at.insert(Owed::Reads, view.now);
+            }
+        }
+    }
+
     fn check_service(&mut self, view: &View<'_>) {
         let (Some((owed, since)), Some(first_call_at)) = (self.owed, self.first_call_at) else { return };
         let since = since.max(first_call_at);
@@ -216,9 +263,10 @@ impl Promise {
         for (level, clause, at) in
             [(Owed::Writes, "writes resume", written_at), (Owed::Reads, "reads continue", read_at)]
         {
+            let at = at.max(self.credited_at.get(&level).copied());
             let outage = view.now - at.unwrap_or(since).max(since);
             if level <= owed && self.recovery_max + TICK < outage {
-                view.fail(clause, format_args!("none has succeeded for {outage:?}"));
+                view.miss(clause, format_args!("none has succeeded for {outage:?}"));
             }
         }
     }
@@ -239,7 +287,7 @@ impl Promise {
         let outcomes: Vec<_> =
             lock(&self.probes.seen).writes.iter().filter(counts).map(|it| it.is_ok).collect();
         if outcomes.iter().filter(|is_ok| **is_ok).count() < outcomes.len() / 2 {
-            view.fail("most writes succeed", format_args!("in {period:?}: {outcomes:?}"));
+            view.miss("most writes succeed", format_args!("in {period:?}: {outcomes:?}"));
         }
     }
 
@@ -268,7 +316,7 @@ impl Promise {
             seen.pending.values().find(|call| !is_excused(call) && !is_in_line(call)).copied()
         };
         if let Some(Pending { what, node, since }) = oldest.filter(|call| call.since + limit < view.now) {
-            view.fail(
+            view.miss(
                 "every call gets a response",
                 format_args!("a {what} on node {node} is pending since {since:?}"),
             );
@@ -295,6 +343,7 @@ impl<'a> View<'a> {
             is_busy,
             changed_at: now,
             is_due: false,
+            missed: OnceCell::new(),
         };
         // Each membership that may still take effect needs its quorum.
         for membership in group.memberships() {
@@ -307,6 +356,16 @@ impl<'a> View<'a> {
             });
         }
         view
+    }
+
+    /// Whether the commits of `leader` wait for its own slow disk, a sick peer or a faulty link.
+    fn has_late_commits(&self, leader: &RaftMetrics<RankedKv>) -> bool {
+        let (faults, membership) = (self.faults, &leader.membership.membership);
+        let is_prompt = |id| id == leader.id || faults.is_healthy(id) && faults.is_connected(leader.id, id);
+        let prompt = membership.nodes().keys().copied().filter(|id| is_prompt(*id));
+        faults.has(leader.id, |fault| matches!(fault, Fault::SlowFsync(_)))
+            || !membership.is_quorum(is_prompt)
+            || !has_zones(prompt, membership, membership.commit_zones())
     }
 
     /// The highest commit index of any node, since a leader may last less than a tick.
@@ -356,13 +415,26 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Reports a clause that is overdue, but may still come true.
+    pub(super) fn miss(&self, clause: &str, details: fmt::Arguments<'_>) {
+        self.missed.get_or_init(|| self.describe(clause, details));
+    }
+
     pub(super) fn fail(&self, clause: &str, details: fmt::Arguments<'_>) -> ! {
+        self.abort(&self.describe(clause, details))
+    }
+
+    fn abort(&self, message: &str) -> ! {
+        self.nodes.values().for_each(|node| self.group.world().note(format_args!("{node:?}")));
+        panic!("{message}");
+    }
+
+    fn describe(&self, clause: &str, details: fmt::Arguments<'_>) -> String {
         let Self { group, faults, owed, .. } = self;
-        self.nodes.values().for_each(|node| group.world().note(format_args!("{node:?}")));
         let (leader, membership) = (self.leader.as_ref().map(|leader| leader.id), &group.memberships()[0]);
-        panic!(
+        format!(
             "group {} violates \"{clause}\": {details}; it owes {owed:?}, {leader:?} leads {membership}, {faults:?}",
             group.id()
-        );
+        )
     }
 }

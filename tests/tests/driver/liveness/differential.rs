@@ -1,5 +1,5 @@
-//! One random schedule of faults, run on standalone nodes and then on hosts. Both must recover within ten election timeouts,
-//! and hosts must not depose healthy leaders more often.
+//! One random schedule of faults, run on standalone nodes and then on hosts. Both must recover, and hosts must not depose
+//! healthy leaders more often. A recovery that takes over ten election timeouts is late.
 
 mod depositions;
 
@@ -8,13 +8,17 @@ use std::time::Duration;
 use futures::future::join_all;
 use openconsensus::{GroupId, Membership, MembershipChange, Raft, TypeConfig};
 use openconsensus_tests::LinkFaults;
-use openconsensus_tests::sim_runtime::{Sim, for_seeds};
+use openconsensus_tests::sim_runtime::{Sim, for_seeds_with_budget};
+use openconsensus_tests::verdict::Delay;
 
 use super::fleet::{Counter, Fleet, MACHINES, Mode, Replica, TIMEOUT, config, delay, ms};
 use depositions::Depositions;
 
 /// No client or operator calls the last group before the final check.
 const GROUPS: GroupId = 4;
+
+/// A group that has not recovered this long after the repair has an outage.
+const OUTAGE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
@@ -95,21 +99,22 @@ impl Plan {
 
 #[test]
 fn hosts_recover_like_standalone_nodes() {
-    for_seeds("cargo test -p openconsensus-tests --test driver differential", 2, |sim| {
+    for_seeds_with_budget("cargo test -p openconsensus-tests --test driver differential", 2, &|sim| {
         let plan = Plan::new(sim.world().generator());
         sim.run(async {
-            let standalone = run(sim, Mode::Standalone, &plan).await;
-            let hosted = run(sim, Mode::Hosted, &plan).await;
+            let (standalone, standalone_delay) = run(sim, Mode::Standalone, &plan).await;
+            let (hosted, hosted_delay) = run(sim, Mode::Hosted, &plan).await;
             assert!(
                 hosted.len() <= standalone.len(),
                 "healthy leaders deposed on hosts: {hosted:?}; on standalone nodes: {standalone:?}"
             );
-        });
+            standalone_delay.or(hosted_delay)
+        })
     });
 }
 
-/// Returns the healthy leaders that were deposed.
-async fn run(sim: &Sim, mode: Mode, plan: &Plan) -> Vec<String> {
+/// Returns the healthy leaders that were deposed, and what was overdue.
+async fn run(sim: &Sim, mode: Mode, plan: &Plan) -> (Vec<String>, Option<Delay>) {
     let fleet = &Fleet::with_config(sim, mode, config()).await;
     for group in 1..=GROUPS {
         fleet.bootstrap(group, &[0, 1, 2].map(|offset| (group + offset) % 5 + 1)).await;
@@ -127,10 +132,10 @@ async fn run(sim: &Sim, mode: Mode, plan: &Plan) -> Vec<String> {
     depositions.observe(fleet);
     heal(fleet, plan).await;
     fleet.world.note(format_args!("{mode:?}: healed, except for machine {}", plan.victim));
-    join_all((1..=GROUPS).map(|group| check_recovery(fleet, group, group == plan.called))).await;
+    let delays = join_all((1..=GROUPS).map(|group| check_recovery(fleet, group, group == plan.called))).await;
     depositions.observe(fleet);
     MACHINES.for_each(|machine| fleet.kill(machine));
-    depositions.found
+    (depositions.found, delays.into_iter().flatten().next())
 }
 
 async fn inject(fleet: &Fleet, plan: &Plan, step: Step) {
@@ -252,47 +257,61 @@ async fn heal(fleet: &Fleet, plan: &Plan) {
     fleet.network.set_faults(delay(plan.delay_ms));
 }
 
-async fn check_recovery(fleet: &Fleet, group: GroupId, is_called: bool) {
-    let what = format!("requests to group {group}");
+async fn check_recovery(fleet: &Fleet, group: GroupId, is_called: bool) -> Option<Delay> {
+    let (what, context) = (format!("requests to group {group}"), format!("{:?}, group {group}", fleet.mode));
+    let (healed_at, bound) = (fleet.world.elapsed(), TIMEOUT * 10);
     let clients = MACHINES.filter(|_| is_called).filter_map(|machine| fleet.live(group, machine));
-    let clients = join_all(clients.map(|raft| call_until_served(fleet, group, raft)));
-    futures::join!(fleet.within(TIMEOUT * 10, &what, clients), fleet.world.let_pass(TIMEOUT * 10));
-
-    // Reading a hosted node's metrics triggers their refresh.
-    fleet.metrics(group).for_each(drop);
-    fleet.world.let_pass(ms(10)).await;
-    let context = format!("{:?}, group {group}", fleet.mode);
-    let leader = fleet.leader(group).unwrap_or_else(|| panic!("{context}: no leader"));
-    let mut members = Vec::new();
-    for &id in leader.membership.membership.nodes().keys() {
-        let store = leader.membership.membership.store(id);
-        let raft =
-            fleet.live(group, Counter::host(id)).filter(|raft| Some(raft.metrics().latest().store) == store);
-        if let Some(peer) = leader.peers.get(&id) {
-            assert_eq!(
-                peer.active && !peer.replaced,
-                raft.is_some(),
-                "{context}: health of node {id}: {peer:?}"
-            );
-        }
-        if let Some(node) = raft.as_ref().map(|raft| raft.metrics().latest()) {
-            assert_eq!(
-                (node.leader, node.applied),
-                (Some(leader.id), leader.last),
-                "{context}: node {id} lags"
-            );
-        }
-        members.extend(raft);
-    }
+    let clients = async {
+        join_all(clients.map(|raft| call_until_served(fleet, group, raft))).await;
+        fleet.world.elapsed() - healed_at
+    };
+    let (took, ()) = futures::join!(fleet.within(OUTAGE, &what, clients), fleet.world.let_pass(bound));
+    let mut delay = (bound < took).then(|| Delay::late(format!("{context}: requests take {took:?}")));
+    let (leader, members) = loop {
+        // Reading a hosted node's metrics triggers their refresh.
+        fleet.metrics(group).for_each(drop);
+        fleet.world.let_pass(ms(10)).await;
+        let overdue = match converged(fleet, group) {
+            Ok(group) => break group,
+            Err(overdue) => format!("{context}: {overdue}"),
+        };
+        assert!(fleet.world.elapsed() < healed_at + OUTAGE, "no recovery: {overdue}");
+        delay.get_or_insert(Delay::late(overdue));
+        fleet.world.let_pass(bound).await;
+    };
 
     // Now the first attempt must succeed. Reads go first, because a write could wake the group.
     let count = |id| fleet.replica(group, Counter::host(id)).unwrap().count.get();
     for raft in &members {
         fleet.within(TIMEOUT * 2, &what, raft.read()).await.expect(&context);
     }
-    for (raft, expected) in members.iter().zip(count(leader.id) + 1..) {
+    for (raft, expected) in members.iter().zip(count(leader) + 1..) {
         assert_eq!(fleet.within(TIMEOUT * 2, &what, raft.write(1)).await.expect(&context), expected);
     }
+    delay
+}
+
+/// The leader and the running members, if they have applied its log and it knows which of them run.
+fn converged(fleet: &Fleet, group: GroupId) -> Result<(u64, Vec<Raft<Counter>>), String> {
+    let leader = fleet.leader(group).ok_or("no leader")?;
+    let mut members = Vec::new();
+    for &id in leader.membership.membership.nodes().keys() {
+        let store = leader.membership.membership.store(id);
+        let raft =
+            fleet.live(group, Counter::host(id)).filter(|raft| Some(raft.metrics().latest().store) == store);
+        if let Some(peer) = leader.peers.get(&id)
+            && (peer.active && !peer.replaced) != raft.is_some()
+        {
+            return Err(format!("the leader misjudges node {id}: {peer:?}"));
+        }
+        if let Some(node) = raft.as_ref().map(|raft| raft.metrics().latest())
+            && (node.leader, node.applied) != (Some(leader.id), leader.last)
+        {
+            return Err(format!("node {id} lags at {:?} under {:?}", node.applied, node.leader));
+        }
+        members.extend(raft);
+    }
+    Ok((leader.id, members))
 }
 
 /// Retries a read and a write until both succeed, or the node turns out not to be a member.
