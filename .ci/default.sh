@@ -16,9 +16,9 @@ readonly FULL_OPT_IN=(--lib --test nodes --test mixed_builds --test power_loss)
 
 gate_lock() { # The lock files are up to date.
   local workspace
-  cargo tree --workspace --locked >/dev/null
+  step cargo tree --workspace --locked >/dev/null
   for workspace in tests/bench/versus tests/tools/fuzzing/fuzz; do
-    cargo update --workspace --locked --manifest-path "$workspace/Cargo.toml"
+    step cargo update --workspace --locked --manifest-path "$workspace/Cargo.toml"
   done
 }
 
@@ -37,8 +37,8 @@ gate_no_tokio() { # The core depends on tokio only through its feature; the snap
 
 gate_clippy() { # Every target passes clippy.
   use_lint_target
-  cargo clippy --workspace --all-targets -- -D warnings
-  cargo clippy --workspace "${OPT_IN[@]}" "${FULL_OPT_IN[@]}" --test sim -- -D warnings
+  step cargo clippy --workspace --all-targets -- -D warnings
+  step cargo clippy --workspace "${OPT_IN[@]}" "${FULL_OPT_IN[@]}" --test sim -- -D warnings
 }
 
 gate_api() { # Programs written for earlier releases still compile. Clippy, to reuse the artifacts of its gate.
@@ -75,8 +75,8 @@ gate_runbook() { # The commands of the operations manual work on kv processes. `
 
 gate_alerts() { # The alert rules are valid, and fire at their thresholds. `ignored` runs them on real clusters.
   need_promtool
-  promtool check rules examples/*/alerts.yml
-  promtool test rules examples/*/alerts.test.yml
+  step promtool check rules examples/*/alerts.yml
+  step promtool test rules examples/*/alerts.test.yml
 }
 
 gate_python() { # All Python passes ruff and mypy, and the example clients work with stubs generated from the schemas.
@@ -88,14 +88,14 @@ gate_python() { # All Python passes ruff and mypy, and the example clients work 
     directory=${directory%/python}/proto
     python -m grpc_tools.protoc -I "$directory" --{python,grpc_python,mypy,mypy_grpc}_out="$stubs" "$directory"/*.proto
   done
-  ruff check --no-cache --config .ci/ruff.toml
-  git ls-files -z '*.py' | xargs -0 ruff format --no-cache --config .ci/ruff.toml --diff
+  step ruff check --no-cache --config .ci/ruff.toml
+  git ls-files -z '*.py' | step xargs -0 ruff format --no-cache --config .ci/ruff.toml --diff
   for directory in $(git ls-files '*.py' | xargs dirname | sort -u); do
-    mypy --strict --follow-imports silent --cache-dir "$TOOLS/mypy" "$directory"/*.py
+    step mypy --strict --follow-imports silent --cache-dir "$TOOLS/mypy" "$directory"/*.py
   done
   need_programs
   for directory in service/python examples/*/python; do
-    python -m unittest discover -s "$directory"
+    step python -m unittest discover -s "$directory"
   done
 }
 
@@ -107,18 +107,18 @@ gate_compat() { # The programs open the data of each release, and keep its flags
 
 gate_samples() { # A few seeds of the engine and driver simulators, beyond those in `test`.
   build_binaries simulate simulate_driver
-  target/debug/simulate --from 100 --seeds 50
-  target/debug/simulate_driver --seeds 10
+  step target/debug/simulate --from 100 --seeds 50
+  step target/debug/simulate_driver --seeds 10
 }
 
 gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program, two wrong rollouts, and a wrong restore.
   local program
   build_binaries openconsensus-nemesis lease
   for program in kv kv-witness lease shards; do
-    target/debug/openconsensus-nemesis --against "$program" --seconds 6 --seed 1
+    step target/debug/openconsensus-nemesis --against "$program" --seconds 6 --seed 1
   done
   # One wipes the nodes and turns TLS on, and one restarts them in a cut network.
-  target/debug/openconsensus-nemesis rollouts 1 6 --stall-seconds 4
+  step target/debug/openconsensus-nemesis rollouts 1 6 --stall-seconds 4
   # A backup is restored on the machine of a failed member.
-  target/debug/openconsensus-nemesis strays 0 --stall-seconds 2
+  step target/debug/openconsensus-nemesis strays 0 --stall-seconds 2
 }

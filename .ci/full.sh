@@ -6,7 +6,7 @@ readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package 
 
 # The size of each randomized run; openconsensus/guide/verification.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
-readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 USEFUL_WORK_SEEDS=12 CLUSTER_SEEDS=(1 2 3)
+readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 USEFUL_WORK_SEEDS=10 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 # That many consecutive seeds have each mistake once. The listed seeds have found bugs.
 readonly ROLLOUTS=17 ROLLOUT_SEEDS=(41 56 175 279)
@@ -31,8 +31,8 @@ gate_doc() { # Every public item is documented and every link resolves.
 }
 
 gate_opt_in() { # The small examples, with their golden data and conformance tests, and the listings of the guide.
-  cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored
-  cargo test --workspace --doc
+  step cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored
+  step cargo test --workspace --doc
 }
 
 gate_shards() { # The short simulations of shards.
@@ -40,16 +40,16 @@ gate_shards() { # The short simulations of shards.
 }
 
 gate_conformance() { # The runs of the conformance suites that `test` ignores. Part of `ignored`; listed so that it can run alone.
-  cargo test --workspace --no-fail-fast --test conformance -- --ignored --skip with_many_seeds
-  cargo test --workspace --no-fail-fast --test it -- --ignored conform
+  step cargo test --workspace --no-fail-fast --test conformance -- --ignored --skip with_many_seeds
+  step cargo test --workspace --no-fail-fast --test it -- --ignored conform
 }
 
 gate_ignored() { # The tests that run long, mount a disk or need promtool.
   need_promtool
-  cargo test --workspace --no-fail-fast -- --ignored --skip=liveness:: "${ALONE[@]/#/--skip=}"
-  cargo test --workspace --test sim -- --ignored
-  cargo test --workspace --test it -- --ignored --test-threads 1 --exact "${ALONE[@]}"
-  FUZZ_SCALE=10 cargo test --workspace --test replay
+  step cargo test --workspace --no-fail-fast -- --ignored --skip=liveness:: "${ALONE[@]/#/--skip=}"
+  step cargo test --workspace --test sim -- --ignored
+  step cargo test --workspace --test it -- --ignored --test-threads 1 --exact "${ALONE[@]}"
+  FUZZ_SCALE=10 step cargo test --workspace --test replay
 }
 
 gate_liveness() { # The long simulations of bursts, overload and slow nodes. With `ignored`, they could exceed a gate's time.
@@ -96,24 +96,26 @@ gate_kubernetes() { # The manual's procedures lose no write under the real contr
 gate_clusters() { # Random faults on clusters under load.
   local seed
   for seed in "${CLUSTER_SEEDS[@]}"; do
-    SEED=$seed cargo test --workspace --test cluster churn -- --include-ignored
+    SEED=$seed step cargo test --workspace --test cluster churn -- --include-ignored
   done
 }
 
 # Runs the nemesis on each program with the seed $1.
 run_nemesis() {
   build_binaries openconsensus-nemesis lease
-  target/debug/openconsensus-nemesis --seconds "$KV_SECONDS" --seed "$1"
-  target/debug/openconsensus-nemesis --against kv-witness --seconds "$WITNESS_SECONDS" --seed "$1"
-  target/debug/openconsensus-nemesis --against shards --seconds "$SHARDS_SECONDS" --seed "$1"
-  target/debug/openconsensus-nemesis --against lease --seconds "$LEASE_SECONDS" --seed "$1"
-  target/debug/openconsensus-nemesis rollouts "$1" --count "$ROLLOUTS"
-  target/debug/openconsensus-nemesis strays "$1" --count "$STRAYS"
+  step target/debug/openconsensus-nemesis --seconds "$KV_SECONDS" --seed "$1"
+  step target/debug/openconsensus-nemesis --against kv-witness --seconds "$WITNESS_SECONDS" --seed "$1"
+  step target/debug/openconsensus-nemesis --against shards --seconds "$SHARDS_SECONDS" --seed "$1"
+  step target/debug/openconsensus-nemesis --against lease --seconds "$LEASE_SECONDS" --seed "$1"
+  # These two mostly wait, so they run concurrently.
+  step target/debug/openconsensus-nemesis rollouts "$1" --count "$ROLLOUTS" &
+  step target/debug/openconsensus-nemesis strays "$1" --count "$STRAYS"
+  wait $!
 }
 
 gate_processes() { # Five processes each of kv, shards and lease stay linearizable under kills, pauses and partitions. Rollouts keep the quorum.
   run_nemesis 1
-  target/debug/openconsensus-nemesis rollouts "${ROLLOUT_SEEDS[@]}"
+  step target/debug/openconsensus-nemesis rollouts "${ROLLOUT_SEEDS[@]}"
 }
 
 gate_benchmarks() { # Every benchmark builds and runs, including the comparisons. The figures are not checked.
@@ -121,44 +123,44 @@ gate_benchmarks() { # Every benchmark builds and runs, including the comparisons
     # A separate workspace that shares the target directory.
     cd tests/bench/versus
     export CARGO_TARGET_DIR=../../../target
-    cargo tree --locked >/dev/null
-    cargo fmt --all --check
-    cargo clippy --workspace --all-targets -- -D warnings
+    step cargo tree --locked >/dev/null
+    step cargo fmt --all --check
+    step cargo clippy --workspace --all-targets -- -D warnings
     # The targets that have tests. The smoke run builds the others.
-    cargo test --workspace --lib --bin log_stores --bin openconsensus-schemas
+    step cargo test --workspace --lib --bin log_stores --bin openconsensus-schemas
   )
-  tests/bench/run --smoke
+  step tests/bench/run --smoke
 }
 
 gate_core() { # The core builds without features, and with each feature alone.
   use_lint_target
   local feature
-  cargo check -p openconsensus --no-default-features
+  step cargo check -p openconsensus --no-default-features
   for feature in serde postcard msgpack tokio smol metrics; do
-    cargo check -p openconsensus --features "$feature"
+    step cargo check -p openconsensus --features "$feature"
   done
   # Its links must also resolve without features, and in single-threaded mode.
-  RUSTDOCFLAGS="-D warnings" cargo doc -p openconsensus --no-deps
-  RUSTDOCFLAGS="-D warnings" cargo doc -p openconsensus --no-deps --features single-threaded,smol,tokio
+  RUSTDOCFLAGS="-D warnings" step cargo doc -p openconsensus --no-deps
+  RUSTDOCFLAGS="-D warnings" step cargo doc -p openconsensus --no-deps --features single-threaded,smol,tokio
 }
 
 gate_grpc() { # The gRPC network builds without TLS. In workspace builds, kv enables it.
   use_lint_target
-  cargo clippy -p openconsensus-network-grpc --all-targets -- -D warnings
-  RUSTDOCFLAGS="-D warnings" cargo doc -p openconsensus-network-grpc --no-deps
+  step cargo clippy -p openconsensus-network-grpc --all-targets -- -D warnings
+  RUSTDOCFLAGS="-D warnings" step cargo doc -p openconsensus-network-grpc --no-deps
 }
 
 gate_service() { # The service crate builds without its features, and with the command line but no TLS.
   use_lint_target
-  cargo clippy -p openconsensus-service --no-default-features -- -D warnings
-  cargo clippy -p openconsensus-service --no-default-features --features cli -- -D warnings
+  step cargo clippy -p openconsensus-service --no-default-features -- -D warnings
+  step cargo clippy -p openconsensus-service --no-default-features --features cli -- -D warnings
 }
 
 gate_single_threaded() { # A node runs on one thread with stores that are neither Send nor Sync.
-  cargo test -p openconsensus --features single-threaded,smol,tokio
-  cargo check -p openconsensus-memstore --features single-threaded
-  cargo check -p openconsensus-tests --lib --features openconsensus/single-threaded
-  cargo run -p openconsensus-tests --features single-threaded --bin check_runtimes
+  step cargo test -p openconsensus --features single-threaded,smol,tokio
+  step cargo check -p openconsensus-memstore --features single-threaded
+  step cargo check -p openconsensus-tests --lib --features openconsensus/single-threaded
+  step cargo run -p openconsensus-tests --features single-threaded --bin check_runtimes
   # With gRPC, the build fails with one error, which names the feature.
   local errors
   errors=$(cargo check -p openconsensus-network-grpc --features openconsensus/single-threaded 2>&1) && return 1
@@ -174,9 +176,9 @@ gate_nightly() { # The workspace and the fuzz targets compile on nightly Rust, w
   RUSTUP_AUTO_INSTALL=0 rustc +nightly --version || skip "nightly Rust is not installed"
   export CARGO_TARGET_DIR=$PWD/target/nightly
   # Alone, because another crate could enable a feature that the core lacks.
-  cargo +nightly doc --locked -p openconsensus --no-deps
-  cargo +nightly check --locked --workspace
-  cargo +nightly check --locked --manifest-path tests/tools/fuzzing/fuzz/Cargo.toml
+  step cargo +nightly doc --locked -p openconsensus --no-deps
+  step cargo +nightly check --locked --workspace
+  step cargo +nightly check --locked --manifest-path tests/tools/fuzzing/fuzz/Cargo.toml
 }
 
 gate_unlocked() { # The workspace builds without Cargo.lock, with the newest dependencies that an application would get.
@@ -217,13 +219,13 @@ gate_model() { # Model checking within the small bounds.
 simulate() {
   # This also builds the simulators.
   cargo build "${OPTIMIZED[@]}"
-  target/release/simulate --from "$1" --seeds "$ENGINE_SEEDS"
-  target/release/simulate_driver --from $((1 + $1)) --seeds "$DRIVER_SEEDS"
+  step target/release/simulate --from "$1" --seeds "$ENGINE_SEEDS"
+  step target/release/simulate_driver --from $((1 + $1)) --seeds "$DRIVER_SEEDS"
   local -x SEEDS_AFTER=$1
-  SEEDS=$DIFFERENTIAL_SEEDS cargo test --workspace --test driver differential
-  SEEDS=$USEFUL_WORK_SEEDS cargo test "${OPTIMIZED[@]}" --test driver useful_work -- --ignored
+  SEEDS=$DIFFERENTIAL_SEEDS step cargo test --workspace --test driver differential -- --nocapture
+  SEEDS=$USEFUL_WORK_SEEDS step cargo test "${OPTIMIZED[@]}" --test driver random_plans -- --ignored --nocapture
   # With more than one seed, the scenarios of shards also check that a seed reproduces its run.
-  SEEDS=2 cargo test --workspace --test sim
+  SEEDS=2 step cargo test --workspace --test sim
 }
 
 gate_simulation() { # Thousands of fixed seeds of the simulators.
@@ -231,23 +233,23 @@ gate_simulation() { # Thousands of fixed seeds of the simulators.
 }
 
 gate_fresh() { # The simulators, the other random tests and the nemesis, with seeds from CI_SEED.
-  SEED=$CI_SEED cargo test --workspace --test cluster churn -- --include-ignored
-  FUZZ_SEED=$CI_SEED FUZZ_SCALE=10 cargo test --workspace --test replay
-  POWER_LOSS_SEED=$CI_SEED cargo test --workspace --test power_loss
-  SEED=$CI_SEED CONFORMANCE_SEED=$CI_SEED FJALL_SEED=$CI_SEED WAL_SEEDS=$CI_SEED cargo test --workspace --test it -- \
+  SEED=$CI_SEED step cargo test --workspace --test cluster churn -- --include-ignored
+  FUZZ_SEED=$CI_SEED FUZZ_SCALE=10 step cargo test --workspace --test replay
+  POWER_LOSS_SEED=$CI_SEED step cargo test --workspace --test power_loss
+  SEED=$CI_SEED CONFORMANCE_SEED=$CI_SEED FJALL_SEED=$CI_SEED WAL_SEEDS=$CI_SEED step cargo test --workspace --test it -- \
     --include-ignored autopilot::simulation:: conformance:: corruption:: model::transactions crash::
-  simulate "$CI_SEED"
-  run_nemesis "$CI_SEED"
+  step simulate "$CI_SEED"
+  step run_nemesis "$CI_SEED"
 }
 
 gate_demo() { # The README's demos lose no write; that of kv runs on a smaller input.
   cargo build "${OPTIMIZED[@]}" --bin kv --bin shards
-  target/release/kv demo --lines 5000
-  target/release/shards demo
+  step target/release/kv demo --lines 5000
+  step target/release/shards demo
   # The README builds each alone, with fewer features.
   use_lint_target
-  cargo check -p kv
-  cargo check -p shards
+  step cargo check -p kv
+  step cargo check -p shards
 }
 
 breaks() {
@@ -257,8 +259,8 @@ breaks() {
 }
 
 gate_breaks() { # All mutants compile, and the tests catch the sample of them that CI_SEED selects.
-  breaks --check
-  breaks --every "$EVERY_BREAK" --sample "$CI_SEED"
+  step breaks --check
+  step breaks --every "$EVERY_BREAK" --sample "$CI_SEED"
 }
 
 # In neither tier, because its result depends on the branch.

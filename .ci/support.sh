@@ -1,6 +1,20 @@
-# Tools and builds that several gates share.
+# Steps, tools and builds that several gates share.
 
 readonly TOOLS=$PWD/target/tools
+
+# Runs a command on which the rest of the gate does not depend. If it fails, the gate continues, and fails at its end.
+step() {
+  local code
+  # Bash would ignore `set -e` in a condition.
+  set +e
+  (
+    set -e
+    "$@"
+  )
+  code=$?
+  set -e
+  if [ "$code" != 0 ]; then printf 'step failed with exit code %s: %s\n' "$code" "$*" >>"$FAILED_STEPS"; fi
+}
 
 # Unpacks promtool from Debian's package, unless it is in PATH. Needs no root, and starts no server.
 need_promtool() {
