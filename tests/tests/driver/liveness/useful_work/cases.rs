@@ -2,10 +2,13 @@
 
 use openconsensus::{HealthFault, NodeOptions};
 
-use super::SETTLED;
-use super::plan::{Method, Plan, Route, Speed, Stall};
+use super::measure::share_of_staying;
+use super::plan::{Method, Plan, Route, SLOW, Speed, Stall};
 use super::run::{Outcome, run};
 use crate::liveness::fleet::Mode;
+
+/// A slow leader has been replaced by this second.
+const SETTLED: f64 = SLOW.start + 45.0;
 
 const FAST: Speed = Speed { fsync: 0.002, call: 0.0, command: 0.0, bandwidth: None };
 
@@ -15,8 +18,11 @@ const PLAN: Plan = Plan {
     voters: 3,
     speed: FAST,
     slow_node: None,
+    has_fast_standby: false,
+    slow_until: SLOW.end,
     has_tail: false,
     round_trip: 0.001,
+    far_round_trip: None,
     bandwidth: 1e9,
     stall: None,
     burst: 10,
@@ -28,6 +34,7 @@ const PLAN: Plan = Plan {
     route: Route::Leader,
     timeout: 10.0,
     retries: false,
+    is_steady_overload: false,
 };
 
 /// Asserts that every call from second `from` on succeeds, and that there are this many `leaders`.
@@ -55,7 +62,7 @@ fn slow_leader_names_its_fault_and_hands_over() {
         (Speed { fsync: 1.0, ..FAST }, HealthFault::DiskSlow, Mode::Hosted),
         (Speed { command: 0.05, ..FAST }, HealthFault::ApplySlow, Mode::Standalone),
     ] {
-        let outcome = check(Plan { slow_node: Some((1, speed)), mode, ..PLAN }, SETTLED.start, 2);
+        let outcome = check(Plan { slow_node: Some((1, speed)), mode, ..PLAN }, SETTLED, 2);
         let faults = outcome.faults;
         assert!(faults.contains(&(1, fault)) && faults.iter().all(|(id, _)| *id == 1), "{faults:?}");
     }
@@ -64,25 +71,24 @@ fn slow_leader_names_its_fault_and_hands_over() {
 #[test]
 fn slow_leader_hands_over_although_every_fsync_outlasts_the_election_timeout() {
     let [speed, slower] = [0.3, 1.5].map(|fsync| Speed { fsync, ..FAST });
-    let outcome = check(Plan { speed, slow_node: Some((1, slower)), ..PLAN }, SETTLED.start, 2);
+    let outcome = check(Plan { speed, slow_node: Some((1, slower)), ..PLAN }, SETTLED, 2);
     assert_eq!(outcome.faults, [(1, HealthFault::DiskSlow)].into());
 }
 
 #[test]
-fn leader_gives_way_only_if_its_links_are_thinner_than_the_others() {
-    let plan = Plan { burst: 4, bytes: 40_000, ..PLAN };
+fn leader_with_thin_links_stays_while_it_commits() {
     let slow_node = Some((1, Speed { bandwidth: Some(300_000.0), ..FAST }));
-    let outcome = check(Plan { slow_node, ..plan }, SETTLED.start, 2);
-    assert_eq!(outcome.faults, [(1, HealthFault::CommitSlow)].into());
-    let leaders = run(&Plan { bandwidth: 300_000.0, ..plan }, NodeOptions::default()).leaders;
+    let leaders = run(&Plan { slow_node, burst: 4, bytes: 40_000, ..PLAN }, NodeOptions::default()).leaders;
     assert_eq!(leaders.len(), 1, "{leaders:?}");
 }
 
+/// The leader's disk stalls while writes queue on its thin links.
 #[test]
 fn writes_that_a_former_leader_lost_leave_the_window() {
     let slow_node = Some((1, Speed { bandwidth: Some(365_000.0), ..FAST }));
+    let stall = Some(Stall { at: 3.0, time: 6.0, is_of_log: true, node: Some(1) });
     let bursts = Plan { burst: 122, period: 1.57, bytes: 24_500, timeout: 1.3, ..PLAN };
-    check(Plan { slow_node, route: Route::Follower, ..bursts }, 9.0, 2);
+    check(Plan { slow_node, stall, route: Route::Follower, ..bursts }, 10.0, 2);
 }
 
 #[test]
@@ -105,4 +111,29 @@ fn rare_bursts_do_not_depose_a_leader_with_thinner_links() {
     let plan = Plan { slow_node, bandwidth: 1e8, bytes: 40_000, burst: 30, period: 20.0, ..PLAN };
     let outcome = run(&plan, NodeOptions::default());
     assert_eq!(outcome.leaders.len(), 1, "{:?}", outcome.leaders);
+}
+
+/// One caller writes in a loop beside two nodes that have `speed`. A fast standby is 80 ms away.
+fn check_no_worse_than_staying(speed: Speed, slow_until: f64) {
+    let caller = Plan { burst: 1, period: 0.02, is_closed_loop: true, route: Route::First, ..PLAN };
+    let plan = Plan { speed, slow_until, has_fast_standby: true, far_round_trip: Some(0.08), ..caller };
+    let outcome = run(&plan, NodeOptions::default());
+    let share = share_of_staying(&plan, &outcome);
+    assert!(1.0 <= share, "{share:.2} of the successes remain under {:.1?}", outcome.leaders);
+}
+
+#[test]
+fn ten_seconds_of_slow_disks_do_not_move_leadership_to_a_distant_standby() {
+    check_no_worse_than_staying(Speed { fsync: 0.06, ..FAST }, SLOW.start + 10.0);
+}
+
+/// As during an import. The standby would save over half an election timeout, but not for long.
+#[test]
+fn ten_seconds_of_slow_apply_do_not_move_leadership_to_a_distant_standby() {
+    check_no_worse_than_staying(Speed { call: 0.5, ..FAST }, SLOW.start + 10.0);
+}
+
+#[test]
+fn lasting_small_gain_does_not_move_leadership_to_a_distant_standby() {
+    check_no_worse_than_staying(Speed { fsync: 0.06, ..FAST }, SLOW.end);
 }

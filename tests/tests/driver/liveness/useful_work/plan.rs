@@ -6,8 +6,14 @@ use fastrand::Rng;
 
 use crate::liveness::fleet::Mode;
 
-/// The drawn speeds hold in this period. Before and after it the stores are fast, and the links wide.
+/// The drawn speeds hold in this period, unless they pass sooner. Otherwise the stores are fast, and the links wide.
 pub(super) const SLOW: Range<f64> = 2.0..62.0;
+
+/// How long a passing fault lasts.
+const PASSING: Range<f64> = 5.0..20.0;
+
+/// What distance adds to a round trip.
+const DISTANCE: Range<f64> = 0.02..0.1;
 
 /// The longest fsync. A write may wait for two, which must stay within the stall timeout.
 pub(super) const FSYNC_MAX: f64 = 2.0;
@@ -32,9 +38,14 @@ pub(super) struct Plan {
     pub(super) voters: u64,
     pub(super) speed: Speed,
     pub(super) slow_node: Option<(u64, Speed)>,
+    /// Whether the stores of the last voter stay fast.
+    pub(super) has_fast_standby: bool,
+    pub(super) slow_until: f64,
     /// Whether the times of fsync have a Pareto tail: one in 100 takes 22 times as long.
     pub(super) has_tail: bool,
     pub(super) round_trip: f64,
+    /// That of the last voter's links, if it is distant. The election timeout is then ten of these.
+    pub(super) far_round_trip: Option<f64>,
     /// Of each link, in bytes per second.
     pub(super) bandwidth: f64,
     pub(super) stall: Option<Stall>,
@@ -49,6 +60,8 @@ pub(super) struct Plan {
     pub(super) timeout: f64,
     /// Whether a caller retries after `Busy`.
     pub(super) retries: bool,
+    /// Whether the load is made to use the whole capacity.
+    pub(super) is_steady_overload: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -82,6 +95,8 @@ pub(super) enum Method {
 pub(super) enum Route {
     Leader,
     Follower,
+    /// Node 1, whichever node leads.
+    First,
     /// All nodes in turn, except a slow follower.
     All,
 }
@@ -134,7 +149,37 @@ impl Plan {
         let (of_apply, of_links) = one_of(random, &[(limit, limit * spare), (limit * spare, limit)]);
         plan.bytes = plan.bytes.max((BANDWIDTH_MIN / of_links) as u64);
         (plan.speed.command, plan.bandwidth) = (1.0 / of_apply, of_links * plan.bytes as f64);
-        plan
+        Self { is_steady_overload: true, ..plan }
+    }
+
+    /// The stores slow down at the site of a few callers, who write in a loop. Those of a distant standby do not.
+    pub(super) fn fast_standby(random: &mut Rng) -> Self {
+        let (plan, time) = (Self::draw(random, 0.02, 0.02), between(random, 0.03, 1.0));
+        let fast = Speed::default();
+        Self {
+            speed: one_of(random, &[Speed { fsync: time, ..fast }, Speed { call: time, ..fast }]),
+            has_fast_standby: true,
+            round_trip: 0.002,
+            far_round_trip: Some(between(random, DISTANCE.start, DISTANCE.end)),
+            burst: random.u64(1..=4),
+            period: 0.02,
+            is_closed_loop: true,
+            route: Route::First,
+            timeout: 10.0,
+            ..plan
+        }
+    }
+
+    /// Gives one plan in three a distant voter, and lets the faults of one in three pass.
+    pub(super) fn varied(mut self, random: &mut Rng) -> Self {
+        if random.u8(..3) == 0 {
+            self.far_round_trip = Some(self.round_trip + between(random, DISTANCE.start, DISTANCE.end));
+        }
+        if random.u8(..3) == 0 && !self.is_steady_overload {
+            self.slow_until = SLOW.start + between(random, PASSING.start, PASSING.end);
+            self.stall = self.stall.filter(|stall| stall.at + stall.time < self.slow_until);
+        }
+        self
     }
 
     fn draw(random: &mut Rng, fsync_max: f64, call_max: f64) -> Self {
@@ -154,8 +199,11 @@ impl Plan {
             voters,
             speed: Speed { fsync, call, ..Speed::default() },
             slow_node: None,
+            has_fast_standby: false,
+            slow_until: SLOW.end,
             has_tail: random.bool(),
             round_trip: between(random, 0.0001, 0.05),
+            far_round_trip: None,
             bandwidth: 0.0,
             stall: Some(stall).filter(|_| random.bool()),
             burst: (between(random, 10.0, 300.0) * period).ceil() as u64,
@@ -167,28 +215,30 @@ impl Plan {
             route: one_of(random, &[Route::Leader, Route::Leader, Route::Follower, Route::All]),
             timeout: between(random, 1.0, 20.0),
             retries: true,
+            is_steady_overload: false,
         };
         plan.speed.command = between(random, 0.001, 3.0) / plan.rate();
         plan.bandwidth = (plan.rate() * plan.bytes as f64 / between(random, 0.001, 3.0)).max(BANDWIDTH_MIN);
         plan
     }
 
-    /// The same plan with other random times and sizes. Their sum tells a shortfall from chance.
-    pub(super) fn repetitions(self) -> impl Iterator<Item = Self> {
-        let mut random = Rng::with_seed(self.seed);
-        (0..4).map(move |_| Self { seed: random.u64(..), ..self })
+    /// The speed of node `id` while it is slow.
+    pub(super) fn speed_of(&self, id: u64) -> Speed {
+        match self.slow_node {
+            Some((slow, speed)) if slow == id => speed,
+            _ if self.has_fast_standby && id == self.voters => Speed::default(),
+            _ => self.speed,
+        }
     }
 
-    /// Whether only the leader's `apply` stalls, for so long and under such a load that its delay may reach the
-    /// stall timeout. It is then slower than the others.
-    pub(super) fn leaves_leader_behind(&self) -> bool {
-        let is_long = |stall: Stall| stall.node == Some(1) && !stall.is_of_log && 2.0 <= stall.time;
-        self.stall.is_some_and(is_long) && 1.0 <= self.speed.command * self.rate()
+    /// Whether another voter is faster than the first leader.
+    pub(super) fn has_slow_leader(&self) -> bool {
+        self.has_fast_standby || self.slow_node.is_some_and(|(id, _)| id == 1)
     }
 
-    /// Whether one node has thinner links, but the others are not twice as fast. It may then keep leading.
-    pub(super) fn has_similar_links(&self) -> bool {
-        self.slow_node.and_then(|(_, speed)| speed.bandwidth).is_some_and(|thin| self.bandwidth < 2.0 * thin)
+    /// Whether the callers can offer more than the first leader serves.
+    pub(super) fn exceeds_capacity(&self) -> bool {
+        self.capacity() < self.rate() * self.bytes as f64
     }
 
     /// The most load that the callers offer, in ordinary commands per second.
@@ -197,8 +247,9 @@ impl Plan {
         weight * self.burst as f64 / self.period
     }
 
-    /// In bytes per second.
+    /// That of the first leader, in bytes per second.
     pub(super) fn capacity(&self) -> f64 {
-        self.bandwidth.min(self.bytes as f64 / self.speed.command)
+        let speed = self.speed_of(1);
+        speed.bandwidth.unwrap_or(self.bandwidth).min(self.bytes as f64 / speed.command)
     }
 }

@@ -65,18 +65,36 @@ struct Run<'a> {
 pub(super) fn run(plan: &Plan, options: NodeOptions) -> Outcome {
     let sim = Sim::new(plan.seed);
     sim.run(async {
-        let fleet = &Fleet::with_two_lanes(&sim, plan.mode, options).await;
-        fleet.bootstrap(1, &Vec::from_iter(1..=plan.voters)).await.write(1).await.unwrap();
-        let delay = seconds(plan.round_trip / 2.0);
-        fleet
-            .lanes()
-            .for_each(|lane| lane.set_faults(LinkFaults { delay: delay..delay, ..LinkFaults::default() }));
+        let fleet = &start(&sim, plan, options).await;
         let nodes = (1..=plan.voters).map(|id| fleet.live(1, id).unwrap()).collect();
         let run =
             Run { plan, fleet, nodes, start: sim.elapsed(), leader: 1.into(), outcome: RefCell::default() };
         join(run.supervise(), run.offer()).await;
         run.outcome.into_inner()
     })
+}
+
+async fn start(sim: &Sim, plan: &Plan, options: NodeOptions) -> Fleet {
+    let mut fleet = Fleet::with_two_lanes(sim, plan.mode, options).await;
+    if let Some(far) = plan.far_round_trip {
+        fleet.config.election_timeout_ms = seconds(10.0 * far).as_millis() as u64;
+        for machine in 1..=plan.voters {
+            fleet.restart(machine).await;
+        }
+    }
+    fleet.bootstrap(1, &Vec::from_iter(1..=plan.voters)).await.write(1).await.unwrap();
+    let link = |round_trip: f64| {
+        let delay = seconds(round_trip / 2.0);
+        LinkFaults { delay: delay..delay, ..LinkFaults::default() }
+    };
+    for lane in fleet.lanes() {
+        lane.set_faults(link(plan.round_trip));
+        let Some(far) = plan.far_round_trip else { continue };
+        for (from, to) in (1..plan.voters).flat_map(|id| [(id, plan.voters), (plan.voters, id)]) {
+            lane.set_link_faults(from, to, link(far));
+        }
+    }
+    fleet
 }
 
 fn seconds(seconds: f64) -> Duration {
@@ -101,10 +119,10 @@ impl Run<'_> {
     /// Sets the speeds, and records the state of the nodes.
     async fn supervise(&self) {
         let (mut random, mut backlog_end) = (Rng::with_seed(self.plan.seed), 0);
-        let (mut disks, mut links) = (vec![0.0; self.nodes.len()], SLOW.end);
+        let (mut disks, mut links) = (vec![0.0; self.nodes.len()], self.plan.slow_until);
         while self.now() < END {
             // Like a long fsync, the messages of the slow period outlast it.
-            if self.now() < SLOW.end + TICK {
+            if self.now() < self.plan.slow_until + TICK {
                 links = links.max(self.now() + self.fleet.bulk.as_ref().unwrap().backlog().as_secs_f64());
             }
             let is_slow = self.now() < disks.iter().copied().fold(links, f64::max);
@@ -132,8 +150,8 @@ impl Run<'_> {
     /// A long fsync delays every write that begins before `busy_until`, so that no run escapes it by luck.
     fn set_speed(&self, id: u64, busy_until: &mut f64, random: &mut Rng) {
         let (plan, replica, now) = (self.plan, self.fleet.replica(1, id).unwrap(), self.now());
-        let own = plan.slow_node.filter(|(slow, _)| *slow == id).map_or(plan.speed, |(_, speed)| speed);
-        let (speed, bandwidth) = if SLOW.contains(&now) {
+        let own = plan.speed_of(id);
+        let (speed, bandwidth) = if (SLOW.start..plan.slow_until).contains(&now) {
             (own, own.bandwidth.unwrap_or(plan.bandwidth))
         } else {
             (Speed::default(), 1e9)
@@ -209,6 +227,7 @@ impl Run<'_> {
         let id = match plan.route {
             Route::Leader => None,
             Route::Follower => followers.next(),
+            Route::First => Some(1),
             Route::All => followers.nth(random.usize(..plan.voters as usize)),
         };
         let node = &self.nodes[id.unwrap_or(leader) as usize - 1];
