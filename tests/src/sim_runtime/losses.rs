@@ -172,7 +172,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         let mut random = self.world().generator();
         while self.has_lost_disks() {
             self.world().let_pass(PAUSE_MAX.mul_f64(random.f64())).await;
-            let Some(leader) = self.some_leader() else { continue };
+            // Replacing a node that is returning would remove it again, and its store can join only once.
+            let Some(leader) = self.some_leader().filter(|_| !self.is_returning()) else { continue };
             let raft = self.raft(leader);
             let metrics = raft.metrics().latest();
             if 1 < metrics.membership.membership.commit_zones() {
