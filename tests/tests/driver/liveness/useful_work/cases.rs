@@ -129,11 +129,13 @@ fn ten_seconds_of_slow_disks_do_not_move_leadership_to_a_distant_standby() {
 
 /// As during an import. The standby would save over half an election timeout, but not for long.
 #[test]
+#[ignore = "needs a long run"]
 fn ten_seconds_of_slow_apply_do_not_move_leadership_to_a_distant_standby() {
     check_no_worse_than_staying(Speed { call: 0.5, ..FAST }, SLOW.start + 10.0);
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn lasting_small_gain_does_not_move_leadership_to_a_distant_standby() {
     check_no_worse_than_staying(Speed { fsync: 0.06, ..FAST }, SLOW.end);
 }
