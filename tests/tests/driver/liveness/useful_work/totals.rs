@@ -8,7 +8,7 @@ use openconsensus_tests::verdict::Verdict;
 use super::measure::{Measures, Yardstick};
 
 /// The mean of fewer plans is not judged.
-const PLANS_MIN: usize = 10;
+const PLANS_MIN: usize = 4;
 /// One plan in this many may have a flaw.
 const PLANS_PER_FLAW: usize = 12;
 
