@@ -1,5 +1,7 @@
 //! The settings that are not part of the exhaustive `Config`.
 
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Config, SNAPSHOT_AFTER_BYTES, Settings, SnapshotPolicy, ValidConfig};
@@ -23,6 +25,7 @@ const HELD_INTERVALS: u64 = 4;
 pub struct NodeOptions {
     pub(crate) log_hold_bytes_max: Option<u64>,
     pub(crate) follower_batching_ms: Option<u64>,
+    priorities_by_address: Option<BTreeMap<String, u32>>,
     pub(super) snapshot_policy: Option<SnapshotPolicy>,
     pub(crate) lacks_load_control: bool,
     pub(crate) keeps_slow_leader: bool,
@@ -57,6 +60,21 @@ impl NodeOptions {
     pub fn follower_batching_ms(mut self, ms: u64) -> Self {
         self.follower_batching_ms = Some(ms);
         self
+    }
+
+    /// Takes the place of [`TypeConfig::election_priority`](crate::TypeConfig::election_priority) if `Node` is `String`.
+    /// Other addresses get 0. The service crate needs it, because the application owns the `TypeConfig`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn priorities_by_address(mut self, priorities: BTreeMap<String, u32>) -> Self {
+        self.priorities_by_address = Some(priorities);
+        self
+    }
+
+    /// The election priority of `node`, if these options decide it.
+    pub(crate) fn priority_of(&self, node: &dyn Any) -> Option<u32> {
+        let priorities = self.priorities_by_address.as_ref()?;
+        Some(priorities.get(node.downcast_ref::<String>()?).copied().unwrap_or(0))
     }
 
     /// Sets the policy of both snapshot triggers, by entries and by bytes. Without one, a trigger is

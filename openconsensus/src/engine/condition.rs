@@ -53,7 +53,7 @@ impl<C: TypeConfig> View<'_, C> {
             apply_timeouts: report.map_or(0, |it| it.health.apply_delay_ms / self.config.election_timeout_ms),
             is_outpaced: report.is_some_and(|it| it.health.is_only_outpaced(tuning.write_stall_timeout_ms)),
             is_clock_ahead: report.is_some_and(|it| it.is_clock_ahead),
-            priority: priority_in(self.log.membership(), id),
+            priority: priority_in(self.config, self.log.membership(), id),
             is_witness: self.log.membership().is_witness(id),
             purged: report.and_then(|report| report.purged),
         })

@@ -48,11 +48,14 @@ fingerprint!(Priorities<C> { node: incumbent; past: since; by_node: backoffs; pa
 fingerprint!(Backoff { value: doublings; deadline: until });
 
 /// The priority of `id`, or 0 if it is a witness or no member.
-pub(in crate::engine) fn priority_in<C: TypeConfig>(membership: &Membership<C>, id: C::NodeId) -> u32 {
-    membership
-        .node(id)
-        .filter(|_| !membership.is_witness(id))
-        .map_or(0, |node| C::election_priority(id, node))
+pub(in crate::engine) fn priority_in<C: TypeConfig>(
+    config: &ValidConfig,
+    membership: &Membership<C>,
+    id: C::NodeId,
+) -> u32 {
+    membership.node(id).filter(|_| !membership.is_witness(id)).map_or(0, |node| {
+        config.options().priority_of(node).unwrap_or_else(|| C::election_priority(id, node))
+    })
 }
 
 fn backoff_period(config: &ValidConfig, doublings: u32) -> Duration {
@@ -77,7 +80,7 @@ impl<C: TypeConfig> Priorities<C> {
 
 impl<C: TypeConfig> NodeView<'_, C> {
     fn priority(&self, id: C::NodeId) -> u32 {
-        priority_in(self.log.membership(), id)
+        priority_in(self.config, self.log.membership(), id)
     }
 
     /// Whether `id` votes, also after any joint consensus, and has a higher priority than `other`.
