@@ -80,6 +80,17 @@ pub struct ServeArgs<P: Service> {
     /// The zone of this node, which it has the leader record after each start. See `zones`
     #[arg(long, env = env_name::<P>("ZONE"), value_name = "NAME", value_parser = super::zones::parse_zone)]
     zone: Option<String>,
+    /// Move leadership to the healthy voter with the highest priority: the same list on each node. Other addresses have 0
+    #[arg(
+        long,
+        env = env_name::<P>("ELECTION_PRIORITY"),
+        value_name = "HOST:PORT=N,...",
+        value_parser = |list: &str| parse_list(list, parse_priority)
+    )]
+    election_priority: Vec<Vec<(String, u32)>>,
+    /// Keep leadership on this node even if another voter is faster. A stuck leader still gives it up
+    #[arg(long, env = env_name::<P>("NO_SLOW_LEADER_TRANSFER"), value_parser = Variable(BoolishValueParser::new()))]
+    no_slow_leader_transfer: bool,
     /// Compress the snapshots and large appends that this node sends, for each peer that supports it
     #[arg(long)]
     compress: bool,
@@ -156,6 +167,7 @@ impl<P: Service> ServeArgs<P> {
         let mut builder = NodeBuilder::new(store, &self.cluster, &self.data_dir, &self.listen)
             .config_args(self.config.clone())
             .node_options(options)
+            .election_priority(self.election_priority.concat())
             .disk_reserve_bytes(self.disk_reserve_bytes)
             .client_connections_max(self.client_connections)
             .request_bytes_max(self.request_bytes)
@@ -173,6 +185,7 @@ impl<P: Service> ServeArgs<P> {
         }
         let plan = &mut builder.plan;
         plan.forbids_bootstrap = self.no_bootstrap;
+        plan.keeps_slow_leader = self.no_slow_leader_transfer;
         plan.advertise.clone_from(&self.advertise);
         plan.log_segment_bytes = self.log_segment_bytes;
         plan.tls = self.tls.tls(&self.cluster, self.tls_optional)?;
@@ -251,6 +264,14 @@ impl<P: Service> ServeArgs<P> {
             )
         });
     }
+}
+
+fn parse_priority(text: &str) -> Result<(String, u32), String> {
+    let (address, priority) = text.split_once('=').ok_or_else(|| {
+        format!("{text:?} is not host:port=priority, as in 127.0.0.1:7001=1; give all nodes the same list")
+    })?;
+    let invalid = |_| format!("{priority:?} is not a priority: a number from 0 to {}", u32::MAX);
+    Ok((parse_reachable(address)?, priority.parse().map_err(invalid)?))
 }
 
 fn snapshot_policy_parser() -> impl TypedValueParser<Value = SnapshotPolicy> {

@@ -96,6 +96,24 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
+    /// Sets the [election priority](openconsensus::guide::membership#election-priority) of the members at these
+    /// addresses, and 0 for all others. Give all nodes the same list. Unless it is empty, it takes the place of the
+    /// application's own `election_priority`.
+    pub fn election_priority(
+        mut self,
+        priorities: impl IntoIterator<Item = (impl Into<String>, u32)>,
+    ) -> Self {
+        self.plan.priorities = priorities.into_iter().map(|(at, priority)| (at.into(), priority)).collect();
+        self
+    }
+
+    /// Keeps leadership on this node even if another voter is faster. A stuck leader still gives it up. See
+    /// [`NodeOptions::without_slow_leader_transfer`].
+    pub fn no_slow_leader_transfer(mut self) -> Self {
+        self.plan.keeps_slow_leader = true;
+        self
+    }
+
     /// Compresses the snapshots and large appends that the node sends, for each peer that supports it.
     #[cfg(feature = "zstd")]
     pub fn compress(mut self) -> Self {

@@ -1,6 +1,6 @@
 //! The settings of a node, and the checks that need no change to its files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -75,6 +75,9 @@ pub(crate) struct Plan {
     /// The flags from which `config` was derived, if any.
     pub(super) args: Option<ConfigArgs>,
     pub(super) node_options: NodeOptions,
+    /// By address. If empty, those of the application apply.
+    pub(super) priorities: Vec<(String, u32)>,
+    pub(crate) keeps_slow_leader: bool,
     pub(super) client_connections: u64,
     pub(super) request_bytes: u64,
     pub(crate) tls: Option<Tls>,
@@ -106,6 +109,8 @@ impl Plan {
             config: ConfigArgs::default().config(),
             args: Some(ConfigArgs::default()),
             node_options: NodeOptions::default(),
+            priorities: Vec::new(),
+            keeps_slow_leader: false,
             client_connections: CLIENT_CONNECTIONS,
             request_bytes: REQUEST_BYTES,
             tls: None,
@@ -124,6 +129,15 @@ impl Plan {
     pub(super) fn peers(&self) -> Vec<String> {
         let Origin::Peers(peers) = &self.origin else { return Vec::new() };
         BTreeSet::from_iter(peers).into_iter().cloned().collect()
+    }
+
+    /// `node_options`, with the settings that have builder methods of their own.
+    pub(super) fn raft_options(&self) -> NodeOptions {
+        let mut options = self.node_options.clone();
+        if !self.priorities.is_empty() {
+            options = options.priorities_by_address(self.priorities.iter().cloned().collect());
+        }
+        if self.keeps_slow_leader { options.without_slow_leader_transfer() } else { options }
     }
 
     /// The TLS settings towards peers. A certificate cannot name a generated id, and with expected addresses any peer may have one.
@@ -149,6 +163,7 @@ impl Plan {
         if let Origin::Peers(peers) = &self.origin {
             check_peers(peers)?;
         }
+        self.check_priorities()?;
         match &self.peer_tls() {
             Some(tls) if self.require_admin && tls::is_optional(tls) => {
                 return Err(Failure::usage(
@@ -173,6 +188,29 @@ impl Plan {
             self.check_first_start(advertise.as_deref())?;
         }
         Ok(advertise)
+    }
+
+    fn check_priorities(&self) -> Result<()> {
+        let invalid = |problem: String| Failure::usage(format!("--election-priority: {problem}"));
+        for (count, (address, _)) in self.priorities.iter().enumerate() {
+            parse_reachable(address).map_err(invalid)?;
+            if self.priorities[..count].iter().any(|(earlier, _)| earlier == address) {
+                return Err(invalid(format!("{address} is named twice: give each node one priority")));
+            }
+        }
+        Ok(())
+    }
+
+    /// The addresses that have a priority, but are not among the `members`, or those that an empty node expects.
+    pub(super) fn unknown_priorities(&self, members: &BTreeMap<u64, String>) -> Vec<&String> {
+        let mut known = Vec::from_iter(members.values());
+        match &self.origin {
+            Origin::Peers(peers) if known.is_empty() => known.extend(peers),
+            Origin::First(list) if known.is_empty() => known.extend(list.0.values()),
+            Origin::Peers(_) | Origin::First(_) | Origin::Joins | Origin::Restarts => {}
+        }
+        let addresses = self.priorities.iter().map(|(address, _)| address);
+        addresses.filter(|address| !known.is_empty() && !known.contains(address)).collect()
     }
 
     fn check_first_start(&self, advertise: Option<&str>) -> Result<()> {

@@ -204,6 +204,12 @@ fn spawn_tasks(
         fencing::run(targets, guard, discovery.clone(), &info.address, plan).map(|never| match never {}),
     );
     tasks.spawn(moved::watch(raft.clone(), info.address.clone(), plan).map(Ok));
+    // Not an error: that node may have been removed, or may join later.
+    for address in plan.unknown_priorities(raft.latest_metrics().membership.membership.nodes()) {
+        tracing::warn!(
+            "--election-priority names {address}, where this node knows no member: spell it as in `member list`"
+        );
+    }
     if let Some(name) = &plan.zone {
         let (recorded, discovery) = (zone::record(raft.clone(), name.clone(), plan), discovery.clone());
         tasks.spawn(recorded.map(move |()| discovery.on_zone_recorded()).map(Ok));

@@ -360,6 +360,7 @@ fn node_and_client_share_an_environment_file_with_windows_line_endings() {
     let certs = directory.path().join("certs").display().to_string();
     let file = format!(
         "KV_CLUSTER=prod\r\nKV_PEERS={0}\r\nKV_ENDPOINTS={0}\r\nKV_ZONE=a\r\nKV_LOG=info\r\nKV_TIMEOUT=60\r\nKV_NO_BOOTSTRAP=false\r\n\
+         KV_ELECTION_PRIORITY={0}=1\r\nKV_NO_SLOW_LEADER_TRANSFER=true\r\n\
          KV_TLS_CERT={certs}/node.pem\r\nKV_TLS_KEY={certs}/node-key.pem\r\nKV_TLS_CA={certs}/ca.pem\r\nKV_TLS_CONNECTION_SECONDS=600\r\n",
         node.address
     );

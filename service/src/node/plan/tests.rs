@@ -72,6 +72,45 @@ fn initial_member_must_be_listed_at_its_own_address() {
 }
 
 #[test]
+fn leadership_flags_reach_raft() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = |flags| plan(dir.path(), &format!("--listen h:1 --join {flags}")).unwrap().raft_options();
+    assert_eq!(options(""), NodeOptions::default());
+    assert_eq!(options("--no-slow-leader-transfer"), NodeOptions::default().without_slow_leader_transfer());
+    let priorities = [("h:1".into(), 2), ("h:2/h:3".into(), 0), ("[::1]:4".into(), 1)];
+    assert_eq!(
+        options("--election-priority h:1=2,h:2/h:3=0 --election-priority [::1]:4=1"),
+        NodeOptions::default().priorities_by_address(priorities.into())
+    );
+}
+
+#[test]
+fn node_options_do_not_undo_the_leadership_settings() {
+    let own = NodeOptions::default().log_hold_bytes_max(7);
+    let builder = crate::Node::<Empty>::builder("test", "unused", "h:1");
+    let builder = builder.election_priority([("h:1", 1)]).no_slow_leader_transfer().node_options(own.clone());
+    let expected = own.without_slow_leader_transfer().priorities_by_address([("h:1".into(), 1)].into());
+    assert_eq!(builder.plan.raft_options(), expected);
+}
+
+#[test]
+fn invalid_election_priority_is_a_usage_error() {
+    let dir = tempfile::tempdir().unwrap();
+    for (list, message) in [
+        ("5", "is not host:port=priority"),
+        ("1=5", "it has no port"),
+        ("0.0.0.0:1=5", "peers cannot connect"),
+        ("h:1=-1", "a number from 0 to 4294967295"),
+        ("h:1=4294967296", "a number from 0 to 4294967295"),
+        ("h:1=1,", "has an empty item"),
+        ("h:1=1,h:1=2", "h:1 is named twice"),
+    ] {
+        let error = plan(dir.path(), &format!("--listen h:1 --join --election-priority {list}")).unwrap_err();
+        assert!(error.exit == Exit::Usage && error.text.contains(message), "{list}: {error}");
+    }
+}
+
+#[test]
 fn threads_flag_sizes_the_runtime() {
     let runtime = |line: &str| {
         let args = format!("serve --id 1 --listen h:1 --data-dir x {line}");
