@@ -2,6 +2,7 @@
 
 mod clusters;
 mod ids;
+mod leadership;
 mod mistakes;
 mod model;
 mod pods;
@@ -54,6 +55,28 @@ async fn ordered_restart_of_four_nodes_reaches_the_last() {
         pods.await_status(pod, "/ready", 200).await;
     }
     pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn ordered_restart_gets_past_a_listed_standby() {
+    let mut pods = Pods::new(5);
+    pods.expected = 5;
+    pods.start(0..5).await;
+    pods.await_voters().await;
+    let id = pods.node(1).id();
+    pods.change(Demote([id].into()), |members| !members.is_voter(id) && !members.is_joint()).await;
+    for pod in 0..5 {
+        pods.await_status(pod, "/readyz", 200).await;
+    }
+    pods.stop(0..5).await;
+    pods.start(0..4).await;
+    for pod in 0..4 {
+        pods.await_status(pod, "/health", 200).await;
+        pods.await_status(pod, "/ready", 200).await;
+        assert_eq!(pods.get(pod, "/readyz").await, 503);
+    }
+    pods.stop(0..4).await;
 }
 
 #[tokio::test]

@@ -63,7 +63,8 @@ impl Discovery {
         if facts.members.voters.iter().any(|id| *id != metrics.id && !facts.probes.contains_key(id)) {
             return Err(PENDING.into());
         }
-        let counts = |objection: &Unready| route == Route::Readyz || !facts.awaits_last_node(objection);
+        let counts =
+            |objection: &Unready| route == Route::Readyz || !facts.awaits_last_node(objection, self.is_new);
         if let Some(objection) = facts.objections().into_iter().find(counts) {
             return Err(objection.to_string());
         }
@@ -99,7 +100,8 @@ impl Discovery {
             return false;
         }
         let probes = self.caller.fork().probe_all(&self.others()).await;
-        ready::awaits_other_nodes(&self.report(&self.raft.latest_metrics()), &probes)
+        let metrics = self.raft.latest_metrics();
+        ready::awaits_other_nodes(&self.report(&metrics), &members(&metrics), &probes)
     }
 
     /// Ends the exception for ordered starts once the node sees a leader, other than that of a bootstrap.

@@ -126,11 +126,15 @@ impl Facts {
     }
 
     /// The other exception of `/ready`: an ordered start of four nodes needs three to be ready, although they have a leader.
-    pub(super) fn awaits_last_node(&self, objection: &Unready) -> bool {
-        let voters = self.members.voters.iter().filter_map(|id| self.members.nodes.get(id));
-        let is_absent = |voter: &u64| self.occupant(*voter) == Occupant::Absent;
-        matches!(objection, Unready::NoSpare { missing } if missing.iter().all(is_absent))
-            && voters.collect::<BTreeSet<_>>() == self.own.peers.iter().collect()
+    ///
+    /// A learner may come before the last voter in that order. One that `is_new` may be that voter's replacement.
+    pub(super) fn awaits_last_node(&self, objection: &Unready, is_new: bool) -> bool {
+        let mut voters = self.members.voters.iter().filter_map(|id| self.members.nodes.get(id));
+        let missing = &self.members.voters - &self.live_members();
+        (matches!(objection, Unready::NoSpare { .. }) || *objection == Unready::Learner && !is_new)
+            && !missing.is_empty()
+            && missing.iter().all(|voter| self.occupant(*voter) == Occupant::Absent)
+            && voters.all(|address| self.own.peers.contains(address))
     }
 
     /// The response of `member`, unless another node has given it.
@@ -211,12 +215,23 @@ impl Facts {
 /// The exception of `/ready`: whether the node `own` waits for a node that an ordered start creates only once it is ready.
 ///
 /// It holds only if the node has seen no leader since its start, other than that of a bootstrap.
-pub(super) fn awaits_other_nodes(own: &Report, probes: &Probes) -> bool {
-    let others = || probes.iter().filter(|(address, _)| **address != own.address).map(|(_, probe)| probe);
+pub(super) fn awaits_other_nodes(own: &Report, members: &Members, probes: &Probes) -> bool {
+    let others = probes.iter().filter(|(address, _)| **address != own.address);
+    // Anything may run at the address of a retired machine.
+    let in_cluster = others.clone().filter(|(address, probe)| {
+        members.nodes.values().any(|known| known == *address)
+            || matches!(probe, Probe::Up(other) if other.cluster_id == own.cluster_id)
+    });
+    are_starting(own, others.map(|(_, probe)| probe))
+        || !own.is_outsider && are_starting(own, in_cluster.map(|(_, probe)| probe))
+}
+
+/// Whether one of the `others` has yet to start, and the rest wait for it too.
+fn are_starting<'a>(own: &Report, mut others: impl Iterator<Item = &'a Probe> + Clone) -> bool {
     let is_waiting_too = |probe: &Probe| match probe {
         Probe::Up(report) => report.leader.is_none() || report.is_bootstrapping || own.is_bootstrapping,
         Probe::Down(_) => true,
         Probe::Silent(_) | Probe::Rejected(_) => false,
     };
-    others().any(|probe| matches!(probe, Probe::Down(_))) && others().all(is_waiting_too)
+    others.clone().any(|probe| matches!(probe, Probe::Down(_))) && others.all(is_waiting_too)
 }

@@ -22,6 +22,7 @@ const LEADER_TIMEOUTS: u64 = 4;
 
 /// Fails if another cluster serves at the expected addresses, or an ancestor at those of `targets`. Otherwise it returns the
 /// record to save once the node has its stores, with which later starts at the same addresses skip this check.
+/// At other addresses, they look only for a cluster that this node could stop.
 ///
 /// A failure is final for these addresses too. Otherwise a restart loop would fence that cluster at its next outage.
 pub(in crate::node) fn check_restored<'a>(
@@ -42,8 +43,16 @@ pub(in crate::node) fn check_restored<'a>(
             Check::Pending | Check::Passed(_) | Check::Refused(_) => {}
         }
 
+        let has_served = matches!(file.last_check, Check::Passed(_));
+        let has_cleared_addresses = matches!(&file.last_check, Check::Passed(at) if !at.is_empty());
         let cluster_id = file.cluster_id.clone();
-        let own = Report { cluster_id, peers, ancestors: ancestors(targets), ..Report::default() };
+        let own = Report {
+            cluster_id,
+            address: address.to_owned(),
+            peers,
+            ancestors: ancestors(targets),
+            ..Report::default()
+        };
         let old = targets.nodes.iter().map(|(_, at)| at).chain(&file.former_members);
         let all: BTreeSet<_> = own.peers.iter().chain(old).collect();
         let addresses = Vec::from_iter(all.into_iter().filter(|at| *at != NO_ADDRESS).cloned());
@@ -55,13 +64,13 @@ pub(in crate::node) fn check_restored<'a>(
         let (caller, started) = (Caller::new(plan), Instant::now());
         loop {
             let probes = caller.probe_all(&addresses).await;
-            match find_serving(&own, &probes) {
+            match find_serving(&own, has_served, &probes) {
                 Some((Evidence::Member | Evidence::Leader, ..)) if started.elapsed() < patience => {
                     tokio::time::sleep(INTERVAL).await;
                 }
                 Some((Evidence::Leader | Evidence::Quorum, at, node)) => {
                     // A node that has served stays able to start with its former addresses.
-                    if !matches!(file.last_check, Check::Passed(_)) {
+                    if !has_cleared_addresses {
                         file.last_check = Check::Refused(checked);
                         file.save_in(&plan.data_dir)?;
                     }
@@ -69,8 +78,8 @@ pub(in crate::node) fn check_restored<'a>(
                 }
                 Some((Evidence::Member, ..)) | None => {
                     let is_conclusive = !probes.iter().any(is_unknown);
-                    file.last_check = Check::Passed(checked);
-                    return Ok(is_conclusive.then_some(file));
+                    file.last_check = Check::Passed(if is_conclusive { checked } else { Vec::new() });
+                    return Ok((is_conclusive || !has_served).then_some(file));
                 }
             }
         }

@@ -18,12 +18,21 @@ pub(super) enum Verdict {
     Superseded(String),
 }
 
-/// The unrelated cluster that was last seen at each address. An address that stops responding keeps its entry, since a partition
-/// must not let both clusters serve again.
+/// The ids of the unrelated clusters at the expected addresses, by address.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Rivals(BTreeMap<String, String>);
+pub(super) struct Rivals {
+    /// Those that compete for this cluster's nodes. An address that stops responding keeps its entry, since a
+    /// partition must not let both clusters serve again.
+    competing: BTreeMap<String, String>,
+    /// The others, which only cause a warning.
+    harmless: BTreeMap<String, String>,
+}
 
 impl Rivals {
+    pub(super) fn harmless(&self) -> &BTreeMap<String, String> {
+        &self.harmless
+    }
+
     /// Records a round of `probes`, and decides for the node `own`. `is_majority` is the result of [`quorums_are_majorities`].
     pub(super) fn judge(&mut self, own: &Report, is_majority: bool, probes: &Probes) -> Verdict {
         if own.is_suspended
@@ -40,7 +49,8 @@ impl Rivals {
         for (address, probe) in probes.iter().filter(|(at, _)| **at != own.address && own.peers.contains(at))
         {
             let Probe::Up(other) = probe else { continue };
-            self.0.remove(address);
+            self.competing.remove(address);
+            self.harmless.remove(address);
             // A stale name can lead to any node.
             if !is_member(other) || other.address != *address {
                 continue;
@@ -50,7 +60,9 @@ impl Rivals {
             } else if supersedes(other, own) {
                 return Verdict::Superseded(other.cluster_id.clone());
             } else if !supersedes(own, other) {
-                self.0.insert(address.clone(), other.cluster_id.clone());
+                let seen =
+                    if competes(other, own, probes) { &mut self.competing } else { &mut self.harmless };
+                seen.insert(address.clone(), other.cluster_id.clone());
             } else if rules::has_leader(other) {
                 ancestor = Some((address, &other.cluster_id));
             }
@@ -62,7 +74,7 @@ impl Rivals {
             ));
         }
         let is_minority = !is_majority && 2 * occupied <= own.peers.len();
-        match self.0.first_key_value().filter(|_| is_minority) {
+        match self.competing.first_key_value().filter(|_| is_minority) {
             Some((address, cluster)) => Verdict::Suspend(format!(
                 "this node serves no clients: its cluster {} lacks a majority of the addresses in --peers, and {address} is \
                  in cluster {cluster}. Either may have writes that the other lacks, so back up both. Then choose one, and restart \
@@ -74,10 +86,19 @@ impl Rivals {
     }
 }
 
+/// Whether the node `other`, of another cluster, has the list of `own`, or lists a running node of that cluster.
+///
+/// That `own` lists `other` proves nothing: a list keeps the address of a retired machine until the next restart.
+fn competes(other: &Report, own: &Report, probes: &Probes) -> bool {
+    let nodes = rules::responses(probes).map(|(_, node)| node);
+    let fellows = nodes.filter(|node| is_member(node) && node.cluster_id == own.cluster_id);
+    other.peers == own.peers || fellows.chain([own]).any(|node| other.peers.contains(&node.address))
+}
+
 /// Fails if `probes` show that the node `own` runs on a copy of a directory, and must exit.
 pub(super) fn check_copies(own: &Report, probes: &Probes) -> Result<(), String> {
     for (address, other) in rules::responses(probes) {
-        if is_twin(own, other) && yields(own, other) {
+        if is_twin(own, other) && yields(own, other, address) {
             return Err(format!(
                 "node {} is running at {address}, and --data-dir is a copy of its directory: start this node on its own \
                  directory, or on an empty one. Keep the copy if it has served clients",
@@ -104,8 +125,9 @@ fn is_twin(own: &Report, other: &Report) -> bool {
     is_same && other.id == own.id && other.run_id != own.run_id
 }
 
-/// Whether `own` must make way for `twin`. Of two nodes that both see the other, at least one does.
-fn yields(own: &Report, twin: &Report) -> bool {
+/// Whether `own` must make way for `twin`, which responds at `found_at`. Of two nodes that both see the other,
+/// at least one does.
+fn yields(own: &Report, twin: &Report, found_at: &str) -> bool {
     // Only among sole voters does no quorum say where the node belongs.
     let are_sole_voters = own.voters == [own.id] && twin.voters == [own.id];
     let rank = |node: &Report, is_reachable: bool| {
@@ -115,7 +137,10 @@ fn yields(own: &Report, twin: &Report) -> bool {
         // Two quorums tie, because the twin may not be probing this node.
         (is_quorum, is_home, serves, (!is_quorum).then(|| Reverse(node.address.clone())))
     };
-    rank(own, own.address != twin.address) <= rank(twin, true)
+    // If both claim one listed address, only the probe of that address shows which of them is there.
+    let is_shared = own.address == twin.address;
+    let is_elsewhere = is_shared && found_at != own.address && own.peers.contains(&own.address);
+    rank(own, !is_shared) <= rank(twin, !is_elsewhere)
 }
 
 /// How a restored or recovered node knows that another cluster may be serving.
@@ -131,13 +156,21 @@ pub(super) enum Evidence {
 
 /// The strongest evidence that another cluster than that of `own` serves at an expected address, or an ancestor at any. It comes
 /// with the address and the report that give it.
-pub(super) fn find_serving<'a>(own: &Report, probes: &'a Probes) -> Option<(Evidence, &'a str, &'a Report)> {
+///
+/// For a node that `has_served`, only the clusters count that its start could stop: it would fence an ancestor, and
+/// be the rival of one that competes.
+pub(super) fn find_serving<'a>(
+    own: &Report,
+    has_served: bool,
+    probes: &'a Probes,
+) -> Option<(Evidence, &'a str, &'a Report)> {
+    let is_ancestor = |node: &Report| own.ancestors.iter().any(|old| old.cluster_id == node.cluster_id);
     let counts = |at: &str, node: &Report| {
-        node.cluster_id != own.cluster_id && own.peers.iter().any(|peer| peer == at)
-            || own.ancestors.iter().any(|old| old.cluster_id == node.cluster_id)
+        node.cluster_id != own.cluster_id && own.peers.iter().any(|peer| peer == at) || is_ancestor(node)
     };
     let members = || rules::responses(probes).filter(|(at, node)| is_member(node) && counts(at, node));
-    let found = members().map(|(address, node)| {
+    let is_at_risk = |node: &Report| !has_served || is_ancestor(node) || competes(node, own, probes);
+    let found = members().filter(|(_, node)| is_at_risk(node)).map(|(address, node)| {
         let responds =
             |id: &&u64| members().any(|(_, other)| other.id == **id && other.cluster_id == node.cluster_id);
         let has_quorum = node.voters.len() < 2 * node.voters.iter().filter(responds).count();

@@ -1,5 +1,6 @@
 //! The tasks that watch for other clusters and for copies of the node, and that learn the ancestors of the node's own.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +34,10 @@ impl Discovery {
             if former.is_some() || self.gate.check().is_err() || !is_majority() {
                 let probes = self.probe_for_copies(peers.iter().cloned().chain(former).collect()).await?;
                 let own = self.report_with_ancestors().await;
-                match rivals.judge(&own, is_majority(), &probes) {
+                let reported = rivals.harmless().clone();
+                let verdict = rivals.judge(&own, is_majority(), &probes);
+                warn_of_new(rivals.harmless(), &reported);
+                match verdict {
                     Verdict::Serve if self.gate.set(None).is_some() => {
                         tracing::info!("this node serves clients again");
                     }
@@ -97,5 +101,15 @@ impl Discovery {
             }
             tokio::time::sleep(INTERVAL / 10).await;
         }
+    }
+}
+
+/// Both maps have the ids of other clusters, by address.
+fn warn_of_new(found: &BTreeMap<String, String>, reported: &BTreeMap<String, String>) {
+    for (address, cluster) in found.iter().filter(|(at, cluster)| reported.get(*at) != Some(cluster)) {
+        tracing::warn!(
+            "{address} is in --peers, but runs the separate cluster {cluster}: take that address out of \
+             --peers, and out of the clients' endpoints"
+        );
     }
 }

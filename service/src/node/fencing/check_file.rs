@@ -27,6 +27,7 @@ pub(crate) struct CheckFile {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Check {
     Pending,
+    /// The node has started. The list is empty if a probe was inconclusive, so that the next start checks again.
     Passed(Vec<String>),
     /// Another cluster was serving.
     Refused(Vec<String>),
@@ -77,6 +78,7 @@ mod tests {
         for (last_check, golden) in [
             (Check::Pending, r#""pending""#),
             (Check::Passed(addresses()), r#"{"passed":["a:1","b:1"]}"#),
+            (Check::Passed(Vec::new()), r#"{"passed":[]}"#),
             (Check::Refused(addresses()), r#"{"refused":["a:1","b:1"]}"#),
         ] {
             let file = CheckFile { last_check, ..CheckFile::new("07".into(), vec!["c:1".into()]) };

@@ -3,9 +3,11 @@
 use std::fs;
 use std::time::Duration;
 
+use openconsensus::MembershipChange::Remove;
 use openconsensus_harness::poll;
 use openconsensus_service::client::status::cluster_status;
 use openconsensus_service::{Admin, Client, ClientOptions, Exit, NodeBuilder};
+use tokio::net::TcpListener;
 
 use super::pods::Pods;
 use crate::common::{Counters, INTERVAL, TIMEOUT, add, options};
@@ -35,6 +37,13 @@ async fn restore_with(pods: &Pods, pod: usize, address: usize, flags: &[&str]) {
     let (backup, dir) = (pods.dir(BACKUP), pods.dir(pod));
     let line = ["restore", text(&backup), "--address", &pods.addresses[address], "--data-dir", text(&dir)];
     run(&[&line, flags].concat()).await.unwrap();
+}
+
+/// Rehearses a restore as the runbook says.
+async fn rehearse(pods: &mut Pods, pod: usize) {
+    restore_with(pods, pod, pod, &["--no-fence"]).await;
+    pods.spawn(pod, pods.builder(pod).peers([&pods.addresses[pod]]));
+    pods.await_status(pod, "/health", 200).await;
 }
 
 async fn assert_does_not_start(node: NodeBuilder<Counters>) {
@@ -172,6 +181,70 @@ async fn rehearsal_with_the_list_of_the_live_cluster_fences_nothing() {
     // It has served, but not with this list.
     assert_does_not_start(pods.builder(3).peers(&pods.addresses)).await;
     pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn rehearsal_on_a_retired_machine_only_causes_a_warning() {
+    let mut pods = backed_up(3).await;
+    let retired = [1, 2].map(|pod| pods.node(pod).id());
+    pods.change(Remove(retired.into()), |members| members.nodes().len() == 1).await;
+    pods.await_status(0, "/readyz", 200).await;
+    swap_volumes(&mut pods, 1..3).await;
+    rehearse(&mut pods, 1).await;
+    await_warning(&format!("{} is in --peers, but runs the separate cluster", pods.addresses[1])).await;
+    assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 8);
+
+    // With the list of the live cluster it would be a rival, although it has served.
+    pods.stop([1]).await;
+    assert_does_not_start(pods.builder(1)).await;
+    assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 9);
+    pods.stop([0]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn restored_node_that_has_served_restarts_beside_a_rehearsal() {
+    // Its list gains the rehearsal's address, or its first check was inconclusive.
+    for first_expected in [1, 3] {
+        let mut pods = backed_up(3).await;
+        swap_volumes(&mut pods, 0..3).await;
+        let other_program = if first_expected == 3 {
+            Some(TcpListener::bind(&pods.addresses[2]).await.unwrap())
+        } else {
+            None
+        };
+        restore(&pods, 0, 0).await;
+        pods.expected = first_expected;
+        pods.start([0]).await;
+        assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 8);
+        pods.stop([0]).await;
+        drop(other_program);
+
+        rehearse(&mut pods, 1).await;
+        pods.expected = 3;
+        pods.start([0]).await;
+        assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 9);
+        pods.stop(0..2).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn inconclusive_check_is_repeated_and_its_refusal_is_final() {
+    let mut pods = backed_up(3).await;
+    pods.stop(0..2).await;
+    pods.wipe(2).await;
+    restore(&pods, 2, 2).await;
+    let never_responds = TcpListener::bind(&pods.addresses[0]).await.unwrap();
+    pods.start([2]).await;
+    pods.stop([2]).await;
+    drop(never_responds);
+
+    pods.start(0..2).await;
+    assert_does_not_start(pods.builder(2)).await;
+    pods.stop(0..2).await;
+    assert_does_not_start(pods.builder(2)).await;
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ mod rivals;
 mod rules;
 
 mod clusters;
+mod ordered;
 mod rollout;
 mod strays;
 

@@ -32,6 +32,29 @@ fn rival_that_stops_responding_counts_until_its_address_is_empty() {
     assert!(serves([("1".into(), Probe::Up(Report { is_empty: true, ..Report::default() }))].into()));
 }
 
+#[test]
+fn other_cluster_is_a_rival_only_if_it_lists_a_running_node() {
+    // The cluster has the addresses 0 and 1. The other one, at 2, has each possible list.
+    let world = World { clusters: vec![Some(1), Some(1), Some(2), None], absent_voters: 0 };
+    for listed in 0..16 {
+        let peers = world.addresses().filter(|at| listed & 1 << at != 0).map(|at| at.to_string()).collect();
+        let (mut rivals, mut probes, is_harmless) = (Rivals::default(), world.probes(), listed % 4 == 0);
+        for probe in [Probe::Up(Report { peers, ..world.report(2) }), Probe::Down(String::new())] {
+            probes.insert("2".into(), probe);
+            let verdict = rivals.judge(&world.report(0), false, &probes);
+            assert_eq!(verdict == Verdict::Serve, is_harmless, "{listed:04b}: {verdict:?}");
+            assert_eq!(rivals.harmless().contains_key("2"), is_harmless, "{listed:04b}");
+        }
+    }
+}
+
+#[test]
+fn node_outside_its_list_yields_to_the_cluster_with_that_list() {
+    let world = World { clusters: vec![Some(1); 3], absent_voters: 0 };
+    let own = Report { address: "3".into(), cluster_id: "b".into(), ..world.report(0) };
+    assert_ne!(Rivals::default().judge(&own, false, &world.probes()), Verdict::Serve);
+}
+
 struct World {
     /// The cluster of the node at each address, if one runs.
     clusters: Vec<Option<usize>>,

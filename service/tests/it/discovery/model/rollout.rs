@@ -321,7 +321,8 @@ impl State {
             return true;
         }
         if !self.follows(machine, leader) {
-            return bounds.has_exception && ready::awaits_other_nodes(&own, &self.probes(machine, leader));
+            return bounds.has_exception
+                && ready::awaits_other_nodes(&own, &self.members, &self.probes(machine, leader));
         }
         let probe = |id: &u64| (*id, self.probe(machine, &self.members.nodes[id], leader));
         let facts = Facts {
@@ -334,7 +335,8 @@ impl State {
             probes: self.members.voters.iter().map(probe).collect(),
         };
         let is_waived = |objection| {
-            (bounds.ignores)(objection) || bounds.has_exception && facts.awaits_last_node(objection)
+            (bounds.ignores)(objection)
+                || bounds.has_exception && facts.awaits_last_node(objection, machine.first_zones.is_some())
         };
         facts.objections().iter().all(is_waived)
     }

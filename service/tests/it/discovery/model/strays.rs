@@ -28,6 +28,11 @@ fn restored_node_that_starts_unchecked_stops_the_quorum() {
 }
 
 #[test]
+fn restored_node_that_is_checked_only_once_stops_the_quorum_with_a_new_list() {
+    assert!(explore_all(Guards::OneCheck).unwrap_err().starts_with("a member stops"));
+}
+
+#[test]
 fn promoting_every_joiner_enlarges_the_quorum() {
     assert!(explore_all(Guards::AllListed).unwrap_err().starts_with("an unlisted voter"));
 }
@@ -35,6 +40,16 @@ fn promoting_every_joiner_enlarges_the_quorum() {
 #[test]
 fn ignoring_copies_lets_both_serve() {
     assert!(explore_all(Guards::NoCopies).unwrap_err().starts_with("both serve"));
+}
+
+#[test]
+fn member_stays_if_a_copy_with_its_flags_starts_on_a_retired_machine() {
+    let peers = vec!["a", "b", "c", "d"];
+    let member =
+        Process { stage: Stage::Open, has_leader: true, ..Process::stray(Directory::Own(0), "a", peers) };
+    let copy = Process { directory: Directory::Copy(0), at: "d", stage: Stage::Unstarted, ..member.clone() };
+    let ends = explore(vec![member, copy], Guards::All).unwrap();
+    assert!(ends.iter().all(|end| end[0].serves() && end[1].stage == Stage::Exited), "{ends:?}");
 }
 
 #[test]
@@ -53,6 +68,7 @@ fn one_of_three_copies_of_a_sole_voter_serves_in_any_order_of_starts() {
 enum Guards {
     All,
     NoCheck,
+    OneCheck,
     AllListed,
     NoCopies,
 }
@@ -95,12 +111,24 @@ struct Process {
     voters: usize,
     stage: Stage,
     has_leader: bool,
+    /// Whether it was restored, and has served with another list since.
+    has_served: bool,
 }
 
 impl Process {
     fn stray(directory: Directory, at: &'static str, peers: Vec<&'static str>) -> Self {
         let stage = Stage::Unstarted;
-        Self { directory, at, advertised: at, home: at, peers, voters: 3, stage, has_leader: false }
+        Self {
+            directory,
+            at,
+            advertised: at,
+            home: at,
+            peers,
+            voters: 3,
+            stage,
+            has_leader: false,
+            has_served: false,
+        }
     }
 
     fn is_live(&self) -> bool {
@@ -181,9 +209,11 @@ fn steps(world: &[Process], index: usize, guards: Guards) -> Result<Vec<Vec<Proc
     };
     let targets = || own.ancestors.iter().map(|old| old.address.as_str());
     if process.stage == Stage::Unstarted {
-        let is_checked = own.cluster_id == process.at && guards != Guards::NoCheck;
+        let is_checked = guards != Guards::NoCheck
+            && if process.has_served { guards != Guards::OneCheck } else { own.cluster_id == process.at };
         let addresses = process.peers.iter().copied().chain(targets());
-        let stage = match find_serving(&own, &probe(world, addresses, guards)).filter(|_| is_checked) {
+        let probes = probe(world, addresses, guards);
+        let stage = match find_serving(&own, process.has_served, &probes).filter(|_| is_checked) {
             // It waits, and each cluster here has the quorum to elect a leader meanwhile.
             Some((Evidence::Member, ..)) => return Ok(Vec::new()),
             Some((Evidence::Leader | Evidence::Quorum, ..)) => Stage::Exited,
@@ -243,7 +273,10 @@ fn check(before: &[Process], after: &[Process]) -> Result<(), String> {
         let is_second = |other: &Process| {
             let theirs = other.report(Guards::All);
             let is_twin = (&theirs.cluster_id, theirs.id) == (&own.cluster_id, own.id);
+            // A clone that the members do not list takes no clients from them.
+            let is_apart = new.has_served && !other.peers.contains(&new.at) && other.peers != new.peers;
             other.at != new.at
+                && !is_apart
                 && other.serves()
                 && new.watched().any(|at| at == other.at)
                 && (is_twin || own.voters == [own.id] && other.is_live() && theirs.is_leader)
@@ -255,12 +288,17 @@ fn check(before: &[Process], after: &[Process]) -> Result<(), String> {
     Ok(())
 }
 
-/// A sole voter that has moved, or lacks a majority of its list, finds another one that does not look for it.
+/// A member finds a copy of itself that does not look for it. Either both claim one address, or the member is a sole
+/// voter that has moved, or lacks a majority of its list.
 fn is_beyond_the_promise(world: &[Process]) -> bool {
     let live = &world[0];
-    let is_blind =
-        |stray: &Process| live.watched().any(|at| at == stray.at) && stray.watched().all(|at| at != live.at);
-    live.voters == 1 && (live.home != live.at || 1 < live.peers.len()) && world[1..].iter().any(is_blind)
+    let is_blind = |stray: &&Process| {
+        matches!(stray.directory, Directory::Copy(0) | Directory::RolledBack(0))
+            && live.watched().any(|at| at == stray.at)
+            && stray.watched().all(|at| at != live.at)
+    };
+    let is_unsure = live.voters == 1 && (live.home != live.at || 1 < live.peers.len());
+    world[1..].iter().filter(is_blind).any(|copy| is_unsure || copy.advertised == live.at)
 }
 
 /// Returns the states in which no step changes anything.
@@ -317,6 +355,12 @@ fn clusters() -> Vec<Vec<Process>> {
         vec![member(0), member(1), Process { stage: Stage::Suspended, ..member(2) }],
         [0, 1].map(|id| Process { has_leader: false, ..member(id) }).into(),
     ];
+    // Their list also has retired or future machines, and the last was once restored.
+    let listing_more = |id| Process { peers: vec!["a", "b", "c", "d", "y", FORMER], ..member(id) };
+    let restored =
+        Process { stage: Stage::Unstarted, has_leader: false, has_served: true, ..listing_more(2) };
+    all.push(vec![listing_more(0), listing_more(1), restored]);
+    all.push(vec![listing_more(0), listing_more(1)]);
     for (home, count) in [("a", 1), ("a", 3), (FORMER, 1), (FORMER, 3)] {
         all.push(vec![Process { home, voters: 1, peers: HOMES[..count].into(), ..member(0) }]);
     }
@@ -326,7 +370,9 @@ fn clusters() -> Vec<Vec<Process>> {
 fn explore_all(guards: Guards) -> Result<(), String> {
     use Directory::{Copy, Empty, Recovered, Rehearsal, Restored, RolledBack};
     let directories = [Restored, Recovered, Rehearsal, Empty, Copy(0), Copy(2), RolledBack(0), RolledBack(2)];
-    for (cluster, directory) in clusters().iter().flat_map(|cluster| directories.map(|kind| (cluster, kind)))
+    let kinds = [&directories.map(|kind| (kind, false))[..], &[(Restored, true), (Rehearsal, true)]].concat();
+    for (cluster, (directory, has_served)) in
+        clusters().iter().flat_map(|cluster| kinds.iter().map(move |kind| (cluster, *kind)))
     {
         let live = &cluster[0];
         let home = match directory {
@@ -338,8 +384,12 @@ fn explore_all(guards: Guards) -> Result<(), String> {
         // Where each process listens, and what it advertises.
         let places: [&[_]; 5] =
             [&[("d", "d")], &[("c", "c")], &[(FORMER, FORMER)], &[("d", "a")], &[("d", "d"), ("e", "e")]];
-        for places in
-            places.into_iter().filter(|places| cluster.iter().all(|member| member.at != places[0].0))
+        // A second process multiplies the states, so these cases have only one.
+        let count = places.len() - usize::from(has_served || HOMES.len() < live.peers.len());
+        for places in places
+            .into_iter()
+            .take(count)
+            .filter(|places| cluster.iter().all(|member| member.at != places[0].0))
         {
             let own = || places.iter().map(|(_, advertised)| *advertised);
             let with_own =
@@ -351,6 +401,7 @@ fn explore_all(guards: Guards) -> Result<(), String> {
                     advertised,
                     home: home.unwrap_or(advertised),
                     voters: live.voters,
+                    has_served,
                     ..Process::stray(directory, at, peers.clone())
                 };
                 let start = cluster.iter().cloned().chain(places.iter().map(stray)).collect();
