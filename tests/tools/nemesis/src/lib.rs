@@ -10,7 +10,7 @@
 //!
 //! - [`Campaign`] holds the settings of a run, and [`Campaign::run`] returns a [`Summary`].
 //! - [`Rollout`] replaces the faults with an orchestrator that obeys the readiness route, and starts nodes with mistakes,
-//!   or with stray processes that start beside the cluster.
+//!   with stray processes that start beside the cluster, or with another cluster on machines that it lists.
 //! - [`Fault`] lists the faults that apply to all programs.
 //! - [`Link`] is the proxy that carries the messages from one node to another.
 //!
@@ -34,7 +34,7 @@ pub use campaign::{Against, Campaign, Failed, recheck};
 pub use fault::Fault;
 pub use link::{Link, LinkState};
 pub use load::{KvHistory, Reads};
-pub use rollout::Rollout;
+pub use rollout::{Rollout, RolloutKind};
 pub use seen::Seen;
 pub use summary::Summary;
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
-use openconsensus_nemesis::{Against, Campaign, Failed, Reads, Rollout};
+use openconsensus_nemesis::{Against, Campaign, Failed, Reads, Rollout, RolloutKind};
 
 /// Inject faults into five processes under load, and check that the client history is linearizable
 #[derive(Debug, Parser)]
@@ -45,13 +45,15 @@ enum Command {
     Rollouts(RolloutArgs),
     /// Start processes with restored, recovered, cloned, rolled-back or empty directories beside a serving cluster of lease
     Strays(RolloutArgs),
+    /// Rehearse a restore or start a separate cluster on machines that a serving cluster of lease lists, and restart its nodes
+    Reuse(RolloutArgs),
 }
 
 #[derive(Debug, clap::Args)]
 struct RolloutArgs {
     /// The seeds: each is one rollout on a new cluster. By default a random one
     seeds: Vec<u64>,
-    /// How many consecutive seeds to run from each of those; 102 pair every move with every mistake, and 20 cover the strays
+    /// How many consecutive seeds to run from each of those; 102 pair every move with every mistake, 20 cover the strays, and 4 the reuse
     #[arg(long, default_value_t = 1, value_name = "N")]
     count: u64,
     /// The executable of lease; by default the one beside the nemesis
@@ -77,8 +79,9 @@ fn main() -> ExitCode {
     }
     let args = Args::parse();
     let result = match (&args.command, &args.check) {
-        (Some(Command::Rollouts(args)), _) => rollouts(args, "rollouts"),
-        (Some(Command::Strays(args)), _) => rollouts(args, "strays"),
+        (Some(Command::Rollouts(args)), _) => rollouts(args, "rollouts", RolloutKind::Mistakes),
+        (Some(Command::Strays(args)), _) => rollouts(args, "strays", RolloutKind::Strays),
+        (Some(Command::Reuse(args)), _) => rollouts(args, "reuse", RolloutKind::Reuse),
         (None, Some(path)) => args.against.recheck(path).and_then(|report| match report.is_linearizable() {
             true => Ok(report.to_string()),
             false => Err(report.to_string()),
@@ -113,7 +116,7 @@ fn node_program(against: Against, nemesis: &Path) -> Result<PathBuf, String> {
 }
 
 /// Runs all seeds, even after a failure.
-fn rollouts(args: &RolloutArgs, command: &str) -> Result<String, String> {
+fn rollouts(args: &RolloutArgs, command: &str, kind: RolloutKind) -> Result<String, String> {
     let nemesis =
         std::env::current_exe().map_err(|error| format!("cannot find the current executable: {error}"))?;
     let program = args.program.clone().map_or_else(|| node_program(Against::Lease, &nemesis), Ok)?;
@@ -128,7 +131,7 @@ fn rollouts(args: &RolloutArgs, command: &str) -> Result<String, String> {
             program: program.clone(),
             route: args.route.clone(),
             seed,
-            has_strays: command == "strays",
+            kind,
             stall_time: Duration::from_secs(args.stall_seconds),
             folder: dir.path().to_owned(),
         };

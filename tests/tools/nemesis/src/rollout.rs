@@ -5,6 +5,7 @@ mod clients;
 mod fleet;
 mod network;
 mod orchestrator;
+mod reuse;
 mod scenario;
 mod strays;
 
@@ -35,12 +36,23 @@ pub struct Rollout {
     pub route: String,
     /// Chooses the cluster, the move and the mistake. Any 102 consecutive seeds pair each move with each mistake.
     pub seed: u64,
-    /// Whether stray processes start instead of a rollout. Any 20 consecutive seeds pair each of their directories with each place.
-    pub has_strays: bool,
+    /// What happens to the cluster.
+    pub kind: RolloutKind,
     /// How long the orchestrator waits for readiness before the operator steps in, or how long the strays run.
     pub stall_time: Duration,
     /// An empty directory for data, logs and the history.
     pub folder: PathBuf,
+}
+
+/// What a [`Rollout`] does to its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RolloutKind {
+    /// An orchestrator replaces the nodes, with a mistake.
+    Mistakes,
+    /// Stray processes start. Any 20 consecutive seeds pair each of their directories with each place.
+    Strays,
+    /// An operator uses listed machines for another cluster. Any 4 consecutive seeds cover the operations.
+    Reuse,
 }
 
 impl Rollout {
@@ -54,10 +66,15 @@ impl Rollout {
             return Err("rollouts need the loopback addresses and the /proc of Linux".into());
         }
         let mut rng = fastrand::Rng::with_seed(self.seed);
-        let scenario = if self.has_strays {
-            Scenario::without_rollout(self.seed, &mut rng)
-        } else {
-            Scenario::draw(self.seed, &mut rng)
+        let scenario = match self.kind {
+            RolloutKind::Mistakes => Scenario::draw(self.seed, &mut rng),
+            RolloutKind::Strays => Scenario::without_rollout(self.seed, &mut rng),
+            // The operator changes the members.
+            RolloutKind::Reuse => Scenario {
+                has_autopilot: false,
+                commit_zones: None,
+                ..Scenario::without_rollout(self.seed, &mut rng)
+            },
         };
         progress(&format!("seed {}: {scenario:?}", self.seed));
         let fleet = Fleet::new(self, scenario)?;
@@ -77,14 +94,17 @@ impl Rollout {
 
     async fn run_with(&self, orchestrator: &mut Orchestrator<'_>) -> Result<String, Error> {
         orchestrator.bootstrap().await?;
+        if self.kind == RolloutKind::Reuse {
+            orchestrator.prepare_reuse(self.seed).await?;
+        }
         let options = orchestrator.options.clone();
         let writers =
             (0..CLIENTS).map(|_| orchestrator.endpoints.client(&options, options.timeout)).collect();
         let mut load = Load::<LeaseModel>::start(writers, Vec::new(), self.seed);
-        let mut result = if self.has_strays {
-            orchestrator.start_strays(self.seed, &load).await
-        } else {
-            orchestrator.roll_out(&load).await
+        let mut result = match self.kind {
+            RolloutKind::Mistakes => orchestrator.roll_out(&load).await,
+            RolloutKind::Strays => orchestrator.start_strays(self.seed, &load).await,
+            RolloutKind::Reuse => orchestrator.reuse_machines(self.seed, &mut load).await,
         };
         if result.is_ok() {
             load.stop().await;

@@ -42,7 +42,7 @@ pub(super) struct Node {
     pub(super) is_marked: bool,
     /// Whether it has been ready since its last start.
     pub(super) was_ready: bool,
-    /// The machine that it advertises and those in its list, if it is a stray.
+    /// The machine that it advertises and those in its list, unless the fleet decides them.
     pub(super) claims: Option<(Ipv4Addr, Vec<Ipv4Addr>)>,
     pub(super) volume: PathBuf,
     is_witness: bool,
@@ -238,7 +238,7 @@ impl Node {
         self.process.ended().is_ok() && self.process.is_started()
     }
 
-    async fn probe(&mut self, route: &str) -> Result<(), Error> {
+    pub(super) async fn probe(&mut self, route: &str) -> Result<(), Error> {
         let machine = self.machine;
         if !self.is_running() {
             self.proxy.shutdown().await;

@@ -137,10 +137,7 @@ impl Orchestrator<'_> {
     /// Stops a node while all are ready, so the others must keep serving.
     pub(super) async fn stop(&mut self, index: usize, load: &Load<LeaseModel>) -> Result<(), Error> {
         // A write in flight could otherwise lose the only node that it knows, and its outcome.
-        let is_adopted = async || {
-            self.endpoints.is_adopted().then_some(()).ok_or("a client hangs while all nodes are ready")
-        };
-        poll(WRITE_DEADLINE, POLL_INTERVAL, is_adopted).await?;
+        self.await_clients().await?;
         let (machine, is_graceful) = (self.fleet.nodes[index].machine, self.rng.bool());
         self.say(load, &format!("all are ready: {} {machine}", if is_graceful { "stop" } else { "kill" }));
         self.fleet.nodes[index].stop(is_graceful).await?;
@@ -150,6 +147,14 @@ impl Orchestrator<'_> {
             return Ok(());
         }
         self.require_write(load, &format!("after {machine} was stopped while all nodes were ready")).await
+    }
+
+    /// Waits until all clients use the current endpoints.
+    pub(super) async fn await_clients(&self) -> Result<(), Error> {
+        let is_adopted = async || {
+            self.endpoints.is_adopted().then_some(()).ok_or("a client hangs while all nodes are ready")
+        };
+        Ok(poll(WRITE_DEADLINE, POLL_INTERVAL, is_adopted).await?)
     }
 
     pub(super) async fn start(

@@ -160,7 +160,7 @@ impl Orchestrator<'_> {
     }
 }
 
-fn text(path: &Path) -> Result<&str, Error> {
+pub(super) fn text(path: &Path) -> Result<&str, Error> {
     path.to_str().ok_or_else(|| format!("{} is not UTF-8", path.display()))
 }
 
