@@ -15,7 +15,7 @@ readonly STRAYS=20
 # Every nth mutant of tests/tools/mutation/breaks is applied.
 readonly EVERY_BREAK=24
 # The release from which a rolling upgrade must work. For an older one: PREVIOUS_RELEASE=ab677ea .ci/run upgrade
-readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-c7a456d}
+readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-4aa9991}
 readonly RELEASE_WITHOUT_ZONES=6790a9c RELEASE_WITHOUT_READYZ=df0c0f0
 # The gates that need speed share one optimized build.
 readonly OPTIMIZED=(--release -p openconsensus-tests -p kv -p shards --test model)
@@ -82,6 +82,7 @@ upgrade_from() {
 gate_upgrade() { # Rolling upgrades and rollbacks under load.
   need_programs
   upgrade_from "$PREVIOUS_RELEASE" rolling::a_rolling_upgrade
+  upgrade_from c7a456d rolling::a_rolling_upgrade # 0.1.4, the last release that needs a snapshot file
   upgrade_from "$RELEASE_WITHOUT_READYZ" rolling::a_rolling_upgrade
   upgrade_from "$RELEASE_WITHOUT_ZONES" rolling::
 }

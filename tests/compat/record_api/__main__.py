@@ -22,8 +22,9 @@ def document() -> dict[str, Json]:
     """rustdoc's JSON of each library crate, with the features of the whole workspace."""
     # The JSON output is unstable. By default it also omits public items that a hidden module defines.
     options = "-Z unstable-options --output-format json --document-hidden-items"
-    # RUSTC_BOOTSTRAP reruns build scripts, which would invalidate the usual target directory.
-    flags = {"RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": options, "CARGO_TARGET_DIR": "target/api"}
+    # RUSTC_BOOTSTRAP reruns build scripts, which would invalidate the usual target and build directories.
+    directories = {"CARGO_TARGET_DIR": "target/api", "CARGO_BUILD_BUILD_DIR": "target/api"}
+    flags = {"RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": options} | directories
     packages = [f"--package={name.replace('_', '-')}" for name in CRATES]
     unified = ["-Z", "feature-unification", "--config", "resolver.feature-unification='workspace'"]
     command = ["cargo", "doc", "--no-deps", "--lib", *packages, *unified]

@@ -83,3 +83,9 @@ include!("c7a456d/service.rs");
 include!("c7a456d/snapshot_store.rs");
 include!("c7a456d/state.rs");
 include!("c7a456d/wal.rs");
+
+// Only the lines that the releases above lack.
+include!("4aa9991/harness.rs");
+include!("4aa9991/raft.rs");
+include!("4aa9991/service.rs");
+include!("4aa9991/state.rs");

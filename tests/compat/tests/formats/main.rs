@@ -2,6 +2,7 @@
 
 mod bank;
 mod byte_form;
+mod byte_transport;
 mod compare;
 mod messages;
 mod msgpack;
@@ -13,7 +14,7 @@ mod wire;
 
 use std::fmt::Debug;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
@@ -21,16 +22,11 @@ use bytes::Bytes;
 ///
 /// With `RECORD` set, a missing file is created. An existing file is never overwritten.
 fn golden(name: &str, encoded: &[Vec<u8>]) -> Vec<Bytes> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name);
-    if std::env::var_os("RECORD").is_some() && !path.exists() {
+    if is_to_record(name) {
         let hex = |bytes: &Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
-        fs::write(&path, encoded.iter().map(hex).collect::<String>()).unwrap();
+        fs::write(path(name), encoded.iter().map(hex).collect::<String>()).unwrap();
     }
-    let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{name}: {error}"));
-    let parse = |line: &str| -> Bytes {
-        (0..line.len()).step_by(2).map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap()).collect()
-    };
-    let records: Vec<Bytes> = text.lines().map(parse).collect();
+    let records = records(name);
     assert_eq!(encoded.len(), records.len(), "{name}: number of records");
     for (line, (now, released)) in (1..).zip(encoded.iter().zip(&records)) {
         assert_eq!(now[..], released[..], "{name}:{line}: a changed encoding needs a new format version");
@@ -44,4 +40,20 @@ fn check<T: Debug>(name: &str, values: &[T], encode: impl Fn(&T) -> Vec<u8>, dec
     for (record, value) in records.into_iter().zip(values) {
         assert_eq!(format!("{:?}", decode(record)), format!("{value:?}"), "{name}");
     }
+}
+
+fn records(name: &str) -> Vec<Bytes> {
+    let text = fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
+    let parse = |line: &str| -> Bytes {
+        (0..line.len()).step_by(2).map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap()).collect()
+    };
+    text.lines().map(parse).collect()
+}
+
+fn is_to_record(name: &str) -> bool {
+    std::env::var_os("RECORD").is_some() && !path(name).exists()
+}
+
+fn path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)
 }

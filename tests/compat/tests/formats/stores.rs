@@ -24,11 +24,15 @@ use crate::bank::{
 };
 use crate::msgpack::Shape;
 
-const RELEASES: [&str; 3] = ["6790a9c", "df0c0f0", "c7a456d"];
+const RELEASES: [&str; 4] = ["6790a9c", "df0c0f0", "c7a456d", "4aa9991"];
 /// The last term in the data. One node of each kind shut down after every term, and one crashed at the end of its only run.
 const TERMS: u64 = 6;
 /// The snapshot covers this term, and the log is purged up to the one before.
 const SNAPSHOT_TERM: u64 = 3;
+/// These have a third node of each kind that stores its state once. It has no snapshot, and crashed too.
+const RELEASES_THAT_FLUSH: [&str; 1] = ["4aa9991"];
+/// After this term, that node flushed its state, purged its log and removed its snapshot.
+const FLUSH_TERM: u64 = 4;
 
 trait Machine: RaftStateMachine<Bank> {
     fn assert_holds(&self, ledger: &Ledger);
@@ -175,6 +179,37 @@ fn record<L: RaftLogStorage<Bank>, M: Machine>(name: &str, open: impl Fn(&Path) 
     true
 }
 
+/// Checks a state without a snapshot file. With `RECORD_STORES` set, writes its directory there instead.
+async fn check_flushed<L: RaftLogStorage<Bank>, M: Machine>(name: &str, open: impl Fn(&Path) -> (L, M)) {
+    let (name, purged) = (format!("{name}/flush"), last_of(FLUSH_TERM));
+    if let Some(root) = std::env::var_os("RECORD_STORES") {
+        let (mut log, mut machine) = open(&Path::new(&root).join(name));
+        for term in 1..=TERMS {
+            follow(&mut log, &mut machine, term).await.unwrap();
+            if term == FLUSH_TERM {
+                machine.make_durable().expect("the state is stored once").await.unwrap();
+                log.purge(purged).await.unwrap();
+                machine.remove_snapshot().await.unwrap();
+            }
+        }
+        return std::mem::forget((log, machine));
+    }
+    for release in RELEASES_THAT_FLUSH {
+        println!("{name} of {release}");
+        let golden = unpack(release, &name);
+        let (mut log, mut machine) = open(&golden.path().join(&name));
+        assert!(machine.current_snapshot().await.unwrap().is_none());
+        assert_log(&mut log, TERMS, purged).await;
+        assert_state(&mut machine, FLUSH_TERM).await;
+        follow(&mut log, &mut machine, TERMS + 1).await.unwrap();
+        machine.build_snapshot().await.unwrap();
+        drop((log, machine));
+        let (mut log, mut machine) = open(&golden.path().join(&name));
+        assert_log(&mut log, TERMS + 1, purged).await;
+        assert_state(&mut machine, TERMS + 1).await;
+    }
+}
+
 /// `flushed` is the last term that a shutdown leaves in the state. After the crash, the state is that of the snapshot.
 fn check<L: RaftLogStorage<Bank>, M: Machine>(name: &str, flushed: u64, open: impl Fn(&Path) -> (L, M)) {
     if record(name, &open) {
@@ -184,7 +219,7 @@ fn check<L: RaftLogStorage<Bank>, M: Machine>(name: &str, flushed: u64, open: im
     let endings = |release| [(release, "shutdown", flushed), (release, "crash", SNAPSHOT_TERM)];
     for (release, ending, durable) in RELEASES.into_iter().flat_map(endings) {
         println!("{name} of {release}, after a {ending}");
-        let golden = unpack(release, name);
+        let golden = unpack(release, &format!("{name}/{ending}"));
         let directory = golden.path().join(name).join(ending);
         let (mut log, mut machine) = open(&directory);
         let (_log, mut peer) = open(&golden.path().join(format!("peer-{ending}")));
@@ -219,7 +254,7 @@ fn redb() -> openconsensus_redb::Options {
 #[test]
 #[expect(deprecated, reason = "opens the stores as the release did")]
 fn the_wal_and_the_redb_state_of_format_4_open_intact() {
-    check("redb-wal", TERMS, |path| {
+    let open = |path: &Path| {
         openconsensus_redb::open_with_codec_and_options(
             path,
             &identity(),
@@ -229,7 +264,9 @@ fn the_wal_and_the_redb_state_of_format_4_open_intact() {
             &redb(),
         )
         .unwrap()
-    });
+    };
+    check("redb-wal", TERMS, open);
+    block_on(check_flushed("redb-wal", open));
 }
 
 #[test]
@@ -245,9 +282,11 @@ fn the_redb_log_of_format_4_opens_intact() {
 fn the_fjall_store_of_format_1_opens_intact() {
     let mut options = openconsensus_fjall::Options::default();
     options.wal = wal();
-    check("fjall", TERMS, |path| {
+    let open = |path: &Path| {
         openconsensus_fjall::open_with(path, &identity(), Bank, MessagePackCodec, &options).unwrap()
-    });
+    };
+    check("fjall", TERMS, open);
+    block_on(check_flushed("fjall", open));
 }
 
 fn open_snapshot_store<S: State<Command = Command, Response = Response>>(

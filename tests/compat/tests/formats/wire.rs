@@ -16,7 +16,7 @@ use crate::check;
 use crate::messages::{RECIPIENT, messages};
 use crate::stored::{batch, check_postcard};
 
-fn snapshot_requests() -> [InstallSnapshot<Kv>; 2] {
+pub(crate) fn snapshot_requests() -> [InstallSnapshot<Kv>; 2] {
     [(Some(900), false), (None, true)].map(|(size, is_question)| InstallSnapshot {
         recipient: RECIPIENT,
         term: 5,

@@ -1,0 +1,107 @@
+//! Version 1 of the calls of a `ByteNetwork`. They contain random ids, so the test replays recorded requests.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures::{StreamExt, TryStreamExt, stream};
+use openconsensus::{
+    BoxFuture, ByteNetwork, ByteTransport, Fatal, InstallSnapshot, InstallSnapshotResponse, Message,
+    PostcardCodec, RaftNetwork, Receiver, SnapshotStream, TokioRuntime, snapshot_stream,
+};
+use openconsensus_memstore::kv::Kv;
+
+use crate::messages::messages;
+use crate::wire::snapshot_requests;
+use crate::{golden, is_to_record, records};
+
+type Network = ByteNetwork<Kv, PostcardCodec>;
+
+const REQUESTS: &str = "byte-transport-1/requests.hex";
+const STATE: &[u8] = &[7; 600];
+
+#[tokio::test(start_paused = true)]
+async fn released_requests_are_delivered_and_get_the_same_responses() {
+    if is_to_record(REQUESTS) {
+        record().await;
+    }
+    let (network, mut received) = callee();
+    let mut responses = Vec::new();
+    for request in records(REQUESTS) {
+        responses.push(network.handle(request).await.unwrap());
+    }
+    golden("byte-transport-1/responses.hex", &responses);
+
+    received.close();
+    let mut expected = Vec::from_iter(messages().iter().map(|message| format!("1: {message:?}")));
+    expected.push(format!("{:?}: {STATE:?}", snapshot_requests()[0]));
+    assert_eq!(received.collect::<Vec<_>>().await, expected);
+}
+
+/// Node 1 asks for the schema, and sends each message and a snapshot.
+async fn record() {
+    let ((callee, mut received), (sender, mut requests)) = (callee(), unbounded());
+    let (caller, address) = (network(1, Tap(Some((callee, sender)))), "node:2".to_owned());
+    caller.peer_schema(2, &address).await.unwrap();
+    for message in messages() {
+        caller.send(2, Some(&address), vec![message]);
+        received.next().await;
+    }
+    let ([request, _], data) = (snapshot_requests(), stream::iter([Ok(Bytes::from(STATE))]));
+    caller.send_snapshot(2, &address, request, snapshot_stream(data)).await.unwrap();
+    requests.close();
+    golden(REQUESTS, &requests.collect::<Vec<_>>().await);
+}
+
+fn network(id: u64, transport: Tap) -> Network {
+    ByteNetwork::new(TokioRuntime, transport, "golden", id, format!("node:{id}"))
+}
+
+/// Node 2, and the text of what it receives.
+fn callee() -> (Network, UnboundedReceiver<String>) {
+    let (network, (sender, received)) = (network(2, Tap(None)), unbounded());
+    network.attach_receiver(Arc::new(Inbox(sender)));
+    (network, received)
+}
+
+/// Calls a network, and keeps a copy of each request.
+struct Tap(Option<(Network, UnboundedSender<Vec<u8>>)>);
+
+impl ByteTransport<Kv> for Tap {
+    async fn call(&self, _: u64, _: &String, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        let (callee, requests) = self.0.as_ref().expect("only node 1 calls");
+        requests.unbounded_send(request.clone()).unwrap();
+        callee.handle(request).await
+    }
+
+    /// The snapshot and the largest message take several calls.
+    fn call_bytes_max(&self) -> u64 {
+        256
+    }
+}
+
+struct Inbox(UnboundedSender<String>);
+
+impl Receiver<Kv> for Inbox {
+    fn receive(&self, from: u64, messages: Vec<Message<Kv>>) -> BoxFuture<'_, Result<(), Fatal>> {
+        for message in messages {
+            self.0.unbounded_send(format!("{from}: {message:?}")).unwrap();
+        }
+        Box::pin(async { Ok(()) })
+    }
+
+    fn receive_snapshot(
+        &self,
+        request: InstallSnapshot<Kv>,
+        data: SnapshotStream,
+    ) -> BoxFuture<'_, Result<InstallSnapshotResponse, Fatal>> {
+        Box::pin(async move {
+            let state = data.try_collect::<Vec<_>>().await.unwrap().concat();
+            self.0.unbounded_send(format!("{request:?}: {state:?}")).unwrap();
+            Ok(InstallSnapshotResponse { term: 5, installed: Some(8), received: None })
+        })
+    }
+
+    fn report_unreachable(&self, _: u64) {}
+}
