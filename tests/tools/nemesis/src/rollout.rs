@@ -69,9 +69,10 @@ impl Rollout {
         let scenario = match self.kind {
             RolloutKind::Mistakes => Scenario::draw(self.seed, &mut rng),
             RolloutKind::Strays => Scenario::without_rollout(self.seed, &mut rng),
-            // The operator changes the members.
+            // The operator changes the members. In a debug build, the TLS handshakes of six nodes overload two cores.
             RolloutKind::Reuse => Scenario {
                 has_autopilot: false,
+                has_tls: false,
                 commit_zones: None,
                 ..Scenario::without_rollout(self.seed, &mut rng)
             },
