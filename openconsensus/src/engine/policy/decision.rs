@@ -1,6 +1,6 @@
 //! Who should lead: a pure function from a leader's troubles and the conditions of its voters to one decision.
 //!
-//! A leader gives up leadership only to a voter that can do better. If it sees none, it may be the one that
+//! A leader gives up leadership only to a voter that may do better. If it sees none, it may be the one that
 //! is cut off. It then invites the voters that it does see to show their reach in a
 //! [rehearsal](super::rehearsal).
 

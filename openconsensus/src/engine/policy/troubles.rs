@@ -71,10 +71,9 @@ impl<C: TypeConfig> Policy<C> {
                 self.tenure.as_ref().is_none_or(|tenure| !tenure.commit_watch.exceeds(node, tolerance))
             }
             Trouble::ApplyLate { fault, delay, .. } => {
-                may_be_overload(node, fault) && delay < tolerance
-                    || node.is_ready() && self.keeps_pace(node, fault)
-                    || node.peers().is_some_and(|view| view.shares_delay(delay))
-                    || !self.can_elect(node)
+                let is_as_fast = node.is_ready() && self.keeps_pace(node, fault);
+                let all_had_the_delay = node.peers().is_some_and(|view| view.shares_delay(delay));
+                delay < tolerance || is_as_fast || all_had_the_delay || !self.can_elect(node)
             }
             Trouble::Outpaced(_) => !self.has_long_been_outpaced(node) || !self.can_elect(node),
             _ => false,
@@ -198,9 +197,4 @@ impl<C: TypeConfig> Policy<C> {
             Trouble::Witness | Trouble::ClockAhead => {}
         }
     }
-}
-
-/// Whether the load of this leader's own clients could explain `fault`. One large batch looks like a stall.
-fn may_be_overload<C: TypeConfig>(node: &NodeView<'_, C>, fault: HealthFault) -> bool {
-    fault == HealthFault::ApplyStalled || fault == HealthFault::ApplySlow && node.is_ready()
 }
