@@ -111,7 +111,7 @@ gate_samples() { # A few seeds of the engine and driver simulators, beyond those
   step target/debug/simulate_driver --seeds 10
 }
 
-gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program, two wrong rollouts, and a wrong restore.
+gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program, two wrong rollouts, a wrong restore, and a drill.
   local program
   build_binaries openconsensus-nemesis lease
   for program in kv kv-witness lease shards; do
@@ -121,4 +121,6 @@ gate_nemesis() { # A few seconds of kills, pauses and partitions on the processe
   step target/debug/openconsensus-nemesis rollouts 1 6 --stall-seconds 4
   # A backup is restored on the machine of a failed member.
   step target/debug/openconsensus-nemesis strays 0 --stall-seconds 2
+  # Another cluster runs on a retired machine.
+  step target/debug/openconsensus-nemesis reuse 0 --stall-seconds 2
 }

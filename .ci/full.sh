@@ -6,12 +6,14 @@ readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package 
 
 # The size of each randomized run; openconsensus/guide/verification.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
-readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 USEFUL_WORK_SEEDS=10 CLUSTER_SEEDS=(1 2 3)
+readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 USEFUL_WORK_SEEDS=12 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 # That many consecutive seeds have each mistake once. The listed seeds have found bugs.
 readonly ROLLOUTS=17 ROLLOUT_SEEDS=(41 56 175 279)
 # That many consecutive seeds have each kind of directory in each place.
 readonly STRAYS=20
+# That many consecutive seeds have each legitimate operation on a reused machine.
+readonly REUSES=4
 # Every nth mutant of tests/tools/mutation/breaks is applied.
 readonly EVERY_BREAK=24
 # The release from which a rolling upgrade must work. For an older one: PREVIOUS_RELEASE=ab677ea .ci/run upgrade
@@ -112,6 +114,7 @@ run_nemesis() {
   step target/debug/openconsensus-nemesis rollouts "$1" --count "$ROLLOUTS" &
   step target/debug/openconsensus-nemesis strays "$1" --count "$STRAYS"
   wait $!
+  step target/debug/openconsensus-nemesis reuse "$1" --count "$REUSES" --stall-seconds 2
 }
 
 gate_processes() { # Five processes each of kv, shards and lease stay linearizable under kills, pauses and partitions. Rollouts keep the quorum.
