@@ -293,7 +293,8 @@ impl<C: TypeConfig> Engine<C> {
         self.notify_if_removed(from, campaign);
         let rejection = Body::VoteResponse { kind, campaign, granted: false };
         // An empty store never votes: it may replace a wiped one that had voted and acknowledged entries.
-        if self.log.membership().is_empty() {
+        // One without a membership may have the snapshot of an import, and already be a voter.
+        if self.log.last() == LogId::ZERO && self.log.membership().is_empty() {
             return self.send(from, rejection);
         }
         let is_bound_to_leader = match kind {

@@ -9,7 +9,7 @@ use openconsensus::{
 };
 use openconsensus_memstore::MemStateMachine;
 use openconsensus_memstore::kv::Kv;
-use openconsensus_tests::{Cluster, ClusterOptions, CrashRuntime, StateKind, eventually, put};
+use openconsensus_tests::{Cluster, ClusterOptions, CrashRuntime, LinkFaults, StateKind, eventually, put};
 
 use crate::{options, other_than, write_bulk};
 
@@ -301,8 +301,8 @@ async fn recovery_rejects_empty_stores() {
     assert!(matches!(rejected.await, Err(RepairError::Empty)));
 }
 
-#[tokio::test(start_paused = true)]
-async fn imported_data_reaches_every_member() {
+/// Node 1 leads a cluster with one imported key. Nodes 2 and 3 run, and are empty.
+async fn imported() -> Cluster {
     let cluster = Cluster::new(ClusterOptions::default());
     cluster.start(1).await;
     cluster.stop(1).await;
@@ -314,6 +314,31 @@ async fn imported_data_reaches_every_member() {
         cluster.start(id).await;
     }
     cluster.elect_among(&[1]).await;
+    cluster
+}
+
+/// The snapshot of an import has no members, and the leader may promote a node that has only that snapshot.
+#[tokio::test(start_paused = true)]
+async fn voter_with_only_the_imported_snapshot_votes() {
+    let cluster = imported().await;
+    let delay = Duration::from_millis(20);
+    cluster.network().set_faults(LinkFaults { delay: delay..2 * delay, ..LinkFaults::default() });
+    let nodes = [1, 2].map(|id| (id, Cluster::address(id))).into();
+    let (leader, change) = (cluster.raft(1), MembershipChange::Set { voters: [1, 2].into(), nodes });
+    leader.change_membership(change, None).await.unwrap();
+    let wait = || leader.wait(Duration::from_secs(10));
+    wait().until("the promotion", |metrics| metrics.membership.membership.is_voter(2)).await.unwrap();
+    cluster.crash(2).await;
+    wait().until("the step-down", |metrics| metrics.role != RoleName::Leader).await.unwrap();
+    cluster.start(2).await;
+    assert!(cluster.raft(2).metrics().latest().membership.membership.is_empty());
+    wait().until("an election", |metrics| metrics.role == RoleName::Leader).await.unwrap();
+    leader.write(put("new", "v")).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn imported_data_reaches_every_member() {
+    let cluster = imported().await;
     set_voters(&cluster, 1, &[1, 2, 3]).await;
     cluster.wait_equal(&[1, 2, 3]).await;
     cluster.crash(1).await;
