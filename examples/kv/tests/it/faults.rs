@@ -16,7 +16,7 @@ use crate::nodes::{Cluster, Node, free_address, kv, shared_library, until};
 /// The alert rules that these tests fire.
 pub(crate) const RULES: [&str; 3] = ["KvApplyLags", "KvLogLags", "KvNodeUnhealthy"];
 
-/// Blocks a node's writes to its state or its log on demand.
+/// Blocks a node's writes to its state or its log on demand, or delays its fsyncs.
 struct Disk {
     switches: PathBuf,
     /// For [`Node::start_in_shell`].
@@ -48,6 +48,9 @@ impl Disk {
                 return syscall(SYS_pwrite64, fd, bytes, count, at);
             }
             int fdatasync(int fd) {
+                char slow[4096];
+                snprintf(slow, sizeof slow, "%s/slow", getenv("SWITCHES"));
+                if (access(slow, F_OK) == 0) sleep(1);
                 hold(fd);
                 return syscall(SYS_fdatasync, fd);
             }
@@ -66,6 +69,11 @@ impl Disk {
         fs::write(self.switches.join(part), "").unwrap();
     }
 
+    /// Each fsync takes a second from now on.
+    fn slow_down(&self) {
+        fs::write(self.switches.join("slow"), "").unwrap();
+    }
+
     fn is_blocking(&self, part: &str) -> bool {
         0 < self.switches.join(part).metadata().unwrap().len()
     }
@@ -73,6 +81,20 @@ impl Disk {
     fn resume(&self, part: &str) {
         fs::remove_file(self.switches.join(part)).unwrap();
     }
+}
+
+/// Three voters, and the disk of the last.
+fn with_faulty_node_3() -> (Cluster, Disk) {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = Disk::new(directory.path());
+    let mut cluster =
+        Cluster { nodes: (1..=3).map(|id| Node::new(directory.path(), id)).collect(), folder: directory };
+    let list = cluster.list();
+    let args = ["--init", &list, "--metrics", "127.0.0.1:0", "--dashboard", "127.0.0.1:0"];
+    cluster.nodes[..2].iter_mut().for_each(|node| node.start(&args));
+    cluster.nodes[2].start_in_shell(&disk.script, &args);
+    cluster.elect_first();
+    (cluster, disk)
 }
 
 /// Writes through `leader` until the status lists exactly `fault` for node `id`.
@@ -134,15 +156,7 @@ fn a_stalled_follower_accepts_no_entries_beyond_log_hold_bytes() {
 #[test]
 #[ignore = "needs cc and promtool"]
 fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
-    let directory = tempfile::tempdir().unwrap();
-    let disk = Disk::new(directory.path());
-    let mut cluster =
-        Cluster { nodes: (1..=3).map(|id| Node::new(directory.path(), id)).collect(), folder: directory };
-    let list = cluster.list();
-    let args = ["--init", &list, "--metrics", "127.0.0.1:0", "--dashboard", "127.0.0.1:0"];
-    cluster.nodes[..2].iter_mut().for_each(|node| node.start(&args));
-    cluster.nodes[2].start_in_shell(&disk.script, &args);
-    cluster.elect_first();
+    let (cluster, disk) = with_faulty_node_3();
     cluster.transfer(&["1"]).ok();
     let (leader, faulty) = (&cluster.nodes[0], &cluster.nodes[2]);
     let set_stall_timeout =
@@ -196,6 +210,26 @@ fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
     fs::create_dir(&snapshots).unwrap();
     faulty.kv(&["snapshot"]).ok();
     until_healthy(leader);
+}
+
+#[test]
+#[ignore = "needs cc, and 40 s for the transfer"]
+fn leader_whose_fsyncs_take_a_second_is_replaced() {
+    let (cluster, disk) = with_faulty_node_3();
+    cluster.transfer(&["3"]).ok();
+    disk.slow_down();
+    let slowed = Instant::now();
+    until("the transfer", || {
+        cluster.kv(&["put", "k", "v"]).ok();
+        let log = cluster.nodes[2].log();
+        let is_transfer = |line: &str| line.contains("event=raft.hand_over") && line.contains("disk_slow");
+        if log.lines().any(is_transfer) { Ok(()) } else { Err(log) }
+    });
+    assert!(Duration::from_secs(30) <= slowed.elapsed(), "it left after {:?}", slowed.elapsed());
+    until_dashboard(dashboard_address(&cluster.nodes[0]), "another leader", |data| {
+        data["leader"] == 1 || data["leader"] == 2
+    });
+    cluster.kv(&["put", "k", "w"]).ok();
 }
 
 #[test]
