@@ -84,13 +84,14 @@ impl Disk {
 }
 
 /// Three voters, and the disk of the last.
-fn with_faulty_node_3() -> (Cluster, Disk) {
+fn with_faulty_node_3(extra: &[&str]) -> (Cluster, Disk) {
     let directory = tempfile::tempdir().unwrap();
     let disk = Disk::new(directory.path());
     let mut cluster =
         Cluster { nodes: (1..=3).map(|id| Node::new(directory.path(), id)).collect(), folder: directory };
     let list = cluster.list();
     let args = ["--init", &list, "--metrics", "127.0.0.1:0", "--dashboard", "127.0.0.1:0"];
+    let args = [&args, extra].concat();
     cluster.nodes[..2].iter_mut().for_each(|node| node.start(&args));
     cluster.nodes[2].start_in_shell(&disk.script, &args);
     cluster.elect_first();
@@ -156,7 +157,7 @@ fn a_stalled_follower_accepts_no_entries_beyond_log_hold_bytes() {
 #[test]
 #[ignore = "needs cc and promtool"]
 fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
-    let (cluster, disk) = with_faulty_node_3();
+    let (cluster, disk) = with_faulty_node_3(&[]);
     cluster.transfer(&["1"]).ok();
     let (leader, faulty) = (&cluster.nodes[0], &cluster.nodes[2]);
     let set_stall_timeout =
@@ -215,7 +216,8 @@ fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
 #[test]
 #[ignore = "needs cc, and 40 s for the transfer"]
 fn leader_whose_fsyncs_take_a_second_is_replaced() {
-    let (cluster, disk) = with_faulty_node_3();
+    // A successor must save half of this timeout.
+    let (cluster, disk) = with_faulty_node_3(&["--election-timeout-ms", "1000"]);
     cluster.transfer(&["3"]).ok();
     disk.slow_down();
     let slowed = Instant::now();
