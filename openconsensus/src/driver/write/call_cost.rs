@@ -46,7 +46,9 @@ impl CallCost {
 
     /// Whether the call that begins now should have only one entry.
     pub(crate) fn begin_measurement(&mut self, now: Instant) -> bool {
-        let interval = HORIZON + Duration::from_secs_f64(TIME_PER_MEASUREMENT * self.single());
+        // It counts from the end of the previous measurement. Two long ones in a row would make `apply` look stuck.
+        let interval =
+            HORIZON + Duration::from_secs_f64(self.singles[0] + TIME_PER_MEASUREMENT * self.single());
         let is_due = self.measured_at.is_none_or(|at| at + interval <= now);
         if is_due {
             self.measured_at = Some(now);

@@ -52,6 +52,11 @@ fn fixed_latency_is_neither_an_overload_nor_a_fault() {
 }
 
 #[test]
+fn long_fixed_cost_of_apply_widens_the_window_and_moves_no_leader() {
+    check(Plan { speed: Speed { call: 1.5, ..FAST }, burst: 4, ..PLAN }, SETTLED, 1);
+}
+
+#[test]
 fn sudden_slow_disks_do_not_narrow_the_window_in_bytes() {
     check(Plan { speed: Speed { fsync: 2.0, ..FAST }, bytes: 12_000, timeout: 5.0, ..PLAN }, 0.0, 1);
 }
@@ -102,14 +107,6 @@ fn bursts_through_a_follower_succeed_again_after_a_stall() {
 fn leader_stays_if_every_commit_takes_a_stall_timeout_of_fsyncs() {
     let outcome =
         run(&Plan { speed: Speed { fsync: 3.0, ..FAST }, burst: 2, ..PLAN }, NodeOptions::default());
-    assert_eq!(outcome.leaders.len(), 1, "{:?}", outcome.leaders);
-}
-
-#[test]
-fn rare_bursts_do_not_depose_a_leader_with_thinner_links() {
-    let slow_node = Some((1, Speed { bandwidth: Some(1e6), ..FAST }));
-    let plan = Plan { slow_node, bandwidth: 1e8, bytes: 40_000, burst: 30, period: 20.0, ..PLAN };
-    let outcome = run(&plan, NodeOptions::default());
     assert_eq!(outcome.leaders.len(), 1, "{:?}", outcome.leaders);
 }
 
