@@ -332,6 +332,7 @@ async fn voter_with_only_the_imported_snapshot_votes() {
     wait().until("the step-down", |metrics| metrics.role != RoleName::Leader).await.unwrap();
     cluster.start(2).await;
     assert!(cluster.raft(2).metrics().latest().membership.membership.is_empty());
+    leader.campaign().unwrap();
     wait().until("an election", |metrics| metrics.role == RoleName::Leader).await.unwrap();
     leader.write(put("new", "v")).await.unwrap();
 }
