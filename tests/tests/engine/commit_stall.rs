@@ -193,6 +193,24 @@ fn leader_with_congested_links_is_not_reelected() {
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
 }
 
+/// The heartbeats that queue on the leader's uplink outlast the delay of its campaign, and its vote requests follow them.
+#[test]
+fn former_leader_campaigns_only_after_its_queued_heartbeats() {
+    let mut cluster = led_by_node_1(3);
+    let queue = RefCell::new(VecDeque::new());
+    while cluster.is_leader(1) || !queue.borrow().is_empty() {
+        cluster.run_but(120, |msg| {
+            assert!(msg.from != 1 || !msg.is_vote_request(), "node 1 campaigns first");
+            queue.borrow_mut().extend(msg.is_heartbeat().then(|| msg.clone()));
+            msg.from == 1
+        });
+        // One for each follower.
+        queue.borrow_mut().drain(..2).for_each(|msg| cluster.deliver(msg));
+    }
+    cluster.run(2 * ELECTION_TIMEOUT_MS);
+    assert!(matches!(cluster.leader(), Some(2 | 3)), "{}", cluster.describe());
+}
+
 /// The leader has appended its own removal, so no voter asks for its vote.
 #[test]
 fn removed_leader_with_congested_links_is_not_reelected() {

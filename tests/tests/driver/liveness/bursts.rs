@@ -245,7 +245,7 @@ fn every_burst_on_shared_links_ends_with_its_cause() {
     check_every_load(Burst { bottleneck: Bottleneck::Links, groups: 10, ..BURST });
 }
 
-/// One caller's timeout is no reason to reject the others.
+/// A few callers' timeouts are no reason to reject the others.
 #[test]
 fn patient_writers_wait_and_are_applied_in_order() {
     with_defaults(async |fleet| {
@@ -253,8 +253,11 @@ fn patient_writers_wait_and_are_applied_in_order() {
         leader.write(1).await.unwrap();
         slow_down_entries(fleet, 1, ms(1000 / CAPACITY));
         let impatient = async {
-            fleet.world.let_pass(TICK).await;
-            fleet.cancel_after(ms(2000), "a write at the end of the queue", leader.write(1)).await;
+            for _ in 0..6 {
+                fleet.world.let_pass(TICK).await;
+                let writes = join_all((0..2).map(|_| leader.write(1)));
+                fleet.cancel_after(4 * TICK, "writes at the end of the queue", writes).await;
+            }
             leader.read().await.unwrap();
         };
         let (outcomes, ()) = join(join_all((0..1000).map(|_| leader.write(1))), impatient).await;

@@ -43,7 +43,7 @@ fn without_pre_vote_a_slow_leader_stays_if_no_election_could_succeed() {
         for (id, fsync_ms) in [(1, 800), (2, 280), (3, 280)] {
             fleet.replica(1, id).unwrap().log_faults.slow_down(ms(fsync_ms));
         }
-        for _ in 0..15 {
+        for _ in 0..60 {
             leader.write(1).await.unwrap();
         }
         assert_eq!(leader.metrics().health().own().fault, Some(HealthFault::DiskSlow));

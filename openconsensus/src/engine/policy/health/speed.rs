@@ -316,3 +316,17 @@ impl<C: TypeConfig> Policy<C> {
         self.speeds.is_wanted
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_that_keeps_pace_in_every_third_period_is_not_slow() {
+        let mut record = Record::default();
+        [1, 1, 0].repeat(20).into_iter().for_each(|periods| record.count(Store::Log, periods));
+        assert!(!record.is_slow);
+        (0..PERIODS).for_each(|_| record.count(Store::Log, 1));
+        assert!(record.is_slow);
+    }
+}
