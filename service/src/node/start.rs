@@ -204,6 +204,13 @@ fn spawn_tasks(
         fencing::run(targets, guard, discovery.clone(), &info.address, plan).map(|never| match never {}),
     );
     tasks.spawn(moved::watch(raft.clone(), info.address.clone(), plan).map(Ok));
+    if !plan.priorities.is_empty() {
+        let list = Vec::from_iter(plan.priorities.iter().map(|(at, priority)| format!("{at}={priority}")));
+        tracing::info!(
+            "election priorities: {}; they work only if the leader has the same list",
+            list.join(",")
+        );
+    }
     // Not an error: that node may have been removed, or may join later.
     for address in plan.unknown_priorities(raft.latest_metrics().membership.membership.nodes()) {
         tracing::warn!(
