@@ -35,3 +35,9 @@ fn idle_leader_stays_although_its_disk_was_slow() {
 fn writes_queued_on_a_lagging_follower_get_a_response() {
     check_seed(90_002_465);
 }
+
+/// The state machine of a former leader hangs in a call other than `apply`, and writes queue after that call.
+#[test]
+fn writes_that_wait_for_any_hung_call_get_a_response() {
+    check_seed(43_112_012);
+}
