@@ -203,3 +203,18 @@ fn leadership_moves_ever_more_rarely_if_every_leader_applies_late() {
     let changes = cluster.term(1) - term;
     assert!((2..=10).contains(&changes), "{changes} changes of leader");
 }
+
+/// The followers finish a long command a little sooner, and report no delay after the next one.
+#[test]
+fn leader_stays_if_all_voters_have_just_had_its_delay() {
+    let mut cluster = led_by_1(Cluster::with_config(3, config()));
+    (1..=3).for_each(|id| cluster.node_mut(id).is_machine_slow = true);
+    cluster.write(1, 7);
+    cluster.run(STALL - 100);
+    [2, 3].into_iter().for_each(|id| cluster.speed_up(id));
+    cluster.write(1, 8);
+    cluster.run(TIMEOUT);
+    assert!(cluster.is_leader(1), "{}", cluster.describe());
+    cluster.run(STALL);
+    assert!(!cluster.is_leader(1), "{}", cluster.describe());
+}
