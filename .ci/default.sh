@@ -1,12 +1,12 @@
-# The gates of the default tier, besides `test`. Their seeds are fixed.
+# The gates of the default tier, besides `build` and `test`. Their seeds are fixed.
 #
 # Cargo recompiles a dependency for each set of features. These gates select the whole workspace and a test or example target,
 # which always resolves to the same set.
 
-readonly TEST_GATES=(unit readme power_loss runbook alerts python compat samples nemesis)
-# These run beside `test`, which leaves them little CPU time.
+readonly TEST_GATES=(unit own_parts readme power_loss runbook alerts python compat samples nemesis)
+# These run beside `build`, which leaves them little CPU time.
 readonly QUICK_GATES=(lock fmt no_tokio)
-# These run beside the other tests, which mostly wait. They must not build in target/debug.
+# These run beside the tests, which often wait. They must not build in target/debug.
 readonly LINT_GATES=(clippy api)
 
 # Targets that a plain `cargo test` skips, because they are slow to compile.
@@ -52,6 +52,10 @@ gate_tidy() { # Architecture rules, size limits and links. Part of `test`; liste
 
 gate_unit() { # The unit tests that `test` omits: those of the service, kv and the harness.
   cargo test --workspace --no-fail-fast --lib --config "target.'cfg(all())'.runner = '.ci/opt-in-lib'"
+}
+
+gate_own_parts() { # The SQLite and HTTP examples, which applications copy, pass their conformance suites.
+  cargo test --workspace --no-fail-fast --test http --test sqlite
 }
 
 gate_readme() { # The README's program runs, and finds its write again in a second run.
