@@ -38,7 +38,7 @@ pub enum HealthFault {
     /// It needs a snapshot, lags by more than [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) unsent
     /// entries, or has not acknowledged an append for the maximum election timeout.
     LogLagging,
-    /// Its latest snapshot build failed, so its log cannot be purged.
+    /// Its latest snapshot build failed, so its log cannot be purged, or it cannot catch a peer up.
     SnapshotFailing,
     /// Its application has [reported](crate::Raft::set_disk_full) that the disk is too full for more writes.
     DiskFull,

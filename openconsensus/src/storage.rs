@@ -219,7 +219,7 @@ impl<C: TypeConfig> fmt::Debug for Snapshot<C> {
 /// installs its snapshot and replays the log. Its [`current_snapshot`](Self::current_snapshot) must be as durable as
 /// the log, which is purged up to the snapshot.
 ///
-/// An error stops the node without a retry, except for those that leave the state unchanged: a failed flush, a failed
+/// An error stops the node without a retry, except for those that leave the state unchanged: a declined flush, a failed
 /// build or removal of a snapshot, an unreadable current one, and a received one that is corrupt or does not fit. Return
 /// [`Unsupported`](io::ErrorKind::Unsupported), and change no file, for intact data that this program cannot decode.
 /// The node does not report that as corruption.
@@ -291,7 +291,8 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// even after a restart, and the log may be purged up to it. A repeated call must write the snapshot again even if
     /// nothing was applied: that is how the node replaces a corrupt one.
     ///
-    /// A dropped or failed future must leave the previous snapshot and the state intact. The node retries later.
+    /// A dropped or failed future must leave the previous snapshot and the state intact. The node retries later. If an
+    /// fsync of the state's own files fails, also resolve [`failed`](Self::failed).
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>>;
 
     /// Returns a future that resolves once all entries that were applied before this call survive a power loss
@@ -303,9 +304,14 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// The node then calls it in place of each automatic snapshot, and purges the log up to those entries. It
     /// builds a snapshot only for a peer or on request, and that must cover them too.
     ///
-    /// Return `Some` always or never: the node tests that at start, and drops the future. A dropped or failed
-    /// future must leave the state intact, and the node retries later. If an fsync fails, also resolve
-    /// [`failed`](Self::failed). The default is `None`. A wrapper should forward it.
+    /// Return `Some` always or never. The node awaits the first call before it starts. A dropped future must leave the
+    /// state intact. The default is `None`. A wrapper should forward it.
+    ///
+    /// # Errors
+    ///
+    /// An error stops the node, because a repeated fsync can succeed without the data of the failed one. To decline
+    /// before you have begun, as for lack of space, return [`WouldBlock`](io::ErrorKind::WouldBlock). The node then
+    /// keeps its log, and retries later.
     #[doc(alias("flush", "sync", "checkpoint"))]
     fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
         None

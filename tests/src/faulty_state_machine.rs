@@ -62,6 +62,7 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
         let faults = self.faults.clone();
         Box::pin(async move {
             let number = faults.before_write("snapshot").await?;
+            faults.before_build().await?;
             let meta = building.await?;
             faults.after_write(number, "snapshot").await?;
             Ok(meta)
@@ -71,7 +72,11 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
     fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
         let (flushing, faults) = (self.inner.make_durable()?, self.faults.clone());
         Some(Box::pin(async move {
-            let number = faults.before_write("flush").await?;
+            let number = faults.before_write("flush").await.map_err(|error| match error.kind() {
+                // Like a store that checks for space before it begins.
+                io::ErrorKind::StorageFull => io::Error::new(io::ErrorKind::WouldBlock, error),
+                _ => error,
+            })?;
             flushing.await?;
             faults.after_write(number, "flush").await
         }))

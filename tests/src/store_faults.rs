@@ -38,11 +38,21 @@ struct Plan {
     /// The additional time that a state machine needs for each entry, and for each snapshot install.
     entry_time: Duration,
     install_time: Duration,
+    build: BuildFault,
     /// Whether appends are split in two, so that a crash can leave a prefix.
     is_torn: bool,
     /// The number of injected failures so far.
     failed: u64,
     random: fastrand::Rng,
+}
+
+/// How a state machine builds its snapshots.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BuildFault {
+    pub(crate) time: Duration,
+    /// Whether all other writes wait for the build.
+    pub(crate) blocks: bool,
+    pub(crate) fails: bool,
 }
 
 impl StoreFaults {
@@ -64,6 +74,7 @@ impl StoreFaults {
             latency: Duration::ZERO..Duration::ZERO,
             entry_time: Duration::ZERO,
             install_time: Duration::ZERO,
+            build: BuildFault::default(),
             is_torn: false,
             failed: 0,
             random: fastrand::Rng::with_seed(seed),
@@ -210,6 +221,25 @@ impl StoreFaults {
     pub(crate) async fn take_apply_time(&self, entries: usize) {
         let time = self.lock().entry_time * entries as u32;
         self.runtime.let_pass(time).await;
+    }
+
+    pub(crate) fn set_build_fault(&self, fault: BuildFault) {
+        self.lock().build = fault;
+    }
+
+    /// Injects the [`BuildFault`].
+    pub(crate) async fn before_build(&self) -> io::Result<()> {
+        let BuildFault { time, blocks, fails } = self.lock().build;
+        if blocks {
+            self.stall();
+        }
+        if !time.is_zero() {
+            self.runtime.let_pass(time).await;
+        }
+        if blocks {
+            self.release();
+        }
+        if fails { Err(self.lock().fail()) } else { Ok(()) }
     }
 
     /// Delays the end of a snapshot's `data`, so that the install takes its time before the state changes.

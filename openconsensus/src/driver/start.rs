@@ -21,6 +21,7 @@ use super::hosting::host_context::HostContext;
 use super::recovery::recover::{corruption, load, recover, state_machine_error};
 use super::recovery::{log_sizes, lost_ids};
 use super::replica::Replica;
+use super::snapshot::build::check_flush_error;
 use super::state::log_hold::LogHold;
 use super::state::shared::{Budgets, Shared};
 use super::stores::applier::Applier;
@@ -149,6 +150,12 @@ async fn start<C: TypeConfig>(
     let recovered = Recovered { is_watched: context.is_some(), ..recovered };
     let applied = recovered.applied.clone();
     let sessions = state_machine.sessions().await.map_err(state_machine_error("reading its sessions"))?;
+    let flush = state_machine.make_durable();
+    let is_stored_once = flush.is_some();
+    // The call may have begun an fsync, whose error no later one would repeat.
+    if let Some(flush) = flush {
+        flush.await.or_else(|error| check_flush_error(&error)).map_err(StartError::StateMachine)?;
+    }
     tracing::info!(
         name: "raft.started", node = %id, term = recovered.hard_state.term, purged = %recovered.purged,
         last = %recovered.last, applied = %applied.last_applied, snapshot = %recovered.snapshot, "node started"
@@ -157,7 +164,7 @@ async fn start<C: TypeConfig>(
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
     engine.restore_log_sizes(&sizes);
     engine.restore_snapshot_size(snapshot_bytes);
-    if state_machine.make_durable().is_some() {
+    if is_stored_once {
         engine.build_snapshots_on_demand();
     }
     engine.enforce_schemas();

@@ -82,6 +82,12 @@ impl<C: TypeConfig> View<'_, C> {
         others.next().is_some_and(had_it) && others.all(had_it)
     }
 
+    /// The full members that respond, and need a snapshot.
+    pub(in crate::engine) fn snapshot_receivers(self) -> impl Iterator<Item = PeerCondition> {
+        let peers = self.log.membership().nodes().keys().filter_map(move |id| self.condition(*id));
+        peers.filter(|peer| !peer.is_witness && peer.is_active() && peer.needs_snapshot())
+    }
+
     /// Whether the voters could commit without this leader, and without waiting for a snapshot.
     pub(in crate::engine) fn has_quorum_elsewhere(self) -> bool {
         self.log.membership().is_quorum(|id| self.condition(id).is_some_and(helps_to_commit))

@@ -76,12 +76,16 @@ struct Tenure<C: TypeConfig> {
     /// The earliest time for another transfer of the leader's own accord.
     transfer_not_before: Option<Instant>,
     invite_not_before: Option<Instant>,
+    /// The latest tick at which it was building a snapshot for a peer.
+    built_for_peer_at: Option<Instant>,
 }
 
 fingerprint! { Tenure<C> {
     node: predecessor;
     deadline: transfer_not_before, invite_not_before;
-    part: backoff, commit_watch
+    part: backoff, commit_watch;
+    // It only delays a transfer.
+    nothing: built_for_peer_at
 } }
 
 impl<C: TypeConfig> Policy<C> {
@@ -108,6 +112,7 @@ impl<C: TypeConfig> Policy<C> {
             commit_watch: CommitWatch::default(),
             transfer_not_before: None,
             invite_not_before: None,
+            built_for_peer_at: None,
         }));
     }
 

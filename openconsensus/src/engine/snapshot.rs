@@ -1,27 +1,26 @@
-//! Snapshot policy and log compaction: when to build a snapshot, how to recover from a failed build or transfer, and
-//! how much of the log to purge.
+//! Snapshots and log compaction: builds, recovery from a failed build or transfer, and how much of the log to purge.
 
 mod backoff;
 mod hold;
 mod install;
 mod on_demand;
+mod schedule;
 
 use std::time::Instant;
 
 use anyerror::AnyError;
 
-use crate::config::{SnapshotPolicy, ValidConfig};
 use crate::error::{Fatal, PurgeError, SnapshotError};
 use crate::message::{InstallSnapshotResponse, SnapshotMeta};
 use crate::types::{Index, LogId, TypeConfig};
 
 use super::progress::{Progress, ProgressState};
-use super::timer::{Rng, Timer};
 use super::{Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerprint, millis};
 use backoff::Backoff;
 use hold::Hold;
 use install::Installing;
 use on_demand::OnDemand;
+use schedule::Threshold;
 
 /// While a lagging peer holds back compaction, each purge removes at least this many entries.
 const PURGE_ENTRIES_MIN: Index = 1024;
@@ -49,6 +48,8 @@ pub(super) struct Snapshots<C: TypeConfig> {
     /// No entries are applied during an installation.
     pub(super) installing: Option<Box<Installing<C>>>,
     hold: Hold,
+    /// Until the log reaches this, writes cause no compaction.
+    next_work: Threshold,
     /// Set if the state machine makes its own state durable.
     on_demand: Option<Box<OnDemand>>,
 }
@@ -59,7 +60,8 @@ fingerprint! { Snapshots<C> {
     part: backoff;
     parts: meta, installing;
     // Only the built-in driver sets or reads `hold` and `on_demand`. `requested` only delays an automatic build.
-    nothing: hold, on_demand, requested
+    // `next_work` follows from the rest.
+    nothing: hold, on_demand, requested, next_work
 } }
 
 #[derive(Clone, Debug, Hash)]
@@ -85,17 +87,9 @@ impl<C: TypeConfig> Snapshots<C> {
             seed,
             installing: None,
             hold: Hold::default(),
+            next_work: Threshold::REACHED,
             on_demand: None,
         }
-    }
-
-    /// The threshold for the next snapshot: `limit` less a random jitter, so that nodes that apply the same entries do
-    /// not all build at once.
-    fn jittered(&self, config: &ValidConfig, limit: u64) -> u64 {
-        let percent =
-            Rng::new(self.seed ^ self.last.index).between(0, config.tuning.snapshot_jitter_percent + 1);
-        let jitter = u128::from(limit) * u128::from(percent) / 100;
-        (limit - jitter as u64).max(1)
     }
 
     /// Whether a build has failed, or the snapshot has proved unreadable, and none has been built or installed since.
@@ -118,80 +112,6 @@ impl<C: TypeConfig> Engine<C> {
     /// Supplies the size of the recovered snapshot. Without it, the first snapshot after a restart would not be proportional.
     pub(crate) fn restore_snapshot_size(&mut self, bytes: Option<u64>) {
         self.snapshots.size_bytes = bytes.unwrap_or(0);
-    }
-
-    /// A cheap test for whether [`compact`](Self::compact) may have work. It errs towards `true`.
-    #[inline]
-    pub(super) fn may_compact(&self) -> bool {
-        let (config, bytes) = (&*self.config, self.log.sizes().all());
-        let (snapshot, purged) = (self.snapshots.last.index, self.log.purged().index);
-        let entries = self.log.applied().index.saturating_sub(snapshot);
-        let lowest = |limit: u64| limit / 100 * (100 - config.tuning.snapshot_jitter_percent);
-        snapshot < purged
-            || config.snapshot_after_entries.is_some_and(|limit| lowest(limit) <= entries)
-            || config.snapshot_after_bytes.is_some_and(|limit| lowest(limit) <= bytes)
-            || config.tuning.snapshot_after_ms.is_some()
-            || self.kept_entries() < snapshot - purged
-            || config.tuning.log_keep_bytes < bytes
-            || self.snapshots.on_demand.as_ref().is_some_and(|on_demand| on_demand.is_expiring(purged))
-    }
-
-    /// Purges the entries that are no longer needed, and removes or builds a snapshot if that is due.
-    pub(super) fn compact(&mut self, now: Instant) {
-        self.snapshots.hold.for_peers_bytes = 0;
-        self.snapshots.hold.is_limit_in_use = self.may_compact();
-        if !self.snapshots.hold.is_limit_in_use {
-            return self.timers.stop(Timer::Snapshot);
-        }
-        self.purge(now);
-        let expires = self.remove_expired_snapshot(now);
-        let due = self.build_due(now);
-        if due.is_some_and(|due| due <= now) {
-            self.build_snapshot(Vec::new(), false);
-            self.timers.stop(Timer::Snapshot);
-        } else {
-            self.timers.set_or_stop(Timer::Snapshot, due.into_iter().chain(expires).min());
-        }
-    }
-
-    /// When the next automatic snapshot or flush is due, given the current state.
-    fn build_due(&self, now: Instant) -> Option<Instant> {
-        if self.snapshots.building.is_some() {
-            return None;
-        }
-        let due = if self.needs_flush_for_removal() { now } else { self.snapshot_due(now)? };
-        Some(self.snapshots.backoff.not_before.map_or(due, |not_before| due.max(not_before)))
-    }
-
-    /// When the log needs one.
-    fn snapshot_due(&self, now: Instant) -> Option<Instant> {
-        let Snapshots { last, since, requested, installing, on_demand, .. } = &self.snapshots;
-        let (last, applied) = (last.index.max(*requested), self.log.applied().index);
-        if installing.is_some() || applied <= last || self.has_only_log() {
-            return None;
-        }
-        let jittered = |limit| self.snapshots.jittered(&self.config, limit);
-        // The log is purged beyond any readable snapshot, so a new peer could not catch up.
-        let is_missing = last < self.log.purged().index;
-        let has_bytes = |limit| jittered(limit) <= self.log.sizes().between(last, applied);
-        // A snapshot then costs no more than the writes since the previous one (thesis 5.1.2), unless the disk lacks room for them.
-        let proportional_bytes = self.snapshots.size_bytes.min(self.held_bytes_max());
-        let permits = |policy| match policy {
-            // The cost of a flush does not grow with the state.
-            SnapshotPolicy::Proportional if on_demand.is_some() => true,
-            SnapshotPolicy::Proportional => proportional_bytes == 0 || has_bytes(proportional_bytes),
-            SnapshotPolicy::Fixed => true,
-        };
-        let has_grown =
-            |limit| jittered(limit) <= applied - last && permits(self.config.snapshot_policy_for_entries());
-        let has_grown_in_bytes = |limit| has_bytes(limit) && permits(self.config.snapshot_policy_for_bytes());
-        if is_missing
-            || self.config.snapshot_after_entries.is_some_and(has_grown)
-            || self.config.snapshot_after_bytes.is_some_and(has_grown_in_bytes)
-        {
-            return Some(now);
-        }
-        Some(*since + millis(jittered(self.config.tuning.snapshot_after_ms?)))
     }
 
     fn build_snapshot(&mut self, requests: Vec<RequestId>, is_kept: bool) {
@@ -295,7 +215,7 @@ impl<C: TypeConfig> Engine<C> {
             self.snapshots.size_bytes = 0;
             self.snapshots.requested = 0;
             self.snapshots.backoff.extend(now, true);
-            self.on_stored_unreadable();
+            self.on_stored_unreadable(now);
         }
         self.on_snapshot_sent(now, id, None);
     }
@@ -315,7 +235,7 @@ impl<C: TypeConfig> Engine<C> {
         id: SnapshotId,
         response: Option<InstallSnapshotResponse>,
     ) {
-        self.on_transfer_ended(now);
+        self.on_transfer_ended(now, response.is_some_and(|response| response.installed.is_some()));
         let purged = self.log.purged().index;
         let last = self.log.last().index;
         let retry_ms = self.config.election_timeout_ms;
@@ -366,16 +286,14 @@ impl<C: TypeConfig> Engine<C> {
     /// Purges the log up to the snapshot, except for the entries retained for lagging peers.
     ///
     /// The limits of the held log win over a transfer in progress. That transfer continues, and the peer then needs another.
-    pub(super) fn purge(&mut self, now: Instant) {
-        if self.snapshots.installing.is_some() {
-            return;
+    /// Returns whether entries remain that a later call may purge.
+    fn purge(&mut self, now: Instant) -> bool {
+        self.snapshots.hold.for_peers_bytes = 0;
+        let (purged, wanted) = (self.log.purged().index, self.unretained());
+        if wanted <= purged || self.snapshots.installing.is_some() {
+            return false;
         }
-        let purged = self.log.purged().index;
-        let wanted = self.unretained();
-        if wanted <= purged {
-            return;
-        }
-        let bound = self.hold_bound(wanted);
+        let bound = self.hold_bound(now, wanted);
         let timeout_ms = 2 * self.config.election_timeout_ms_max();
         let needed = self.needed_by_peers(|progress| progress.is_alive_within(timeout_ms, now));
         let upto = wanted.min(needed.max(bound)).min(self.log.applied().index);
@@ -389,6 +307,7 @@ impl<C: TypeConfig> Engine<C> {
             self.report_purge(now);
         }
         self.snapshots.hold.for_peers_bytes = self.log.sizes().between(self.log.purged().index, wanted);
+        self.log.purged().index < wanted
     }
 
     /// The last entry that the settings do not retain.

@@ -90,6 +90,12 @@ impl PeerCondition {
         self.lag <= Lag::Snapshot
     }
 
+    /// Whether it needs a snapshot, and an attempt to build, send or install one has failed or is stuck. It counts for
+    /// no quorum until one succeeds.
+    pub fn is_stranded(&self) -> bool {
+        self.lag == Lag::SnapshotFailing
+    }
+
     /// The size of the committed entries that it has not acknowledged. The size of purged entries is an estimate.
     pub fn lag_bytes(&self) -> u64 {
         self.lag_bytes
@@ -120,7 +126,12 @@ impl PeerCondition {
         NodeHealth { fault: self.fault(), ..self.report.unwrap_or_default() }
     }
 
-    fn reported_fault(&self) -> Option<HealthFault> {
+    /// Whether it is a witness whose log reaches back to that of `voter`.
+    pub(crate) fn has_entries_for(&self, voter: &Self) -> bool {
+        self.purged.is_some_and(|purged| purged <= voter.matched)
+    }
+
+    pub(crate) fn reported_fault(&self) -> Option<HealthFault> {
         self.report?.fault
     }
 
@@ -141,7 +152,7 @@ impl PeerCondition {
 
     /// Whether it cannot acknowledge entries, and the cause may be its link to the leader.
     pub(crate) fn may_be_cut_off(&self) -> bool {
-        self.reach == Reach::Silent || self.is_active() && self.lag == Lag::SnapshotFailing
+        self.reach == Reach::Silent || self.is_active() && self.is_stranded()
     }
 
     /// Whether a leadership transfer to it could complete soon.
@@ -230,6 +241,7 @@ impl PeerCondition {
                 }
                 "stalled" => peer.report = reporting(Some(HealthFault::ApplyStalled), 5000),
                 "deposed" => peer.report = reporting(Some(HealthFault::CommitSlow), 0),
+                "unbuilt" => peer.report = reporting(Some(HealthFault::SnapshotFailing), 0),
                 "full" => peer.report = reporting(Some(HealthFault::DiskFull), 0),
                 _ => panic!("unknown word {word}"),
             }

@@ -18,7 +18,7 @@ impl<C: TypeConfig> Health<C> {
         let peer_is =
             |id, test: fn(&PeerCondition) -> bool| self.condition(id).is_none_or(|peer| test(&peer));
         let survives = |id| !is_lost(id) && peer_is(id, |peer| peer.reach != Reach::DataLost);
-        let is_up = |id| survives(id) && peer_is(id, PeerCondition::is_active);
+        let is_up = |id| survives(id) && peer_is(id, |peer| peer.is_active() && !peer.is_stranded());
         let can_lead = |is_present: &dyn Fn(C::NodeId) -> bool| {
             membership.is_quorum(is_present)
                 && membership.full_voters().any(|id| self.is_whole(id, is_present))
@@ -73,7 +73,7 @@ impl<C: TypeConfig> Health<C> {
         let has_log = |peer: &PeerCondition| peer.is_current() || Holds::Committed <= peer.holds;
         let covers = |(id, witness): &(C::NodeId, PeerCondition)| {
             let is_usable = is_present(*id) && membership.is_voter(*id) && witness.reach != Reach::DataLost;
-            is_usable && has_log(witness) && witness.purged.is_some_and(|at| at <= peer.matched)
+            is_usable && has_log(witness) && witness.has_entries_for(&peer)
         };
         peer.reach != Reach::DataLost && (has_log(&peer) || self.peers.iter().any(covers))
     }
@@ -96,6 +96,7 @@ mod tests {
         for (letters, zones, peers, expected) in [
             ("abc", 1, ["ok", "trailing"], &[Survives, Survives, Survives][..]),
             ("abc", 1, ["ok", "snapshot"], &[Survives, Survives, Survives]),
+            ("abc", 1, ["ok", "snapshot retrying"], &[AwaitsMember, AwaitsMember, Survives]),
             ("abc", 1, ["ok", "far silent"], &[AwaitsMember, AwaitsMember, Survives]),
             ("abc", 1, ["ok", "wiped"], &[MayLoseWrites, MayLoseWrites, Survives]),
             ("abC", 1, ["ok", "witness purged"], &[Survives, Survives, Survives]),

@@ -208,6 +208,14 @@ impl FeatureCampaign {
             assign_zones(&group, &site).await;
             (events, delays[1]) = lasting::run(&group, &site).await;
             join_all(hosts.groups().iter().map(SimGroup::converge)).await;
+            // Old nodes do not report whether they could lead.
+            if features.is_stored_once
+                && features.old_nodes.is_empty()
+                && lasting::builds::run(&group, &site).await
+            {
+                events.insert(lasting::EVENTS[6]);
+                group.converge().await;
+            }
         }
         let totals =
             CampaignReport { coverage: group.coverage(), traffic: group.network().traffic(), operations };

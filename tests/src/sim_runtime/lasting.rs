@@ -1,6 +1,7 @@
 //! The phase of a campaign with faults that do not heal, in which the cluster must keep its
 //! [promise](openconsensus::guide::health#the-promise).
 
+pub(super) mod builds;
 mod diagnosis;
 mod faults;
 mod intervention;
@@ -31,13 +32,14 @@ const IDLE: GroupId = 1;
 const TICK: Duration = Duration::from_millis(60);
 
 /// What a phase can exercise. Many seeds must reach each.
-pub(super) const EVENTS: [&str; 6] = [
+pub(super) const EVENTS: [&str; 7] = [
     "runs that owed writes beside lasting faults",
     "runs that owed only reads, for lack of zones",
     "runs in which a lagging node returned",
     "nodes deleted after their removal",
     "zone rules lowered in an outage",
     "zone rules not raised for a stuck zone",
+    "runs in which a member caught up despite faulty builds",
 ];
 
 /// The time in which service must resume: the stall timeout plus ten maximum election timeouts.

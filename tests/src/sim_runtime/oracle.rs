@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openconsensus::{
@@ -333,12 +334,13 @@ pub struct ObservedStateMachine<S> {
     node: u64,
     oracle: Oracle,
     may_block: bool,
+    has_failed_flush: Arc<AtomicBool>,
     _in_use: InUse,
 }
 
 impl<S> ObservedStateMachine<S> {
     pub(super) fn new(inner: S, node: u64, oracle: Oracle, may_block: bool, in_use: InUse) -> Self {
-        Self { inner, node, oracle, may_block, _in_use: in_use }
+        Self { inner, node, oracle, may_block, has_failed_flush: Arc::default(), _in_use: in_use }
     }
 }
 
@@ -402,7 +404,14 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
     }
 
     fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
-        self.inner.make_durable()
+        let (flushing, has_failed) = (self.inner.make_durable()?, self.has_failed_flush.clone());
+        if has_failed.load(Ordering::Relaxed) {
+            self.oracle.report(format!("node {} repeats a failed flush", self.node));
+        }
+        let record = move |error: &io::Error| {
+            has_failed.store(error.kind() != io::ErrorKind::WouldBlock, Ordering::Relaxed)
+        };
+        Some(Box::pin(async move { flushing.await.inspect_err(record) }))
     }
 
     async fn remove_snapshot(&mut self) -> io::Result<()> {

@@ -59,9 +59,9 @@ pub(crate) async fn flush<C: TypeConfig>(
     applied: AppliedState<C>,
     cancel: oneshot::Receiver<()>,
     shared: Arc<Shared<C>>,
-) {
+) -> Result<(), Fatal> {
     let result = select_biased! {
-        _ = cancel.fuse() => return,
+        _ = cancel.fuse() => return Ok(()),
         result = flushing.fuse() => result,
     };
     let (node, last) = (shared.id, applied.last_applied);
@@ -75,10 +75,24 @@ pub(crate) async fn flush<C: TypeConfig>(
                 name: "raft.state.not_flushed", %node, %last, %error,
                 "failed to make the state durable; keeping the log"
             );
+            check_flush_error(&error).map_err(Fatal::StateMachine)?;
             Input::SnapshotBuildFailed { id, error: AnyError::new(&error) }
         }
     };
     let _ = shared.inbox.push(Event::input(input));
+    Ok(())
+}
+
+/// Fails unless the state machine has only declined to flush. Linux marks the pages of a failed fsync as clean, so a
+/// retry would succeed without them, and the node would purge the entries that could restore them.
+pub(crate) fn check_flush_error(error: &io::Error) -> Result<(), AnyError> {
+    if error.kind() == io::ErrorKind::WouldBlock {
+        return Ok(());
+    }
+    Err(AnyError::new(error).add_context(|| {
+        "calling make_durable; the page cache may hold data that the disk lacks, so repair the disk and remount it \
+         or reboot before you restart the node"
+    }))
 }
 
 /// The error for a snapshot whose metadata describes no state that this node has had.

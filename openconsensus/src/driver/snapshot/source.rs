@@ -37,67 +37,69 @@ impl<C: TypeConfig> Source<C> {
         priority: Priority,
         shared: &Shared<C>,
     ) -> Option<(Permit<C>, io::Result<Snapshot<C>>)> {
-        match self {
-            Self::Current => open_current(id, host, priority, shared).await,
-            Self::Build => {
-                // This tells a state machine that hangs from one that builds for long. The permit keeps the groups
-                // of a host from building all at once.
-                let (permit, _) = open_current(id, host, priority, shared).await?;
-                let tuning = shared.config().tuning;
-                permit.hold_for(build(id, shared), &*shared.clock, &tuning, || ()).await?;
-                open_current(id, host, priority, shared).await
-            }
-            Self::Meta(meta) => {
-                let tuning = shared.config().tuning;
-                Some((shared.throttle.sending.acquire(host, priority, tuning).await, Ok(without_state(meta))))
-            }
+        let config = shared.config().clone();
+        let (tuning, turn) = (config.tuning, Turn { id, host, priority, shared });
+        let permit = turn.acquire().await;
+        if let Self::Meta(meta) = self {
+            return Some((permit, Ok(without_state(meta))));
         }
+        // Before a build, this tells a state machine that hangs from one that builds for long.
+        let (permit, current) = turn.wait(permit, config.election_timeout_ms, open_current(shared)).await?;
+        if let Self::Current = self {
+            return Some((permit, current));
+        }
+        drop(current);
+        // One permit covers the build and the transfer, so a host sends each snapshot before it builds more.
+        let (permit, ()) = turn.wait(permit, tuning.snapshot_install_timeout_ms, build(shared)).await?;
+        turn.wait(permit, tuning.snapshot_progress_timeout_ms, open_current(shared)).await
     }
 }
 
-/// Requests a snapshot. The wait counts as progress of the transfer for as long as an install may take.
-async fn build<C: TypeConfig>(id: SnapshotId, shared: &Shared<C>) -> Option<()> {
-    let mut reply = pin!(call_engine(shared, Input::BuildSnapshot { request: RequestId(0) }).fuse());
-    let timeout = Duration::from_millis(shared.config().tuning.snapshot_install_timeout_ms);
-    let reply = select_biased! {
-        reply = reply => reply,
-        () = pin!(reached(&*shared.clock, shared.clock.now() + timeout).fuse()) => {
-            while_delayed(id, reply, shared).await?
-        }
-    };
-    matches!(reply?, Reply::SnapshotBuilt(_)).then_some(())
+async fn build<C: TypeConfig>(shared: &Shared<C>) -> Option<()> {
+    let reply = call_engine(shared, Input::BuildSnapshot { request: RequestId(0) }).await?;
+    matches!(reply, Reply::SnapshotBuilt(_)).then_some(())
 }
 
-async fn open_current<C: TypeConfig>(
+async fn open_current<C: TypeConfig>(shared: &Shared<C>) -> Option<io::Result<Snapshot<C>>> {
+    let (reader, opened) = oneshot::channel();
+    shared.inbox.push(Event::OpenSnapshot(reader)).ok()?;
+    opened.await.ok()
+}
+
+/// A transfer's turn among those of its host.
+struct Turn<'a, C: TypeConfig> {
     id: SnapshotId,
     host: C::NodeId,
     priority: Priority,
-    shared: &Shared<C>,
-) -> Option<(Permit<C>, io::Result<Snapshot<C>>)> {
-    let config = shared.config().clone();
-    let permit = shared.throttle.sending.acquire(host, priority, config.tuning).await;
-    let (reader, opened) = oneshot::channel();
-    shared.inbox.push(Event::OpenSnapshot(reader)).ok()?;
-    let mut opened = opened.fuse();
-    let deadline = shared.clock.now() + Duration::from_millis(config.election_timeout_ms);
-    select_biased! {
-        opened = opened => return Some((permit, opened.ok()?)),
-        () = pin!(reached(&*shared.clock, deadline).fuse()) => {}
-    }
-    // The state machine is busy or hung, so release the permit to other groups until it responds.
-    drop(permit);
-    let opened = while_delayed(id, opened, shared).await?.ok()?;
-    Some((shared.throttle.sending.acquire(host, priority, config.tuning).await, opened))
+    shared: &'a Shared<C>,
 }
 
-/// Awaits `future`, while the engine knows that the transfer makes no progress.
-async fn while_delayed<C: TypeConfig, T>(
-    id: SnapshotId,
-    future: impl Future<Output = T>,
-    shared: &Shared<C>,
-) -> Option<T> {
-    let report = |is_delayed| shared.inbox.push(Event::input(Input::SnapshotDelayed { id, is_delayed })).ok();
-    report(true)?;
-    let output = future.await;
-    report(false).map(|_| output)
+impl<C: TypeConfig> Turn<'_, C> {
+    async fn acquire(&self) -> Permit<C> {
+        let tuning = self.shared.config().tuning;
+        self.shared.throttle.sending.acquire(self.host, self.priority, tuning).await
+    }
+
+    /// Awaits a `call` of the state machine. After `timeout_ms` that may be hung, so other groups get the permit until
+    /// it responds, and the engine learns that the transfer makes no progress.
+    async fn wait<T>(
+        &self,
+        permit: Permit<C>,
+        timeout_ms: u64,
+        call: impl Future<Output = Option<T>>,
+    ) -> Option<(Permit<C>, T)> {
+        let (&Self { id, shared, .. }, mut call) = (self, pin!(call.fuse()));
+        let deadline = shared.clock.now() + Duration::from_millis(timeout_ms);
+        select_biased! {
+            output = call => return Some((permit, output?)),
+            () = pin!(reached(&*shared.clock, deadline).fuse()) => drop(permit),
+        }
+        let report =
+            |is_delayed| shared.inbox.push(Event::input(Input::SnapshotDelayed { id, is_delayed })).ok();
+        report(true)?;
+        let output = call.await;
+        report(false)?;
+        let output = output?;
+        Some((self.acquire().await, output))
+    }
 }

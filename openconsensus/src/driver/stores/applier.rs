@@ -187,7 +187,7 @@ where
                     Fatal::StateMachine(AnyError::error("make_durable returned Some at start, and now None"))
                 })?;
                 let task = flush(id, flushing, self.applied.clone(), cancel, self.shared.clone());
-                spawn(&self.runtime, &self.shared, task.map(Ok));
+                spawn(&self.runtime, &self.shared, task);
                 Ok(())
             }
             Work::RemoveSnapshot => {

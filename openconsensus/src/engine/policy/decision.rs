@@ -37,6 +37,8 @@ pub(super) enum Trouble {
     /// A store is slow, and another voter would serve writes much faster.
     Outpaced(HealthFault),
     DiskFull,
+    /// A peer needs a snapshot, and builds keep failing.
+    CannotBuild,
     /// Too few zones accept entries, but enough might with the members that this leader cannot reach.
     ZonesCutOff,
     /// The claimant has a higher priority, and may take over now.
@@ -172,10 +174,15 @@ impl<I: Copy + Ord> Situation<'_, I> {
             Trouble::Outpaced(_) => self
                 .transfer_or_step_down(trouble, &|id, peer| self.faster.contains(&id) && peer.is_healthy())
                 .unwrap_or(Decision::Stay),
-            Trouble::DiskFull => {
-                let better = full(&|peer| peer.is_fit() && peer.is_healthy() && peer.report.is_some());
-                self.transfer(trouble, better)
-                    .unwrap_or_else(|| self.go_through_witness(trouble, PeerCondition::is_healthy))
+            Trouble::DiskFull | Trouble::CannotBuild => {
+                let is_better = |peer: &PeerCondition| {
+                    peer.is_healthy() && (trouble == Trouble::DiskFull || self.may_build(peer))
+                };
+                self.transfer(
+                    trouble,
+                    full(&|peer| peer.is_fit() && is_better(peer) && peer.report.is_some()),
+                )
+                .unwrap_or_else(|| self.go_through_witness(trouble, is_better))
             }
             Trouble::ZonesCutOff => self.accept_claim(trouble).unwrap_or_else(|| {
                 let could_lead = |peer: &PeerCondition| !peer.is_witness && peer.is_current();
@@ -187,6 +194,12 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 claimant.map_or(Decision::Stay, |id| Decision::Transfer(trouble, vec![id]))
             }
         }
+    }
+
+    /// Whether `voter` reports no failed build, and has the entries to lead or can get them from a witness.
+    fn may_build(&self, voter: &PeerCondition) -> bool {
+        voter.reported_fault() != Some(HealthFault::SnapshotFailing)
+            && (!voter.needs_snapshot() || self.voters.iter().any(|(_, peer)| peer.has_entries_for(voter)))
     }
 
     /// Gives up leadership to a full voter that `is_better`: by a transfer, unless that would wait for its
@@ -246,9 +259,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
     /// in vain.
     fn needs_silent_witness(&self, voter: &PeerCondition) -> bool {
         let mut peers = self.voters.iter().map(|(_, peer)| peer);
-        let has_entries = |peer: &PeerCondition| peer.purged.is_some_and(|purged| purged <= voter.matched);
         peers.clone().all(|peer| peer.is_witness || !peer.can_acknowledge())
-            && peers.any(|peer| peer.is_witness && peer.reach == Reach::Silent && has_entries(peer))
+            && peers.any(|peer| peer.is_witness && peer.reach == Reach::Silent && peer.has_entries_for(voter))
     }
 
     fn invite(&self, purpose: impl Fn(&PeerCondition) -> Option<Purpose>) -> Decision<I> {

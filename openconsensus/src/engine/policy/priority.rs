@@ -148,13 +148,15 @@ impl<C: TypeConfig> Policy<C> {
     }
 
     /// Whether this leader can grant a request without undoing a recent transfer, or disturbing a transfer, a
-    /// membership change or reads in a zone outage.
+    /// membership change, a snapshot for a peer, or reads in a zone outage.
     fn may_grant(&self, node: &NodeView<'_, C>) -> bool {
         let Some(view) = node.peers() else { return false };
         let is_recent =
             self.predecessor().is_some() && node.now < view.leader.since + backoff_period(node.config, 0);
         let is_changing =
             !view.leader.deferred_changes.is_empty() || !node.log.membership().goal().is_empty();
-        !is_recent && !is_changing && view.zone_shortage().is_none()
+        // The claimant may have left because it could not build that snapshot.
+        let is_sending = view.snapshot_receivers().any(|peer| !peer.is_stranded());
+        !is_recent && !is_changing && !is_sending && view.zone_shortage().is_none()
     }
 }

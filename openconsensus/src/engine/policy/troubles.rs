@@ -28,6 +28,11 @@ impl<C: TypeConfig> Policy<C> {
         checks: LeaderChecks,
         claimant: Option<C::NodeId>,
     ) -> Option<Action<C>> {
+        if node.snapshots.builds_missing_snapshot(node.log.purged().index)
+            && node.peers()?.snapshot_receivers().next().is_some()
+        {
+            self.tenure.as_mut()?.built_for_peer_at = Some(node.now);
+        }
         let mut troubles = self.troubles(node, checks);
         if !troubles.is_empty() {
             self.tenure.as_mut()?.backoff.note_trouble(node.now, node.config);
@@ -48,6 +53,7 @@ impl<C: TypeConfig> Policy<C> {
     fn troubles(&self, node: &NodeView<'_, C>, checks: LeaderChecks) -> Vec<Trouble> {
         let (Some(view), Some(tenure)) = (node.peers(), &self.tenure) else { return Vec::new() };
         let (delay, applied) = (self.apply_delay.current(node.now), node.log.applied().index);
+        let cannot_build = node.snapshots.cannot_build(node.log.purged().index, node.now);
         let troubles = [
             (node.config.tuning.check_quorum && !checks.has_quorum_contact).then_some(Trouble::NoQuorum),
             node.is_disk_stalled().then_some(Trouble::DiskStalled),
@@ -57,6 +63,7 @@ impl<C: TypeConfig> Policy<C> {
             self.delay_fault(node).map(|fault| Trouble::ApplyLate { fault, delay, applied }),
             self.outpaced_fault(node).map(Trouble::Outpaced),
             self.is_disk_full.then_some(Trouble::DiskFull),
+            (cannot_build && view.snapshot_receivers().next().is_some()).then_some(Trouble::CannotBuild),
             view.may_be_cut_off_from_zones(tenure.commit_watch.stalled_at()).then_some(Trouble::ZonesCutOff),
         ];
         troubles.into_iter().flatten().collect()
@@ -71,6 +78,10 @@ impl<C: TypeConfig> Policy<C> {
                 self.tenure.as_ref().is_none_or(|tenure| !tenure.commit_watch.exceeds(node, tolerance))
             }
             Trouble::ApplyLate { fault, delay, .. } => {
+                // A successor would have to build too. But `apply` may also hang, so the wait has an end.
+                let built_at = self.tenure.as_ref().and_then(|tenure| tenure.built_for_peer_at);
+                let may_await_build = built_at.is_some_and(|at| node.now < at + node.config.stall_timeout());
+                let tolerance = if may_await_build { self.slowness_tolerance(node) } else { tolerance };
                 let is_as_fast = node.is_ready() && self.keeps_pace(node, fault);
                 let all_had_the_delay = node.peers().is_some_and(|view| view.shares_delay(delay));
                 delay < tolerance || is_as_fast || all_had_the_delay || !self.can_elect(node)
@@ -185,6 +196,7 @@ impl<C: TypeConfig> Policy<C> {
             ),
             Trouble::ApplyLate { fault, .. } | Trouble::Outpaced(fault) => unhealthy(fault),
             Trouble::DiskFull => unhealthy(HealthFault::DiskFull),
+            Trouble::CannotBuild => unhealthy(HealthFault::SnapshotFailing),
             Trouble::ZonesCutOff => tracing::warn!(
                 name: "raft.zones_cut_off", %node, term, target,
                 "transferring leadership to a voter that reaches zones which this node does not"

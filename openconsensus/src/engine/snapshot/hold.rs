@@ -5,6 +5,8 @@ use std::time::Instant;
 use crate::engine::{Engine, millis};
 use crate::types::{Index, TypeConfig};
 
+use super::Threshold;
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Hold {
     /// Replaces the configured limit, if the driver knows the disk or shares it among groups.
@@ -26,7 +28,12 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Replaces the configured limit of the held log, from the next purge or append on.
     pub(crate) fn limit_held_bytes(&mut self, bytes_max: u64) {
-        self.snapshots.hold.bytes_max = Some(bytes_max);
+        // A lower limit makes a proportional snapshot due earlier.
+        if self.snapshots.hold.bytes_max.replace(bytes_max) != Some(bytes_max)
+            && bytes_max < self.snapshots.size_bytes
+        {
+            self.snapshots.next_work = Threshold::REACHED;
+        }
     }
 
     /// Whether the driver must keep the limit current even while nothing is held.
@@ -40,14 +47,16 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The index up to which the log is purged even if peers need it. Without them it would be purged up to `wanted`.
-    pub(super) fn hold_bound(&self, wanted: Index) -> Index {
+    pub(super) fn hold_bound(&self, now: Instant, wanted: Index) -> Index {
         let last = self.snapshots.last.index;
         let mut by_entries = last.saturating_sub(self.config.tuning.log_hold_entries_max);
         if self.snapshots.on_demand.is_some() {
             // Flushes continue during a transfer. Entries that are smaller than the snapshot are cheaper to send.
             by_entries = by_entries.min(self.log.sizes().start_of(self.snapshots.size_bytes, last));
         }
-        by_entries.max(self.log.sizes().start_of(self.held_bytes_max(), wanted))
+        // Unapplied entries cannot be purged, so peers get what those leave of the limit.
+        let bytes_max = self.held_bytes_max().saturating_sub(self.overdue_bytes(now));
+        by_entries.max(self.log.sizes().start_of(bytes_max, wanted))
     }
 
     /// The size of the committed, unapplied entries, if they have waited for an election timeout. A state machine that keeps up

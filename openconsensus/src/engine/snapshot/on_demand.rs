@@ -24,6 +24,8 @@ pub(super) struct OnDemand {
     stored: Option<LogId>,
     /// When it expires. One from before the start expires once the log is purged beyond it.
     expires: Option<Instant>,
+    /// After a failed transfer: until when it stays for that peer, as long as the log continues it.
+    awaits_peer_until: Option<Instant>,
     /// The application has got a snapshot that it asked for, so none expires.
     is_kept: bool,
     /// The next request for a snapshot is the application's.
@@ -69,6 +71,17 @@ impl<C: TypeConfig> Snapshots<C> {
             .find(|last| purged <= *last)
     }
 
+    /// Whether no snapshot continues the log, and builds keep failing.
+    pub(in crate::engine) fn cannot_build(&self, purged: Index, now: Instant) -> bool {
+        let backoff = self.on_demand.as_ref().map_or(&self.backoff, |on_demand| &on_demand.backoff);
+        self.stored().index < purged && 1 < backoff.failures && !backoff.has_ended(now)
+    }
+
+    /// Whether a build is running, for which a peer that needs a snapshot would wait.
+    pub(in crate::engine) fn builds_missing_snapshot(&self, purged: Index) -> bool {
+        self.building.as_ref().is_some_and(|building| !building.is_flush) && self.stored().index < purged
+    }
+
     /// Whether the latest build on demand has failed, not long ago.
     pub(super) fn fails_on_demand(&self, now: Instant) -> bool {
         self.on_demand.as_ref().is_some_and(|on_demand| on_demand.backoff.is_recent(now))
@@ -83,6 +96,7 @@ impl<C: TypeConfig> Engine<C> {
         self.snapshots.on_demand = Some(Box::new(OnDemand {
             stored: Some(self.snapshots.last),
             expires: None,
+            awaits_peer_until: None,
             is_kept: false,
             keeps_next: false,
             unflushed: Some(self.snapshots.last.index),
@@ -125,12 +139,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Whether a snapshot that will expire needs a flush first. That comes at once, while the disk still has space.
     pub(super) fn needs_flush_for_removal(&self) -> bool {
         let purged = self.log.purged().index;
-        self.snapshots.installing.is_none()
-            && self
-                .snapshots
-                .on_demand
-                .as_ref()
-                .is_some_and(|it| it.is_expiring(purged) && it.unflushed.is_some())
+        self.snapshots.on_demand.as_ref().is_some_and(|it| it.is_expiring(purged) && it.unflushed.is_some())
     }
 
     /// Removes the stored snapshot if it has expired. Otherwise returns when it will, unless it is in use.
@@ -145,8 +154,10 @@ impl<C: TypeConfig> Engine<C> {
         if is_needed || !on_demand.is_expiring(self.log.purged().index) {
             return None;
         }
-        if on_demand.expires.is_some_and(|expires| now < expires) {
-            return on_demand.expires;
+        let expires =
+            on_demand.expires.max(on_demand.awaits_peer_until.filter(|_| !self.must_build_for_peer()));
+        if Some(now) < expires {
+            return expires;
         }
         if let Some(last) = on_demand.stored.filter(|last| *last != LogId::ZERO) {
             tracing::info!(name: "raft.snapshot.remove", node = %self.id, %last, "removing an unused snapshot");
@@ -179,11 +190,13 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn on_stored(&mut self, now: Instant, last: LogId, is_kept: bool) {
         let expires = self.expiry(now);
         let Some(on_demand) = &mut self.snapshots.on_demand else { return };
+        // The replacement for an unreadable snapshot may be unreadable too.
+        let failures = if on_demand.stored == Some(LogId::ZERO) { on_demand.backoff.failures } else { 0 };
+        on_demand.backoff = Backoff { failures, not_before: None };
         on_demand.stored = on_demand.stored.max(Some(last));
         on_demand.unflushed = on_demand.unflushed.max(Some(last.index));
         on_demand.expires = Some(expires);
         on_demand.is_kept |= is_kept;
-        on_demand.backoff.reset();
     }
 
     /// The same for an installed snapshot, once the purge up to it is staged.
@@ -194,19 +207,24 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Postpones the expiry of the stored snapshot, if the transfer that has ended could be repeated with it.
-    pub(super) fn on_transfer_ended(&mut self, now: Instant) {
+    pub(super) fn on_transfer_ended(&mut self, now: Instant, is_installed: bool) {
         let (expires, is_usable) = (self.expiry(now), !self.must_build_for_peer());
-        if let Some(on_demand) = self.snapshots.on_demand.as_mut().filter(|_| is_usable) {
+        let Some(on_demand) = &mut self.snapshots.on_demand else { return };
+        if is_usable {
             on_demand.expires = on_demand.expires.map(|_| expires);
         }
+        let patience = millis(self.config.tuning.snapshot_install_timeout_ms);
+        on_demand.awaits_peer_until = (!is_installed).then(|| now + patience);
     }
 
     fn expiry(&self, now: Instant) -> Instant {
         now + millis(UNUSED_TIMEOUTS * self.config.election_timeout_ms)
     }
 
-    pub(super) fn on_stored_unreadable(&mut self) {
-        self.snapshots.on_demand.iter_mut().for_each(|on_demand| on_demand.stored = Some(LogId::ZERO));
+    pub(super) fn on_stored_unreadable(&mut self, now: Instant) {
+        let Some(on_demand) = &mut self.snapshots.on_demand else { return };
+        on_demand.stored = Some(LogId::ZERO);
+        on_demand.backoff.extend(now, true);
     }
 
     /// The back-off that a failure of `building` extends.

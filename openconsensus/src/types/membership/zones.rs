@@ -42,7 +42,7 @@ pub enum ZoneLoss {
     NeedsRecovery,
     /// Acknowledged writes may exist in that zone only.
     MayLoseWrites,
-    /// No write is lost, but writes fail until another member, which is down now, returns.
+    /// No write is lost, but writes fail until another member, which is down or stranded now, returns.
     AwaitsMember,
 }
 
@@ -66,7 +66,7 @@ impl fmt::Display for ZoneLoss {
             Self::BlocksWrites => "no write is lost, but writes fail until fewer zones are required",
             Self::NeedsRecovery => "no write is lost, but the quorum is, and the cluster must be recovered",
             Self::MayLoseWrites => "acknowledged writes may be lost",
-            Self::AwaitsMember => "no write is lost, but writes fail until a member that is down returns",
+            Self::AwaitsMember => "no write is lost, but writes fail until a member that is down returns, or one that lags catches up",
         })
     }
 }

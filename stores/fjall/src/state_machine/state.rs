@@ -167,7 +167,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         // A flush into deleted files makes nothing durable.
         self.check_files().map_err(Failure::Fatal)?;
         if self.tree.durable() < self.applied.last_applied.index {
-            self.snapshots.folder().check_room_for_state(self.tree.layers().active.bytes())?;
+            self.snapshots.folder().check_room_for_flush(self.tree.layers().active.bytes())?;
         }
         let (waiter, flushed) = mpsc::channel();
         self.waiters.push((self.applied.last_applied.index, waiter));

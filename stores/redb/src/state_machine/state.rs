@@ -221,7 +221,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         &mut self,
     ) -> Result<impl FnOnce(&dyn Fn() -> bool) -> io::Result<()> + Send + use<C, A>, Failure> {
         if !self.unsynced.is_empty() {
-            self.snapshots.folder().check_room_for_state(self.unsynced.space_bytes())?;
+            self.snapshots.folder().check_room_for_flush(self.unsynced.space_bytes())?;
             self.begin_sync().map_err(Failure::Fatal)?;
         }
         let (background, integrity) = (self.background.clone(), self.integrity.clone());

@@ -60,6 +60,11 @@ impl Folder {
         room::check_room(dir, bytes, self.free_bytes_min / 4)
     }
 
+    /// As [`check_room_for_state`](Self::check_room_for_state), with the error by which `make_durable` declines.
+    pub fn check_room_for_flush(&self, bytes: u64) -> io::Result<()> {
+        self.check_room_for_state(bytes).map_err(|error| io::Error::new(io::ErrorKind::WouldBlock, error))
+    }
+
     /// The free disk space, or `u64::MAX` if it is unknown.
     pub fn free_bytes(&self) -> u64 {
         room::free_bytes(&self.dir).unwrap_or(u64::MAX)
@@ -223,6 +228,23 @@ impl Unfinished {
         self.file.as_mut().expect("only `finish` and `drop` take the file")
     }
 
+    /// The final size is unknown, so the error must not suggest that space for the next write would be enough.
+    fn check_room(&mut self) -> io::Result<()> {
+        match self.folder.check_room(SPACE_CHECK_BYTES) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                let text = format!(
+                    "it needs space for a copy of the whole state, but after {} bytes the disk has {} bytes free, and {} \
+                     must stay free",
+                    self.file().metadata()?.len(),
+                    self.folder.free_bytes(),
+                    self.folder.free_bytes_min
+                );
+                Err(self.folder.failed("write", io::Error::new(error.kind(), text)))
+            }
+            checked => checked,
+        }
+    }
+
     /// Durably renames the file to `name`. The caller has fsynced it.
     pub fn finish(mut self, name: &str) -> io::Result<()> {
         // An error may have gone to the fsync of a part, and not to the caller's.
@@ -238,7 +260,7 @@ impl Unfinished {
 impl Write for Unfinished {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.unchecked_bytes == 0 {
-            self.folder.check_room(SPACE_CHECK_BYTES)?;
+            self.check_room()?;
         }
         let written = self.file().write(bytes).map_err(|error| self.folder.failed("write", error))?;
         self.unchecked_bytes += written as u64;

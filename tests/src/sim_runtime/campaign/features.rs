@@ -82,6 +82,11 @@ impl Features {
         self.priorities.iter().cycle().nth(id as usize - 1).copied().unwrap_or(0)
     }
 
+    /// Every fourth node keeps a snapshot in any case.
+    pub(in crate::sim_runtime) fn stores_state_once(&self, id: u64) -> bool {
+        self.is_stored_once && !id.is_multiple_of(4)
+    }
+
     pub(in crate::sim_runtime) fn has_priorities(&self) -> bool {
         self.priorities.windows(2).any(|pair| pair[0] != pair[1])
     }

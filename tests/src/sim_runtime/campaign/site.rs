@@ -144,8 +144,7 @@ impl Groups<RankedKv> for Stores {
             return Ok((replica.log, OrWitness::Witness(Witness::new(replica.witness))));
         }
         let mut machine = Machine::open(replica.saved, self.site.state, View::of(id));
-        // Every fourth node still builds snapshots.
-        machine.is_stored_once = self.site.features.is_stored_once && !id.is_multiple_of(4);
+        machine.is_stored_once = self.site.features.stores_state_once(id);
         lock(&self.readers).insert(group, machine.reader.clone());
         Ok((replica.log, OrWitness::Full(machine)))
     }

@@ -80,10 +80,6 @@ impl Faults {
             };
             members.iter().copied().filter(is_near).collect::<BTreeSet<u64>>()
         };
-        let owed = |faults: &Self| {
-            let quorums = faults.healthy_quorums(membership);
-            quorums.iter().map(|quorum| owed_by(quorum, membership, membership.commit_zones())).max()
-        };
         let mut faults = Self { writes_on_leader: random.bool(), ..Self::default() };
         let wants_outage = 1 < membership.commit_zones() && random.u8(..4) == 0;
         for draw in 0..DRAWS_MAX {
@@ -121,20 +117,28 @@ impl Faults {
                 }
             }
             // Most draws leave enough zones, so some runs insist on an outage.
-            if owed(&faults).is_some_and(|owed| {
+            if faults.owed(membership).is_some_and(|owed| {
                 owed == Owed::Reads || owed == Owed::Writes && (!wants_outage || DRAWS_MAX / 2 < draw)
             }) {
                 break;
             }
         }
-        let is_spare = |id: &u64| {
-            owed(&Self { sick: vec![(*id, Fault::Down)], ..Self::default() }) == Some(Owed::Writes)
-                && *id != leader
-        };
+        let is_spare = |id: &u64| Self::can_spare(*id, membership) && *id != leader;
         faults.lagging =
             Some(members[random.usize(..members.len())]).filter(|id| random.bool() && is_spare(id));
         group.world().note(format_args!("n{leader} leads {membership}; lasting faults: {faults:?}"));
         faults
+    }
+
+    /// The most that a healthy, connected quorum owes, if there is one.
+    fn owed(&self, membership: &Membership<RankedKv>) -> Option<Owed> {
+        let quorums = self.healthy_quorums(membership);
+        quorums.iter().map(|quorum| owed_by(quorum, membership, membership.commit_zones())).max()
+    }
+
+    /// Whether writes continue while only member `id` is down.
+    pub(super) fn can_spare(id: u64, membership: &Membership<RankedKv>) -> bool {
+        Self { sick: vec![(id, Fault::Down)], ..Self::default() }.owed(membership) == Some(Owed::Writes)
     }
 
     /// Keeps the lagging node down for some writes: fewer or more than a witness retains.

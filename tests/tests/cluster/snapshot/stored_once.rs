@@ -1,6 +1,8 @@
 //! A state machine that makes its own state durable gets snapshots only on demand. Commands and snapshots only
 //! declare their sizes, so the tests use the default settings.
 
+mod availability;
+
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -27,7 +29,13 @@ struct Disk {
     builds: u64,
     build_ms: u64,
     fails_builds: bool,
-    fails_flushes: bool,
+    /// Whether `apply` waits for a build.
+    blocks: bool,
+    building: u64,
+    corrupts_builds: bool,
+    declines_flushes: bool,
+    /// The error of the next flush.
+    flush_error: Option<io::ErrorKind>,
     fails_installs: bool,
 }
 
@@ -37,6 +45,11 @@ struct State(Arc<Mutex<Disk>>);
 impl State {
     fn lock(&self) -> MutexGuard<'_, Disk> {
         self.0.lock().unwrap()
+    }
+
+    fn is_blocked(&self) -> bool {
+        let disk = self.lock();
+        disk.blocks && 0 < disk.building
     }
 }
 
@@ -52,14 +65,21 @@ impl RaftStateMachine<Sizes> for State {
     }
 
     async fn apply(&mut self, batch: ApplyBatch<Sizes>) -> io::Result<Vec<()>> {
+        while self.is_blocked() {
+            run_for_ms(50).await;
+        }
         self.lock().applied = batch.applied_state().clone();
         Ok(vec![(); batch.commands_len()])
     }
 
     fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
-        let (state, applied) = (self.clone(), self.lock().applied.clone());
+        let (state, mut disk) = (self.clone(), self.lock());
+        let applied = disk.applied.clone();
+        let error = disk.flush_error.take().or(disk.declines_flushes.then_some(io::ErrorKind::WouldBlock));
         Some(Box::pin(async move {
-            full_if(state.lock().fails_flushes)?;
+            if let Some(kind) = error {
+                return Err(kind.into());
+            }
             state.lock().durable = applied;
             Ok(())
         }))
@@ -74,8 +94,10 @@ impl RaftStateMachine<Sizes> for State {
         let (state, mut disk) = (self.clone(), self.lock());
         let (meta, time) = (SnapshotMeta::of(&disk.applied, Some(SNAPSHOT.len() as u64)), disk.build_ms);
         disk.builds += 1;
+        disk.building += 1;
         Box::pin(async move {
             run_for_ms(time).await;
+            state.lock().building -= 1;
             full_if(state.lock().fails_builds)?;
             state.lock().snapshot = Some(meta.clone());
             Ok(meta)
@@ -83,7 +105,8 @@ impl RaftStateMachine<Sizes> for State {
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Sizes>>> {
-        let data = snapshot_stream(stream::iter([Ok(SNAPSHOT.into())]));
+        let lost = usize::from(self.lock().corrupts_builds);
+        let data = snapshot_stream(stream::iter([Ok(SNAPSHOT[lost..].into())]));
         Ok(self.lock().snapshot.clone().map(|meta| Snapshot { meta, data }))
     }
 
@@ -194,10 +217,10 @@ impl Nodes {
 #[tokio::test(start_paused = true)]
 async fn log_is_purged_only_up_to_the_durable_state() {
     let mut nodes = Nodes::new(Config::default()).await;
-    nodes.disk(2).fails_flushes = true;
+    nodes.disk(2).declines_flushes = true;
     nodes.write(300, MB).await;
     assert_eq!((nodes.purged(2), nodes.fault(2)), (0, Some(HealthFault::SnapshotFailing)));
-    nodes.disk(2).fails_flushes = false;
+    nodes.disk(2).declines_flushes = false;
     run_for_ms(EXPIRY_MS).await;
     for id in [2, 3] {
         assert!((100..=nodes.disk(id).durable.last_applied.index).contains(&nodes.purged(id)));
@@ -207,6 +230,33 @@ async fn log_is_purged_only_up_to_the_durable_state() {
         assert!(nodes.has_caught_up(id));
     }
     assert_eq!([1, 2, 3].map(|id| nodes.disk(id).builds), [0; 3]);
+}
+
+/// After a failed fsync, the next one succeeds without the lost pages. An fsync can also fail for lack of space.
+#[tokio::test(start_paused = true)]
+async fn failed_flush_stops_the_node_before_any_purge() {
+    for kind in [io::ErrorKind::Other, io::ErrorKind::StorageFull] {
+        let nodes = Nodes::new(Config::default()).await;
+        nodes.disk(2).flush_error = Some(kind);
+        nodes.write(300, MB).await;
+        run_for_ms(EXPIRY_MS).await;
+        assert_eq!(nodes.purged(2), 0);
+        let fatal = nodes.raft(2).metrics().latest().fatal.clone().unwrap().to_string();
+        assert!(fatal.contains("make_durable"), "{fatal}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_flush_at_the_start_is_not_overlooked() {
+    for (kind, starts) in [(io::ErrorKind::Other, false), (io::ErrorKind::WouldBlock, true)] {
+        let (network, state) = (MemNetwork::new(1).node(1), State::default());
+        state.lock().flush_error = Some(kind);
+        let log = FaultyLog::new(MemLog::new(), StoreFaults::new());
+        assert_eq!(
+            Raft::start(1, Config::default(), TokioRuntime, network, log, state).await.is_ok(),
+            starts
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -269,6 +319,8 @@ async fn leader_stays_during_a_long_build_that_the_quorum_needs() {
 async fn failing_builds_are_reported_and_delay_no_flush() {
     let mut nodes = Nodes::with_lagging_node(Config::default()).await;
     nodes.disk(1).fails_builds = true;
+    // Otherwise node 2 would take over.
+    nodes.raft(2).set_disk_full(true).unwrap();
     nodes.restart(3).await;
     run_for_ms(100_000).await;
     assert_eq!(nodes.fault(1), Some(HealthFault::SnapshotFailing));
@@ -338,11 +390,11 @@ async fn failed_explicit_snapshot_keeps_no_later_one() {
 #[tokio::test(start_paused = true)]
 async fn removal_waits_for_one_flush_and_needs_no_later_one() {
     let nodes = Nodes::new(Config::default()).await;
-    nodes.disk(1).fails_flushes = true;
+    nodes.disk(1).declines_flushes = true;
     nodes.raft(1).open_snapshot(0).await.unwrap();
     nodes.raft(2).open_snapshot(0).await.unwrap();
     run_for_ms(1000).await;
-    nodes.disk(2).fails_flushes = true;
+    nodes.disk(2).declines_flushes = true;
     run_for_ms(EXPIRY_MS).await;
     assert_eq!([1, 2].map(|id| nodes.has_snapshot(id)), [true, false]);
 }
@@ -354,6 +406,8 @@ async fn failing_builds_do_not_keep_an_outdated_snapshot() {
     nodes.raft(1).open_snapshot(0).await.unwrap();
     nodes.write(600, MB).await;
     nodes.disk(1).fails_builds = true;
+    // Otherwise node 2 would take over.
+    nodes.raft(2).set_disk_full(true).unwrap();
     nodes.restart(3).await;
     run_for_ms(300_000).await;
     assert!(2 < nodes.disk(1).builds && !nodes.has_snapshot(1));

@@ -15,7 +15,7 @@ use crate::run_for_ms;
 
 pub(super) const MB: u64 = 1_000_000;
 
-/// A command is the size of its entry.
+/// A command is the size of its entry. Node 4 has a higher priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Sizes;
 
@@ -27,6 +27,10 @@ impl TypeConfig for Sizes {
 
     fn command_bytes(bytes: &u64) -> u64 {
         bytes - Entry::<Self>::OVERHEAD_BYTES
+    }
+
+    fn election_priority(id: u64, (): &()) -> u32 {
+        (id == 4).into()
     }
 }
 

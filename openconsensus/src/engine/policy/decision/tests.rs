@@ -134,6 +134,19 @@ fn leader_with_a_full_disk_transfers_only_to_a_voter_with_space() {
 }
 
 #[test]
+fn leader_that_cannot_build_transfers_only_to_a_voter_that_may() {
+    check(
+        &[Trouble::CannotBuild],
+        &[
+            ("snapshot, unbuilt, full, ok", "transfer to [5]"),
+            ("snapshot, unbuilt", "stay"),
+            ("snapshot, witness", "invite [(3, ShowQuorum)]"),
+            ("snapshot, witness purged", "stay"),
+        ],
+    );
+}
+
+#[test]
 fn leader_without_zones_waits_for_a_voter_to_show_its_reach() {
     check(
         &[Trouble::ZonesCutOff],

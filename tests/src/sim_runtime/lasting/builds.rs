@@ -1,0 +1,68 @@
+//! A member needs a snapshot on demand, while builds fail, take long or block `apply`. It must catch up if one voter
+//! can build, and a leader that can build must stay.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::faults::Faults;
+use super::probes::Probes;
+use crate::sim_runtime::campaign::{Group, Site};
+use crate::store_faults::BuildFault;
+
+/// More writes than any log retains.
+const MISSED_WRITES: usize = 45;
+
+/// The held log takes this many writes, so they do not outdate the snapshot.
+const LATER_WRITES: u32 = 8;
+
+/// The longest build, in stall timeouts. A leader takes an `apply` that waits for six as hung.
+const BUILD_TIMEOUTS_MAX: u64 = 4;
+
+/// Runs on a converged group. Returns whether that has a member that it can spare.
+///
+/// # Panics
+///
+/// If the member does not catch up, or leadership moves without need.
+pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
+    let (world, mut random) = (group.world(), group.world().generator());
+    let (config, first) = (&group.shared.options.config, group.leader().await);
+    let membership = group.metrics(first).membership.membership.clone();
+    let mut spare = Vec::from_iter(membership.nodes().keys().copied());
+    spare.retain(|id| *id != first && !membership.is_witness(*id) && Faults::can_spare(*id, &membership));
+    let Some(lagging) = random.choice(spare) else { return false };
+    let mut probes = Probes::new(group, site, membership.commit_zones());
+    group.kill(lagging);
+    for _ in 0..MISSED_WRITES {
+        group.write(probes.next_command()).await;
+    }
+
+    let stall_ms = config.tuning.write_stall_timeout_ms;
+    let voters = Vec::from_iter(membership.full_voters().filter(|id| *id != lagging));
+    let (able, mut faults) = (random.choice(&voters), BTreeMap::new());
+    for id in voters.iter().filter(|id| site.features.stores_state_once(**id)) {
+        let time = Duration::from_millis(random.u64(..BUILD_TIMEOUTS_MAX * stall_ms));
+        let fault =
+            BuildFault { time, blocks: random.bool(), fails: Some(id) != able && random.u8(..4) != 0 };
+        group.machine_faults(*id).set_build_fault(fault);
+        faults.insert(*id, fault);
+    }
+    let before = group.metrics(group.leader().await);
+    let what = format!("n{lagging} returns, n{} leads {membership}, builds: {faults:?}", before.id);
+    world.note(format_args!("{what}"));
+    group.start(lagging).await;
+
+    // Each voter may fail twice, and then hand over.
+    let turns = faults.values().map(|fault| 2 * fault.time + super::recovery_max(config));
+    let end = world.elapsed() + super::recovery_max(config) + turns.sum::<Duration>();
+    let mut writes = 0..LATER_WRITES;
+    while group.metrics(lagging).applied.index < before.committed {
+        assert!(world.elapsed() < end, "a lagging member does not catch up: {what}");
+        world.let_pass(Duration::from_millis(stall_ms / 2)).await;
+        group.find_leader().filter(|_| writes.next().is_some()).into_iter().for_each(|id| probes.write(id));
+    }
+    if !site.features.has_priorities() && faults.get(&before.id).is_some_and(|fault| !fault.fails) {
+        assert_eq!(group.metrics(before.id).term, before.term, "a leader that can build has left: {what}");
+    }
+    faults.keys().for_each(|id| group.machine_faults(*id).set_build_fault(BuildFault::default()));
+    true
+}
