@@ -109,14 +109,14 @@ groups:
           summary: Node {{ $labels.node }} receives messages addressed to another node
           description: It runs on the wrong data directory, or the sender has a wrong address, cluster name or certificate. `%name% status` names the sender. A node that joins a restored or recovered cluster causes this briefly, which needs no action.
       - alert: %Name%DiskNearlyFull
-        # In bytes. Set it above the amount that is written before an operator can respond.
-        expr: %prefix%_disk_free_bytes < 2e9
+        # In bytes. Set it above the amount that is written before an operator can respond. A snapshot for a peer needs as much as the state.
+        expr: %prefix%_disk_free_bytes < 2e9 or %prefix%_disk_free_bytes < ignoring (part) %prefix%_disk_bytes{part="state"}
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: The disk of node {{ $labels.node }} has {{ $value | humanize1024 }}B free
-          description: Enlarge it, or remove other files from it. `%name% purge` shortens the log. It frees more after `%name% snapshot`, but a snapshot needs space for a copy of the state.
+          description: With less free space than its state, the node may fail to catch a peer up. Enlarge the disk, or remove other files from it. `%name% purge` shortens the log. It frees more after `%name% snapshot`, but a snapshot needs space for a copy of the state.
       - alert: %Name%DiskReserveInUse
         expr: %prefix%_disk_reserve_in_use == 1
         for: 0s

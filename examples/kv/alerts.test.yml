@@ -165,12 +165,16 @@ tests:
       - *node3
       - { series: 'kv_disk_free_bytes{node="1"}', values: 1.9e9+0x10 }
       - { series: 'kv_disk_free_bytes{node="2"}', values: 2e9+0x10 }
+      - { series: 'kv_disk_bytes{node="2", part="state"}', values: 2e9+0x10 }
+      - { series: 'kv_disk_free_bytes{node="3"}', values: 5e9+0x10 }
+      - { series: 'kv_disk_bytes{node="3", part="state"}', values: 6e9+0x10 }
     promql_expr_test:
       - { expr: *firing, eval_time: 4m30s, exp_samples: [] }
       - expr: *firing
         eval_time: 5m
         exp_samples:
           - { labels: '{alertname="KvDiskNearlyFull", severity="warning", node="1"}', value: 1 }
+          - { labels: '{alertname="KvDiskNearlyFull", severity="warning", node="3"}', value: 1 }
   - name: KvDiskReserveInUse
     interval: 30s
     input_series:

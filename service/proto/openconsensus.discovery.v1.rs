@@ -78,6 +78,9 @@ pub struct Links {
     /// Its own start, and those of the voters that it has probed. Empty before 0.1.5.
     #[prost(message, repeated, tag = "2")]
     pub starts: ::prost::alloc::vec::Vec<Start>,
+    /// On a leader: the members that need a snapshot, and have failed to get one. Empty before 0.1.6.
+    #[prost(uint64, repeated, tag = "3")]
+    pub stranded: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Start {

@@ -15,7 +15,7 @@ use crate::proto::{
 };
 use crate::tls::Tls;
 use crate::{NodeTypes, Profile};
-use conditions::{conditions, tls_conditions};
+use conditions::{conditions, snapshot_space, tls_conditions};
 pub use disk::DiskBytes;
 pub(super) use disk::Layout;
 use disk::Unmeasured;
@@ -47,9 +47,16 @@ pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
     let (disk, of_tls) = tokio::join!(layout.measure(info), tls_conditions(tls));
     let (metrics, has_diverged) = (raft.latest_metrics(), raft.has_diverged());
     let (membership, of_peers) = (&metrics.membership.membership, raft.health());
-    let conditions =
+    let mut conditions =
         [conditions(&metrics, &info.reserve, network), losses::conditions(membership, &of_peers), of_tls]
             .concat();
+    if let Ok(disk @ DiskBytes { free: Some(free), .. }) = disk {
+        conditions.extend(snapshot_space(
+            &info.reserve,
+            free,
+            layout.state_bytes(disk, metrics.snapshot_bytes),
+        ));
+    }
     let losses = losses::losses(membership, &of_peers);
     let mut status = node_status(&metrics, info, profile, network);
     status.conditions = conditions.iter().map(|condition| condition.text.clone()).collect();

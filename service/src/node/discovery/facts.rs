@@ -91,7 +91,8 @@ impl Discovery {
                 starts.extend(links.starts.iter().find(|start| start.id == *id));
             }
         }
-        Links { reached, starts }
+        let is_stranded = |id: &u64| health.condition(*id).is_some_and(|peer| peer.is_stranded());
+        Links { reached, starts, stranded: health.peers().map(|(id, _)| id).filter(is_stranded).collect() }
     }
 
     /// Whether an ordered start needs this node to count as ready.

@@ -75,7 +75,7 @@ impl fmt::Display for Unready {
             Self::Unlinked { voter } => write!(f, "this node and node {voter} cannot connect to each other"),
             Self::NoSpare { missing } => write!(
                 f,
-                "the voters {missing:?} do not respond, so the cluster tolerates no failure: start them, \
+                "the voters {missing:?} do not respond or cannot catch up, so the cluster tolerates no failure: start them, \
                  or run `member remove`. If the node at such an address is in another cluster, restart it with \
                  the right --peers and an empty directory"
             ),
@@ -150,10 +150,12 @@ impl Facts {
         self.report(member)?.links.as_ref()
     }
 
-    /// The leader, and the members that it or this node reaches.
+    /// The leader, and the members that it or this node reaches, unless the leader cannot catch them up.
     fn live_members(&self) -> BTreeSet<u64> {
         let links = [self.own.id, self.leader].into_iter().filter_map(|id| self.links(id));
-        links.flat_map(|links| links.reached.iter().copied()).chain([self.leader]).collect()
+        let is_stranded = |id: &u64| self.links(self.leader).is_some_and(|links| links.stranded.contains(id));
+        let reached = links.flat_map(|links| links.reached.iter().copied());
+        reached.filter(|id| !is_stranded(id)).chain([self.leader]).collect()
     }
 
     /// The voters that are known not to reach `member`, or not to be reached by it.

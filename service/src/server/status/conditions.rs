@@ -12,7 +12,7 @@ use crate::proto::condition::Kind;
 use crate::server::NetworkStatus;
 use crate::tls::Tls;
 
-/// All but those of [`tls_conditions`], and those about witnesses and zones.
+/// All but those of [`tls_conditions`] and [`snapshot_space`], and those about witnesses and zones.
 pub(super) fn conditions<C: NodeTypes>(
     metrics: &RaftMetrics<C>,
     reserve: &Reserve,
@@ -44,6 +44,19 @@ pub(super) fn conditions<C: NodeTypes>(
         .chain(rejected_messages(metrics).map(other))
         .chain(refused_calls(network, &|id| metrics.is_removed(id)).map(other))
         .collect()
+}
+
+/// Warns before a snapshot is needed that it may not fit. A full disk has a warning of its own.
+pub(super) fn snapshot_space(reserve: &Reserve, free_bytes: u64, state_bytes: u64) -> Option<Condition> {
+    let usable = free_bytes.saturating_sub(reserve.free_bytes_min().unwrap_or(0));
+    (usable < state_bytes && reserve.room() == Room::Enough).then(|| {
+        other(format!(
+            "a snapshot may need {} MiB, but only {} MiB are free for it, so this node may fail to catch a peer up or to \
+             make a backup: enlarge its disk",
+            state_bytes.div_ceil(1 << 20),
+            usable >> 20
+        ))
+    })
 }
 
 /// What is wrong with the node's own certificate, key or CA file.
@@ -156,6 +169,16 @@ mod tests {
         let recipient = Recipient { cluster, store: StoreId::new(store), group: 0 };
         let sender = Stranger::<Kv> { id: 3, recipient, is_impossible: false };
         describe_rejection(&sender, ours, StoreId::new(1), standing)
+    }
+
+    #[test]
+    fn warns_while_a_copy_of_the_state_would_not_fit() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Reserve::open_with(dir.path(), 1 << 20, |_| Ok(1 << 30)).unwrap();
+        let warning =
+            |mib: u64| snapshot_space(&reserve, (mib << 20) + reserve.free_bytes_min().unwrap(), 150 << 20);
+        assert_eq!(warning(150), None);
+        assert!(warning(149).unwrap().text.contains("150 MiB, but only 149 MiB"));
     }
 
     #[test]

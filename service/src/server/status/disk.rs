@@ -31,9 +31,9 @@ pub struct DiskBytes {
 impl DiskBytes {
     /// Measures the files on a blocking thread, so that a stalled disk cannot delay heartbeats.
     pub async fn of(info: &NodeInfo) -> Self {
-        let measure = |info: &NodeInfo| Self {
-            free: free_bytes(&info.data_dir).ok(),
-            ..Self::measure(info).unwrap_or_default()
+        let measure = |info: &NodeInfo| {
+            Self::measure(info)
+                .unwrap_or_else(|_| Self { free: free_bytes(&info.data_dir).ok(), ..Self::default() })
         };
         within_timeout(info, measure).await.unwrap_or_default()
     }
@@ -48,7 +48,7 @@ impl DiskBytes {
             log: tree_bytes(&info.log)?,
             state: state.sum::<io::Result<_>>()?,
             snapshots: tree_bytes(&info.data_dir.join("snapshots"))?,
-            free: None,
+            free: free_bytes(&info.data_dir).ok(),
         })
     }
 }

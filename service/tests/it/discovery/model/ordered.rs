@@ -75,7 +75,7 @@ impl Start {
     fn report(&self, id: u64) -> Report {
         let retired = self.retired.as_ref().map(|_| RETIRED.into());
         let peers = (0..self.count).map(|id| id.to_string()).chain(retired).collect();
-        let links = Some(Links { reached: (0..self.started).collect(), starts: Vec::new() });
+        let links = Some(Links { reached: (0..self.started).collect(), ..Links::default() });
         Report { id, address: id.to_string(), peers, links, ..Report::default() }
     }
 

@@ -51,10 +51,18 @@ fn six_objections_are_each_needed() {
 
 /// The readiness of each of `count` voters under leader 0, if only the calls for which `connects` holds work.
 fn readiness(count: u64, connects: &impl Fn(u64, u64) -> bool) -> Vec<bool> {
+    readiness_with(count, connects, &[])
+}
+
+fn readiness_with(count: u64, connects: &impl Fn(u64, u64) -> bool, stranded: &[u64]) -> Vec<bool> {
     let reached = |from| (0..count).filter(move |to| from == *to || connects(from, *to));
     let report = |id| {
         let starts = reached(id).map(|id| Start { id, time_ms: count - id }).collect();
-        let links = Some(Links { reached: reached(id).collect(), starts });
+        let links = Some(Links {
+            reached: reached(id).collect(),
+            starts,
+            stranded: if id == 0 { stranded.into() } else { Vec::new() },
+        });
         Report { id, address: id.to_string(), links, ..Report::default() }
     };
     let nodes = (0..count).map(|id| (id, id.to_string())).collect();
@@ -69,6 +77,12 @@ fn readiness(count: u64, connects: &impl Fn(u64, u64) -> bool) -> Vec<bool> {
         probes: reached(id).map(|to| (to, Probe::Up(report(to)))).collect(),
     };
     (0..count).map(|id| facts(id).objections().is_empty()).collect()
+}
+
+#[test]
+fn stranded_voter_is_no_spare() {
+    assert_eq!(readiness_with(5, &|_, _| true, &[4])[..4], [true; 4]);
+    assert_eq!(readiness_with(5, &|_, _| true, &[3, 4])[..3], [false; 3]);
 }
 
 #[test]
@@ -301,7 +315,11 @@ impl State {
             is_leader: followed.is_some_and(|leader| leader.id == machine.id),
             leader: followed.map(Machine::advertised),
             forbids_bootstrap: machine.forbids_bootstrap,
-            links: Some(Links { reached: self.reached(machine).into_iter().collect(), starts }),
+            links: Some(Links {
+                reached: self.reached(machine).into_iter().collect(),
+                starts,
+                stranded: Vec::new(),
+            }),
             voters_target: if self.has_autopilot { 3 } else { 0 },
             ..Report::default()
         }
