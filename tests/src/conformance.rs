@@ -12,8 +12,8 @@
 //! | [`AsyncRuntime`](openconsensus::AsyncRuntime) | [`check_runtime`] | a function that returns a runtime |
 //!
 //! A suite runs all its checks and returns a [`Report`]. Each failure states the requirement, the observed behaviour
-//! and the expected one. Checks that need a fault the factory cannot inject are reported as skipped. A call that hangs
-//! fails its check.
+//! and the expected one. Checks that need a fault the factory cannot inject are reported as skipped, and the report
+//! [says what it has not tested](Report::untested). A call that hangs fails its check.
 //!
 //! The samples set every field and variant that a part must carry. Terms and indexes in stores reach `i64::MAX`, and ids use all their
 //! bits. If a value comes back changed, the failure names the field and what its loss does to a cluster.
@@ -61,6 +61,7 @@
 
 mod cluster;
 mod codec;
+mod faults;
 mod fields;
 mod groups;
 mod log_storage;

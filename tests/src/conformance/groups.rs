@@ -35,6 +35,12 @@ pub trait GroupsFactory<C: TypeConfig>: Samples<C> {
         None
     }
 
+    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not. With the default, `false`,
+    /// the report says that a missing fsync can pass.
+    fn loses_unsynced_data(&self) -> bool {
+        false
+    }
+
     /// Returns crash images of `disk` since the previous call. The first call starts the recording, and its result is ignored. The
     /// default, empty, skips that check.
     fn crashes(&self, _disk: &Self::Disk) -> Vec<Self::Disk> {
@@ -51,7 +57,7 @@ where
     C: TypeConfig<Command: PartialEq, Response: PartialEq>,
     F: GroupsFactory<C>,
 {
-    let mut report = Report::new("group storage");
+    let mut report = Report::of_store("group storage", factory.loses_unsynced_data());
     run_checks(&mut report, factory).await;
     report
 }

@@ -3,6 +3,7 @@
 mod basics;
 mod concurrency;
 mod crashing;
+mod durability;
 mod fidelity;
 mod model;
 mod random;
@@ -43,15 +44,30 @@ pub trait LogStorageFactory<C: TypeConfig>: Samples<C> {
         None
     }
 
+    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not. With the default, `false`,
+    /// the report says that a missing fsync can pass.
+    fn loses_unsynced_data(&self) -> bool {
+        false
+    }
+
     /// Returns crash images of `disk` from as many points as possible since the previous call, such as before and after
     /// each fsync. The first call starts the recording, and its result is ignored. The default, empty, skips these
     /// checks.
+    ///
+    /// The suite writes to these images, and crashes them again. Include torn writes, and the images of a killed process, whose
+    /// unsynced data is readable and still unsynced.
     fn crashes(&self, _disk: &Self::Disk) -> Vec<Self::Disk> {
         Vec::new()
     }
 
     /// Makes `disk` fail every write and fsync after this many more. The default, `false`, skips these checks.
     fn fail_after(&self, _disk: &Self::Disk, _operations: u64) -> bool {
+        false
+    }
+
+    /// Makes `disk` fail one write or fsync after this many more. As on Linux, a later fsync should succeed without the data of a
+    /// failed one. With the default, `false`, the report lists this as untested.
+    fn fail_once(&self, _disk: &Self::Disk, _operations: u64) -> bool {
         false
     }
 
@@ -71,7 +87,7 @@ where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
-    let mut report = Report::new("log storage");
+    let mut report = Report::of_store("log storage", factory.loses_unsynced_data());
     run_checks(&mut report, factory).await;
     report
 }
@@ -152,10 +168,13 @@ checks! {
     ];
     crashing::a_crash_loses_nothing_that_was_acknowledged: [
         "Each write is durable when its future resolves.",
+        "What `load` returns is durable too.",
     ];
     crashing::a_crash_in_the_middle_leaves_the_old_or_the_new: [
         "`save_hard_state` is atomic: a crash leaves the old or the new one.",
         "A crash during `append` may leave a prefix, but never a gap.",
+        "Truncated entries never reappear, even if a later append crashes.",
+        "What `load` returns, and each later write, survives a second crash.",
     ];
     crashing::a_write_that_fails_is_reported: [
         "A failed write returns an error, which stops the node.",

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::{Future, poll_fn};
+use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,6 +54,8 @@ pub struct Outcome {
 pub struct Report {
     suite: &'static str,
     outcomes: Vec<Outcome>,
+    /// What is untested although no check was skipped for it.
+    gaps: Vec<&'static str>,
     has_failed: Arc<AtomicBool>,
 }
 
@@ -61,7 +64,13 @@ const CHECK_LIMIT: Duration = Duration::from_secs(120);
 
 impl Report {
     pub(super) fn new(suite: &'static str) -> Self {
-        Self { suite, outcomes: Vec::new(), has_failed: Arc::default() }
+        Self { suite, outcomes: Vec::new(), gaps: Vec::new(), has_failed: Arc::default() }
+    }
+
+    /// A report on a store, whose factory may or may not simulate a power loss.
+    pub(super) fn of_store(suite: &'static str, loses_unsynced_data: bool) -> Self {
+        let gap = "the loss of unsynced data, so a missing fsync can pass: the factory's `loses_unsynced_data` is `false`";
+        Self { gaps: if loses_unsynced_data { Vec::new() } else { vec![gap] }, ..Self::new(suite) }
     }
 
     /// A flag that is set when a check fails.
@@ -89,12 +98,24 @@ impl Report {
         self.named(|verdict| matches!(verdict, Verdict::Passed))
     }
 
+    /// What the suite has not tested and why, one line each: faults that the factory cannot inject, and skipped checks.
+    /// The wording may change.
+    pub fn untested(&self) -> Vec<String> {
+        let skipped = self.outcomes.iter().filter_map(|outcome| match &outcome.verdict {
+            Verdict::Skipped { why } => Some(format!("whether {}: {why}", outcome.check.replace('_', " "))),
+            Verdict::Passed | Verdict::Failed { .. } => None,
+        });
+        self.gaps.iter().map(ToString::to_string).chain(skipped).collect()
+    }
+
     fn named(&self, predicate: impl Fn(&Verdict) -> bool) -> Vec<&'static str> {
         let matching = self.outcomes.iter().filter(|outcome| predicate(&outcome.verdict));
         matching.map(|outcome| outcome.check).collect()
     }
 
     /// Asserts that no check failed. Skipped checks are allowed.
+    ///
+    /// Writes what is [untested](Self::untested) to standard error, where `cargo test` shows it even for a test that passes.
     ///
     /// # Panics
     ///
@@ -103,9 +124,15 @@ impl Report {
     pub fn assert_passed(&self) {
         let failed = self.failed();
         assert!(failed.is_empty(), "{} of {} checks failed\n{self}", failed.len(), self.outcomes.len());
+        let mut stderr = io::stderr().lock();
+        for line in self.untested() {
+            // The test harness would capture `eprintln!`.
+            let _ = writeln!(stderr, "the {} suite has NOT TESTED {line}", self.suite);
+        }
     }
 
     /// Asserts that no check failed and exactly `skipped` were skipped, which catches newly skipped checks.
+    /// Writes what is untested, as [`assert_passed`](Self::assert_passed) does.
     ///
     /// # Panics
     ///
@@ -124,7 +151,7 @@ impl Report {
         checking: impl Future<Output = Result<(), CheckError>>,
     ) {
         let (mut checking, mut timer) = (pin!(checking), None);
-        let verdict = poll_fn(|cx| poll_check(checking.as_mut(), &mut timer, cx)).await;
+        let verdict = poll_fn(|cx| poll_check(checking.as_mut(), &mut timer, &mut self.gaps, cx)).await;
         self.has_failed.fetch_or(matches!(verdict, Verdict::Failed { .. }), Ordering::Relaxed);
         self.outcomes.push(Outcome { check, contract, verdict });
     }
@@ -134,10 +161,15 @@ impl Report {
 fn poll_check(
     checking: Pin<&mut (dyn Future<Output = Result<(), CheckError>> + '_)>,
     timer: &mut Option<(oneshot::Receiver<()>, mpsc::Sender<()>)>,
+    gaps: &mut Vec<&'static str>,
     cx: &mut Context<'_>,
 ) -> Poll<Verdict> {
     Poll::Ready(match catch_unwind(AssertUnwindSafe(|| checking.poll(cx))) {
         Ok(Poll::Ready(Ok(()))) => Verdict::Passed,
+        Ok(Poll::Ready(Err(CheckError::Incomplete { untested }))) => {
+            gaps.push(untested);
+            Verdict::Passed
+        }
         Ok(Poll::Ready(Err(CheckError::Skip { why }))) => Verdict::Skipped { why },
         Ok(Poll::Ready(Err(CheckError::Failed { observed, expected }))) => {
             Verdict::Failed { seen: observed, right: expected }
@@ -192,7 +224,7 @@ impl fmt::Display for Report {
                 }
             }
         }
-        Ok(())
+        self.gaps.iter().try_for_each(|gap| writeln!(f, "  NOT TESTED: {gap}"))
     }
 }
 

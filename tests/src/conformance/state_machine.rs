@@ -3,10 +3,14 @@
 mod applying;
 mod crashing;
 mod digests;
+mod durability;
+mod failing;
 mod fidelity;
 mod image;
 mod installing;
+mod promises;
 mod scenario;
+mod script;
 mod sessions;
 mod snapshots;
 mod stored_once;
@@ -68,14 +72,30 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
         None
     }
 
+    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not. With the default, `false`,
+    /// the report says that a missing fsync can pass.
+    fn loses_unsynced_data(&self) -> bool {
+        false
+    }
+
     /// Returns crash images of `disk` since the previous call. The first call starts the recording, and its result is
     /// ignored. The default, empty, skips these checks.
+    ///
+    /// The suite writes to these images, and crashes them again. Include torn writes, and the images of a killed process, whose
+    /// unsynced data is readable and still unsynced.
     fn crashes(&self, _disk: &Self::Disk) -> Vec<Self::Disk> {
         Vec::new()
     }
 
-    /// Makes `disk` fail every operation after this many more. The default, `false`, skips these checks.
+    /// Makes `disk` fail every operation after this many more. A later call should replace the limit, which is how the suite
+    /// repairs the disk. The default, `false`, skips these checks.
     fn fail_after(&self, _disk: &Self::Disk, _operations: u64) -> bool {
+        false
+    }
+
+    /// Makes `disk` fail one write or fsync after this many more. As on Linux, a later fsync should succeed without the data of a
+    /// failed one. With the default, `false`, the report lists this as untested.
+    fn fail_once(&self, _disk: &Self::Disk, _operations: u64) -> bool {
         false
     }
 }
@@ -127,7 +147,7 @@ where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
-    let mut report = Report::new("state machine");
+    let mut report = Report::of_store("state machine", factory.loses_unsynced_data());
     run_checks(&mut report, factory).await;
     report
 }
@@ -169,6 +189,7 @@ checks! {
     ];
     snapshots::a_snapshot_is_of_the_moment_when_it_was_asked_for: [
         "`build_snapshot` writes out a consistent view of any applied entry, concurrently with `apply`.",
+        "The metadata, the data and the session rows all come from that view, which never holds half a batch.",
     ];
     snapshots::a_snapshot_that_was_built_is_current: [
         "After a build, `current_snapshot` returns that snapshot or a later one, even after a restart.",
@@ -207,6 +228,7 @@ checks! {
     ];
     stored_once::a_durable_state_needs_no_snapshot: [
         "If `make_durable` returns a future, the entries applied before the call survive a crash once it resolves.",
+        "That includes what an earlier process left unsynced, and what an earlier or dropped future did not cover.",
         "A later snapshot covers those entries.",
         "`remove_snapshot` removes the current snapshot, and leaves the state and open streams intact.",
     ];
@@ -224,6 +246,7 @@ checks! {
     crashing::a_call_that_fails_leaves_nothing_half_done: [
         "`apply` applies all commands of a batch or, on error, none.",
         "A failed call stops the node, except for snapshot errors that leave the state unchanged.",
+        "A call that succeeds is as durable as ever. If a failed fsync may have lost data, `failed` resolves.",
         "A dropped or failed build leaves the previous snapshot and the state intact.",
     ];
 }

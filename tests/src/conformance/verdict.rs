@@ -9,11 +9,30 @@ use openconsensus::{Entries, TypeConfig};
 
 use super::fields::ensure_same;
 
-/// Why a check did not pass.
+/// Why a check did not pass in full.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CheckError {
-    Skip { why: String },
-    Failed { observed: String, expected: String },
+    Skip {
+        why: String,
+    },
+    Failed {
+        observed: String,
+        expected: String,
+    },
+    /// It has passed, but without its last part. A skip would fail the callers of `assert_passed_except`.
+    Incomplete {
+        untested: &'static str,
+    },
+}
+
+impl CheckError {
+    /// Adds what led to a failure.
+    pub(super) fn after(mut self, what: &str) -> Self {
+        if let Self::Failed { observed, .. } = &mut self {
+            *observed = format!("{what}, {observed}");
+        }
+        self
+    }
 }
 
 /// A printed value is truncated to this many characters.

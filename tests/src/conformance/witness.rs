@@ -29,6 +29,12 @@ pub trait WitnessStorageFactory<C: TypeConfig>: Samples<C> {
         None
     }
 
+    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not. With the default, `false`,
+    /// the report says that a missing fsync can pass.
+    fn loses_unsynced_data(&self) -> bool {
+        false
+    }
+
     /// Returns crash images of `disk` since the previous call. The first call starts the recording, and its result is ignored. The
     /// default, empty, skips that check.
     fn crashes(&self, _disk: &Self::Disk) -> Vec<Self::Disk> {
@@ -38,7 +44,7 @@ pub trait WitnessStorageFactory<C: TypeConfig>: Samples<C> {
 
 /// Checks the storage of a witness against its contract, on any executor. See [`Report::assert_passed`].
 pub async fn check_witness_storage<C: TypeConfig, F: WitnessStorageFactory<C>>(factory: &F) -> Report {
-    let mut report = Report::new("witness storage");
+    let mut report = Report::of_store("witness storage", factory.loses_unsynced_data());
     run_checks(&mut report, factory).await;
     report
 }

@@ -6,6 +6,7 @@ mod broken_network;
 mod broken_state_machine;
 mod cluster;
 mod codecs;
+mod durability;
 mod groups;
 mod memstore;
 mod networks;

@@ -77,6 +77,17 @@ fn mem_log_conforms() {
     ]);
 }
 
+#[test]
+fn passing_test_shows_what_is_untested() {
+    let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = test.args(["--exact", "memstore::mem_log_conforms"]).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{text}");
+    for gap in ["the loss of unsynced data", "whether a write that fails is reported"] {
+        assert!(text.contains(&format!("the log storage suite has NOT TESTED {gap}")), "{text}");
+    }
+}
+
 /// Creates persistent state machines whose durable state lags by `lag_entries`, or volatile ones for `None`.
 pub(crate) struct MemStateMachines {
     pub(crate) lag_entries: Option<u64>,

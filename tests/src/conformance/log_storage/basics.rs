@@ -99,7 +99,7 @@ where
     subject.append(commands(factory, 1, 4..6), 0).await?;
     subject.reopen("an entry of 4 MiB").await?;
     let one = subject.read(3..6, 1).await?;
-    ensure_eq("the entries read with a limit below the size of the first", one.range(), 3..4)?;
+    ensure_eq("reading 3..6 with a limit below the size of the first entry", one.range(), 3..4)?;
     subject.append(commands(factory, 2, 6..3000), 0).await?;
     subject.check("an append of thousands of entries").await?;
     subject.truncate(3).await?;
@@ -124,8 +124,9 @@ where
         }
         let start = subject.model.purged.index + 1;
         for reader in &mut readers {
-            let seen = ensure_ok("reading after a write", reader.read(start..1000, u64::MAX).await)?;
-            ensure_entries_eq(format!("a reader after write {step}"), &seen, &subject.model.entries)?;
+            let what = format!("reading {start}..1000 after write {step}, with an earlier reader");
+            let seen = ensure_ok(&what, reader.read(start..1000, u64::MAX).await)?;
+            ensure_entries_eq(&what, &seen, &subject.model.entries)?;
         }
     }
     Ok(())

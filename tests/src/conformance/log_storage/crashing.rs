@@ -3,11 +3,15 @@
 use openconsensus::{HardState, RaftLogReader, RaftLogStorage, TypeConfig};
 
 use super::LogStorageFactory;
+use super::durability::{
+    crash_after_each_kind, crash_inside_each_kind, fail_inside_each_kind, kill_then_crash,
+};
 use super::model::{Model, Write};
 use super::random::Workload;
 use super::subject::{Subject, check_recovered};
+use crate::conformance::faults::Outage;
 use crate::conformance::samples::{commands, commands_of, mixed};
-use crate::conformance::verdict::{CheckError, describe, ensure, ensure_ok, seeded, seeds, skip};
+use crate::conformance::verdict::{CheckError, ensure, ensure_entries_eq, seeded, seeds, skip};
 
 /// The maximum number of disk operations that succeed before the injected failure.
 const OPERATIONS_MAX: u64 = 60;
@@ -45,10 +49,11 @@ where
             let Some(disk) = factory.crashed(&subject.disk) else {
                 return skip("`crashed`: a crash image");
             };
-            check_recovered(factory, &disk, std::slice::from_ref(&subject.model), &what).await?;
+            check_recovered(factory, disk, std::slice::from_ref(&subject.model), &what).await?;
         }
     }
-    Ok(())
+    crash_after_each_kind(factory).await?;
+    kill_then_crash(factory).await
 }
 
 pub(super) async fn a_crash_in_the_middle_leaves_the_old_or_the_new<C, F>(
@@ -72,11 +77,15 @@ where
             for (number, disk) in factory.crashes(&subject.disk).into_iter().enumerate() {
                 points += 1;
                 let what = seeded(&format!("{what}, at point {number}"), seed);
-                check_recovered(factory, &disk, &allowed, &what).await?;
+                check_recovered(factory, disk, &allowed, &what).await?;
             }
         }
     }
-    if points == 0 { skip("`crashes`: crash images from within writes") } else { Ok(()) }
+    if points == 0 {
+        skip("`crashes`: crash images from within writes")
+    } else {
+        crash_inside_each_kind(factory).await
+    }
 }
 
 pub(super) async fn a_write_that_fails_is_reported<C, F>(factory: &F) -> Result<(), CheckError>
@@ -109,7 +118,9 @@ where
         failures > OPERATIONS_MAX / 2,
         format!("{failures} of {OPERATIONS_MAX} failing disks caused a write error"),
         "an error from every write that the disk fails",
-    )
+    )?;
+    fail_inside_each_kind(factory, Outage::Lasting).await?;
+    fail_inside_each_kind(factory, Outage::Once).await
 }
 
 /// Checks that a failed write loses no acknowledged write, whether that was acknowledged before or after the failure.
@@ -132,7 +143,7 @@ where
     let Some(disk) = subject.factory.crashed(&subject.disk) else {
         return skip("`crashed`: a crash image after failed writes");
     };
-    check_recovered(subject.factory, &disk, &allowed, what).await
+    check_recovered(subject.factory, disk, &allowed, what).await
 }
 
 pub(super) async fn damage_is_an_error_and_never_an_empty_log<C, F>(factory: &F) -> Result<(), CheckError>
@@ -147,20 +158,29 @@ where
     subject.truncate(215).await?;
     subject.purge_to(9).await?;
     subject.close();
-    for number in 0..CORRUPTIONS {
-        let Some(disk) = factory.damaged(&subject.disk, number) else {
-            return skip("`damaged`: a corrupt store");
-        };
-        let what = format!("corruption {number}");
-        // An error at any step is correct. So is success with the right data, if the corruption hit unused bytes.
-        let Ok(mut log) = factory.open(&disk).await else { continue };
-        let Ok(state) = log.load().await else { continue };
-        subject.model.check_state(&what, &state)?;
-        let Ok(found) = log.reader().read(10..300, u64::MAX).await else { continue };
-        let seen = format!("{what}, reading all: {}", describe(&found));
-        ensure(found == subject.model.entries, seen, "an error, or the stored entries")?;
+    let copies: Option<Vec<_>> =
+        (0..CORRUPTIONS).map(|number| factory.damaged(&subject.disk, number)).collect();
+    let Some(copies) = copies else { return skip("`damaged`: a corrupt store") };
+    // An error shows that the store has detected a corruption only if the same calls succeed without one.
+    subject.reopen("the intact store").await?;
+    subject.close();
+    let range = subject.model.purged.index + 1..subject.model.last().index + 10;
+    for (number, disk) in copies.into_iter().enumerate() {
+        // A supervisor restarts a node that has failed, so the first attempt must not discard the corrupt data.
+        for attempt in ["first", "second"] {
+            let what = format!("corruption {number}, at the {attempt} start");
+            // An error at any step is correct. So is success with the right data, if the corruption hit unused bytes.
+            let Ok(mut log) = factory.open(&disk).await else { continue };
+            let Ok(state) = log.load().await else { continue };
+            subject.model.check_state(&what, &state)?;
+            let Ok(found) = log.reader().read(range.clone(), u64::MAX).await else { continue };
+            ensure_entries_eq(
+                format!("{what}, reading {range:?} without an error"),
+                &found,
+                &subject.model.entries,
+            )?;
+            break;
+        }
     }
-    // The original disk is unaffected.
-    let state = ensure_ok("reopening the intact store", factory.open(&subject.disk).await)?.load().await;
-    subject.model.check_state("the intact store", &ensure_ok("loading the intact store", state)?)
+    Ok(())
 }

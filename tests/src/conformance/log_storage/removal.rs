@@ -165,7 +165,7 @@ where
         let seen = subject.read(start..12_001, u64::MAX).await?;
         crate::conformance::verdict::ensure(
             seen.is_empty(),
-            format!("reading from {start} on after a purge up to 11990: {:?}", seen.range()),
+            format!("reading {start}..12001 after a purge up to 11990: {:?}", seen.range()),
             "no entries",
         )?;
     }

@@ -8,8 +8,9 @@ use openconsensus::{
 
 use super::LogStorageFactory;
 use super::model::{Model, Write};
+use super::reading::check_memberships;
 use crate::conformance::samples::mixed;
-use crate::conformance::verdict::{CheckError, ensure, ensure_entries_eq, ensure_ok};
+use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_ok};
 
 /// A log storage on its own disk, and the model of its expected contents.
 pub(super) struct Subject<'a, C: TypeConfig, F: LogStorageFactory<C>> {
@@ -45,6 +46,30 @@ where
             }
         }
         Ok(subject)
+    }
+
+    /// Opens the log on a crash image, and fails unless it matches one of the `allowed` states.
+    pub(super) async fn recover(
+        factory: &'a F,
+        disk: F::Disk,
+        allowed: &[Model<C>],
+        what: &str,
+    ) -> Result<Self, CheckError> {
+        let (log, state) = open(factory, &disk, what).await?;
+        // The states differ in what `load` returns. Report a mismatch with the first, the complete write.
+        let matches =
+            |model: &&Model<C>| model.last() == state.last && model.check_state(what, &state).is_ok();
+        let model = allowed.iter().find(matches).unwrap_or(&allowed[0]).clone();
+        model.check_state(what, &state)?;
+        check_entries(&mut log.reader(), &model, what).await?;
+        check_memberships(&mut log.reader(), &model, 0..state.last.index + 30, what).await?;
+        Ok(Self { factory, log: Some(log), disk, model })
+    }
+
+    /// Recovers from a crash at this instant, if the factory can stage one, and fails unless that log matches the model.
+    pub(super) async fn crash(&self, what: &str) -> Result<Option<Self>, CheckError> {
+        let Some(disk) = self.factory.crashed(&self.disk) else { return Ok(None) };
+        Self::recover(self.factory, disk, std::slice::from_ref(&self.model), what).await.map(Some)
     }
 
     pub(super) fn log(&mut self) -> &mut F::Log {
@@ -160,7 +185,7 @@ pub(super) async fn open<C: TypeConfig, F: LogStorageFactory<C>>(
 /// Fails unless the log on `disk` matches one of the `allowed` states.
 pub(super) async fn check_recovered<C, F>(
     factory: &F,
-    disk: &F::Disk,
+    disk: F::Disk,
     allowed: &[Model<C>],
     what: &str,
 ) -> Result<(), CheckError>
@@ -168,21 +193,7 @@ where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
-    let (log, state) = open(factory, disk, what).await?;
-    let mut result = Ok(());
-    for model in allowed {
-        let mut reader = log.reader();
-        let found = match model.check_state(what, &state) {
-            Ok(()) => check_entries(&mut reader, model, what).await,
-            Err(error) => Err(error),
-        };
-        if found.is_ok() {
-            return Ok(());
-        }
-        // Report the mismatch with the first state, the complete write, which is the most informative.
-        result = result.and(found);
-    }
-    result
+    Subject::recover(factory, disk, allowed, what).await.map(drop)
 }
 
 async fn check_entries<C: TypeConfig<Command: PartialEq>>(
@@ -191,12 +202,16 @@ async fn check_entries<C: TypeConfig<Command: PartialEq>>(
     what: &str,
 ) -> Result<(), CheckError> {
     let (first, last) = (model.purged.index + 1, model.last().index);
-    let all = ensure_ok(format!("{what}, reading all"), reader.read(first..last + 10, u64::MAX).await)?;
-    ensure_entries_eq(format!("{what}, reading all"), &all, &model.entries)?;
-    for start in [model.purged.index, last + 1] {
-        let none = ensure_ok(format!("{what}, reading"), reader.read(start..last + 10, u64::MAX).await)?;
-        let seen = format!("{what}, reading from {start} on, which is not stored: {:?}", none.range());
-        ensure(none.is_empty(), seen, "no entries")?;
+    for (start, which) in [
+        (first, "ends after the last entry"),
+        (first - 1, "starts at the purged index"),
+        (last + 1, "starts after the last entry"),
+    ] {
+        let range = start..last + 10;
+        let what =
+            format!("{what}, reading {range:?}, which {which}, of a log that holds {:?}", first..last + 1);
+        let found = ensure_ok(&what, reader.read(range.clone(), u64::MAX).await)?;
+        ensure_entries_eq(&what, &found, &model.read(range, u64::MAX))?;
     }
     Ok(())
 }

@@ -6,8 +6,12 @@ use futures::{FutureExt, StreamExt};
 use openconsensus::{Index, RaftStateMachine, Snapshot, TypeConfig, snapshot_stream};
 
 use super::StateMachineFactory;
+use super::durability::{crash_after_each, crash_inside_each, crash_repeatedly};
+use super::failing::fail_inside_each;
 use super::scenario::{LENGTH, Scenario};
+use super::script::{BUILD, Step, apply, install};
 use super::subject::Subject;
+use crate::conformance::faults::Outage;
 use crate::conformance::verdict::{CheckError, ensure, ensure_eq, seeded, seeds, skip, yield_now};
 
 /// The maximum number of disk operations that succeed before the injected failure.
@@ -39,7 +43,15 @@ where
         found.apply_to(LENGTH).await?;
         found.check(&format!("{what}, and the entries after it")).await?;
     }
-    Ok(())
+    let steps: [&[Step]; 4] = [
+        &[install(3), apply(6), BUILD, BUILD],
+        // An install of the entry that is applied already, but not yet durable.
+        &[apply(9), install(9)],
+        &[apply(12), Step::Restart, BUILD, Step::Restart, install(15), Step::Restart],
+        &[Step::BreakInstall(60), apply(17), BUILD, Step::BreakInstall(60), install(19)],
+    ];
+    crash_after_each(factory, &scenario, &steps.concat()).await?;
+    crash_repeatedly(factory, &scenario).await
 }
 
 pub(super) async fn a_crash_at_any_point_leaves_the_state_of_one_moment<C, F>(
@@ -77,7 +89,11 @@ where
             }
         }
     }
-    if points == 0 { skip("`crashes`: crash images from within calls") } else { Ok(()) }
+    if points == 0 {
+        skip("`crashes`: crash images from within calls")
+    } else {
+        crash_inside_each(factory, &scenario).await
+    }
 }
 
 /// Recovers from a crash image. The current snapshot must be one of `snapshots`, and `upto` is the last entry that the
@@ -200,5 +216,7 @@ where
         0 < failures,
         format!("none of {OPERATIONS_MAX} failing disks made a call fail"),
         "an error from a call whose writes fail",
-    )
+    )?;
+    fail_inside_each(factory, &scenario, Outage::Lasting).await?;
+    fail_inside_each(factory, &scenario, Outage::Once).await
 }

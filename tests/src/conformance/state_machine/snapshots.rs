@@ -6,9 +6,13 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use openconsensus::{RaftStateMachine, TypeConfig};
 
 use super::StateMachineFactory;
+use super::durability::crash_after_each;
 use super::image::Image;
+use super::promises::Peers;
 use super::scenario::{LENGTH, Scenario};
+use super::script::{Change, Job, Run, Step, apply};
 use super::subject::Subject;
+use crate::conformance::faults::TO_THE_END;
 use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, fail, skip, yield_now};
 
 /// The moment may also be an earlier or a later one. Reports expose the name, so it stays.
@@ -51,6 +55,19 @@ where
         let mut other = Subject::new(factory, &scenario).await?;
         other.install(&image, 10_000).await?;
         other.check(&format!("{what}, installed elsewhere")).await?;
+    }
+    // The build runs while a batch is half applied, and a batch is applied while the build is half done.
+    let short = [(0, 1), (0, 2), (0, 3), (0, 5), (1, 1), (1, 2), (2, 2)];
+    let short: Vec<_> = short.into_iter().chain((1..=4).map(|lead| (lead, TO_THE_END))).collect();
+    let peers = &mut Peers::new(factory, &scenario);
+    for (entries, turns) in [(8, &short[..]), (44, &[(0, 1), (0, 2)])] {
+        let mut run = Run::new(peers).await?;
+        run.step(peers, apply(2)).await?;
+        for &(lead, pause) in turns {
+            let change = Change::Apply(run.subject.at + entries);
+            run.step(peers, Step::Overlap { job: Job::Build, lead, change, pause }).await?;
+            run.check(peers).await?;
+        }
     }
     Ok(())
 }
@@ -143,7 +160,17 @@ where
     subject.check(what).await?;
     subject.restart(what).await?;
     let current = subject.current(what).await?;
-    ensure_eq(format!("{what}, the current snapshot after a restart"), current.meta.last, later.meta.last)
+    ensure_eq(format!("{what}, the current snapshot after a restart"), current.meta.last, later.meta.last)?;
+    // The install also arrives at each stage of a build, and the reverse.
+    let turns = (0..=4).map(|lead| (lead, TO_THE_END)).chain([(0, 1), (0, 2)]);
+    let steps = (1..).zip(turns).flat_map(|(round, (lead, pause))| {
+        [
+            apply(4 * round),
+            Step::Overlap { job: Job::Build, lead, change: Change::Install(4 * round + 3), pause },
+        ]
+    });
+    let steps: Vec<_> = steps.chain([Step::Restart]).collect();
+    crash_after_each(factory, &scenario, &steps).await
 }
 
 pub(super) async fn a_stream_outlives_its_snapshot<C, F>(factory: &F) -> Result<(), CheckError>
@@ -163,8 +190,8 @@ where
         let first = if is_started { data.next().await } else { None };
         streams.push((first, data));
     }
-    subject.apply_to(LENGTH).await?;
-    subject.build().await?;
+    subject.apply_to(60).await?;
+    let built = subject.build().await?;
     for (first, data) in streams {
         let mut bytes = ensure_ok(what, first.transpose())?.unwrap_or_default().to_vec();
         let remaining: Vec<Bytes> = ensure_ok(what, data.try_collect().await)?;
@@ -176,7 +203,11 @@ where
         other.install(&image, 4096).await?;
         other.check(&format!("{what}, installed elsewhere")).await?;
     }
-    Ok(())
+    let what = "the stream of a snapshot that an install has replaced";
+    let open = subject.find_current(what).await?.expect("the snapshot was just built");
+    let later = Subject::at(factory, &scenario, LENGTH).await?.build().await?;
+    subject.install(&later, 4096).await?;
+    ensure(Image::of(what, open).await?.bytes == built.bytes, format!("{what}: other bytes"), "the same")
 }
 
 pub(super) async fn a_damaged_snapshot_is_an_error_and_is_replaced_by_the_next<C, F>(

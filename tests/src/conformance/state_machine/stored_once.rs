@@ -4,9 +4,13 @@ use futures::future::join;
 use openconsensus::{Index, RaftStateMachine, TypeConfig};
 
 use super::StateMachineFactory;
+use super::durability::crash_after_each;
 use super::image::Image;
+use super::promises::ensure_covers;
 use super::scenario::{LENGTH, Scenario};
+use super::script::{BUILD, Change, FLUSH, Job, Step, apply, install};
 use super::subject::Subject;
+use crate::conformance::faults::TO_THE_END;
 use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, fail};
 
 pub(super) async fn a_durable_state_needs_no_snapshot<C, F>(factory: &F) -> Result<(), CheckError>
@@ -48,7 +52,55 @@ where
     let image = subject.build().await?;
     let mut peer = Subject::new(factory, &scenario).await?;
     peer.install(&image, 4096).await?;
-    peer.check("a snapshot that was built after `remove_snapshot`, installed on a peer").await
+    peer.check("a snapshot that was built after `remove_snapshot`, installed on a peer").await?;
+    crash_after_each(factory, &scenario, &flushes()).await?;
+    crash_after_each(factory, &scenario, &builds_on_demand()).await
+}
+
+/// Flushes that a state machine may wrongly take for unnecessary.
+fn flushes() -> Vec<Step> {
+    // Entry 1 is blank, entry 4 is a membership, and entry 8 is a retry if there are sessions.
+    let mut steps = [1, 3, 4, 7, 8].map(|upto| [apply(upto), FLUSH]).concat();
+    steps.extend([apply(11), Step::Restart, FLUSH]);
+    for (upto, polls) in [(12, 0), (14, 1), (15, 2)] {
+        steps.extend([apply(upto), Step::DropFlush(polls), FLUSH]);
+    }
+    // A batch that overlaps one flush needs the next.
+    let turns = (0..=4).map(|lead| (lead, TO_THE_END)).chain([(0, 1), (0, 2)]);
+    for (at, (lead, pause)) in (17..).step_by(6).zip(turns) {
+        steps.extend([
+            apply(at),
+            Step::Overlap { job: Job::Flush, lead, change: Change::Apply(at + 4), pause },
+            FLUSH,
+        ]);
+    }
+    // A flush of the old state must not undo an install.
+    for (at, lead) in [(60, 0), (65, 1), (70, 2)] {
+        let change = Change::Install(at + 3);
+        steps.extend([
+            apply(at),
+            Step::Overlap { job: Job::Flush, lead, change, pause: TO_THE_END },
+            FLUSH,
+            Step::Remove,
+        ]);
+    }
+    // An install may replace the file that a flush must fsync.
+    steps.extend([apply(80), FLUSH]);
+    steps
+}
+
+/// A node first builds when a peer needs it, which may be in any of these states.
+fn builds_on_demand() -> Vec<Step> {
+    let states: [&[Step]; 6] = [
+        &[apply(8), FLUSH, Step::Restart],
+        &[],
+        &[apply(12), FLUSH, apply(17)],
+        &[install(25), FLUSH, Step::Remove],
+        // Sessions expire, so rows of the earlier snapshots are gone.
+        &[apply(55), FLUSH],
+        &[install(60), apply(62), FLUSH, Step::Remove, Step::Restart],
+    ];
+    states.map(|steps| [steps, &[BUILD, FLUSH, Step::Remove]].concat()).concat()
 }
 
 /// Makes the applied entries durable, and meanwhile applies those up to `upto`.
@@ -124,12 +176,4 @@ where
     ensure_covers(what, found.at, durable)?;
     found.apply_to(LENGTH).await?;
     found.check(&format!("{what}, and all entries applied")).await
-}
-
-fn ensure_covers(what: &str, recovered: Index, durable: Index) -> Result<(), CheckError> {
-    ensure(
-        durable <= recovered,
-        format!("{what}: the state has only the first {recovered} entries"),
-        format!("at least {durable}; the node has purged them from its log, so they are lost"),
-    )
 }

@@ -1,0 +1,90 @@
+//! How the store suites time their faults: which disk operation fails, and where a call pauses.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures::FutureExt;
+
+use super::report::watchdog;
+use super::verdict::CheckError;
+
+/// Enough polls for a call to finish, unless it waits for another.
+pub(super) const TO_THE_END: u32 = 200;
+/// A call that takes longer may be waiting for a lock of the paused one.
+const PATIENCE: Duration = Duration::from_millis(20);
+/// The last disk operation of a call that is made to fail.
+const OPERATIONS_MAX: u64 = 64;
+/// A call may ignore the failure of this many consecutive operations, such as those of a cleanup.
+const IGNORED_MAX: u64 = 2;
+
+/// Runs `call` alone, until it ends or has been polled `polls` times. Returns even if it waits for a call that is paused.
+pub(super) async fn advance(mut call: Pin<&mut impl Future<Output = ()>>, mut polls: u32) {
+    let mut timer = None;
+    let mut is_late = false;
+    poll_fn(|cx| {
+        if polls == 0 || call.as_mut().poll(cx).is_ready() || polls == 1 {
+            return Poll::Ready(());
+        }
+        polls -= 1;
+        is_late = is_late || timer.get_or_insert_with(|| watchdog(PATIENCE)).0.poll_unpin(cx).is_ready();
+        if is_late {
+            // A call that only yields gets all its polls, however slow the machine is.
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
+    })
+    .await;
+}
+
+/// How long a disk fails.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outage {
+    /// The factory's `fail_after`.
+    Lasting,
+    /// The factory's `fail_once`.
+    Once,
+}
+
+impl Outage {
+    pub(super) fn describe(self, operations: u64) -> String {
+        match self {
+            Self::Lasting => format!("`fail_after({operations})`"),
+            Self::Once => format!("`fail_once({operations})`"),
+        }
+    }
+
+    /// Ends a check whose factory cannot inject this outage.
+    pub(super) fn untested(self) -> CheckError {
+        CheckError::Incomplete {
+            untested: match self {
+                Self::Lasting => {
+                    "a failure of each disk operation: the factory's `fail_after` returns `false`"
+                }
+                Self::Once => {
+                    "a single failed write or fsync, so a store that retries or ignores one passes: the factory offers no `fail_once`"
+                }
+            },
+        }
+    }
+}
+
+/// Counts through the disk operations of a call, whose number is unknown, until their failure no longer fails the call.
+#[derive(Default)]
+pub(super) struct Sweep {
+    next: u64,
+    successes: u64,
+}
+
+impl Sweep {
+    /// The number of operations that succeed in the next attempt, if one is needed.
+    pub(super) fn operations(&self) -> Option<u64> {
+        (self.successes <= IGNORED_MAX && self.next < OPERATIONS_MAX).then_some(self.next)
+    }
+
+    pub(super) fn record(&mut self, has_succeeded: bool) {
+        self.successes = if has_succeeded { self.successes + 1 } else { 0 };
+        self.next += 1;
+    }
+}

@@ -1,0 +1,131 @@
+//! Runs a script of calls with crashes after and inside them, and with a second crash after each recovery.
+
+use fastrand::Rng;
+use openconsensus::TypeConfig;
+
+use super::StateMachineFactory;
+use super::promises::Peers;
+use super::scenario::{LENGTH, Scenario};
+use super::script::{BUILD, Change, FLUSH, Run, Step, apply, install};
+use crate::conformance::verdict::CheckError;
+
+/// Takes `steps` on a new state machine. Checks it after each, and a crash image too if the factory has one.
+pub(super) async fn crash_after_each<C, F>(
+    factory: &F,
+    scenario: &Scenario<C>,
+    steps: &[Step],
+) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let peers = &mut Peers::new(factory, scenario);
+    let mut run = Run::new(peers).await?;
+    for &step in steps {
+        run.step(peers, step).await?;
+        // These steps promise nothing new, and may leave background work that a copy of real files would race with.
+        let is_busy = matches!(
+            step,
+            Step::Change(Change::Apply(_)) | Step::DropFlush(_) | Step::BreakInstall(_) | Step::Restart
+        );
+        // The crash comes first, so that an fsync which the call has not awaited gets no time to finish.
+        if !is_busy || factory.loses_unsynced_data() {
+            run.crash(peers).await?;
+        }
+        run.check(peers).await?;
+    }
+    Ok(())
+}
+
+/// Continues on the crash image after each call that promises durability.
+pub(super) async fn crash_repeatedly<C, F>(factory: &F, scenario: &Scenario<C>) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let peers = &mut Peers::new(factory, scenario);
+    if !images_can_crash(peers).await? {
+        return Err(CheckError::Incomplete {
+            untested: "a second crash: the factory's `crashed` does not copy a disk that it has returned itself",
+        });
+    }
+    let mut run = Run::new(peers).await?;
+    let lives: [&[Step]; 6] = [
+        &[apply(5), BUILD],
+        &[apply(9), FLUSH],
+        &[install(20)],
+        &[FLUSH, Step::Remove],
+        &[apply(25), FLUSH],
+        &[BUILD],
+    ];
+    for steps in lives {
+        for &step in steps {
+            run.step(peers, step).await?;
+        }
+        run = run.crash(peers).await?.unwrap_or(run);
+    }
+    Ok(())
+}
+
+/// Crashes inside each kind of call, and again during and after each recovery.
+pub(super) async fn crash_inside_each<C, F>(factory: &F, scenario: &Scenario<C>) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let (peers, mut random) = (&mut Peers::new(factory, scenario), Rng::with_seed(0));
+    let can_crash_again = images_can_crash(peers).await?;
+    let mut run = Run::new(peers).await?;
+    drop(factory.crashes(&run.subject.disk));
+    let steps = [
+        [apply(3), FLUSH, BUILD, apply(8), FLUSH, BUILD, BUILD],
+        [apply(9), Step::Restart, install(17), FLUSH, Step::Remove, install(19), apply(80)],
+    ];
+    for step in steps.concat() {
+        run.step(peers, step).await?;
+        run.crash(peers).await?;
+        for (number, disk) in factory.crashes(&run.subject.disk).into_iter().enumerate() {
+            let what = format!("{} with a crash at point {number}", run.history());
+            if !can_crash_again {
+                Run::recover(peers, disk, run.during, what).await?;
+                continue;
+            }
+            drop(factory.crashes(&disk));
+            let mut found = Run::recover(peers, disk, run.during, what.clone()).await?;
+            // Most recoveries take the same steps, so a sample of each covers them.
+            for disk in random.choose_multiple(factory.crashes(&found.subject.disk), 3) {
+                Run::recover(peers, disk, run.during, format!("{what}, and another during the recovery"))
+                    .await?;
+            }
+            found.step(peers, FLUSH).await?;
+            found.crash(peers).await?;
+            // The remains of the interrupted call must not spoil the next of its kind.
+            let more = apply(found.subject.at + 2);
+            let next = match step {
+                Step::Change(Change::Install(_)) if random.bool() => [install(LENGTH), FLUSH],
+                Step::Change(Change::Apply(_)) => [more, FLUSH],
+                _ => [more, BUILD],
+            };
+            for step in next {
+                found.step(peers, step).await?;
+            }
+            found.crash(peers).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether `crashed` also works on a crash image. No state machine opens the first image, so only the factory can spoil the second.
+async fn images_can_crash<C, F>(peers: &mut Peers<'_, C, F>) -> Result<bool, CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let (factory, mut run) = (peers.factory, Run::new(peers).await?);
+    run.step(peers, apply(3)).await?;
+    run.step(peers, BUILD).await?;
+    let Some(disk) = factory.crashed(&run.subject.disk).and_then(|image| factory.crashed(&image)) else {
+        return Ok(false);
+    };
+    Ok(Run::recover(peers, disk, run.promises, String::new()).await.is_ok())
+}

@@ -1,0 +1,99 @@
+//! Fails each disk operation of each kind of call, and continues wherever a node would.
+
+use std::io::ErrorKind;
+use std::panic::AssertUnwindSafe;
+
+use futures::FutureExt;
+use openconsensus::{Index, RaftStateMachine, TypeConfig};
+
+use super::StateMachineFactory;
+use super::promises::Peers;
+use super::scenario::Scenario;
+use super::script::{BUILD, Change, FLUSH, Job, Run, Step, apply, install};
+use crate::conformance::faults::{Outage, Sweep};
+use crate::conformance::verdict::{CheckError, ensure};
+
+/// More disk operations than any check makes.
+const NEVER: u64 = 1 << 30;
+
+pub(super) async fn fail_inside_each<C, F>(
+    factory: &F,
+    scenario: &Scenario<C>,
+    outage: Outage,
+) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let peers = &mut Peers::new(factory, scenario);
+    for step in [apply(9), FLUSH, BUILD, install(9), Step::Remove] {
+        let mut sweep = Sweep::default();
+        while let Some(operations) = sweep.operations() {
+            let mut run = Run::new(peers).await?;
+            let mut failed = run.subject.machine().failed();
+            let flush = matches!(step, Step::Remove).then_some(FLUSH);
+            for step in [apply(2), BUILD, apply(4)].into_iter().chain(flush) {
+                run.step(peers, step).await?;
+            }
+            let is_injected = match outage {
+                Outage::Lasting => factory.fail_after(&run.subject.disk, operations),
+                Outage::Once => factory.fail_once(&run.subject.disk, operations),
+            };
+            if !is_injected {
+                return Err(outage.untested());
+            }
+            run.events.push(outage.describe(operations));
+            let result = run.try_step(peers, step).await?;
+            sweep.record(result.is_ok());
+            run.events.push(format!("which returns {result:?}"));
+            run.crash(peers).await?;
+            let before = run.subject.at;
+            if let (Step::Change(Change::Apply(upto)), Err(_)) = (step, &result) {
+                check_contents(&mut run, &[before, upto]).await?;
+            }
+            if result.as_ref().is_err_and(|error| stops_node(step, error.kind()))
+                || (&mut failed).now_or_never().is_some()
+            {
+                continue;
+            }
+            if outage == Outage::Lasting {
+                factory.fail_after(&run.subject.disk, NEVER);
+            }
+            check_contents(&mut run, &[before]).await?;
+            // Later calls may fail too, but one that succeeds must keep its promise.
+            for step in [FLUSH].into_iter().chain(result.is_err().then_some(step)) {
+                if run.try_step(peers, step).await?.is_err() || (&mut failed).now_or_never().is_some() {
+                    break;
+                }
+                run.crash(peers).await.map_err(|error| error.after("`failed` has not resolved"))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn stops_node(step: Step, error: ErrorKind) -> bool {
+    match step {
+        Step::Job(Job::Build) | Step::Remove => false,
+        Step::Job(Job::Flush) => error != ErrorKind::StorageFull,
+        Step::Change(Change::Install(_)) => !matches!(error, ErrorKind::StorageFull | ErrorKind::InvalidData),
+        _ => true,
+    }
+}
+
+/// Fails if the contents are readable, and those of none of the `allowed` entries.
+async fn check_contents<C, F>(run: &mut Run<'_, C, F>, allowed: &[Index]) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let (factory, scenario) = (run.subject.factory, run.subject.scenario);
+    // A factory may unwrap the error of a store that has failed.
+    let reading = AssertUnwindSafe(async { factory.contents(run.subject.machine()).await });
+    let Ok(Ok(contents)) = reading.catch_unwind().await else { return Ok(()) };
+    ensure(
+        allowed.iter().any(|at| scenario.contents[*at as usize] == contents),
+        format!("{}: the contents have changed", run.history()),
+        format!("those of entry {}; otherwise the node serves a wrong state", allowed[0]),
+    )
+}
