@@ -148,6 +148,12 @@ impl<C: TypeConfig> ApplyBatch<C> {
     }
 
     /// The applied state to store atomically with the batch's effects.
+    ///
+    /// There is none for a single command, because the [session rows](Self::session_rows) describe only the end of the batch.
+    /// So neither a crash nor a snapshot may see part of one. Apply it in one transaction, with a savepoint for each command that
+    /// may roll back. A volatile state machine can instead take its view in the call of
+    /// [`build_snapshot`](crate::RaftStateMachine::build_snapshot), which never overlaps `apply`. If each command needs a transaction
+    /// of its own, set [`apply_entries_max`](crate::Tuning::apply_entries_max) to 1.
     pub fn applied_state(&self) -> &AppliedState<C> {
         &self.applied_state
     }
