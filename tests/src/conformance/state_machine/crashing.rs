@@ -7,7 +7,7 @@ use openconsensus::{Index, RaftStateMachine, Snapshot, TypeConfig, snapshot_stre
 
 use super::StateMachineFactory;
 use super::durability::{crash_after_each, crash_inside_each, crash_repeatedly};
-use super::failing::fail_inside_each;
+use super::failing::{fail_between_flushes, fail_inside_each};
 use super::scenario::{LENGTH, Scenario};
 use super::script::{BUILD, Step, apply, install};
 use super::subject::Subject;
@@ -218,5 +218,6 @@ where
         "an error from a call whose writes fail",
     )?;
     fail_inside_each(factory, &scenario, Outage::Lasting).await?;
-    fail_inside_each(factory, &scenario, Outage::Once).await
+    fail_inside_each(factory, &scenario, Outage::Once).await?;
+    fail_between_flushes(factory, &scenario).await
 }

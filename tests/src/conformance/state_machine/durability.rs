@@ -50,13 +50,16 @@ where
         });
     }
     let mut run = Run::new(peers).await?;
-    let lives: [&[Step]; 6] = [
+    let lives: [&[Step]; 8] = [
         &[apply(5), BUILD],
         &[apply(9), FLUSH],
         &[install(20)],
         &[FLUSH, Step::Remove],
         &[apply(25), FLUSH],
         &[BUILD],
+        // The recovered state may come from this snapshot alone.
+        &[apply(29), BUILD],
+        &[FLUSH, Step::Remove],
     ];
     for steps in lives {
         for &step in steps {
@@ -79,7 +82,7 @@ where
     drop(factory.crashes(&run.subject.disk));
     let steps = [
         [apply(3), FLUSH, BUILD, apply(8), FLUSH, BUILD, BUILD],
-        [apply(9), Step::Restart, install(17), FLUSH, Step::Remove, install(19), apply(80)],
+        [apply(9), Step::Restart, install(17), FLUSH, Step::Remove, install(19), apply(LENGTH - 2)],
     ];
     for step in steps.concat() {
         run.step(peers, step).await?;

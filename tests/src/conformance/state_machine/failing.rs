@@ -3,12 +3,12 @@
 use std::io::ErrorKind;
 use std::panic::AssertUnwindSafe;
 
-use futures::FutureExt;
+use futures::{FutureExt, TryStreamExt};
 use openconsensus::{Index, RaftStateMachine, TypeConfig};
 
 use super::StateMachineFactory;
 use super::promises::Peers;
-use super::scenario::Scenario;
+use super::scenario::{LENGTH, Scenario};
 use super::script::{BUILD, Change, FLUSH, Job, Run, Step, apply, install};
 use crate::conformance::faults::{Outage, Sweep};
 use crate::conformance::verdict::{CheckError, ensure};
@@ -59,7 +59,12 @@ where
             if outage == Outage::Lasting {
                 factory.fail_after(&run.subject.disk, NEVER);
             }
-            check_contents(&mut run, &[before]).await?;
+            let is_readable = check_contents(&mut run, &[before]).await?;
+            // The suite cannot tell whether it has ended a lasting outage, so a read may still fail after one.
+            if is_readable && outage == Outage::Once || can_read_snapshot(&mut run).await {
+                let what = run.history();
+                peers.check(&mut run.subject, run.promises, &what).await?;
+            }
             // Later calls may fail too, but one that succeeds must keep its promise.
             for step in [FLUSH].into_iter().chain(result.is_err().then_some(step)) {
                 if run.try_step(peers, step).await?.is_err() || (&mut failed).now_or_never().is_some() {
@@ -72,6 +77,42 @@ where
     Ok(())
 }
 
+/// Fails one operation of many batches, which reaches a periodic fsync. If the node would continue, a flush must cover them all.
+pub(super) async fn fail_between_flushes<C, F>(factory: &F, scenario: &Scenario<C>) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let peers = &mut Peers::new(factory, scenario);
+    'attempts: for operations in 0..40 {
+        let mut run = Run::new(peers).await?;
+        let mut failed = run.subject.machine().failed();
+        factory.fail_once(&run.subject.disk, operations);
+        for step in (5..=LENGTH).step_by(5).map(apply).chain([FLUSH]) {
+            if run.try_step(peers, step).await?.is_err() || (&mut failed).now_or_never().is_some() {
+                continue 'attempts;
+            }
+        }
+        let what =
+            format!("{}, which neither a call nor `failed` reports", Outage::Once.describe(operations));
+        run.crash(peers).await.map_err(|error| error.after(&what))?;
+    }
+    Ok(())
+}
+
+/// Whether `current_snapshot` and its stream return no error.
+async fn can_read_snapshot<C, F>(run: &mut Run<'_, C, F>) -> bool
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    match run.subject.machine().current_snapshot().await {
+        Ok(Some(snapshot)) => snapshot.data.try_collect::<Vec<_>>().await.is_ok(),
+        Ok(None) => true,
+        Err(_) => false,
+    }
+}
+
 fn stops_node(step: Step, error: ErrorKind) -> bool {
     match step {
         Step::Job(Job::Build) | Step::Remove => false,
@@ -81,8 +122,8 @@ fn stops_node(step: Step, error: ErrorKind) -> bool {
     }
 }
 
-/// Fails if the contents are readable, and those of none of the `allowed` entries.
-async fn check_contents<C, F>(run: &mut Run<'_, C, F>, allowed: &[Index]) -> Result<(), CheckError>
+/// Returns whether the contents are readable. If so, they must be those of one of the `allowed` entries.
+async fn check_contents<C, F>(run: &mut Run<'_, C, F>, allowed: &[Index]) -> Result<bool, CheckError>
 where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
@@ -90,10 +131,11 @@ where
     let (factory, scenario) = (run.subject.factory, run.subject.scenario);
     // A factory may unwrap the error of a store that has failed.
     let reading = AssertUnwindSafe(async { factory.contents(run.subject.machine()).await });
-    let Ok(Ok(contents)) = reading.catch_unwind().await else { return Ok(()) };
+    let Ok(Ok(contents)) = reading.catch_unwind().await else { return Ok(false) };
     ensure(
         allowed.iter().any(|at| scenario.contents[*at as usize] == contents),
         format!("{}: the contents have changed", run.history()),
         format!("those of entry {}; otherwise the node serves a wrong state", allowed[0]),
-    )
+    )?;
+    Ok(true)
 }

@@ -85,7 +85,11 @@ fn flushes() -> Vec<Step> {
         ]);
     }
     // An install may replace the file that a flush must fsync.
-    steps.extend([apply(80), FLUSH]);
+    steps.extend([apply(75), FLUSH]);
+    // An fsync that is already in flight does not cover a later batch.
+    for (at, polls) in [(77, 0), (81, 1), (86, 2)] {
+        steps.extend([apply(at), Step::DropFlush(polls), apply(at + 2), FLUSH]);
+    }
     steps
 }
 

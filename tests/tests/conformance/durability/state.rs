@@ -46,6 +46,8 @@ catches! {
     catches_flush_that_ignores_an_error: Bug::IgnoresError => FAILURE;
     catches_retried_fsync: Bug::RetriesFsync => FAILURE;
     catches_flush_after_the_failed_fsync_of_a_build: Bug::NeverFails => FAILURE;
+    catches_ignored_error_of_a_periodic_fsync: Bug::IgnoresPeriodicError => FAILURE;
+    catches_failed_build_that_forgets_the_previous_snapshot: Bug::FailedBuildForgets => FAILURE;
     catches_applied_state_in_a_second_transaction: Bug::PositionApart => INSIDE;
     catches_applied_state_that_only_a_flush_stores: Bug::PositionAtFlush => STORED_ONCE;
     catches_torn_write_that_hides_later_ones: Bug::TornWriteKept => INSIDE;
@@ -88,6 +90,8 @@ enum Bug {
     IgnoresError,
     RetriesFsync,
     NeverFails,
+    IgnoresPeriodicError,
+    FailedBuildForgets,
     PositionApart,
     PositionAtFlush,
     TornWriteKept,
@@ -252,6 +256,7 @@ impl Database {
         }
         let is_skipped = self.bug == Bug::RemembersRemoved && self.memory().removed.as_ref() == Some(&meta);
         if current <= Some(meta.last) && !is_skipped {
+            self.memory().snapshot.take_if(|_| self.bug == Bug::FailedBuildForgets);
             self.write(&[Row::Snapshot(Some((meta.clone(), sum)))])?;
         }
         self.fsync().map(|()| meta)
@@ -287,6 +292,9 @@ impl RaftStateMachine<Kv> for Database {
             Bug::PositionAtFlush => self.write(&rows[..1])?,
             Bug::ForgetsBuffer => self.memory().buffer = rows.to_vec(),
             _ => self.write(&rows)?,
+        }
+        if self.bug == Bug::IgnoresPeriodicError && self.journal.file().cached.len().is_multiple_of(16) {
+            drop(self.journal.fsync());
         }
         self.memory().set(&rows);
         self.memory().is_dirty |= self.bug != Bug::CleanAfterBlanks || 0 < batch.commands_len();
