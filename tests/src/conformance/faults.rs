@@ -1,6 +1,7 @@
 //! How the store suites time their faults: which disk operation fails, and where a call pauses.
 
 use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
@@ -36,6 +37,18 @@ pub(super) async fn advance(mut call: Pin<&mut impl Future<Output = ()>>, mut po
         Poll::Pending
     })
     .await;
+}
+
+/// Calls a factory on a crash image that no store has opened. Returns `None` if it panics, as it may for a file that opening creates.
+pub(super) fn before_open<T>(call: impl FnOnce() -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(call)).ok()
+}
+
+/// Ends a check that should have recorded the crash images of some recovery.
+pub(super) fn ensure_recovery_recorded(has_recorded: bool) -> Result<(), CheckError> {
+    let untested =
+        "a crash during a recovery: the factory's `crashed` or `crashes` does not work on a crash image";
+    if has_recorded { Ok(()) } else { Err(CheckError::Incomplete { untested }) }
 }
 
 /// How long a disk fails.

@@ -10,7 +10,7 @@ use openconsensus::{HardState, LogId, StoreId, TypeConfig};
 use super::LogStorageFactory;
 use super::model::{Model, Write};
 use super::subject::{Subject, check_recovered};
-use crate::conformance::faults::{Outage, Sweep, advance};
+use crate::conformance::faults::{Outage, Sweep, advance, before_open, ensure_recovery_recorded};
 use crate::conformance::samples::{Samples, commands, commands_of, mixed};
 use crate::conformance::verdict::{CheckError, fail};
 
@@ -145,6 +145,7 @@ where
     F: LogStorageFactory<C>,
 {
     let (mut subject, mut random) = (Subject::new(factory).await?, Rng::with_seed(0));
+    let mut has_recorded = false;
     drop(factory.crashes(&subject.disk));
     for kind in EVERY_KIND.concat() {
         let write = kind.write(factory, &subject.model);
@@ -156,10 +157,12 @@ where
                 check_recovered(factory, disk, &allowed, &what).await?;
                 continue;
             }
-            drop(factory.crashes(&disk));
+            let is_recording = before_open(|| factory.crashes(&disk)).is_some();
+            has_recorded |= is_recording;
             let mut found = Subject::recover(factory, disk, &allowed, &what).await?;
+            let images = if is_recording { factory.crashes(&found.disk) } else { Vec::new() };
             // Most recoveries take the same steps, so a sample of each covers them.
-            for disk in random.choose_multiple(factory.crashes(&found.disk), 2) {
+            for disk in random.choose_multiple(images, 2) {
                 check_recovered(factory, disk, &allowed, &format!("{what}, and another during the recovery"))
                     .await?;
             }
@@ -173,7 +176,7 @@ where
     for disk in factory.crashes(&subject.disk) {
         check_recovered(factory, disk, from_ref(&subject.model), "a crash during a restart").await?;
     }
-    Ok(())
+    ensure_recovery_recorded(has_recorded)
 }
 
 /// Fails each disk operation of each method. The write must return an error, or be durable.

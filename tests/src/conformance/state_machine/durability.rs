@@ -7,6 +7,7 @@ use super::StateMachineFactory;
 use super::promises::Peers;
 use super::scenario::{LENGTH, Scenario};
 use super::script::{BUILD, Change, FLUSH, Run, Step, apply, install};
+use crate::conformance::faults::{before_open, ensure_recovery_recorded};
 use crate::conformance::verdict::CheckError;
 
 /// Takes `steps` on a new state machine. Checks it after each, and a crash image too if the factory has one.
@@ -77,6 +78,7 @@ where
     F: StateMachineFactory<C>,
 {
     let (peers, mut random) = (&mut Peers::new(factory, scenario), Rng::with_seed(0));
+    let mut has_recorded = false;
     let can_crash_again = images_can_crash(peers).await?;
     let mut run = Run::new(peers).await?;
     drop(factory.crashes(&run.subject.disk));
@@ -93,10 +95,12 @@ where
                 Run::recover(peers, disk, run.during, what).await?;
                 continue;
             }
-            drop(factory.crashes(&disk));
+            let is_recording = before_open(|| factory.crashes(&disk)).is_some();
+            has_recorded |= is_recording;
             let mut found = Run::recover(peers, disk, run.during, what.clone()).await?;
+            let images = if is_recording { factory.crashes(&found.subject.disk) } else { Vec::new() };
             // Most recoveries take the same steps, so a sample of each covers them.
-            for disk in random.choose_multiple(factory.crashes(&found.subject.disk), 3) {
+            for disk in random.choose_multiple(images, 3) {
                 Run::recover(peers, disk, run.during, format!("{what}, and another during the recovery"))
                     .await?;
             }
@@ -115,7 +119,7 @@ where
             found.crash(peers).await?;
         }
     }
-    Ok(())
+    ensure_recovery_recorded(has_recorded)
 }
 
 /// Whether `crashed` also works on a crash image. No state machine opens the first image, so only the factory can spoil the second.
@@ -127,7 +131,9 @@ where
     let (factory, mut run) = (peers.factory, Run::new(peers).await?);
     run.step(peers, apply(3)).await?;
     run.step(peers, BUILD).await?;
-    let Some(disk) = factory.crashed(&run.subject.disk).and_then(|image| factory.crashed(&image)) else {
+    let Some(disk) =
+        factory.crashed(&run.subject.disk).and_then(|image| before_open(|| factory.crashed(&image))?)
+    else {
         return Ok(false);
     };
     Ok(Run::recover(peers, disk, run.promises, String::new()).await.is_ok())
