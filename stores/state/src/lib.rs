@@ -1,7 +1,9 @@
-//! What the durable state machines share: the snapshot protocol, snapshot files, backups, records, and the check that a log belongs to a
-//! state.
+//! Parts of durable state machines.
 //!
-//! The stores re-export what applications need. `FORMAT.md` of `openconsensus-redb` specifies the bytes.
+//! For your own state machine, [`FileSnapshots`] makes snapshots from a database's copy of itself.
+//!
+//! The rest is what the supplied stores share: the snapshot protocol, snapshot files, backups, records, and the check that a log belongs
+//! to a state. They re-export what applications need of it, and `FORMAT.md` of `openconsensus-redb` specifies its bytes.
 
 #![forbid(unsafe_code)]
 
@@ -10,6 +12,7 @@ pub mod codec;
 mod config;
 pub mod conversion;
 mod error;
+mod file_snapshots;
 mod kind;
 mod opened;
 pub mod protocol;
@@ -22,5 +25,6 @@ pub use backup::Backup;
 pub use codec::Codec;
 pub use config::{SendConfig, StoredConfig};
 pub use error::{BoxError, catch_panic, misuse, unsupported};
+pub use file_snapshots::{CopySource, CopyTarget, FileSnapshots};
 pub use kind::StoreKind;
 pub use opened::Opened;

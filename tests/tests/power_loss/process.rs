@@ -126,11 +126,13 @@ fn messages(output: &Path) -> io::Result<String> {
 
 /// The compiled shim. It gets its name atomically, because other test processes may be loading it.
 static SHIM: LazyLock<PathBuf> = LazyLock::new(|| {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/power_loss/shim.c");
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (built, library) = (dir.path().join("shim.so"), dir.path().with_file_name("power-loss.so"));
-    let status = spawn(Command::new("cc").args(["-shared", "-fPIC", "-pthread", source, "-o"]).arg(&built))
-        .and_then(|mut child| child.wait());
+    let source = dir.path().join("shim.c");
+    fs::write(&source, include_str!("shim.c")).unwrap();
+    let status =
+        spawn(Command::new("cc").args(["-shared", "-fPIC", "-pthread", "-o"]).args([&built, &source]))
+            .and_then(|mut child| child.wait());
     assert!(status.expect("the C compiler `cc` is needed").success());
     fs::rename(built, &library).unwrap();
     library

@@ -1,0 +1,205 @@
+//! `FileSnapshots`: the snapshots of a state that can copy itself to a file or a directory.
+
+mod copy;
+mod directory;
+mod manifest;
+mod receive;
+mod send;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, io};
+
+use futures::{TryStreamExt, stream};
+use openconsensus::{AppliedState, BoxFuture, ByteForm, EntryCodec, Snapshot, SnapshotMeta, snapshot_stream};
+use openconsensus_store_common::worker::{Worker, run_aside};
+
+use crate::config::SendConfig;
+use crate::error::{catch_panic, invalid_data};
+
+pub use copy::{CopySource, CopyTarget};
+use directory::{Directory, Location, Stored};
+use manifest::Manifest;
+use receive::Receiver;
+use send::Reader;
+
+const FREE_BYTES_MIN: u64 = 64 << 20;
+
+/// The four snapshot methods of a [`RaftStateMachine`](openconsensus::RaftStateMachine), for a database that
+/// can copy itself to a file or a directory.
+///
+/// The application copies its state to a path in [`build`](Self::build), and takes it from a path in
+/// [`install`](Self::install). This type checksums, fsyncs, streams and removes the files. It does so on
+/// threads of its own, so it works on any runtime. It handles one file at a time, and keeps only their names
+/// in memory.
+///
+/// Clones share the snapshots. Dropping the last one unlocks the directory, and fails the open streams.
+///
+/// See [the guide](openconsensus::guide::state_machine#snapshots-as-files). `FORMAT.md` specifies the bytes.
+#[derive(Clone)]
+#[doc(alias("checkpoint", "directory"))]
+pub struct FileSnapshots<C: SendConfig> {
+    worker: Arc<Worker<Directory>>,
+    location: Location,
+    /// Held while a function of the application runs.
+    application: Arc<Mutex<()>>,
+    encode: fn(&AppliedState<C>) -> io::Result<Vec<u8>>,
+    decode: fn(Vec<u8>) -> io::Result<AppliedState<C>>,
+}
+
+impl<C: SendConfig> FileSnapshots<C> {
+    /// Opens or creates the directory `dir`, locks it, and removes what a crash has left there. `K` encodes
+    /// the node ids and nodes of memberships. This call blocks.
+    ///
+    /// Give `dir` the same parent as the state's own file or directory. Files can then be linked and moved
+    /// between the two, and this call makes durable what a killed process has moved.
+    ///
+    /// # Errors
+    ///
+    /// `ResourceBusy` if the directory is in use, `Unsupported` if it has a newer format, or an I/O error. A
+    /// corrupt snapshot fails only [`current`](Self::current), so that the node can build another.
+    pub fn open<K: EntryCodec<C>>(dir: impl AsRef<Path>) -> io::Result<Self> {
+        let dir = std::path::absolute(dir)?;
+        let worker = Worker::spawn("snapshot files", dir.display().to_string(), Directory::open(&dir)?)?;
+        Ok(Self {
+            worker: Arc::new(worker),
+            location: Location { dir, free_bytes_min: FREE_BYTES_MIN },
+            application: Arc::default(),
+            encode: |applied| applied.to_bytes::<K>(),
+            decode: |bytes| AppliedState::from_bytes::<K>(bytes),
+        })
+    }
+
+    /// Sets the disk space that snapshots leave free for the log and the state. The default is 64 MiB.
+    #[must_use]
+    pub fn free_bytes_min(mut self, bytes: u64) -> Self {
+        self.location.free_bytes_min = bytes;
+        self
+    }
+
+    /// Implements [`build_snapshot`](openconsensus::RaftStateMachine::build_snapshot).
+    ///
+    /// `copy` creates a file or a directory at [`CopyTarget::path`], with a consistent copy of the state and
+    /// its session rows. It need not fsync. It may hard-link files that never change again.
+    ///
+    /// It returns **the applied state of that copy**. `apply` continues meanwhile, so read it from the copy, or
+    /// in the read transaction that is copied, and never from the live state.
+    ///
+    /// `copy` runs on another thread once the future is polled, and may block. It never runs concurrently
+    /// with another `copy`, or with the `take` of an install.
+    ///
+    /// # Errors
+    ///
+    /// `copy` fails or panics, or an I/O operation fails. `InvalidInput` if the copy has a symbolic link, a
+    /// special file, or a name that is not portable. The previous snapshot then stays.
+    pub fn build(
+        &self,
+        copy: impl FnOnce(&CopyTarget<'_>) -> io::Result<AppliedState<C>> + Send + 'static,
+    ) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
+        let (location, application, encode) = (self.location.clone(), self.application.clone(), self.encode);
+        let (worker, name) = (self.worker.handle().clone(), location.dir.display().to_string());
+        let write = move |is_wanted: &dyn Fn() -> bool| {
+            let slot = location.create_slot()?;
+            let target = CopyTarget::new(slot.data(), &location, is_wanted);
+            let applied = exclusively(&application, || target.check_wanted().and_then(|()| copy(&target)))?;
+            let (index, entries) = (applied.last_applied.index, target.finish()?);
+            let stored = Stored::new(slot, Manifest { index, applied: encode(&applied)?, entries })?;
+            stored.slot.sync()?;
+            Ok((SnapshotMeta::of(&applied, Some(stored.size_bytes())), stored))
+        };
+        Box::pin(async move {
+            let (meta, stored) = run_aside("snapshot copy", name, write)?.await?;
+            worker.call_if_wanted(move |directory| Ok(directory.publish(stored))).await??;
+            Ok(meta)
+        })
+    }
+
+    /// Implements [`current_snapshot`](openconsensus::RaftStateMachine::current_snapshot).
+    ///
+    /// # Errors
+    ///
+    /// `InvalidData` if the list of files is corrupt. A corrupt or missing file fails the stream.
+    pub async fn current(&self) -> io::Result<Option<Snapshot<C>>> {
+        let worker = self.worker.handle().clone();
+        let Some(stored) = worker.read(|directory| directory.current()).await? else { return Ok(None) };
+        let applied = (self.decode)(stored.manifest.applied.clone())?;
+        let meta = SnapshotMeta::of(&applied, Some(stored.size_bytes()));
+        let next = move |mut reader: Reader| {
+            worker.read(move |_| Ok(reader.next_chunk()?.map(|chunk| (chunk, reader))))
+        };
+        Ok(Some(Snapshot { meta, data: snapshot_stream(stream::try_unfold(Reader::new(stored), next)) }))
+    }
+
+    /// Implements [`install_snapshot`](openconsensus::RaftStateMachine::install_snapshot).
+    ///
+    /// It receives and verifies the whole snapshot, and durably makes it the current one. Then it calls `take`
+    /// on another thread, with a second copy that the application may change or move. So it needs free space
+    /// of twice the snapshot's size.
+    ///
+    /// `take` replaces the state with that copy, usually by [`CopySource::move_to`]. If it uses other means, a
+    /// crash must leave the old state, the new one or an empty one. The node then finishes the install at its
+    /// next start.
+    ///
+    /// # Errors
+    ///
+    /// These leave the state and the current snapshot unchanged: an error of the stream, `InvalidData` for a
+    /// corrupt or truncated snapshot or an unsafe name, `StorageFull`, and `Unsupported` for a newer format.
+    /// `take` may reject the copy with one of these three kinds, but only before it changes the state. Any
+    /// other error stops the node, as does every error after a call of `move_to`.
+    pub async fn install(
+        &self,
+        snapshot: Snapshot<C>,
+        take: impl FnOnce(CopySource) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let Snapshot { meta, mut data } = snapshot;
+        let (worker, mut receiver) = (self.worker.handle(), Receiver::new(self.location.clone()));
+        while let Some(chunk) = data.try_next().await? {
+            receiver =
+                worker.read(move |directory| receiver.push(&chunk, directory).map(|()| receiver)).await?;
+        }
+        let (application, decode) = (self.application.clone(), self.decode);
+        let install = move |directory: &mut Directory| {
+            let (stored, copy) = receiver.finish()?;
+            let applied = decode(stored.manifest.applied.clone())?;
+            if applied != meta.applied_state() {
+                return Err(invalid_data(format!(
+                    "the snapshot of entry {} does not match the metadata that announced entry {}",
+                    applied.last_applied, meta.last
+                )));
+            }
+            directory
+                .install(stored, || CopySource::lend(copy, |copy| exclusively(&application, || take(copy))))
+        };
+        worker.read(install).await
+    }
+
+    /// Implements [`remove_snapshot`](openconsensus::RaftStateMachine::remove_snapshot). Another thread deletes
+    /// the files, once no stream reads them.
+    ///
+    /// # Errors
+    ///
+    /// An I/O operation fails.
+    pub async fn remove(&self) -> io::Result<()> {
+        self.worker.handle().read(Directory::remove).await
+    }
+}
+
+impl<C: SendConfig> fmt::Debug for FileSnapshots<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FileSnapshots").field("dir", &self.location.dir).finish_non_exhaustive()
+    }
+}
+
+fn exclusively<T>(application: &Mutex<()>, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    let _guard = application.lock().unwrap_or_else(PoisonError::into_inner);
+    catch_panic(call).map_err(io::Error::other)?
+}
+
+/// Adds what has failed to an error. An exceeded quota counts as a full disk.
+fn cannot(action: &str, path: &Path, error: &io::Error) -> io::Error {
+    let is_quota = error.kind() == io::ErrorKind::QuotaExceeded;
+    let kind = if is_quota { io::ErrorKind::StorageFull } else { error.kind() };
+    io::Error::new(kind, format!("cannot {action} {}: {error}", path.display()))
+}

@@ -1,0 +1,151 @@
+//! Verifies a stream, and writes its files twice: as a snapshot, and as the application's copy.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use openconsensus_store_common::files;
+
+use super::cannot;
+use super::directory::{Directory, Location, Slot, Stored};
+use super::manifest::{self, Content, Entry, Manifest};
+use super::send::Reader;
+use crate::error::invalid_data;
+
+/// The free space is checked again after this many bytes. A large file is also fsynced then, because one fsync
+/// of all of it would delay those of the log.
+const PART_BYTES: u64 = 8 << 20;
+
+/// Dropping it deletes what it has written.
+pub(super) struct Receiver {
+    location: Location,
+    /// What has arrived while the manifest is incomplete.
+    header: Vec<u8>,
+    writer: Option<Writer>,
+}
+
+impl Receiver {
+    pub(super) fn new(location: Location) -> Self {
+        Self { location, header: Vec::new(), writer: None }
+    }
+
+    pub(super) fn push(&mut self, chunk: &[u8], directory: &Directory) -> io::Result<()> {
+        if let Some(writer) = &mut self.writer {
+            return writer.write(chunk);
+        }
+        self.header.extend_from_slice(chunk);
+        let Some((manifest, rest)) = manifest::decode(&self.header)? else { return Ok(()) };
+        self.writer.insert(Writer::begin(manifest, self.location.clone(), directory)?).write(rest)
+    }
+
+    /// Returns the durable snapshot, and the application's copy.
+    pub(super) fn finish(self) -> io::Result<(Arc<Stored>, Arc<Slot>)> {
+        let Some(Writer { stored, copy, roots, missing_bytes, .. }) = self.writer else {
+            return Err(invalid_data("the snapshot is truncated: it ends within its list of files"));
+        };
+        if 0 < missing_bytes {
+            let size = stored.size_bytes();
+            return Err(invalid_data(format!(
+                "the snapshot is truncated: it lacks {missing_bytes} of {size} bytes"
+            )));
+        }
+        for entry in stored.manifest.entries.iter().filter(|entry| entry.content.is_none()) {
+            roots.iter().try_for_each(|root| files::sync_dir(&entry.path(root)))?;
+        }
+        stored.slot.sync()?;
+        Ok((stored, copy))
+    }
+}
+
+struct Writer {
+    /// The files of the entry `at`, one below each root. They close before their slots are deleted.
+    open: Vec<File>,
+    /// What they contain.
+    written: Content,
+    at: usize,
+    location: Location,
+    stored: Arc<Stored>,
+    copy: Arc<Slot>,
+    roots: Vec<PathBuf>,
+    missing_bytes: u64,
+}
+
+impl Writer {
+    fn begin(manifest: Manifest, location: Location, directory: &Directory) -> io::Result<Self> {
+        manifest.check()?;
+        // A start installs the node's own snapshot, which must not need more space than its first install did.
+        let is_same =
+            |own: &Arc<Stored>| own.manifest == manifest && Reader::new(own.clone()).verify().is_ok();
+        let (copy, missing_bytes) = (location.create_slot()?, manifest.content_bytes());
+        let (roots, stored) = match directory.current().ok().flatten().filter(is_same) {
+            Some(own) => (vec![copy.data()], own),
+            None => {
+                let slot = location.create_slot()?;
+                (vec![copy.data(), slot.data()], Stored::new(slot, manifest)?)
+            }
+        };
+        let (open, written) = (Vec::new(), Content::default());
+        let writer = Self { open, written, at: 0, location, stored, copy, roots, missing_bytes };
+        writer.check_space().map_err(|error| writer.failed(&error))?;
+        Ok(writer)
+    }
+
+    fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        let stored = self.stored.clone();
+        while let Some(entry) = stored.manifest.entries.get(self.at) {
+            if !self.write_entry(entry, &mut bytes).map_err(|error| self.failed(&error))? {
+                break;
+            }
+            self.at += 1;
+        }
+        if bytes.is_empty() {
+            Ok(())
+        } else {
+            Err(invalid_data("the snapshot continues after its last file"))
+        }
+    }
+
+    /// Consumes the entry's share of `bytes`, and returns whether the entry is complete.
+    fn write_entry(&mut self, entry: &Entry, bytes: &mut &[u8]) -> io::Result<bool> {
+        let mut paths = self.roots.iter().map(|root| entry.path(root));
+        let Some(expected) = entry.content else { return paths.try_for_each(fs::create_dir).map(|()| true) };
+        if self.open.is_empty() {
+            self.open =
+                paths.map(|path| files::private().create_new(true).open(path)).collect::<Result<_, _>>()?;
+        }
+        let (own, rest) =
+            bytes.split_at((expected.bytes - self.written.bytes).min(bytes.len() as u64) as usize);
+        *bytes = rest;
+        self.open.iter_mut().try_for_each(|file| file.write_all(own))?;
+        self.written.add(own);
+        let missing_parts = self.missing_bytes / PART_BYTES;
+        self.missing_bytes -= own.len() as u64;
+        if self.missing_bytes / PART_BYTES < missing_parts {
+            self.open.iter().try_for_each(File::sync_data)?;
+            self.check_space()?;
+        }
+        if self.written.bytes < expected.bytes {
+            return Ok(false);
+        }
+        if std::mem::take(&mut self.written) != expected {
+            return Err(invalid_data("the file is corrupt: its checksum does not match"));
+        }
+        self.open.drain(..).try_for_each(|file| file.sync_all()).map(|()| true)
+    }
+
+    fn check_space(&self) -> io::Result<()> {
+        self.location.check_space(self.missing_bytes.saturating_mul(self.roots.len() as u64))
+    }
+
+    fn failed(&self, error: &io::Error) -> io::Error {
+        let Stored { manifest, slot, .. } = &*self.stored;
+        let action = format!("receive a snapshot of {} bytes, at", manifest.content_bytes());
+        let error = cannot(&action, &manifest.entries[self.at].path(&slot.data()), error);
+        match error.kind() {
+            // This file system rejects the name, or does not tell it from another.
+            ErrorKind::AlreadyExists | ErrorKind::InvalidFilename => invalid_data(error.to_string()),
+            _ => error,
+        }
+    }
+}
