@@ -101,13 +101,19 @@ fn the_first_service_is_the_program_of_the_service_readme() {
 #[test]
 fn the_tutorial_has_every_file_dependency_and_feature_of_its_example() {
     let tutorial = ["own_state_machine", "own_log", "own_transport", "existing_data"].map(chapter).concat();
+    // These test the example further, and a reader does not need them.
+    let further = ["/power_loss.rs", "/processes.rs", "/replace_node.rs", "/snapshots.rs"];
     for file in files(&root().join("examples/sqlite")) {
         let path = file.strip_prefix(root()).unwrap().to_str().unwrap();
         let is_listed = tutorial.contains(&format!("<!-- listing: {path} -->"));
-        assert!(is_listed || !path.ends_with(".rs") || path.ends_with("/processes.rs"), "{path}");
+        assert!(
+            is_listed || !path.ends_with(".rs") || further.iter().any(|name| path.ends_with(name)),
+            "{path}"
+        );
     }
     let manifest = read("examples/sqlite/Cargo.toml");
-    let tables = manifest.split("dependencies]\n").skip(1);
+    // The third table is for `power_loss.rs`.
+    let tables = manifest.split("dependencies]\n").skip(1).take(2);
     let dependencies: Vec<_> =
         tables.flat_map(|table| table.lines().take_while(|line| !line.is_empty())).collect();
     assert!(10 < dependencies.len(), "{dependencies:?}");

@@ -1,50 +1,96 @@
 //! A SQLite connection on its own thread, where an fsync cannot delay heartbeats.
 
-use std::{io, path::Path, sync::mpsc, thread};
+use std::sync::{Arc, mpsc};
+use std::{fs::File, io, path::Path, thread, time::Duration};
 
 use anyhow::Result;
 use openconsensus::{BoxFuture, ByteForm};
-use rusqlite::{Connection, OptionalExtension};
+use openconsensus_store_state::CopySource;
+use rusqlite::{Connection, ErrorCode, OptionalExtension, TransactionBehavior};
 
 use crate::{App, Codec};
 
-/// Every commit is fsynced, and the exclusive lock keeps a second process out.
+/// Every commit and checkpoint is fsynced.
+pub(crate) const FSYNCS: &str = "PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;";
+/// The checkpoint fsyncs what a killed process has left. The limit shrinks the WAL after a long read.
 const SETUP: &str = "
-    PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL;
-    PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;
+    PRAGMA journal_mode = WAL; PRAGMA wal_checkpoint; PRAGMA journal_size_limit = 67108864;
     CREATE TABLE IF NOT EXISTS records (name TEXT PRIMARY KEY, bytes BLOB);";
 
 type Job = Box<dyn FnOnce(&mut Connection) + Send>;
 
 #[derive(Clone)]
-pub(crate) struct Database(mpsc::Sender<Job>);
+pub(crate) struct Database {
+    pub(crate) path: Arc<Path>,
+    jobs: mpsc::Sender<Job>,
+    setup: Arc<str>,
+}
 
 impl Database {
-    pub(crate) fn open(path: &Path, tables: &str) -> io::Result<Self> {
-        let mut connection = Connection::open(path).map_err(io::Error::other)?;
-        connection.execute_batch(&[SETUP, tables].concat()).map_err(io::Error::other)?;
+    pub(crate) fn open(path: &Path, locking_mode: &str, tables: &str) -> io::Result<Self> {
+        let setup = format!("PRAGMA locking_mode = {locking_mode}; {FSYNCS} {SETUP} {tables}");
+        let mut connection = connect(path, &setup).map_err(into_io)?;
         let (jobs, queue) = mpsc::channel::<Job>();
         thread::spawn(move || queue.iter().for_each(|job| job(&mut connection)));
-        Ok(Self(jobs))
+        Ok(Self { path: path.canonicalize()?.into(), jobs, setup: setup.into() })
     }
 
-    /// Runs `work` in one transaction. It is queued before the future is polled, so transactions keep the
-    /// order of the calls.
+    /// Runs `work` in one transaction.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T> + Send + 'static,
     ) -> BoxFuture<'static, io::Result<T>> {
-        let transact = |connection: &mut Connection| {
-            let transaction = connection.transaction()?;
+        self.call(|connection| {
+            let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
             let value = work(&transaction)?;
-            anyhow::Ok(transaction.commit().map(|()| value)?)
-        };
+            Ok(transaction.commit().map(|()| value)?)
+        })
+    }
+
+    /// Makes all commits durable. Each is in the WAL, or a checkpoint has fsynced it.
+    pub(crate) fn fsync(&self) -> BoxFuture<'static, io::Result<()>> {
+        let mut wal = self.path.as_os_str().to_owned();
+        wal.push("-wal");
+        self.call(|_| Ok(File::options().write(true).open(wal)?.sync_all()?))
+    }
+
+    /// Closes the database, replaces its file with `copy`, and reopens it.
+    pub(crate) fn replace(&self, copy: CopySource) -> BoxFuture<'static, io::Result<()>> {
+        let (path, setup) = (self.path.clone(), self.setup.clone());
+        self.call(move |connection| {
+            // The old WAL would corrupt the new file. This deletes it, once all other connections have closed.
+            while let Err(error) = connection.execute_batch("PRAGMA journal_mode = DELETE") {
+                anyhow::ensure!(error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy), error);
+                thread::sleep(Duration::from_millis(10));
+            }
+            *connection = Connection::open_in_memory()?;
+            copy.move_to(&path)?;
+            *connection = connect(&path, &setup)?;
+            Ok(())
+        })
+    }
+
+    /// Queues `work` before the future is polled, so that it runs in the order of the calls.
+    fn call<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Connection) -> Result<T> + Send + 'static,
+    ) -> BoxFuture<'static, io::Result<T>> {
         let (sender, result) = tokio::sync::oneshot::channel();
-        drop(self.0.send(Box::new(|connection| drop(sender.send(transact(connection))))));
-        // The node tells corrupt data from newer data by the kind of the error, so keep that.
-        let into_io = |error: anyhow::Error| error.downcast().unwrap_or_else(io::Error::other);
+        drop(self.jobs.send(Box::new(|connection| drop(sender.send(work(connection))))));
         Box::pin(async move { result.await.map_err(io::Error::other)?.map_err(into_io) })
     }
+}
+
+/// Opens a connection. Register your own functions and collations here.
+pub(crate) fn connect(path: &Path, setup: &str) -> Result<Connection> {
+    let connection = Connection::open(path)?;
+    connection.execute_batch(setup)?;
+    Ok(connection)
+}
+
+/// The node tells corrupt data from newer data by the kind of the error, so keep that.
+pub(crate) fn into_io(error: anyhow::Error) -> io::Error {
+    error.downcast().unwrap_or_else(io::Error::other)
 }
 
 /// Stores one of the library's values under `name`.

@@ -5,6 +5,7 @@ mod database;
 pub mod http;
 pub mod log;
 pub mod state;
+mod view;
 
 use bytes::Bytes;
 use openconsensus::{CodecError, EntryCodec, TypeConfig};

@@ -17,7 +17,8 @@ impl Log {
     /// Opens or creates the log in `dir`.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let tables = "CREATE TABLE IF NOT EXISTS entries (idx INTEGER PRIMARY KEY, bytes BLOB)";
-        Database::open(&dir.join("log.db"), tables).map(Self)
+        // The exclusive lock keeps a second process out.
+        Database::open(&dir.join("log.db"), "EXCLUSIVE", tables).map(Self)
     }
 }
 

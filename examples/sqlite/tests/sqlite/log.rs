@@ -4,29 +4,32 @@ use std::io;
 
 use openconsensus_tests::conformance::{LogStorageFactory, check_log_storage};
 use sqlite_cluster::{App, log::Log};
-use tempfile::TempDir;
 
-use crate::{Parts, killed};
+use crate::{Parts, disk::Disk};
 
 impl LogStorageFactory<App> for Parts {
-    type Disk = TempDir;
+    type Disk = Disk;
     type Log = Log;
 
-    fn disk(&self) -> TempDir {
-        TempDir::new().unwrap()
+    fn disk(&self) -> Disk {
+        Disk::new()
     }
 
-    async fn open(&self, disk: &TempDir) -> io::Result<Log> {
+    async fn open(&self, disk: &Disk) -> io::Result<Log> {
         Log::open(disk.path())
     }
 
-    fn crashed(&self, disk: &TempDir) -> Option<TempDir> {
-        Some(killed(disk))
+    fn crashed(&self, disk: &Disk) -> Option<Disk> {
+        Some(disk.killed())
+    }
+
+    fn crashes(&self, disk: &Disk) -> Vec<Disk> {
+        disk.kills("log.db")
     }
 
     /// Flips a bit in one row.
-    fn damaged(&self, disk: &TempDir, number: u64) -> Option<TempDir> {
-        let (copy, table) = (killed(disk), if number.is_multiple_of(3) { "records" } else { "entries" });
+    fn damaged(&self, disk: &Disk, number: u64) -> Option<Disk> {
+        let (copy, table) = (disk.killed(), if number.is_multiple_of(3) { "records" } else { "entries" });
         let db = rusqlite::Connection::open(copy.path().join("log.db")).unwrap();
         let query =
             format!("SELECT rowid, bytes FROM {table} LIMIT 1 OFFSET ? % (SELECT count(*) FROM {table})");
@@ -40,8 +43,5 @@ impl LogStorageFactory<App> for Parts {
 
 #[tokio::test]
 async fn log_conforms() {
-    check_log_storage(&Parts).await.assert_passed_except(&[
-        "a_crash_in_the_middle_leaves_the_old_or_the_new",
-        "a_write_that_fails_is_reported",
-    ]);
+    check_log_storage(&Parts).await.assert_passed_except(&["a_write_that_fails_is_reported"]);
 }

@@ -1,14 +1,15 @@
 //! The example's parts pass the conformance suites, and its processes import data and survive kills.
 
+mod disk;
 mod http;
 mod log;
+mod power_loss;
 mod processes;
+mod snapshots;
 mod state;
 
 use openconsensus_tests::conformance::{Samples, check_codec};
-use openconsensus_tests::directory;
 use sqlite_cluster::{App, Codec, Put};
-use tempfile::TempDir;
 
 const KEYS: u64 = 20;
 
@@ -27,13 +28,6 @@ impl Samples<App> for Parts {
     fn node(&self, number: u64) -> String {
         format!("node-{number}.invalid:7000")
     }
-}
-
-/// The files as a killed process leaves them.
-fn killed(disk: &TempDir) -> TempDir {
-    let copy = TempDir::new().unwrap();
-    directory::copy(disk.path(), copy.path(), &[]).unwrap();
-    copy
 }
 
 #[test]

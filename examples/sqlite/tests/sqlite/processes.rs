@@ -1,10 +1,13 @@
-//! Three processes import an existing database, and survive kills while writes are in flight.
+//! Processes import an existing database, open the data of an earlier version, and survive kills while writes are in flight.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use openconsensus::{ByteForm, RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream};
 use openconsensus_harness::{Child, eventually_blocking, free_addresses};
+use sqlite_cluster::{Codec, state::State};
 use tempfile::TempDir;
 
 const WRITES_PER_ROUND: u64 = 40;
@@ -100,4 +103,44 @@ fn each_acknowledged_write_is_applied_once_across_kills() {
     for node in &mut [0, 1, 2].map(start) {
         assert_eq!(get(node), format!("v{written}, version {written}"));
     }
+}
+
+/// Unpacks data directories of version 0.1.5; see `golden/README.md`.
+fn released() -> TempDir {
+    let (dir, archive) =
+        (TempDir::new().unwrap(), concat!(env!("CARGO_MANIFEST_DIR"), "/golden/4aa9991.tar.gz"));
+    assert!(Command::new("tar").args(["-xzf", archive]).current_dir(&dir).status().unwrap().success());
+    dir
+}
+
+#[test]
+fn data_of_0_1_5_opens_and_reaches_a_new_node() {
+    let root = released();
+    for name in ["stopped", "killed"] {
+        let (dir, empty) = (root.path().join(name), TempDir::new().unwrap());
+        let address = free_addresses(1).unwrap()[0].to_string();
+        // The data names the address of node 1.
+        let mut nodes = [spawn(1, "127.0.0.1:19474", &dir), spawn(2, &address, empty.path())];
+        assert_eq!(get(&mut nodes[0]), "second, version 9");
+        assert_eq!(call(&mut nodes[0], &format!("add 2 {address}")), "node 2 votes");
+        assert_eq!(call(&mut nodes[1], "put key third"), "version 10");
+        assert_eq!(call(&mut nodes[1], "get imported"), "row, version 1");
+        assert_eq!(call(&mut nodes[0], "compare"), "equal: true");
+        let db = rusqlite::Connection::open(empty.path().join("state.db")).unwrap();
+        assert!(db.prepare("SELECT * FROM snapshot").is_err(), "the old snapshot was copied");
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_of_0_1_5_is_rejected_with_advice() {
+    let (root, dir) = (released(), TempDir::new().unwrap());
+    let db = rusqlite::Connection::open(root.path().join("killed/state.db")).unwrap();
+    let (meta, data): (Vec<u8>, Vec<u8>) =
+        db.query_row("SELECT meta, data FROM snapshot", [], |row| row.try_into()).unwrap();
+    let meta = SnapshotMeta::from_bytes::<Codec>(meta).unwrap();
+    let data = snapshot_stream(futures::stream::iter([Ok(data.into())]));
+    let mut state = State::open(dir.path()).unwrap();
+    let error = state.install_snapshot(Snapshot { meta, data }).await.unwrap_err();
+    assert!(error.kind() == ErrorKind::InvalidData && error.to_string().contains("upgrade"), "{error}");
+    assert_eq!(state.get("key".into()).await.unwrap(), None);
 }

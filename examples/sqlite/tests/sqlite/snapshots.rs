@@ -1,0 +1,158 @@
+//! Snapshots and digests cover any schema, and do not hold up `apply`.
+
+use std::pin::pin;
+
+use futures::FutureExt;
+use openconsensus::{ApplyBatch, Entry, LogId, LogTime, Payload, RaftStateMachine};
+use openconsensus_tests::eventually_blocking;
+use rusqlite::Connection;
+use sqlite_cluster::{App, Put, state::State};
+
+use crate::{disk::Disk, state::execute};
+
+/// `VACUUM` would close the gap in the rowids of `plain`. A new node has another page size.
+const SCHEMA: &str = r#"
+    PRAGMA page_size = 1024;
+    CREATE TABLE pairs (key TEXT PRIMARY KEY, value TEXT, version INTEGER);
+    CREATE TABLE plain (a);
+    INSERT INTO plain (rowid, a) VALUES (5, 1.5), (70, NULL), (80, x'61');
+    CREATE TABLE "odd "" name" (a PRIMARY KEY, b) WITHOUT ROWID;
+    INSERT INTO "odd "" name" VALUES (1, 2);
+    CREATE TABLE history (id INTEGER PRIMARY KEY AUTOINCREMENT, key REFERENCES pairs);
+    INSERT INTO history VALUES (100, NULL); DELETE FROM history;
+    CREATE INDEX by_key ON history (key);
+    CREATE VIEW latest AS SELECT max(id) AS id, random() FROM history;
+    CREATE VIRTUAL TABLE words USING fts5 (text);
+    CREATE VIRTUAL TABLE boxes USING rtree (id, low, high);
+    INSERT INTO boxes VALUES (1, 2, 3);
+    CREATE TRIGGER audit AFTER INSERT ON pairs BEGIN
+        INSERT INTO history (key) VALUES (new.key);
+        INSERT INTO words VALUES (new.value);
+    END"#;
+
+/// Sets the key `index`.
+pub(crate) fn entry(index: u64) -> Entry<App> {
+    let put = Put { key: index.to_string(), value: format!("word{index}") };
+    Entry { log_id: LogId::new(1, index), time: LogTime::ZERO, payload: Payload::Command(put) }
+}
+
+/// Applies the next `count` entries in one batch.
+pub(crate) async fn apply(state: &mut State, count: u64) {
+    let applied = state.applied_state().await.unwrap();
+    let entries: Vec<_> = (1..=count).map(|offset| entry(applied.last_applied.index + offset)).collect();
+    state.apply(ApplyBatch::new(&applied, entries.into())).await.unwrap();
+}
+
+pub(crate) async fn transfer(from: &mut State, to: &mut State) {
+    from.build_snapshot().await.unwrap();
+    to.install_snapshot(from.current_snapshot().await.unwrap().unwrap()).await.unwrap();
+}
+
+fn open(sql: &str) -> (Disk, State) {
+    let disk = Disk::new();
+    execute(&disk, sql);
+    let state = State::open(disk.path()).unwrap();
+    (disk, state)
+}
+
+fn query(disk: &Disk, query: &str) -> String {
+    let db = Connection::open(disk.path().join("state.db")).unwrap();
+    db.query_row(&format!("SELECT CAST(({query}) AS TEXT)"), [], |row| row.get(0)).unwrap()
+}
+
+#[tokio::test]
+async fn a_snapshot_carries_every_kind_of_table_with_its_rowids() {
+    let ((_disk, mut leader), (disk, mut peer)) = (open(SCHEMA), open("CREATE TABLE stale (a)"));
+    apply(&mut leader, 2).await;
+    transfer(&mut leader, &mut peer).await;
+    // Other batches give the full-text index another shape.
+    apply(&mut leader, 2).await;
+    apply(&mut peer, 1).await;
+    apply(&mut peer, 1).await;
+    for (sql, expected) in [
+        ("SELECT group_concat(rowid) FROM plain", "5,70,80"),
+        (r#"SELECT b FROM "odd "" name""#, "2"),
+        ("SELECT id FROM history INDEXED BY by_key WHERE key = '2'", "102"),
+        ("SELECT id FROM latest", "104"),
+        ("SELECT group_concat(rowid) FROM words('word1 OR word4')", "1,4"),
+        ("SELECT id FROM boxes WHERE low < 2.5", "1"),
+        ("SELECT count(*) FROM sqlite_schema WHERE name = 'stale'", "0"),
+        ("SELECT * FROM pragma_integrity_check", "ok"),
+    ] {
+        assert_eq!(query(&disk, sql), expected, "{sql}");
+    }
+    execute(&disk, "ANALYZE");
+    assert_eq!(peer.state_digest().await.unwrap(), leader.state_digest().await.unwrap());
+}
+
+#[tokio::test]
+async fn the_digest_covers_every_kind_of_table() {
+    let (disk, mut state) = open(SCHEMA);
+    for change in [
+        "UPDATE plain SET rowid = 6 WHERE rowid = 5",
+        "UPDATE plain SET a = 2.5 WHERE rowid = 6",
+        "UPDATE plain SET a = '' WHERE a IS NULL",
+        "UPDATE plain SET a = 'a' WHERE rowid = 80",
+        r#"UPDATE "odd "" name" SET b = 3"#,
+        "UPDATE sqlite_sequence SET seq = 7",
+        "INSERT INTO words VALUES ('more')",
+        "UPDATE boxes SET high = 4",
+        "DROP TRIGGER audit",
+    ] {
+        let before = state.state_digest().await.unwrap();
+        execute(&disk, change);
+        assert_ne!(state.state_digest().await.unwrap(), before, "{change}");
+    }
+}
+
+#[tokio::test]
+async fn apply_continues_during_a_copy_and_a_digest() {
+    let (_disk, mut state) = open(
+        "PRAGMA page_size = 512; CREATE TABLE large AS WITH RECURSIVE numbers(n) AS
+         (SELECT 1 UNION ALL SELECT n + 1 FROM numbers LIMIT 10000) SELECT zeroblob(900) FROM numbers",
+    );
+    // The scheduler may let a job finish first. If a job blocked `apply`, it always would.
+    for attempt in 0.. {
+        assert!(attempt < 20, "`apply` waits for the digest");
+        let mut digest = state.state_digest();
+        apply(&mut state, 1).await;
+        if (&mut digest).now_or_never().is_none() {
+            digest.await.unwrap();
+            break;
+        }
+    }
+    for attempt in 0.. {
+        assert!(attempt < 20, "`apply` waits for the copy");
+        let mut build = state.build_snapshot();
+        let last = loop {
+            match (&mut build).now_or_never() {
+                Some(meta) => break meta.unwrap().last.index,
+                None => apply(&mut state, 1).await,
+            }
+        };
+        let (disk, mut peer) = open("");
+        peer.install_snapshot(state.current_snapshot().await.unwrap().unwrap()).await.unwrap();
+        assert_eq!(query(&disk, "SELECT count(*) FROM pairs"), last.to_string());
+        if last + 2 < state.applied_state().await.unwrap().last_applied.index {
+            break;
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_install_waits_for_other_connections() {
+    let ((_disk, mut leader), (disk, mut peer)) = (open(SCHEMA), open(""));
+    apply(&mut leader, 3).await;
+    apply(&mut peer, 1).await;
+    let reader = Connection::open(disk.path().join("state.db")).unwrap();
+    reader.execute_batch("SELECT * FROM pairs").unwrap();
+    let mut install = pin!(transfer(&mut leader, &mut peer));
+    eventually_blocking("the snapshot to arrive", || {
+        assert!((&mut install).now_or_never().is_none());
+        disk.path().join("snapshots/current").metadata()
+    });
+    assert!(tokio::time::timeout(std::time::Duration::from_millis(100), &mut install).await.is_err());
+    drop(reader);
+    install.await;
+    assert_eq!(query(&disk, "SELECT count(*) FROM pairs"), "3");
+}
