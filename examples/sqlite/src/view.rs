@@ -34,7 +34,7 @@ impl View {
         Ok(Self { applied: load(&db, "applied")?, db })
     }
 
-    /// Copies page by page. `VACUUM INTO` would be shorter, but may renumber rowids.
+    /// Copies page by page. `VACUUM INTO` cannot run in a transaction, and does not promise to keep rowids.
     pub(crate) fn copy_to(self, target: &CopyTarget<'_>) -> Result<AppliedState<App>> {
         let number = |name| self.db.pragma_query_value(None, name, |row| row.get::<_, u64>(0));
         let page_bytes = number("page_size")?;
