@@ -25,6 +25,7 @@ use crate::versions::{Timestamp, from_millis};
 
 mod admin;
 mod hosts;
+mod requests;
 
 /// How long an order is repeated before the scheduler decides again.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -57,8 +58,7 @@ struct State {
     /// Replicas that their leaders report as stuck, and since when.
     stuck_since: BTreeMap<(GroupId, u64), Instant>,
     orders: BTreeMap<GroupId, PendingOrder>,
-    /// Plans that operators have requested, and that are not yet issued as orders.
-    admin_plans: BTreeMap<GroupId, Plan>,
+    requests: requests::Requests,
     /// Counts the events that may change the scheduler's decisions.
     changes: u64,
     /// For each host, the value of `changes` and the time when its regions were last scheduled.
@@ -303,7 +303,7 @@ impl Coordinator {
             let mut state = self.state();
             let is_current =
                 |(changes, at): &(u64, Instant)| *changes == state.changes && now < *at + SILENCE_MAX;
-            let is_idle = state.orders.is_empty() && state.admin_plans.is_empty();
+            let is_idle = state.orders.is_empty() && state.requests.is_empty();
             if is_idle && state.last_scheduled.get(&host).is_some_and(is_current) {
                 return Ok(orders);
             }
@@ -323,19 +323,13 @@ impl Coordinator {
                     orders.push((region, pending.order.clone()));
                     continue;
                 }
-                // A transfer waits for its target to recover, such as from a partition that has just healed.
-                let waits = matches!(state.admin_plans.get(&region), Some(Plan::Lead(id)) if known.fault(region, *id).is_some());
-                let wish = if waits { None } else { state.admin_plans.remove(&region) };
-                match wish {
+                let Decision { plan, reason } = decide(&known, region);
+                let moves = state.orders.values().filter(|pending| pending.moves_data()).count();
+                let plan = plan
+                    .filter(|plan| moves < MOVES_MAX || !matches!(plan, Plan::Add(_) | Plan::Replace(..)));
+                match state.requests.next(&known, &before.0, plan.is_some()) {
                     Some(plan) => Some((plan, "requested by an operator".to_owned())),
-                    None => {
-                        let Decision { plan, reason } = decide(&known, region);
-                        let moves = state.orders.values().filter(|pending| pending.moves_data()).count();
-                        let is_within_limit = |plan: &Plan| {
-                            moves < MOVES_MAX || !matches!(plan, Plan::Add(_) | Plan::Replace(..))
-                        };
-                        plan.filter(is_within_limit).map(|plan| (plan, reason))
-                    }
+                    None => plan.map(|plan| (plan, reason)),
                 }
             };
             let Some((plan, reason)) = next else { continue };
@@ -350,7 +344,7 @@ impl Coordinator {
     }
 
     /// Drops orders that have completed, timed out or lost their target. Any change of a region's placement or leader
-    /// counts as completion.
+    /// counts as completion, so an operator's request may need another order.
     fn expire_orders(&self, now: Instant) {
         let (mut state, directory) = self.state_and_directory();
         let mut orders = std::mem::take(&mut state.orders);
@@ -368,6 +362,8 @@ impl Coordinator {
             is_same && is_up && !is_sick_target && now < pending.at + ORDER_TIMEOUT
         });
         state.orders = orders;
+        let State { requests, regions, .. } = &mut *state;
+        requests.remove_finished(&directory, regions);
     }
 
     /// A region's placement and its leader.

@@ -227,9 +227,13 @@ impl Known {
 
     /// Whether a host may receive replicas and leaderships.
     fn is_schedulable(&self, host: u64) -> bool {
-        self.silence(host) < SILENCE_MAX
+        self.is_up(host)
             && !self.full_hosts.contains(&host)
             && self.host(host).is_some_and(|info| !info.leaves)
+    }
+
+    pub(crate) fn is_up(&self, host: u64) -> bool {
+        self.silence(host) < SILENCE_MAX
     }
 
     /// Why all replicas must move off a host, if they must.

@@ -4,11 +4,12 @@ use std::time::{Duration, Instant};
 
 use openconsensus::{GroupId, Raft};
 
+use super::requests::Change;
 use super::{Coordinator, region_not_reported};
 use crate::directory::{Command, DIRECTORY, HOSTS_MAX, HostInfo};
 use crate::faults::check_health;
 use crate::protocol::{Failure, Reply, Wish};
-use crate::scheduler::{MERGED_BYTES_MAX, Plan};
+use crate::scheduler::MERGED_BYTES_MAX;
 use crate::server::write;
 use crate::{Shard, command};
 
@@ -51,14 +52,14 @@ impl Coordinator {
                     // The key is already a region boundary.
                     return Ok(Reply::Done);
                 }
-                Ok((region.id, Plan::Split(Some(key))))
+                Ok(Change::Split(key))
             }
             Wish::Merge(DIRECTORY) => Err(format!("region {DIRECTORY} is the directory, which has no keys")),
-            Wish::Merge(region) => self.check_merge(region).map(|()| (region, Plan::Merge)),
+            Wish::Merge(region) => self.check_merge(region).map(|next| Change::Merge { region, next }),
             Wish::Lead(region, host) => self
                 .check_target(host, now)
                 .and_then(|()| self.replica(region, host))
-                .map(|id| (region, Plan::Lead(id))),
+                .map(|id| Change::Lead { region, id }),
             Wish::Move(_, _, to) if self.state().full_hosts().contains(&to) => {
                 Err(format!("the disk of host {to} is full"))
             }
@@ -67,27 +68,27 @@ impl Coordinator {
                 if self.replica(region, to).is_ok() {
                     return Err(format!("region {region} already has a replica on host {to}"));
                 }
-                Ok((region, Plan::Replace(id, to)))
+                Ok(Change::Move { region, id, to })
             }),
         };
         Ok(match planned {
-            Ok((region, plan)) => {
-                self.state().admin_plans.insert(region, plan);
+            Ok(change) => {
+                self.state().requests.add(change);
                 Reply::Done
             }
             Err(reason) => Reply::Reason(reason),
         })
     }
 
-    /// Checks that a region can absorb the next one.
-    fn check_merge(&self, region: GroupId) -> Result<(), String> {
+    /// Checks that a region can absorb the next one, and returns that.
+    fn check_merge(&self, region: GroupId) -> Result<GroupId, String> {
         let (state, directory) = self.state_and_directory();
         let placed = directory.regions.get(&region).ok_or_else(|| unknown(region))?;
         let next = placed.region.next.ok_or_else(|| format!("region {region} is the last one"))?;
         // An unreported size counts as 0. That is safe, because a region that is too large rejects the close.
         let bytes = state.regions.get(&next).map_or(0, |right| right.bytes);
         if bytes < MERGED_BYTES_MAX {
-            return Ok(());
+            return Ok(next);
         }
         Err(format!(
             "the next region, {next}, has {bytes} bytes; a merge needs fewer than {MERGED_BYTES_MAX}"

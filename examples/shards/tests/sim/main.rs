@@ -12,6 +12,7 @@ mod operations;
 mod oracle;
 mod page;
 mod removal;
+mod requests;
 mod retries;
 mod scenarios;
 mod sick_hosts;
