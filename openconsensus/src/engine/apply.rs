@@ -43,6 +43,11 @@ impl<C: TypeConfig> Engine<C> {
         if self.snapshots.installing.is_some() {
             return None;
         }
+        // The term in which an entry was committed must survive a crash if the entry's effect does. Otherwise this
+        // node could follow an earlier leader, which may lack the entry (Raft paper, figure 8).
+        if !self.writes.is_done(self.writes.of_hard_state()) {
+            return None;
+        }
         let start = self.log.dispatched() + 1;
         let ready = self.log.committed().min(self.log.stable());
         if ready < start {
@@ -91,8 +96,10 @@ mod tests {
     use super::*;
     use crate::config::{Config, Tuning};
     use crate::engine::{Input, Recovered, RequestId};
+    use crate::message::{Body, Message};
     use crate::metrics::RoleName;
     use crate::testing::U64;
+    use crate::types::{Entry, Payload};
 
     /// An elected single voter whose writes are all durable.
     fn leader(config: Config) -> (Engine<U64>, Instant) {
@@ -128,6 +135,26 @@ mod tests {
                 None => return dispatched_batches,
             }
         }
+    }
+
+    #[test]
+    fn entry_is_applied_only_once_the_term_that_committed_it_is_durable() {
+        let (now, config) = (Instant::now(), Config::default().validate().unwrap());
+        let mut engine = Engine::<U64>::new(config, Recovered::empty(1, 1), now).unwrap();
+        let (old, new) = (LogId::new(2, 1), LogId::new(4, 2));
+        let append = |prev, id: LogId, commit| {
+            let entries = vec![Entry::new(id, Payload::Blank)].into();
+            Input::Receive { from: 2, message: Message::new(id.term, Body::Append { prev, entries, commit }) }
+        };
+        engine.step(now, append(LogId::ZERO, old, 0));
+        assert!(dispatched_batches(&mut engine, now).is_empty());
+
+        engine.step(now, append(old, new, 2));
+        let mut effects = engine.take_effects(now);
+        assert!(effects.apply.is_none(), "after a crash, a leader of term 3 would contradict the state");
+        engine.step(now, Input::Persisted { write: effects.write.take().unwrap().id });
+        engine.collect_effects(now, &mut effects);
+        assert_eq!(effects.apply.unwrap().range, 1..3);
     }
 
     #[test]
