@@ -404,6 +404,8 @@ pub(crate) struct FakeState {
     pub(crate) build_fault: Option<Fault>,
     /// What a build captures in place of the current applied state and sum.
     pub(crate) view: Option<(AppliedState<U64>, u64)>,
+    /// Whether it implements `make_durable`, which moves `view` to the current state.
+    pub(crate) flushes_view: bool,
     /// The data of the most recently installed snapshot.
     pub(crate) installed: Vec<u8>,
     pub(crate) snapshot_fault: Option<SnapshotFault>,
@@ -502,6 +504,14 @@ impl RaftStateMachine<U64> for FakeStateMachine {
             }
             Ok(responses)
         })
+    }
+
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        let this = self.with(|state| state.flushes_view).then(|| self.clone())?;
+        Some(Box::pin(async move {
+            this.with(|state| state.view = Some((state.applied.clone(), state.sum)));
+            Ok(())
+        }))
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<U64>>> {

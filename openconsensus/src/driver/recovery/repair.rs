@@ -227,6 +227,10 @@ pub(super) async fn build_snapshot_of<C: TypeConfig>(
     last: LogId,
     state_machine: &mut impl RaftStateMachine<C>,
 ) -> Result<(), StartError> {
+    // A state machine may build its snapshots from its last flush.
+    if let Some(flush) = state_machine.make_durable() {
+        flush.await.map_err(state_machine_error("flushing the state"))?;
+    }
     let built = state_machine.build_snapshot().await;
     let built = built.map_err(state_machine_error("building a snapshot of the state"))?.last;
     if built == last {
@@ -246,7 +250,9 @@ pub(super) async fn save_term<C: TypeConfig>(
     log: &mut impl RaftLogStorage<C>,
 ) -> Result<(), StartError> {
     let store = StoreId::new(runtime.random_bits());
-    state.hard_state = HardState { term, store, ..HardState::default() };
+    // An interrupted attempt may have saved a later term, and neither a term nor its vote may go back.
+    let (term, voted_for) = (term, None).max((state.hard_state.term, state.hard_state.voted_for));
+    state.hard_state = HardState { term, voted_for, store, ..HardState::default() };
     log.save_hard_state(state.hard_state).await.map_err(log_error("saving the store id"))
 }
 

@@ -48,6 +48,14 @@ fn import_can_be_repeated_until_it_has_appended_the_membership() {
 }
 
 #[test]
+fn import_flushes_a_state_that_snapshots_its_last_flush() {
+    let (log, machine) = filled(LogId::ZERO);
+    machine.with(|state| (state.view, state.flushes_view) = (Some((AppliedState::default(), 0)), true));
+    import(&log, &machine).unwrap();
+    assert_eq!(machine.with(|state| state.snapshot.clone()).unwrap().1, 1000);
+}
+
+#[test]
 fn import_rejects_a_term_that_empty_nodes_would() {
     let (log, machine) = filled(LogId::new(1 << 40, 5));
     assert!(matches!(import(&log, &machine), Err(RepairError::TermTooHigh { .. })));
