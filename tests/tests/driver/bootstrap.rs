@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use openconsensus::{InitializeError, JoinError, WriteError};
 use openconsensus_tests::sim_runtime::{
     KvApplication, Sim, SimApplication, SimCluster, SimOptions, for_seeds,
@@ -50,6 +50,31 @@ fn concurrent_calls_form_one_cluster_without_a_retry() {
             join_all((1..=count).map(call)).await;
             assert_one_cluster(&cluster).await;
         });
+    });
+}
+
+#[test]
+fn call_succeeds_if_the_first_entry_arrives_during_its_handshake() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let cluster = empty_nodes(&sim, 3).await;
+        let ms = Duration::from_millis;
+        let delayed = |by| LinkFaults { delay: ms(by)..ms(by + 1), ..LinkFaults::default() };
+        // Node 2 calls after it has responded to node 1, and while node 1 still waits for node 3.
+        cluster.network().set_link_faults(3, 1, delayed(10));
+        cluster.network().set_link_faults(3, 2, delayed(25));
+        let late = async {
+            sim.world().let_pass(ms(6)).await;
+            // Its request to node 1 is lost, so the first response is the outdated one of node 3.
+            cluster.network().cut_one_way(2, 1);
+            let heal = async {
+                sim.world().let_pass(ms(3)).await;
+                cluster.network().heal();
+            };
+            join(cluster.raft(2).initialize(nodes(1..=3)), heal).await.0
+        };
+        let results = join(cluster.raft(1).initialize(nodes(1..=3)), late).await;
+        assert!(matches!(results, (Ok(()), Ok(()))), "{results:?}");
     });
 }
 

@@ -279,9 +279,10 @@ impl<C: TypeConfig> Engine<C> {
         if joining.support.asks_members {
             return self.advance_handshake(now);
         }
-        // Another node has finished its handshake first, and the first entry is on its way here.
+        // Another node has finished its handshake first, and the first entry is on its way here, or has arrived.
         let is_listed = !who.cluster.is_none() && !self.store.is_none() && recipient.store == self.store;
-        if is_listed && matches!(joining.purpose, Purpose::Bootstrap { .. }) {
+        let has_joined = !self.log.membership().is_empty();
+        if (is_listed || has_joined) && matches!(joining.purpose, Purpose::Bootstrap { .. }) {
             return self.reject_join(JoinError::Founding { id: from });
         }
         let membership = self.log.membership();
