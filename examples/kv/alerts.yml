@@ -56,7 +56,7 @@ groups:
           severity: critical
         annotations:
           summary: Node {{ $labels.peer }} has lost some or all of its data
-          description: It was started with an empty directory, or from an old copy of it. It counts toward no quorum. Restart it on the right volume if that still exists. Otherwise replace it under a new id with `kv member replace`.
+          description: It was started with an empty directory, or from an old copy of it. It counts toward no quorum. Restart it on the right volume if that still exists. Otherwise replace it under a new id with `kv member replace`, or remove it and add it again empty.
       - alert: KvHistoryConflict
         expr: kv_peer_history_conflict == 1
         for: 0s

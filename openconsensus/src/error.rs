@@ -95,8 +95,8 @@ pub enum StartError {
     /// The state machine could not be read.
     #[error("state machine failed: {0}")]
     StateMachine(AnyError),
-    /// The stores are corrupt: entries or state are missing or inconsistent. Keep them, and replace the node under a new id while the
-    /// other nodes have a quorum.
+    /// The stores are corrupt: entries or state are missing or inconsistent. Keep them. While the other nodes have a quorum,
+    /// replace the node under a new id, or [remove it and add it again](crate::guide::membership#reusing-a-node-id).
     #[error("the stored state is corrupt: {0}")]
     #[doc(alias = "Corrupt")]
     Damaged(String),

@@ -77,18 +77,18 @@ fn because(reason: Option<&str>) -> String {
 /// The remedy for a node of `cluster` that was asked to join `ours`.
 fn advice(cluster: ClusterId, ours: ClusterId) -> String {
     if ours.is_none() {
-        return ", and cannot bootstrap another: if this node was a member there and has lost its data, replace it, under a new id; \
-                otherwise check the address"
+        return ", and cannot bootstrap another: if this node was a member there and has lost its data, replace it, under a new id, \
+                or remove it and add it again; otherwise check the address"
             .to_owned();
     }
     if cluster == ours {
         return " (this cluster) and cannot join: it has the data of a current or former member, or it runs version 0.1.2 or earlier \
                 and its addition was interrupted. If its address is right and the other nodes have a quorum without it, move its stores \
-                aside and start it under an id that was never used"
+                aside and start it under an id that was never used, or remove it and add it again under its id"
             .to_owned();
     }
     format!(
         ", and this is cluster {ours}: check its address. A node that joins must be empty: only if cluster {cluster} has a quorum \
-         without it or is retired, move its stores aside and start it under an id that was never used"
+         without it or is retired, move its stores aside and start it under an id that was never used here, or that was removed"
     )
 }

@@ -64,10 +64,12 @@ pub enum OpenError {
         supported: String,
     },
     /// The file is corrupt, truncated or missing. The node must not run on it or on an older copy: either may lack its vote or entries
-    /// that it has acknowledged. Replace the node, under a new id. Keep its files: without a quorum, recovery needs them.
+    /// that it has acknowledged. Replace the node, under a new id, or remove it and add it again empty.
+    /// Keep its files: without a quorum, recovery needs them.
     #[error(
         "{} is corrupt: {what}; if the other nodes have a quorum, move the data directory aside and replace the node, under a \
-         new id: an older copy would lack what the node has acknowledged", file.display()
+         new id, or remove it and add it again empty: an older copy would lack what the node has acknowledged",
+        file.display()
     )]
     #[doc(alias = "corrupt")]
     Damaged {

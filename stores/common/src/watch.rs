@@ -65,7 +65,8 @@ pub fn check_id(path: &Path, found: io::Result<u128>, expected: Option<u128>) ->
         NotFound,
         format!(
             "{} was {what} while in use: put it back if it was moved, but never an older copy; if the node then does not start, \
-             and the other nodes have a quorum, move its data directory aside and replace the node, under a new id",
+             and the other nodes have a quorum, move its data directory aside and replace the node, under a new id, \
+             or remove it and add it again empty",
             path.display()
         ),
     ))

@@ -163,7 +163,7 @@ fn open<A: Application<Kv>>(
         (Some(found), Some(requested)) if found != requested => {
             return Err(Failure::refused(format!(
                 "the log of this node is in {}: start it without --log-store, or with --log-store {}; to switch stores, \
-                 replace the node, under a new id, while the other nodes have a quorum",
+                 replace the node, under a new id, or remove it and add it again empty, while the other nodes have a quorum",
                 found.path(data_dir).display(),
                 found.name()
             )));

@@ -164,7 +164,7 @@ fn member_with_lost_data_appears_in_status_and_metrics() {
     let (id, lost_id) = (cluster.nodes[leader].id, cluster.nodes[lost].id);
     let replaced = format!(
         "node {lost_id} has lost its data, or some of it: restart it on the right volume if that still exists; otherwise \
-         replace it, under a new id"
+         replace it, under a new id, or remove it and add it again empty"
     );
     let status = until("the leader to notice", || {
         let status = cluster.status_of(id)["status"].clone();

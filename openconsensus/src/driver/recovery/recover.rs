@@ -400,7 +400,7 @@ where
 
 /// The remedy for corrupt stores, which may still hold the only copy of some entries.
 const REPLACE: &str = "Keep them. Only while the other nodes have a quorum, move them aside and replace the node, under a new id and \
-                       with empty stores";
+                       with empty stores, or remove it and add it again with empty stores";
 
 fn missing(index: Index) -> StartError {
     corruption(format!(

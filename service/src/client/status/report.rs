@@ -119,7 +119,7 @@ impl Report {
         if one.status.as_ref().is_some_and(|status| status.fatal.is_some()) {
             return Some("stopped");
         }
-        // An outsider may be joining, or have lost its data. Only a leader can tell.
+        // An outsider may be joining, or have lost its data without knowing it yet.
         let is_known = |status: &NodeStatus| status.health.is_some() && status.standing != "outsider";
         let fault = self.faults_of(one).first().map(|fault| fault.name.as_str());
         let fault = fault.or((one.cause() == Some(Cause::Moved)).then_some("moved"));

@@ -161,7 +161,10 @@ impl Task {
         let id = self.node.raft.id();
         *self.node.waits_for() = Some(format!("node {id} {reason}"));
         if self.has_fixed_id {
-            tracing::warn!("node {id} {reason}: restart it without --id, and it joins under a new id");
+            tracing::warn!(
+                "node {id} {reason}: restart it without --id, and it joins under a new id; to keep the id, remove it \
+                 and add it again with an empty data directory"
+            );
         } else if reason == Reason::Removed && self.stays_removed {
             tracing::warn!("node {id} {reason}: if it is restarted, it joins under a new id");
         } else {

@@ -100,7 +100,7 @@ fn wrong_peers<C: NodeTypes>(metrics: &RaftMetrics<C>) -> impl Iterator<Item = C
         None => peer.replaced.then(|| {
             let text = format!(
                 "node {id} has lost its data, or some of it: restart it on the right volume if that still exists; \
-                 otherwise replace it, under a new id"
+                 otherwise replace it, under a new id, or remove it and add it again empty"
             );
             condition(Kind::DataLost, text)
         }),

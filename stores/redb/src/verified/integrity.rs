@@ -118,6 +118,7 @@ fn to_error((kind, text): &Fault) -> io::Error {
 fn corrupt(offset: u64) -> io::Error {
     invalid_data(format!(
         "the database page at byte {offset} is corrupt; check the disk; if the other nodes have a quorum, move the data \
-         directory aside and replace the node, under a new id; restore a backup if there is no other replica"
+         directory aside and replace the node, under a new id, or remove it and add it again empty; \
+         restore a backup if there is no other replica"
     ))
 }
