@@ -7,6 +7,7 @@ mod comparing;
 mod example;
 mod executor;
 mod histograms;
+mod imports;
 mod injected_bugs;
 mod leases;
 mod liveness;
