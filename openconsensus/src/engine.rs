@@ -120,6 +120,8 @@ pub struct Engine<C: TypeConfig> {
     rejected_sender: Option<Box<(Stranger<C>, Instant)>>,
     /// The latest such sender that was logged, and when.
     logged_rejected_sender: Option<Box<(Stranger<C>, Instant)>>,
+    /// A misaddressed message has shown that this node has lost data, and no leader has addressed its store since.
+    is_loss_revealed: bool,
     /// Replies that wait for a write to become durable.
     held_replies: Vec<HeldReply<C>>,
     timers: Timers,
@@ -156,8 +158,9 @@ fingerprint! { Engine<C> {
     parts: reads, promise, forwarded, changes, awaited_transfers, joining, held_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies.
+    // A revealed loss is only reported.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, defers_applies
+        schemas, codecs, defers_applies, is_loss_revealed
 } }
 
 /// Why the driver should queue writes for now.
@@ -251,6 +254,7 @@ impl<C: TypeConfig> Engine<C> {
             codecs: CodecGate::default(),
             rejected_sender: None,
             logged_rejected_sender: None,
+            is_loss_revealed: false,
             held_replies: Vec::new(),
             timers: Timers::default(),
             rng,

@@ -18,7 +18,8 @@ pub use condition::PeerCondition;
 pub enum HealthFault {
     /// It has not responded to the leader for the maximum election timeout, or the network reports it unreachable.
     Unreachable,
-    /// It was wiped, or started from an old copy.
+    /// It was wiped, has lost the end of its log, or started from an old copy. The leader reports this, and so does
+    /// [the node itself](crate::guide::identity#noticing-a-data-loss).
     DataLost,
     /// A node of another cluster responds at its address.
     WrongAddress,
@@ -84,7 +85,8 @@ impl HealthFault {
                 "check its process, the errors that it logs, and its network path to the leader"
             }
             Self::DataLost => {
-                "replace it with an empty node or, outside Multi-Raft, remove it and add it again empty"
+                "replace it with an empty node or, outside Multi-Raft, remove it and add it again empty; \
+                 keep its data unless the other nodes have a quorum"
             }
             Self::WrongAddress => "correct its address in the membership",
             Self::DiskStalled => "check the disk of its log, and replace the node if the disk has failed",

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 
+use super::state::published::Published;
 use super::state::task::spawn_boxed;
 use crate::config::ValidConfig;
 use crate::engine::{Engine, Input, Recovered};
@@ -178,6 +179,11 @@ async fn start<C: TypeConfig>(
     admission.applied(sessions.as_ref().map_or(1, Sessions::schema_version));
     let (shared, _guard) =
         Shared::new(id, &worker.resources, sessions.is_some(), admission, config, engine.metrics(now));
+    // The caller may check for a data loss before the node's first round.
+    let health = engine.health(now);
+    if health.own.fault.is_some() {
+        shared.watch.publish(Published::new(engine.metrics(now), health, None, shared.is_hosted()));
+    }
     let catch_up = catch_up(reader.clone());
     let machine =
         Machine::new(Applier { state_machine, reader, applied, sessions, runtime, shared: shared.clone() });

@@ -88,7 +88,9 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The health of this node and, if it leads, of its peers.
     pub fn health(&self, now: Instant) -> Health<C> {
-        self.policy.health(&node_view!(self, now))
+        let mut health = self.policy.health(&node_view!(self, now));
+        health.own.fault = self.loss_fault().or(health.own.fault);
+        health
     }
 
     /// Whether this node leads, and none of its pending entries has reached a quorum and the required zones
@@ -199,6 +201,7 @@ impl<C: TypeConfig> Engine<C> {
 
     #[cold]
     pub(super) fn note_leader(&mut self, now: Instant, leader: C::NodeId) {
+        self.is_loss_revealed = false;
         self.policy.note_leader(&node_view!(self, now), leader);
     }
 

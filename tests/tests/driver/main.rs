@@ -6,6 +6,7 @@ mod churn;
 mod comparing;
 mod example;
 mod executor;
+mod healing;
 mod histograms;
 mod imports;
 mod injected_bugs;

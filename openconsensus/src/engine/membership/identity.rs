@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use crate::engine::membership::Removal;
 use crate::engine::progress::WrongStore;
 use crate::engine::{Engine, millis};
-use crate::message::Message;
+use crate::health::HealthFault;
+use crate::message::{Body, Message};
 use crate::metrics::Stranger;
 use crate::types::{ClusterId, Introduction, LogId, Membership, Recipient, TypeConfig};
 
@@ -76,17 +77,53 @@ impl<C: TypeConfig> Engine<C> {
         {
             return;
         }
+        self.is_loss_revealed |= self.reveals_loss(message);
         let sender = Stranger { id: from, recipient: message.recipient, is_impossible: false };
         if self.record_rejected_sender(now, sender) {
             let Introduction { store, cluster, .. } = self.introduction();
+            // All digits, because the ids before and after a data loss differ only in the last ones.
+            let (store, meant) = (format!("{:032x}", store.bits()), message.recipient);
+            let meant = format!(
+                "store {:032x} of cluster {}, group {}",
+                meant.store.bits(),
+                meant.cluster,
+                meant.group
+            );
             tracing::warn!(
-                name: "raft.stranger", node = %self.id, %from, %store, %cluster, meant = ?message.recipient,
+                name: "raft.stranger", node = %self.id, %from, %store, %cluster, meant,
                 "rejecting messages addressed to this node id in another store or cluster"
             );
         }
         if message.body.is_from_leader_or_candidate() {
             self.announce_identity(from);
         }
+    }
+
+    /// Whether a misaddressed message shows that this node has lost data. One for the former store of a
+    /// node that has rejoined does not: it was delayed, or its sender lags.
+    fn reveals_loss(&self, message: &Message<C>) -> bool {
+        let Recipient { cluster, store, .. } = message.recipient;
+        if store.is_none() || store == self.store || self.leader().is_some() {
+            return false;
+        }
+        let at = self.log.membership_at();
+        if !at.membership.names(self.id, self.store) {
+            // It was wiped, or the entry that added it is among those that it has lost.
+            return self.term == 0 || store.next() == self.store;
+        }
+        // The leader's membership is the later one, so this is an old copy from before the node rejoined.
+        cluster == at.membership.cluster()
+            && !self.has_never_joined()
+            && matches!(message.body, Body::Heartbeat { commit, .. } if at.log_id < commit)
+    }
+
+    /// This node's own fault, if it has lost data. A [disowned](Self::disown_store) store knows that from its
+    /// log, and so also after a restart.
+    pub(in crate::engine) fn loss_fault(&self) -> Option<HealthFault> {
+        let is_disowned =
+            self.log.membership().store(self.id).is_some_and(|store| store.next() == self.store);
+        let is_lost = is_disowned || self.is_loss_revealed && self.leader().is_none();
+        is_lost.then_some(HealthFault::DataLost)
     }
 
     /// Drops a message that no correct member of this cluster could have sent, and reports that to the operator.
@@ -156,8 +193,9 @@ impl<C: TypeConfig> Engine<C> {
                 "a node of another cluster responds at the address of a member: correct the address"
             ),
             None => tracing::error!(
-                name: "raft.peer_replaced", node = %cx.id, peer = %from, store = %who.store,
-                "a member has lost data and no longer counts towards a quorum: replace it, under a new id"
+                name: "raft.peer_replaced", node = %cx.id, peer = %from, store = %format_args!("{:032x}", who.store.bits()),
+                "a member has lost data and no longer counts towards a quorum: replace it, under a new id, or \
+                 remove it and add it again with empty stores"
             ),
         }
     }
@@ -168,7 +206,8 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn disown_store(&mut self, leader: C::NodeId, lost: LogId) {
         tracing::error!(
             name: "raft.data_lost", node = %self.id, %leader, %lost, has = %self.log.last(),
-            "this node has lost entries that it had acknowledged, and no longer takes part: replace it, under a new id"
+            "this node has lost entries that it had acknowledged, and no longer takes part: replace it, under a new id, \
+             or remove it and add it again with empty stores"
         );
         self.store = self.store.next();
         self.removal = Removal::default();

@@ -388,6 +388,7 @@ impl<C: TypeConfig> Engine<C> {
             let error = JoinError::NotEmpty { id, cluster, ours: ClusterId::NONE };
             return self.reply(request, Reply::InitializeFailed(InitializeError::Join(error)));
         }
+        self.is_loss_revealed = false;
         // No leader is ever elected in term 1, because this node campaigns in a later one. So no other entry has this
         // log id.
         if self.term == 0 {
