@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::error::RepairError;
 use crate::message::TERM_LEAP_MAX;
-use crate::types::Term;
+use crate::types::{HardState, Term, TypeConfig};
 
 /// An empty node rejects terms above `TERM_LEAP_MAX`. This leaves 268 million elections, and is the Unix time of the year 2097.
 const FIRST_TERM_MAX: Term = TERM_LEAP_MAX - (1 << 28);
@@ -41,6 +41,13 @@ pub(crate) fn term_min(options: &RepairOptions, now: SystemTime) -> Result<Term,
 /// The first term of a cluster that is created from stores in term `stored`.
 pub(crate) fn first_term(stored: Term, term_min: Term) -> Term {
     term_min.max(stored + 1)
+}
+
+/// The term and vote for a log that must have reached `term`. An interrupted repair may have saved a later term, and
+/// neither a term nor its vote may go back.
+pub(crate) fn raised_to<C: TypeConfig>(saved: HardState<C>, term: Term) -> HardState<C> {
+    let (term, voted_for) = (term, None).max((saved.term, saved.voted_for));
+    HardState { term, voted_for, ..HardState::default() }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use anyerror::AnyError;
 use crate::clock::Clock;
 use crate::codec::MembershipGuard;
 use crate::error::{RepairError, StartError};
-use crate::first_term::{RepairOptions, first_term, term_min};
+use crate::first_term::{RepairOptions, first_term, raised_to, term_min};
 use crate::runtime::AsyncRuntime;
 use crate::storage::{LogState, RaftLogStorage, RaftStateMachine, Snapshot};
 use crate::types::{
@@ -250,9 +250,7 @@ pub(super) async fn save_term<C: TypeConfig>(
     log: &mut impl RaftLogStorage<C>,
 ) -> Result<(), StartError> {
     let store = StoreId::new(runtime.random_bits());
-    // An interrupted attempt may have saved a later term, and neither a term nor its vote may go back.
-    let (term, voted_for) = (term, None).max((state.hard_state.term, state.hard_state.voted_for));
-    state.hard_state = HardState { term, voted_for, store, ..HardState::default() };
+    state.hard_state = HardState { store, ..raised_to(state.hard_state, term) };
     log.save_hard_state(state.hard_state).await.map_err(log_error("saving the store id"))
 }
 
