@@ -37,15 +37,18 @@ impl<C: TypeConfig> Engine<C> {
         !self.defers_applies && !self.has_dispatched_all()
     }
 
+    /// Whether the state machine must wait for an installation, or for the term to become durable. If an entry's effect
+    /// survived a crash without the term that committed it, this node could follow an earlier leader that lacks the
+    /// entry (Raft paper, figure 8).
+    #[inline]
+    pub(super) fn withholds_entries(&self) -> bool {
+        self.snapshots.installing.is_some() || !self.writes.is_done(self.writes.of_hard_state())
+    }
+
     /// The next committed and locally durable entries to apply, up to the limits on unapplied entries. Called once per
     /// collection of effects.
     pub(super) fn apply(&mut self) -> Option<Apply<C>> {
-        if self.snapshots.installing.is_some() {
-            return None;
-        }
-        // The term in which an entry was committed must survive a crash if the entry's effect does. Otherwise this
-        // node could follow an earlier leader, which may lack the entry (Raft paper, figure 8).
-        if !self.writes.is_done(self.writes.of_hard_state()) {
+        if self.withholds_entries() {
             return None;
         }
         let start = self.log.dispatched() + 1;

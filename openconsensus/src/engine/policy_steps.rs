@@ -144,7 +144,9 @@ impl<C: TypeConfig> Engine<C> {
     /// Call it whenever the commit, durable or applied index may have advanced.
     #[inline]
     pub(super) fn observe_apply(&mut self, now: Instant) {
-        if let Some(sample) = self.policy.observe_apply(now, &self.config, &self.log, &self.snapshots) {
+        if let Some(sample) =
+            self.policy.observe_apply(now, &self.config, &self.log, self.withholds_entries())
+        {
             self.check_probation_sample(now, sample);
         }
     }

@@ -15,7 +15,6 @@ use std::time::Instant;
 use crate::config::ValidConfig;
 use crate::engine::log::Log;
 use crate::engine::millis;
-use crate::engine::snapshot::Snapshots;
 use crate::health::condition::Holds;
 use crate::health::{Health, HealthFault, NodeHealth};
 use crate::types::TypeConfig;
@@ -74,14 +73,14 @@ impl<C: TypeConfig> Policy<C> {
         now: Instant,
         config: &ValidConfig,
         log: &Log<C>,
-        snapshots: &Snapshots<C>,
+        withholds_entries: bool,
     ) -> Option<Sample> {
         let (applied, committed) = (log.applied().index, log.committed());
         if committed <= applied && self.apply_delay.backlog().is_none() {
             return None;
         }
-        // An installation keeps further entries from the state machine, which is no stall of its own.
-        let stable = if snapshots.installing.is_some() { log.dispatched() } else { log.stable() };
+        // An installation or an unsaved term keeps entries from the state machine, which is no stall of its own.
+        let stable = if withholds_entries { log.dispatched() } else { log.stable() };
         let sample = self.apply_delay.observe(now, config.stall_timeout(), applied, committed, stable);
         sample.filter(|_| self.priorities.is_some())
     }
