@@ -149,8 +149,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
     ///
     /// # Errors
     ///
-    /// The bytes are not a request that this program can decode; the kinds are those of
-    /// [`ByteForm::from_bytes`]. Fail the peer's call in any way. Other failures, such as a stopped node,
+    /// * [`NotConnected`](io::ErrorKind::NotConnected): the node has stopped, or is not attached yet.
+    /// * The kinds of [`ByteForm::from_bytes`]: the bytes are not a request that this program can decode.
+    ///
+    /// Fail the peer's call and close its connection, so that it can reach a restarted node. Other failures
     /// travel in the response.
     pub fn handle(&self, request: impl Into<Bytes>) -> BoxFuture<'static, io::Result<Vec<u8>>> {
         let (inner, request) = (self.inner.clone(), request.into());
@@ -161,12 +163,15 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
 impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
     async fn respond(&self, request: Bytes) -> io::Result<Response> {
         let (header, request) = Request::decode(request)?;
+        let receiver =
+            self.lanes.receiver().ok_or_else(|| not_connected("its network is not attached to a node"))?;
+        // This comes first, because the caller may want the node that has replaced this one.
+        if receiver.has_stopped() {
+            return Err(not_connected("the node has stopped"));
+        }
         if let Some(reason) = self.objection(&header).map_err(CodecError::into_unsupported)? {
             return Ok(Response::Refused(reason));
         }
-        let Some(receiver) = self.lanes.receiver() else {
-            return Ok(Response::Failed("its network is not attached to a node".into()));
-        };
         Ok(match request {
             Request::Schema => Response::Done(C::SCHEMA.to_string().into()),
             Request::Messages(position, piece) => {
@@ -178,7 +183,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
                     Ok(Some(batch)) => {
                         let result = receiver.receive(from, ByteForm::from_bytes::<K>(batch)?).await;
                         self.inbound.delivered(from, position);
-                        result.map_or_else(|fatal| Response::Failed(fatal.to_string()), |()| Response::Ready)
+                        result.map(|()| Response::Ready).map_err(not_connected)?
                     }
                     Ok(None) => Response::Ready,
                     Err(reason) => Response::Failed(reason),
@@ -277,4 +282,8 @@ impl<C: TypeConfig, K> fmt::Debug for ByteNetwork<C, K> {
         let Client { cluster, id, .. } = &*self.inner.client;
         f.debug_struct("ByteNetwork").field("cluster", cluster).field("id", id).finish_non_exhaustive()
     }
+}
+
+fn not_connected(reason: impl fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, reason.to_string())
 }

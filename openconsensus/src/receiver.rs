@@ -34,6 +34,12 @@ pub trait Receiver<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     fn election_timeout(&self) -> Option<Duration> {
         None
     }
+
+    /// Whether the node has stopped for good. A network then fails all calls, also those that it would reject or answer itself,
+    /// so that callers reconnect. It must be cheap. The default is `false`. A wrapper must forward it.
+    fn has_stopped(&self) -> bool {
+        false
+    }
 }
 
 impl<C: TypeConfig> Receiver<C> for Raft<C> {
@@ -55,6 +61,10 @@ impl<C: TypeConfig> Receiver<C> for Raft<C> {
 
     fn election_timeout(&self) -> Option<Duration> {
         Some(Duration::from_millis(self.config().election_timeout_ms))
+    }
+
+    fn has_stopped(&self) -> bool {
+        Self::has_stopped(self)
     }
 }
 
@@ -82,6 +92,10 @@ impl<C: TypeConfig> Receiver<C> for WeakRaft<C> {
     fn election_timeout(&self) -> Option<Duration> {
         Receiver::election_timeout(&self.upgrade()?)
     }
+
+    fn has_stopped(&self) -> bool {
+        self.upgrade().is_none_or(|raft| raft.has_stopped())
+    }
 }
 
 /// Routes each message to the node of its group.
@@ -89,7 +103,7 @@ impl<C: TypeConfig> Receiver<C> for Host<C> {
     fn receive(&self, from: C::NodeId, messages: Vec<Message<C>>) -> BoxFuture<'_, Result<(), Fatal>> {
         Box::pin(async move {
             Self::receive(self, from, messages).await;
-            Ok(())
+            if Self::has_stopped(self) { Err(Fatal::Stopped) } else { Ok(()) }
         })
     }
 
@@ -107,6 +121,10 @@ impl<C: TypeConfig> Receiver<C> for Host<C> {
 
     fn election_timeout(&self) -> Option<Duration> {
         Some(Self::election_timeout(self))
+    }
+
+    fn has_stopped(&self) -> bool {
+        Self::has_stopped(self)
     }
 }
 
@@ -134,6 +152,10 @@ impl<C: TypeConfig> Receiver<C> for WeakHost<C> {
     fn election_timeout(&self) -> Option<Duration> {
         Some(self.upgrade()?.election_timeout())
     }
+
+    fn has_stopped(&self) -> bool {
+        self.upgrade().is_none_or(|host| host.has_stopped())
+    }
 }
 
 impl<C: TypeConfig, R: Receiver<C> + ?Sized> Receiver<C> for Arc<R> {
@@ -155,5 +177,9 @@ impl<C: TypeConfig, R: Receiver<C> + ?Sized> Receiver<C> for Arc<R> {
 
     fn election_timeout(&self) -> Option<Duration> {
         (**self).election_timeout()
+    }
+
+    fn has_stopped(&self) -> bool {
+        (**self).has_stopped()
     }
 }

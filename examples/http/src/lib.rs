@@ -42,7 +42,10 @@ pub async fn serve<C: TypeConfig, K: EntryCodec<C>>(listener: TcpListener, netwo
         async move {
             match async { network.handle(read(request.into_body()).await?).await }.await {
                 Ok(body) => Response::builder().body(Full::<Bytes>::from(body)),
-                Err(error) => Response::builder().status(400).body(error.to_string().into()),
+                Err(error) => {
+                    let response = Response::builder().status(400).header("connection", "close");
+                    response.body(error.to_string().into())
+                }
             }
         }
     });
