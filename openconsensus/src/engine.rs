@@ -107,6 +107,8 @@ pub struct Engine<C: TypeConfig> {
     policy: Policy<C>,
     /// Writes and membership changes that were forwarded to the leader and await its response.
     forwarded: Vec<Forwarded<C>>,
+    /// How long the latest forwarded write waited for its response, or in vain.
+    forward_latency: Duration,
     /// Membership changes that have started, and whose outcome local clients await.
     changes: Vec<PendingChange>,
     /// Leadership transfers whose outcome this node awaits while it is not the leader.
@@ -160,7 +162,7 @@ fingerprint! { Engine<C> {
     // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies.
     // A revealed loss is only reported.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, defers_applies, is_loss_revealed
+        schemas, codecs, defers_applies, is_loss_revealed, forward_latency
 } }
 
 /// Why the driver should queue writes for now.
@@ -246,6 +248,7 @@ impl<C: TypeConfig> Engine<C> {
             final_commit: None,
             policy: Policy::new(now),
             forwarded: Vec::new(),
+            forward_latency: Duration::ZERO,
             changes: Vec::new(),
             awaited_transfers: Vec::new(),
             removal: Removal::default(),
@@ -343,6 +346,8 @@ impl<C: TypeConfig> Engine<C> {
             Input::Unreachable { peer } => {
                 if let Some((leader, _)) = self.leading() {
                     leader.on_unreachable(peer);
+                } else if self.leader() == Some(peer) {
+                    self.doubt_writes(now, ..);
                 }
             }
             Input::Persisted { write } => self.on_persisted(now, write),

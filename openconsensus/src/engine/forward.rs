@@ -1,6 +1,7 @@
 //! Forwarding of writes and membership changes from a follower to its leader, with at-most-once execution.
 
 use std::collections::BTreeMap;
+use std::ops::RangeBounds;
 use std::time::Instant;
 
 use crate::engine::leader::Requester;
@@ -12,6 +13,9 @@ use crate::message::signal::Signal;
 use crate::message::{Body, WriteAnswer};
 use crate::types::{Commands, Condition, LogId, Term, TypeConfig};
 
+/// A response is expected one election timeout later for each of these that is in flight.
+const BYTES_PER_TIMEOUT: u64 = 16 << 10;
+
 /// A request that was forwarded to the leader of `term`, and awaits its response.
 #[derive(Clone, Debug)]
 pub(super) struct Forwarded<C: TypeConfig> {
@@ -19,6 +23,9 @@ pub(super) struct Forwarded<C: TypeConfig> {
     /// The id in the request and its response.
     number: u64,
     term: Term,
+    sent_at: Instant,
+    /// The size of a write that the leader responds to on arrival. `None` for a request that it may have to ask other nodes about.
+    bytes: Option<u64>,
     /// When the request or its response is considered lost.
     deadline: Instant,
     /// The reply for the client if no response arrives.
@@ -35,7 +42,7 @@ pub(super) struct ForwardedSeen {
 
 fingerprint!(ForwardedSeen { value: latest });
 // The request determines the reply.
-fingerprint!(Forwarded<C> { value: request, number, term; deadline: deadline; nothing: timeout_reply, version });
+fingerprint!(Forwarded<C> { value: request, number, term; deadline: deadline; nothing: timeout_reply, version, sent_at, bytes });
 
 impl<C: TypeConfig> Engine<C> {
     /// The leader to which this node forwards requests, if any. A removed node forwards none, because it would not
@@ -56,6 +63,8 @@ impl<C: TypeConfig> Engine<C> {
             request,
             number,
             term: self.term,
+            sent_at: now,
+            bytes: None,
             deadline,
             timeout_reply,
             version: None,
@@ -91,13 +100,45 @@ impl<C: TypeConfig> Engine<C> {
         leader: C::NodeId,
     ) {
         let number = self.forward(now, request, Reply::WriteUnanswered);
-        if let Some(version) = self.schemas.version_to_report(&commands)
-            && let Some(forwarded) = self.forwarded.last_mut()
-        {
-            forwarded.version = Some(version);
-        }
+        let version = self.schemas.version_to_report(&commands);
+        let is_prompt = commands.version() <= self.schema_version();
+        let has_session = commands.session_writes().any(|write| write.is_some());
         let (process, condition) = (self.process, commands.condition().map(Box::new));
-        self.send(leader, Body::WriteRequest { process, number, condition, commands: commands.into() });
+        let commands = Entries::from(commands);
+        if let Some(forwarded) = self.forwarded.last_mut() {
+            (forwarded.version, forwarded.bytes) = (version, is_prompt.then(|| commands.size_bytes()));
+        }
+        // A session can retry safely, so it does not wait for a sign of loss, which may never come.
+        if has_session {
+            self.doubt_writes(now, number..=number);
+        }
+        self.send(leader, Body::WriteRequest { process, number, condition, commands });
+    }
+
+    pub(super) fn on_write_response(&mut self, now: Instant, number: u64, answer: WriteAnswer) {
+        let Some(at) = self.forwarded.iter().position(|forwarded| forwarded.number == number) else { return };
+        let Forwarded { request, sent_at, .. } = self.forwarded.remove(at);
+        self.forward_latency = now.saturating_duration_since(sent_at);
+        self.reply_to_write(request, answer);
+        // The leader has responded to the earlier writes, or will ignore them.
+        if 0 < at {
+            self.doubt_writes(now, ..number);
+        }
+    }
+
+    /// Shortens the wait for forwarded writes that may be lost, to the time that a response should take.
+    pub(super) fn doubt_writes(&mut self, now: Instant, numbers: impl RangeBounds<u64>) {
+        let (timeout_ms, mut in_flight) = (self.config.election_timeout_ms, 0);
+        let latency = millis(timeout_ms).max(2 * self.forward_latency);
+        for forwarded in &mut self.forwarded {
+            let Some(bytes) = forwarded.bytes else { continue };
+            in_flight += bytes;
+            if numbers.contains(&forwarded.number) {
+                let transfer = millis(timeout_ms.saturating_mul(in_flight / BYTES_PER_TIMEOUT));
+                forwarded.deadline = forwarded.deadline.min(now + latency + transfer);
+                self.timers.set_earlier(Timer::Write, forwarded.deadline);
+            }
+        }
     }
 
     pub(super) fn on_write_request(
@@ -164,7 +205,13 @@ impl<C: TypeConfig> Engine<C> {
         let term = self.term;
         let lost =
             self.forwarded.extract_if(.., |forwarded| forwarded.term != term || forwarded.deadline <= now);
-        self.effects.replies.extend(lost.map(|forwarded| (forwarded.request, forwarded.timeout_reply)));
+        for forwarded in lost {
+            // The link may be slow instead, so the next write waits longer.
+            if forwarded.term == term && forwarded.bytes.is_some() {
+                self.forward_latency = now.saturating_duration_since(forwarded.sent_at);
+            }
+            self.effects.replies.push((forwarded.request, forwarded.timeout_reply));
+        }
         if let Some(next) = self.forwarded.iter().map(|forwarded| forwarded.deadline).min() {
             self.timers.set_earlier(Timer::Write, next);
         }

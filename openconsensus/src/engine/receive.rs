@@ -228,11 +228,7 @@ impl<C: TypeConfig> Engine<C> {
             Body::WriteRequest { process, number, condition, commands } => {
                 self.on_write_request(now, from, process, number, condition, commands);
             }
-            Body::WriteResponse { number, answer } => {
-                if let Some(request) = self.take_forwarded(number) {
-                    self.reply_to_write(request, answer);
-                }
-            }
+            Body::WriteResponse { number, answer } => self.on_write_response(now, number, answer),
             Body::ChangeRequest { process, number, change, expected } => {
                 if self.is_new_request(from, process, number) {
                     self.request_change(now, Requester::Peer { peer: from, id: number }, *change, expected);

@@ -1,7 +1,9 @@
 //! Writes that a follower forwards to the leader.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{Body, Commands, Condition, Config, Entry, LogId, Message, Payload};
+use openconsensus::{
+    Body, Commands, Condition, Config, Entry, LogId, Message, Payload, SessionId, SessionWrite,
+};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
 fn is_request(msg: &Letter) -> bool {
@@ -80,6 +82,46 @@ fn forwarded_write_times_out_if_response_is_lost() {
     assert!(cluster.reply(write).is_none());
     cluster.run(200);
     assert!(matches!(cluster.reply(write), Some(Reply::WriteUnanswered)), "{:?}", cluster.reply(write));
+}
+
+#[test]
+fn forwarded_write_ends_early_after_a_sign_of_its_loss() {
+    let timeout_ms = Config::default().election_timeout_ms;
+    for is_overtaken in [true, false] {
+        let mut cluster = Cluster::of(3);
+        cluster.elect(1);
+        let write = cluster.write(2, 7);
+        drop(cluster.intercept(is_request));
+        cluster.step(2, Input::Unreachable { peer: 3 });
+        cluster.run(2 * timeout_ms);
+        if is_overtaken {
+            cluster.write(2, 8);
+        } else {
+            cluster.step(2, Input::Unreachable { peer: 1 });
+        }
+        cluster.run(timeout_ms / 2);
+        assert!(cluster.reply(write).is_none(), "its response may still be in flight");
+        cluster.run(timeout_ms);
+        assert!(matches!(cluster.reply(write), Some(Reply::WriteUnanswered)), "{:?}", cluster.reply(write));
+    }
+}
+
+#[test]
+fn each_unanswered_session_write_waits_twice_as_long() {
+    let timeout_ms = Config::default().election_timeout_ms;
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    for timeouts in [1, 2, 4] {
+        let (request, mut commands) = (cluster.request(), Commands::default());
+        let session = SessionId { after: 0, random: 1 };
+        commands.push(7, Some(SessionWrite { session, number: 1, oldest_open: 1 }));
+        cluster.step(2, Input::Write { request, commands });
+        drop(cluster.intercept(is_request));
+        cluster.run(timeouts * timeout_ms - 10);
+        assert!(cluster.reply(request).is_none());
+        cluster.run(20);
+        assert!(matches!(cluster.reply(request), Some(Reply::WriteUnanswered)));
+    }
 }
 
 #[test]
