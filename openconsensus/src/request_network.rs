@@ -1,5 +1,6 @@
 //! A network over any request/response transport, with queues, ordering, backoff and unreachable reports.
 
+mod call;
 mod delivery;
 mod lane;
 pub(crate) mod lanes;
@@ -34,7 +35,8 @@ use lanes::{Batch, Capacity, Carrier, Lanes};
 pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// Delivers messages in order, and resolves when the peer's [`Raft::receive`] has returned.
     ///
-    /// Each peer has at most three calls in flight: for small messages, bulk data, and responses without an address.
+    /// The network waits for at most three calls per peer: for small messages, bulk data, and responses without an address.
+    /// A [late call](crate::guide::network#sizes-and-timeouts) stays open beside the next, so calls must not wait for each other.
     /// The future is dropped on timeout. Failed calls are not retried, because Raft retransmits.
     ///
     /// Send `messages` in their [`ByteForm`](crate::ByteForm), which encodes entries once for all peers, along with this node's id and
@@ -87,7 +89,8 @@ pub struct RequestNetworkLimits {
     /// transport's size limit and failed requests [lower it](crate::guide::network#sizes-and-timeouts).
     /// Default 4 MiB.
     pub request_bytes_max: u64,
-    /// The longest wait for a response. Most requests get [less](crate::guide::network#sizes-and-timeouts).
+    /// When a call without a response is cancelled. The next one begins
+    /// [earlier](crate::guide::network#sizes-and-timeouts).
     /// Default 5000.
     pub request_timeout_ms: u64,
     /// The maximum backoff after the first failure. Default 20.

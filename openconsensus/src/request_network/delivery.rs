@@ -2,24 +2,21 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::panic::AssertUnwindSafe;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use anyerror::AnyError;
-use futures::FutureExt;
-use futures::future::{MaybeDone, maybe_done};
 
 use crate::clock::reached;
 use crate::message::Message;
 use crate::network::NetworkError;
-use crate::runtime::BoxFuture;
 use crate::sync::lock;
 use crate::types::TypeConfig;
 
 use super::RequestNetworkLimits;
+use super::call::{Call, LateCalls};
 use super::lane::{Kind, Lane};
 use super::lanes::{Batch, Capacity, Position, Shared};
 use super::timeout::Timeout;
@@ -39,8 +36,9 @@ pub(super) struct Delivery<C: TypeConfig> {
     capacity: Capacity,
     id: u64,
     next_number: u64,
-    /// The calls in flight, oldest first.
+    /// The calls that the lane waits for, oldest first.
     calls: VecDeque<Call<C>>,
+    late: LateCalls<C>,
     timeout: Timeout,
     window: Window,
     /// The number of consecutive failures.
@@ -50,20 +48,10 @@ pub(super) struct Delivery<C: TypeConfig> {
     backoff_until: Option<Instant>,
 }
 
-struct Call<C: TypeConfig> {
-    response: MaybeDone<BoxFuture<'static, Result<(), NetworkError>>>,
-    node: C::Node,
-    began: Instant,
-    bytes: u64,
-    /// The most bytes that were in flight during this call. They share the link.
-    load_bytes: u64,
-    /// Whether it began before the end of an outage, and so is probably lost.
-    is_suspect: bool,
-}
-
 enum Event<C: TypeConfig> {
     /// The oldest call has returned.
     Returned(Result<(), NetworkError>),
+    ReturnedLate(Call<C>, Result<(), NetworkError>),
     Taken(C::Node, Vec<Message<C>>),
     OutageEnded(Instant),
     Deadline,
@@ -79,6 +67,7 @@ impl<C: TypeConfig> Delivery<C> {
             id: shared.executor.random_bits() as u64,
             next_number: 0,
             calls: VecDeque::new(),
+            late: LateCalls::default(),
             timeout: Timeout::new(kind),
             window: Window::new(),
             failures: 0,
@@ -92,22 +81,30 @@ impl<C: TypeConfig> Delivery<C> {
     pub(super) async fn run(mut self) {
         let clock = self.shared.executor.clone();
         loop {
-            let deadline = match self.calls.front() {
-                Some(call) => call.began + self.timeout_of(call),
-                None => self.backoff_until.unwrap_or_else(|| clock.now() + IDLE_MAX),
-            };
+            let now = clock.now();
+            let own = self.deadline().unwrap_or(now + IDLE_MAX);
+            let deadline = self.late.expire(now, self.request_timeout()).map_or(own, |late| late.min(own));
             let mut timer = pin!(reached(&*clock, deadline));
             let next = poll_fn(|cx| match self.poll_event(cx) {
                 Some(event) => Poll::Ready(event),
                 None => timer.as_mut().poll(cx).map(|()| Event::Deadline),
             });
             match (next.await, clock.now()) {
-                (Event::Returned(Ok(())), now) => self.on_response(now),
+                (Event::Returned(Ok(())), now) => {
+                    let call = self.calls.pop_front().expect("a call has returned");
+                    self.on_response(now, &call);
+                }
                 (Event::Returned(Err(error)), now) => self.on_error(now, error),
+                (Event::ReturnedLate(call, Ok(())), now) => self.on_response(now, &call),
+                // It has counted as a failure already, but its error says more.
+                (Event::ReturnedLate(_, Err(error)), now) => {
+                    self.update_lane(|lane| lane.failure = lane.failure.as_ref().map(|_| (now, error)));
+                }
                 (Event::Taken(node, messages), now) => self.call(now, node, messages),
                 (Event::OutageEnded(at), _) => {
                     self.calls.iter_mut().for_each(|call| call.is_suspect |= call.began < at);
                 }
+                (Event::Deadline, now) if now < self.deadline().unwrap_or(own) => {}
                 (Event::Deadline, now) if !self.calls.is_empty() => self.on_timeout(now),
                 (Event::Deadline, _) => {
                     if self.backoff_until.take().is_none() && self.remove_if_empty() {
@@ -119,14 +116,17 @@ impl<C: TypeConfig> Delivery<C> {
         }
     }
 
+    /// When the oldest call is late, or the backoff ends.
+    fn deadline(&self) -> Option<Instant> {
+        self.calls.front().map(|call| call.began + self.timeout_of(call)).or(self.backoff_until)
+    }
+
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Option<Event<C>> {
-        for call in &mut self.calls {
-            // The call keeps its result until it is the oldest.
-            let _ = call.response.poll_unpin(cx);
+        if let Some((call, result)) = self.late.poll(cx) {
+            return Some(Event::ReturnedLate(call, result));
         }
-        if let Some(result) =
-            self.calls.front_mut().and_then(|call| Pin::new(&mut call.response).take_output())
-        {
+        self.calls.iter_mut().for_each(|call| call.poll(cx));
+        if let Some(result) = self.calls.front_mut().and_then(Call::take_result) {
             return Some(Event::Returned(result));
         }
         let mut lanes = lock(&self.shared.lanes);
@@ -163,20 +163,14 @@ impl<C: TypeConfig> Delivery<C> {
             Position { lane: self.id, number: self.next_number, preceding: self.calls.len() as u64 };
         self.next_number += 1;
         let batch = Batch { peer: self.peer, node: node.clone(), position, messages };
-        let carried = AssertUnwindSafe(self.shared.carrier.clone().carry(batch)).catch_unwind();
-        let panicked = |_| Err(NetworkError::Unreachable(AnyError::error("the transport has panicked")));
-        let response: BoxFuture<'static, _> =
-            Box::pin(carried.map(move |result| result.unwrap_or_else(panicked)));
-        let response = maybe_done(response);
-        self.calls.push_back(Call { response, node, began: now, bytes, load_bytes: 0, is_suspect: false });
+        self.calls.push_back(Call::new(now, node, bytes, self.shared.carrier.clone().carry(batch)));
         let load_bytes = self.bytes_in_flight();
         self.calls.iter_mut().for_each(|call| call.load_bytes = call.load_bytes.max(load_bytes));
     }
 
-    fn on_response(&mut self, now: Instant) {
-        let call = self.calls.pop_front().expect("a call has returned");
-        // A response after the timeout shows a pause of this process, and not the link's latency.
-        let latency = (now - call.began).min(self.timeout_of(&call));
+    fn on_response(&mut self, now: Instant, call: &Call<C>) {
+        // A response after the timeout may show a pause, and not the link's latency. So it at most doubles the timeout.
+        let latency = (now - call.began).min(call.waited.unwrap_or_else(|| self.timeout_of(call)));
         self.timeout.on_response(call.load_bytes, latency);
         self.window.on_response(call.load_bytes, now - call.began, self.request_timeout());
         if (1..=call.bytes).contains(&self.oversized.0) {
@@ -193,19 +187,22 @@ impl<C: TypeConfig> Delivery<C> {
     }
 
     fn on_error(&mut self, now: Instant, error: NetworkError) {
-        self.give_up(now, error);
+        self.note_failure(now, error);
+        // The later calls wait for this one at the peer.
+        self.calls.clear();
         self.report();
         let random = self.shared.executor.random_bits() as u64;
         self.backoff_until = Some(now + backoff(&self.shared.limits, self.failures, random));
     }
 
-    /// The wait has served as the backoff.
+    /// Stops waiting for all calls. The wait has served as the backoff.
     fn on_timeout(&mut self, now: Instant) {
         let Call { began, load_bytes, is_suspect, .. } = self.calls[0];
-        let waited = now - began;
+        let (waited, timeout) = (now - began, self.timeout_of(&self.calls[0]));
         self.timeout.on_expiry(load_bytes);
         let reason = format!("no response within {} ms", waited.as_millis());
-        self.give_up(now, NetworkError::Unreachable(AnyError::error(reason)));
+        self.note_failure(now, NetworkError::Unreachable(AnyError::error(reason)));
+        self.calls.drain(..).for_each(|call| self.late.push(call, timeout));
         // One late call has often arrived, and a report would make the leader send everything again.
         if 1 < self.failures && !is_suspect || self.request_timeout() <= waited {
             self.report();
@@ -215,8 +212,8 @@ impl<C: TypeConfig> Delivery<C> {
         }
     }
 
-    /// Drops the oldest call, and the later ones, which wait for it at the peer.
-    fn give_up(&mut self, now: Instant, error: NetworkError) {
+    /// Notes that the oldest call has failed or is late.
+    fn note_failure(&mut self, now: Instant, error: NetworkError) {
         let (peer, &Call { bytes, load_bytes, .. }) = (self.peer, &self.calls[0]);
         if self.failures == 0 {
             tracing::info!(name: "raft.network.failed", %peer, %error, "peer not reached");
@@ -225,7 +222,6 @@ impl<C: TypeConfig> Delivery<C> {
             }
         }
         self.window.on_failure(load_bytes);
-        self.calls.clear();
         self.failures = self.failures.saturating_add(1);
         self.update_lane(|lane| lane.failure = Some((now, error)));
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyerror::AnyError;
 use futures::channel::oneshot;
 
+use super::call::{Call, LATE_CALLS_MAX, LateCalls};
 use super::delivery::backoff;
 use super::*;
 use crate::driver::fakes::{FakeRuntime, entries};
@@ -188,6 +189,23 @@ fn hung_request_times_out() {
     assert!(lock(&fixture.reports).is_empty());
     fixture.advance(1);
     assert_eq!(*lock(&fixture.reports), [2]);
+}
+
+#[test]
+fn late_calls_are_bounded_and_the_oldest_gets_the_whole_timeout() {
+    let (mut late, start, timeout) =
+        (LateCalls::<U64>::default(), crate::testing::start(), Duration::from_secs(5));
+    let ends = Vec::from_iter((0..40).map(|ms| {
+        let (end, ended) = oneshot::channel();
+        let call =
+            Call::new(start + Duration::from_millis(ms), (), 64, Box::pin(async { ended.await.unwrap() }));
+        late.push(call, Duration::ZERO);
+        end
+    }));
+    assert_eq!(ends.iter().filter(|end| !end.is_canceled()).count(), LATE_CALLS_MAX);
+    assert_eq!(late.expire(start + timeout / 2, timeout), Some(start + timeout));
+    late.expire(start + timeout, timeout);
+    assert!(ends[0].is_canceled() && !ends[39].is_canceled());
 }
 
 #[test]

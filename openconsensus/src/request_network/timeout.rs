@@ -1,6 +1,6 @@
 //! `Timeout`: how long a lane waits for a response.
 //!
-//! An unanswered call blocks its lane, so it must be given up before the peer's election timer fires. But a
+//! An unanswered call blocks its lane, so the next must begin before the peer's election timer fires. But a
 //! call may also be slow for good reason, so the timeout follows the measured latency and grows while calls
 //! time out.
 
@@ -35,16 +35,11 @@ impl Timeout {
     pub(super) fn of(&self, bytes: u64, election_timeout: Duration) -> Duration {
         let shortest = self.shortest(election_timeout);
         let expired = if self.resembles_expired(bytes) { self.expired } else { 0 };
-        // A new peer may be distant.
-        let is_new = self.latency.is_none() && expired < 3;
-        if self.is_bulk(bytes) || is_new || expired == 0 {
+        if self.is_bulk(bytes) || expired == 0 {
             return shortest.saturating_mul(self.units(bytes)).saturating_mul(1 << expired.min(16));
         }
-        // Small calls must notice the end of an outage, so only ever rarer ones wait longer, in case the link
-        // has become slow. The two lanes that carry heartbeats take turns.
-        let period = if self.kind == Kind::Small { 8 } else { 12 };
-        let is_long = expired.is_multiple_of(period) && (expired / period).is_power_of_two();
-        shortest.max(election_timeout).saturating_mul(if is_long { expired / 4 } else { 1 })
+        // Small calls must notice the end of an outage. If the link has become slow instead, late responses show it.
+        shortest.max(election_timeout)
     }
 
     pub(super) fn on_response(&mut self, bytes: u64, elapsed: Duration) {
@@ -55,8 +50,7 @@ impl Timeout {
     }
 
     pub(super) fn on_expiry(&mut self, bytes: u64) {
-        // The count wraps, so that long calls stay less than 256 apart.
-        self.expired = if self.expired < 384 { self.expired + 1 } else { 129 };
+        self.expired = self.expired.saturating_add(1);
         self.expired_bytes = if self.is_bulk(bytes) { bytes } else { 0 };
     }
 

@@ -1,0 +1,88 @@
+//! A call in flight, and the late calls that a lane keeps open without waiting for them.
+//!
+//! Cancelling a late call would lose its messages, and close a connection that is still being opened.
+
+use std::panic::AssertUnwindSafe;
+use std::pin::Pin;
+use std::task::Context;
+use std::time::{Duration, Instant};
+
+use anyerror::AnyError;
+use futures::FutureExt;
+use futures::future::{MaybeDone, maybe_done};
+
+use crate::network::NetworkError;
+use crate::runtime::BoxFuture;
+use crate::types::TypeConfig;
+
+/// The limits of a lane's late calls. A larger call has already had time to connect, and would compete with its own retransmission.
+pub(super) const LATE_CALLS_MAX: usize = 16;
+const LATE_BYTES_MAX: u64 = 64 << 10;
+
+pub(super) struct Call<C: TypeConfig> {
+    response: MaybeDone<BoxFuture<'static, Result<(), NetworkError>>>,
+    pub(super) node: C::Node,
+    pub(super) began: Instant,
+    pub(super) bytes: u64,
+    /// The most bytes that were in flight during this call. They share the link.
+    pub(super) load_bytes: u64,
+    /// Whether it began before the end of an outage, and so is probably lost.
+    pub(super) is_suspect: bool,
+    /// For a late call, how long the lane has waited for it.
+    pub(super) waited: Option<Duration>,
+}
+
+impl<C: TypeConfig> Call<C> {
+    pub(super) fn new(
+        began: Instant,
+        node: C::Node,
+        bytes: u64,
+        carried: BoxFuture<'static, Result<(), NetworkError>>,
+    ) -> Self {
+        let panicked = |_| Err(NetworkError::Unreachable(AnyError::error("the transport has panicked")));
+        let response: BoxFuture<'static, _> =
+            Box::pin(async move { AssertUnwindSafe(carried).catch_unwind().await.unwrap_or_else(panicked) });
+        let response = maybe_done(response);
+        Self { response, node, began, bytes, load_bytes: 0, is_suspect: false, waited: None }
+    }
+
+    /// Advances the call. It keeps its result until that is taken.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
+        let _ = self.response.poll_unpin(cx);
+    }
+
+    pub(super) fn take_result(&mut self) -> Option<Result<(), NetworkError>> {
+        Pin::new(&mut self.response).take_output()
+    }
+}
+
+/// Oldest first.
+#[derive(Default)]
+pub(super) struct LateCalls<C: TypeConfig>(Vec<Call<C>>);
+
+impl<C: TypeConfig> LateCalls<C> {
+    /// Cancels calls beyond the limits. It spares the oldest, so that some call gets the whole request timeout.
+    pub(super) fn push(&mut self, call: Call<C>, waited: Duration) {
+        if call.bytes <= LATE_BYTES_MAX {
+            self.0.push(Call { waited: Some(waited), ..call });
+        }
+        while LATE_CALLS_MAX < self.0.len() || LATE_BYTES_MAX < self.0.iter().map(|call| call.bytes).sum() {
+            self.0.remove(1);
+        }
+    }
+
+    /// Removes a call that has returned.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Option<(Call<C>, Result<(), NetworkError>)> {
+        let (at, result) = self.0.iter_mut().enumerate().find_map(|(at, call)| {
+            call.poll(cx);
+            Some((at, call.take_result()?))
+        })?;
+        Some((self.0.remove(at), result))
+    }
+
+    /// Cancels the calls that have taken `timeout`, and returns when the next one will have.
+    pub(super) fn expire(&mut self, now: Instant, timeout: Duration) -> Option<Instant> {
+        self.0.retain(|call| now - call.began < timeout);
+        self.0.first()?.began.checked_add(timeout)
+    }
+}
