@@ -2,6 +2,7 @@
 
 mod client;
 mod inbound;
+mod replies;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -19,20 +20,21 @@ use bytes::Bytes;
 use crate::byte_form::ByteForm;
 use crate::codec::{CommandGuard, EntryCodec};
 use crate::host::Host;
-use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
+use crate::message::{Body, InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::network::{NetworkError, RaftNetwork};
 use crate::owner::Owner;
 use crate::raft::Raft;
 use crate::receiver::Receiver;
 use crate::request_network::RequestNetworkLimits;
-use crate::request_network::lanes::{Executor, Lanes};
+use crate::request_network::lanes::{Executor, Lanes, Position};
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::types::{CodecError, Schema, TypeConfig};
 
 use client::Client;
 use inbound::{BATCH_BYTES_MAX, Inbound};
+use replies::Replies;
 use uploads::Uploads;
-use wire::{Header, Request, Response};
+use wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS};
 
 /// For this long after a failed heartbeat, a query of the peer's schema fails without a call.
 const DOWN_FOR: Duration = Duration::from_millis(500);
@@ -96,6 +98,7 @@ struct Inner<C: TypeConfig, K> {
     client: Arc<Client<C, K>>,
     lanes: Lanes<C>,
     inbound: Inbound<C>,
+    replies: Replies<C>,
     uploads: Uploads,
 }
 
@@ -122,8 +125,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
             codec: PhantomData,
         });
         let lanes = Lanes::new(executor.clone(), client.clone(), limits);
+        let replies = Replies::new(executor.clone(), client.call_bytes_max);
         let (inbound, uploads) = (Inbound::new(executor.clone(), timeout), Uploads::new(executor, timeout));
-        Self { inner: Arc::new(Inner { client, lanes, inbound, uploads }) }
+        Self { inner: Arc::new(Inner { client, lanes, inbound, replies, uploads }) }
     }
 
     /// Connects the node that this network was given to. Until then, peers cannot reach it. Does not keep it
@@ -144,8 +148,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
 
     /// Handles the request of a peer's [`ByteTransport::call`], and returns the response for it.
     ///
-    /// Run calls concurrently, because one may wait for an earlier one that it has overtaken. It is safe to
-    /// cancel.
+    /// Run calls concurrently, because one may wait for an earlier one that it has overtaken. It also waits up
+    /// to 5 ms for the node's replies, which the response carries. It is safe to cancel.
     ///
     /// # Errors
     ///
@@ -169,26 +173,12 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
         if receiver.has_stopped() {
             return Err(not_connected("the node has stopped"));
         }
-        if let Some(reason) = self.objection(&header).map_err(CodecError::into_unsupported)? {
+        if let Some(reason) = self.client.objection(&header).map_err(CodecError::into_unsupported)? {
             return Ok(Response::Refused(reason));
         }
         Ok(match request {
             Request::Schema => Response::Done(C::SCHEMA.to_string().into()),
-            Request::Messages(position, piece) => {
-                let from = K::decode_node_id(header.from).map_err(CodecError::into_unsupported)?;
-                // A slice would keep the whole request in memory.
-                let node =
-                    K::decode_node(header.node.to_vec().into()).map_err(CodecError::into_unsupported)?;
-                match self.inbound.accept(from, node, position, piece).await {
-                    Ok(Some(batch)) => {
-                        let result = receiver.receive(from, ByteForm::from_bytes::<K>(batch)?).await;
-                        self.inbound.delivered(from, position);
-                        result.map(|()| Response::Ready).map_err(not_connected)?
-                    }
-                    Ok(None) => Response::Ready,
-                    Err(reason) => Response::Failed(reason),
-                }
-            }
+            Request::Messages(position, piece) => self.receive(&*receiver, header, position, piece).await?,
             Request::Begin(id, snapshot) => {
                 let snapshot = InstallSnapshot::from_bytes::<K>(snapshot)?;
                 let (chunks, data) = uploads::channel();
@@ -204,29 +194,60 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
         })
     }
 
-    /// Why this node rejects a caller, in words for that caller's log.
-    fn objection(&self, header: &Header) -> Result<Option<String>, CodecError> {
-        let Client { cluster, id, .. } = &*self.client;
-        if header.cluster != *cluster {
-            return Ok(Some(format!("it belongs to cluster {cluster:?}, not {:?}", header.cluster)));
+    /// Delivers a batch once it is complete and its turn has come.
+    async fn receive(
+        &self,
+        receiver: &dyn Receiver<C>,
+        header: Header,
+        position: Position,
+        piece: Piece,
+    ) -> io::Result<Response> {
+        let from = K::decode_node_id(header.from).map_err(CodecError::into_unsupported)?;
+        // A slice would keep the whole request in memory.
+        let node = K::decode_node(header.node.to_vec().into()).map_err(CodecError::into_unsupported)?;
+        let is_version_2 = VERSION_2_NUMBERS <= position.number;
+        let messages: Vec<_> = match self.inbound.accept(from, node.clone(), position, piece).await {
+            Ok(Some(batch)) => ByteForm::from_bytes::<K>(batch)?,
+            Ok(None) => return Ok(if is_version_2 { Response::Stored } else { Response::Ready }),
+            Err(reason) => return Ok(Response::Failed(reason)),
+        };
+        let awaited = if is_version_2 {
+            self.replies.expect((from, node), &messages, position.preceding, receiver.election_timeout())
+        } else {
+            None
+        };
+        let result = receiver.receive(from, messages).await;
+        self.inbound.delivered(from, position);
+        result.map_err(not_connected)?;
+        let Some(awaited) = awaited else { return Ok(Response::Ready) };
+        let replies = self.replies.wait(awaited).await;
+        if replies.is_empty() {
+            return Ok(Response::Ready);
         }
-        if header.codec != K::NAME {
-            return Ok(Some(format!("it has codec {}, not {}", K::NAME, header.codec)));
-        }
-        let to = K::decode_node_id(header.to.clone())?;
-        if to != *id && to != C::host(*id) {
-            return Ok(Some(format!("node {id} is at this address, not node {to}")));
-        }
-        Ok(header.schema.check_peer(&C::SCHEMA).err().map(|mismatch| mismatch.to_string()))
+        let header = self.client.header(from).map_err(CodecError::into_unsupported)?;
+        Ok(Response::Replies(header.into(), replies.to_bytes::<K>()?.into()))
     }
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> RaftNetwork<C> for ByteNetwork<C, K> {
-    fn send(&self, peer: C::NodeId, node: Option<&C::Node>, messages: Vec<Message<C>>) {
-        match node {
-            Some(node) => self.inner.lanes.send(peer, node, messages),
-            None => self.inner.lanes.respond(peer, self.inner.inbound.return_address(peer), messages),
+    fn send(&self, peer: C::NodeId, node: Option<&C::Node>, mut messages: Vec<Message<C>>) {
+        let Inner { lanes, inbound, replies, .. } = &*self.inner;
+        let Some(node) = node else {
+            let node = inbound.return_address(peer);
+            if let Some(node) = &node {
+                replies.divert(peer, node, &mut messages);
+            }
+            return lanes.respond(peer, node, messages);
+        };
+        // A follower may make no other small call, and only one of those shows its lanes that an outage has ended.
+        let probe = (messages.iter().find(|message| matches!(message.body, Body::HeartbeatResponse { .. })))
+            .filter(|_| lanes.failure(peer).is_some())
+            .cloned();
+        replies.divert(peer, node, &mut messages);
+        if messages.is_empty() {
+            messages.extend(probe);
         }
+        lanes.send(peer, node, messages);
     }
 
     fn send_snapshot(

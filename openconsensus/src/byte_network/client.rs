@@ -1,26 +1,33 @@
 //! `Client`: makes requests through the application's transport.
 
 use std::marker::PhantomData;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use anyerror::AnyError;
 use bytes::Bytes;
+use futures::future::{poll_immediate, try_join_all};
 
 use crate::byte_form::ByteForm;
 use crate::clock::within;
 use crate::codec::EntryCodec;
+use crate::message::Message;
 use crate::network::NetworkError;
-use crate::request_network::lanes::{Batch, Capacity, Carrier, Executor};
+use crate::receiver::Receiver;
+use crate::request_network::lanes::{Batch, Capacity, Carrier, Executor, Position};
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync};
-use crate::types::{Schema, TypeConfig};
+use crate::sync::lock;
+use crate::types::{CodecError, Schema, TypeConfig};
 
 use super::ByteTransport;
-use super::wire::{Header, PIECE_OVERHEAD_BYTES, Piece, Request, Response};
+use super::wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS};
 
-/// The calls in flight per lane. Under load a message waits for this fraction of a round trip.
+/// The most calls in flight per lane. Under load a message waits for this fraction of a round trip.
 const CALLS_MAX: usize = 8;
+
+/// The most pieces of one batch in flight.
+const PIECES_MAX: usize = 32;
 
 /// A [`ByteTransport`] as a trait object.
 pub(super) trait Transport<C: TypeConfig>: MaybeSend + MaybeSync {
@@ -66,25 +73,47 @@ pub(super) struct Target<C: TypeConfig> {
 
 impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
     pub(super) fn target(&self, peer: C::NodeId, node: C::Node) -> Result<Target<C>, NetworkError> {
-        let (mut from, mut address, mut to) = (Vec::new(), Vec::new(), Vec::new());
-        K::encode_node_id(&self.id, &mut from).map_err(refused)?;
+        let mut address = Vec::new();
         K::encode_node(&self.node, &mut address).map_err(refused)?;
-        K::encode_node_id(&peer, &mut to).map_err(refused)?;
-        let header = Header {
-            cluster: self.cluster.clone(),
-            codec: K::NAME.into(),
-            schema: C::SCHEMA,
-            from: from.into(),
-            node: address.into(),
-            to: to.into(),
-        };
-        let overhead = Request::Schema.encode(&header).len() + PIECE_OVERHEAD_BYTES;
+        let header = Header { node: address.into(), ..self.header(peer).map_err(refused)? };
+        let overhead = header.overhead_bytes();
         match self.call_bytes_max.saturating_sub(overhead) {
             0 => {
                 Err(refused(format!("call_bytes_max is {}, and must exceed {overhead}", self.call_bytes_max)))
             }
             piece_bytes_max => Ok(Target { peer, node, header, piece_bytes_max }),
         }
+    }
+
+    /// The header for `peer`, without this node's address.
+    pub(super) fn header(&self, peer: C::NodeId) -> Result<Header, CodecError> {
+        let (mut from, mut to) = (Vec::new(), Vec::new());
+        K::encode_node_id(&self.id, &mut from)?;
+        K::encode_node_id(&peer, &mut to)?;
+        Ok(Header {
+            cluster: self.cluster.clone(),
+            codec: K::NAME.into(),
+            schema: C::SCHEMA,
+            from: from.into(),
+            node: Bytes::new(),
+            to: to.into(),
+        })
+    }
+
+    /// Why this node rejects a sender, in words for that sender's log.
+    pub(super) fn objection(&self, header: &Header) -> Result<Option<String>, CodecError> {
+        let Self { cluster, id, .. } = self;
+        if header.cluster != *cluster {
+            return Ok(Some(format!("it belongs to cluster {cluster:?}, not {:?}", header.cluster)));
+        }
+        if header.codec != K::NAME {
+            return Ok(Some(format!("it has codec {}, not {}", K::NAME, header.codec)));
+        }
+        let to = K::decode_node_id(header.to.clone())?;
+        if to != *id && to != C::host(*id) {
+            return Ok(Some(format!("node {id} is at this address, not node {to}")));
+        }
+        Ok(header.schema.check_peer(&C::SCHEMA).err().map(|mismatch| mismatch.to_string()))
     }
 
     pub(super) async fn schema(
@@ -108,6 +137,64 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
         within(&*self.executor, self.timeout, self.call(target, request)).await.unwrap_or_else(late)
     }
 
+    /// Sends a batch in as many calls as it needs, and returns the last response.
+    async fn call_in_pieces(
+        &self,
+        target: &Target<C>,
+        position: Position,
+        batch: Bytes,
+        progress: &Mutex<Instant>,
+    ) -> Result<Response, NetworkError> {
+        let size = target.piece_bytes_max;
+        let last = batch.len().saturating_sub(1) / size;
+        let call = |number: usize| {
+            let data = batch.slice(number * size..batch.len().min((number + 1) * size));
+            let piece = Piece { offset: (number * size) as u64, is_last: number == last, data };
+            self.call(target, Request::Messages(position, piece))
+        };
+        let (mut next, mut width, mut fastest) = (0, 1, self.timeout / 8);
+        while next < last {
+            let (began, end) = (self.executor.now(), last.min(next + width));
+            let responses = try_join_all((next..end).map(call)).await?;
+            let now = self.executor.now();
+            fastest = fastest.min(now - began);
+            // Once the pieces fill the link, more of them would only risk the timeout.
+            if now - began <= 2 * fastest {
+                width = PIECES_MAX.min(2 * width);
+            }
+            for response in responses {
+                match response {
+                    Response::Stored => {}
+                    // A peer of version 1 needs them in order.
+                    Response::Ready => width = 1,
+                    response => return Err(error_of(response)),
+                }
+            }
+            (next, *lock(progress)) = (end, now);
+        }
+        call(last).await
+    }
+
+    /// Checks the sender of replies as that of a call, and that it is `peer`. Returns its id.
+    fn check_replies(&self, peer: C::NodeId, header: &Header) -> Result<C::NodeId, NetworkError> {
+        if let Some(reason) = self.objection(header).map_err(aborted)? {
+            return Err(refused(format!("this node rejects the response: {reason}")));
+        }
+        match K::decode_node_id(header.from.clone()).map_err(aborted)? {
+            from if from == peer || C::host(from) == peer => Ok(from),
+            from => Err(refused(format!("the response comes from node {from}, not node {peer}"))),
+        }
+    }
+
+    /// Passes replies to the node. Its backpressure must not make the call late, so any wait moves to a task.
+    async fn deliver(&self, receiver: Arc<dyn Receiver<C>>, from: C::NodeId, replies: Vec<Message<C>>) {
+        // The only error is that the node has stopped.
+        let mut delivery = Box::pin(async move { drop(receiver.receive(from, replies).await) });
+        if poll_immediate(&mut delivery).await.is_none() {
+            self.executor.spawn_boxed(delivery);
+        }
+    }
+
     async fn call(&self, target: &Target<C>, request: Request) -> Result<Response, NetworkError> {
         let response =
             self.transport.call_boxed(target.peer, &target.node, request.encode(&target.header)).await;
@@ -128,16 +215,18 @@ impl<C: TypeConfig, K: EntryCodec<C>> Carrier<C> for Client<C, K> {
     fn carry(self: Arc<Self>, batch: Batch<C>) -> BoxFuture<'static, Result<(), NetworkError>> {
         Box::pin(async move {
             let target = self.target(batch.peer, batch.node)?;
-            let mut rest = Bytes::from(batch.messages.to_bytes::<K>().map_err(aborted)?);
-            let total = rest.len();
-            while !rest.is_empty() {
-                let offset = (total - rest.len()) as u64;
-                let data = rest.split_to(rest.len().min(target.piece_bytes_max));
-                let piece = Piece { offset, is_last: rest.is_empty(), data };
-                match self.call(&target, Request::Messages(batch.position, piece)).await? {
-                    Response::Ready => {}
-                    response => return Err(error_of(response)),
+            let bytes = batch.messages.to_bytes::<K>().map_err(aborted)?.into();
+            let position = Position { number: VERSION_2_NUMBERS + batch.position.number, ..batch.position };
+            match self.call_in_pieces(&target, position, bytes, &batch.progress).await? {
+                Response::Ready => {}
+                Response::Replies(header, replies) => {
+                    let from = self.check_replies(batch.peer, &header)?;
+                    let replies = ByteForm::from_bytes::<K>(replies).map_err(aborted)?;
+                    if let Some(receiver) = batch.receiver {
+                        self.deliver(receiver, from, replies).await;
+                    }
                 }
+                response => return Err(error_of(response)),
             }
             Ok(())
         })
@@ -149,7 +238,7 @@ pub(super) fn error_of(response: Response) -> NetworkError {
     match response {
         Response::Refused(reason) => refused(reason),
         Response::Failed(reason) => aborted(reason),
-        Response::Ready | Response::Busy | Response::Done(_) => {
+        Response::Ready | Response::Busy | Response::Done(_) | Response::Stored | Response::Replies(..) => {
             aborted("the transport returned the response to another request")
         }
     }

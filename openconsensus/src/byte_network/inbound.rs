@@ -12,7 +12,7 @@ use crate::request_network::lanes::{Executor, Position};
 use crate::sync::lock;
 use crate::types::TypeConfig;
 
-use super::wire::Piece;
+use super::wire::{PIECE_OVERHEAD_BYTES, Piece};
 
 /// The largest encoded batch.
 pub(super) const BATCH_BYTES_MAX: usize = 64 << 20;
@@ -47,11 +47,19 @@ struct Lane {
     /// The first batch that has neither been delivered nor given up.
     next: u64,
     /// The pieces of that batch so far.
-    partial: Vec<u8>,
+    partial: Partial,
     /// The later batches that have arrived. Dropping a sender releases one.
     waiting: BTreeMap<u64, oneshot::Sender<()>>,
     /// Whether a call has come since the last sweep.
     is_used: bool,
+}
+
+/// Invariant: `bytes` is the size of `pieces`.
+#[derive(Default)]
+struct Partial {
+    /// By offset.
+    pieces: BTreeMap<u64, Vec<u8>>,
+    bytes: usize,
 }
 
 impl<C: TypeConfig> Inbound<C> {
@@ -122,28 +130,46 @@ impl<C: TypeConfig> State<C> {
         }))
     }
 
+    /// The pieces may come in any order, except for the last.
     fn join(&mut self, from: C::NodeId, position: Position, piece: &Piece) -> Result<Option<Bytes>, String> {
-        let total: usize = self.lanes.values().map(|lane| lane.partial.len()).sum();
-        let lane = (self.lanes.get_mut(&(from, position.lane)))
-            .filter(|lane| lane.next == position.number && lane.partial.len() as u64 == piece.offset)
-            .ok_or("a piece of a large message is missing or repeated")?;
-        let added = piece.data.len();
-        if BATCH_BYTES_MAX < lane.partial.len() + added || PARTIAL_BYTES_MAX < total + added {
-            lane.partial = Vec::new();
+        const MISSING: &str = "a piece of a large message is missing";
+        let total: usize = self.lanes.values().map(|lane| lane.partial.memory_bytes()).sum();
+        let lane = self.lanes.get_mut(&(from, position.lane)).filter(|lane| lane.next == position.number);
+        let (partial, added) = (&mut lane.ok_or(MISSING)?.partial, piece.data.len());
+        if BATCH_BYTES_MAX < partial.bytes + added || PARTIAL_BYTES_MAX < total + added {
+            *partial = Partial::default();
             return Err(format!(
                 "it buffers {BATCH_BYTES_MAX} bytes of a message, and {PARTIAL_BYTES_MAX} in all"
             ));
         }
-        lane.partial.extend_from_slice(&piece.data);
-        Ok(piece.is_last.then(|| std::mem::take(&mut lane.partial).into()))
+        // A slice would keep the whole request in memory.
+        let repeated = partial.pieces.insert(piece.offset, piece.data.to_vec());
+        partial.bytes = partial.bytes + added - repeated.map_or(0, |data| data.len());
+        if !piece.is_last {
+            return Ok(None);
+        }
+        let mut batch = Vec::with_capacity(partial.bytes);
+        for (offset, data) in std::mem::take(partial).pieces {
+            if offset != batch.len() as u64 {
+                return Err(MISSING.into());
+            }
+            batch.extend_from_slice(&data);
+        }
+        Ok(Some(batch.into()))
     }
 }
 
 impl Lane {
     fn advance(&mut self, next: u64) {
         if self.next < next {
-            (self.next, self.partial) = (next, Vec::new());
+            (self.next, self.partial) = (next, Partial::default());
             self.waiting.retain(|number, _| next < *number);
         }
+    }
+}
+
+impl Partial {
+    fn memory_bytes(&self) -> usize {
+        self.bytes + self.pieces.len() * PIECE_OVERHEAD_BYTES
     }
 }

@@ -1,17 +1,16 @@
 //! Tests of the handler of a `ByteNetwork` in virtual time, and of its wire format.
 
 use std::sync::Mutex;
+use std::task::Poll;
 
 use futures::TryStreamExt;
 
 use super::inbound::LANES_MAX;
 use super::uploads::UPLOADS_MAX;
-use super::wire::Piece;
 use super::*;
-use crate::driver::fakes::FakeRuntime;
+use crate::driver::fakes::{FakeRuntime, entries};
 use crate::error::Fatal;
-use crate::message::{Body, SnapshotMeta};
-use crate::request_network::lanes::Position;
+use crate::message::SnapshotMeta;
 use crate::sync::lock;
 use crate::testing::{Plain, U64};
 use crate::types::LogId;
@@ -86,6 +85,28 @@ impl ByteTransport<U64> for Direct {
     }
 }
 
+/// Gives one response to all calls. Each call holds a reference to the list, and records how many there are.
+struct Fixed(Response, Arc<Mutex<Vec<usize>>>);
+
+impl ByteTransport<U64> for Fixed {
+    async fn call(&self, _: u64, (): &(), _: Vec<u8>) -> io::Result<Vec<u8>> {
+        let (counts, mut has_yielded) = (self.1.clone(), false);
+        lock(&counts).push(Arc::strong_count(&counts));
+        std::future::poll_fn(|cx| {
+            if std::mem::replace(&mut has_yielded, true) {
+                return Poll::Ready(Ok(self.0.encode()));
+            }
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        })
+        .await
+    }
+
+    fn call_bytes_max(&self) -> u64 {
+        256
+    }
+}
+
 /// Node 2, which node 1 calls.
 struct Fixture {
     runtime: FakeRuntime,
@@ -95,8 +116,12 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
+        Self::with(Direct(None))
+    }
+
+    fn with(transport: impl ByteTransport<U64>) -> Self {
         let (runtime, node) = (FakeRuntime::new(), Arc::<Node>::default());
-        let network = ByteNetwork::new(runtime.clone(), Direct(None), "test", 2, ());
+        let network = ByteNetwork::new(runtime.clone(), transport, "test", 2, ());
         network.attach_receiver(node.clone());
         Self { runtime, node, network }
     }
@@ -137,6 +162,12 @@ fn batch(lane: u64, number: u64, preceding: u64) -> Request {
     let body = Body::<U64>::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
     let data = vec![Message::new(number, body)].to_bytes::<Codec>().unwrap().into();
     Request::Messages(Position { lane, number, preceding }, Piece { offset: 0, is_last: true, data })
+}
+
+/// The reply to a [`batch`], in term 7.
+fn reply() -> Bytes {
+    let body = Body::<U64>::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0 };
+    vec![Message::new(7, body)].to_bytes::<Codec>().unwrap().into()
 }
 
 fn begin(id: u128, term: u64) -> Request {
@@ -250,9 +281,69 @@ fn an_upload_buffers_one_chunk_and_allows_no_gap() {
     fixture.assert_fails(chunk(2, 1, true), "missing");
 }
 
+#[test]
+fn pieces_may_be_reordered_and_repeated_but_not_missing() {
+    let (fixture, data) = (Fixture::new(), reply());
+    let piece = |lane, offset: usize| {
+        let (is_last, end) = if offset == 3 { (true, data.len()) } else { (false, offset + 1) };
+        let piece = Piece { offset: offset as u64, is_last, data: data.slice(offset..end) };
+        Request::Messages(Position { lane, number: VERSION_2_NUMBERS, preceding: 0 }, piece)
+    };
+    for (lane, offset) in [(1, 0), (1, 2), (1, 1), (1, 2), (2, 0), (2, 2)] {
+        assert_eq!(fixture.call(piece(lane, offset)), Some(Response::Stored));
+    }
+    assert_eq!(fixture.call(piece(1, 3)), Some(Response::Ready));
+    fixture.assert_fails(piece(2, 3), "missing");
+    assert_eq!(*lock(&fixture.node.0), [7]);
+}
+
+#[test]
+fn only_a_caller_of_version_2_gets_replies_in_the_response() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.call(batch(1, 1, 0)), Some(Response::Ready));
+    let mut waiting = fixture.network.handle(batch(2, VERSION_2_NUMBERS, 0).encode(&header()));
+    assert!(fixture.runtime.run_until(&mut waiting).is_none());
+    fixture.network.send(1, Some(&()), ByteForm::from_bytes::<Codec>(reply()).unwrap());
+    let expected = Response::Replies(Header { from: id(2), to: id(1), ..header() }.into(), reply());
+    assert_eq!(fixture.runtime.run_until(waiting).unwrap().unwrap(), expected.encode());
+}
+
+#[test]
+fn replies_in_a_response_are_checked_like_a_call() {
+    for (header, words) in [
+        (header(), None),
+        (Header { cluster: "staging".into(), ..header() }, Some("staging")),
+        (Header { codec: "other/1".into(), ..header() }, Some("other/1")),
+        (Header { schema: "orders/7-8".parse().unwrap(), ..header() }, Some("orders")),
+        (Header { to: id(3), ..header() }, Some("not node 3")),
+        (Header { from: id(3), ..header() }, Some("from node 3")),
+    ] {
+        let fixture = Fixture::with(Fixed(Response::Replies(header.into(), reply()), Arc::default()));
+        fixture.network.send(1, Some(&()), vec![Message::new(1, Body::TimeoutNow)]);
+        fixture.runtime.run();
+        let failure = format!("{:?}", fixture.network.failure(1));
+        assert!(failure.contains(words.unwrap_or("None")), "{failure}");
+        assert_eq!(lock(&fixture.node.0).is_empty(), words.is_some());
+    }
+}
+
+#[test]
+fn a_peer_of_version_1_gets_one_piece_at_a_time() {
+    for (response, is_ordered) in [(Response::Ready, true), (Response::Stored, false)] {
+        let counts = Arc::<Mutex<_>>::default();
+        let fixture = Fixture::with(Fixed(response, counts.clone()));
+        let append = Body::Append { prev: LogId::ZERO, entries: entries(1, 1..200), commit: 0 };
+        fixture.network.send(1, Some(&()), vec![Message::new(1, append)]);
+        fixture.runtime.run();
+        let counts = lock(&counts);
+        assert!(4 < counts.len());
+        assert_eq!(counts.iter().all(|count| *count == counts[0]), is_ordered, "{counts:?}");
+    }
+}
+
 /// A changed encoding needs a new version of the byte form.
 #[test]
-fn version_1_of_the_wire_format_is_unchanged() {
+fn the_wire_format_is_unchanged() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let (cluster, codec, schema) = ("c".into(), "k".into(), "s/1-2".parse().unwrap());
     let header = Header { cluster, codec, schema, from: "f".into(), node: "n".into(), to: "t".into() };
@@ -277,6 +368,8 @@ fn version_1_of_the_wire_format_is_unchanged() {
         (Response::Done("d".into()), "958e61f3010f020164"),
         (Response::Refused("r".into()), "f3517706010f030172"),
         (Response::Failed("f".into()), "0b93e219010f040166"),
+        (Response::Stored, "010bd3ef010f0500"),
+        (Response::Replies(header.into(), "m".into()), "03d36470010f060163016b05732f312d320166016e0174016d"),
     ] {
         assert_eq!(hex(&response.encode()), golden);
         assert_eq!(Response::decode(response.encode().into()).unwrap(), response);

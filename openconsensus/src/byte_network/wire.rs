@@ -14,15 +14,22 @@ use crate::types::{CodecError, Schema};
 /// An upper bound on what a request with a piece adds to its header and the piece's data.
 pub(super) const PIECE_OVERHEAD_BYTES: usize = 64;
 
-/// The caller and the intended peer. Every request has one, because there is no connection to make a
-/// handshake on.
+/// A buffer of this size holds most calls without growing.
+const SMALL_CALL_BYTES: usize = 512;
+
+/// A caller of version 2 numbers its batches from here, and only it gets the responses of that version. Version 1 counts from 0 and
+/// accepts any number, but no additional field.
+pub(super) const VERSION_2_NUMBERS: u64 = 1 << 48;
+
+/// The sender and the intended peer. Every request has one, as do replies, because there is no connection to
+/// make a handshake on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) cluster: String,
     pub(super) codec: String,
     pub(super) schema: Schema,
     pub(super) from: Bytes,
-    /// The caller's address.
+    /// The caller's address. Empty in a response.
     pub(super) node: Bytes,
     pub(super) to: Bytes,
 }
@@ -58,14 +65,16 @@ pub(super) enum Response {
     /// The nodes are misconfigured.
     Refused(String),
     Failed(String),
+    /// Version 2: the piece is stored, and the others of its batch may come in any order, except for the last.
+    Stored,
+    /// Version 2: the batch is delivered, and these encoded messages are for the caller.
+    Replies(Box<Header>, Bytes),
 }
 
 impl Request {
     pub(super) fn encode(&self, header: &Header) -> Vec<u8> {
         encode(Kind::Request, &|out| {
-            let Header { cluster, codec, schema, from, node, to } = header;
-            [cluster, codec, &schema.to_string()].iter().for_each(|text| put_bytes(&[text], out));
-            [from, node, to].iter().for_each(|bytes| put_bytes(&[bytes], out));
+            header.put(out);
             match self {
                 Self::Schema => put_varint(0, out),
                 Self::Messages(Position { lane, number, preceding }, piece) => {
@@ -87,14 +96,7 @@ impl Request {
 
     pub(super) fn decode(bytes: Bytes) -> io::Result<(Header, Self)> {
         Ok(Kind::Request.decode(bytes, |bytes| {
-            let header = Header {
-                cluster: take_text(bytes)?,
-                codec: take_text(bytes)?,
-                schema: take_text(bytes)?.parse()?,
-                from: take_bytes(bytes)?,
-                node: take_bytes(bytes)?,
-                to: take_bytes(bytes)?,
-            };
+            let header = Header::take(bytes)?;
             let request = match take_varint(bytes)? {
                 0 => Self::Schema,
                 1 => Self::Messages(
@@ -123,9 +125,14 @@ impl Response {
             Self::Done(result) => (2, result),
             Self::Refused(reason) => (3, reason.as_bytes()),
             Self::Failed(reason) => (4, reason.as_bytes()),
+            Self::Stored => (5, &[]),
+            Self::Replies(_, messages) => (6, messages),
         };
         encode(Kind::Response, &|out| {
             put_varint(number, out);
+            if let Self::Replies(header, _) = self {
+                header.put(out);
+            }
             put_bytes(&[content], out);
         })
     }
@@ -137,8 +144,35 @@ impl Response {
             2 => take_bytes(bytes).map(Self::Done),
             3 => take_text(bytes).map(Self::Refused),
             4 => take_text(bytes).map(Self::Failed),
+            5 => take_bytes(bytes).map(|_| Self::Stored),
+            6 => Ok(Self::Replies(Header::take(bytes)?.into(), take_bytes(bytes)?)),
             number => Err(CodecError(format!("a response has no variant {number}"))),
         })?)
+    }
+}
+
+impl Header {
+    /// An upper bound on what a request with a piece adds to the piece's data.
+    pub(super) fn overhead_bytes(&self) -> usize {
+        Request::Schema.encode(self).len() + PIECE_OVERHEAD_BYTES
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        let Self { cluster, codec, schema, from, node, to } = self;
+        out.reserve(SMALL_CALL_BYTES);
+        [cluster, codec, &schema.to_string()].iter().for_each(|text| put_bytes(&[text], out));
+        [from, node, to].iter().for_each(|bytes| put_bytes(&[bytes], out));
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        Ok(Self {
+            cluster: take_text(bytes)?,
+            codec: take_text(bytes)?,
+            schema: take_text(bytes)?.parse()?,
+            from: take_bytes(bytes)?,
+            node: take_bytes(bytes)?,
+            to: take_bytes(bytes)?,
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,12 @@ pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 /// large.
 const OVERSIZED_FAILURES: u32 = 3;
 
+/// Bulk data gets one call in flight for each of these in a round trip. More calls would cost CPU time and save little latency.
+const CALL_INTERVAL: Duration = Duration::from_micros(500);
+
+/// A batch of this size gains nothing from growing.
+const FULL_BATCH_BYTES: u64 = 64 << 10;
+
 pub(super) struct Delivery<C: TypeConfig> {
     shared: Arc<Shared<C>>,
     peer: C::NodeId,
@@ -39,6 +45,8 @@ pub(super) struct Delivery<C: TypeConfig> {
     /// The calls that the lane waits for, oldest first.
     calls: VecDeque<Call<C>>,
     late: LateCalls<C>,
+    /// See [`Batch::progress`].
+    progress: Arc<Mutex<Instant>>,
     timeout: Timeout,
     window: Window,
     /// The number of consecutive failures.
@@ -64,10 +72,11 @@ impl<C: TypeConfig> Delivery<C> {
             peer,
             kind,
             capacity: shared.carrier.capacity(),
-            id: shared.executor.random_bits() as u64,
+            id: (shared.executor.random_bits() as u32).into(),
             next_number: 0,
             calls: VecDeque::new(),
             late: LateCalls::default(),
+            progress: Arc::new(Mutex::new(shared.executor.now())),
             timeout: Timeout::new(kind),
             window: Window::new(),
             failures: 0,
@@ -118,7 +127,8 @@ impl<C: TypeConfig> Delivery<C> {
 
     /// When the oldest call is late, or the backoff ends.
     fn deadline(&self) -> Option<Instant> {
-        self.calls.front().map(|call| call.began + self.timeout_of(call)).or(self.backoff_until)
+        let progress = *lock(&self.progress);
+        self.calls.front().map(|call| call.began.max(progress) + self.timeout_of(call)).or(self.backoff_until)
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Option<Event<C>> {
@@ -130,20 +140,31 @@ impl<C: TypeConfig> Delivery<C> {
             return Some(Event::Returned(result));
         }
         let mut lanes = lock(&self.shared.lanes);
+        // Small calls wait for no disk, so they show the distance best.
+        let round_trip = [Kind::Small, self.kind]
+            .iter()
+            .filter_map(|kind| lanes.get(&(self.peer, *kind))?.round_trip)
+            .min();
         let Some(lane) = lanes.get_mut(&(self.peer, self.kind)) else { return Some(Event::Closed) };
         lane.task = Some(cx.waker().clone());
         if let Some(at) = lane.outage_end.take() {
             return Some(Event::OutageEnded(at));
         }
-        self.take(lane).map(|messages| Event::Taken(lane.node.clone(), messages))
+        self.take(lane, round_trip).map(|messages| Event::Taken(lane.node.clone(), messages))
     }
 
     /// The messages of the next call, if one may begin.
-    fn take(&self, lane: &mut Lane<C>) -> Option<Vec<Message<C>>> {
+    fn take(&self, lane: &mut Lane<C>, round_trip: Option<Duration>) -> Option<Vec<Message<C>>> {
         let (next, window) = (lane.next_bytes()?, self.window.bytes());
         let free = window.min(self.shared.limits.request_bytes_max).saturating_sub(self.bytes_in_flight());
+        let should_grow = self.kind == Kind::Bulk
+            && lane.bytes() < FULL_BATCH_BYTES.min(self.capacity.batch_bytes_max)
+            && round_trip.is_some_and(|time| time < CALL_INTERVAL * (self.calls.len() as u32 + 1));
         let may_begin = self.calls.back().map_or(self.backoff_until.is_none(), |latest| {
             self.calls.len() < self.capacity.calls_max
+                && !should_grow
+                // A call could time out at the peer while it waits for a batch of many pieces.
+                && latest.bytes / 2 <= self.capacity.batch_bytes_max
                 && self.failures == 0
                 && next <= free
                 && latest.node == lane.node
@@ -162,7 +183,8 @@ impl<C: TypeConfig> Delivery<C> {
         let position =
             Position { lane: self.id, number: self.next_number, preceding: self.calls.len() as u64 };
         self.next_number += 1;
-        let batch = Batch { peer: self.peer, node: node.clone(), position, messages };
+        let (receiver, progress) = (self.shared.receiver(), self.progress.clone());
+        let batch = Batch { peer: self.peer, node: node.clone(), position, messages, receiver, progress };
         self.calls.push_back(Call::new(now, node, bytes, self.shared.carrier.clone().carry(batch)));
         let load_bytes = self.bytes_in_flight();
         self.calls.iter_mut().for_each(|call| call.load_bytes = call.load_bytes.max(load_bytes));
@@ -172,6 +194,7 @@ impl<C: TypeConfig> Delivery<C> {
         // A response after the timeout may show a pause, and not the link's latency. So it at most doubles the timeout.
         let latency = (now - call.began).min(call.waited.unwrap_or_else(|| self.timeout_of(call)));
         self.timeout.on_response(call.load_bytes, latency);
+        self.update_lane(|lane| lane.on_response(now - call.began));
         self.window.on_response(call.load_bytes, now - call.began, self.request_timeout());
         if (1..=call.bytes).contains(&self.oversized.0) {
             self.oversized = (0, 0);

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::task::Waker;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::message::{Body, Message};
 use crate::network::NetworkError;
@@ -36,6 +36,8 @@ pub(super) struct Lane<C: TypeConfig> {
     pub(super) oversized: Option<(Instant, NetworkError)>,
     /// When the peer responded again after a failure. The lane's task takes it.
     pub(super) outage_end: Option<Instant>,
+    /// About the shortest of the recent calls.
+    pub(super) round_trip: Option<Duration>,
     pub(super) task: Option<Waker>,
 }
 
@@ -48,6 +50,7 @@ impl<C: TypeConfig> Lane<C> {
             failure: None,
             oversized: None,
             outage_end: None,
+            round_trip: None,
             task: None,
         }
     }
@@ -70,6 +73,16 @@ impl<C: TypeConfig> Lane<C> {
             self.bytes += bytes;
             self.queued.push_back(message);
         }
+    }
+
+    /// The estimate rises slowly, because a busy CPU also delays calls, and more calls would make that worse.
+    pub(super) fn on_response(&mut self, elapsed: Duration) {
+        let raised = self.round_trip.map_or(elapsed, |old| old + old / 32 + Duration::from_micros(10));
+        self.round_trip = Some(elapsed.min(raised));
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// The size of the first message.

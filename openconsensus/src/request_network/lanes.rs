@@ -53,6 +53,10 @@ pub(crate) struct Batch<C: TypeConfig> {
     pub(crate) node: C::Node,
     pub(crate) position: Position,
     pub(crate) messages: Vec<Message<C>>,
+    /// The local node, for the replies in the response.
+    pub(crate) receiver: Option<Arc<dyn Receiver<C>>>,
+    /// When a part of a batch last arrived. A carrier that needs several calls sets it, which restarts the lane's timeout.
+    pub(crate) progress: Arc<Mutex<Instant>>,
 }
 
 /// The place of a batch in its lane, from which a receiver can restore the order.

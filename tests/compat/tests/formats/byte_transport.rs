@@ -1,4 +1,4 @@
-//! Version 1 of the calls of a `ByteNetwork`. They contain random ids, so the test replays recorded requests.
+//! The calls of a `ByteNetwork`. They contain random ids, so the test replays recorded requests.
 
 use std::io;
 use std::sync::Arc;
@@ -7,10 +7,11 @@ use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::{StreamExt, TryStreamExt, stream};
 use openconsensus::{
-    BoxFuture, ByteNetwork, ByteTransport, Fatal, InstallSnapshot, InstallSnapshotResponse, Message,
-    PostcardCodec, RaftNetwork, Receiver, SnapshotStream, TokioRuntime, snapshot_stream,
+    AppendResult, Body, BoxFuture, ByteNetwork, ByteTransport, Entry, Fatal, InstallSnapshot,
+    InstallSnapshotResponse, LogId, Message, Payload, PostcardCodec, RaftNetwork, Receiver, SnapshotStream,
+    TokioRuntime, snapshot_stream,
 };
-use openconsensus_memstore::kv::Kv;
+use openconsensus_memstore::kv::{Command, Kv};
 
 use crate::messages::messages;
 use crate::wire::snapshot_requests;
@@ -37,6 +38,33 @@ async fn released_requests_are_delivered_and_get_the_same_responses() {
     let mut expected = Vec::from_iter(messages().iter().map(|message| format!("1: {message:?}")));
     expected.push(format!("{:?}: {STATE:?}", snapshot_requests()[0]));
     assert_eq!(received.collect::<Vec<_>>().await, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pieces_of_version_2_are_stored_and_the_last_gets_the_reply() {
+    const REQUESTS: &str = "byte-transport-2/requests.hex";
+    if is_to_record(REQUESTS) {
+        let ((callee, mut received), (sender, mut requests)) = (callee(), unbounded());
+        let caller = network(1, Tap(Some((callee, sender))));
+        let commands = (1..=4).map(|index| {
+            let command = Command::Put { key: "key".into(), value: STATE[..100].into() };
+            Entry::new(LogId::new(1, index), Payload::Command(command))
+        });
+        let append = Body::Append { prev: LogId::ZERO, entries: Vec::from_iter(commands).into(), commit: 0 };
+        caller.send(2, Some(&"node:2".to_owned()), vec![Message::new(1, append)]);
+        received.next().await;
+        requests.close();
+        golden(REQUESTS, &requests.collect::<Vec<_>>().await);
+    }
+    let (network, mut received) = callee();
+    let calls = stream::iter(records(REQUESTS)).then(|request| network.handle(request));
+    let reply = async {
+        received.next().await;
+        let reply = Body::AppendResponse { result: AppendResult::Matched { matched: 4 } };
+        network.send(1, Some(&"node:1".to_owned()), vec![Message::new(1, reply)]);
+    };
+    let (responses, ()) = tokio::join!(calls.try_collect::<Vec<_>>(), reply);
+    golden("byte-transport-2/responses.hex", &responses.unwrap());
 }
 
 /// Node 1 asks for the schema, and sends each message and a snapshot.
