@@ -55,6 +55,13 @@ pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         request: Vec<u8>,
     ) -> impl Future<Output = io::Result<Vec<u8>>> + MaybeSend;
 
+    /// The network has not needed `peer` at `node` for 10 to 20 seconds, as after its removal or move. Close the
+    /// connections to it, and stop reconnecting. A later call, which may already have begun, must connect again.
+    /// Must not block. The default does nothing, which suits a pool that expires idle connections.
+    fn forget(&self, peer: C::NodeId, node: &C::Node) {
+        let _ = (peer, node);
+    }
+
     /// The size of the largest request. Larger commands take several calls. It must leave room for an encoded
     /// membership. Called once. The default is 1 MiB.
     fn call_bytes_max(&self) -> u64 {
@@ -205,6 +212,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
         let from = K::decode_node_id(header.from).map_err(CodecError::into_unsupported)?;
         // A slice would keep the whole request in memory.
         let node = K::decode_node(header.node.to_vec().into()).map_err(CodecError::into_unsupported)?;
+        self.lanes.contacts().keep(from, &node);
         let is_version_2 = VERSION_2_NUMBERS <= position.number;
         let messages: Vec<_> = match self.inbound.accept(from, node.clone(), position, piece).await {
             Ok(Some(batch)) => ByteForm::from_bytes::<K>(batch)?,
@@ -257,7 +265,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftNetwork<C> for ByteNetwork<C, K> {
         request: InstallSnapshot<C>,
         data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend + 'static {
-        upload::send(self.inner.client.clone(), peer, node.clone(), request, data)
+        let upload = upload::send(self.inner.client.clone(), peer, node.clone(), request, data);
+        self.inner.lanes.contacts().during(peer, node, upload)
     }
 
     fn owner(&self) -> Option<Owner> {
@@ -287,7 +296,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftNetwork<C> for ByteNetwork<C, K> {
     ) -> BoxFuture<'static, Result<Schema, NetworkError>> {
         match self.inner.lanes.recent_failure(peer, node, DOWN_FOR) {
             Some(error) => Box::pin(ready(Err(error))),
-            None => Box::pin(self.inner.client.clone().schema(peer, node.clone())),
+            None => {
+                let call = self.inner.client.clone().schema(peer, node.clone());
+                Box::pin(self.inner.lanes.contacts().during(peer, node, call))
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! A network over any request/response transport, with queues, ordering, backoff and unreachable reports.
 
 mod call;
+mod contacts;
 mod delivery;
 mod lane;
 pub(crate) mod lanes;
@@ -57,6 +58,11 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         request: InstallSnapshot<C>,
         data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend;
+
+    /// See [`ByteTransport::forget`](crate::ByteTransport::forget).
+    fn forget(&self, peer: C::NodeId, node: &C::Node) {
+        let _ = (peer, node);
+    }
 
     /// See [`RaftNetwork::command_guard`].
     fn command_guard(&self) -> Option<CommandGuard<C>> {
@@ -149,7 +155,7 @@ where
     R: AsyncRuntime,
     T: RequestTransport<C>,
 {
-    /// A network that delivers through `transport`. Its tasks run on `runtime`, up to three for each peer,
+    /// A network that delivers through `transport`. Its tasks run on `runtime`, one and up to three for each peer,
     /// and end when they are idle or the last clone is dropped.
     pub fn new(runtime: R, transport: T, limits: RequestNetworkLimits) -> Self {
         let transport = Arc::new(transport);
@@ -213,8 +219,9 @@ where
         request: InstallSnapshot<C>,
         data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend + 'static {
-        let (transport, node) = (self.inner.transport.clone(), node.clone());
-        async move { transport.deliver_snapshot(peer, &node, request, data).await }
+        let (transport, address) = (self.inner.transport.clone(), node.clone());
+        let call = async move { transport.deliver_snapshot(peer, &address, request, data).await };
+        self.inner.lanes.contacts().during(peer, node, call)
     }
 
     fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
@@ -234,8 +241,9 @@ where
         peer: C::NodeId,
         node: &C::Node,
     ) -> BoxFuture<'static, Result<Schema, NetworkError>> {
-        let (transport, node) = (self.inner.transport.clone(), node.clone());
-        Box::pin(async move { transport.peer_schema(peer, &node).await })
+        let (transport, address) = (self.inner.transport.clone(), node.clone());
+        let call = async move { transport.peer_schema(peer, &address).await };
+        Box::pin(self.inner.lanes.contacts().during(peer, node, call))
     }
 }
 
@@ -264,6 +272,10 @@ impl<C: TypeConfig, T: RequestTransport<C>> Carrier<C> for InOrder<T> {
 
     fn carry(self: Arc<Self>, batch: Batch<C>) -> BoxFuture<'static, Result<(), NetworkError>> {
         Box::pin(async move { self.0.deliver(batch.peer, &batch.node, batch.messages).await })
+    }
+
+    fn forget(&self, peer: C::NodeId, node: &C::Node) {
+        self.0.forget(peer, node);
     }
 }
 

@@ -37,6 +37,8 @@ pub(super) trait Transport<C: TypeConfig>: MaybeSend + MaybeSync {
         node: &'a C::Node,
         request: Vec<u8>,
     ) -> BoxFuture<'a, io::Result<Vec<u8>>>;
+
+    fn forget(&self, peer: C::NodeId, node: &C::Node);
 }
 
 impl<C: TypeConfig, T: ByteTransport<C>> Transport<C> for T {
@@ -47,6 +49,10 @@ impl<C: TypeConfig, T: ByteTransport<C>> Transport<C> for T {
         request: Vec<u8>,
     ) -> BoxFuture<'a, io::Result<Vec<u8>>> {
         Box::pin(self.call(peer, node, request))
+    }
+
+    fn forget(&self, peer: C::NodeId, node: &C::Node) {
+        ByteTransport::forget(self, peer, node);
     }
 }
 
@@ -230,6 +236,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> Carrier<C> for Client<C, K> {
             }
             Ok(())
         })
+    }
+
+    fn forget(&self, peer: C::NodeId, node: &C::Node) {
+        self.transport.forget(peer, node);
     }
 }
 

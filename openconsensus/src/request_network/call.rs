@@ -12,7 +12,7 @@ use futures::FutureExt;
 use futures::future::{MaybeDone, maybe_done};
 
 use crate::network::NetworkError;
-use crate::runtime::BoxFuture;
+use crate::runtime::{BoxFuture, MaybeSend};
 use crate::types::TypeConfig;
 
 /// The limits of a lane's late calls. A larger call has already had time to connect, and would compete with its own retransmission.
@@ -37,7 +37,7 @@ impl<C: TypeConfig> Call<C> {
         began: Instant,
         node: C::Node,
         bytes: u64,
-        carried: BoxFuture<'static, Result<(), NetworkError>>,
+        carried: impl Future<Output = Result<(), NetworkError>> + MaybeSend + 'static,
     ) -> Self {
         let panicked = |_| Err(NetworkError::Unreachable(AnyError::error("the transport has panicked")));
         let response: BoxFuture<'static, _> =

@@ -185,7 +185,8 @@ impl<C: TypeConfig> Delivery<C> {
         self.next_number += 1;
         let (receiver, progress) = (self.shared.receiver(), self.progress.clone());
         let batch = Batch { peer: self.peer, node: node.clone(), position, messages, receiver, progress };
-        self.calls.push_back(Call::new(now, node, bytes, self.shared.carrier.clone().carry(batch)));
+        let carried = self.shared.contacts.during(self.peer, &node, self.shared.carrier.clone().carry(batch));
+        self.calls.push_back(Call::new(now, node, bytes, carried));
         let load_bytes = self.bytes_in_flight();
         self.calls.iter_mut().for_each(|call| call.load_bytes = call.load_bytes.max(load_bytes));
     }

@@ -14,6 +14,7 @@ use crate::sync::lock;
 use crate::types::TypeConfig;
 
 use super::RequestNetworkLimits;
+use super::contacts::Contacts;
 use super::delivery::{Delivery, IDLE_MAX};
 use super::lane::{Kind, Lane};
 
@@ -34,6 +35,9 @@ pub(crate) trait Carrier<C: TypeConfig>: MaybeSend + MaybeSync {
 
     /// Resolves when the peer has received the batch.
     fn carry(self: Arc<Self>, batch: Batch<C>) -> BoxFuture<'static, Result<(), NetworkError>>;
+
+    /// See [`ByteTransport::forget`](crate::ByteTransport::forget).
+    fn forget(&self, peer: C::NodeId, node: &C::Node);
 }
 
 /// What a [`Carrier`] accepts from one lane. Sizes are those of [`Message::size_bytes`].
@@ -78,6 +82,7 @@ type Table<C> = BTreeMap<(<C as TypeConfig>::NodeId, Kind), Lane<C>>;
 pub(super) struct Shared<C: TypeConfig> {
     pub(super) executor: Arc<dyn Executor>,
     pub(super) carrier: Arc<dyn Carrier<C>>,
+    pub(super) contacts: Arc<Contacts<C>>,
     pub(super) limits: RequestNetworkLimits,
     pub(super) lanes: Mutex<Table<C>>,
     receiver: Mutex<Option<Arc<dyn Receiver<C>>>>,
@@ -90,6 +95,7 @@ impl<C: TypeConfig> Lanes<C> {
         limits: RequestNetworkLimits,
     ) -> Self {
         Self(Arc::new(Shared {
+            contacts: Contacts::new(executor.clone(), carrier.clone()),
             executor,
             carrier,
             limits,
@@ -100,6 +106,10 @@ impl<C: TypeConfig> Lanes<C> {
 
     pub(crate) fn limits(&self) -> &RequestNetworkLimits {
         &self.0.limits
+    }
+
+    pub(crate) fn contacts(&self) -> &Arc<Contacts<C>> {
+        &self.0.contacts
     }
 
     /// Sets the local node, which gets unreachable reports and supplies the election timeout.

@@ -197,8 +197,7 @@ fn late_calls_are_bounded_and_the_oldest_gets_the_whole_timeout() {
         (LateCalls::<U64>::default(), crate::testing::start(), Duration::from_secs(5));
     let ends = Vec::from_iter((0..40).map(|ms| {
         let (end, ended) = oneshot::channel();
-        let call =
-            Call::new(start + Duration::from_millis(ms), (), 64, Box::pin(async { ended.await.unwrap() }));
+        let call = Call::new(start + Duration::from_millis(ms), (), 64, async { ended.await.unwrap() });
         late.push(call, Duration::ZERO);
         end
     }));
@@ -235,9 +234,9 @@ fn copies_of_appends_are_dropped_while_the_originals_wait_for_the_same_address()
 fn dropping_the_network_ends_its_tasks() {
     let fixture = Fixture::new(RequestNetworkLimits::default());
     fixture.send([heartbeat(1), append(1)]);
-    // One task is backing off, and the other has a request in flight.
+    // One task is backing off, one has a request in flight, and one expires addresses.
     fixture.complete_first(unreachable());
-    assert_eq!(fixture.runtime.tasks(), 2);
+    assert_eq!(fixture.runtime.tasks(), 3);
     drop(fixture.network);
     fixture.runtime.run();
     assert_eq!(fixture.runtime.tasks(), 0);
@@ -249,7 +248,7 @@ fn idle_lanes_end_their_tasks_and_start_again() {
     fixture.send([heartbeat(1), append(1)]);
     fixture.complete_first(unreachable());
     fixture.complete_first(Ok(()));
-    fixture.advance(1000);
+    fixture.advance(10_000);
     fixture.advance(60_000);
     assert_eq!(fixture.runtime.tasks(), 0);
     fixture.send([heartbeat(2)]);
