@@ -170,7 +170,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
         self.shared.peers().iter().map(|(id, peer)| (*id, peer.status())).collect()
     }
 
-    /// The latest error with `peer`, unless a later success has cleared it.
+    /// The latest error with `peer`. See [`PeerStatus::last_error`].
     pub fn last_error(&self, peer: C::NodeId) -> Option<PeerError> {
         self.shared.peers().get(&peer)?.status().last_error
     }
@@ -188,6 +188,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
     }
 
     fn start_lane(&self, routes: &Arc<Routes<C>>, peer: &Arc<Peer<C>>, address: &str, lane: Lane) {
+        peer.link(lane).mark_needed();
         if peer.link(lane).must_start() {
             let task = LaneTask::<C, K> {
                 local: self.shared.local.clone(),

@@ -127,12 +127,16 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
     }
 
     /// Resolves after one keepalive interval if the last attempt failed, so that the error clears even if no message is
-    /// sent.
+    /// sent. A lane that is no longer needed drops its error instead.
     async fn time_to_probe(&self) {
-        if !self.link().has_failed() {
-            std::future::pending::<()>().await;
+        if self.link().has_failed() {
+            sleep(self.local.config.keepalive_interval()).await;
+            if self.link().is_needed() {
+                return;
+            }
+            self.link().clear_error();
         }
-        sleep(self.local.config.keepalive_interval()).await;
+        std::future::pending().await
     }
 
     /// Sends messages until the call fails, or is replaced. Returns the replacement.

@@ -71,7 +71,7 @@ pub struct PeerStatus {
     /// The number of messages dropped, because the queue was full, the peer was unreachable, or they were
     /// [unsendable](PeerErrorKind::Unsendable).
     pub dropped_messages: u64,
-    /// The latest failure, unless a later success has cleared it.
+    /// The latest failure. A later success clears it, as do ten seconds without a message for the peer.
     pub last_error: Option<PeerError>,
     /// The negotiated wire version, while the peer is connected.
     pub wire_version: Option<u32>,
@@ -117,6 +117,8 @@ pub(crate) struct Peer<C: TypeConfig> {
 pub(crate) struct Link<C: TypeConfig> {
     pub(crate) queue: Queue<C>,
     started: AtomicBool,
+    /// When the node last had a message or a schema query for this lane.
+    needed: Mutex<Instant>,
     /// Asks the lane task to open a call even if no message is queued.
     pub(crate) connect_requested: Notify,
     /// The handshake of the open call. Watchers also wake when an attempt fails.
@@ -136,6 +138,9 @@ pub(crate) struct ErrorLog {
 
 /// Repeated failures of one kind are logged at most once in this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A lane that the node has not used for this long stops dialling. Its peer may have left the cluster.
+const NEEDED_FOR: Duration = Duration::from_secs(10);
 
 impl<C: TypeConfig> Peer<C> {
     pub(crate) fn new(id: C::NodeId, config: &GrpcConfig) -> Self {
@@ -184,6 +189,7 @@ impl<C: TypeConfig> Link<C> {
         Self {
             queue: Queue::new(config.queue_messages_max, config.queue_bytes_max, when_full),
             started: AtomicBool::new(false),
+            needed: Mutex::new(Instant::now()),
             connect_requested: Notify::new(),
             negotiated: watch::Sender::new(None),
             is_backing_off: AtomicBool::new(false),
@@ -195,6 +201,18 @@ impl<C: TypeConfig> Link<C> {
     /// Returns `true` exactly once, to the caller that must spawn the lane task.
     pub(crate) fn must_start(&self) -> bool {
         !self.started.load(Ordering::Relaxed) && !self.started.swap(true, Ordering::Relaxed)
+    }
+
+    pub(crate) fn mark_needed(&self) {
+        *self.needed.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
+    pub(crate) fn is_needed(&self) -> bool {
+        self.needed.lock().unwrap_or_else(PoisonError::into_inner).elapsed() < NEEDED_FOR
+    }
+
+    pub(crate) fn clear_error(&self) {
+        self.error_log().error = None;
     }
 
     /// Records a successful handshake, and clears the error.

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::channel::mpsc;
 use futures::stream;
 use openconsensus::{NetworkError, RaftNetwork, snapshot_stream};
-use openconsensus_network_grpc::{ByteStream, Connector, GrpcNetwork, PeerErrorKind};
+use openconsensus_network_grpc::{ByteStream, Connector, GrpcConfig, GrpcNetwork, PeerErrorKind};
 use tokio::io::DuplexStream;
+use tokio::time::{Instant, sleep};
 use tonic::Request;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
@@ -69,6 +71,47 @@ async fn custom_connector_carries_messages_and_snapshots() {
     let error = first.last_error(3).unwrap();
     assert_eq!(error.kind, PeerErrorKind::Unreachable);
     assert!(error.text.contains("no route to node 3"), "{error}");
+}
+
+/// Takes this long to connect, and records when each attempt began.
+#[derive(Clone, Default)]
+struct Slow(Pipes, Duration, Arc<Mutex<Vec<Instant>>>);
+
+#[async_trait]
+impl Connector for Slow {
+    async fn connect(&self, id: &str, address: &str) -> io::Result<Box<dyn ByteStream>> {
+        self.2.lock().unwrap().push(Instant::now());
+        sleep(self.1).await; // paces the connection
+        self.0.connect(id, address).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_without_messages_is_not_dialled_until_it_has_one() {
+    let (dialer, address, began) = (Slow::default(), "two:1".to_owned(), Instant::now());
+    let network = GrpcNetwork::<Blob>::with_connector(config(), dialer.clone(), 1).unwrap();
+    network.send(2, Some(&address), vec![heartbeat(1), append(1, 10)]);
+    sleep(Duration::from_secs(600)).await; // paces the messages
+    let last = *dialer.2.lock().unwrap().last().unwrap() - began;
+    assert!(last < Duration::from_secs(11), "{last:?}");
+    assert_eq!(network.last_error(2), None);
+    let (_second, recorder) = dialer.0.start(2, &address);
+    network.send(2, Some(&address), vec![heartbeat(2)]);
+    recorder.until("a heartbeat", |received| received.urgent.contains_key(&1)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connect_beyond_the_timeout_succeeds_at_the_second_attempt() {
+    let (dialer, began) =
+        (Slow(Pipes::default(), Duration::from_millis(1100), Arc::default()), Instant::now());
+    let config = GrpcConfig::new(config().cluster);
+    let network = GrpcNetwork::<Blob>::with_connector(config, dialer.clone(), 1).unwrap();
+    let (_second, recorder) = dialer.0.start(2, "two:1");
+    while recorder.received().urgent.is_empty() {
+        assert!(began.elapsed() < Duration::from_millis(2500));
+        network.send(2, Some(&"two:1".to_owned()), vec![heartbeat(1)]);
+        sleep(Duration::from_millis(30)).await; // paces the heartbeats
+    }
 }
 
 /// The node id that a custom server read from the connection's certificate.
