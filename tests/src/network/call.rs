@@ -10,6 +10,11 @@ use super::summary::Summaries;
 use super::{MemNetworkNode, link};
 
 impl<C: TypeConfig> MemNetworkNode<C> {
+    /// Whether the link to `peer` delays some messages more than others.
+    pub(crate) fn is_rough(&self, peer: C::NodeId) -> bool {
+        0.0 < self.hub.lock().faults_of((self.id, peer)).reorder
+    }
+
     /// Delivers `messages`, and resolves when the response is back. It never resolves if the request or the
     /// response is lost. Once sent, the request arrives even if the future is dropped.
     ///

@@ -1,6 +1,8 @@
 //! `Endpoint`: a machine's network, which is either its links themselves or a `RequestNetwork` over them.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures::future::Either;
 use openconsensus::{
@@ -10,8 +12,13 @@ use openconsensus::{
 
 use super::links::Filtered;
 use super::state::RankedKv;
+use crate::sim_runtime::hosts::lock;
 use crate::sim_runtime::program::Process;
 use crate::sim_runtime::runtime::SimRuntime;
+
+/// The longest slow connect, and the longest delay of a late request or response.
+const CONNECT_MS_MAX: u64 = 1200;
+const LATE_MS_MAX: u64 = 400;
 
 /// Clones are one network.
 #[derive(Clone)]
@@ -27,8 +34,9 @@ impl Endpoint {
         limits.request_bytes_max =
             limits.request_bytes_max.min(tuning.inflight_bytes_max + tuning.append_bytes_max);
         let links = Arc::new(links);
-        let requests = (links.features.has_requests)
-            .then(|| RequestNetwork::new(runtime.clone(), Calls(links.clone()), limits));
+        let calls = Calls { links: links.clone(), runtime: runtime.clone(), idle: Mutex::default() };
+        let requests =
+            links.features.has_requests.then(|| RequestNetwork::new(runtime.clone(), calls, limits));
         Self { links, requests }
     }
 
@@ -67,7 +75,32 @@ impl RaftNetwork<RankedKv> for Endpoint {
     }
 }
 
-struct Calls(Arc<Filtered>);
+/// A pool of connections. A call that fails or is cancelled closes its own.
+struct Calls {
+    links: Arc<Filtered>,
+    runtime: SimRuntime,
+    /// The number of idle connections to each peer.
+    idle: Mutex<BTreeMap<u64, u64>>,
+}
+
+impl Calls {
+    /// Returns whether there was an idle connection.
+    fn take_connection(&self, peer: u64) -> bool {
+        let mut idle = lock(&self.idle);
+        let count = idle.entry(peer).or_default();
+        0 < std::mem::replace(count, count.saturating_sub(1))
+    }
+
+    /// On a rough link, one in `odds` of these takes up to `ms_max`.
+    async fn delay(&self, peer: u64, odds: u64, ms_max: u64) {
+        if self.links.inner.is_rough(peer) && self.runtime.random().is_multiple_of(odds) {
+            let delay = Duration::from_millis(self.runtime.random() % ms_max);
+            self.runtime
+                .note(format_args!("a call from {} to {peer} is delayed by {delay:?}", self.links.host));
+            self.runtime.let_pass(delay).await;
+        }
+    }
+}
 
 impl RequestTransport<RankedKv> for Calls {
     async fn deliver(
@@ -76,8 +109,15 @@ impl RequestTransport<RankedKv> for Calls {
         _: &u32,
         mut messages: Vec<Message<RankedKv>>,
     ) -> Result<(), NetworkError> {
-        self.0.retain(peer, &mut messages);
-        self.0.inner.call(peer, messages).await
+        self.links.retain(peer, &mut messages);
+        if !self.take_connection(peer) {
+            self.delay(peer, 2, CONNECT_MS_MAX).await;
+        }
+        self.delay(peer, 20, LATE_MS_MAX).await;
+        self.links.inner.call(peer, messages).await?;
+        self.delay(peer, 20, LATE_MS_MAX).await;
+        *lock(&self.idle).entry(peer).or_default() += 1;
+        Ok(())
     }
 
     async fn deliver_snapshot(
@@ -87,6 +127,6 @@ impl RequestTransport<RankedKv> for Calls {
         request: InstallSnapshot<RankedKv>,
         data: SnapshotStream,
     ) -> Result<InstallSnapshotResponse, NetworkError> {
-        self.0.send_snapshot(peer, node, request, data).await
+        self.links.send_snapshot(peer, node, request, data).await
     }
 }
