@@ -11,6 +11,7 @@ use anyerror::AnyError;
 use futures::FutureExt;
 use futures::future::{MaybeDone, maybe_done};
 
+use crate::clock::Clock;
 use crate::network::NetworkError;
 use crate::runtime::{BoxFuture, MaybeSend};
 use crate::types::TypeConfig;
@@ -23,6 +24,8 @@ pub(super) struct Call<C: TypeConfig> {
     response: MaybeDone<BoxFuture<'static, Result<(), NetworkError>>>,
     pub(super) node: C::Node,
     pub(super) began: Instant,
+    /// How long it took, once it has returned.
+    pub(super) elapsed: Duration,
     pub(super) bytes: u64,
     /// The most bytes that were in flight during this call. They share the link.
     pub(super) load_bytes: u64,
@@ -43,12 +46,23 @@ impl<C: TypeConfig> Call<C> {
         let response: BoxFuture<'static, _> =
             Box::pin(async move { AssertUnwindSafe(carried).catch_unwind().await.unwrap_or_else(panicked) });
         let response = maybe_done(response);
-        Self { response, node, began, bytes, load_bytes: 0, is_suspect: false, waited: None }
+        Self {
+            response,
+            node,
+            began,
+            elapsed: Duration::ZERO,
+            bytes,
+            load_bytes: 0,
+            is_suspect: false,
+            waited: None,
+        }
     }
 
     /// Advances the call. It keeps its result until that is taken.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
-        let _ = self.response.poll_unpin(cx);
+    pub(super) fn poll(&mut self, clock: &dyn Clock, cx: &mut Context<'_>) {
+        if matches!(self.response, MaybeDone::Future(_)) && self.response.poll_unpin(cx).is_ready() {
+            self.elapsed = clock.now() - self.began;
+        }
     }
 
     pub(super) fn take_result(&mut self) -> Option<Result<(), NetworkError>> {
@@ -72,9 +86,13 @@ impl<C: TypeConfig> LateCalls<C> {
     }
 
     /// Removes a call that has returned.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Option<(Call<C>, Result<(), NetworkError>)> {
+    pub(super) fn poll(
+        &mut self,
+        clock: &dyn Clock,
+        cx: &mut Context<'_>,
+    ) -> Option<(Call<C>, Result<(), NetworkError>)> {
         let (at, result) = self.0.iter_mut().enumerate().find_map(|(at, call)| {
-            call.poll(cx);
+            call.poll(clock, cx);
             Some((at, call.take_result()?))
         })?;
         Some((self.0.remove(at), result))

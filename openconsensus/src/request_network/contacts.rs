@@ -39,7 +39,11 @@ struct Contact<C: TypeConfig> {
 
 impl<C: TypeConfig> Contacts<C> {
     pub(super) fn new(executor: Arc<dyn Executor>, carrier: Arc<dyn Carrier<C>>) -> Arc<Self> {
-        Arc::new(Self { executor, carrier, state: Mutex::new(State { peers: BTreeMap::new(), sweeper: None }) })
+        Arc::new(Self {
+            executor,
+            carrier,
+            state: Mutex::new(State { peers: BTreeMap::new(), sweeper: None }),
+        })
     }
 
     /// Keeps the address in use until `call` has ended.

@@ -132,10 +132,11 @@ impl<C: TypeConfig> Delivery<C> {
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Option<Event<C>> {
-        if let Some((call, result)) = self.late.poll(cx) {
+        let clock = &*self.shared.executor;
+        if let Some((call, result)) = self.late.poll(clock, cx) {
             return Some(Event::ReturnedLate(call, result));
         }
-        self.calls.iter_mut().for_each(|call| call.poll(cx));
+        self.calls.iter_mut().for_each(|call| call.poll(clock, cx));
         if let Some(result) = self.calls.front_mut().and_then(Call::take_result) {
             return Some(Event::Returned(result));
         }
@@ -193,10 +194,13 @@ impl<C: TypeConfig> Delivery<C> {
 
     fn on_response(&mut self, now: Instant, call: &Call<C>) {
         // A response after the timeout may show a pause, and not the link's latency. So it at most doubles the timeout.
-        let latency = (now - call.began).min(call.waited.unwrap_or_else(|| self.timeout_of(call)));
-        self.timeout.on_response(call.load_bytes, latency);
-        self.update_lane(|lane| lane.on_response(now - call.began));
-        self.window.on_response(call.load_bytes, now - call.began, self.request_timeout());
+        let latency = call.elapsed.min(call.waited.unwrap_or_else(|| self.timeout_of(call)));
+        // If another call has succeeded meanwhile, only this one was slow.
+        if call.waited.is_none() || 0 < self.failures {
+            self.timeout.on_response(call.load_bytes, latency);
+        }
+        self.update_lane(|lane| lane.on_response(call.elapsed));
+        self.window.on_response(call.load_bytes, call.elapsed, self.request_timeout());
         if (1..=call.bytes).contains(&self.oversized.0) {
             self.oversized = (0, 0);
             self.update_lane(|lane| lane.oversized = None);
