@@ -1,5 +1,8 @@
 //! `RequestNetwork` and `ByteNetwork` with their defaults, over simulated calls.
 
+mod cost;
+mod delays;
+mod ends;
 mod wire;
 
 use std::sync::Arc;
@@ -7,11 +10,14 @@ use std::time::Duration;
 
 use futures::future::{Either, LocalBoxFuture, join_all, select};
 use futures::{FutureExt, join};
-use openconsensus::{Body, Config, LogId, MembershipChange, Message, Raft, RaftNetwork, RoleName};
+use openconsensus::{
+    Body, ClusterId, Config, Entries, LogId, MembershipChange, Message, Raft, RaftNetwork, RoleName,
+};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{MemLog, MemStateMachine};
 use openconsensus_tests::conformance::check_network;
 use openconsensus_tests::sim_runtime::{Sim, for_seeds};
+use openconsensus_tests::{FaultyLog, StoreFaults};
 
 use wire::{Api, Endpoint, Wire};
 
@@ -218,6 +224,34 @@ fn eight_writers_wait_one_round_trip_over_bytes() {
     }
 }
 
+#[test]
+fn a_foreign_caller_with_the_leaders_id_does_not_get_its_replies() {
+    let sim = Sim::new(1);
+    let wire = Wire::new(&sim, Api::Bytes);
+    sim.run(async {
+        let (cluster, foreign) = (Cluster::of(&wire, 2).await, wire.network(1, "elsewhere"));
+        let mut append =
+            Message::new(1, Body::Append { prev: LogId::ZERO, entries: Entries::empty(), commit: 0 });
+        append.recipient.cluster = ClusterId::new(7);
+        foreign.send(2, Some(&"2".to_owned()), vec![append]);
+        wire.world.let_pass(ms(1)).await;
+        assert!(cluster.try_write(10, ms(3)).await);
+    });
+}
+
+/// The FAQ recommends this.
+#[test]
+fn a_cluster_forms_over_tagged_json_that_carries_the_byte_form() {
+    let sim = Sim::new(1);
+    let wire = Wire::new(&sim, Api::Requests);
+    wire.set(|link| link.is_json = true);
+    sim.run(async { Cluster::of(&wire, 3).await.nodes[1].0.write(put(10)).await.unwrap() });
+}
+
+fn put(bytes: usize) -> Command {
+    Command::Put { key: "key".into(), value: vec![7; bytes] }
+}
+
 fn on_both(test: &dyn Fn(Wire) -> LocalBoxFuture<'static, ()>) {
     for api in [Api::Requests, Api::Bytes] {
         let repeat = "cargo test -p openconsensus-tests --test conformance requests -- --include-ignored";
@@ -228,26 +262,39 @@ fn on_both(test: &dyn Fn(Wire) -> LocalBoxFuture<'static, ()>) {
 struct Cluster {
     wire: Wire,
     nodes: Vec<(Raft<Kv>, Endpoint)>,
+    /// The logs of the nodes, in the same order.
+    disks: Vec<StoreFaults>,
     first_term: u64,
 }
 
 impl Cluster {
     async fn of(wire: &Wire, voters: u64) -> Self {
-        let mut cluster = Self { wire: wire.clone(), nodes: Vec::new(), first_term: 0 };
-        for id in 1..=voters {
-            cluster.start(id).await;
-        }
+        let mut cluster = Self::empty(wire, voters).await;
         cluster.nodes[0].0.initialize((1..=voters).map(|id| (id, id.to_string())).collect()).await.unwrap();
         wire.world.let_pass(ms(300)).await;
         cluster.first_term = cluster.term();
         cluster
     }
 
+    async fn empty(wire: &Wire, nodes: u64) -> Self {
+        let mut cluster = Self { wire: wire.clone(), nodes: Vec::new(), disks: Vec::new(), first_term: 0 };
+        for id in 1..=nodes {
+            cluster.start(id).await;
+        }
+        cluster
+    }
+
     async fn start(&mut self, id: u64) {
-        let (network, runtime) = (self.wire.network(id, &id.to_string()), self.wire.world.clone());
-        let (log, machine) = (MemLog::new(), MemStateMachine::default());
+        self.start_at(id, &id.to_string()).await;
+    }
+
+    async fn start_at(&mut self, id: u64, address: &str) {
+        let (network, runtime) = (self.wire.network(id, address), self.wire.world.clone());
+        let disk = StoreFaults::on(runtime.any(), "log", id);
+        let (log, machine) = (FaultyLog::new(MemLog::new(), disk.clone()), MemStateMachine::default());
+        self.disks.push(disk);
         let raft = Raft::start(id, Config::default(), runtime, network.clone(), log, machine).await.unwrap();
-        let endpoint = self.wire.listen(id, id.to_string(), network, Arc::new(raft.downgrade()));
+        let endpoint = self.wire.listen(id, address.into(), network, Arc::new(raft.downgrade()));
         self.nodes.push((raft, endpoint));
     }
 
@@ -261,7 +308,7 @@ impl Cluster {
             (raft.metrics().latest().role == RoleName::Leader, raft.metrics().latest().term)
         };
         let leader = self.nodes.iter().map(|(raft, _)| raft).max_by_key(rank).unwrap();
-        let write = leader.write(Command::Put { key: "key".into(), value: vec![7; bytes] });
+        let write = leader.write(put(bytes));
         let first = select(write.boxed_local(), self.wire.world.let_pass(timeout).boxed_local()).await;
         matches!(first, Either::Left((Ok(_), _)))
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
 use openconsensus::{
-    AnyError, AsyncRuntime, ByteNetwork, ByteTransport, InstallSnapshot, InstallSnapshotResponse, Message,
-    NetworkError, PostcardCodec, RaftNetwork, Receiver, RequestNetwork, RequestNetworkLimits,
+    AnyError, AsyncRuntime, ByteForm, ByteNetwork, ByteTransport, InstallSnapshot, InstallSnapshotResponse,
+    Message, NetworkError, PostcardCodec, RaftNetwork, Receiver, RequestNetwork, RequestNetworkLimits,
     RequestTransport, SnapshotStream, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv};
@@ -53,7 +53,24 @@ pub(super) struct Link {
     pub(super) is_down: bool,
     /// The value of `calls` at which one goes unanswered.
     pub(super) lost_call: Option<u64>,
+    /// Requests and responses are held until this time.
+    pub(super) stalled_until: Duration,
+    /// How long a call takes to connect if it finds no idle connection. A cancelled call closes its connection.
+    pub(super) connect: Duration,
+    /// By caller and peer.
+    idle_connections: BTreeMap<(u64, u64), u64>,
+    /// If present, each caller keeps the handler that it first finds at an address, until a call fails.
+    pub(super) kept: Option<BTreeMap<(u64, String), ByteNetwork<Kv, PostcardCodec>>>,
+    /// Whether a server handles the calls of each caller one at a time.
+    pub(super) is_serial: bool,
+    handlers: BTreeMap<(u64, u64), Arc<tokio::sync::Mutex<()>>>,
+    /// Whether a `RequestNetwork`'s messages travel in an [`Envelope`].
+    pub(super) is_json: bool,
+    /// The caller and the peer of each `forget`.
+    pub(super) forgotten: Vec<(u64, u64)>,
     pub(super) calls: u64,
+    /// The size of the requests and responses of a `ByteNetwork`.
+    pub(super) bytes: u64,
     pub(super) large_calls: u64,
     pub(super) lost: u64,
     pub(super) oversized: u64,
@@ -115,6 +132,23 @@ impl Wire {
         (node, stop)
     }
 
+    async fn connect(&self, pair: (u64, u64)) {
+        let time = {
+            let mut link = self.link();
+            match link.idle_connections.get_mut(&pair) {
+                Some(idle @ 1..) => return *idle -= 1,
+                _ => link.connect,
+            }
+        };
+        self.world.let_pass(time).await;
+    }
+
+    /// Carries a response back, which frees the connection.
+    async fn download(&self, pair: (u64, u64)) {
+        self.travel().await;
+        *self.link().idle_connections.entry(pair).or_default() += 1;
+    }
+
     /// Carries a request to its peer.
     async fn upload(&self, bytes: u64) -> io::Result<()> {
         let (is_lost, is_oversized, rate) = {
@@ -145,6 +179,8 @@ impl Wire {
     async fn travel(&self) {
         let Link { delay, jitter, .. } = *self.link();
         self.world.let_pass(delay + jitter.mul_f64(self.world.generator().f64())).await;
+        let stall = self.link().stalled_until.saturating_sub(self.world.elapsed());
+        self.world.let_pass(stall).await;
     }
 }
 
@@ -167,15 +203,32 @@ fn aborted(why: &str) -> NetworkError {
 }
 
 impl ByteTransport<Kv> for Calls {
-    async fn call(&self, _: u64, node: &String, request: Vec<u8>) -> io::Result<Vec<u8>> {
-        self.wire.upload(request.len() as u64).await?;
+    async fn call(&self, peer: u64, node: &String, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        let (pair, bytes) = ((self.from, peer), request.len() as u64);
+        self.wire.connect(pair).await;
+        self.wire.upload(bytes).await?;
         let found = self.wire.listening.lock().unwrap().get(node).map(|found| found.network.clone());
-        let Some(Network::Bytes(network)) = found else {
+        let Some(Network::Bytes(mut network)) = found else {
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
+        if let Some(kept) = &mut self.wire.link().kept {
+            network = kept.entry((self.from, node.clone())).or_insert(network).clone();
+        }
+        let is_serial = self.wire.link().is_serial;
+        let handler = self.wire.link().handlers.entry(pair).or_default().clone();
+        let turn = if is_serial { Some(handler.lock().await) } else { None };
         let response = network.handle(request).await;
-        self.wire.travel().await;
+        drop(turn);
+        if let (Some(kept), Err(_)) = (&mut self.wire.link().kept, &response) {
+            kept.remove(&(self.from, node.clone()));
+        }
+        self.wire.link().bytes += bytes + response.as_ref().map_or(0, Vec::len) as u64;
+        self.wire.download(pair).await;
         response
+    }
+
+    fn forget(&self, peer: u64, node: &String) {
+        RequestTransport::forget(self, peer, node);
     }
 
     fn call_bytes_max(&self) -> u64 {
@@ -190,15 +243,21 @@ impl RequestTransport<Kv> for Calls {
         node: &String,
         messages: Vec<Message<Kv>>,
     ) -> Result<(), NetworkError> {
+        let messages = if self.wire.link().is_json { through_json(messages) } else { messages };
         let bytes = messages.iter().map(Message::size_bytes).sum();
+        self.wire.connect((self.from, peer)).await;
         self.wire.upload(bytes).await.map_err(|error| aborted(&error.to_string()))?;
         let Listening { receiver, network, .. } = self.find(peer, node)?;
         if let Network::Requests(network) = network {
             network.remember(self.from, self.node.clone());
         }
         let response = receiver.receive(self.from, messages).await;
-        self.wire.travel().await;
+        self.wire.download((self.from, peer)).await;
         response.map_err(|fatal| NetworkError::Unreachable(AnyError::new(&fatal)))
+    }
+
+    fn forget(&self, peer: u64, _: &String) {
+        self.wire.link().forgotten.push((self.from, peer));
     }
 
     fn message_bytes_max(&self) -> Option<u64> {
@@ -248,6 +307,19 @@ impl RequestTransport<Kv> for Calls {
             Err(error) = sending => Err(error),
         }
     }
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(tag = "type")]
+enum Envelope {
+    Raft { messages: Vec<u8> },
+}
+
+fn through_json(messages: Vec<Message<Kv>>) -> Vec<Message<Kv>> {
+    let envelope = Envelope::Raft { messages: messages.to_bytes::<PostcardCodec>().unwrap() };
+    let Envelope::Raft { messages } =
+        serde_json::from_str(&serde_json::to_string(&envelope).unwrap()).unwrap();
+    ByteForm::from_bytes::<PostcardCodec>(messages).unwrap()
 }
 
 fn stream_of(arriving: mpsc::Receiver<Option<Bytes>>) -> SnapshotStream {

@@ -1,0 +1,122 @@
+//! Late calls, lost calls and slow connects cost about their own length.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::join;
+use openconsensus::{InitializeError, JoinError, WriteError};
+use openconsensus_memstore::kv::{Command, Response};
+
+use super::{Cluster, ELECTION_TIMEOUT, ms, on_both, put};
+
+#[test]
+fn requests_through_a_follower_resume_after_a_stall() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            let cluster = Cluster::of(&wire, 3).await;
+            for stall in [100, 130, 1000].map(ms) {
+                let fault = async {
+                    wire.world.let_pass(ms(20)).await;
+                    wire.set(|link| link.stalled_until = wire.world.elapsed() + stall);
+                };
+                let (slowest, ()) = join!(slowest_request(&cluster, 4, 8), fault);
+                assert!(slowest < stall + 3 * ELECTION_TIMEOUT, "{:?}: {slowest:?} for {stall:?}", wire.api);
+            }
+        })
+    });
+}
+
+#[test]
+fn requests_through_a_follower_resume_whichever_call_is_lost() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            let cluster = Cluster::of(&wire, 3).await;
+            for nth in 1..=16 {
+                wire.set(|link| link.lost_call = Some(link.calls + nth));
+                let slowest = slowest_request(&cluster, 1, 3).await;
+                assert!(slowest < 3 * ELECTION_TIMEOUT, "{:?}: {slowest:?} for call {nth}", wire.api);
+                wire.world.let_pass(ms(200)).await;
+            }
+            assert_eq!(wire.link().lost, 16);
+        })
+    });
+}
+
+#[test]
+fn a_stall_leaves_no_plain_write_waiting() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            let cluster = Cluster::of(&wire, 3).await;
+            wire.set(|link| link.stalled_until = wire.world.elapsed() + ms(100));
+            let began = wire.world.elapsed();
+            let write = async |number: u64| {
+                wire.world.let_pass(ms(10 * number)).await;
+                let result = cluster.nodes[1].0.write(put(10)).await;
+                assert!(matches!(result, Ok(_) | Err(WriteError::Unknown { .. })), "{result:?}");
+            };
+            join_all((0..10).map(write)).await;
+            assert!(wire.world.elapsed() - began < 3 * ELECTION_TIMEOUT, "{:?}", wire.api);
+        })
+    });
+}
+
+#[test]
+fn a_session_writes_through_a_learner_beyond_the_election_timeout() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            let mut cluster = Cluster::of(&wire, 1).await;
+            cluster.catch_up(0, 0).await;
+            wire.set(|link| link.delay = ms(200));
+            let began = wire.world.elapsed();
+            let response = cluster.nodes[1].0.session().write(&put(10)).await.unwrap();
+            assert_eq!(response, Response::Previous(None));
+            assert!(wire.world.elapsed() - began < ms(4000), "{:?}", wire.api);
+        })
+    });
+}
+
+#[test]
+fn slow_connects_delay_a_bootstrap_and_a_failover_by_a_few_connects() {
+    for connect in [200, 1000].map(ms) {
+        on_both(&|wire| {
+            Box::pin(async move {
+                wire.set(|link| link.connect = connect);
+                let mut cluster = Cluster::empty(&wire, 3).await;
+                let (began, limit) = (wire.world.elapsed(), 3 * connect + 4 * ELECTION_TIMEOUT);
+                let nodes = || (1..=3).map(|id| (id, id.to_string())).collect();
+                while let Err(error) = cluster.nodes[0].0.initialize(nodes()).await {
+                    // The handshake waits for four election timeouts.
+                    let is_silent = matches!(error, InitializeError::Join(JoinError::Silent { .. }));
+                    assert!(is_silent && 4 * ELECTION_TIMEOUT < connect, "{:?}: {error}", wire.api);
+                    assert!(wire.world.elapsed() - began < limit, "{:?}: {error}", wire.api);
+                }
+                let bootstrap = wire.world.elapsed() - began;
+                cluster.nodes.remove(0).0.shutdown().await;
+                cluster.nodes[0].0.session().write(&put(10)).await.unwrap();
+                let failover = wire.world.elapsed() - began - bootstrap;
+                println!("{:?}, {connect:?}: bootstrap {bootstrap:?}, failover {failover:?}", wire.api);
+                assert!(bootstrap.max(failover) < limit);
+            })
+        });
+    }
+}
+
+/// Each client of node 2 alternates session writes and reads. No write may be applied twice.
+async fn slowest_request(cluster: &Cluster, clients: u64, rounds: u8) -> Duration {
+    let (raft, world) = (&cluster.nodes[1].0, &cluster.wire.world);
+    let client = async |number: u64| {
+        let (session, key, mut slowest) = (raft.session(), world.random().to_string(), Duration::ZERO);
+        for round in 0..rounds {
+            world.let_pass(ms(number)).await;
+            let began = world.elapsed();
+            let command = Command::Put { key: key.as_str().into(), value: vec![round] };
+            let response = session.write(&command).await.unwrap();
+            assert_eq!(response, Response::Previous(round.checked_sub(1).map(|round| vec![round])));
+            let written = world.elapsed();
+            raft.read().await.unwrap();
+            slowest = slowest.max(written - began).max(world.elapsed() - written);
+        }
+        slowest
+    };
+    join_all((0..clients).map(client)).await.into_iter().max().unwrap()
+}
