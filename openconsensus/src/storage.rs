@@ -97,7 +97,7 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
     }
 
     /// Loads the stored state. Called once, before any other I/O. A corrupt store must return an error that locates the
-    /// corruption; it must never appear empty.
+    /// corruption; it must never appear empty. What it returns must be durable, so fsync what a killed process has left.
     fn load(&mut self) -> impl Future<Output = io::Result<LogState<C>>> + MaybeSend;
 
     /// Atomically replaces the hard state: a crash leaves the old or the new one.
@@ -248,6 +248,8 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
 
     /// Returns a future that resolves if background work, such as an fsync, fails. The node then stops without further
     /// calls, instead of leading with an unreadable state. The default never resolves.
+    ///
+    /// Also resolve it if an fsync of the state's files fails in a call whose error does not stop the node.
     ///
     /// Called once, after [`applied_state`](Self::applied_state). The future is polled between other calls.
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {

@@ -67,6 +67,10 @@ impl LogStorageFactory<Kv> for Stores {
         Some(disk.crash_point().strict())
     }
 
+    fn loses_unsynced_data(&self) -> bool {
+        true
+    }
+
     fn crashes(&self, disk: &Disk) -> Vec<Disk> {
         disk.record();
         disk.take_crash_points().iter().flat_map(|point| self.disks_of(point)).collect()

@@ -69,6 +69,10 @@ impl LogStorageFactory<Kv> for Logs {
         Some(disk.point().survive(Survival::Nothing))
     }
 
+    fn loses_unsynced_data(&self) -> bool {
+        true
+    }
+
     fn crashes(&self, disk: &SimDisk) -> Vec<SimDisk> {
         disk.record();
         let mut random = self.random.borrow_mut();

@@ -116,7 +116,7 @@ where
 fn stops_node(step: Step, error: ErrorKind) -> bool {
     match step {
         Step::Job(Job::Build) | Step::Remove => false,
-        Step::Job(Job::Flush) => error != ErrorKind::StorageFull,
+        Step::Job(Job::Flush) => error != ErrorKind::WouldBlock,
         Step::Change(Change::Install(_)) => !matches!(error, ErrorKind::StorageFull | ErrorKind::InvalidData),
         _ => true,
     }

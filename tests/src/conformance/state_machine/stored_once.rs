@@ -20,7 +20,7 @@ where
 {
     let scenario = Scenario::record(factory, 1).await?;
     let mut subject = Subject::new(factory, &scenario).await?;
-    // A node asks this at start, and drops the future.
+    // A dropped future must leave the state intact.
     if subject.machine().make_durable().is_none() {
         subject.apply_to(10).await?;
         return ensure(
