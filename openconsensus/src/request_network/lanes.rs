@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::clock::Clock;
-use crate::message::{Body, Message};
+use crate::message::{Body, Message, WriteAnswer};
 use crate::network::NetworkError;
 use crate::receiver::Receiver;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync};
@@ -126,7 +126,10 @@ impl<C: TypeConfig> Lanes<C> {
 
     /// Queues messages for a member.
     pub(crate) fn send(&self, peer: C::NodeId, node: &C::Node, messages: Vec<Message<C>>) {
-        let (bulk, small) = messages.into_iter().partition(Message::is_bulk);
+        let (mut bulk, small): (Vec<_>, Vec<_>) = messages.into_iter().partition(Message::is_bulk);
+        // A follower must learn the index of a forwarded write before it applies the entry, and either lane may be the faster.
+        let copies = Vec::from_iter(small.iter().filter(|message| announces_entry(message, &bulk)).cloned());
+        bulk.splice(..0, copies);
         self.queue(peer, node, Kind::Small, small);
         self.queue(peer, node, Kind::Bulk, bulk);
     }
@@ -209,4 +212,15 @@ impl<C: TypeConfig> Shared<C> {
         });
         tasks.into_iter().flatten().for_each(|task| task.wake());
     }
+}
+
+/// Whether `message` is the response to a forwarded write whose first entry is in `bulk`.
+fn announces_entry<C: TypeConfig>(message: &Message<C>, bulk: &[Message<C>]) -> bool {
+    let Body::WriteResponse { answer: WriteAnswer::Appended { first }, .. } = message.body else {
+        return false;
+    };
+    bulk.iter().any(|other| {
+        (other.recipient, other.term) == (message.recipient, first.term)
+            && matches!(&other.body, Body::Append { entries, .. } if entries.range().contains(&first.index))
+    })
 }

@@ -67,10 +67,12 @@ fn a_session_writes_through_a_learner_beyond_the_election_timeout() {
             let mut cluster = Cluster::of(&wire, 1).await;
             cluster.catch_up(0, 0).await;
             wire.set(|link| link.delay = ms(200));
-            let began = wire.world.elapsed();
-            let response = cluster.nodes[1].0.session().write(&put(10)).await.unwrap();
-            assert_eq!(response, Response::Previous(None));
-            assert!(wire.world.elapsed() - began < ms(4000), "{:?}", wire.api);
+            let (session, command) = (cluster.nodes[1].0.session(), put(10));
+            tokio::select! {
+                biased;
+                response = session.write(&command) => assert_eq!(response.unwrap(), Response::Previous(None)),
+                () = wire.world.let_pass(ms(4000)) => panic!("{:?}: the session still retries", wire.api),
+            }
         })
     });
 }
