@@ -29,7 +29,8 @@ pub(crate) struct Database {
 impl Database {
     pub(crate) fn open(path: &Path, locking_mode: &str, tables: &str) -> io::Result<Self> {
         let setup = format!("PRAGMA locking_mode = {locking_mode}; {FSYNCS} {SETUP} {tables}");
-        let mut connection = connect(path, &setup).map_err(into_io)?;
+        let named = |error| io::Error::other(format!("cannot open {}: {error}", path.display()));
+        let mut connection = connect(path, &setup).map_err(named)?;
         let (jobs, queue) = mpsc::channel::<Job>();
         thread::spawn(move || queue.iter().for_each(|job| job(&mut connection)));
         Ok(Self { path: path.canonicalize()?.into(), jobs, setup: setup.into() })
@@ -40,10 +41,14 @@ impl Database {
         &self,
         work: impl FnOnce(&Connection) -> Result<T> + Send + 'static,
     ) -> BoxFuture<'static, io::Result<T>> {
-        self.call(|connection| {
+        let path = self.path.clone();
+        self.call(move |connection| {
             let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
             let value = work(&transaction)?;
-            Ok(transaction.commit().map(|()| value)?)
+            transaction.commit()?;
+            // SQLite goes on writing to a deleted file, which a restart would lose.
+            anyhow::ensure!(path.exists(), "{} was deleted", path.display());
+            Ok(value)
         })
     }
 

@@ -85,12 +85,17 @@ async fn execute(raft: &Raft<App>, session: &Session<App>, state: &State, line: 
             raft.promote([id]).await?;
             format!("node {id} votes")
         }
+        ["remove", id] => {
+            let change = openconsensus::MembershipChange::Remove([id.parse()?].into());
+            raft.change_membership(change, None).await?;
+            format!("node {id} is removed")
+        }
         ["compare"] => {
             format!("equal: {}", raft.compare_replicas(Duration::from_secs(20)).await?.is_consistent())
         }
         ["snapshot"] => format!("snapshot at {}", raft.snapshot().await?.last),
         _ => bail!(
-            "the commands are: put KEY VALUE, get KEY, init ADDRESS..., add ID ADDRESS, compare, snapshot"
+            "the commands are: put KEY VALUE, get KEY, init ADDRESS..., add ID ADDRESS, remove ID, compare, snapshot"
         ),
     })
 }

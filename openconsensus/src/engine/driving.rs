@@ -89,8 +89,9 @@
 //!
 //! * Admission limits and their timeouts. The engine ignores these settings of [`Config`](crate::Config):
 //!   `command_bytes_max`, `receive_bytes_max`, `write_outcome_timeout_ms`, `metrics_interval_ms`,
-//!   `snapshot_progress_timeout_ms`, `snapshot_install_timeout_ms`, `snapshots_max`, `snapshots_per_peer_max` and
-//!   `snapshot_bytes_per_second_max`. The driver also bounds how long a read waits for the state machine.
+//!   `snapshot_progress_timeout_ms`, `snapshots_max`, `snapshots_per_peer_max` and
+//!   `snapshot_bytes_per_second_max`. The driver also bounds how long a read waits for the state machine, and
+//!   how long a peer may take to install a snapshot.
 //! * With leases, reporting a paused or jumping clock with [`Input::ClockJumped`]. Without leases, safety needs no clock.
 //! * Identifying senders. The network must not deliver messages addressed to another node or cluster.
 //!

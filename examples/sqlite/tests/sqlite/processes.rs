@@ -144,3 +144,14 @@ async fn a_snapshot_of_0_1_5_is_rejected_with_advice() {
     assert!(error.kind() == ErrorKind::InvalidData && error.to_string().contains("upgrade"), "{error}");
     assert_eq!(state.get("key".into()).await.unwrap(), None);
 }
+
+#[cfg(unix)]
+#[tokio::test]
+async fn write_to_a_deleted_log_fails() {
+    use openconsensus::{HardState, RaftLogStorage};
+    let dir = TempDir::new().unwrap();
+    let mut log = sqlite_cluster::log::Log::open(dir.path()).unwrap();
+    std::fs::remove_file(dir.path().join("log.db")).unwrap();
+    let error = log.save_hard_state(HardState::default()).await.unwrap_err();
+    assert!(error.to_string().contains("log.db was deleted"), "{error}");
+}

@@ -187,6 +187,7 @@ where
         return Ok((applied, LogId::ZERO, None));
     };
     let meta = snapshot.meta.clone();
+    super::foreign_snapshot::check(&meta, &applied, log.hard_state.store)?;
     if meta.last.index == applied.last_applied.index && meta.last != applied.last_applied {
         return Err(corruption(format!(
             "the state machine has applied entries up to {}, but its snapshot ends with {}: one of them is of another \

@@ -90,7 +90,7 @@ pub(crate) fn check_flush_error(error: &io::Error) -> Result<(), AnyError> {
         return Ok(());
     }
     Err(AnyError::new(error).add_context(|| {
-        "calling make_durable; the page cache may hold data that the disk lacks, so repair the disk and remount it \
+        "calling make_durable; the page cache may hold data that the disk lacks, so repair the disk, and unmount it \
          or reboot before you restart the node"
     }))
 }

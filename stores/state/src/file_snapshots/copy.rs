@@ -124,7 +124,8 @@ impl CopySource {
     ///
     /// `state` is on another file system or contains the snapshots, or an I/O operation fails.
     pub fn move_to(self, state: impl AsRef<Path>) -> io::Result<()> {
-        let state = std::path::absolute(state)?;
+        // A rename would replace a symbolic link itself, and leave the old state on its volume.
+        let state = fs::canonicalize(&state).or_else(|_| std::path::absolute(&state))?;
         self.is_moved.store(true, Ordering::Relaxed);
         self.replace(&state).map_err(|error| cannot("move the snapshot to", &state, &error))
     }
@@ -138,6 +139,9 @@ impl CopySource {
     }
 
     fn replace(&self, state: &Path) -> io::Result<()> {
+        if self.path.canonicalize()?.starts_with(state) {
+            return Err(misuse("it contains the directory of the snapshots, which must be next to it"));
+        }
         // The application may have changed the copy.
         files::sync_tree(&self.path)?;
         // A rename replaces only a file, and only with a file.

@@ -358,3 +358,18 @@ fn opening_locks_the_directory_and_deletes_only_its_own_leftovers() {
     let _node = node.reopen();
     assert!(!leftover.exists() && foreign.exists());
 }
+
+#[cfg(unix)]
+#[test]
+fn install_follows_a_link_to_the_state_and_never_replaces_the_snapshots() {
+    let node = Node::new();
+    let (link, real) = (node.dir.join("state"), node.dir.join("real"));
+    fs::rename(&link, &real).unwrap();
+    std::os::unix::fs::symlink(&real, &link).unwrap();
+    node.install(arriving(GOLDEN_STREAM, 100)).unwrap();
+    assert!(link.is_symlink() && real.join("a").exists());
+
+    let dir = node.dir.clone();
+    let installed = block_on(node.snapshots.install(arriving(GOLDEN_STREAM, 100), |copy| copy.move_to(dir)));
+    assert_fails(installed, Other, "contains the directory of the snapshots");
+}

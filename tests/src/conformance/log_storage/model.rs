@@ -108,7 +108,8 @@ impl<C: TypeConfig> Model<C> {
                     "{what}: `last.index` is {found}, which comes after {last} as text or as little-endian bytes"
                 ),
                 format!(
-                    "{last}; otherwise a restarted node forgets acknowledged entries. Index keys must sort as numbers"
+                    "{last}; otherwise a restarted node forgets acknowledged entries. Index keys must sort as numbers; \
+                     if they do, the later entries were lost"
                 ),
             );
         }

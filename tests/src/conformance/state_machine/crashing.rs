@@ -6,7 +6,7 @@ use futures::{FutureExt, StreamExt};
 use openconsensus::{Index, RaftStateMachine, Snapshot, TypeConfig, snapshot_stream};
 
 use super::StateMachineFactory;
-use super::durability::{crash_after_each, crash_inside_each, crash_repeatedly};
+use super::durability::{crash_after_each, crash_inside_a_large_batch, crash_inside_each, crash_repeatedly};
 use super::failing::{fail_between_flushes, fail_inside_each};
 use super::scenario::{LENGTH, Scenario};
 use super::script::{BUILD, Step, apply, install};
@@ -92,6 +92,7 @@ where
     if points == 0 {
         skip("`crashes`: crash images from within calls")
     } else {
+        crash_inside_a_large_batch(factory).await?;
         crash_inside_each(factory, &scenario).await
     }
 }

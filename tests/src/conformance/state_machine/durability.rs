@@ -1,12 +1,14 @@
 //! Runs a script of calls with crashes after and inside them, and with a second crash after each recovery.
 
 use fastrand::Rng;
-use openconsensus::TypeConfig;
+use openconsensus::{Payload, TypeConfig};
 
 use super::StateMachineFactory;
 use super::promises::Peers;
 use super::scenario::{LENGTH, Scenario};
 use super::script::{BUILD, Change, FLUSH, Run, Step, apply, install};
+use super::sessions::{accepts_long_log, entry};
+use super::subject::Subject;
 use crate::conformance::faults::{before_open, ensure_recovery_recorded};
 use crate::conformance::verdict::CheckError;
 
@@ -120,6 +122,28 @@ where
         }
     }
     ensure_recovery_recorded(has_recorded)
+}
+
+/// Crashes inside a batch so large that a store may be tempted to commit it in parts.
+pub(super) async fn crash_inside_a_large_batch<C, F>(factory: &F) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    const COMMANDS: u64 = 1100;
+    if !accepts_long_log(factory).await {
+        return Ok(());
+    }
+    let batch = (1..=COMMANDS).map(|index| entry(index, Payload::Command(factory.command(index, 0))));
+    let scenario = Scenario::of_batches(factory, |_| vec![batch.collect()]).await?;
+    let mut subject = Subject::new(factory, &scenario).await?;
+    drop(factory.crashes(&subject.disk));
+    subject.apply_to(1).await?;
+    let what = format!("a crash inside a batch of {COMMANDS} commands");
+    for disk in Rng::with_seed(0).choose_multiple(factory.crashes(&subject.disk), 16) {
+        Subject::recover_from(factory, &scenario, disk, 1, &what).await?;
+    }
+    Ok(())
 }
 
 /// Whether `crashed` also works on a crash image. No state machine opens the first image, so only the factory can spoil the second.

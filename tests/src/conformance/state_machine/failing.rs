@@ -84,11 +84,13 @@ where
     F: StateMachineFactory<C>,
 {
     let peers = &mut Peers::new(factory, scenario);
-    'attempts: for operations in 0..40 {
+    // Some runs end soon after the failure, before a compaction can rewrite what it has lost.
+    let short = (0..LENGTH / 5).map(|operations| (operations, 5 * (operations + 1)));
+    'attempts: for (operations, end) in (0..40).map(|operations| (operations, LENGTH)).chain(short) {
         let mut run = Run::new(peers).await?;
         let mut failed = run.subject.machine().failed();
         factory.fail_once(&run.subject.disk, operations);
-        for step in (5..=LENGTH).step_by(5).map(apply).chain([FLUSH]) {
+        for step in (5..=end).step_by(5).map(apply).chain([FLUSH]) {
             if run.try_step(peers, step).await?.is_err() || (&mut failed).now_or_never().is_some() {
                 continue 'attempts;
             }

@@ -69,7 +69,7 @@ where
 }
 
 /// Whether it restarts after as many blank entries. A factory may pair its state machines with a short log, and then rejects that.
-async fn accepts_long_log<C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>>(
+pub(super) async fn accepts_long_log<C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>>(
     factory: &F,
 ) -> bool {
     let probe = async {
@@ -80,7 +80,7 @@ async fn accepts_long_log<C: TypeConfig<Response: PartialEq>, F: StateMachineFac
     matches!(AssertUnwindSafe(probe).catch_unwind().await, Ok(Ok(())))
 }
 
-fn entry<C: TypeConfig>(index: Index, payload: Payload<C>) -> Entry<C> {
+pub(super) fn entry<C: TypeConfig>(index: Index, payload: Payload<C>) -> Entry<C> {
     Entry { log_id: LogId::new(1, index), time: time(index), payload }
 }
 

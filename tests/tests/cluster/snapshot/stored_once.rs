@@ -421,3 +421,22 @@ async fn second_backup_replaces_a_snapshot_that_was_deleted() {
     nodes.raft(1).open_snapshot(0).await.unwrap_err();
     nodes.raft(1).open_snapshot(0).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_of_another_cluster_is_neither_installed_nor_sent() {
+    for writes in [5, 10, 20] {
+        let (ours, theirs) = (Nodes::new(Config::default()).await, Nodes::new(Config::default()).await);
+        ours.write(10, 100).await;
+        theirs.write(writes, 100).await;
+        ours.stop(3).await;
+        let applied = ours.disk(3).applied.clone();
+        ours.disk(3).durable = applied.clone();
+        ours.disk(3).snapshot = Some(theirs.raft(1).snapshot().await.unwrap());
+        let Node { log, state, .. } = ours.node(3);
+        let (network, log) = (ours.network.node(3), FaultyLog::new(log.clone(), StoreFaults::new()));
+        let error =
+            Raft::start(3, Config::default(), TokioRuntime, network, log, state.clone()).await.unwrap_err();
+        assert!(error.to_string().contains("the current snapshot belongs to cluster"), "{error}");
+        assert_eq!(ours.disk(3).applied, applied);
+    }
+}

@@ -49,6 +49,7 @@ catches! {
     catches_ignored_error_of_a_periodic_fsync: Bug::IgnoresPeriodicError => FAILURE;
     catches_failed_build_that_forgets_the_previous_snapshot: Bug::FailedBuildForgets => FAILURE;
     catches_applied_state_in_a_second_transaction: Bug::PositionApart => INSIDE;
+    catches_large_batch_in_two_transactions: Bug::SplitsLargeBatch => INSIDE;
     catches_applied_state_that_only_a_flush_stores: Bug::PositionAtFlush => STORED_ONCE;
     catches_torn_write_that_hides_later_ones: Bug::TornWriteKept => INSIDE;
     catches_repair_in_place: Bug::RepairsInPlace => INSIDE;
@@ -93,6 +94,7 @@ enum Bug {
     IgnoresPeriodicError,
     FailedBuildForgets,
     PositionApart,
+    SplitsLargeBatch,
     PositionAtFlush,
     TornWriteKept,
     RepairsInPlace,
@@ -289,6 +291,9 @@ impl RaftStateMachine<Kv> for Database {
         let rows = [Row::Sum(sum), Row::Applied(batch.applied_state().clone())];
         match self.bug {
             Bug::PositionApart => rows.chunks(1).try_for_each(|row| self.write(row))?,
+            Bug::SplitsLargeBatch if 1000 < batch.commands_len() => {
+                rows.chunks(1).try_for_each(|row| self.write(row))?
+            }
             Bug::PositionAtFlush => self.write(&rows[..1])?,
             Bug::ForgetsBuffer => self.memory().buffer = rows.to_vec(),
             _ => self.write(&rows)?,
