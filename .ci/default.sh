@@ -3,7 +3,7 @@
 # Cargo recompiles a dependency for each set of features. These gates select the whole workspace and a test or example target,
 # which always resolves to the same set.
 
-readonly TEST_GATES=(unit own_parts readme power_loss runbook alerts python compat samples nemesis)
+readonly TEST_GATES=(unit own_parts readme power_loss runbook alerts python compat)
 # These run beside `build`, which leaves them little CPU time.
 readonly QUICK_GATES=(lock fmt no_tokio)
 # These run beside the tests, which often wait. They must not build in target/debug.
@@ -107,24 +107,4 @@ gate_compat() { # The programs open the data of each release, and keep its flags
   need_programs
   # One at a time, because the data names its ports.
   cargo test --workspace --test programs -- --test-threads 1 --skip rolling::
-}
-
-gate_samples() { # A few seeds of the engine and driver simulators, beyond those in `test`.
-  build_binaries simulate simulate_driver
-  step target/debug/simulate --from 100 --seeds 50
-  step target/debug/simulate_driver --seeds 10
-}
-
-gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program, two wrong rollouts, a wrong restore, and a drill.
-  local program
-  build_binaries openconsensus-nemesis lease
-  for program in kv kv-witness lease shards; do
-    step target/debug/openconsensus-nemesis --against "$program" --seconds 6 --seed 1
-  done
-  # One wipes the nodes and turns TLS on, and one restarts them in a cut network.
-  step target/debug/openconsensus-nemesis rollouts 1 6 --stall-seconds 4
-  # A backup is restored on the machine of a failed member.
-  step target/debug/openconsensus-nemesis strays 0 --stall-seconds 2
-  # Another cluster runs on a retired machine.
-  step target/debug/openconsensus-nemesis reuse 0 --stall-seconds 2
 }

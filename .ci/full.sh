@@ -1,6 +1,6 @@
 # The gates that `.ci/run --full` adds.
 
-readonly FULL_TEST_GATES=(opt_in shards ignored liveness slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
+readonly FULL_TEST_GATES=(samples nemesis opt_in shards ignored liveness slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
 # These run beside the others, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package licences)
 
@@ -35,6 +35,26 @@ gate_doc() { # Every public item is documented and every link resolves.
 gate_opt_in() { # The small examples, with their golden data and conformance tests, and the listings of the guide.
   step cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored
   step cargo test --workspace --doc
+}
+
+gate_samples() { # A few seeds of the engine and driver simulators, beyond those in `test`.
+  build_binaries simulate simulate_driver
+  step target/debug/simulate --from 100 --seeds 50
+  step target/debug/simulate_driver --seeds 10
+}
+
+gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program, two wrong rollouts, a wrong restore, and a drill.
+  local program
+  build_binaries openconsensus-nemesis lease
+  for program in kv kv-witness lease shards; do
+    step target/debug/openconsensus-nemesis --against "$program" --seconds 6 --seed 1
+  done
+  # One wipes the nodes and turns TLS on, and one restarts them in a cut network.
+  step target/debug/openconsensus-nemesis rollouts 1 6 --stall-seconds 4
+  # A backup is restored on the machine of a failed member.
+  step target/debug/openconsensus-nemesis strays 0 --stall-seconds 2
+  # Another cluster runs on a retired machine.
+  step target/debug/openconsensus-nemesis reuse 0 --stall-seconds 2
 }
 
 gate_shards() { # The short simulations of shards.
