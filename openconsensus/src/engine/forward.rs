@@ -13,7 +13,7 @@ use crate::message::signal::Signal;
 use crate::message::{Body, WriteAnswer};
 use crate::types::{Commands, Condition, LogId, Term, TypeConfig};
 
-/// A response is expected one election timeout later for each of these that is in flight.
+/// A forwarded write may wait `bytes in flight / BYTES_PER_TIMEOUT` further election timeouts for its response.
 const BYTES_PER_TIMEOUT: u64 = 16 << 10;
 
 /// A request that was forwarded to the leader of `term`, and awaits its response.

@@ -29,7 +29,8 @@ pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 /// large.
 const OVERSIZED_FAILURES: u32 = 3;
 
-/// Bulk data gets one call in flight for each of these in a round trip. More calls would cost CPU time and save little latency.
+/// Small batches of bulk data get `round trip / CALL_INTERVAL` calls in flight, and at least one. More calls would cost
+/// CPU time and save little latency.
 const CALL_INTERVAL: Duration = Duration::from_micros(500);
 
 /// A batch of this size gains nothing from growing.
