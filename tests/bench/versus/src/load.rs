@@ -1,11 +1,13 @@
 //! Closed-loop clients and their measurements.
 
+use std::fmt;
 use std::future::Future;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use openconsensus_bench::{Allocations, Failure, Latencies, Sample, Stopwatch};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -23,6 +25,40 @@ pub struct Work {
 /// A command. It is reference-counted because one of the libraries clones each command several times.
 #[derive(Clone, Debug)]
 pub struct Payload(pub Arc<[u8]>);
+
+impl Payload {
+    /// The CRC-32 of the command.
+    pub fn checksum(&self) -> u64 {
+        crc32fast::hash(&self.0).into()
+    }
+}
+
+/// A byte string, because a derived implementation would visit each byte.
+impl Serialize for Payload {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Payload {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_bytes(PayloadVisitor)
+    }
+}
+
+struct PayloadVisitor;
+
+impl de::Visitor<'_> for PayloadVisitor {
+    type Value = Payload;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("bytes")
+    }
+
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Payload, E> {
+        Ok(Payload(bytes.into()))
+    }
+}
 
 /// A three-node cluster.
 pub trait Cluster: Sized {

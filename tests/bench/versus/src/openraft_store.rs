@@ -137,12 +137,19 @@ pub struct Counter {
     membership: StoredMembershipOf<Types>,
     /// This state machine is the only writer.
     count: Arc<AtomicU64>,
+    checksum: Option<Arc<AtomicU64>>,
 }
 
 impl Counter {
     /// Creates a state machine that adds to `count`.
     pub fn adding_to(count: Arc<AtomicU64>) -> Self {
         Self { count, ..Self::default() }
+    }
+
+    /// Also adds the [checksum](Payload::checksum) of each command to `sum`.
+    #[must_use]
+    pub fn with_checksum(self, sum: Arc<AtomicU64>) -> Self {
+        Self { checksum: Some(sum), ..self }
     }
 
     fn meta(&self) -> SnapshotMetaOf<Types> {
@@ -177,7 +184,12 @@ impl RaftStateMachine<Types> for Counter {
             self.applied = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(_) => count += 1,
+                EntryPayload::Normal(command) => {
+                    count += 1;
+                    if let Some(sum) = &self.checksum {
+                        sum.fetch_add(command.checksum(), Ordering::Relaxed);
+                    }
+                }
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembershipOf::<Types>::new(Some(entry.log_id), membership);
                 }

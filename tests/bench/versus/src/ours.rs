@@ -62,17 +62,24 @@ impl RaftNetwork<Types> for Direct {
 
 /// Counts commands. Several can share a count.
 #[derive(Default)]
-pub struct Counter {
-    applied: AppliedState<Types>,
+pub struct Counter<C: TypeConfig = Types> {
+    applied: AppliedState<C>,
     count: Arc<AtomicU64>,
-    snapshot: Option<SnapshotMeta<Types>>,
+    checksum: Option<Arc<AtomicU64>>,
+    snapshot: Option<SnapshotMeta<C>>,
     may_block: bool,
 }
 
-impl Counter {
+impl<C: TypeConfig> Counter<C> {
     /// Creates a state machine that adds to `count`.
     pub fn adding_to(count: Arc<AtomicU64>) -> Self {
         Self { count, ..Self::default() }
+    }
+
+    /// Also adds the [checksum](Payload::checksum) of each command to `sum`.
+    #[must_use]
+    pub fn with_checksum(self, sum: Arc<AtomicU64>) -> Self {
+        Self { checksum: Some(sum), ..self }
     }
 
     /// Sets [`apply_may_block`](RaftStateMachine::apply_may_block), which is otherwise false.
@@ -82,14 +89,19 @@ impl Counter {
     }
 }
 
-impl RaftStateMachine<Types> for Counter {
-    async fn applied_state(&mut self) -> io::Result<AppliedState<Types>> {
+impl<C: TypeConfig<Command = Payload, Response = u64>> RaftStateMachine<C> for Counter<C> {
+    async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
         Ok(self.applied.clone())
     }
 
-    async fn apply(&mut self, batch: ApplyBatch<Types>) -> io::Result<Vec<u64>> {
+    async fn apply(&mut self, batch: ApplyBatch<C>) -> io::Result<Vec<u64>> {
         self.applied = batch.applied_state().clone();
         let commands = batch.commands().count() as u64;
+        if let Some(sum) = &self.checksum {
+            for (_, command) in batch.commands() {
+                sum.fetch_add(command.checksum(), Ordering::Relaxed);
+            }
+        }
         let before = self.count.fetch_add(commands, Ordering::Relaxed);
         Ok((before..before + commands).collect())
     }
@@ -98,18 +110,18 @@ impl RaftStateMachine<Types> for Counter {
         self.may_block
     }
 
-    fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Types>>> {
+    fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         let meta = SnapshotMeta::of(&self.applied, None);
         self.snapshot = Some(meta.clone());
         Box::pin(ready(Ok(meta)))
     }
 
-    async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Types>>> {
+    async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<C>>> {
         let data = || openconsensus::snapshot_stream(futures::stream::empty());
         Ok(self.snapshot.clone().map(|meta| Snapshot { meta, data: data() }))
     }
 
-    async fn install_snapshot(&mut self, _snapshot: Snapshot<Types>) -> io::Result<()> {
+    async fn install_snapshot(&mut self, _snapshot: Snapshot<C>) -> io::Result<()> {
         Err(io::Error::other("this benchmark sends no snapshots"))
     }
 }
@@ -143,7 +155,7 @@ impl<const APPLY_TASKS: bool> Cluster for Nodes<APPLY_TASKS> {
         let mut nodes = BTreeMap::new();
         for id in 1..=3 {
             let network = Direct { id, nodes: known.clone() };
-            let counter = Counter::default().may_block(APPLY_TASKS);
+            let counter = Counter::<Types>::default().may_block(APPLY_TASKS);
             let raft = Raft::start(id, config.clone(), TokioRuntime, network, MemLog::new(), counter).await?;
             nodes.insert(id, raft);
         }

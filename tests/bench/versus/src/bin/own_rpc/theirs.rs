@@ -1,0 +1,117 @@
+//! A node of openraft, with its best settings for unary calls.
+
+mod log;
+mod network;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openconsensus_bench::Failure;
+use openconsensus_versus::load::Payload;
+use openconsensus_versus::openraft_store::{Counter, Types};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Config, EmptyNode, ServerState, SnapshotPolicy};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use self::log::Log;
+use self::network::{Connections, Handler};
+use crate::journal::Journal;
+use crate::node::{Applied, Node, Setup};
+
+type Raft = openraft::Raft<Types, Counter>;
+
+/// The choices whose best value depends on the load.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Mode {
+    /// The limit of appends in flight to a follower.
+    pub(crate) in_flight_max: usize,
+    pub(crate) broadcast_on_append: bool,
+}
+
+pub(crate) struct Theirs {
+    raft: Raft,
+    handler: Handler,
+}
+
+pub(crate) async fn start(
+    setup: &Setup,
+    mode: Mode,
+    journal: Option<Journal>,
+    applied: &Applied,
+) -> Result<Theirs, Failure> {
+    let config = Arc::new(config(mode).validate()?);
+    let connections = Connections::new(setup.addresses.clone(), mode.in_flight_max);
+    let counter = Counter::adding_to(applied.count.clone()).with_checksum(applied.checksum.clone());
+    let raft = Raft::new(setup.id, config, connections, Log::new(journal), counter).await?;
+    Ok(Theirs { handler: Handler::new(raft.clone()), raft })
+}
+
+fn config(mode: Mode) -> Config {
+    Config {
+        // Long enough that CPU contention causes no election.
+        election_timeout_min: 2000,
+        election_timeout_max: 4000,
+        // Heartbeats are calls of their own, and commits do not wait for them. So they are rare, and
+        // suppressed while a follower acknowledges appends.
+        heartbeat_interval: 500,
+        heartbeat_min_interval: Some(500),
+        // The default of 300 would split the backlog of a lagging follower. Log writes and batches of client
+        // writes have this limit by default.
+        max_payload_entries: 4096,
+        // The default. Lingering would delay each batch by a millisecond or more, while writers in a closed
+        // loop have nothing to add.
+        api_batch_linger_ms: Some(0),
+        // It replicates earlier, but in smaller batches, and each batch is a call. It is off by default.
+        broadcast_submitted_on_append: Some(mode.broadcast_on_append),
+        // The default. By openraft's own measurements, the extra task slows three nodes down.
+        enable_unbounded_state_machine_buffer: Some(false),
+        // As rarely as openconsensus, instead of every 5,000 entries.
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(100_000),
+        max_in_snapshot_log_to_keep: 10_000,
+        purge_batch_size: 10_000,
+        ..Config::default()
+    }
+}
+
+impl Node for Theirs {
+    async fn initialize(&self, setup: &Setup, first: Payload) -> Result<(), Failure> {
+        let members: BTreeMap<u64, EmptyNode> =
+            setup.addresses.keys().map(|&id| (id, EmptyNode {})).collect();
+        self.raft.initialize(members).await?;
+        self.raft.wait(Some(Duration::from_secs(10))).state(ServerState::Leader, "leads").await?;
+        // A node reports leadership shortly before it accepts writes.
+        while let Err(error) = self.raft.client_write(first.clone()).await {
+            if error.forward_to_leader().is_none() {
+                return Err(error.into());
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, command: Payload) -> Result<(), Failure> {
+        self.raft.client_write(command).await?;
+        Ok(())
+    }
+
+    async fn handle(&self, request: Bytes) -> io::Result<Vec<u8>> {
+        self.handler.handle(request).await
+    }
+
+    fn term(&self) -> u64 {
+        self.raft.metrics().borrow_watched().current_term
+    }
+}
+
+/// Plain postcard, without the checks that `PostcardCodec` adds.
+fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
+    postcard::to_stdvec(value).map_err(io::Error::other)
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(bytes).map_err(io::Error::other)
+}
