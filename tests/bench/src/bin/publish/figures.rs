@@ -10,6 +10,8 @@ pub(crate) struct Figure {
     pub(crate) metric: &'static str,
     /// The contender to compare with, or the prefix of several, of which the one with the highest value counts.
     pub(crate) peer: Option<&'static str>,
+    /// Whether the peer with the lowest value counts instead.
+    pub(crate) is_cost: bool,
     /// Whether the README shows it.
     pub(crate) is_headline: bool,
     /// Its label among the adverse results of the README, if it is one.
@@ -28,6 +30,7 @@ impl Figure {
             case,
             metric,
             peer: None,
+            is_cost: false,
             is_headline: false,
             adverse: None,
             shows_modes: false,
@@ -37,6 +40,10 @@ impl Figure {
 
     fn against(self, peer: &'static str) -> Self {
         Self { peer: Some(peer), ..self }
+    }
+
+    fn cost(self) -> Self {
+        Self { is_cost: true, ..self }
     }
 
     fn in_all_modes(self) -> Self {
@@ -62,6 +69,7 @@ pub(crate) fn all() -> Vec<Figure> {
         end_to_end(),
         at_size(),
         hard_loads(),
+        own_rpc(),
         one_group(),
         logs(),
         state_machines(),
@@ -159,6 +167,31 @@ fn hard_loads() -> Vec<Figure> {
     figures.push(
         Figure::new("large_state", parameters! { program: "kv" }, "written_mb", label).against("30 MB"),
     );
+    figures
+}
+
+fn own_rpc() -> Vec<Figure> {
+    let mut figures = Vec::new();
+    for (round_trip_ms, link) in [(0_u64, "loopback"), (10, "10 ms round trip")] {
+        for log in ["memory", "fsynced"] {
+            for writers in [1_u64, 8, 64] {
+                let figure = |metric: &'static str, what: &str| {
+                    let case = parameters! { round_trip_ms: round_trip_ms, log: log, writers: writers };
+                    let label = with_clients(&format!("{what}, {link}, {log} log"), writers);
+                    Figure::new("own_rpc", case, metric, label).against("openraft")
+                };
+                let is_headline = log == "fsynced" && writers != 8;
+                figures.extend([
+                    Figure { is_headline, ..figure("ops_per_s", "writes/s over HTTP") },
+                    figure("p50_us", "median latency in µs").cost(),
+                    figure("p99_us", "p99 latency in µs").cost(),
+                    figure("calls", "calls per write").cost(),
+                    figure("http_bytes", "bytes per write").cost(),
+                    figure("cpu_us", "CPU µs per write").cost(),
+                ]);
+            }
+        }
+    }
     figures
 }
 

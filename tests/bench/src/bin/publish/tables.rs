@@ -67,7 +67,8 @@ fn row<'a>(report: &'a Report, figure: &Figure, mode: &str) -> Result<Row<'a>, F
         };
         Some(Comparison { peer: &other.name, theirs, ratio: ratio? })
     });
-    let best = comparisons.max_by(|one, other| one.theirs.total_cmp(&other.theirs)).ok_or_else(missing)?;
+    let merit = |it: &Comparison<'_>| if figure.is_cost { -it.theirs } else { it.theirs };
+    let best = comparisons.max_by(|one, other| merit(one).total_cmp(&merit(other))).ok_or_else(missing)?;
     Ok(Row { ours, comparison: Some(best) })
 }
 
@@ -174,6 +175,14 @@ mod tests {
         assert!(text.contains("| 200 | raft-rs, b | 400 | 0.500 ×"), "{text}");
         assert!(text.contains(&reports[0].run.commit), "{text}");
         assert!(block(&reports, "headlines").unwrap().contains("| 0.500 × | raft-rs 0.7.0 |"));
+    }
+
+    #[test]
+    fn a_cost_is_compared_with_the_cheapest_mode_of_a_peer() {
+        let [report] = engine(&[("ours", 200.0), ("raft-rs, a", 100.0), ("raft-rs, b", 400.0)]);
+        let figure = figures::all().into_iter().find(|figure| figure.benchmark == "engine").unwrap();
+        let text = table(&report, &[Figure { is_cost: true, ..figure }]).unwrap();
+        assert!(text.contains("| 200 | raft-rs, a | 100 | 2.00 × |"), "{text}");
     }
 
     #[test]
