@@ -202,6 +202,21 @@ fn leader_without_a_zone_gives_way_to_a_voter_that_gets_none_of_its_entries() {
     assert!(cluster.leader().is_some_and(|leader| 1 < cluster.committed(leader)), "{}", cluster.describe());
 }
 
+/// Node 2 lacks a committed entry, and node 3 hears nothing from the leader.
+#[test]
+fn leader_that_cannot_commit_gives_way_although_it_is_alone_in_its_zone() {
+    let mut cluster = layout("baa", 2);
+    let term = cluster.term(1);
+    let is_lost = |letter: &Letter| (letter.from, letter.to) == (1, 2) && letter.is_append();
+    cluster.write(1, 7);
+    cluster.settle_but(is_lost);
+    cluster.cut(1, 3);
+    cluster.write(1, 8);
+    cluster.run_but(2 * STALL + 20 * TIMEOUT, is_lost);
+    assert!(term < cluster.term(2), "{}", cluster.describe());
+    assert_eq!((cluster.leader(), cluster.commands(2)), (Some(2), vec![7]));
+}
+
 /// Node 3 responds to rehearsals, but to no leader.
 #[test]
 fn invitations_back_off_if_no_claimant_does_better() {

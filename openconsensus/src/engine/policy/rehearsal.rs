@@ -19,7 +19,7 @@ pub(super) enum Purpose {
     Priority,
     /// The leader has invited it to take over.
     Lead,
-    /// The leader has invited it to show that the other voters, with a full one among them, could do without the leader. It is a
+    /// The leader has invited it to show that the other voters, with a full one among them, could elect a successor. It is a
     /// witness or lags, so it cannot simply take over.
     ShowQuorum,
 }
@@ -74,15 +74,19 @@ impl<C: TypeConfig> Policy<C> {
         let is_awaited = |it: &&mut Rehearsal<C>| it.id == id && node.now < it.deadline && term <= node.term;
         let (rehearsal, leader) = self.rehearsal.as_deref_mut().filter(is_awaited).zip(leader)?;
         let purpose = rehearsal.purpose;
-        rehearsal.responders.extend((purpose != Purpose::ShowQuorum || from != leader).then_some(from));
+        rehearsal.responders.insert(from);
         let responds = |id| rehearsal.responders.contains(&id);
-        let has_state = membership.full_voters().any(responds);
-        (membership.is_quorum(responds) && membership.spans_commit_zones(responds) && has_state).then(|| {
-            self.rehearsal = None;
-            Action::Signal(
-                leader,
-                PolicySignal::Claim { id, preferred: (purpose == Purpose::Priority).then_some(node.id) },
-            )
-        })
+        // The leader would not vote for a shorter log, but as a follower it would still serve its zone.
+        let would_vote = |id| responds(id) && (purpose != Purpose::ShowQuorum || id != leader);
+        let has_state = membership.full_voters().any(would_vote);
+        (membership.is_quorum(would_vote) && membership.spans_commit_zones(responds) && has_state).then(
+            || {
+                self.rehearsal = None;
+                Action::Signal(
+                    leader,
+                    PolicySignal::Claim { id, preferred: (purpose == Purpose::Priority).then_some(node.id) },
+                )
+            },
+        )
     }
 }
