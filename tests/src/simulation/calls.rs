@@ -1,5 +1,6 @@
 //! The clients that call a cluster under [lasting faults](super::lasting): when they were last served, and the oracle that every call
-//! gets a response in bounded time, unless the disk or the state machine of the called node is slow.
+//! gets a response in bounded time, unless the disk or the state machine of the called node is slow, or a write waits
+//! its turn on a leader that commits slowly.
 
 use std::collections::BTreeMap;
 
@@ -38,6 +39,8 @@ pub(super) struct Calls {
     pub(super) writing_since_us: BTreeMap<u64, u64>,
     /// The same for reads.
     pub(super) reading_since_us: BTreeMap<u64, u64>,
+    /// The leader and the time of the latest commit that a fault has delayed.
+    pub(super) late_commit: Option<(u64, u64)>,
 }
 
 impl Calls {
@@ -49,6 +52,7 @@ impl Calls {
             pending: Vec::new(),
             writing_since_us: since_us.clone(),
             reading_since_us: since_us,
+            late_commit: None,
         }
     }
 
@@ -126,7 +130,16 @@ impl Calls {
             }
         }
         let limit_us = response_bound_us(plan, bound_us);
-        let is_overdue = |call: &&Call| call.at_us + limit_us < world.now_us && !faults.is_slow(call.node);
+        let waits_since_us = |call: &Call| match (call.kind, self.late_commit) {
+            (Kind::Write { command, .. }, Some((leader, at_us)))
+                if leader == call.node && !world.clients.is_committed(command) =>
+            {
+                at_us.max(call.at_us)
+            }
+            _ => call.at_us,
+        };
+        let is_overdue =
+            |call: &&Call| waits_since_us(call) + limit_us < world.now_us && !faults.is_slow(call.node);
         self.pending.iter().find(is_overdue).map(|call| format!("{call:?}"))
     }
 }

@@ -150,6 +150,10 @@ impl Clients {
         self.outcomes[command as usize] == Outcome::Applied
     }
 
+    pub(super) fn is_committed(&self, command: u64) -> bool {
+        0 < self.committed_at[command as usize]
+    }
+
     /// The id of the next request.
     pub(super) fn next_request(&self) -> RequestId {
         RequestId(self.last_request + 1)

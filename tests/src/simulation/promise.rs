@@ -264,6 +264,7 @@ impl<'a> Promise<'a> {
     }
 
     fn check(&mut self, world: &mut World) {
+        self.credit_late_commits(world);
         if let Some(call) = self.calls.poll(self.plan, &self.faults, self.bound_us, world) {
             self.miss(world, &format!("a call gets no response: {call}"));
         }
@@ -283,7 +284,6 @@ impl<'a> Promise<'a> {
         if !self.is_owed {
             return;
         }
-        self.credit_late_commits(world);
         self.check_service(world);
         if self.owes_writes() {
             for transfer in std::mem::take(&mut world.priority_transfers) {
@@ -327,6 +327,7 @@ impl<'a> Promise<'a> {
         let before = std::mem::replace(&mut self.applied, world.nodes[&leader].engine().applied());
         let has_advanced = before.term == self.applied.term && before.index < self.applied.index;
         if has_advanced && self.faults.delays_commits(leader, &self.membership) {
+            self.calls.late_commit = Some((leader, world.now_us));
             let reads =
                 self.calls.reading_since_us.values_mut().filter(|_| self.faults.has_thin_link(leader));
             for since_us in self.calls.writing_since_us.values_mut().chain(reads) {
