@@ -3,7 +3,7 @@
 use crate::error::StartError;
 use crate::message::SnapshotMeta;
 use crate::storage::AppliedState;
-use crate::types::{Membership, StoreId, TypeConfig};
+use crate::types::{Membership, MembershipAt, StoreId, TypeConfig};
 
 /// Fails if the snapshot beside the state `applied` was copied from another cluster. The node would install or send it.
 ///
@@ -27,5 +27,22 @@ pub(super) fn check<C: TypeConfig>(
     }
     Err(StartError::Incompatible(format!(
         "the current snapshot belongs to cluster {theirs}, but the state to cluster {ours}; move the snapshot's files aside"
+    )))
+}
+
+/// Fails unless `next`, the first membership in the log after a snapshot or state with the membership `stored`, continues
+/// that cluster. Only a recovery begins another one, and with a single node.
+pub(super) fn check_next<C: TypeConfig>(
+    stored: &Membership<C>,
+    next: Option<&MembershipAt<C>>,
+) -> Result<(), StartError> {
+    let Some(next) = next.filter(|next| 1 < next.membership.nodes().len()) else { return Ok(()) };
+    let (ours, theirs) = (next.membership.cluster(), stored.cluster());
+    if ours == theirs || ours.is_none() || theirs.is_none() {
+        return Ok(());
+    }
+    Err(StartError::Incompatible(format!(
+        "the state or the current snapshot belongs to cluster {theirs}, but the log to cluster {ours}; put this node's own \
+         files back, or replace the node"
     )))
 }

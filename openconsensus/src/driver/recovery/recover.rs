@@ -18,6 +18,8 @@ use crate::runtime::AsyncRuntime;
 use crate::storage::{AppliedState, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
 use crate::types::{Index, LOST_ZONES, LogId, LogTime, MembershipAt, Payload, StoreId, TypeConfig};
 
+use super::foreign_snapshot;
+
 /// Loads and validates the log's state. Must be the first call of the log storage.
 pub(crate) async fn load<C: TypeConfig>(log: &mut impl RaftLogStorage<C>) -> Result<LogState<C>, StartError> {
     let state = log.load().await.map_err(log_error("loading the log"))?;
@@ -80,6 +82,7 @@ where
     let term_starts = term_starts(&mut reader, purged, last).await?;
     let unapplied = applied.last_applied.index + 1..last.index + 1;
     let memberships = memberships_in(&mut reader, unapplied, read_bytes_max).await?;
+    foreign_snapshot::check_next(&applied.membership.membership, memberships.first())?;
     let seed = runtime.seed();
     let recovered = Recovered {
         id,
@@ -187,7 +190,7 @@ where
         return Ok((applied, LogId::ZERO, None));
     };
     let meta = snapshot.meta.clone();
-    super::foreign_snapshot::check(&meta, &applied, log.hard_state.store)?;
+    foreign_snapshot::check(&meta, &applied, log.hard_state.store)?;
     if meta.last.index == applied.last_applied.index && meta.last != applied.last_applied {
         return Err(corruption(format!(
             "the state machine has applied entries up to {}, but its snapshot ends with {}: one of them is of another \
@@ -196,6 +199,12 @@ where
         )));
     }
     if meta.last.index <= applied.last_applied.index {
+        // A snapshot from before the start of the log is never sent.
+        let is_in_log = (log.purged.index..log.last.index).contains(&meta.last.index);
+        if is_in_log && meta.membership.membership.cluster() != applied.membership.membership.cluster() {
+            let later = memberships_in(reader, meta.last.index + 1..log.last.index + 1, CACHED_BYTES).await?;
+            foreign_snapshot::check_next(&meta.membership.membership, later.first())?;
+        }
         return Ok((applied, meta.last, meta.size_bytes));
     }
     tracing::info!(

@@ -440,3 +440,25 @@ async fn snapshot_of_another_cluster_is_neither_installed_nor_sent() {
         assert_eq!(ours.disk(3).applied, applied);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn later_membership_in_the_log_exposes_a_snapshot_of_another_cluster() {
+    for has_state in [true, false] {
+        let (ours, theirs) = (Nodes::new(Config::default()).await, Nodes::new(Config::default()).await);
+        theirs.write(5, 100).await;
+        ours.write(10, 100).await;
+        let zones = openconsensus::MembershipChange::SetZones([(3, "c".to_owned())].into());
+        ours.raft(1).change_membership(zones).await.unwrap();
+        ours.write(10, 100).await;
+        ours.stop(3).await;
+        let applied = if has_state { ours.disk(3).applied.clone() } else { Default::default() };
+        ours.disk(3).applied = applied.clone();
+        ours.disk(3).durable = applied;
+        ours.disk(3).snapshot = Some(theirs.raft(1).snapshot().await.unwrap());
+        let Node { log, state, .. } = ours.node(3);
+        let (network, log) = (ours.network.node(3), FaultyLog::new(log.clone(), StoreFaults::new()));
+        let error =
+            Raft::start(3, Config::default(), TokioRuntime, network, log, state.clone()).await.unwrap_err();
+        assert!(error.to_string().contains("but the log to cluster"), "{error}");
+    }
+}
