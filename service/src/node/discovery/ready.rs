@@ -76,7 +76,7 @@ impl fmt::Display for Unready {
             Self::NoSpare { missing } => write!(
                 f,
                 "the voters {missing:?} do not respond or cannot catch up, so the cluster tolerates no failure: start them, \
-                 or run `member remove`. If the node at such an address is in another cluster, restart it with \
+                 repair the faults that `status` shows, or run `member remove`. If the node at such an address is in another cluster, restart it with \
                  the right --peers and an empty directory"
             ),
         }
