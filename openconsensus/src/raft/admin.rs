@@ -24,6 +24,9 @@ use super::Raft;
 /// How long `initialize` waits for all nodes to become voters. They have already responded once by then.
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// For this long, `initialize` repeats a handshake that a node has not responded to. A first connect can outlast one.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
 impl<C: TypeConfig> Raft<C> {
     /// Bootstraps a cluster whose voters are `nodes`, which must include this node. All of them must be
     /// running with empty stores. Call it on one node, or with the same list on several, of which one then
@@ -45,7 +48,16 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().admission.admit_nodes(&nodes).map_err(InitializeError::Join)?;
         let voters: BTreeSet<_> = nodes.keys().copied().collect();
         let cluster = ClusterId::generate(self.shared().clock.random_bits());
-        match self.call_engine(Input::Initialize { request: UNASSIGNED_ID, cluster, nodes }).await? {
+        let deadline = self.shared().clock.now() + CONNECT_TIMEOUT;
+        let reply = loop {
+            let input = Input::Initialize { request: UNASSIGNED_ID, cluster, nodes: nodes.clone() };
+            match self.call_engine(input).await? {
+                Reply::InitializeFailed(InitializeError::Join(JoinError::Silent { .. }))
+                    if self.shared().clock.now() < deadline => {}
+                reply => break reply,
+            }
+        };
+        match reply {
             Reply::Initialized => {}
             Reply::InitializeFailed(InitializeError::Join(JoinError::Founding { id })) if id != self.id() => {
                 self.await_bootstrap_by(id, &voters).await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::join;
-use openconsensus::{InitializeError, JoinError, WriteError};
+use openconsensus::WriteError;
 use openconsensus_memstore::kv::{Command, Response};
 
 use super::{Cluster, ELECTION_TIMEOUT, ms, on_both, put};
@@ -85,13 +85,11 @@ fn slow_connects_delay_a_bootstrap_and_a_failover_by_a_few_connects() {
                 wire.set(|link| link.connect = connect);
                 let mut cluster = Cluster::empty(&wire, 3).await;
                 let (began, limit) = (wire.world.elapsed(), 3 * connect + 4 * ELECTION_TIMEOUT);
-                let nodes = || (1..=3).map(|id| (id, id.to_string())).collect();
-                while let Err(error) = cluster.nodes[0].0.initialize(nodes()).await {
-                    // The handshake waits for four election timeouts.
-                    let is_silent = matches!(error, InitializeError::Join(JoinError::Silent { .. }));
-                    assert!(is_silent && 4 * ELECTION_TIMEOUT < connect, "{:?}: {error}", wire.api);
-                    assert!(wire.world.elapsed() - began < limit, "{:?}: {error}", wire.api);
-                }
+                cluster.nodes[0]
+                    .0
+                    .initialize((1..=3).map(|id| (id, id.to_string())).collect())
+                    .await
+                    .unwrap();
                 let bootstrap = wire.world.elapsed() - began;
                 cluster.nodes.remove(0).0.shutdown().await;
                 cluster.nodes[0].0.session().write(&put(10)).await.unwrap();
