@@ -5,6 +5,11 @@ use std::time::{Duration, Instant};
 /// Rounds that follow each other this closely mean that the worker is busy.
 const SHORT_PAUSE: Duration = Duration::from_micros(50);
 
+/// A longer pause means that the worker waits for a disk or a network, which spinning cannot outlast and only takes CPU time from.
+const LONG_PAUSE: Duration = Duration::from_micros(200);
+/// The worker then does not spin for this many rounds.
+const ROUNDS_WITHOUT_SPINS: u32 = 16;
+
 /// A busy worker polls for input before it sleeps, because waking a thread costs hundreds of polls. The number of polls
 /// doubles if they find input and halves if they do not, within these bounds. Other tasks of the thread run between two
 /// polls.
@@ -15,6 +20,7 @@ pub(super) struct Pacing {
     /// `None` on a host, where other tasks need the CPU.
     spins: Option<u32>,
     spins_left: u32,
+    rounds_without_spins: u32,
     started: Instant,
     is_busy: bool,
     has_slept: bool,
@@ -25,6 +31,7 @@ impl Pacing {
         Self {
             spins: may_spin.then_some(SPINS_MAX),
             spins_left: 0,
+            rounds_without_spins: 0,
             started: now,
             is_busy: false,
             has_slept: false,
@@ -45,8 +52,14 @@ impl Pacing {
             if 0 < self.spins_left && self.spins_left + 1 < *spins {
                 *spins = (*spins * 2).min(SPINS_MAX);
             }
+            self.rounds_without_spins = if LONG_PAUSE < pause {
+                ROUNDS_WITHOUT_SPINS
+            } else {
+                self.rounds_without_spins.saturating_sub(1)
+            };
             // No time passes between rounds only in a simulation, where spinning is useless.
-            self.spins_left = if self.is_busy && !pause.is_zero() { *spins } else { 0 };
+            self.spins_left =
+                if self.is_busy && !pause.is_zero() && self.rounds_without_spins == 0 { *spins } else { 0 };
         }
     }
 
