@@ -55,10 +55,15 @@ impl<C: TypeConfig> Replica<C> {
         Duration::from_millis(ms.min(ms_max))
     }
 
+    /// Shorter than the window, because a follower cannot end this delay for a reader that waits for an entry.
+    #[inline]
+    fn commit_delay(&self) -> Duration {
+        self.window() / 2
+    }
+
     /// Call it before each write. Delaying its commit message pays only if another write follows in time, which the previous gap predicts.
     pub(super) fn batch_commits(&mut self, now: Instant) {
-        // Shorter, because a follower cannot end this delay for a reader that waits for an entry.
-        let delay = self.window() / 2;
+        let delay = self.commit_delay();
         self.batching.expects_write = now < std::mem::replace(&mut self.batching.steady_until, now + delay);
         self.engine.delay_commits(if self.batching.expects_write { delay } else { Duration::ZERO });
     }
@@ -79,8 +84,13 @@ impl<C: TypeConfig> Replica<C> {
 
     /// Call it when the engine dispatches entries. Those that its limits hold back have waited long enough.
     #[inline]
-    pub(super) fn on_dispatch(&mut self, now: Instant) {
-        if self.engine.leading_term().is_none() && self.engine.has_dispatched_all() {
+    pub(super) fn on_dispatch(&mut self, now: Instant, has_writers: bool) {
+        if self.engine.leading_term().is_some() {
+            // A client that waits for each response writes again only now, however long the commit has taken.
+            if has_writers {
+                self.batching.steady_until = now + self.commit_delay();
+            }
+        } else if self.engine.has_dispatched_all() {
             self.batching.apply_at = now + self.window();
         }
     }

@@ -39,8 +39,8 @@ impl<C: TypeConfig> Replica<C> {
         }
         if let Some(apply) = round.effects.apply.take() {
             let responders = self.pending.take_before(apply.range.end);
+            self.on_dispatch(round.now, !responders.is_empty());
             self.machine.push_entries(Committed { apply, responders });
-            self.on_dispatch(round.now);
         }
         if !round.effects.snapshots.is_empty() {
             for effect in std::mem::take(&mut round.effects.snapshots) {

@@ -13,7 +13,7 @@ const LOOPBACK: Duration = Duration::from_micros(100);
 #[test]
 fn replies_take_no_calls_and_a_near_peer_gets_batches() {
     for is_serial in [false, true] {
-        for (writers, round_trip, calls_max) in [(1, ms(10), 5.0), (1, LOOPBACK, 2.3), (8, LOOPBACK, 0.7)] {
+        for (writers, round_trip, calls_max) in [(1, ms(10), 3.0), (1, LOOPBACK, 2.3), (8, LOOPBACK, 0.7)] {
             let cost = measure(Load { writers, round_trip, fsync: ms(1), is_serial });
             assert!(cost.calls < calls_max, "{writers} writers, {round_trip:?}: {cost:?}");
         }
