@@ -2,6 +2,7 @@
 
 mod client;
 mod inbound;
+mod merge;
 mod replies;
 #[cfg(test)]
 mod tests;
@@ -121,12 +122,14 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
     ) -> Self {
         let (executor, limits): (Arc<dyn Executor>, _) = (Arc::new(runtime), transport.limits());
         let timeout = Duration::from_millis(limits.request_timeout_ms);
+        let cluster: String = cluster.into();
         let client = Arc::new(Client {
             executor: executor.clone(),
             call_bytes_max: transport.call_bytes_max().min(BATCH_BYTES_MAX as u64 / 4) as usize,
             transport: Box::new(transport),
             timeout,
-            cluster: cluster.into(),
+            names: (cluster.clone().into(), C::SCHEMA.to_string().into()),
+            cluster,
             id,
             node,
             codec: PhantomData,

@@ -1,5 +1,7 @@
 //! A runtime's clock, for code that has no type parameter for the runtime.
 
+mod timer;
+
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
@@ -7,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use crate::runtime::{AsyncRuntime, BoxTimer, MaybeSend, MaybeSync};
 use crate::types::LogTime;
+
+pub(crate) use timer::Timer;
 
 /// A runtime's clock, timer and randomness as a trait object.
 pub(crate) trait Clock: MaybeSend + MaybeSync {

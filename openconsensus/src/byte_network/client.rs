@@ -21,6 +21,7 @@ use crate::sync::lock;
 use crate::types::{CodecError, Schema, TypeConfig};
 
 use super::ByteTransport;
+use super::merge::merge_appends;
 use super::wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS};
 
 /// The most calls in flight per lane. Under load a message waits for this fraction of a round trip.
@@ -28,6 +29,9 @@ const CALLS_MAX: usize = 8;
 
 /// The most pieces of one batch in flight.
 const PIECES_MAX: usize = 32;
+
+/// The number of pieces in flight grows only while this many rounds of them fit into the request timeout.
+const ROUNDS_PER_TIMEOUT: u32 = 4;
 
 /// A [`ByteTransport`] as a trait object.
 pub(super) trait Transport<C: TypeConfig>: MaybeSend + MaybeSync {
@@ -62,6 +66,8 @@ pub(super) struct Client<C: TypeConfig, K> {
     pub(super) call_bytes_max: usize,
     pub(super) timeout: Duration,
     pub(super) cluster: String,
+    /// The cluster name and the schema, as a [`Header`] has them.
+    pub(super) names: (Bytes, Bytes),
     pub(super) id: C::NodeId,
     pub(super) node: C::Node,
     pub(super) codec: PhantomData<K>,
@@ -97,9 +103,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
         K::encode_node_id(&self.id, &mut from)?;
         K::encode_node_id(&peer, &mut to)?;
         Ok(Header {
-            cluster: self.cluster.clone(),
+            cluster: self.names.0.clone(),
             codec: K::NAME.into(),
-            schema: C::SCHEMA,
+            schema: self.names.1.clone(),
             from: from.into(),
             node: Bytes::new(),
             to: to.into(),
@@ -108,18 +114,22 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
 
     /// Why this node rejects a sender, in words for that sender's log.
     pub(super) fn objection(&self, header: &Header) -> Result<Option<String>, CodecError> {
-        let Self { cluster, id, .. } = self;
+        let (Self { cluster, id, .. }, text) = (self, String::from_utf8_lossy);
         if header.cluster != *cluster {
-            return Ok(Some(format!("it belongs to cluster {cluster:?}, not {:?}", header.cluster)));
+            return Ok(Some(format!("it belongs to cluster {cluster:?}, not {:?}", text(&header.cluster))));
         }
         if header.codec != K::NAME {
-            return Ok(Some(format!("it has codec {}, not {}", K::NAME, header.codec)));
+            return Ok(Some(format!("it has codec {}, not {}", K::NAME, text(&header.codec))));
         }
         let to = K::decode_node_id(header.to.clone())?;
         if to != *id && to != C::host(*id) {
             return Ok(Some(format!("node {id} is at this address, not node {to}")));
         }
-        Ok(header.schema.check_peer(&C::SCHEMA).err().map(|mismatch| mismatch.to_string()))
+        if header.schema == self.names.1 {
+            return Ok(None);
+        }
+        let schema: Schema = text(&header.schema).parse()?;
+        Ok(schema.check_peer(&C::SCHEMA).err().map(|mismatch| mismatch.to_string()))
     }
 
     pub(super) async fn schema(
@@ -158,7 +168,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
             let piece = Piece { offset: (number * size) as u64, is_last: number == last, data };
             self.call(target, Request::Messages(position, piece))
         };
-        let (mut next, mut width, mut fastest) = (0, 1, self.timeout / 8);
+        let (mut next, mut width, mut fastest) = (0, 1, self.timeout / ROUNDS_PER_TIMEOUT / 2);
         while next < last {
             let (began, end) = (self.executor.now(), last.min(next + width));
             let responses = try_join_all((next..end).map(call)).await?;
@@ -221,7 +231,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Carrier<C> for Client<C, K> {
     fn carry(self: Arc<Self>, batch: Batch<C>) -> BoxFuture<'static, Result<(), NetworkError>> {
         Box::pin(async move {
             let target = self.target(batch.peer, batch.node)?;
-            let bytes = batch.messages.to_bytes::<K>().map_err(aborted)?.into();
+            let bytes = merge_appends(batch.messages).to_bytes::<K>().map_err(aborted)?.into();
             let position = Position { number: VERSION_2_NUMBERS + batch.position.number, ..batch.position };
             match self.call_in_pieces(&target, position, bytes, &batch.progress).await? {
                 Response::Ready => {}

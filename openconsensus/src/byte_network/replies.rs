@@ -17,6 +17,7 @@ use crate::types::{GroupId, Index, TypeConfig};
 
 /// The longest wait, unless the election timeout is short.
 const WAIT_MAX: Duration = Duration::from_millis(5);
+const WAITS_PER_ELECTION_TIMEOUT: u32 = 16;
 
 /// Beyond these limits, replies travel as calls.
 const CALLERS_MAX: usize = 4096;
@@ -86,7 +87,8 @@ impl<C: TypeConfig> Replies<C> {
         election_timeout: Option<Duration>,
     ) -> Option<Awaited<C>> {
         let reply = messages.iter().rev().find_map(Reply::caused_by)?;
-        let timeout = election_timeout.map_or(WAIT_MAX, |timeout| WAIT_MAX.min(timeout / 16));
+        let timeout =
+            election_timeout.map_or(WAIT_MAX, |timeout| WAIT_MAX.min(timeout / WAITS_PER_ELECTION_TIMEOUT));
         let (arrived, mut callers) = (self.clock.now(), lock(&self.callers));
         if CALLERS_MAX <= callers.len() {
             callers.clear();

@@ -154,7 +154,14 @@ fn id(id: u64) -> Bytes {
 
 fn header() -> Header {
     let (cluster, codec) = ("test".into(), Codec::NAME.into());
-    Header { cluster, codec, schema: U64::SCHEMA, from: id(1), node: Bytes::new(), to: id(2) }
+    Header {
+        cluster,
+        codec,
+        schema: U64::SCHEMA.to_string().into(),
+        from: id(1),
+        node: Bytes::new(),
+        to: id(2),
+    }
 }
 
 /// A heartbeat whose term is `number`.
@@ -211,7 +218,7 @@ fn a_misconfigured_caller_is_told_what_differs() {
     for (header, words) in [
         (Header { cluster: "staging".into(), ..header() }, "staging"),
         (Header { codec: "other/1".into(), ..header() }, "other/1"),
-        (Header { schema: "orders/7-8".parse().unwrap(), ..header() }, "orders"),
+        (Header { schema: "orders/7-8".into(), ..header() }, "orders"),
         (Header { to: id(3), ..header() }, "not node 3"),
     ] {
         let response = fixture.handle(batch(1, 1, 0).encode(&header)).unwrap().unwrap();
@@ -314,7 +321,7 @@ fn replies_in_a_response_are_checked_like_a_call() {
         (header(), None),
         (Header { cluster: "staging".into(), ..header() }, Some("staging")),
         (Header { codec: "other/1".into(), ..header() }, Some("other/1")),
-        (Header { schema: "orders/7-8".parse().unwrap(), ..header() }, Some("orders")),
+        (Header { schema: "orders/7-8".into(), ..header() }, Some("orders")),
         (Header { to: id(3), ..header() }, Some("not node 3")),
         (Header { from: id(3), ..header() }, Some("from node 3")),
     ] {
@@ -345,7 +352,7 @@ fn a_peer_of_version_1_gets_one_piece_at_a_time() {
 #[test]
 fn the_wire_format_is_unchanged() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let (cluster, codec, schema) = ("c".into(), "k".into(), "s/1-2".parse().unwrap());
+    let (cluster, codec, schema) = ("c".into(), "k".into(), "s/1-2".into());
     let header = Header { cluster, codec, schema, from: "f".into(), node: "n".into(), to: "t".into() };
     let piece = Piece { offset: 300, is_last: true, data: "d".into() };
     for (request, golden) in [

@@ -9,13 +9,13 @@ use bytes::Bytes;
 
 use crate::codec::form::{Kind, put_bytes, put_varint, take_bytes, take_flag, take_varint};
 use crate::request_network::lanes::Position;
-use crate::types::{CodecError, Schema};
+use crate::types::CodecError;
 
 /// An upper bound on what a request with a piece adds to its header and the piece's data.
 pub(super) const PIECE_OVERHEAD_BYTES: usize = 64;
 
-/// A buffer of this size holds most calls without growing.
-const SMALL_CALL_BYTES: usize = 512;
+/// The header of the byte form, and the number of a variant.
+const EMPTY_REQUEST_BYTES: usize = 7;
 
 /// A caller of version 2 numbers its batches from here, and only it gets the responses of that version. Version 1 counts from 0 and
 /// accepts any number, but no additional field.
@@ -25,9 +25,10 @@ pub(super) const VERSION_2_NUMBERS: u64 = 1 << 48;
 /// make a handshake on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    pub(super) cluster: String,
-    pub(super) codec: String,
-    pub(super) schema: Schema,
+    /// This and the next two are text. They are parsed only if they differ from the receiver's.
+    pub(super) cluster: Bytes,
+    pub(super) codec: Bytes,
+    pub(super) schema: Bytes,
     pub(super) from: Bytes,
     /// The caller's address. Empty in a response.
     pub(super) node: Bytes,
@@ -154,21 +155,25 @@ impl Response {
 impl Header {
     /// An upper bound on what a request with a piece adds to the piece's data.
     pub(super) fn overhead_bytes(&self) -> usize {
-        Request::Schema.encode(self).len() + PIECE_OVERHEAD_BYTES
+        // A length takes one byte for every seven bits.
+        let fields: usize = self.fields().iter().map(|field| 1 + field.len() / 128 + field.len()).sum();
+        EMPTY_REQUEST_BYTES + fields + PIECE_OVERHEAD_BYTES
+    }
+
+    fn fields(&self) -> [&Bytes; 6] {
+        let Self { cluster, codec, schema, from, node, to } = self;
+        [cluster, codec, schema, from, node, to]
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { cluster, codec, schema, from, node, to } = self;
-        out.reserve(SMALL_CALL_BYTES);
-        [cluster, codec, &schema.to_string()].iter().for_each(|text| put_bytes(&[text], out));
-        [from, node, to].iter().for_each(|bytes| put_bytes(&[bytes], out));
+        self.fields().iter().for_each(|field| put_bytes(&[field], out));
     }
 
     fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
         Ok(Self {
-            cluster: take_text(bytes)?,
-            codec: take_text(bytes)?,
-            schema: take_text(bytes)?.parse()?,
+            cluster: take_bytes(bytes)?,
+            codec: take_bytes(bytes)?,
+            schema: take_bytes(bytes)?,
             from: take_bytes(bytes)?,
             node: take_bytes(bytes)?,
             to: take_bytes(bytes)?,

@@ -38,13 +38,17 @@ pub(crate) enum Kind {
     Response = 15,
 }
 
+/// A buffer of this size holds most values without entries, and spares them several reallocations.
+const SMALL_VALUE_BYTES: usize = 128;
+
 impl Kind {
     /// The header, and the fields that `put` appends.
     pub(crate) fn encode(
         self,
         put: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
     ) -> Result<Vec<u8>, CodecError> {
-        let mut out = vec![0, 0, 0, 0, VERSION, self as u8];
+        let mut out = Vec::with_capacity(SMALL_VALUE_BYTES);
+        out.extend_from_slice(&[0, 0, 0, 0, VERSION, self as u8]);
         put(&mut out)?;
         let (checksum, rest) = out.split_at_mut(CHECKSUM_BYTES);
         checksum.copy_from_slice(&crc32fast::hash(rest).to_le_bytes());

@@ -4,12 +4,12 @@
 mod group_map;
 mod pacing;
 mod slots;
-mod timer;
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 
+use crate::clock::Timer;
 use crate::config::ValidConfig;
 use crate::driver::replica::Replica;
 use crate::driver::round::Round;
@@ -25,7 +25,6 @@ use crate::types::TypeConfig;
 
 use pacing::Pacing;
 use slots::Slots;
-use timer::Timer;
 
 /// A longer round pauses after this many visits, to send its messages and let other tasks run.
 const VISITS_PER_POLL_MAX: usize = 256;

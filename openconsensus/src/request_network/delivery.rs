@@ -2,14 +2,13 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use anyerror::AnyError;
 
-use crate::clock::reached;
+use crate::clock::Timer;
 use crate::message::Message;
 use crate::network::NetworkError;
 use crate::sync::lock;
@@ -73,6 +72,7 @@ impl<C: TypeConfig> Delivery<C> {
             peer,
             kind,
             capacity: shared.carrier.capacity(),
+            // Every call carries the id, and a peer tells only a few lanes of one node apart.
             id: (shared.executor.random_bits() as u32).into(),
             next_number: 0,
             calls: VecDeque::new(),
@@ -90,14 +90,14 @@ impl<C: TypeConfig> Delivery<C> {
     /// Runs until the lane is idle or the network is dropped.
     pub(super) async fn run(mut self) {
         let clock = self.shared.executor.clone();
+        let mut timer = Timer::new(clock.clone());
         loop {
             let now = clock.now();
             let own = self.deadline().unwrap_or(now + IDLE_MAX);
             let deadline = self.late.expire(now, self.request_timeout()).map_or(own, |late| late.min(own));
-            let mut timer = pin!(reached(&*clock, deadline));
             let next = poll_fn(|cx| match self.poll_event(cx) {
                 Some(event) => Poll::Ready(event),
-                None => timer.as_mut().poll(cx).map(|()| Event::Deadline),
+                None => timer.poll_reached(deadline, cx).map(|()| Event::Deadline),
             });
             match (next.await, clock.now()) {
                 (Event::Returned(Ok(())), now) => {

@@ -8,6 +8,10 @@ use crate::message::{Body, Message};
 use crate::network::NetworkError;
 use crate::types::TypeConfig;
 
+/// A response raises the estimate of the round trip by at most `estimate / RISE_DIVISOR + RISE_MIN`.
+const RISE_DIVISOR: u32 = 32;
+const RISE_MIN: Duration = Duration::from_micros(10);
+
 /// The traffic class of a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
@@ -77,7 +81,7 @@ impl<C: TypeConfig> Lane<C> {
 
     /// The estimate rises slowly, because a busy CPU also delays calls, and more calls would make that worse.
     pub(super) fn on_response(&mut self, elapsed: Duration) {
-        let raised = self.round_trip.map_or(elapsed, |old| old + old / 32 + Duration::from_micros(10));
+        let raised = self.round_trip.map_or(elapsed, |old| old + old / RISE_DIVISOR + RISE_MIN);
         self.round_trip = Some(elapsed.min(raised));
     }
 

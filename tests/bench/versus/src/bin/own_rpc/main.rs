@@ -50,7 +50,7 @@ struct Args {
     #[arg(long, value_enum)]
     only: Option<Side>,
     /// Limits of openraft's appends in flight to a follower; each is a contender
-    #[arg(long, value_delimiter = ',', default_value = "1,4,32")]
+    #[arg(long, value_delimiter = ',', default_value = "1,8,32")]
     in_flight: Vec<NonZeroUsize>,
     /// Set openraft's `broadcast_submitted_on_append`
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! The worker's single timer.
+//! The single timer of a task's loop.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -13,18 +13,18 @@ use crate::runtime::BoxTimer;
 ///
 /// It is re-armed only when the deadline moves earlier or the timer has fired. An occasional early wake-up costs less
 /// than re-arming for every heartbeat.
-pub(super) struct Timer {
+pub(crate) struct Timer {
     clock: Arc<dyn Clock>,
     armed: Option<(Instant, BoxTimer)>,
 }
 
 impl Timer {
-    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, armed: None }
     }
 
     /// Ready at `deadline`, or earlier.
-    pub(super) fn poll(&mut self, deadline: Option<Instant>, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll(&mut self, deadline: Option<Instant>, cx: &mut Context<'_>) -> Poll<()> {
         let Some(deadline) = deadline else { return Poll::Pending };
         let armed = self.armed.take().filter(|(at, _)| *at <= deadline);
         let (_, sleep) =
@@ -32,6 +32,16 @@ impl Timer {
         ready!(sleep.poll_unpin(cx));
         self.armed = None;
         Poll::Ready(())
+    }
+
+    /// Ready at `deadline`, and never earlier.
+    pub(crate) fn poll_reached(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
+        ready!(self.poll(Some(deadline), cx));
+        if deadline <= self.clock.now() {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 }
 
