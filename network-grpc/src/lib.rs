@@ -122,6 +122,7 @@
 //! tonic needs types that are `Send`, so this crate does not build together with the feature `single-threaded` of the
 //! core.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
 // With `single-threaded`, one error replaces the crate. A plain `compile_error!` would be followed by dozens about `Send`.

@@ -1,6 +1,7 @@
 //! Turns a state machine into an operable service.
 //!
 #![doc = include_str!("../README.md")]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 // The print macros panic on a closed pipe.
 #![deny(clippy::print_stdout, clippy::print_stderr)]

@@ -56,6 +56,7 @@
 //! A new version of an application may declare more tables. While they are empty, the older version still opens the state and installs
 //! its snapshots.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
 mod application;
