@@ -50,7 +50,7 @@ pub use input::{Input, RequestId};
 pub use log::recovered::Recovered;
 pub use quiesce::host_heartbeats::{Beats, Silent, Tick};
 
-use crate::config::ValidConfig;
+pub use crate::config::ValidConfig;
 use crate::error::LeaderHint;
 use crate::message::{Body, Message, VoteKind};
 use crate::metrics::{Counters, Stranger};

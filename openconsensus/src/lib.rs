@@ -49,6 +49,7 @@
 //! ```
 //!
 //! [`Host`] runs many groups in one process (Multi-Raft). The sans-I/O [`engine`] is also usable on its own.
+//! [`monitoring`] has the details of a node's metrics, and [`wire`] the messages between nodes.
 //! The crate `openconsensus-service` is a [short cut](guide::first_service) to a complete server.
 //!
 //! # Features
@@ -89,6 +90,7 @@ mod leadership;
 pub mod load;
 mod message;
 mod metrics;
+pub mod monitoring;
 mod network;
 mod owner;
 mod prefetch;
@@ -105,6 +107,7 @@ mod sync;
 #[cfg(test)]
 mod testing;
 mod types;
+pub mod wire;
 mod witness;
 
 pub use anyerror::AnyError;
@@ -116,30 +119,23 @@ pub use codec::{CommandGuard, EntryCodec};
 #[cfg(feature = "msgpack")]
 pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
 pub use compare::{Comparison, NoDigest, StateDigest};
-pub use config::{Config, NodeOptions, SnapshotPolicy, Tuning, ValidConfig};
+pub use config::{Config, NodeOptions, SnapshotPolicy, Tuning};
 pub use driver::repair::{
     LatestLog, WitnessReplay, import_cluster, latest_log, recover_cluster, recover_cluster_with,
     replay_witness_log, restore_cluster, restore_cluster_with,
 };
-pub use entries::{EncodedEntries, Entries};
+pub use entries::Entries;
 pub use error::{
     ChangeMembershipError, CompareError, ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError,
     LeaderHint, OpenError, PurgeError, ReadError, RepairError, SnapshotError, StartError, TransferError,
     WaitError, WriteError,
 };
 pub use first_term::RepairOptions;
-pub use health::{Health, HealthFault, NodeHealth, PeerCondition};
+pub use health::{Health, HealthFault};
 pub use host::{DeploymentMismatch, GroupChanges, Groups, Host, HostOptions, PeerHost};
 pub use leadership::LeadershipEvent;
-pub use message::{
-    AppendResult, Between, Body, Compare, DigestStatus, InstallSnapshot, InstallSnapshotResponse, Message,
-    ReceivedSnapshot, Rest, SnapshotMeta, SnapshotPart, TransferAnswer, TransferRefusal, VoteKind,
-    WriteAnswer,
-};
-pub use metrics::{
-    ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, PeerMetrics, ProgressName,
-    QueueMetrics, RaftMetrics, ReadTimes, RoleName, Standing, Stranger, WriteTimes,
-};
+pub use message::SnapshotMeta;
+pub use metrics::{RaftMetrics, RoleName, Standing};
 pub use network::{NetworkError, RaftNetwork};
 pub use owner::Owner;
 pub use raft::{Freshness, LeadershipWatch, MetricsWatch, Raft, Session, Wait, WeakRaft};
@@ -160,9 +156,23 @@ pub use storage::{
 #[doc(hidden)]
 pub use types::MembershipFields;
 pub use types::{
-    ClusterId, CodecError, Commands, Condition, DeploymentId, Entry, GroupId, HardState, HostIdentity, Index,
-    Introduction, LogId, LogTime, Membership, MembershipAt, MembershipChange, Payload, Recipient, Schema,
-    SchemaMismatch, SessionCommand, SessionId, SessionWrite, Stamp, StoreId, Term, TypeConfig, ZoneLoss,
-    check_zone_name,
+    ClusterId, CodecError, Commands, Condition, DeploymentId, Entry, GroupId, HardState, Index, LogId,
+    LogTime, Membership, MembershipAt, MembershipChange, Payload, Schema, SchemaMismatch, SessionId,
+    SessionWrite, Stamp, StoreId, Term, TypeConfig, ZoneLoss, check_zone_name,
 };
 pub use witness::{OrWitness, Witness, WitnessStorage};
+
+// The documentation shows these in their modules. Programs may use either path.
+#[doc(hidden)]
+pub use engine::ValidConfig;
+#[doc(hidden)]
+pub use monitoring::{
+    ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, NodeHealth, PeerCondition,
+    PeerMetrics, ProgressName, QueueMetrics, ReadTimes, Stranger, WriteTimes,
+};
+#[doc(hidden)]
+pub use wire::{
+    AppendResult, Between, Body, Compare, DigestStatus, EncodedEntries, HostIdentity, InstallSnapshot,
+    InstallSnapshotResponse, Introduction, Message, ReceivedSnapshot, Recipient, Rest, SessionCommand,
+    SnapshotPart, TransferAnswer, TransferRefusal, VoteKind, WriteAnswer,
+};

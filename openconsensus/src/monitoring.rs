@@ -1,0 +1,10 @@
+//! The parts of [`RaftMetrics`](crate::RaftMetrics) and [`Health`](crate::Health): counters, histograms and the
+//! state of each peer.
+//!
+//! [`Raft::metrics`](crate::Raft::metrics) provides them, and [the guide](crate::guide::observing) says what to watch.
+
+pub use crate::health::{NodeHealth, PeerCondition};
+pub use crate::metrics::{
+    ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, PeerMetrics, ProgressName,
+    QueueMetrics, ReadTimes, Stranger, WriteTimes,
+};
