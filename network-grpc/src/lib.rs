@@ -23,7 +23,7 @@
 //! ) -> Result<(), Box<dyn std::error::Error>> {
 //!     let server = GrpcServer::bind("127.0.0.1:7001").await?;
 //!     let address = server.local_addr().to_string();
-//!     let network = GrpcNetwork::<Counter, MessagePackCodec>::new(GrpcConfig::new("counters"), 1)?;
+//!     let network = GrpcNetwork::with_codec(GrpcConfig::new("counters"), 1, MessagePackCodec)?;
 //!     let config = openconsensus::Config::default();
 //!     let raft = Raft::start(1, config, TokioRuntime, network.clone(), log, state_machine).await?;
 //!     let serving = server.serve(network.service(raft.clone()), None);

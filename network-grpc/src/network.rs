@@ -75,8 +75,19 @@ pub enum NewNetworkError {
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
-    /// Creates the network of node `id`. Its tasks run on the current tokio runtime. On another runtime, call it through
+    /// Creates the network of node `id`, with the codec of its stores: `MessagePackCodec` for a new application.
+    ///
+    /// Its tasks run on the current tokio runtime. On another runtime, call it through
     /// [`with_tokio`](crate::with_tokio).
+    ///
+    /// # Errors
+    ///
+    /// See [`NewNetworkError`].
+    pub fn with_codec(config: GrpcConfig, id: C::NodeId, _codec: K) -> Result<Self, NewNetworkError> {
+        Self::new(config, id)
+    }
+
+    /// Like [`with_codec`](Self::with_codec), but only the type names the codec. `GrpcNetwork<C>` uses postcard.
     ///
     /// # Errors
     ///

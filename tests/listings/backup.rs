@@ -23,7 +23,7 @@ async fn back_up(raft: &Raft<Kv>, file: &Path) -> Result<(), BoxError> {
 /// Creates a cluster in an empty directory.
 async fn restore(file: &Path, dir: &Path, id: u64, address: String) -> Result<(), BoxError> {
     let backup = Backup::open_with_codec(file, MessagePackCodec)?.snapshot()?;
-    let (log, state) = StoresBuilder::new(dir, &Identity::new("kv", id)).codec(MessagePackCodec).open(KvApplication)?;
+    let (log, state) = StoresBuilder::with_codec(dir, &Identity::new("kv", id), MessagePackCodec).open(KvApplication)?;
     restore_cluster(id, address, TokioRuntime, log, state, backup).await?;
     Ok(())
 }
@@ -38,7 +38,7 @@ async fn recover(copies: &[PathBuf], address: String) -> Result<(), BoxError> {
     if let Some(lost) = log_lost {
         return Err(format!("{lost}; the documentation of `log_lost` says how to go on with the state alone").into());
     }
-    let (log, state) = StoresBuilder::new(dir, identity).codec(MessagePackCodec).open(KvApplication)?;
+    let (log, state) = StoresBuilder::with_codec(dir, identity, MessagePackCodec).open(KvApplication)?;
     recover_cluster(identity.node.parse()?, address, TokioRuntime, log, state).await?;
     Ok(())
 }
@@ -48,8 +48,8 @@ async fn run(dir: &Path, id: u64, key: &str, file: Option<&Path>) -> Result<u64,
     use openconsensus::{Config, InitializeError, RoleName};
     use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork};
     let address = "127.0.0.1:7401".to_owned();
-    let network = GrpcNetwork::<Kv, MessagePackCodec>::new(GrpcConfig::new("kv"), id)?;
-    let (log, state) = StoresBuilder::new(dir, &Identity::new("kv", id)).codec(MessagePackCodec).open(KvApplication)?;
+    let network = GrpcNetwork::with_codec(GrpcConfig::new("kv"), id, MessagePackCodec)?;
+    let (log, state) = StoresBuilder::with_codec(dir, &Identity::new("kv", id), MessagePackCodec).open(KvApplication)?;
     let reader = openconsensus_redb::kv::KvReader::new(&state);
     let raft = Raft::start(id, Config::default(), TokioRuntime, network, log, state).await?;
     match raft.initialize([(id, address)].into()).await {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use http_cluster::{Http, serve};
-use openconsensus::{ByteNetwork, Config, PostcardCodec, Raft, TokioRuntime};
+use openconsensus::{ByteNetwork, Config, MessagePackCodec, Raft, TokioRuntime};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{MemLog, MemStateMachine};
 use tokio::net::TcpListener;
@@ -19,7 +19,7 @@ async fn main() -> anyhow::Result<()> {
     }
     let mut running: Vec<(Raft<Kv>, _)> = Vec::new();
     for (id, listener) in listeners {
-        let network: ByteNetwork<Kv, PostcardCodec> =
+        let network: ByteNetwork<Kv, MessagePackCodec> =
             ByteNetwork::new(TokioRuntime, Http::default(), "example", id, nodes[&id].clone());
         let machine = MemStateMachine::default();
         let reader = machine.reader();

@@ -1,7 +1,7 @@
 //! Durable Raft stores on [redb]: a state machine for any [`Application`], and a log.
 //!
 //! Implement [`Application`], and open a node's stores with
-//! `StoresBuilder::new(dir, &identity).codec(MessagePackCodec).open(application)`.
+//! `StoresBuilder::with_codec(dir, &identity, MessagePackCodec).open(application)`.
 //!
 //! - [`StoresBuilder`] opens all that a node needs in one directory: the state machine and a write-ahead log.
 //!   It takes any [`EntryCodec`](openconsensus::EntryCodec). Without one, it uses postcard.

@@ -28,7 +28,7 @@ pub type Stores<C, A, K = PostcardCodec> = (WalLog<C, K>, RedbStateMachine<C, A>
 /// use openconsensus_redb::{Identity, StoresBuilder};
 ///
 /// # let dir = tempfile::tempdir()?;
-/// let builder = StoresBuilder::new(&dir, &Identity::new("kv", 1)).codec(MessagePackCodec);
+/// let builder = StoresBuilder::with_codec(&dir, &Identity::new("kv", 1), MessagePackCodec);
 /// let (log, state) = builder.open(KvApplication)?;
 /// # Ok::<(), openconsensus_redb::BoxError>(())
 /// ```
@@ -42,7 +42,7 @@ pub struct StoresBuilder<K = PostcardCodec> {
 }
 
 impl StoresBuilder {
-    /// The stores of the node `identity` in `dir`, with [`PostcardCodec`] and the default options.
+    /// As [`with_codec`](Self::with_codec), with [`PostcardCodec`].
     pub fn new(dir: impl AsRef<Path>, identity: &Identity) -> Self {
         let (dir, identity) = (dir.as_ref().into(), identity.clone());
         Self { dir, identity, wal: WalOptions::default(), options: Options::default(), codec: PhantomData }
@@ -50,6 +50,12 @@ impl StoresBuilder {
 }
 
 impl<K> StoresBuilder<K> {
+    /// The stores of the node `identity` in `dir`, with the default options. Give a new application
+    /// `MessagePackCodec` as its [`codec`](Self::codec).
+    pub fn with_codec(dir: impl AsRef<Path>, identity: &Identity, codec: K) -> Self {
+        StoresBuilder::new(dir, identity).codec(codec)
+    }
+
     /// Sets the codec of commands, responses, node ids and memberships. The stores record its name, and open with no other.
     pub fn codec<L>(self, _codec: L) -> StoresBuilder<L> {
         let Self { dir, identity, wal, options, .. } = self;

@@ -58,9 +58,8 @@ async fn main() -> anyhow::Result<()> {
     let mut running = Vec::new();
     for (&id, address) in &nodes {
         let (server, identity) = (GrpcServer::bind(address).await?, Identity::new("ledger", id));
-        let network = GrpcNetwork::<Ledger, MessagePackCodec>::new(GrpcConfig::new("ledger"), id)?;
-        let (log, state) = StoresBuilder::new(format!("{dir}/{id}"), &identity)
-            .codec(MessagePackCodec)
+        let network = GrpcNetwork::with_codec(GrpcConfig::new("ledger"), id, MessagePackCodec)?;
+        let (log, state) = StoresBuilder::with_codec(format!("{dir}/{id}"), &identity, MessagePackCodec)
             .wal(wal.clone())
             .open(Ledger)?;
         let reader = state.reader();

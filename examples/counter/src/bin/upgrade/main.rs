@@ -49,7 +49,7 @@ async fn serve<R: Release>(release: R, id: u64, dir: &str, address: &str) -> any
     let network = GrpcNetwork::new(GrpcConfig::new("upgrade"), id)?;
     let (identity, wal) =
         (Identity::new("upgrade", id), WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() });
-    let (log, state) = StoresBuilder::new(dir, &identity).codec(MessagePackCodec).wal(wal).open(release)?;
+    let (log, state) = StoresBuilder::with_codec(dir, &identity, MessagePackCodec).wal(wal).open(release)?;
     let reader = state.reader();
     let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;
     let serving = server.serve(network.service(raft.clone()), None);
