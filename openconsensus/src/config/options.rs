@@ -79,7 +79,8 @@ impl NodeOptions {
 
     /// Sets the policy of both snapshot triggers, by entries and by bytes. Without one, a trigger is
     /// [`Proportional`](SnapshotPolicy::Proportional) at its default, and [`Fixed`](SnapshotPolicy::Fixed) at any
-    /// other value, so raising it may then build more snapshots of a large state.
+    /// other value, so raising it may then build more snapshots of a large state. The node warns of that when it
+    /// starts.
     #[must_use]
     pub fn snapshot_policy(mut self, policy: SnapshotPolicy) -> Self {
         self.snapshot_policy = Some(policy);

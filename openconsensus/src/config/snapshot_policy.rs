@@ -38,6 +38,13 @@ impl ValidConfig {
         self.snapshot_policy(self.snapshot_after_bytes, DEFAULT_BYTES)
     }
 
+    /// Whether an enabled trigger is fixed only because the program has changed it.
+    pub(crate) fn lacks_snapshot_policy(&self) -> bool {
+        self.options().snapshot_policy.is_none()
+            && (self.snapshot_after_entries.is_some_and(|entries| entries != DEFAULT_ENTRIES)
+                || self.snapshot_after_bytes.is_some_and(|bytes| bytes != DEFAULT_BYTES))
+    }
+
     /// Without a named policy, a trigger that the program has set means exactly its value.
     fn snapshot_policy(&self, trigger: Option<u64>, default: u64) -> SnapshotPolicy {
         let implied =

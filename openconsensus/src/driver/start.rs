@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::FutureExt;
 
@@ -133,9 +134,8 @@ async fn start<C: TypeConfig>(
     (mut log, mut state_machine): (impl RaftLogStorage<C>, impl RaftStateMachine<C>),
 ) -> Result<Arc<Shared<C>>, StartError> {
     let state = load(&mut log).await?;
-    let read_bytes_max = config.tuning.append_bytes_max;
     let (recovered, snapshot_bytes, mut cached) =
-        recover(id, &runtime, read_bytes_max, state, &mut log, &mut state_machine).await?;
+        recover(id, &runtime, config.tuning.append_bytes_max, state, &mut log, &mut state_machine).await?;
     let membership = &recovered.memberships.last().unwrap_or(&recovered.applied.membership).membership;
     owner::check_store(id, recovered.hard_state.store, membership)?;
     owner::check_network(id, network.owner().as_ref(), membership)?;
@@ -167,6 +167,8 @@ async fn start<C: TypeConfig>(
     engine.restore_snapshot_size(snapshot_bytes);
     if is_stored_once {
         engine.build_snapshots_on_demand();
+    } else if config.lacks_snapshot_policy() && !state_machine.is_witness() {
+        warn_of_missing_policy(id, context.as_ref());
     }
     engine.enforce_schemas();
     let host_held = context.as_ref().map(|context| context.host_state.held_log_bytes.clone());
@@ -191,4 +193,16 @@ async fn start<C: TypeConfig>(
         Replica::new(engine, shared.clone(), context, LogWriter::new(log), machine, catch_up, log_hold);
     worker.push(WorkerEvent::Start(Box::new(replica)));
     Ok(shared)
+}
+
+/// The nodes of a host share their settings, so only the first one warns.
+fn warn_of_missing_policy<C: TypeConfig>(id: C::NodeId, context: Option<&HostContext<C>>) {
+    if context.is_none_or(|context| !context.host_state.has_warned_of_policy.swap(true, Ordering::Relaxed)) {
+        tracing::warn!(
+            name: "raft.snapshot.no_policy", node = %id,
+            "a snapshot trigger was changed without a policy, so it ignores the size of the state, and may build \
+             more snapshots than the default; choose proportional or fixed with `NodeOptions::snapshot_policy` \
+             or --snapshot-policy"
+        );
+    }
 }

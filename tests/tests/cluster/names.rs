@@ -259,6 +259,14 @@ impl Subscriber for Collector {
     }
 }
 
+/// How often the nodes on this thread emit the event `name` during `work`.
+pub(crate) async fn count_events(name: &str, work: impl Future) -> usize {
+    let (collector, _second) = (Collector::default(), tracing::Dispatch::new(Collector::default()));
+    let _guard = tracing::subscriber::set_default(collector.clone());
+    work.await;
+    collector.0.lock().unwrap().events.iter().filter(|event| event.name == name).count()
+}
+
 /// Runs an election, a snapshot transfer, a membership change, a leadership transfer and a shutdown.
 async fn exercise_cluster() {
     let config = Config {

@@ -1,7 +1,7 @@
 //! The context of a node that runs on a host.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use crate::message::{Between, Message};
@@ -19,6 +19,8 @@ pub(crate) struct HostState<C: TypeConfig> {
     pub(crate) stalled: Mutex<BTreeSet<GroupId>>,
     /// The log that the groups hold for slow peers and state machines.
     pub(crate) held_log_bytes: Arc<AtomicU64>,
+    /// Whether a node has logged that the snapshot triggers lack a policy.
+    pub(crate) has_warned_of_policy: AtomicBool,
 }
 
 /// A hosted node's id and group, and the state of its host.
@@ -35,6 +37,7 @@ impl<C: TypeConfig> HostState<C> {
             watchers: Watchers::default(),
             stalled: Mutex::default(),
             held_log_bytes: Arc::default(),
+            has_warned_of_policy: AtomicBool::new(false),
         })
     }
 

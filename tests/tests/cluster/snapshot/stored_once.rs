@@ -14,7 +14,8 @@ use openconsensus::{
 use openconsensus_memstore::MemLog;
 use openconsensus_tests::{FaultyLog, MemNetwork, StoreFaults};
 
-use super::triggers::{MB, Sizes};
+use super::triggers::{MB, NO_POLICY, Sizes};
+use crate::names::count_events;
 use crate::run_for_ms;
 
 /// Longer than an unused snapshot stays.
@@ -448,7 +449,7 @@ async fn later_membership_in_the_log_exposes_a_snapshot_of_another_cluster() {
         theirs.write(5, 100).await;
         ours.write(10, 100).await;
         let zones = openconsensus::MembershipChange::SetZones([(3, "c".to_owned())].into());
-        ours.raft(1).change_membership(zones).await.unwrap();
+        ours.raft(1).change_membership(zones, None).await.unwrap();
         ours.write(10, 100).await;
         ours.stop(3).await;
         let applied = if has_state { ours.disk(3).applied.clone() } else { Default::default() };
@@ -461,4 +462,10 @@ async fn later_membership_in_the_log_exposes_a_snapshot_of_another_cluster() {
             Raft::start(3, Config::default(), TokioRuntime, network, log, state.clone()).await.unwrap_err();
         assert!(error.to_string().contains("but the log to cluster"), "{error}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn changed_trigger_needs_no_policy() {
+    let config = Config { snapshot_after_entries: Some(200), ..Config::default() };
+    assert_eq!(count_events(NO_POLICY, Nodes::new(config)).await, 0);
 }

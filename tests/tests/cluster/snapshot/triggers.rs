@@ -5,15 +5,17 @@ use std::sync::{Arc, Mutex};
 
 use futures::stream;
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Config, Entry, FreeSpace, NodeOptions, Raft, RaftStateMachine,
-    Snapshot, SnapshotMeta, SnapshotPolicy, TokioRuntime, TypeConfig, snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, Config, Entry, FreeSpace, GroupId, Groups, Host, NodeOptions, Raft,
+    RaftStateMachine, Snapshot, SnapshotMeta, SnapshotPolicy, TokioRuntime, TypeConfig, snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
-use openconsensus_tests::{FaultyLog, MemNetwork};
+use openconsensus_tests::{FaultyLog, MemNetwork, StoreFaults};
 
+use crate::names::count_events;
 use crate::run_for_ms;
 
 pub(super) const MB: u64 = 1_000_000;
+pub(super) const NO_POLICY: &str = "raft.snapshot.no_policy";
 
 /// A command is the size of its entry. Node 4 has a higher priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -174,4 +176,55 @@ async fn fixed_policy_holds_for_the_default_thresholds() {
     let node = Node::with_options(Config::default(), options, 2000 * MB).await;
     assert_eq!(node.builds_for(101_000, 100).await, 1);
     assert_eq!(node.builds_for(270, MB).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_warns_of_a_changed_trigger_without_a_policy() {
+    let Config { snapshot_after_entries: entries, snapshot_after_bytes: bytes, .. } = Config::default();
+    for case @ (snapshot_after_entries, snapshot_after_bytes, policy, warnings) in [
+        (entries, bytes, None, 0),
+        (None, None, None, 0),
+        (Some(200), bytes, None, 1),
+        (entries, Some(512 << 20), None, 1),
+        (Some(200), Some(512 << 20), Some(SnapshotPolicy::Fixed), 0),
+        (Some(200), Some(512 << 20), Some(SnapshotPolicy::Proportional), 0),
+    ] {
+        let config = Config { snapshot_after_entries, snapshot_after_bytes, ..Config::default() };
+        let options = policy.into_iter().fold(NodeOptions::default(), NodeOptions::snapshot_policy);
+        let run = async { Node::with_options(config, options, MB).await.raft.shutdown().await };
+        assert_eq!(count_events(NO_POLICY, run).await, warnings, "{case:?}");
+    }
+}
+
+struct EmptyGroups;
+
+impl Groups<Sizes> for EmptyGroups {
+    type Log = FaultyLog<MemLog<Sizes>>;
+    type StateMachine = State;
+
+    async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
+        Ok(Vec::new())
+    }
+
+    async fn open(&self, _: GroupId, _: u64) -> io::Result<(Self::Log, State)> {
+        Ok((FaultyLog::new(MemLog::new(), StoreFaults::new()), State { bytes: MB, disk: Arc::default() }))
+    }
+
+    async fn remove(&self, _: GroupId) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_warns_once_of_a_changed_trigger_without_a_policy() {
+    let config = Config { snapshot_after_entries: Some(200), ..Config::default() };
+    let run = async {
+        let network = MemNetwork::new(1).node(1);
+        let host = Host::start(1, config, TokioRuntime, network, EmptyGroups).await.unwrap();
+        for group in 1..=3 {
+            host.open(group, 1).await.unwrap();
+        }
+        host.shutdown().await;
+    };
+    assert_eq!(count_events(NO_POLICY, run).await, 1);
 }
