@@ -6,7 +6,7 @@ readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package 
 
 # The size of each randomized run; openconsensus/guide/verification.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
-readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 IMPORT_SEEDS=200 USEFUL_WORK_SEEDS=10 CLUSTER_SEEDS=(1 2 3)
+readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 IMPORT_SEEDS=200 CALL_SEEDS=40 USEFUL_WORK_SEEDS=10 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 # That many consecutive seeds have each mistake once. The listed seeds have found bugs.
 readonly ROLLOUTS=17 ROLLOUT_SEEDS=(41 56 175 279)
@@ -33,7 +33,7 @@ gate_doc() { # Every public item is documented and every link resolves.
 }
 
 gate_opt_in() { # The small examples, with their golden data and conformance tests, and the listings of the guide.
-  step cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored
+  step cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored --skip mixed_with_a_release
   step cargo test --workspace --doc
 }
 
@@ -104,6 +104,9 @@ upgrade_from() {
 gate_upgrade() { # Rolling upgrades and rollbacks under load.
   need_programs
   upgrade_from "$PREVIOUS_RELEASE" rolling::a_rolling_upgrade
+  # 0.1.5, the only release whose responses over a `ByteNetwork` carry no replies.
+  build_release 4aa9991 sqlite-cluster
+  RELEASED_SQLITE=$PWD/target/released/4aa9991/target/debug/sqlite-cluster step cargo test --workspace --test sqlite mixed_with_a_release -- --ignored
   upgrade_from c7a456d rolling::a_rolling_upgrade # 0.1.4, the last release that needs a snapshot file
   upgrade_from "$RELEASE_WITHOUT_READYZ" rolling::a_rolling_upgrade
   upgrade_from "$RELEASE_WITHOUT_ZONES" rolling::
@@ -249,6 +252,7 @@ simulate() {
   SEEDS=$DIFFERENTIAL_SEEDS step cargo test --workspace --test driver differential -- --nocapture
   SEEDS=$USEFUL_WORK_SEEDS step cargo test "${OPTIMIZED[@]}" --test driver random_plans -- --ignored --nocapture
   SEEDS=$IMPORT_SEEDS step cargo test "${OPTIMIZED[@]}" --test driver imports::
+  SEEDS=$CALL_SEEDS step cargo test --workspace --test conformance delays::drawn
   # With more than one seed, the scenarios of shards also check that a seed reproduces its run.
   SEEDS=2 step cargo test --workspace --test sim
 }

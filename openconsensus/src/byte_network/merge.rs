@@ -38,3 +38,43 @@ fn is_continued<C: TypeConfig>(first: &Message<C>, next: &Message<C>) -> bool {
         && entries.last() == Some(*prev)
         && later.first().is_some_and(|id| id.index - 1 == prev.index && prev.term <= id.term)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+    use crate::testing::U64;
+    use crate::types::{ClusterId, Entry, LogId, LogTime, Payload};
+
+    fn append(range: Range<u64>, commit: u64) -> Message<U64> {
+        let entry = |index| Entry {
+            log_id: LogId::new(1, index),
+            time: LogTime::default(),
+            payload: Payload::Command(index),
+        };
+        let prev = LogId::new(1, range.start - 1);
+        Message::new(1, Body::Append { prev, entries: Vec::from_iter(range.map(entry)).into(), commit })
+    }
+
+    fn assert_merges(messages: Vec<Message<U64>>, expected: &[Message<U64>]) {
+        assert_eq!(format!("{:?}", merge_appends(messages)), format!("{expected:?}"));
+    }
+
+    #[test]
+    fn each_run_becomes_one_append_with_the_latest_commit() {
+        let messages =
+            vec![append(2..4, 1), append(4..5, 1), append(5..7, 3), append(8..9, 4), append(9..10, 5)];
+        assert_merges(messages, &[append(2..7, 3), append(8..10, 5)]);
+    }
+
+    #[test]
+    fn gaps_resends_probes_and_other_terms_or_recipients_stay_apart() {
+        let (mut foreign, later) = (append(4..5, 1), Message { term: 2, ..append(4..5, 1) });
+        foreign.recipient.cluster = ClusterId::new(7);
+        for next in [append(5..6, 1), append(3..5, 1), append(4..4, 1), later, foreign] {
+            let messages = vec![append(2..4, 1), next];
+            assert_merges(messages.clone(), &messages);
+        }
+    }
+}

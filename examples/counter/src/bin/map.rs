@@ -25,7 +25,7 @@ async fn main() -> anyhow::Result<()> {
     let mut running = Vec::new();
     for (&id, address) in &nodes {
         let server = GrpcServer::bind(address).await?;
-        let network = GrpcNetwork::<_, MessagePackCodec>::new(GrpcConfig::new("map"), id)?;
+        let network = GrpcNetwork::with_codec(GrpcConfig::new("map"), id, MessagePackCodec)?;
         let (log, state) = open::<Map>(format!("map-data/{id}"), &Identity::new("map", id))?;
         let reader = state.reader();
         let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;

@@ -36,9 +36,12 @@ fn command(id: usize, address: &str, dir: &Path) -> Command {
 }
 
 fn spawn(id: usize, address: &str, dir: &Path) -> Child {
-    let mut command = command(id, address, dir);
+    run(&mut command(id, address, dir))
+}
+
+fn run(command: &mut Command) -> Child {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut node = Child::spawn(&mut command).unwrap();
+    let mut node = Child::spawn(command).unwrap();
     assert!(call(&mut node, "help").contains("the commands are"));
     node
 }
@@ -102,6 +105,34 @@ fn each_acknowledged_write_is_applied_once_across_kills() {
     nodes.iter_mut().for_each(|node| node.kill().unwrap());
     for node in &mut [0, 1, 2].map(start) {
         assert_eq!(get(node), format!("v{written}, version {written}"));
+    }
+}
+
+/// With two voters, every write needs both releases.
+#[test]
+#[ignore = "needs the program of 0.1.5 in RELEASED_SQLITE"]
+fn a_cluster_mixed_with_a_release_serves_under_either_leader() {
+    let released = std::env::var("RELEASED_SQLITE").expect("RELEASED_SQLITE");
+    for old in [0, 1] {
+        let addresses: Vec<_> = free_addresses(2).unwrap().iter().map(ToString::to_string).collect();
+        let dirs = [(); 2].map(|()| TempDir::new().unwrap());
+        let start = |at: usize| {
+            let mut current = command(at + 1, &addresses[at], dirs[at].path());
+            if at == old { run(Command::new(&released).args(current.get_args())) } else { run(&mut current) }
+        };
+        let mut nodes = [0, 1].map(start);
+        assert_eq!(call(&mut nodes[0], &format!("init {}", addresses.join(" "))), "initialized");
+        for version in 1..=24 {
+            // A large value takes several calls.
+            let value = format!("v{version}").repeat(if version % 5 == 0 { 700_000 } else { 1 });
+            let (writer, reader) = (version % 2, 1 - version % 2);
+            assert_eq!(call(&mut nodes[writer], &format!("put key {value}")), format!("version {version}"));
+            assert!(get(&mut nodes[reader]) == format!("{value}, version {version}"));
+            if version % 11 == 0 {
+                nodes[writer].kill().unwrap();
+                nodes[writer] = start(writer);
+            }
+        }
     }
 }
 

@@ -73,3 +73,23 @@ impl Pacing {
         !self.has_slept
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spins_only_among_short_pauses() {
+        let mut now = crate::testing::start();
+        let mut pacing = Pacing::new(now, true);
+        let mut spins_after = |pause| {
+            now += pause;
+            pacing.start_round(now, 1);
+            pacing.spins()
+        };
+        assert!(spins_after(SHORT_PAUSE / 2));
+        assert!(!spins_after(2 * LONG_PAUSE));
+        assert!((1..ROUNDS_WITHOUT_SPINS).all(|_| !spins_after(SHORT_PAUSE / 2)));
+        assert!(spins_after(SHORT_PAUSE / 2));
+    }
+}

@@ -101,6 +101,31 @@ fn slow_connects_delay_a_bootstrap_and_a_failover_by_a_few_connects() {
     }
 }
 
+/// A fault may cause an election, and each lane may then have to connect again.
+#[test]
+fn drawn_stalls_losses_and_connects_delay_requests_only_briefly() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            let (cluster, mut random) = (Cluster::of(&wire, 3).await, wire.world.generator());
+            for _ in 0..6 {
+                let [stall, connect] = [(); 2].map(|()| ms(random.u64(..=1000) >> random.u32(..6)));
+                let [delay, jitter, onset] = [5, 3, 20].map(|max| ms(random.u64(..=max)));
+                let lost = random.bool().then(|| random.u64(1..40));
+                wire.set(|link| (link.delay, link.jitter, link.connect) = (delay, jitter, connect));
+                wire.set(|link| link.lost_call = lost.map(|nth| link.calls + nth));
+                let fault = async {
+                    wire.world.let_pass(onset).await;
+                    wire.set(|link| link.stalled_until = wire.world.elapsed() + stall);
+                };
+                let (slowest, ()) = join!(slowest_request(&cluster, random.u64(1..5), 6), fault);
+                let limit = stall + 3 * connect + 8 * ELECTION_TIMEOUT;
+                assert!(slowest < limit, "{:?}: {slowest:?} for {:?}", wire.api, (stall, connect, lost));
+                wire.world.let_pass(ms(2000)).await;
+            }
+        })
+    });
+}
+
 /// Each client of node 2 alternates session writes and reads. No write may be applied twice.
 async fn slowest_request(cluster: &Cluster, clients: u64, rounds: u8) -> Duration {
     let (raft, world) = (&cluster.nodes[1].0, &cluster.wire.world);
