@@ -23,9 +23,8 @@ fn for_rustdoc(mut chapter: &str) -> String {
     {
         let (lead, text) = before.rsplit_once('[').unwrap_or((before, ""));
         let (file, anchor) = target.split_at(target.find('#').unwrap_or(target.len()));
-        // Rustdoc has neither the repository's other files nor pictures, so their paths stand in for the links.
         rewritten += &if let Some(path) = file.strip_prefix("../../") {
-            if text.contains(path) { format!("{lead}{text}") } else { format!("{lead}{text} (`{path}`)") }
+            format!("{lead}{}", repository_link(text, path, anchor))
         } else if let Some(lead) = lead.strip_suffix('!') {
             format!("{lead}{text}: see `openconsensus/guide/{file}`.")
         } else if let (true, Some(item)) = (file.starts_with("../src/"), anchor.strip_prefix('#')) {
@@ -38,4 +37,14 @@ fn for_rustdoc(mut chapter: &str) -> String {
         chapter = rest;
     }
     rewritten + chapter
+}
+
+/// Rustdoc lacks the repository's other files. Links to one at the tag of this release, or names it in plain text
+/// if the manifest has no `repository`.
+fn repository_link(text: &str, path: &str, anchor: &str) -> String {
+    match env!("CARGO_PKG_REPOSITORY").trim_end_matches('/').trim_end_matches(".git") {
+        "" if text.contains(path) => text.to_owned(),
+        "" => format!("{text} (`{path}` in the repository)"),
+        repository => format!("[{text}]({repository}/blob/v{}/{path}{anchor})", env!("CARGO_PKG_VERSION")),
+    }
 }
