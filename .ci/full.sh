@@ -217,7 +217,25 @@ gate_unlocked() { # The workspace builds without Cargo.lock, with the newest dep
   cargo build --workspace --lib --examples --target-dir ..
 }
 
-gate_package() { # Each library builds from its package, which includes the README and licences. Nothing is published.
+# Renders the documentation from the packages in the target directory $1 alone, and checks its links.
+check_packaged_docs() {
+  local crate ci=$PWD/.ci tree=$1/unpacked
+  mkdir "$tree" && cp Cargo.lock "$tree" && cd "$tree"
+  printf '[workspace]\nresolver = "3"\nmembers = ["openconsensus*"]\n' >Cargo.toml
+  # The same profile reuses the compiled dependencies.
+  sed -n '/^\[profile\.dev/,/^$/p' "$ci/../Cargo.toml" >>Cargo.toml
+  printf '[patch.crates-io]\n' >>Cargo.toml
+  for crate in "$1"/package/*.crate; do
+    tar -xzf "$crate"
+    crate=$(basename "$crate" .crate)
+    printf '%s.path = "%s"\n' "${crate%%-[0-9]*}" "$crate" >>Cargo.toml
+  done
+  # With those that the crates enable for each other, these are all features but `single-threaded`.
+  RUSTDOC=$ci/docs-rs cargo doc --workspace --lib --no-deps --features=openconsensus/smol --features=openconsensus-service/{fjall,redb}
+  python3 "$ci/dead_links.py" "$CARGO_TARGET_DIR/doc"
+}
+
+gate_package() { # Each library builds from its package, which has the README, the licences and no dead link. Nothing is published.
   local crates=(openconsensus openconsensus-{memstore,store-common,store-state,fjall,redb,snapshot-store,wal,migrate,network-grpc,service,tests})
   local crate target=$PWD/target/packages
   # Cargo assumes that a package is unchanged if its version is.
@@ -230,6 +248,7 @@ gate_package() { # Each library builds from its package, which includes the READ
       return 1
     fi
   done
+  CARGO_TARGET_DIR=$target step check_packaged_docs "$target"
   rm -rf "$target"
 }
 
