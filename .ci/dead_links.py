@@ -29,7 +29,9 @@ def links(root: Path, page: Path) -> set[str]:
     # The blanket implementations, which end a page, have the documentation of other projects.
     text = page.read_text().partition('id="blanket-implementations-list"')[0]
     text = re.sub(r"https://docs\.rs/openconsensus[\w-]*/latest", root.as_posix(), text)
-    return set(re.findall(r'<(?:a|img)\b[^>]* (?:href|src)="(?!https?://)([^"]*)"', text))
+    # A link to a hidden item keeps its brackets.
+    hidden = re.findall(r"\[<code>[^<]*</code>\]", text)
+    return set(hidden + re.findall(r'<(?:a|img)\b[^>]* (?:href|src)="(?!https?://)([^"]*)"', text))
 
 
 def main() -> None:

@@ -68,7 +68,7 @@ impl Intake {
     }
 }
 
-/// The share of the [`Intake`] budget that the requests of one call hold.
+/// The share of the server's intake budget that the requests of one call hold.
 #[derive(Debug, Default)]
 pub struct RequestPermits(Mutex<Vec<OwnedSemaphorePermit>>);
 
