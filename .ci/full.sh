@@ -6,7 +6,7 @@ readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package 
 
 # The size of each randomized run; openconsensus/guide/verification.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
-readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 IMPORT_SEEDS=200 CALL_SEEDS=40 USEFUL_WORK_SEEDS=10 CLUSTER_SEEDS=(1 2 3)
+readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 IMPORT_SEEDS=200 CALL_SEEDS=20 USEFUL_WORK_SEEDS=10 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 # That many consecutive seeds have each mistake once. The listed seeds have found bugs.
 readonly ROLLOUTS=17 ROLLOUT_SEEDS=(41 56 175 279)

@@ -2,7 +2,6 @@
 
 mod client;
 mod inbound;
-mod merge;
 mod replies;
 #[cfg(test)]
 mod tests;

@@ -63,8 +63,6 @@
 //! - `single-threaded`: drops all `Send` and `Sync` bounds. The gRPC network does not support it.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
-// The items that depend on this feature exist with and without it.
-#![cfg_attr(docsrs, doc(auto_cfg(hide(feature = "single-threaded"))))]
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 

@@ -3,6 +3,9 @@
 //! With the feature `single-threaded`, nothing in this crate requires [`Send`] or [`Sync`]: every type implements
 //! [`MaybeSend`] and [`MaybeSync`], so a node can run on one thread with stores that are neither.
 
+// The items that depend on this feature exist with and without it.
+#![cfg_attr(docsrs, doc(auto_cfg(hide(feature = "single-threaded"))))]
+
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher};
 use std::pin::Pin;

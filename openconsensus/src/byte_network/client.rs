@@ -21,7 +21,6 @@ use crate::sync::lock;
 use crate::types::{CodecError, Schema, TypeConfig};
 
 use super::ByteTransport;
-use super::merge::merge_appends;
 use super::wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS};
 
 /// The most calls in flight per lane. Under load a message waits for this fraction of a round trip.
@@ -231,7 +230,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Carrier<C> for Client<C, K> {
     fn carry(self: Arc<Self>, batch: Batch<C>) -> BoxFuture<'static, Result<(), NetworkError>> {
         Box::pin(async move {
             let target = self.target(batch.peer, batch.node)?;
-            let bytes = merge_appends(batch.messages).to_bytes::<K>().map_err(aborted)?.into();
+            let bytes = batch.messages.to_bytes::<K>().map_err(aborted)?.into();
             let position = Position { number: VERSION_2_NUMBERS + batch.position.number, ..batch.position };
             match self.call_in_pieces(&target, position, bytes, &batch.progress).await? {
                 Response::Ready => {}

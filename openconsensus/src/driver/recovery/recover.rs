@@ -83,10 +83,9 @@ where
     let unapplied = applied.last_applied.index + 1..last.index + 1;
     let memberships = memberships_in(&mut reader, unapplied, read_bytes_max).await?;
     foreign_snapshot::check_next(&applied.membership.membership, memberships.first())?;
-    let seed = runtime.seed();
     let recovered = Recovered {
         id,
-        seed,
+        seed: runtime.seed(),
         hard_state,
         purged,
         last,
