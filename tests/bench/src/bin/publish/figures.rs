@@ -181,12 +181,14 @@ fn own_rpc() -> Vec<Figure> {
                     Figure::new("own_rpc", case, metric, label).against("openraft")
                 };
                 let is_headline = log == "fsynced" && writers != 8;
+                let adverse = ((round_trip_ms, log, writers) == (0, "fsynced", 1))
+                    .then_some("bytes for a lone write over HTTP");
                 figures.extend([
                     Figure { is_headline, ..figure("ops_per_s", "writes/s over HTTP") },
                     figure("p50_us", "median latency in µs").cost(),
                     figure("p99_us", "p99 latency in µs").cost(),
                     figure("calls", "calls per write").cost(),
-                    figure("http_bytes", "bytes per write").cost(),
+                    figure("http_bytes", "bytes per write").cost().adverse(adverse),
                     figure("cpu_us", "CPU µs per write").cost(),
                 ]);
             }

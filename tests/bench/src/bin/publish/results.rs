@@ -37,8 +37,8 @@ fn flaw(Report { benchmark, run, .. }: &Report, first: &Run) -> Option<&'static 
         Some("was not measured on a clean checkout")
     } else if run.rounds < rounds_min {
         Some("has too few rounds")
-    } else if (&run.machine, &run.rustc) != (&first.machine, &first.rustc) {
-        Some("differs from the other results in machine or compiler")
+    } else if (run.machine.cores, &run.rustc) != (first.machine.cores, &first.rustc) {
+        Some("differs from the other results in the machine's cores or in the compiler")
     } else {
         None
     }

@@ -20,7 +20,11 @@ pub(crate) fn block(reports: &[Report], name: &str) -> Result<String, Failure> {
                 let tables = figures.chunk_by(|one, next| one.peer.is_some() == next.peer.is_some());
                 let tables: Vec<_> =
                     tables.map(|figures| table(report, figures)).collect::<Result<_, _>>()?;
-                Ok(format!("{}\n{}", tables.join("\n"), provenance(report)))
+                let mut text = format!("{}\n{}", tables.join("\n"), provenance(report));
+                if report.run.machine != reports[0].run.machine {
+                    text += &format!("\n{}", machine(&report.run));
+                }
+                Ok(text)
             }
             None => Ok(UNMEASURED.into()),
         },
@@ -175,6 +179,13 @@ mod tests {
         assert!(text.contains("| 200 | raft-rs, b | 400 | 0.500 ×"), "{text}");
         assert!(text.contains(&reports[0].run.commit), "{text}");
         assert!(block(&reports, "headlines").unwrap().contains("| 0.500 × | raft-rs 0.7.0 |"));
+    }
+
+    #[test]
+    fn a_table_from_another_machine_names_it() {
+        let [[mut first], [mut other]] = [(); 2].map(|()| engine(&[("ours", 200.0), ("raft-rs", 100.0)]));
+        (first.benchmark, other.run.machine.processor) = ("codecs".into(), "another processor".into());
+        assert!(block(&[first, other], "engine").unwrap().contains("another processor"));
     }
 
     #[test]
