@@ -55,9 +55,9 @@ pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         request: Vec<u8>,
     ) -> impl Future<Output = io::Result<Vec<u8>>> + MaybeSend;
 
-    /// The network has not needed `peer` at `node` for 10 to 20 seconds, as after its removal or move. Close the
-    /// connections to it, and stop reconnecting. A later call, which may already have begun, must connect again.
-    /// Must not block. The default does nothing, which suits a pool that expires idle connections.
+    /// Close the connections to `peer` at `node`, and stop reconnecting. Either the network has not needed them for 10
+    /// to 20 seconds, as after a removal or move, or a [`ByteNetwork`] has reached the wrong node on one. A later call,
+    /// which may already have begun, must connect again. Must not block. The default does nothing.
     fn forget(&self, peer: C::NodeId, node: &C::Node) {
         let _ = (peer, node);
     }

@@ -2,7 +2,7 @@
 //!
 //! Any client that reaches the port can impersonate a node: use mutual TLS, or a trusted network.
 
-use std::{io, time::Duration};
+use std::{collections::HashMap, io, sync::Mutex, time::Duration};
 
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
@@ -12,26 +12,32 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use openconsensus::{ByteNetwork, ByteTransport, EntryCodec, TypeConfig};
 use tokio::{net::TcpListener, task::JoinSet};
 
-/// The sending side of a node: a pool of connections.
-pub struct Http(Client<HttpConnector, Full<Bytes>>);
+/// The sending side of a node: a pool of connections for each address.
+#[derive(Default)]
+pub struct Http(Mutex<HashMap<String, Pool>>);
 
-impl Default for Http {
-    fn default() -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        Self(Client::builder(TokioExecutor::new()).build(connector))
-    }
+type Pool = Client<HttpConnector, Full<Bytes>>;
+
+fn new_pool() -> Pool {
+    let mut connector = HttpConnector::new();
+    connector.set_nodelay(true);
+    Client::builder(TokioExecutor::new()).build(connector)
 }
 
 impl<C: TypeConfig<Node = String>> ByteTransport<C> for Http {
     async fn call(&self, _: C::NodeId, address: &String, body: Vec<u8>) -> io::Result<Vec<u8>> {
         let post = Request::post(format!("http://{address}/")).body(body.into()).map_err(io::Error::other)?;
-        let (head, body) = self.0.request(post).await.map_err(io::Error::other)?.into_parts();
+        let pool = self.0.lock().expect("no panic").entry(address.clone()).or_insert_with(new_pool).clone();
+        let (head, body) = pool.request(post).await.map_err(io::Error::other)?.into_parts();
         let body = read(body).await?;
         if !head.status.is_success() {
             return Err(io::Error::other(format!("{}: {}", head.status, String::from_utf8_lossy(&body))));
         }
         Ok(body.into())
+    }
+
+    fn forget(&self, _: C::NodeId, address: &String) {
+        self.0.lock().expect("no panic").remove(address);
     }
 }
 

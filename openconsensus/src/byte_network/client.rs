@@ -214,7 +214,12 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
         let response =
             self.transport.call_boxed(target.peer, &target.node, request.encode(&target.header)).await;
         let response = response.map_err(|error| NetworkError::Unreachable(AnyError::new(&error)))?;
-        Response::decode(response.into()).map_err(aborted)
+        let response = Response::decode(response.into()).map_err(aborted)?;
+        if let Response::Refused(_) = response {
+            // The address may resolve to the right node later, but a kept connection would still reach this one.
+            self.transport.forget(target.peer, &target.node);
+        }
+        Ok(response)
     }
 }
 

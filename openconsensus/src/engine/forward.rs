@@ -13,7 +13,7 @@ use crate::message::signal::Signal;
 use crate::message::{Body, WriteAnswer};
 use crate::types::{Commands, Condition, LogId, Term, TypeConfig};
 
-/// A forwarded write may wait `bytes in flight / BYTES_PER_TIMEOUT` further election timeouts for its response.
+/// Without a sign of loss, a session write waits `bytes in flight / BYTES_PER_TIMEOUT` further election timeouts for its response.
 const BYTES_PER_TIMEOUT: u64 = 16 << 10;
 
 /// A request that was forwarded to the leader of `term`, and awaits its response.
@@ -110,7 +110,9 @@ impl<C: TypeConfig> Engine<C> {
         }
         // A session can retry safely, so it does not wait for a sign of loss, which may never come.
         if has_session {
-            self.doubt_writes(now, number..=number);
+            let in_flight: u64 = self.forwarded.iter().filter_map(|forwarded| forwarded.bytes).sum();
+            let transfer_ms = self.config.election_timeout_ms.saturating_mul(in_flight / BYTES_PER_TIMEOUT);
+            self.doubt_writes(now + millis(transfer_ms), number..=number);
         }
         self.send(leader, Body::WriteRequest { process, number, condition, commands });
     }
@@ -126,16 +128,12 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Shortens the wait for forwarded writes that may be lost, to the time that a response should take.
-    pub(super) fn doubt_writes(&mut self, now: Instant, numbers: impl RangeBounds<u64>) {
-        let (timeout_ms, mut in_flight) = (self.config.election_timeout_ms, 0);
-        let latency = millis(timeout_ms).max(2 * self.forward_latency);
+    /// Shortens the wait for forwarded writes that may be lost, to the time that a response should take after `since`.
+    pub(super) fn doubt_writes(&mut self, since: Instant, numbers: impl RangeBounds<u64>) {
+        let deadline = since + millis(self.config.election_timeout_ms).max(2 * self.forward_latency);
         for forwarded in &mut self.forwarded {
-            let Some(bytes) = forwarded.bytes else { continue };
-            in_flight += bytes;
-            if numbers.contains(&forwarded.number) {
-                let transfer = millis(timeout_ms.saturating_mul(in_flight / BYTES_PER_TIMEOUT));
-                forwarded.deadline = forwarded.deadline.min(now + latency + transfer);
+            if forwarded.bytes.is_some() && numbers.contains(&forwarded.number) {
+                forwarded.deadline = forwarded.deadline.min(deadline);
                 self.timers.set_earlier(Timer::Write, forwarded.deadline);
             }
         }

@@ -43,6 +43,25 @@ fn requests_through_a_follower_resume_whichever_call_is_lost() {
 }
 
 #[test]
+fn a_failed_call_delays_a_large_session_write_no_longer_than_a_small_one() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            let cluster = Cluster::of(&wire, 3).await;
+            let (session, command, began) =
+                (cluster.nodes[1].0.session(), put(100_000), wire.world.elapsed());
+            wire.set(|link| link.bytes_max = Some(50_000));
+            let repair = async {
+                wire.world.let_pass(ms(50)).await;
+                wire.set(|link| link.bytes_max = None);
+            };
+            assert_eq!(join!(session.write(&command), repair).0.unwrap(), Response::Previous(None));
+            assert_eq!(wire.link().oversized, 1);
+            assert!(wire.world.elapsed() - began < 3 * ELECTION_TIMEOUT, "{:?}", wire.api);
+        })
+    });
+}
+
+#[test]
 fn a_stall_leaves_no_plain_write_waiting() {
     on_both(&|wire| {
         Box::pin(async move {

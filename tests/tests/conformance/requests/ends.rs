@@ -27,6 +27,23 @@ fn a_kept_connection_does_not_hide_the_successor_of_a_stopped_node() {
 }
 
 #[test]
+fn kept_connections_to_the_wrong_nodes_do_not_outlast_swapped_addresses() {
+    let sim = Sim::new(1);
+    let wire = Wire::new(&sim, Api::Bytes);
+    sim.run(async {
+        let cluster = Cluster::of(&wire, 3).await;
+        wire.swap("2", "3");
+        wire.set(|link| link.kept = Some(BTreeMap::new()));
+        wire.world.let_pass(ms(2000)).await;
+        wire.swap("2", "3");
+        wire.world.let_pass(ms(3000)).await;
+        for (raft, _) in &cluster.nodes {
+            raft.read().await.unwrap();
+        }
+    });
+}
+
+#[test]
 fn a_transport_is_told_once_to_forget_a_removed_member() {
     on_both(&|wire| {
         Box::pin(async move {

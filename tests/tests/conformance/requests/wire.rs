@@ -59,7 +59,7 @@ pub(super) struct Link {
     pub(super) connect: Duration,
     /// By caller and peer.
     idle_connections: BTreeMap<(u64, u64), u64>,
-    /// If present, each caller keeps the handler that it first finds at an address, until a call fails.
+    /// If present, each caller keeps the handler that it first finds at an address, until a call fails or it forgets the address.
     pub(super) kept: Option<BTreeMap<(u64, String), ByteNetwork<Kv, PostcardCodec>>>,
     /// Whether a server handles the calls of each caller one at a time.
     pub(super) is_serial: bool,
@@ -130,6 +130,13 @@ impl Wire {
         let (stop, alive) = watch::channel(());
         self.listening.lock().unwrap().insert(node.clone(), Listening { id, network, receiver, alive });
         (node, stop)
+    }
+
+    /// Lets each address resolve to the node at the other.
+    pub(super) fn swap(&self, one: &str, other: &str) {
+        let mut listening = self.listening.lock().unwrap();
+        let swapped = [(one, other), (other, one)].map(|(to, from)| (to.to_owned(), listening[from].clone()));
+        listening.extend(swapped);
     }
 
     async fn connect(&self, pair: (u64, u64)) {
@@ -228,6 +235,9 @@ impl ByteTransport<Kv> for Calls {
     }
 
     fn forget(&self, peer: u64, node: &String) {
+        if let Some(kept) = &mut self.wire.link().kept {
+            kept.remove(&(self.from, node.clone()));
+        }
         RequestTransport::forget(self, peer, node);
     }
 
