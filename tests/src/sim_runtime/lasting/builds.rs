@@ -1,5 +1,5 @@
 //! A member needs a snapshot on demand, while builds fail, take long or block `apply`. It must catch up if one voter
-//! can build, and a leader that can build must stay.
+//! that may lead can build, and a leader that can build must stay.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +38,9 @@ pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
 
     let stall_ms = config.tuning.write_stall_timeout_ms;
     let voters = Vec::from_iter(membership.full_voters().filter(|id| *id != lagging));
-    let (able, mut faults) = (random.choice(&voters), BTreeMap::new());
+    let leader = group.leader().await;
+    let may_lead = |id: &&u64| **id == leader || !may_decline_for_its_clock(group, **id);
+    let (able, mut faults) = (random.choice(Vec::from_iter(voters.iter().filter(may_lead))), BTreeMap::new());
     for id in voters.iter().filter(|id| site.features.stores_state_once(**id)) {
         let time = Duration::from_millis(random.u64(..BUILD_TIMEOUTS_MAX * stall_ms));
         let fault =
@@ -46,7 +48,7 @@ pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
         group.machine_faults(*id).set_build_fault(fault);
         faults.insert(*id, fault);
     }
-    let before = group.metrics(group.leader().await);
+    let before = group.metrics(leader);
     let what = format!("n{lagging} returns, n{} leads {membership}, builds: {faults:?}", before.id);
     world.note(format_args!("{what}"));
     group.start(lagging).await;
@@ -65,4 +67,9 @@ pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
     }
     faults.keys().for_each(|id| group.machine_faults(*id).set_build_fault(BuildFault::default()));
     true
+}
+
+/// A former leader declines transfers while its wall clock is half a second ahead of log time.
+fn may_decline_for_its_clock(group: &Group, id: u64) -> bool {
+    0 < group.metrics(id).counters.elections_won && Some(500) <= group.raft(id).metrics().clock_skew_ms()
 }

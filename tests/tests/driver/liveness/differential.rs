@@ -124,7 +124,7 @@ async fn run(sim: &Sim, mode: Mode, plan: &Plan) -> (Vec<String>, Option<Delay>)
     for step in &plan.steps {
         fleet.world.let_pass(step.after).await;
         depositions.observe(fleet);
-        depositions.record(plan, *step);
+        depositions.record(fleet, plan, *step);
         fleet.world.note(format_args!("{mode:?}: {step:?}"));
         inject(fleet, plan, *step).await;
     }

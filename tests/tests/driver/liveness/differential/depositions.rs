@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use openconsensus::{GroupId, RaftMetrics, TypeConfig};
 
-use super::{Action, Counter, Fleet, GROUPS, MACHINES, Plan, Step};
+use super::{Action, Counter, Fleet, GROUPS, MACHINES, Mode, Plan, Step, config, ms};
 
 /// A fault counts until the end of the run, because its effects can outlast its repair.
 #[derive(Default)]
@@ -14,12 +15,25 @@ pub(super) struct Depositions {
     disturbed: BTreeSet<(GroupId, u64)>,
     /// The links between machines that were cut in either direction.
     cuts: BTreeSet<(u64, u64)>,
+    /// The hosts with a stalled log, and when they may notice. Each then transfers one other group, to test its disk.
+    stalls: Vec<(u64, Duration)>,
     leaders: BTreeMap<GroupId, Arc<RaftMetrics<Counter>>>,
     pub(super) found: Vec<String>,
 }
 
 impl Depositions {
-    pub(super) fn record(&mut self, plan: &Plan, Step { action, group, machine, other, .. }: Step) {
+    pub(super) fn record(
+        &mut self,
+        fleet: &Fleet,
+        plan: &Plan,
+        Step { action, group, machine, other, .. }: Step,
+    ) {
+        if matches!(action, Action::StallLog)
+            && fleet.mode == Mode::Hosted
+            && fleet.replica(group, machine).is_some()
+        {
+            self.stalls.push((machine, fleet.world.elapsed() + ms(config().tuning.write_stall_timeout_ms)));
+        }
         let (groups, machines) = match action {
             Action::Kill | Action::Restart | Action::Pause | Action::Isolate => {
                 (1..=GROUPS, machine..=machine)
@@ -51,7 +65,12 @@ impl Depositions {
                 && self.is_healthy(group, &old)
             {
                 let (id, term, now) = (old.id, old.term, fleet.world.elapsed());
-                self.found.push(format!("node {id} of group {group} in term {term}, before {now:?}"));
+                match self.stalls.iter().position(|(host, at)| *host == Counter::host(id) && *at <= now) {
+                    Some(stall) => drop(self.stalls.remove(stall)),
+                    None => {
+                        self.found.push(format!("node {id} of group {group} in term {term}, before {now:?}"))
+                    }
+                }
             }
             self.leaders.extend(fleet.leader(group).map(|leader| (group, leader)));
         }
