@@ -335,6 +335,22 @@ fn leader_with_a_full_disk_hands_over_once_a_voter_has_space() {
 }
 
 #[test]
+fn leader_with_a_full_disk_gives_way_to_voters_that_get_none_of_its_entries() {
+    for is_dead in [false, true] {
+        let mut cluster = layout("abc", 0);
+        let is_lost = |letter: &Letter| (letter.from, letter.to) == (1, 2) && letter.is_append();
+        cluster.write(1, 7);
+        cluster.settle_but(is_lost);
+        cluster.cut(1, 3);
+        is_dead.then(|| cluster.crash(3));
+        cluster.run_but(4 * TIMEOUT, is_lost);
+        cluster.step(1, Input::DiskFull { is_full: true });
+        cluster.run_but(STALL + 10 * TIMEOUT, is_lost);
+        assert_eq!(cluster.leader(), Some(if is_dead { 1 } else { 3 }), "{}", cluster.describe());
+    }
+}
+
+#[test]
 fn removal_beside_witnesses_commits_only_once_a_remaining_full_voter_has_it() {
     let mut cluster = layout("abCD", 0);
     let before = cluster.committed(1);

@@ -169,7 +169,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 let is_better =
                     |peer: &PeerCondition| is_faster(peer) && Some(applied) < peer.health().applied;
                 self.transfer_or_step_down(trouble, &|_, peer| is_better(peer))
-                    .unwrap_or_else(|| self.go_through_witness(trouble, is_faster))
+                    .unwrap_or_else(|| self.make_way(trouble, is_faster))
             }
             Trouble::Outpaced(_) => self
                 .transfer_or_step_down(trouble, &|id, peer| self.faster.contains(&id) && peer.is_healthy())
@@ -182,7 +182,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
                     trouble,
                     full(&|peer| peer.is_fit() && is_better(peer) && peer.report.is_some()),
                 )
-                .unwrap_or_else(|| self.go_through_witness(trouble, is_better))
+                .unwrap_or_else(|| self.make_way(trouble, is_better))
             }
             Trouble::ZonesCutOff => self.accept_claim(trouble).unwrap_or_else(|| {
                 let could_lead = |peer: &PeerCondition| !peer.is_witness && peer.is_current();
@@ -240,16 +240,22 @@ impl<I: Copy + Ord> Situation<'_, I> {
         }
     }
 
-    /// Gives up leadership to a witness that reaches a full voter, if one may be `better` than the leader.
-    fn go_through_witness(&self, trouble: Trouble, better: impl Fn(&PeerCondition) -> bool) -> Decision<I> {
+    /// Gives up leadership if a full voter may be `better` than the leader, and a witness or a lagging voter shows that the
+    /// others could elect it.
+    fn make_way(&self, trouble: Trouble, better: impl Fn(&PeerCondition) -> bool) -> Decision<I> {
         // A silent voter might respond to another leader.
         let may_be_better =
             |peer: &PeerCondition| peer.reach == Reach::Silent || peer.is_active() && better(peer);
         if !self.voters.iter().any(|(_, peer)| !peer.is_witness && may_be_better(peer)) {
             return Decision::Stay;
         }
-        let is_invited =
-            |peer: &PeerCondition| peer.is_witness || better(peer) && self.needs_silent_witness(peer);
+        // With a full disk the leader appends nothing, so no late commit shows that its links carry no entries.
+        let may_get_no_entries = |peer: &PeerCondition| {
+            trouble == Trouble::DiskFull && !matches!(peer.lag, Lag::None | Lag::Snapshot)
+        };
+        let is_invited = |peer: &PeerCondition| {
+            peer.is_witness || better(peer) && (may_get_no_entries(peer) || self.needs_silent_witness(peer))
+        };
         self.accept_claim(trouble)
             .unwrap_or_else(|| self.invite(|peer| is_invited(peer).then_some(Purpose::ShowQuorum)))
     }

@@ -128,6 +128,8 @@ fn leader_with_a_full_disk_transfers_only_to_a_voter_with_space() {
             ("full, ok", "transfer to [3]"),
             ("full, full", "stay"),
             ("full, witness", "stay"),
+            ("snapshot, silent", "stay"),
+            ("trailing overdue, silent", "invite [(2, ShowQuorum)]"),
             ("silent, witness", "invite [(3, ShowQuorum)]"),
         ],
     );
