@@ -406,6 +406,21 @@ fn log_held_for_a_slow_peer_is_limited_in_bytes_by_default() {
 }
 
 #[test]
+fn slow_peer_gets_only_the_held_log_that_a_slow_state_machine_leaves() {
+    let mut cluster = with_commands(3, manual(), 5, &[]);
+    limit_held_log(&mut cluster, 1);
+    let is_lost = |msg: &Letter| msg.to == 3 && (msg.is_append() || msg.is_snapshot());
+    cluster.write_many(1, &[7; 15]);
+    cluster.settle_but(is_lost);
+    cluster.build_snapshot(1);
+    assert_eq!(held_entries(&cluster), 15);
+    cluster.node_mut(1).is_machine_slow = true;
+    cluster.write_many(1, &[8; 15]);
+    cluster.run_but(2 * ELECTION_TIMEOUT_MS, is_lost);
+    assert_eq!(held_entries(&cluster), 5);
+}
+
+#[test]
 fn install_is_repeated_only_if_it_outlasts_the_held_log() {
     for (written, installs) in [(15, 1), (40, 2)] {
         let mut cluster = with_commands(3, manual(), 5, &[3]);
