@@ -155,7 +155,7 @@ impl Response {
 impl Header {
     /// An upper bound on what a request with a piece adds to the piece's data.
     pub(super) fn overhead_bytes(&self) -> usize {
-        // A length takes one byte for every seven bits.
+        // The length before a field takes at most `1 + length / 128` bytes.
         let fields: usize = self.fields().iter().map(|field| 1 + field.len() / 128 + field.len()).sum();
         EMPTY_REQUEST_BYTES + fields + PIECE_OVERHEAD_BYTES
     }

@@ -72,7 +72,7 @@ impl<C: TypeConfig> Delivery<C> {
             peer,
             kind,
             capacity: shared.carrier.capacity(),
-            // Every call carries the id, and a peer tells only a few lanes of one node apart.
+            // 32 bits keep each call small, and are enough for the few lanes between two nodes.
             id: (shared.executor.random_bits() as u32).into(),
             next_number: 0,
             calls: VecDeque::new(),

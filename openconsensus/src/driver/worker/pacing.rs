@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 /// Rounds that follow each other this closely mean that the worker is busy.
 const SHORT_PAUSE: Duration = Duration::from_micros(50);
 
-/// A longer pause means that the worker waits for a disk or a network, which spinning cannot outlast and only takes CPU time from.
+/// A longer pause means that the worker waits for a disk or a network. Spinning would then only waste CPU time.
 const LONG_PAUSE: Duration = Duration::from_micros(200);
 /// The worker then does not spin for this many rounds.
 const ROUNDS_WITHOUT_SPINS: u32 = 16;
