@@ -44,7 +44,7 @@ impl<C: TypeConfig> Engine<C> {
                 return self.awaits_own_election().then_some(WriteHold::Transfer);
             }
         }
-        if self.log.sizes().all() < self.config.uncommitted_bytes_max {
+        if self.log.sizes().at_most_after(self.log.dispatched()) < self.config.uncommitted_bytes_max {
             return None;
         }
         let bytes = self.log.uncommitted_bytes();

@@ -10,6 +10,9 @@ use crate::types::{Index, TypeConfig};
 
 /// How many items at the end are scanned before falling back to binary search.
 const RECENT_ITEMS: usize = 8;
+
+/// This many marks enclose the last two batches. With a lone writer, no others are unapplied.
+const NEAR_MARKS: usize = 3;
 /// The number of marks above which older ones are thinned out.
 const MARKS_MAX: usize = 512;
 /// Two marks may be apart by this fraction (1/8) of the bytes after them. So `MARKS_MAX` suffices for any log.
@@ -321,6 +324,13 @@ impl Sizes {
         self.end().total - self.marks[0].total
     }
 
+    /// An upper bound for the size of the entries after `index`, which needs no search.
+    #[inline]
+    pub(in crate::engine) fn at_most_after(&self, index: Index) -> u64 {
+        let recent = self.marks[self.marks.len().saturating_sub(NEAR_MARKS)];
+        if recent.index <= index { self.end().total - recent.total } else { self.all() }
+    }
+
     /// The size of the entries in `after + 1..=upto`.
     pub(in crate::engine) fn between(&self, after: Index, upto: Index) -> u64 {
         self.total_at(upto).saturating_sub(self.total_at(after))
@@ -337,7 +347,7 @@ impl Sizes {
     /// The highest index for which `between(after, index)` is at most `bytes`.
     #[inline]
     pub(in crate::engine) fn end_of(&self, after: Index, bytes: u64) -> Index {
-        if self.all() <= bytes {
+        if self.at_most_after(after) <= bytes {
             return self.end().index;
         }
         self.first_with(self.total_at(after).saturating_add(bytes).saturating_add(1)) - 1
@@ -481,6 +491,15 @@ mod tests {
         let sizes = thousands(300);
         for (after, upto) in [(0, 300), (0, 1), (7, 9), (100, 250), (299, 300), (5, 5), (290, 400)] {
             assert_eq!(sizes.between(after, upto), (upto.min(300) - after) * 1000, "{after} to {upto}");
+        }
+    }
+
+    #[test]
+    fn upper_bound_holds_everywhere_and_ignores_the_length_of_the_log_near_its_end() {
+        for last in [0, 3, 6, 3000] {
+            let sizes = thousands(last);
+            assert!((0..last + 2).all(|index| sizes.between(index, last) <= sizes.at_most_after(index)));
+            assert!(sizes.at_most_after(last.saturating_sub(6)) <= 6000);
         }
     }
 

@@ -67,7 +67,9 @@ impl<C: TypeConfig> Engine<C> {
     fn overdue_bytes(&self, now: Instant) -> u64 {
         let Some(backlog) = self.policy.apply_delay().backlog() else { return 0 };
         let is_late = backlog.has_waited(now, millis(self.config.election_timeout_ms));
-        if !is_late && self.log.sizes().all() <= self.config.uncommitted_bytes_max {
+        if !is_late
+            && self.log.sizes().at_most_after(self.log.applied().index) <= self.config.uncommitted_bytes_max
+        {
             return 0;
         }
         self.unapplied_bytes_over_limits(is_late)
