@@ -1,11 +1,12 @@
 //! Starts `kv` processes in a temporary directory.
 
 use std::ffi::OsString;
+use std::io;
 use std::path::PathBuf;
 
 use kv::client::{Client, ClientOptions, Command};
 use kv::process::{Process, free_addresses};
-use openconsensus_bench::Failure;
+use openconsensus_bench::{Failure, Link};
 use tempfile::TempDir;
 
 /// A build of `kv`.
@@ -37,7 +38,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) async fn start(program: &Program, nodes: usize) -> Result<Self, Failure> {
+    /// With a `link`, the nodes reach each other through it. Clients connect directly.
+    pub(crate) async fn start(program: &Program, nodes: usize, link: Option<Link>) -> Result<Self, Failure> {
         let directory = tempfile::tempdir()?;
         let addresses: Vec<_> = free_addresses(nodes)?.iter().map(ToString::to_string).collect();
         let members: Vec<_> = (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}")).collect();
@@ -48,6 +50,13 @@ impl Cluster {
             args.extend(
                 ["--id", &format!("{id}"), "--listen", address, "--init", &members.join(",")].map(Into::into),
             );
+            if let Some(link) = link {
+                let peers = (1..).zip(&addresses).filter(|(peer, _)| *peer != id);
+                let routes = peers.map(|(peer, address)| Ok(format!("{peer}={}", link.to(address.clone())?)));
+                args.extend(
+                    ["--peer-via", &routes.collect::<io::Result<Vec<_>>>()?.join(",")].map(Into::into),
+                );
+            }
             if program.is_smoke {
                 // An unoptimized leader on a busy machine misses the default timeout.
                 args.extend(["--election-timeout-ms", "1000"].map(Into::into));

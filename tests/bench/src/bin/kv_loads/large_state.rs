@@ -17,7 +17,7 @@ const SMALL_KEYS: u64 = 1000;
 const IDLE_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) async fn measure(program: &Program, state_bytes: u64, puts: u64) -> Result<Sample, Failure> {
-    let cluster = Cluster::start(program, 1).await?;
+    let cluster = Cluster::start(program, 1, None).await?;
     let (client, large) =
         (cluster.client().with_timeout(Duration::from_secs(60)), value(LARGE_BYTES as usize));
     let keys: Vec<u64> = (SMALL_KEYS..SMALL_KEYS + state_bytes / LARGE_BYTES).collect();

@@ -14,9 +14,10 @@ mod overload;
 use std::process::ExitCode;
 
 use clap::Parser;
-use openconsensus_bench::{Contender, Failure, Options, Report, parameters};
+use openconsensus_bench::{Contender, Failure, Link, Options, Report, parameters};
 
 use cluster::Program;
+use overload::Case;
 
 /// Measure kv under overload, and with a large state
 #[derive(Debug, Parser)]
@@ -28,6 +29,9 @@ enum Args {
         /// The offered loads, as multiples of the capacity
         #[arg(long, value_delimiter = ',', default_value = "2,10")]
         factors: Vec<u64>,
+        /// The bandwidth between the nodes in KiB/s. It keeps the capacity so low that a client on the same cores can exceed it
+        #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(128..))]
+        link_kib: u32,
     },
     /// Counts the bytes that the same small puts write on states of two sizes
     LargeState {
@@ -72,15 +76,18 @@ fn run(args: Args) -> Result<(), Failure> {
     // All clients share one thread, which leaves the others to the nodes.
     let runtime = &tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match &args {
-        Args::Overload { factors, .. } => {
-            for factor in options.cases(factors) {
+        Args::Overload { factors, link_kib, .. } => {
+            let link = Link { bytes_per_second: Some(u64::from(*link_kib) << 10), ..Link::default() };
+            let cases = |factor| [false, true].map(|is_merged| Case { factor, is_merged, link });
+            for case in options.cases(factors).into_iter().flat_map(cases) {
                 let mut contenders: Vec<Contender<'_>> = Vec::new();
                 for program in &programs {
                     let round =
-                        move |_| runtime.block_on(overload::measure(program, factor, options.duration()));
+                        move |_| runtime.block_on(overload::measure(program, case, options.duration()));
                     contenders.push((&program.name, Box::new(round)));
                 }
-                report.compare(parameters! { offered_factor: factor }, &mut contenders)?;
+                let calls = if case.is_merged { "merged" } else { "unary" };
+                report.compare(parameters! { offered_factor: case.factor, calls: calls }, &mut contenders)?;
             }
         }
         Args::LargeState { puts, .. } => {

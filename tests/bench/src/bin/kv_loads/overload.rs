@@ -1,20 +1,20 @@
 //! Measures the capacity of three nodes, offers a multiple of it, and times the recovery.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{join, try_join_all};
-use kv::client::{Client, Writer};
-use openconsensus_bench::{Failure, Sample};
+use kv::client::{Client, ClientError, Writer};
+use openconsensus_bench::{Failure, Link, Sample, Stopwatch};
 use tokio::task::JoinSet;
 
 use crate::cluster::{Cluster, Program, key, put, value};
 
-/// Large enough that a put costs the nodes much more than the client, which shares their cores.
 const VALUE_BYTES: usize = 4 << 10;
 const KEYS: u64 = 1000;
 
 /// The closed-loop callers that measure the capacity.
-const CALLERS: usize = 256;
+const CALLERS: usize = 32;
 const CAPACITY_TIME: Duration = Duration::from_secs(3);
 
 /// A call that takes longer is useless to its caller.
@@ -24,31 +24,65 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const NORMAL_LATENCY: Duration = Duration::from_millis(100);
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(300);
 
-pub(crate) async fn measure(program: &Program, factor: u64, length: Duration) -> Result<Sample, Failure> {
-    let cluster = Cluster::start(program, 3).await?;
-    let (writer, value) = (cluster.client().with_timeout(CALL_TIMEOUT).writer(), value(VALUE_BYTES));
+/// One case of the benchmark.
+#[derive(Clone, Copy)]
+pub(crate) struct Case {
+    /// The offered load, as a multiple of the capacity.
+    pub(crate) factor: u64,
+    /// Whether the puts share one stream. The client then rejects the excess, and otherwise the leader does.
+    pub(crate) is_merged: bool,
+    /// Between the nodes.
+    pub(crate) link: Link,
+}
+
+/// Puts one value under random keys.
+struct Load {
+    client: Client,
+    merged: Option<Writer>,
+    value: Vec<u8>,
+}
+
+impl Load {
+    async fn put(&self) -> Result<(), ClientError> {
+        let command = put(fastrand::u64(..KEYS), &self.value);
+        match &self.merged {
+            Some(writer) => writer.apply(command).await.map(drop),
+            None => self.client.apply(command).await.map(drop),
+        }
+    }
+}
+
+pub(crate) async fn measure(program: &Program, case: Case, length: Duration) -> Result<Sample, Failure> {
+    let Case { factor, is_merged, link } = case;
+    let cluster = Cluster::start(program, 3, Some(link)).await?;
+    let client = cluster.client().with_timeout(CALL_TIMEOUT);
+    let load =
+        Arc::new(Load { merged: is_merged.then(|| client.writer()), client, value: value(VALUE_BYTES) });
     // The first run warms up.
-    capacity(&writer, &value, CAPACITY_TIME.min(length) / 3).await?;
-    let capacity = capacity(&writer, &value, CAPACITY_TIME.min(length)).await?;
+    capacity(&load, CAPACITY_TIME.min(length) / 3).await?;
+    let capacity = capacity(&load, CAPACITY_TIME.min(length)).await?;
     let (probe, end) = (cluster.client().with_timeout(CALL_TIMEOUT), Instant::now() + length);
+    let stopwatch = Stopwatch::start();
     let ((useful, pending), reads) =
-        join(offer(&writer, &value, capacity * factor as f64, end), successful_reads(&probe, end)).await;
+        join(offer(&load, capacity * factor as f64, end), successful_reads(&probe, end)).await;
+    let used = stopwatch.stop();
     let recovery = recovery(&probe, end).await?;
     drop(pending);
     Ok(Sample::new()
         .with("capacity_per_s", capacity)
         .with("useful_percent", 100.0 * useful as f64 / length.as_secs_f64() / capacity)
         .with("successful_reads_percent", 100.0 * reads)
+        .with("own_cpu_percent", 100.0 * used.processor.div_duration_f64(used.wall))
         .with("recovery_s", recovery.as_secs_f64()))
 }
 
 /// The puts per second of callers that each wait for their response.
-async fn capacity(writer: &Writer, value: &[u8], length: Duration) -> Result<f64, Failure> {
+async fn capacity(load: &Load, length: Duration) -> Result<f64, Failure> {
     let start = Instant::now();
     let caller = || async {
         let mut count = 0_u64;
         while start.elapsed() < length {
-            writer.apply(put(fastrand::u64(..KEYS), value)).await?;
+            load.put().await?;
             count += 1;
         }
         Ok::<_, Failure>(count)
@@ -58,13 +92,13 @@ async fn capacity(writer: &Writer, value: &[u8], length: Duration) -> Result<f64
 }
 
 /// Starts `rate` puts per second until `end`. Returns how many have succeeded by then, and the calls that are still waiting.
-async fn offer(writer: &Writer, value: &[u8], rate: f64, end: Instant) -> (u64, JoinSet<bool>) {
+async fn offer(load: &Arc<Load>, rate: f64, end: Instant) -> (u64, JoinSet<bool>) {
     let (start, mut calls, mut started, mut useful) = (Instant::now(), JoinSet::new(), 0, 0);
     while Instant::now() < end {
         let due = (start.elapsed().as_secs_f64() * rate) as u64;
         for _ in started..due {
-            let (writer, command) = (writer.clone(), put(fastrand::u64(..KEYS), value));
-            calls.spawn(async move { writer.apply(command).await.is_ok() && Instant::now() <= end });
+            let load = load.clone();
+            calls.spawn(async move { load.put().await.is_ok() && Instant::now() <= end });
         }
         started = due;
         tokio::time::sleep(Duration::from_millis(1)).await; // paces

@@ -68,13 +68,13 @@ pub(crate) fn all() -> Vec<Figure> {
     [
         end_to_end(),
         at_size(),
-        hard_loads(),
+        overload(),
         own_rpc(),
         one_group(),
         logs(),
         state_machines(),
         multi_raft(),
-        cost_of_groups(),
+        shared_host(),
         codecs(),
         compression(),
     ]
@@ -147,26 +147,23 @@ fn at_size() -> Vec<Figure> {
     ]
 }
 
-fn hard_loads() -> Vec<Figure> {
+fn overload() -> Vec<Figure> {
     let mut figures = Vec::new();
-    for factor in [2, 10] {
+    for calls in ["unary", "merged"] {
         for (metric, what) in [
             ("capacity_per_s", "capacity in puts/s"),
             ("useful_percent", "successful puts, in % of the capacity"),
             ("successful_reads_percent", "successful reads in %"),
             ("recovery_s", "seconds until latency is normal"),
+            ("own_cpu_percent", "CPU time of the clients and proxies, in % of a core"),
         ] {
             let (case, label) =
-                (parameters! { offered_factor: factor }, format!("{factor} × offered: {what}"));
-            let adverse = (factor == 10 && metric == "useful_percent")
+                (parameters! { offered_factor: 10, calls: calls }, format!("{calls} calls: {what}"));
+            let adverse = (calls == "unary" && metric == "useful_percent")
                 .then_some("successful puts at tenfold overload, in % of the capacity");
             figures.push(Figure::new("overload", case, metric, label).adverse(adverse));
         }
     }
-    let label = "MB written on a state of 300 MB (lower is better)".into();
-    figures.push(
-        Figure::new("large_state", parameters! { program: "kv" }, "written_mb", label).against("30 MB"),
-    );
     figures
 }
 
@@ -224,9 +221,6 @@ fn logs() -> Vec<Figure> {
                     .adverse(adverse),
             );
         }
-    }
-    for (groups, label) in [(1, "entries/s, 1 group"), (10_000, "entries/s, 10000 groups")] {
-        figures.push(Figure::new("host_log", parameters! { groups: groups }, "ops_per_s", label.into()));
     }
     figures
 }
@@ -297,22 +291,11 @@ fn multi_raft() -> Vec<Figure> {
     figures
 }
 
-fn cost_of_groups() -> Vec<Figure> {
-    let figure = |benchmark, groups: u64, metric, label: &str| {
-        Figure::new(benchmark, parameters! { groups: groups }, metric, label.into())
+fn shared_host() -> Vec<Figure> {
+    let host = |groups: u64, metric, label: &str| {
+        Figure::new("shared_host", parameters! { groups: groups }, metric, label.into())
     };
-    let engines = |commits: &str| {
-        let label = format!("engine entries/s, 1000 groups, commits {commits}");
-        Figure::new("engine_groups", parameters! { groups: 1000, commits: commits }, "entries_per_s", label)
-            .against("raft-rs")
-    };
-    let host = |groups, metric, label| figure("shared_host", groups, metric, label);
     vec![
-        figure("instructions", 1000, "instructions", "instructions per write (lower is better)")
-            .in_all_modes()
-            .against("raft-rs"),
-        engines("broadcast"),
-        engines("with the next append"),
         host(1000, "fresh_replica_kib", "heap KiB per new, idle replica"),
         host(60, "used_by_fresh", "idle heap after 5000 batched writes, over new"),
         host(1000, "used_by_fresh", "idle heap after 100 unbatched writes, over new"),
