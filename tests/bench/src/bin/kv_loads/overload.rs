@@ -62,18 +62,18 @@ pub(crate) async fn measure(program: &Program, case: Case, length: Duration) -> 
     capacity(&load, CAPACITY_TIME.min(length) / 3).await?;
     let capacity = capacity(&load, CAPACITY_TIME.min(length)).await?;
     let (probe, end) = (cluster.client().with_timeout(CALL_TIMEOUT), Instant::now() + length);
-    let stopwatch = Stopwatch::start();
-    let ((useful, pending), reads) =
-        join(offer(&load, capacity * factor as f64, end), successful_reads(&probe, end)).await;
-    let used = stopwatch.stop();
-    let recovery = recovery(&probe, end).await?;
-    drop(pending);
+    let puts = async {
+        let stopwatch = Stopwatch::start();
+        let (useful, _waiting) = offer(&load, capacity * factor as f64, end).await;
+        (useful, stopwatch.stop(), recovery(&probe, end).await)
+    };
+    let ((useful, used, recovery), reads) = join(puts, successful_reads(&probe, end)).await;
     Ok(Sample::new()
         .with("capacity_per_s", capacity)
         .with("useful_percent", 100.0 * useful as f64 / length.as_secs_f64() / capacity)
         .with("successful_reads_percent", 100.0 * reads)
         .with("own_cpu_percent", 100.0 * used.processor.div_duration_f64(used.wall))
-        .with("recovery_s", recovery.as_secs_f64()))
+        .with("recovery_s", recovery?.as_secs_f64()))
 }
 
 /// The puts per second of callers that each wait for their response.
@@ -109,15 +109,16 @@ async fn offer(load: &Arc<Load>, rate: f64, end: Instant) -> (u64, JoinSet<bool>
     (useful, calls)
 }
 
-/// The fraction of linearizable reads that succeed until `end`.
+/// The fraction of linearizable reads that succeed. They start at a fixed rate until `end`, or an outage would count as one read.
 async fn successful_reads(client: &Client, end: Instant) -> f64 {
-    let (mut succeeded, mut all) = (0, 0);
-    while all == 0 || Instant::now() < end {
-        succeeded += u32::from(client.get(&key(0)).await.is_ok());
-        all += 1;
+    let mut reads = JoinSet::new();
+    while reads.is_empty() || Instant::now() < end {
+        let client = client.clone();
+        reads.spawn(async move { client.get(&key(0)).await.is_ok() });
         tokio::time::sleep(Duration::from_millis(100)).await; // paces
     }
-    f64::from(succeeded) / f64::from(all)
+    let results = reads.join_all().await;
+    results.iter().filter(|is_ok| **is_ok).count() as f64 / results.len() as f64
 }
 
 /// The time from `end` until a put has normal latency.
