@@ -149,7 +149,10 @@ fn at_size() -> Vec<Figure> {
 
 fn overload() -> Vec<Figure> {
     let mut figures = Vec::new();
-    for calls in ["unary", "merged"] {
+    for (calls, in_readme) in [
+        ("unary", "successful puts at tenfold overload of links with 256 KiB/s, in % of the capacity"),
+        ("merged", "the same, with the puts merged on one stream"),
+    ] {
         for (metric, what) in [
             ("capacity_per_s", "capacity in puts/s"),
             ("useful_percent", "successful puts, in % of the capacity"),
@@ -159,8 +162,7 @@ fn overload() -> Vec<Figure> {
         ] {
             let (case, label) =
                 (parameters! { offered_factor: 10, calls: calls }, format!("{calls} calls: {what}"));
-            let adverse = (calls == "unary" && metric == "useful_percent")
-                .then_some("successful puts at tenfold overload, in % of the capacity");
+            let adverse = (metric == "useful_percent").then_some(in_readme);
             figures.push(Figure::new("overload", case, metric, label).adverse(adverse));
         }
     }
