@@ -189,7 +189,7 @@ fn json_field(name: &str, text: Option<String>, hex: Option<String>) -> Result<V
     match (text, hex) {
         (Some(text), None) => Ok(text.into_bytes()),
         (None, Some(hex)) => unhex(&hex),
-        (None, None) => Err(format!("there is neither \"{name}\" nor \"{name}_hex\"")),
+        (None, None) => Err(format!("\"{name}\" is missing or null: write a string, or \"{name}_hex\"")),
         (Some(_), Some(_)) => Err(format!("there are both \"{name}\" and \"{name}_hex\": write one of them")),
     }
 }
@@ -352,8 +352,8 @@ mod tests {
     fn malformed_json_reports_its_cause() {
         let malformed: [(&str, &str); 7] = [
             ("{", "not a JSON object"),
-            (r#"{"key":"k"}"#, "neither"),
-            (r#"{"value":"v"}"#, r#"neither "key""#),
+            (r#"{"key":"k"}"#, r#""value" is missing"#),
+            (r#"{"value":"v"}"#, r#""key" is missing"#),
             (r#"{"key":"k","value":1}"#, "invalid type"),
             (r#"{"key":"k","value":"v","more":1}"#, "unknown field `more`"),
             (r#"{"key":"k","value":"v","value_hex":"00"}"#, "both"),
