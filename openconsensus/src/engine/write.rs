@@ -44,6 +44,7 @@ impl<C: TypeConfig> Engine<C> {
                 return self.awaits_own_election().then_some(WriteHold::Transfer);
             }
         }
+        // Dispatched entries are committed and durable.
         if self.log.sizes().at_most_after(self.log.dispatched()) < self.config.uncommitted_bytes_max {
             return None;
         }
