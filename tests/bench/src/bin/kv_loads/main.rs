@@ -30,7 +30,7 @@ enum Args {
         #[arg(long, value_delimiter = ',', default_value = "2,10")]
         factors: Vec<u64>,
         /// The bandwidth between the nodes in KiB/s. It keeps the capacity so low that a client on the same cores can exceed it
-        #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(128..))]
+        #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(128..))]
         link_kib: u32,
     },
     /// Counts the bytes that the same small puts write on states of two sizes
