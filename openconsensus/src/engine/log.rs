@@ -2,6 +2,7 @@
 
 pub(super) mod clock;
 pub(super) mod recovered;
+pub(super) mod sizes;
 pub(super) mod tail;
 pub(super) mod writes;
 
@@ -14,7 +15,8 @@ use crate::storage::AppliedState;
 use crate::types::{Entry, Index, LogId, Membership, MembershipAt, Payload, StoreId, Term, TypeConfig};
 
 use super::fingerprint;
-use tail::{Sizes, Tail};
+use sizes::Sizes;
+use tail::Tail;
 
 /// The log and its cursors.
 ///

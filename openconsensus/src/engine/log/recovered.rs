@@ -5,7 +5,8 @@ use crate::storage::{AppliedState, LogState};
 use crate::types::{HardState, LogId, LogTime, MembershipAt, Payload, TypeConfig};
 
 use super::Log;
-use super::tail::{Sizes, Tail};
+use super::sizes::Sizes;
+use super::tail::Tail;
 
 /// The state that a driver reads from a node's log storage and state machine at start-up.
 #[derive(Clone, Debug)]
