@@ -3,7 +3,7 @@
 # Cargo recompiles a dependency for each set of features. These gates select the whole workspace and a test or example target,
 # which always resolves to the same set.
 
-readonly TEST_GATES=(unit own_parts readme power_loss runbook alerts python compat)
+readonly TEST_GATES=(unit own_parts listings readme power_loss runbook alerts python compat)
 # These run beside `build`, which leaves them little CPU time.
 readonly QUICK_GATES=(lock fmt no_tokio)
 # These run beside the tests, which often wait. They must not build in target/debug.
@@ -58,6 +58,10 @@ gate_own_parts() { # The SQLite and HTTP examples, which applications copy, pass
   cargo test --workspace --no-fail-fast --test http --test sqlite
 }
 
+gate_listings() { # The doc tests that `test` omits, among them the listings of the guide.
+  RUSTDOC=$PWD/.ci/opt-in-doc cargo test --workspace --no-fail-fast --doc
+}
+
 gate_readme() { # The README's program runs, and finds its write again in a second run.
   local program=$PWD/target/debug/map directory=target/ci/readme previous
   build_binaries map
@@ -83,23 +87,13 @@ gate_alerts() { # The alert rules are valid, and fire at their thresholds. `igno
   step promtool test rules examples/*/alerts.test.yml
 }
 
-gate_python() { # All Python passes ruff and mypy, and the example clients work with stubs generated from the schemas.
-  local directory stubs=$TOOLS/stubs
-  need_python_packages
-  rm -rf "$stubs" && mkdir "$stubs"
-  export PYTHONPATH=$stubs MYPYPATH=$stubs PYTHONPYCACHEPREFIX=$TOOLS/pycache
-  for directory in service/python examples/{kv,shards}/python; do
-    directory=${directory%/python}/proto
-    python -m grpc_tools.protoc -I "$directory" --{python,grpc_python,mypy,mypy_grpc}_out="$stubs" "$directory"/*.proto
-  done
+gate_python() { # All Python passes ruff and mypy.
+  local directory
+  need_python_stubs
   step ruff check --no-cache --config .ci/ruff.toml
   git ls-files -z '*.py' | step xargs -0 ruff format --no-cache --config .ci/ruff.toml --diff
   for directory in $(git ls-files '*.py' | xargs dirname | sort -u); do
     step mypy --strict --follow-imports silent --cache-dir "$TOOLS/mypy" "$directory"/*.py
-  done
-  need_programs
-  for directory in service/python examples/*/python; do
-    step python -m unittest discover -s "$directory"
   done
 }
 

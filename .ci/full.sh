@@ -1,6 +1,6 @@
 # The gates that `.ci/run --full` adds.
 
-readonly FULL_TEST_GATES=(samples nemesis opt_in shards ignored liveness slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
+readonly FULL_TEST_GATES=(samples nemesis opt_in python_clients shards ignored liveness slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
 # These run beside the others, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package licences)
 
@@ -32,9 +32,17 @@ gate_doc() { # Every public item is documented and every link resolves.
   RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 }
 
-gate_opt_in() { # The small examples, with their golden data and conformance tests, and the listings of the guide.
-  step cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored --skip mixed_with_a_release
-  step cargo test --workspace --doc
+gate_opt_in() { # The small examples, with their golden data and conformance tests.
+  cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored --skip mixed_with_a_release
+}
+
+gate_python_clients() { # The Python clients work with the programs.
+  local directory
+  need_python_stubs
+  need_programs
+  for directory in service/python examples/*/python; do
+    step python -m unittest discover -s "$directory"
+  done
 }
 
 gate_samples() { # A few seeds of the engine and driver simulators, beyond those in `test`.

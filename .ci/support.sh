@@ -53,6 +53,17 @@ need_python_packages() {
   pip install --quiet --disable-pip-version-check -r .ci/requirements.txt
 }
 
+# Generates the gRPC stubs of the Python clients from the schemas.
+need_python_stubs() {
+  local directory stubs=$TOOLS/stubs
+  need_python_packages
+  rm -rf "$stubs" && mkdir "$stubs"
+  export PYTHONPATH=$stubs MYPYPATH=$stubs PYTHONPYCACHEPREFIX=$TOOLS/pycache
+  for directory in service/proto examples/{kv,shards}/proto; do
+    python -m grpc_tools.protoc -I "$directory" --{python,grpc_python,mypy,mypy_grpc}_out="$stubs" "$directory"/*.proto
+  done
+}
+
 # With an example, Cargo resolves the same features as for the tests, and reuses their build.
 build_binaries() {
   cargo build --workspace --examples "${@/#/--bin=}"
