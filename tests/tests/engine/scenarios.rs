@@ -30,6 +30,7 @@ scripts! {
     appends_are_limited_in_bytes
     catch_up_from_the_log_storage
     check_quorum_bridge
+    check_quorum_ignores_a_duplicate_response
     check_quorum_in_a_joint_membership_needs_both_majorities
     check_quorum_partial_partition
     check_quorum_deadline_is_exact
