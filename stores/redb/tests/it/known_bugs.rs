@@ -308,6 +308,32 @@ fn corrupt_snapshot_causes_no_fallback_or_reset() {
     assert!(block_on(reopen().current_snapshot()).unwrap().is_some());
 }
 
+/// An I/O error may pass, so the snapshot must not be taken for corrupt.
+#[cfg(unix)]
+#[test]
+fn unreadable_snapshot_fails_the_open_and_loses_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut state = open_state(dir.path());
+    apply(&mut state, numbered(0..10));
+    block_on(state.build_snapshot()).unwrap();
+    drop(state);
+    let snapshot_dir = dir.path().join("snapshots");
+    let (name, _) = files(&snapshot_dir).pop().unwrap();
+    let (snapshot, saved) = (snapshot_dir.join(&name), dir.path().join("saved"));
+    std::fs::rename(&snapshot, &saved).unwrap();
+    // Unlike a missing permission, a link to itself also stops root.
+    std::os::unix::fs::symlink(&snapshot, &snapshot).unwrap();
+    let path = dir.path().join("state.redb");
+    let reopen = || RedbStateMachine::<Kv, _>::open(&path, &snapshot_dir, &identity(), KvApplication);
+    let error = reopen().unwrap_err();
+    assert!(error.to_string().contains(&name), "{error}");
+
+    std::fs::rename(&saved, &snapshot).unwrap();
+    let mut state = reopen().unwrap();
+    assert!(block_on(state.current_snapshot()).unwrap().is_some());
+    assert_eq!(pairs(&state).len(), 10);
+}
+
 // ---- failing disks ----
 
 /// lavinmq/lavinmq#2151, tarantool/tarantool#12292.
