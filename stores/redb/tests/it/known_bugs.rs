@@ -308,7 +308,7 @@ fn corrupt_snapshot_causes_no_fallback_or_reset() {
     assert!(block_on(reopen().current_snapshot()).unwrap().is_some());
 }
 
-/// An I/O error may pass, so the snapshot must not be taken for corrupt.
+/// An I/O error may be transient, so the store must not treat the snapshot as corrupt.
 #[cfg(unix)]
 #[test]
 fn unreadable_snapshot_fails_the_open_and_loses_nothing() {
@@ -321,7 +321,7 @@ fn unreadable_snapshot_fails_the_open_and_loses_nothing() {
     let (name, _) = files(&snapshot_dir).pop().unwrap();
     let (snapshot, saved) = (snapshot_dir.join(&name), dir.path().join("saved"));
     std::fs::rename(&snapshot, &saved).unwrap();
-    // Unlike a missing permission, a link to itself also stops root.
+    // A symlink loop makes the file unreadable even for root, which ignores permissions.
     std::os::unix::fs::symlink(&snapshot, &snapshot).unwrap();
     let path = dir.path().join("state.redb");
     let reopen = || RedbStateMachine::<Kv, _>::open(&path, &snapshot_dir, &identity(), KvApplication);
