@@ -112,6 +112,8 @@ fn end_to_end() -> Vec<Figure> {
         kv("etcd_gets", "linearizable get", 64, "keys_per_s", "linearizable gets/s").headline(),
         kv("etcd_loads", "merged puts", 64, "keys_per_s", "puts/s, merged on one stream"),
         kv("etcd_loads", "put", 64, "keys_per_s", "puts/s of 4 KiB"),
+        kv("etcd_loads", "put", 64, "p99_us", "p99 latency in µs of 4 KiB puts (lower is better)")
+            .adverse(Some("p99 latency of 4 KiB puts, 64 clients")),
         kv("etcd_loads", "put", 4, "keys_per_s", "puts/s of 256 KiB"),
         offered("p50_us", "median"),
         offered("p99_us", "p99"),
@@ -180,15 +182,17 @@ fn own_rpc() -> Vec<Figure> {
                     Figure::new("own_rpc", case, metric, label).against("openraft")
                 };
                 let is_headline = log == "fsynced" && writers != 8;
-                let adverse = ((round_trip_ms, log, writers) == (0, "fsynced", 1))
-                    .then_some("bytes for a lone write over HTTP");
+                let only_in = |case, label| ((round_trip_ms, log, writers) == case).then_some(label);
+                let p99 = only_in((0, "fsynced", 64), "p99 latency over HTTP, fsynced log, 64 clients");
+                let bytes = only_in((0, "fsynced", 1), "bytes for a lone write over HTTP");
+                let cpu = only_in((10, "fsynced", 8), "CPU time over HTTP, 10 ms round trip, 8 clients");
                 figures.extend([
                     Figure { is_headline, ..figure("ops_per_s", "writes/s over HTTP") },
                     figure("p50_us", "median latency in µs").cost(),
-                    figure("p99_us", "p99 latency in µs").cost(),
+                    figure("p99_us", "p99 latency in µs").cost().adverse(p99),
                     figure("calls", "calls per write").cost(),
-                    figure("http_bytes", "bytes per write").cost().adverse(adverse),
-                    figure("cpu_us", "CPU µs per write").cost(),
+                    figure("http_bytes", "bytes per write").cost().adverse(bytes),
+                    figure("cpu_us", "CPU µs per write").cost().adverse(cpu),
                 ]);
             }
         }
