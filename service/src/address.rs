@@ -54,7 +54,8 @@ pub fn parse_port(text: &str) -> Result<String, String> {
     if text.contains(|c: char| !c.is_ascii_graphic()) {
         return Err(invalid("it has a control character, or one that is not ASCII"));
     }
-    let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid("it has no port"))?;
+    let missing = if text.parse::<u16>().is_ok() { "it has no host" } else { "it has no port" };
+    let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid(missing))?;
     if host.is_empty() {
         return Err(invalid("it has no host"));
     }
@@ -214,6 +215,7 @@ mod tests {
     #[test]
     fn an_invalid_address_is_blamed_on_its_real_fault() {
         for (invalid, expected) in [
+            ("7001", "no host"),
             ("a:1 b:2", "commas between them"),
             ("a:1;b:2", "commas between them"),
             ("a:1,b:2", "commas between them"),

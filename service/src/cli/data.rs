@@ -9,7 +9,7 @@ use clap::Args;
 use openconsensus::{ClusterId, Freshness, Index};
 use openconsensus_network_grpc::cluster::{format_id, parse_id};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::{ClientArgs, Run, parse_seconds};
 use crate::client::{Connection, EncodedSubscription, Target};
@@ -147,7 +147,11 @@ impl Input {
             _ => {}
         }
         let payload = Payload { data: data.into(), ..Payload::default() };
-        payload.check_json::<T>().map_err(|error| Failure::usage(format!("invalid {what}: {error}")))?;
+        payload.check_json::<T>().map_err(|error| {
+            let is_json = serde_json::from_slice::<IgnoredAny>(&payload.data).is_ok();
+            let hint = if is_json { "" } else { r#"; it must be JSON, quoted for the shell, as in '"a"'"# };
+            Failure::usage(format!("invalid {what}: {error}{hint}"))
+        })?;
         Ok(payload)
     }
 }

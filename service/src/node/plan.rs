@@ -178,6 +178,9 @@ impl Plan {
             parse_address(address).map_err(Failure::usage)?;
         }
         let advertise = own_address(&self.listen, self.advertise.clone())?;
+        if self.data_dir.is_file() {
+            return Err(Failure::refused(format!("{} is a file, not a directory", self.data_dir.display())));
+        }
         new_directory::check_complete(&self.data_dir)?;
         if retired::is_pending(&self.data_dir)? {
             self.check_first_start(advertise.as_deref())?;

@@ -23,9 +23,8 @@ pub fn check_unused(dir: &Path, own: &[&str]) -> Result<()> {
         let is_own = |own: &&str| name == *own || is_temporary(&name.to_string_lossy(), own);
         if name != LOST_AND_FOUND && !own.iter().any(is_own) {
             return Err(Failure::refused(format!(
-                "{} is not empty and is not a data directory: it has {}; name one that is empty or does not exist yet",
-                dir.display(),
-                name.display()
+                "{} is not empty and is not a data directory: it contains {name:?}; name one that is empty or does not exist yet",
+                dir.display()
             )));
         }
     }

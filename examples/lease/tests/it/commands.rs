@@ -88,6 +88,16 @@ fn byte_order_mark_is_skipped_or_named() {
     }
 }
 
+#[test]
+fn only_input_that_is_not_json_gets_advice_on_quoting() {
+    let nodes = Nodes::new(1);
+    for (input, has_advice) in [("a", true), ("{name:a}", true), ("1.5", false)] {
+        let done = output(&mut nodes.cli.command("client", &["query", input]));
+        assert_eq!(done.status.code(), Some(2), "{done:?}");
+        assert_eq!(String::from_utf8_lossy(&done.stderr).contains("must be JSON"), has_advice, "{done:?}");
+    }
+}
+
 /// A regression would take 70 times the input.
 #[test]
 #[cfg(target_os = "linux")]

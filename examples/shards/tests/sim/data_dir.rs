@@ -166,7 +166,7 @@ async fn the_parent_of_a_data_directory_is_rejected_unchanged() {
     let parent = tempdir().unwrap();
     fs::create_dir(parent.path().join("7")).unwrap();
     fs::write(parent.path().join("7").join(DATABASE), "").unwrap();
-    assert!(rejected(parent.path()).await.contains("is not a data directory: it has 7"));
+    assert!(rejected(parent.path()).await.contains("is not a data directory: it contains \"7\""));
 }
 
 #[tokio::test]

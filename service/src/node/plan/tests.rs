@@ -98,7 +98,7 @@ fn invalid_election_priority_is_a_usage_error() {
     let dir = tempfile::tempdir().unwrap();
     for (list, message) in [
         ("5", "is not host:port=priority"),
-        ("1=5", "it has no port"),
+        ("1=5", "it has no host"),
         ("0.0.0.0:1=5", "peers cannot connect"),
         ("h:1=-1", "a number from 0 to 4294967295"),
         ("h:1=4294967296", "a number from 0 to 4294967295"),
@@ -146,13 +146,20 @@ fn directory_with_foreign_files_is_rejected() {
     fs::write(dir.path().join("passwd"), "").unwrap();
     for how in ["--join", "--init 1=h:1", ""] {
         let error = plan(dir.path(), &format!("--id 1 --listen h:1 {how}")).unwrap_err();
-        assert!(error.text.contains("is not a data directory: it has passwd"), "{how}: {error}");
+        assert!(error.text.contains("is not a data directory: it contains \"passwd\""), "{how}: {error}");
     }
     // For example, `/var` has an unrelated `log`.
     fs::create_dir(dir.path().join("log")).unwrap();
     assert!(plan(dir.path(), "--id 1 --listen h:1 --join").is_err(), "the log belongs to another program");
     fs::write(dir.path().join("state.redb"), "").unwrap();
     assert!(plan(dir.path(), "--id 1 --listen h:1").is_ok(), "the directory has a store");
+}
+
+#[test]
+fn file_is_rejected_as_a_data_directory() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let error = plan(file.path(), "--id 1 --listen h:1 --join").unwrap_err();
+    assert_eq!(error.text, format!("{} is a file, not a directory", file.path().display()));
 }
 
 /// A first start that fails on a full disk leaves files, which the next start must recognize as its own.
