@@ -1,8 +1,11 @@
 # The gates that `.ci/run --full` adds.
 
-readonly FULL_TEST_GATES=(samples nemesis opt_in python_clients shards ignored liveness slow_targets upgrade kubernetes clusters processes benchmarks single_threaded model simulation fresh demo breaks)
-# These run beside the others, so they must not build in target/debug.
+# These leave much of the CPU idle.
+readonly FULL_WAITING_GATES=(nemesis python_clients kubernetes processes ignored)
+# These run beside the waiting gates at a low priority, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package licences)
+# These run last, because they would starve a gate of low priority until it times out.
+readonly FULL_BUSY_GATES=(samples opt_in shards liveness slow_targets upgrade clusters benchmarks single_threaded model simulation fresh demo breaks)
 
 # The size of each randomized run; openconsensus/guide/verification.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
