@@ -241,6 +241,10 @@ check_packaged_docs() {
     crate=$(basename "$crate" .crate)
     printf '%s.path = "%s"\n' "${crate%%-[0-9]*}" "$crate" >>Cargo.toml
   done
+  if grep -nF '](../' openconsensus*/*.md; then
+    printf 'these links lead out of their package\n'
+    return 1
+  fi
   # With those that the crates enable for each other, these are all features but `single-threaded`.
   RUSTDOC=$ci/docs-rs cargo doc --workspace --lib --no-deps --features=openconsensus/smol --features=openconsensus-service/{fjall,redb}
   python3 "$ci/dead_links.py" "$CARGO_TARGET_DIR/doc"
