@@ -30,8 +30,8 @@ pub enum OpenError {
     },
     /// The file belongs to another node or another cluster. Give the path of this node's own data, or an empty directory.
     #[error(
-        "{} belongs to {found}, not to {expected}: give the data directory of {expected}, or an empty directory for a \
-         new node", file.display()
+        "{} belongs to {found}, not to {expected}: check the cluster name and node id; if they are right, give the data \
+         directory of {expected}, or an empty directory for a new node", file.display()
     )]
     WrongIdentity {
         /// The file.
