@@ -223,10 +223,9 @@ impl<C: TypeConfig> Replica<C> {
             self.start_store_calls(round)?;
         }
         round.upcoming.step();
-        self.orphan_writes(
-            round.now,
-            self.engine.leading_term().filter(|_| !self.engine.is_commit_blocked()),
-        );
+        let committing_term = self.engine.leading_term().filter(|_| !self.engine.is_commit_blocked());
+        self.orphan_writes(round.now, committing_term);
+        self.drop_superseded_writes();
         self.track_held_log(round.now);
         if self.peers.update(self.engine.membership_at()) {
             self.compare_newcomers();

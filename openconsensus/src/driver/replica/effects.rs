@@ -121,4 +121,12 @@ impl<C: TypeConfig> Replica<C> {
             self.pending.keep_only(leading, now + timeout);
         }
     }
+
+    /// Fails the writes that a former leader has lost. The log may not reach their indexes before their deadlines.
+    #[inline]
+    pub(super) fn drop_superseded_writes(&mut self) {
+        if let Some(entry) = self.pending.oldest_term().and_then(|term| self.engine.superseded_entry(term)) {
+            self.pending.superseded(entry);
+        }
+    }
 }

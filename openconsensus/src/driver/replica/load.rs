@@ -45,10 +45,6 @@ impl<C: TypeConfig> Replica<C> {
         if !self.has_writes && self.overload.is_none() {
             return None;
         }
-        // The writes that a former leader lost would fill the window until their deadlines.
-        if let Some(entry) = self.pending.oldest_term().and_then(|term| self.engine.superseded_entry(term)) {
-            self.pending.superseded(entry);
-        }
         self.overload = self.shared.writes.update(now, self.write_limit(now));
         self.window.call.is_needed |= self.overload.is_some_and(Overload::is_lasting);
         self.overload.map(|_| now + RESOLUTION)

@@ -335,15 +335,8 @@ fn forwarded_write_times_out() {
     node.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
     let mut write = Box::pin(node.raft.write(5));
     assert_eq!(node.runtime.run_until(write.as_mut()), None);
-    let number = node.network.with(|state| {
-        state.sent.iter().find_map(|(to, message)| match message.body {
-            Body::WriteRequest { number, .. } => Some((*to, number)),
-            _ => None,
-        })
-    });
-    let Some((2, number)) = number else { panic!("{number:?}") };
     let first = LogId::new(term, 9);
-    node.deliver(2, term, Body::WriteResponse { number, answer: WriteAnswer::Appended { first } });
+    report_appended(&node, first);
     for _ in 0..10 {
         // The leader stays healthy throughout.
         assert_eq!(node.runtime.run_until(write.as_mut()), None);
@@ -351,4 +344,32 @@ fn forwarded_write_times_out() {
         node.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
     }
     assert_eq!(node.runtime.run_until(write), Some(Err(WriteError::Unknown { log_id: first })));
+}
+
+/// An idle cluster may never apply another entry at the write's index.
+#[test]
+fn forwarded_write_is_dropped_once_a_later_term_commits_before_its_index() {
+    let node = Node::leader_of_three(Config::default());
+    let (term, prev) = (node.metrics().term + 1, node.metrics().last);
+    node.deliver_heartbeat(term);
+    let mut write = Box::pin(node.raft.write(5));
+    assert_eq!(node.runtime.run_until(write.as_mut()), None);
+    report_appended(&node, LogId::new(term, prev.index + 5));
+    let entries = crate::driver::fakes::entries(term + 1, prev.index + 1..prev.index + 2);
+    node.deliver(3, term + 1, Body::Append { prev, entries: entries.clone(), commit: prev.index });
+    assert_eq!(node.runtime.run_until(write.as_mut()), None, "node 2 may still lead again and commit it");
+    node.deliver(3, term + 1, Body::Append { prev, entries, commit: prev.index + 1 });
+    assert_eq!(node.runtime.run_until(write), Some(Err(WriteError::Dropped)));
+}
+
+/// Responds as node 2 to the write that was forwarded to it.
+fn report_appended(node: &Node, first: LogId) {
+    let number = node.network.with(|state| {
+        state.sent.iter().find_map(|(to, message)| match message.body {
+            Body::WriteRequest { number, .. } => Some((*to, number)),
+            _ => None,
+        })
+    });
+    let Some((2, number)) = number else { panic!("{number:?}") };
+    node.deliver(2, first.term, Body::WriteResponse { number, answer: WriteAnswer::Appended { first } });
 }
