@@ -228,6 +228,13 @@ gate_unlocked() { # The workspace builds without Cargo.lock, with the newest dep
   cargo build --workspace --lib --examples --target-dir ..
 }
 
+check_markdown_links() {
+  if grep -nF '](../' "$@"; then
+    printf 'these links lead out of their package\n'
+    return 1
+  fi
+}
+
 # Renders the documentation from the packages in the target directory $1 alone, and checks its links.
 check_packaged_docs() {
   local crate ci=$PWD/.ci tree=$1/unpacked
@@ -241,10 +248,7 @@ check_packaged_docs() {
     crate=$(basename "$crate" .crate)
     printf '%s.path = "%s"\n' "${crate%%-[0-9]*}" "$crate" >>Cargo.toml
   done
-  if grep -nF '](../' openconsensus*/*.md; then
-    printf 'these links lead out of their package\n'
-    return 1
-  fi
+  step check_markdown_links openconsensus*/*.md
   # With those that the crates enable for each other, these are all features but `single-threaded`.
   RUSTDOC=$ci/docs-rs cargo doc --workspace --lib --no-deps --features=openconsensus/smol --features=openconsensus-service/{fjall,redb}
   python3 "$ci/dead_links.py" "$CARGO_TARGET_DIR/doc"
