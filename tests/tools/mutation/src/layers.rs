@@ -79,6 +79,8 @@ impl Layer {
                 (TESTS, "--test=engine", "paper_"),
                 (TESTS, "--test=engine", "snapshots::"),
                 (TESTS, "--test=engine", "identity::"),
+                (TESTS, "--test=engine", "returning_ids::"),
+                (TESTS, "--test=engine", "forwarded_"),
                 (TESTS, "--test=engine", "priority::"),
                 (TESTS, "--test=engine", "impossible_messages::"),
                 (TESTS, "--test=engine", "two_clusters::"),
@@ -91,6 +93,10 @@ impl Layer {
                 (TESTS, "--test=engine", "transfer_control::"),
                 (TESTS, "--test=engine", "log_time::"),
                 (TESTS, "--test=engine", "placement::"),
+                (TESTS, "--test=engine", "driver_options::"),
+                (TESTS, "--test=engine", "reconfigure::"),
+                (TESTS, "--test=engine", "split::"),
+                (TESTS, "--test=engine", "liveness::"),
             ],
             Self::KnownBugs => &[
                 (TESTS, "--test=engine", "known_bugs::"),
@@ -116,6 +122,9 @@ impl Layer {
                 ("openconsensus-service", "--test=it", "discovery::clusters::"),
                 ("openconsensus-service", "--test=it", "discovery::mistakes::"),
                 ("openconsensus-service", "--test=it", "discovery::model::"),
+                ("openconsensus-service", "--test=it", "discovery::ids::"),
+                ("openconsensus-service", "--test=it", "discovery::leadership::"),
+                ("openconsensus-service", "--test=it", "discovery::pods::"),
             ],
             Self::Placement => &[
                 ("openconsensus-service", "--test=it", "autopilot::"),
@@ -212,4 +221,34 @@ fn build(copy: &Copy, package: &str, target: &str) -> Result<Vec<Program>, Box<d
         Some(Program { executable: executable.into(), dir })
     };
     Ok(messages.filter_map(program).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise a mutant that only a new module catches is reported as missed.
+    #[test]
+    fn every_module_of_the_engine_and_discovery_tests_is_in_a_layer() {
+        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+        let mut missing = Vec::new();
+        for (file, target, parent) in [
+            ("tests/tests/engine/main.rs", "--test=engine", ""),
+            ("service/tests/it/discovery.rs", "--test=it", "discovery::"),
+        ] {
+            let source = std::fs::read_to_string(workspace.join(file)).unwrap();
+            let modules: Vec<_> =
+                source.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';')).collect();
+            assert!(!modules.is_empty(), "{file} has no modules");
+            for module in modules {
+                let path = format!("{parent}{module}::");
+                let mut parts = Layer::value_variants().iter().flat_map(|layer| layer.parts());
+                if !parts.any(|&(_, of, names)| of == target && !names.is_empty() && path.starts_with(names))
+                {
+                    missing.push(path);
+                }
+            }
+        }
+        assert!(missing.is_empty(), "add these to `Layer::parts`: {missing:?}");
+    }
 }
