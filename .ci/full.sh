@@ -230,7 +230,7 @@ gate_unlocked() { # The workspace builds without Cargo.lock, with the newest dep
 
 check_markdown_links() {
   if grep -nF '](../' "$@"; then
-    printf 'these links lead out of their package\n'
+    printf 'these links lead out of their package; name those files without a link\n'
     return 1
   fi
 }
