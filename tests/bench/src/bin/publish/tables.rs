@@ -119,7 +119,9 @@ fn headlines(reports: &[Report]) -> Result<String, Failure> {
             text += &format!("| {} | {} | {peer} |\n", figure.label, with_range(comparison.ratio, " ×"));
         }
     }
-    text += "\n| where else it does not win | result |\n| --- | --: |\n";
+    text += "\nIn the next table, lower is better for latency, bytes and CPU time. \
+             In its other rows, higher is better.\n\n\
+             | other losses and close results | result |\n| --- | --: |\n";
     for figure in figures::all() {
         if let Some(label) = figure.adverse
             && let Some(report) = reports.iter().find(|report| report.benchmark == figure.benchmark)
