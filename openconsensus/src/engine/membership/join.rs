@@ -4,7 +4,7 @@
 //! check its schema. Only after that is the membership appended, with the store ids in it.
 //!
 //! A leader change can discard that entry after the new node has received entries. The addition can then be repeated:
-//! `openconsensus/guide/identity.md` explains why that is safe, and how a removed id can return with another store.
+//! `join.md`, beside this file, explains why that is safe, and how a removed id can return with another store.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -3,6 +3,19 @@
 //!
 //! A quiesced leader handles no failure itself, except that it probes for lost appends. It wakes when its work is
 //! overdue.
+//!
+//! It has no periodic tick, so nothing else would retry a lost message. For example, it commits a write, its
+//! `Commit` message is lost, and a follower never applies that write. So every step asserts that the timer for
+//! the most urgent duty is set:
+//!
+//! * `Work`: after a heartbeat interval, the leader probes for lost appends. It wakes the group if a read has
+//!   waited one interval, or a follower has not acknowledged for one election timeout.
+//! * `Commit`: after two maximum election timeouts without client requests, it repeats the quiesce request,
+//!   which carries the commit index.
+//! * `Probe`: after a maximum election timeout, it sends the unresponsive member a heartbeat, and wakes the
+//!   group if that member responds.
+//! * `Nothing` needs no timer. It also covers unresponsive members on hosts that are down, because the driver
+//!   wakes the leader when such a host returns.
 
 use std::time::{Duration, Instant};
 
