@@ -10,7 +10,7 @@ use openconsensus::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Hub, LinkId};
+use super::{Hub, LinkId, MemNetworkNode};
 
 /// The item of a snapshot stream, without the error.
 type Chunk = bytes::Bytes;
@@ -68,7 +68,7 @@ async fn transfer<C: TypeConfig>(
         // The sender may have given up.
         let _ = response_tx.send(response);
     });
-    send_frames(hub, link, data, frames).await?;
+    send_frames(hub, Some(link), data, frames).await?;
     match response_rx.await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(fatal)) => Err(aborted(&format!("the receiver has stopped: {fatal}"))),
@@ -76,9 +76,21 @@ async fn transfer<C: TypeConfig>(
     }
 }
 
+impl<C: TypeConfig> MemNetworkNode<C> {
+    /// Applies the faults of snapshot transfers to data that will travel in calls.
+    pub(crate) fn with_snapshot_faults(&self, data: SnapshotStream) -> SnapshotStream {
+        let hub = self.hub.clone();
+        let (frames, arriving) = mpsc::channel(1);
+        // After an error, the stream lacks its end marker.
+        let sending = stream::once(async move { send_frames(&hub, None, data, frames).await });
+        snapshot_stream(stream::select(stream_of(arriving), sending.filter_map(|_| async { None })))
+    }
+}
+
+/// The bandwidth is that of `link`, or unlimited.
 async fn send_frames<C: TypeConfig>(
     hub: &Hub<C>,
-    link: LinkId<C>,
+    link: Option<LinkId<C>>,
     mut data: SnapshotStream,
     frames: mpsc::Sender<Frame>,
 ) -> Result<(), NetworkError> {
@@ -88,7 +100,8 @@ async fn send_frames<C: TypeConfig>(
         while !chunk.is_empty() {
             let faults = hub.lock().snapshot_faults.clone();
             let part = chunk.split_to(chunk.len().min(faults.chunk_bytes.unwrap_or(usize::MAX).max(1)));
-            let delay = faults.chunk_delay + hub.lock().byte_time(link).mul_f64(part.len() as f64);
+            let byte_time = link.map(|link| hub.lock().byte_time(link)).unwrap_or_default();
+            let delay = faults.chunk_delay + byte_time.mul_f64(part.len() as f64);
             if !delay.is_zero() {
                 hub.runtime.let_pass(delay).await;
             }

@@ -1,5 +1,7 @@
 //! `KvCampaign` and `FeatureCampaign`: randomized tests of a key-value cluster under load and faults.
 
+mod calls;
+mod connections;
 mod endpoint;
 mod features;
 mod forming;
@@ -28,7 +30,7 @@ use crate::cluster::StateKind;
 use crate::linearizability::{Counts, KvModel, Limits, check};
 use crate::network::Traffic;
 use crate::verdict::Delay;
-use features::{Features, Phases};
+use features::{Api, Features, Phases, Pooling, Transport};
 use forming::assign_zones;
 pub(super) use forming::form;
 pub(super) use site::Site;
@@ -76,7 +78,7 @@ pub struct CampaignReport {
 }
 
 /// A [`KvCampaign`] whose seed also draws witnesses, zones, priorities, hosts, learners, batching, full
-/// disks, old nodes, a `RequestNetwork` and lasting faults, each independently of the others.
+/// disks, old nodes, a `RequestNetwork` or `ByteNetwork`, and lasting faults, each independently of the others.
 ///
 /// Lasting faults follow the transient ones, or replace them. They heal only at the end, and meanwhile the cluster must keep its
 /// [promise](openconsensus::guide::health#the-promise).
@@ -148,8 +150,9 @@ impl FeatureCampaign {
         if features.is_hosted && random.bool() {
             base.workload.pause_max = Duration::from_millis(random.u64(300..3000));
         }
-        features.has_requests = random.u8(..4) == 0;
+        let api = [Some(Api::Requests), None, Some(Api::Bytes), None][usize::from(random.u8(..4))];
         features.is_stored_once = random.u8(..3) == 0;
+        features.transport = api.map(|api| Transport::draw(&mut random, api, features.faults));
         Self { base, features }
     }
 
@@ -166,7 +169,11 @@ impl FeatureCampaign {
             ("batching", features.has_batching),
             ("full disks", features.has_full_disks),
             ("old nodes", !features.old_nodes.is_empty()),
-            ("requests", features.has_requests),
+            // A `ByteNetwork` makes requests too.
+            ("requests", features.transport.is_some()),
+            ("bytes", features.transport.is_some_and(|it| it.api == Api::Bytes)),
+            ("limited connections", features.transport.is_some_and(|it| it.pooling != Pooling::OnDemand)),
+            ("dead connections", features.has_nat()),
             ("transient faults", features.faults != Phases::Lasting),
             ("lasting faults", features.faults != Phases::Transient),
         ]
@@ -202,7 +209,7 @@ impl FeatureCampaign {
         let group = form(&hosts, &site, ONLY_GROUP, &(1..=base.voters).collect(), &learners).await;
         let (mut operations, mut events, mut delays) = (Counts::default(), BTreeSet::new(), [None, None]);
         if features.faults != Phases::Lasting {
-            (operations, delays[0]) = self.run_transient_faults(&group).await;
+            (operations, delays[0]) = self.run_transient_faults(&group, &site).await;
         }
         if features.faults != Phases::Transient {
             assign_zones(&group, &site).await;
@@ -223,7 +230,7 @@ impl FeatureCampaign {
         FeatureReport { totals, events, delay: Delay::worst(delays) }
     }
 
-    async fn run_transient_faults(&self, group: &Group) -> (Counts, Option<Delay>) {
+    async fn run_transient_faults(&self, group: &Group, site: &Site) -> (Counts, Option<Delay>) {
         let base = &self.base;
         let read_key = |stores: &Stores, key: &str| stores.reader(ONLY_GROUP).get(key);
         let workload = KvWorkload::start(group, base.workload, read_key);
@@ -233,7 +240,8 @@ impl FeatureCampaign {
         futures::join!(
             group.disturb(base.disturbances, base.duration),
             group.keep_comparing(base.duration),
-            self.fill_disks(group)
+            self.fill_disks(group),
+            self.kill_idle_connections(group, site)
         );
         // The misbehaving clients can overload a slow disk, which would delay the timed write below.
         drop(misbehaving);
@@ -276,6 +284,16 @@ impl FeatureCampaign {
             world.let_pass(Duration::from_millis(random.u64(1..500))).await;
         }
         group.nodes().iter().for_each(|node| drop(node.raft.set_disk_full(false)));
+    }
+
+    async fn kill_idle_connections(&self, group: &Group, site: &Site) {
+        let world = group.world();
+        let end = world.elapsed() + self.base.duration;
+        while self.features.has_nat() && world.elapsed() < end {
+            site.nat.forget_idle_connections(world);
+            world.let_pass(Duration::from_millis(world.random() % 2000).min(end - world.elapsed())).await;
+        }
+        site.nat.repair();
     }
 
     /// Waits for an acknowledged write, which is late after [`RECOVERY_TIMEOUTS_MAX`] election timeouts. A witness may be elected first, and a

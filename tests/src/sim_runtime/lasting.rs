@@ -2,6 +2,7 @@
 //! [promise](openconsensus::guide::health#the-promise).
 
 pub(super) mod builds;
+mod clients;
 mod diagnosis;
 mod faults;
 mod intervention;
@@ -135,6 +136,7 @@ pub(super) async fn run(busy: &Group, site: &Site) -> (BTreeSet<&'static str>, O
         }
     }
     site.filter.clear();
+    site.nat.repair();
     busy.hosts().into_iter().for_each(|id| faults::set_disk_full(busy, id, false));
     busy.repair().await;
     busy.world().let_pass(faults.longest_delay()).await;

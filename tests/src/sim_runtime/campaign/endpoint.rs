@@ -1,60 +1,92 @@
-//! `Endpoint`: a machine's network, which is either its links themselves or a `RequestNetwork` over them.
+//! `Endpoint`: a machine's network. It is the links themselves, or a `RequestNetwork` or `ByteNetwork` over them.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::future::ready;
+use std::sync::Arc;
 
-use futures::future::Either;
 use openconsensus::{
-    BoxFuture, InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message, NetworkError, RaftNetwork,
-    RequestNetwork, RequestNetworkLimits, RequestTransport, Schema, SnapshotStream, Tuning,
+    AnyError, BoxFuture, InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message, NetworkError,
+    RaftNetwork, RequestNetwork, RequestNetworkLimits, Schema, SnapshotStream, Tuning,
 };
 
+use super::calls::{Calls, OverBytes};
+use super::connections::Connections;
+use super::features::Api;
 use super::links::Filtered;
+use super::site::Site;
 use super::state::RankedKv;
 use crate::sim_runtime::hosts::lock;
-use crate::sim_runtime::program::Process;
+use crate::sim_runtime::program::{Process, Program};
 use crate::sim_runtime::runtime::SimRuntime;
-
-/// The longest slow connect, and the longest delay of a late request or response.
-const CONNECT_MS_MAX: u64 = 1200;
-const LATE_MS_MAX: u64 = 400;
 
 /// Clones are one network.
 #[derive(Clone)]
 pub(super) struct Endpoint {
     links: Arc<Filtered>,
-    requests: Option<RequestNetwork<RankedKv, SimRuntime, Calls>>,
+    network: Network,
+}
+
+#[derive(Clone)]
+enum Network {
+    Links,
+    Requests(RequestNetwork<RankedKv, SimRuntime, Calls>),
+    Bytes(Arc<OverBytes>),
 }
 
 impl Endpoint {
-    pub(super) fn new(links: Filtered, runtime: &SimRuntime, tuning: &Tuning) -> Self {
+    pub(super) fn new(site: &Site, links: Filtered, runtime: &SimRuntime, tuning: &Tuning) -> Self {
+        let id = links.host;
+        let links = Arc::new(links);
+        let Some(transport) = site.features.transport else { return Self { links, network: Network::Links } };
         // A call counts against the receiver's memory, so it shrinks with the node's other limits.
         let mut limits = RequestNetworkLimits::default();
         limits.request_bytes_max =
             limits.request_bytes_max.min(tuning.inflight_bytes_max + tuning.append_bytes_max);
-        let links = Arc::new(links);
-        let calls = Calls { links: links.clone(), runtime: runtime.clone(), idle: Mutex::default() };
-        let requests =
-            links.features.has_requests.then(|| RequestNetwork::new(runtime.clone(), calls, limits));
-        Self { links, requests }
+        let calls = Calls {
+            connections: Connections::new(links.clone(), runtime.clone(), transport, site.nat.clone()),
+            servers: site.servers.clone(),
+            limits: limits.clone(),
+            call_bytes_max: transport.call_bytes_max,
+        };
+        let network = match transport.api {
+            Api::Requests => Network::Requests(RequestNetwork::new(runtime.clone(), calls, limits)),
+            Api::Bytes => {
+                let network = Arc::new(OverBytes::new(runtime.clone(), calls, "sim", id, site.address(id)));
+                lock(&site.servers).insert(id, (Arc::downgrade(&network), runtime.clone()));
+                Network::Bytes(network)
+            }
+        };
+        Self { links, network }
     }
 
     pub(super) fn attach(&self, process: &Process<RankedKv>) {
-        match (&self.requests, process) {
-            (Some(requests), Process::Node(raft)) => requests.attach(raft),
-            (Some(requests), Process::Host(host)) => requests.attach_host(host),
-            (None, _) => {}
+        match (&self.network, process) {
+            (Network::Links, _) => {}
+            (Network::Requests(network), Process::Node(raft)) => network.attach(raft),
+            (Network::Requests(network), Process::Host(host)) => network.attach_host(host),
+            (Network::Bytes(network), Process::Node(raft)) => network.attach(raft),
+            (Network::Bytes(network), Process::Host(host)) => network.attach_host(host),
         }
     }
 }
 
 impl RaftNetwork<RankedKv> for Endpoint {
-    fn send(&self, peer: u64, node: Option<&u32>, messages: Vec<Message<RankedKv>>) {
-        let Some(requests) = &self.requests else { return self.links.send(peer, node, messages) };
-        // The links route by id, so any address will do.
-        requests.remember(peer, 0);
-        requests.send(peer, node, messages);
+    fn send(&self, peer: u64, node: Option<&u32>, mut messages: Vec<Message<RankedKv>>) {
+        self.links.retain(peer, &mut messages);
+        if messages.is_empty() {
+            return;
+        }
+        match &self.network {
+            Network::Links => self.links.inner.send(peer, node, messages),
+            Network::Requests(network) => {
+                self.links.inner.note_sent(peer, &messages);
+                network.remember(peer, self.links.features.priority(peer));
+                network.send(peer, node, messages);
+            }
+            Network::Bytes(network) => {
+                self.links.inner.note_sent(peer, &messages);
+                network.send(peer, node, messages);
+            }
+        }
     }
 
     fn send_snapshot(
@@ -64,69 +96,32 @@ impl RaftNetwork<RankedKv> for Endpoint {
         request: InstallSnapshot<RankedKv>,
         data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend + 'static {
-        match &self.requests {
-            Some(requests) => Either::Left(requests.send_snapshot(peer, node, request, data)),
-            None => Either::Right(self.links.send_snapshot(peer, node, request, data)),
+        let transfer: BoxFuture<'static, _> = match &self.network {
+            _ if self.links.loses_entries(peer) => {
+                Box::pin(ready(Err(NetworkError::Aborted(AnyError::error("the link loses snapshots")))))
+            }
+            Network::Links => Box::pin(self.links.inner.send_snapshot(peer, node, request, data)),
+            Network::Requests(network) => Box::pin(network.send_snapshot(peer, node, request, data)),
+            Network::Bytes(network) => {
+                let data = self.links.inner.with_snapshot_faults(data);
+                Box::pin(network.send_snapshot(peer, node, request, data))
+            }
+        };
+        transfer
+    }
+
+    fn failure(&self, peer: u64) -> Option<NetworkError> {
+        match &self.network {
+            Network::Links => None,
+            Network::Requests(network) => network.failure(peer),
+            Network::Bytes(network) => network.failure(peer),
         }
     }
 
     fn peer_schema(&self, peer: u64, node: &u32) -> BoxFuture<'static, Result<Schema, NetworkError>> {
-        self.links.peer_schema(peer, node)
-    }
-}
-
-/// A pool of connections. A call that fails or is cancelled closes its own.
-struct Calls {
-    links: Arc<Filtered>,
-    runtime: SimRuntime,
-    /// The number of idle connections to each peer.
-    idle: Mutex<BTreeMap<u64, u64>>,
-}
-
-impl Calls {
-    /// Returns whether there was an idle connection.
-    fn take_connection(&self, peer: u64) -> bool {
-        let mut idle = lock(&self.idle);
-        let count = idle.entry(peer).or_default();
-        0 < std::mem::replace(count, count.saturating_sub(1))
-    }
-
-    /// On a rough link, one in `odds` of these takes up to `ms_max`.
-    async fn delay(&self, peer: u64, odds: u64, ms_max: u64) {
-        if self.links.inner.is_rough(peer) && self.runtime.random().is_multiple_of(odds) {
-            let delay = Duration::from_millis(self.runtime.random() % ms_max);
-            self.runtime
-                .note(format_args!("a call from {} to {peer} is delayed by {delay:?}", self.links.host));
-            self.runtime.let_pass(delay).await;
+        match &self.network {
+            Network::Links | Network::Requests(_) => self.links.inner.peer_schema(peer, node),
+            Network::Bytes(network) => network.peer_schema(peer, node),
         }
-    }
-}
-
-impl RequestTransport<RankedKv> for Calls {
-    async fn deliver(
-        &self,
-        peer: u64,
-        _: &u32,
-        mut messages: Vec<Message<RankedKv>>,
-    ) -> Result<(), NetworkError> {
-        self.links.retain(peer, &mut messages);
-        if !self.take_connection(peer) {
-            self.delay(peer, 2, CONNECT_MS_MAX).await;
-        }
-        self.delay(peer, 20, LATE_MS_MAX).await;
-        self.links.inner.call(peer, messages).await?;
-        self.delay(peer, 20, LATE_MS_MAX).await;
-        *lock(&self.idle).entry(peer).or_default() += 1;
-        Ok(())
-    }
-
-    async fn deliver_snapshot(
-        &self,
-        peer: u64,
-        node: &u32,
-        request: InstallSnapshot<RankedKv>,
-        data: SnapshotStream,
-    ) -> Result<InstallSnapshotResponse, NetworkError> {
-        self.links.send_snapshot(peer, node, request, data).await
     }
 }

@@ -1,6 +1,7 @@
 //! `Features`: what a seed draws in addition to a `KvCampaign`.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use openconsensus::NodeOptions;
 
@@ -26,8 +27,8 @@ pub(in crate::sim_runtime) struct Features {
     pub(in crate::sim_runtime) has_full_disks: bool,
     /// The nodes whose links lose what release 0.1.3 neither sends nor understands.
     pub(in crate::sim_runtime) old_nodes: BTreeSet<u64>,
-    /// Whether messages travel in the calls of a `RequestNetwork`.
-    pub(super) has_requests: bool,
+    /// Without one, messages travel on the links themselves.
+    pub(super) transport: Option<Transport>,
     /// Whether state machines make their state durable, and have snapshots only on demand.
     pub(super) is_stored_once: bool,
     pub(super) faults: Phases,
@@ -41,6 +42,53 @@ pub(super) enum Phases {
     Lasting,
     /// The lasting faults hit whatever membership the transient ones have left.
     Both,
+}
+
+/// An application's own transport, which all machines use.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Transport {
+    pub(super) api: Api,
+    pub(super) pooling: Pooling,
+    /// How long a connect takes on a healthy link.
+    pub(super) connect: Duration,
+    /// Whether a call over a cut link fails at once, as without a listener. Otherwise it gets no response.
+    pub(super) refuses_when_cut: bool,
+    /// Whether idle connections die silently.
+    pub(super) has_nat: bool,
+    /// Only a `ByteNetwork` has this limit.
+    pub(super) call_bytes_max: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Api {
+    Requests,
+    Bytes,
+}
+
+/// How many calls to one peer can run concurrently. Further ones wait in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pooling {
+    OnDemand,
+    Bounded(usize),
+    /// A connection under a mutex. A `RequestTransport` has a second one for bulk data.
+    OneAtATime,
+}
+
+impl Transport {
+    pub(super) fn draw(random: &mut fastrand::Rng, api: Api, faults: Phases) -> Self {
+        let slots = random.usize(3..=16);
+        // The calls of a `ByteTransport` must run concurrently. Otherwise heartbeats wait for a slow disk or an
+        // install, so the cluster stays safe and recovers, but cannot keep its promise beside a sick node.
+        let kinds = if api == Api::Bytes && faults != Phases::Transient { 2 } else { 3 };
+        Self {
+            api,
+            pooling: [Pooling::OnDemand, Pooling::Bounded(slots), Pooling::OneAtATime][random.usize(..kinds)],
+            connect: Duration::from_millis([0, 4, 40][random.usize(..3)]),
+            refuses_when_cut: random.u8(..3) == 0,
+            has_nat: random.bool(),
+            call_bytes_max: [700, 4096, 1 << 20][random.usize(..3)],
+        }
+    }
 }
 
 impl Features {
@@ -58,7 +106,7 @@ impl Features {
             priorities: (0..machines).map(|_| random.u32(..=priority_max)).collect(),
             node_options: NodeOptions::default().follower_batching_ms(batching_ms),
             has_batching,
-            has_requests: false,
+            transport: None,
             is_stored_once: false,
             has_full_disks: random.u8(..4) == 0,
             faults: match random.u8(..5) {
@@ -85,6 +133,10 @@ impl Features {
     /// Every fourth node keeps a snapshot in any case.
     pub(in crate::sim_runtime) fn stores_state_once(&self, id: u64) -> bool {
         self.is_stored_once && !id.is_multiple_of(4)
+    }
+
+    pub(in crate::sim_runtime) fn has_nat(&self) -> bool {
+        self.transport.is_some_and(|transport| transport.has_nat)
     }
 
     pub(in crate::sim_runtime) fn has_priorities(&self) -> bool {

@@ -3,10 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use openconsensus::{
-    AnyError, Body, BoxFuture, GroupId, HealthFault, InstallSnapshot, InstallSnapshotResponse, MaybeSend,
-    Message, NetworkError, RaftNetwork, Schema, SnapshotStream, Term,
-};
+use openconsensus::{Body, GroupId, HealthFault, Message, Term};
 
 use super::features::Features;
 use super::state::RankedKv;
@@ -25,10 +22,6 @@ impl LinkFilter {
     pub(in crate::sim_runtime) fn clear(&self) {
         lock(&self.0).clear();
     }
-
-    fn loses_entries(&self, from: u64, to: u64) -> bool {
-        lock(&self.0).contains(&(from, to))
-    }
 }
 
 /// A machine's endpoint, subject to a [`LinkFilter`].
@@ -42,12 +35,16 @@ pub(super) struct Filtered {
 }
 
 impl Filtered {
+    pub(super) fn loses_entries(&self, peer: u64) -> bool {
+        lock(&self.filter.0).contains(&(self.host, peer))
+    }
+
     /// Keeps what the link to `peer` carries.
     pub(super) fn retain(&self, peer: u64, messages: &mut Vec<Message<RankedKv>>) {
         if [self.host, peer].iter().any(|id| self.features.old_nodes.contains(id)) {
             self.downgrade(messages);
         }
-        if self.filter.loses_entries(self.host, peer) {
+        if self.loses_entries(peer) {
             messages
                 .retain(|sent| !matches!(&sent.body, Body::Append { entries, .. } if !entries.is_empty()));
         }
@@ -76,32 +73,5 @@ impl Filtered {
             }
             true
         });
-    }
-}
-
-impl RaftNetwork<RankedKv> for Filtered {
-    fn send(&self, peer: u64, node: Option<&u32>, mut messages: Vec<Message<RankedKv>>) {
-        self.retain(peer, &mut messages);
-        if !messages.is_empty() {
-            self.inner.send(peer, node, messages);
-        }
-    }
-
-    fn send_snapshot(
-        &self,
-        peer: u64,
-        node: &u32,
-        request: InstallSnapshot<RankedKv>,
-        data: SnapshotStream,
-    ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + MaybeSend + 'static {
-        let is_open = !self.filter.loses_entries(self.host, peer);
-        let transfer = is_open.then(|| self.inner.send_snapshot(peer, node, request, data));
-        async {
-            transfer.ok_or_else(|| NetworkError::Aborted(AnyError::error("the link loses snapshots")))?.await
-        }
-    }
-
-    fn peer_schema(&self, peer: u64, node: &u32) -> BoxFuture<'static, Result<Schema, NetworkError>> {
-        self.inner.peer_schema(peer, node)
     }
 }

@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex};
 use openconsensus::{BoxFuture, GroupId, Groups, Host, HostOptions, OrWitness, Raft, StartError, Witness};
 use openconsensus_memstore::{MemLog, MemWitnessStorage};
 
+use super::calls::Servers;
+use super::connections::Nat;
 use super::endpoint::Endpoint;
 use super::features::Features;
 use super::links::{Filtered, LinkFilter};
@@ -21,6 +23,8 @@ use crate::sim_runtime::program::{ONLY_GROUP, Process, Program, Start};
 pub(in crate::sim_runtime) struct Site {
     pub(in crate::sim_runtime) features: Arc<Features>,
     pub(in crate::sim_runtime) filter: LinkFilter,
+    pub(in crate::sim_runtime) nat: Nat,
+    pub(super) servers: Servers,
     state: StateKind,
     disks: Arc<Mutex<BTreeMap<u64, Disk>>>,
 }
@@ -49,7 +53,14 @@ pub(in crate::sim_runtime) struct Stores {
 
 impl Site {
     pub(super) fn new(features: Features, state: StateKind) -> Self {
-        Self { features: Arc::new(features), filter: LinkFilter::default(), state, disks: Arc::default() }
+        Self {
+            features: Arc::new(features),
+            filter: LinkFilter::default(),
+            nat: Nat::default(),
+            servers: Servers::default(),
+            state,
+            disks: Arc::default(),
+        }
     }
 
     /// The stored logs of a group, by machine.
@@ -83,7 +94,7 @@ impl Program<RankedKv, Stores> for Site {
             features: self.features.clone(),
             led: Mutex::default(),
         };
-        let network = Endpoint::new(links, &runtime, &config.tuning);
+        let network = Endpoint::new(self, links, &runtime, &config.tuning);
         let endpoint = network.clone();
         let (options, is_hosted) = (self.features.node_options.clone(), self.features.is_hosted);
         let start = async move {

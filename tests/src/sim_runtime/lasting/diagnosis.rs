@@ -54,7 +54,9 @@ impl Diagnosis {
                 Fault::MildFsync(_) => &[DiskSlow, DiskStalled, LogLagging],
                 _ => &[],
             }));
-            if faults.lagging == Some(id) && !view.is_due {
+            let has_lost_call =
+                view.site.nat.lost_call_at(id).is_some_and(|at| view.now < at + self.recovery_max);
+            if has_lost_call || faults.lagging == Some(id) && !view.is_due {
                 expected.extend([LogLagging, Unreachable]);
             }
             if !view.is_due || view.nodes.keys().any(|peer| !faults.is_connected(id, *peer)) {

@@ -152,6 +152,10 @@ impl Faults {
 
     pub(super) async fn inject(&self, group: &Group, site: &Site) {
         let network = group.network();
+        // This does not count as a fault: connections between followers are often dead when a failover needs them.
+        if site.features.has_nat() {
+            site.nat.forget_idle_connections(group.world());
+        }
         if let Some(id) = self.lagging {
             group.start(id).await;
         }

@@ -87,7 +87,8 @@ impl Leaders {
 
     /// Returns since when the current leader leads, if writes are owed.
     pub(super) fn check(&mut self, view: &View<'_>) -> Option<Duration> {
-        self.always_able.retain(|id| view.able.contains(id));
+        // A pool may have any number of dead connections, and each costs a timeout.
+        self.always_able.retain(|id| view.able.contains(id) && view.site.nat.lost_call_at(*id).is_none());
         self.awaits_transfer = false;
         let leader = view.leader.as_ref()?;
         let (id, term, is_late) = (leader.id, leader.term, view.is_due && view.owed == Owed::Writes);

@@ -30,6 +30,8 @@ pub(super) struct Seen {
     pub(super) written_at: Option<Duration>,
     pub(super) writes: Vec<Write>,
     pub(super) read_at: Option<Duration>,
+    /// When each node last served each kind of call.
+    pub(super) served_at: BTreeMap<(u64, &'static str), Duration>,
     /// In how many zones an acknowledged write must be durable.
     pub(super) durable_zones: u32,
     /// The calls without a response, oldest first.
@@ -88,6 +90,7 @@ impl Probes {
                 ));
             }
             seen.writes[number].is_ok = true;
+            seen.served_at.insert((node, "write"), group.world().elapsed());
             (seen.index, seen.written_at) = (seen.index.max(index), Some(group.world().elapsed()));
         });
     }
@@ -108,6 +111,7 @@ impl Probes {
                     format!("a read on node {node} is at index {index}, but {before} was seen before");
                 group.observed.oracle.report(violation);
             }
+            seen.served_at.insert((node, "read"), group.world().elapsed());
             (seen.index, seen.read_at) = (seen.index.max(index), Some(group.world().elapsed()));
         });
     }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use openconsensus::{Index, LogId, Membership, RaftMetrics, RoleName};
 
+use super::clients::Clients;
 use super::diagnosis::Diagnosis;
 use super::faults::{Fault, Faults};
 use super::leadership::Leaders;
@@ -101,6 +102,7 @@ pub(super) struct Promise {
     checked: BTreeSet<Owed>,
     pub(super) leaders: Leaders,
     diagnosis: Diagnosis,
+    clients: Clients,
 }
 
 impl Promise {
@@ -125,6 +127,7 @@ impl Promise {
             checked: BTreeSet::new(),
             leaders: Leaders::new(group, site),
             diagnosis: Diagnosis::new(recovery_max),
+            clients: Clients::default(),
         }
     }
 
@@ -158,6 +161,9 @@ impl Promise {
         self.led_at.extend(leading.map(|node| (node.id, view.now)));
         self.credit_late_commits(&view);
         self.check_service(&view);
+        if is_busy {
+            self.clients.tick(&view, &mut self.probes, self.recovery_max);
+        }
         self.check_responses(&view);
         view.check_log_sizes();
         if let Some(since) = self.leaders.check(&view) {
