@@ -19,8 +19,9 @@ use bytes::Bytes;
 
 use crate::byte_form::ByteForm;
 use crate::codec::{CommandGuard, EntryCodec};
+use crate::config::Config;
 use crate::host::Host;
-use crate::message::{Body, InstallSnapshot, InstallSnapshotResponse, Message};
+use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::network::{NetworkError, RaftNetwork};
 use crate::owner::Owner;
 use crate::raft::Raft;
@@ -39,6 +40,15 @@ use wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS};
 /// For this long after a failed heartbeat, a query of the peer's schema fails without a call.
 const DOWN_FOR: Duration = Duration::from_millis(500);
 
+/// Responses carry replies only for this long after a successful call to the caller's address. Then the replies
+/// travel as calls, until one succeeds. So a leader that its followers cannot call, and that thus serves none of
+/// their clients, loses its quorum. And a node of another cluster gets no replies for the member with its id.
+const CALLABLE_ELECTION_TIMEOUTS: u32 = 3;
+
+/// Small messages wait for an earlier call for at most the election timeout divided by this, which ends before
+/// their own call is late. The earlier one may be connecting, while they hold all open connections of the pool.
+const OVERTAKE_DIVISOR: u32 = 3;
+
 /// A call from bytes to bytes, such as an HTTP POST or a unary RPC. [`ByteNetwork`] turns it into a
 /// [`RaftNetwork`].
 pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
@@ -55,9 +65,10 @@ pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         request: Vec<u8>,
     ) -> impl Future<Output = io::Result<Vec<u8>>> + MaybeSend;
 
-    /// Close the connections to `peer` at `node`, and stop reconnecting. Either the network has not needed them for 10
-    /// to 20 seconds, as after a removal or move, or a [`ByteNetwork`] has reached the wrong node on one. A later call,
-    /// which may already have begun, must connect again. Must not block. The default does nothing.
+    /// A hint to close the connections to `peer` at `node`, and to stop reconnecting. Either the network has not
+    /// needed them for 10 to 20 seconds, as after a removal or move, or a [`ByteNetwork`] has reached the wrong
+    /// node on one. A later call, which may already have begun, must connect again. Must not block.
+    /// The default does nothing.
     fn forget(&self, peer: C::NodeId, node: &C::Node) {
         let _ = (peer, node);
     }
@@ -165,8 +176,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
     /// * [`NotConnected`](io::ErrorKind::NotConnected): the node has stopped, or is not attached yet.
     /// * The kinds of [`ByteForm::from_bytes`]: the bytes are not a request that this program can decode.
     ///
-    /// Fail the peer's call and close its connection, so that it can reach a restarted node. Other failures
-    /// travel in the response.
+    /// Fail the peer's call in any way. If a node can restart inside its process, closing the connection lets the
+    /// peer reach the new one. Other failures travel in the response.
     pub fn handle(&self, request: impl Into<Bytes>) -> BoxFuture<'static, io::Result<Vec<u8>>> {
         let (inner, request) = (self.inner.clone(), request.into());
         Box::pin(async move { Ok(inner.respond(request).await?.encode()) })
@@ -214,15 +225,23 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
         let from = K::decode_node_id(header.from).map_err(CodecError::into_unsupported)?;
         // A slice would keep the whole request in memory.
         let node = K::decode_node(header.node.to_vec().into()).map_err(CodecError::into_unsupported)?;
-        self.lanes.contacts().keep(from, &node);
         let is_version_2 = VERSION_2_NUMBERS <= position.number;
-        let messages: Vec<_> = match self.inbound.accept(from, node.clone(), position, piece).await {
-            Ok(Some(batch)) => ByteForm::from_bytes::<K>(batch)?,
+        let whole = (piece.offset == 0 && piece.is_last).then(|| piece.data.clone());
+        let whole: Option<Vec<Message<C>>> = whole.map(ByteForm::from_bytes::<K>).transpose()?;
+        let is_small = whole.as_ref().is_some_and(|messages| !messages.iter().any(Message::is_bulk));
+        let election_timeout = receiver.election_timeout();
+        let overtake_after = election_timeout.filter(|_| is_small).map(|timeout| timeout / OVERTAKE_DIVISOR);
+        let batch = match self.inbound.accept(from, node.clone(), position, piece, overtake_after).await {
+            Ok(Some(batch)) => batch,
             Ok(None) => return Ok(if is_version_2 { Response::Stored } else { Response::Ready }),
             Err(reason) => return Ok(Response::Failed(reason)),
         };
-        let awaited = if is_version_2 {
-            self.replies.expect((from, node), &messages, position.preceding, receiver.election_timeout())
+        let messages = whole.map_or_else(|| ByteForm::from_bytes::<K>(batch), Ok)?;
+        // Appends get longer, so that usually the reply to one heartbeat is the only call.
+        let callable_for = election_timeout.unwrap_or_else(default_election_timeout)
+            * (CALLABLE_ELECTION_TIMEOUTS + u32::from(!is_small));
+        let awaited = if is_version_2 && self.lanes.has_reached(from, &node, callable_for) {
+            self.replies.expect(from, &messages, position.preceding)
         } else {
             None
         };
@@ -242,21 +261,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
 impl<C: TypeConfig, K: EntryCodec<C>> RaftNetwork<C> for ByteNetwork<C, K> {
     fn send(&self, peer: C::NodeId, node: Option<&C::Node>, mut messages: Vec<Message<C>>) {
         let Inner { lanes, inbound, replies, .. } = &*self.inner;
-        let Some(node) = node else {
-            let node = inbound.return_address(peer);
-            if let Some(node) = &node {
-                replies.divert(peer, node, &mut messages);
-            }
-            return lanes.respond(peer, node, messages);
-        };
-        // A follower may make no other small call, and only one of those shows its lanes that an outage has ended.
-        let probe = (messages.iter().find(|message| matches!(message.body, Body::HeartbeatResponse { .. })))
-            .filter(|_| lanes.failure(peer).is_some())
-            .cloned();
-        replies.divert(peer, node, &mut messages);
-        if messages.is_empty() {
-            messages.extend(probe);
-        }
+        let Some(node) = node else { return lanes.respond(peer, inbound.return_address(peer), messages) };
+        replies.divert(peer, &mut messages);
         lanes.send(peer, node, messages);
     }
 
@@ -317,6 +323,10 @@ impl<C: TypeConfig, K> fmt::Debug for ByteNetwork<C, K> {
         let Client { cluster, id, .. } = &*self.inner.client;
         f.debug_struct("ByteNetwork").field("cluster", cluster).field("id", id).finish_non_exhaustive()
     }
+}
+
+fn default_election_timeout() -> Duration {
+    Duration::from_millis(Config::default().election_timeout_ms)
 }
 
 fn not_connected(reason: impl fmt::Display) -> io::Error {

@@ -5,6 +5,7 @@ mod contacts;
 mod delivery;
 mod lane;
 pub(crate) mod lanes;
+mod late;
 #[cfg(test)]
 mod tests;
 mod timeout;
@@ -37,7 +38,8 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// Delivers messages in order, and resolves when the peer's [`Raft::receive`] has returned.
     ///
     /// The network waits for at most three calls per peer: for small messages, bulk data, and responses without an address.
-    /// A [late call](crate::guide::network#sizes-and-timeouts) stays open beside the next, so calls must not wait for each other.
+    /// A [late call](crate::guide::network#sizes-and-timeouts) may stay open beside the next, which may wait for
+    /// it, as for a connection under a mutex.
     /// The future is dropped on timeout. Failed calls are not retried, because Raft retransmits.
     ///
     /// Send `messages` in their [`ByteForm`](crate::ByteForm), which encodes entries once for all peers, along with this node's id and

@@ -1,5 +1,6 @@
 //! The network over HTTP keeps the contract of networks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,6 +76,38 @@ impl NetworkFactory<Kv> for Over {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_network_over_http_conforms() {
     check_network(&Over).await.assert_passed_except(&[]);
+}
+
+#[tokio::test]
+async fn a_leader_whose_listener_and_inbound_connections_close_is_replaced() {
+    let mut nodes = BTreeMap::new();
+    for id in 1..=3 {
+        let started = listen(id, None).await;
+        let network = started.network.clone();
+        let raft = Raft::start(
+            id,
+            Config::default(),
+            TokioRuntime,
+            network,
+            MemLog::new(),
+            MemStateMachine::default(),
+        );
+        let raft = raft.await.unwrap();
+        started.network.attach(&raft);
+        nodes.insert(id, (raft, started));
+    }
+    let addresses = nodes.iter().map(|(id, (_, started))| (*id, started.node.clone())).collect();
+    nodes[&1].0.initialize(addresses).await.unwrap();
+    let patience = Duration::from_secs(60);
+    let leader = nodes[&1].0.wait(patience).leader().await.unwrap();
+    let (_still_running, started) = nodes.remove(&leader).unwrap();
+    Over.stop(started.endpoint).await;
+
+    for (id, (raft, _)) in &nodes {
+        let command = Command::Put { key: id.to_string(), value: Vec::new() };
+        let result = tokio::time::timeout(patience, raft.session().write(&command)).await;
+        result.expect("the followers elect a leader that they can call").unwrap();
+    }
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fmt, io};
 
 use anyerror::AnyError;
@@ -15,7 +15,7 @@ use crate::codec::EntryCodec;
 use crate::message::Message;
 use crate::network::NetworkError;
 use crate::receiver::Receiver;
-use crate::request_network::lanes::{Batch, Capacity, Carrier, Executor, Position};
+use crate::request_network::lanes::{Batch, Capacity, Carrier, Executor, Position, Progress};
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync};
 use crate::sync::lock;
 use crate::types::{CodecError, Schema, TypeConfig};
@@ -158,14 +158,15 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
         target: &Target<C>,
         position: Position,
         batch: Bytes,
-        progress: &Mutex<Instant>,
+        progress: &Mutex<Progress>,
     ) -> Result<Response, NetworkError> {
+        let on_wire = Position { number: VERSION_2_NUMBERS + position.number, ..position };
         let size = target.piece_bytes_max;
         let last = batch.len().saturating_sub(1) / size;
         let call = |number: usize| {
             let data = batch.slice(number * size..batch.len().min((number + 1) * size));
             let piece = Piece { offset: (number * size) as u64, is_last: number == last, data };
-            self.call(target, Request::Messages(position, piece))
+            self.call(target, Request::Messages(on_wire, piece))
         };
         let (mut next, mut width, mut fastest) = (0, 1, self.timeout / ROUNDS_PER_TIMEOUT / 2);
         while next < last {
@@ -185,8 +186,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
                     response => return Err(error_of(response)),
                 }
             }
-            (next, *lock(progress)) = (end, now);
+            next = end;
+            lock(progress).at = now;
         }
+        lock(progress).on_last_call(position);
         call(last).await
     }
 
@@ -236,8 +239,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Carrier<C> for Client<C, K> {
         Box::pin(async move {
             let target = self.target(batch.peer, batch.node)?;
             let bytes = batch.messages.to_bytes::<K>().map_err(aborted)?.into();
-            let position = Position { number: VERSION_2_NUMBERS + batch.position.number, ..batch.position };
-            match self.call_in_pieces(&target, position, bytes, &batch.progress).await? {
+            match self.call_in_pieces(&target, batch.position, bytes, &batch.progress).await? {
                 Response::Ready => {}
                 Response::Replies(header, replies) => {
                     let from = self.check_replies(batch.peer, &header)?;

@@ -73,17 +73,20 @@ impl<C: TypeConfig> Inbound<C> {
     }
 
     /// Waits for the preceding batches, and returns this one if `piece` completes it. A batch that comes
-    /// after its turn is returned too, since Raft tolerates that.
+    /// after its turn is returned too, since Raft tolerates that, and so is one that has waited
+    /// for `overtake_after`.
     pub(super) async fn accept(
         &self,
         from: C::NodeId,
         node: C::Node,
         position: Position,
         piece: Piece,
+        overtake_after: Option<Duration>,
     ) -> Result<Option<Bytes>, String> {
         let turn = lock(&self.state).arrive(self.clock.now(), from, node, position)?;
         if let Some(turn) = turn
-            && within(&*self.clock, self.timeout, turn).await.is_none()
+            && within(&*self.clock, overtake_after.unwrap_or(self.timeout), turn).await.is_none()
+            && overtake_after.is_none()
         {
             return Err("an earlier call was not delivered within request_timeout_ms".into());
         }

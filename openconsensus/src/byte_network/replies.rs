@@ -15,9 +15,8 @@ use crate::request_network::lanes::Executor;
 use crate::sync::lock;
 use crate::types::{GroupId, Index, TypeConfig};
 
-/// The longest wait, unless the election timeout is short.
+/// The longest wait.
 const WAIT_MAX: Duration = Duration::from_millis(5);
-const WAITS_PER_ELECTION_TIMEOUT: u32 = 16;
 
 /// Beyond these limits, replies travel as calls.
 const CALLERS_MAX: usize = 4096;
@@ -35,13 +34,11 @@ struct Caller<C: TypeConfig> {
     /// Oldest first. Those that no handler waits for still time their replies.
     unanswered: Vec<Unanswered<C>>,
     /// How long the latest reply of each [`Class`] took.
-    latency: [Duration; 4],
+    latency: [Duration; 2],
 }
 
 struct Unanswered<C: TypeConfig> {
     reply: Reply,
-    /// The caller's address. A node of another cluster may have a member's id, and must not get that member's messages.
-    node: C::Node,
     arrived: Instant,
     handler: oneshot::Sender<Vec<Message<C>>>,
 }
@@ -59,15 +56,12 @@ struct Reply {
 enum Class {
     Append,
     Heartbeat,
-    Vote,
-    Identity,
 }
 
 /// A handler's claim to a reply.
 pub(super) struct Awaited<C: TypeConfig> {
     from: C::NodeId,
     class: Class,
-    timeout: Duration,
     replies: oneshot::Receiver<Vec<Message<C>>>,
 }
 
@@ -81,14 +75,11 @@ impl<C: TypeConfig> Replies<C> {
     /// Call it before the node receives `messages`. `preceding` other calls are in flight on their lane, and share the time to wait.
     pub(super) fn expect(
         &self,
-        (from, node): (C::NodeId, C::Node),
+        from: C::NodeId,
         messages: &[Message<C>],
         preceding: u64,
-        election_timeout: Option<Duration>,
     ) -> Option<Awaited<C>> {
         let reply = messages.iter().rev().find_map(Reply::caused_by)?;
-        let timeout =
-            election_timeout.map_or(WAIT_MAX, |timeout| WAIT_MAX.min(timeout / WAITS_PER_ELECTION_TIMEOUT));
         let (arrived, mut callers) = (self.clock.now(), lock(&self.callers));
         if CALLERS_MAX <= callers.len() {
             callers.clear();
@@ -98,34 +89,34 @@ impl<C: TypeConfig> Replies<C> {
             caller.unanswered.remove(0);
         }
         let (handler, replies) = oneshot::channel();
-        caller.unanswered.push(Unanswered { reply, node, arrived, handler });
-        let share = timeout / (preceding.min(REQUESTS_MAX as u64) as u32 + 1);
+        caller.unanswered.push(Unanswered { reply, arrived, handler });
+        let share = WAIT_MAX / (preceding.min(REQUESTS_MAX as u64) as u32 + 1);
         let class = reply.class;
-        (caller.latency[class as usize] < share).then_some(Awaited { from, class, timeout, replies })
+        (caller.latency[class as usize] < share).then_some(Awaited { from, class, replies })
     }
 
     /// The messages for the response.
     pub(super) async fn wait(&self, awaited: Awaited<C>) -> Vec<Message<C>> {
-        let Awaited { from, class, timeout, mut replies } = awaited;
-        if let Some(replies) = within(&*self.clock, timeout, &mut replies).await {
+        let Awaited { from, class, mut replies } = awaited;
+        if let Some(replies) = within(&*self.clock, WAIT_MAX, &mut replies).await {
             return replies.unwrap_or_default();
         }
         replies.close();
         if let Some(caller) = lock(&self.callers).get_mut(&from) {
-            caller.latency[class as usize] = timeout;
+            caller.latency[class as usize] = WAIT_MAX;
         }
         replies.try_recv().ok().flatten().unwrap_or_default()
     }
 
     /// Releases the handlers that `messages` answer, and moves the replies to the first of them.
-    pub(super) fn divert(&self, peer: C::NodeId, node: &C::Node, messages: &mut Vec<Message<C>>) {
+    pub(super) fn divert(&self, peer: C::NodeId, messages: &mut Vec<Message<C>>) {
         if !messages.iter().any(may_divert) {
             return;
         }
         let (now, mut callers) = (self.clock.now(), lock(&self.callers));
         let Some(Caller { unanswered, latency }) = callers.get_mut(&peer) else { return };
         let is_answered = |request: &mut Unanswered<C>| {
-            request.node == *node && messages.iter().filter_map(Reply::of).any(|it| it.answers(request.reply))
+            messages.iter().filter_map(Reply::of).any(|it| it.answers(request.reply))
         };
         let answered: Vec<_> = unanswered.extract_if(.., is_answered).collect();
         for request in answered.iter().rev() {
@@ -146,8 +137,6 @@ impl Reply {
         let (class, number) = match &request.body {
             Body::Append { prev, entries, .. } => (Class::Append, entries.last().unwrap_or(*prev).index),
             Body::Heartbeat { round, .. } => (Class::Heartbeat, *round),
-            Body::VoteRequest { .. } => (Class::Vote, 0),
-            Body::IdentityRequest { .. } => (Class::Identity, 0),
             _ => return None,
         };
         Some(Self { class, group: request.recipient.group, number })
@@ -158,8 +147,6 @@ impl Reply {
             Body::AppendResponse { result: AppendResult::Matched { matched } } => (Class::Append, matched),
             Body::AppendResponse { .. } => (Class::Append, Index::MAX),
             Body::HeartbeatResponse { round, .. } => (Class::Heartbeat, round),
-            Body::VoteResponse { .. } => (Class::Vote, 0),
-            Body::IdentityResponse { .. } => (Class::Identity, 0),
             _ => return None,
         };
         Some(Self { class, group: message.recipient.group, number })

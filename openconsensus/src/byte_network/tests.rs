@@ -305,14 +305,19 @@ fn pieces_may_be_reordered_and_repeated_but_not_missing() {
 }
 
 #[test]
-fn only_a_caller_of_version_2_gets_replies_in_the_response() {
-    let fixture = Fixture::new();
+fn only_a_callable_caller_of_version_2_gets_replies_in_the_response() {
+    let fixture = Fixture::with(Fixed(Response::Ready, Arc::default()));
+    assert_eq!(fixture.call(batch(3, VERSION_2_NUMBERS, 0)), Some(Response::Ready));
+    fixture.network.send(1, Some(&()), ByteForm::from_bytes::<Codec>(reply()).unwrap());
+    fixture.runtime.run();
     assert_eq!(fixture.call(batch(1, 1, 0)), Some(Response::Ready));
     let mut waiting = fixture.network.handle(batch(2, VERSION_2_NUMBERS, 0).encode(&header()));
     assert!(fixture.runtime.run_until(&mut waiting).is_none());
     fixture.network.send(1, Some(&()), ByteForm::from_bytes::<Codec>(reply()).unwrap());
     let expected = Response::Replies(Header { from: id(2), to: id(1), ..header() }.into(), reply());
     assert_eq!(fixture.runtime.run_until(waiting).unwrap().unwrap(), expected.encode());
+    fixture.advance(1);
+    assert_eq!(fixture.call(batch(4, VERSION_2_NUMBERS, 0)), Some(Response::Ready));
 }
 
 #[test]

@@ -1,6 +1,4 @@
-//! A call in flight, and the late calls that a lane keeps open without waiting for them.
-//!
-//! Cancelling a late call would lose its messages, and close a connection that is still being opened.
+//! `Call`: a call in flight.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -15,10 +13,6 @@ use crate::clock::Clock;
 use crate::network::NetworkError;
 use crate::runtime::{BoxFuture, MaybeSend};
 use crate::types::TypeConfig;
-
-/// The limits of a lane's late calls. A larger call has already had time to connect, and would compete with its own retransmission.
-pub(super) const LATE_CALLS_MAX: usize = 16;
-const LATE_BYTES_MAX: u64 = 64 << 10;
 
 pub(super) struct Call<C: TypeConfig> {
     response: MaybeDone<BoxFuture<'static, Result<(), NetworkError>>>,
@@ -67,40 +61,5 @@ impl<C: TypeConfig> Call<C> {
 
     pub(super) fn take_result(&mut self) -> Option<Result<(), NetworkError>> {
         Pin::new(&mut self.response).take_output()
-    }
-}
-
-/// Oldest first.
-#[derive(Default)]
-pub(super) struct LateCalls<C: TypeConfig>(Vec<Call<C>>);
-
-impl<C: TypeConfig> LateCalls<C> {
-    /// Cancels calls beyond the limits. It spares the oldest, so that some call gets the whole request timeout.
-    pub(super) fn push(&mut self, call: Call<C>, waited: Duration) {
-        if call.bytes <= LATE_BYTES_MAX {
-            self.0.push(Call { waited: Some(waited), ..call });
-        }
-        while LATE_CALLS_MAX < self.0.len() || LATE_BYTES_MAX < self.0.iter().map(|call| call.bytes).sum() {
-            self.0.remove(1);
-        }
-    }
-
-    /// Removes a call that has returned.
-    pub(super) fn poll(
-        &mut self,
-        clock: &dyn Clock,
-        cx: &mut Context<'_>,
-    ) -> Option<(Call<C>, Result<(), NetworkError>)> {
-        let (at, result) = self.0.iter_mut().enumerate().find_map(|(at, call)| {
-            call.poll(clock, cx);
-            Some((at, call.take_result()?))
-        })?;
-        Some((self.0.remove(at), result))
-    }
-
-    /// Cancels the calls that have taken `timeout`, and returns when the next one will have.
-    pub(super) fn expire(&mut self, now: Instant, timeout: Duration) -> Option<Instant> {
-        self.0.retain(|call| now - call.began < timeout);
-        self.0.first()?.began.checked_add(timeout)
     }
 }

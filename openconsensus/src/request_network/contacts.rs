@@ -60,13 +60,6 @@ impl<C: TypeConfig> Contacts<C> {
         }
     }
 
-    /// Keeps a known address for a peer that has called. A follower may call its leader rarely, but will again.
-    pub(crate) fn keep(&self, peer: C::NodeId, node: &C::Node) {
-        for contact in lock(&self.state).peers.get_mut(&peer).into_iter().flatten() {
-            contact.is_used |= contact.node == *node;
-        }
-    }
-
     fn begin(self: &Arc<Self>, peer: C::NodeId, node: &C::Node) -> Arc<()> {
         let mut state = lock(&self.state);
         let contacts = state.peers.entry(peer).or_default();

@@ -15,9 +15,10 @@ use crate::sync::lock;
 use crate::types::TypeConfig;
 
 use super::RequestNetworkLimits;
-use super::call::{Call, LateCalls};
+use super::call::Call;
 use super::lane::{Kind, Lane};
-use super::lanes::{Batch, Capacity, Position, Shared};
+use super::lanes::{Batch, Capacity, Position, Progress, Shared};
+use super::late::LateCalls;
 use super::timeout::Timeout;
 use super::window::{BYTES_MIN, Window};
 
@@ -35,6 +36,9 @@ const CALL_INTERVAL: Duration = Duration::from_micros(500);
 /// A batch of this size gains nothing from growing.
 const FULL_BATCH_BYTES: u64 = 64 << 10;
 
+/// A late call is spared for twice the time of the network's first call, and at most for this long.
+const CONNECT_MAX: Duration = Duration::from_millis(1500);
+
 pub(super) struct Delivery<C: TypeConfig> {
     shared: Arc<Shared<C>>,
     peer: C::NodeId,
@@ -45,8 +49,7 @@ pub(super) struct Delivery<C: TypeConfig> {
     /// The calls that the lane waits for, oldest first.
     calls: VecDeque<Call<C>>,
     late: LateCalls<C>,
-    /// See [`Batch::progress`].
-    progress: Arc<Mutex<Instant>>,
+    progress: Arc<Mutex<Progress>>,
     timeout: Timeout,
     window: Window,
     /// The number of consecutive failures.
@@ -62,6 +65,7 @@ enum Event<C: TypeConfig> {
     ReturnedLate(Call<C>, Result<(), NetworkError>),
     Taken(C::Node, Vec<Message<C>>),
     OutageEnded(Instant),
+    CancelBefore(Instant),
     Deadline,
     Closed,
 }
@@ -77,7 +81,7 @@ impl<C: TypeConfig> Delivery<C> {
             next_number: 0,
             calls: VecDeque::new(),
             late: LateCalls::default(),
-            progress: Arc::new(Mutex::new(shared.executor.now())),
+            progress: Arc::new(Mutex::new(Progress { at: shared.executor.now(), next_number: 0 })),
             timeout: Timeout::new(kind),
             window: Window::new(),
             failures: 0,
@@ -113,7 +117,9 @@ impl<C: TypeConfig> Delivery<C> {
                 (Event::Taken(node, messages), now) => self.call(now, node, messages),
                 (Event::OutageEnded(at), _) => {
                     self.calls.iter_mut().for_each(|call| call.is_suspect |= call.began < at);
+                    self.timeout.reset();
                 }
+                (Event::CancelBefore(time), _) => self.late.cancel_before(time),
                 (Event::Deadline, now) if now < self.deadline().unwrap_or(own) => {}
                 (Event::Deadline, now) if !self.calls.is_empty() => self.on_timeout(now),
                 (Event::Deadline, _) => {
@@ -128,7 +134,7 @@ impl<C: TypeConfig> Delivery<C> {
 
     /// When the oldest call is late, or the backoff ends.
     fn deadline(&self) -> Option<Instant> {
-        let progress = *lock(&self.progress);
+        let progress = lock(&self.progress).at;
         self.calls.front().map(|call| call.began.max(progress) + self.timeout_of(call)).or(self.backoff_until)
     }
 
@@ -152,6 +158,9 @@ impl<C: TypeConfig> Delivery<C> {
         if let Some(at) = lane.outage_end.take() {
             return Some(Event::OutageEnded(at));
         }
+        if let Some(time) = lane.cancel_before.take() {
+            return Some(Event::CancelBefore(time));
+        }
         self.take(lane, round_trip).map(|messages| Event::Taken(lane.node.clone(), messages))
     }
 
@@ -162,15 +171,15 @@ impl<C: TypeConfig> Delivery<C> {
         let should_grow = self.kind == Kind::Bulk
             && lane.bytes() < FULL_BATCH_BYTES.min(self.capacity.batch_bytes_max)
             && round_trip.is_some_and(|time| time < CALL_INTERVAL * (self.calls.len() as u32 + 1));
-        let may_begin = self.calls.back().map_or(self.backoff_until.is_none(), |latest| {
+        let may_begin = if self.calls.is_empty() {
+            self.backoff_until.is_none()
+        } else {
             self.calls.len() < self.capacity.calls_max
                 && !should_grow
-                // A call could time out at the peer while it waits for a batch of many pieces.
-                && latest.bytes / 2 <= self.capacity.batch_bytes_max
+                && lock(&self.progress).next_number == self.next_number
                 && self.failures == 0
                 && next <= free
-                && latest.node == lane.node
-        });
+        };
         may_begin.then(|| {
             let bytes_max = free.min(self.capacity.batch_bytes_max);
             if window.min(self.capacity.append_bytes_max) < next {
@@ -200,7 +209,9 @@ impl<C: TypeConfig> Delivery<C> {
         if call.waited.is_none() || 0 < self.failures {
             self.timeout.on_response(call.load_bytes, latency);
         }
-        self.update_lane(|lane| lane.on_response(call.elapsed));
+        self.update_lane(|lane| lane.on_response(now, &call.node, call.elapsed));
+        self.shared.connect_time.get_or_init(|| call.elapsed);
+        self.late.on_return(true);
         self.window.on_response(call.load_bytes, call.elapsed, self.request_timeout());
         if (1..=call.bytes).contains(&self.oversized.0) {
             self.oversized = (0, 0);
@@ -219,6 +230,7 @@ impl<C: TypeConfig> Delivery<C> {
         self.note_failure(now, error);
         // The later calls wait for this one at the peer.
         self.calls.clear();
+        self.late.on_return(false);
         self.report();
         let random = self.shared.executor.random_bits() as u64;
         self.backoff_until = Some(now + backoff(&self.shared.limits, self.failures, random));
@@ -231,13 +243,35 @@ impl<C: TypeConfig> Delivery<C> {
         self.timeout.on_expiry(load_bytes);
         let reason = format!("no response within {} ms", waited.as_millis());
         self.note_failure(now, NetworkError::Unreachable(AnyError::error(reason)));
-        self.calls.drain(..).for_each(|call| self.late.push(call, timeout));
+        self.free_connections(now, timeout);
+        self.calls.drain(..).for_each(|call| self.late.push(now, call, timeout));
         // One late call has often arrived, and a report would make the leader send everything again.
         if 1 < self.failures && !is_suspect || self.request_timeout() <= waited {
             self.report();
         } else if BYTES_MIN < load_bytes {
             // The peer would reject the appends after the gap, and they would occupy a thin link.
             self.update_lane(Lane::discard_appends);
+        }
+    }
+
+    /// Cancels the calls for which others may be waiting, when the oldest has had its `timeout`. See [`LateCalls`].
+    fn free_connections(&mut self, now: Instant, timeout: Duration) {
+        let began = self.calls[0].began;
+        let scheduled = self.late.on_timeout(began);
+        let connect_max =
+            self.shared.connect_time.get().map_or(CONNECT_MAX, |time| CONNECT_MAX.min(2 * *time));
+        let before = match self.kind {
+            // Its timeouts double, which leaves the time to connect.
+            Kind::Bulk => (1 < self.failures).then_some(began),
+            Kind::Small | Kind::Response => scheduled,
+        };
+        if let Some(time) = before.min(now.checked_sub(connect_max)) {
+            self.shared.cancel_late_calls(self.peer, self.kind, time);
+        }
+        // A transport that gets one call at a time often has one connection under a mutex. Waiting for a second
+        // timeout would cause an election.
+        if self.capacity.calls_max == 1 && self.failures == 1 && connect_max < timeout {
+            self.calls.clear();
         }
     }
 

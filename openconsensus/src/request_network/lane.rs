@@ -12,7 +12,7 @@ use crate::types::TypeConfig;
 const RISE_DIVISOR: u32 = 32;
 const RISE_MIN: Duration = Duration::from_micros(10);
 
-/// The traffic class of a lane.
+/// The traffic class of a lane, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     /// Small messages to a member.
@@ -40,6 +40,10 @@ pub(super) struct Lane<C: TypeConfig> {
     pub(super) oversized: Option<(Instant, NetworkError)>,
     /// When the peer responded again after a failure. The lane's task takes it.
     pub(super) outage_end: Option<Instant>,
+    /// The late calls that began before this time must be cancelled. The lane's task takes it.
+    pub(super) cancel_before: Option<Instant>,
+    /// When a call to `node` last succeeded.
+    pub(super) reached: Option<Instant>,
     /// About the shortest of the recent calls.
     pub(super) round_trip: Option<Duration>,
     pub(super) task: Option<Waker>,
@@ -54,33 +58,33 @@ impl<C: TypeConfig> Lane<C> {
             failure: None,
             oversized: None,
             outage_end: None,
+            cancel_before: None,
+            reached: None,
             round_trip: None,
             task: None,
         }
     }
 
-    /// Queues the messages that fit. Once a message is dropped, the following ones of its group are dropped too,
-    /// because the peer would reject an append after a gap.
+    /// Queues the messages that fit.
     pub(super) fn push(&mut self, node: &C::Node, messages: Vec<Message<C>>, bytes_max: u64) {
         if self.node != *node {
             self.node = node.clone();
+            self.reached = None;
         }
-        // Messages of other groups may still fit.
-        let mut overflowed = None;
         for message in messages {
-            let group = Some(message.recipient.group);
             let bytes = message.size_bytes();
-            if overflowed == group || !self.queued.is_empty() && bytes_max < self.bytes + bytes {
-                overflowed = group;
-                continue;
+            if self.queued.is_empty() || self.bytes + bytes <= bytes_max {
+                self.bytes += bytes;
+                self.queued.push_back(message);
             }
-            self.bytes += bytes;
-            self.queued.push_back(message);
         }
     }
 
     /// The estimate rises slowly, because a busy CPU also delays calls, and more calls would make that worse.
-    pub(super) fn on_response(&mut self, elapsed: Duration) {
+    pub(super) fn on_response(&mut self, now: Instant, node: &C::Node, elapsed: Duration) {
+        if self.node == *node {
+            self.reached = Some(now);
+        }
         let raised = self.round_trip.map_or(elapsed, |old| old + old / RISE_DIVISOR + RISE_MIN);
         self.round_trip = Some(elapsed.min(raised));
     }

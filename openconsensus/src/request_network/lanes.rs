@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use crate::clock::Clock;
@@ -59,8 +59,23 @@ pub(crate) struct Batch<C: TypeConfig> {
     pub(crate) messages: Vec<Message<C>>,
     /// The local node, for the replies in the response.
     pub(crate) receiver: Option<Arc<dyn Receiver<C>>>,
-    /// When a part of a batch last arrived. A carrier that needs several calls sets it, which restarts the lane's timeout.
-    pub(crate) progress: Arc<Mutex<Instant>>,
+    pub(crate) progress: Arc<Mutex<Progress>>,
+}
+
+/// What a carrier that may need several calls for a batch tells the batch's lane.
+pub(crate) struct Progress {
+    /// When a part of a batch last arrived, which restarts the lane's timeout.
+    pub(crate) at: Instant,
+    /// The number of the next batch that may begin while others are in flight.
+    pub(super) next_number: u64,
+}
+
+impl Progress {
+    /// Lets the next batch begin. It waits for this one at the peer, so if it began before this one's last call,
+    /// it could hold the connection that this call needs.
+    pub(crate) fn on_last_call(&mut self, position: Position) {
+        self.next_number = self.next_number.max(position.number + 1);
+    }
 }
 
 /// The place of a batch in its lane, from which a receiver can restore the order.
@@ -85,6 +100,8 @@ pub(super) struct Shared<C: TypeConfig> {
     pub(super) contacts: Arc<Contacts<C>>,
     pub(super) limits: RequestNetworkLimits,
     pub(super) lanes: Mutex<Table<C>>,
+    /// How long the first successful call took, which had to connect.
+    pub(super) connect_time: OnceLock<Duration>,
     receiver: Mutex<Option<Arc<dyn Receiver<C>>>>,
 }
 
@@ -100,6 +117,7 @@ impl<C: TypeConfig> Lanes<C> {
             carrier,
             limits,
             lanes: Mutex::default(),
+            connect_time: OnceLock::new(),
             receiver: Mutex::default(),
         }))
     }
@@ -171,6 +189,14 @@ impl<C: TypeConfig> Lanes<C> {
         (now < at + age).then_some(error)
     }
 
+    /// Whether a small call to `peer` at `node` has succeeded less than `age` ago.
+    pub(crate) fn has_reached(&self, peer: C::NodeId, node: &C::Node, age: Duration) -> bool {
+        let now = self.0.executor.now();
+        let lanes = lock(&self.0.lanes);
+        let lane = lanes.get(&(peer, Kind::Small)).filter(|lane| lane.node == *node);
+        lane.and_then(|lane| lane.reached).is_some_and(|at| now < at + age)
+    }
+
     fn queue(&self, peer: C::NodeId, node: &C::Node, kind: Kind, messages: Vec<Message<C>>) {
         if messages.is_empty() {
             return;
@@ -204,10 +230,21 @@ impl<C: TypeConfig> Shared<C> {
 
     /// Tells all lanes to `peer` that an outage has ended.
     pub(super) fn end_outage(&self, peer: C::NodeId, now: Instant) {
+        self.notify(peer, Kind::Small, |lane| lane.outage_end = Some(now));
+    }
+
+    /// Cancels the late calls to `peer` that began before `time`, in the lane of `kind` and the less urgent ones.
+    /// One of those may hold the connection, and make no further call that would show it.
+    pub(super) fn cancel_late_calls(&self, peer: C::NodeId, kind: Kind, time: Instant) {
+        self.notify(peer, kind, |lane| lane.cancel_before = lane.cancel_before.max(Some(time)));
+    }
+
+    /// Updates the lanes to `peer` from `first` on, and wakes their tasks.
+    fn notify(&self, peer: C::NodeId, first: Kind, update: impl Fn(&mut Lane<C>)) {
         let tasks = Kind::ALL.map(|kind| {
             let mut lanes = lock(&self.lanes);
-            let lane = lanes.get_mut(&(peer, kind))?;
-            lane.outage_end = Some(now);
+            let lane = lanes.get_mut(&(peer, kind)).filter(|_| first <= kind)?;
+            update(lane);
             lane.task.take()
         });
         tasks.into_iter().flatten().for_each(|task| task.wake());

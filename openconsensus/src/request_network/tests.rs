@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyerror::AnyError;
 use futures::channel::oneshot;
 
-use super::call::{Call, LATE_CALLS_MAX, LateCalls};
+use super::call::Call;
 use super::delivery::backoff;
+use super::late::{LATE_CALLS_MAX, LateCalls};
 use super::*;
 use crate::driver::fakes::{FakeRuntime, entries};
 use crate::message::Body;
@@ -139,7 +140,7 @@ fn request_respects_byte_limit_but_has_one_message() {
 }
 
 #[test]
-fn queue_overflow_drops_all_later_messages() {
+fn a_full_queue_drops_messages() {
     let one = append(1).size_bytes();
     let limits = RequestNetworkLimits { queue_bytes_max: 2 * one, ..RequestNetworkLimits::default() };
     let fixture = Fixture::new(limits);
@@ -198,7 +199,7 @@ fn late_calls_are_bounded_and_the_oldest_gets_the_whole_timeout() {
     let ends = Vec::from_iter((0..40).map(|ms| {
         let (end, ended) = oneshot::channel();
         let call = Call::new(start + Duration::from_millis(ms), (), 64, async { ended.await.unwrap() });
-        late.push(call, Duration::ZERO);
+        late.push(call.began, call, Duration::ZERO);
         end
     }));
     assert_eq!(ends.iter().filter(|end| !end.is_canceled()).count(), LATE_CALLS_MAX);

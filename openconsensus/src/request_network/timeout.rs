@@ -45,8 +45,13 @@ impl Timeout {
     pub(super) fn on_response(&mut self, bytes: u64, elapsed: Duration) {
         self.latency = Some((elapsed / self.units(bytes)).max(self.latency.unwrap_or_default() * 7 / 8));
         if self.resembles_expired(bytes) {
-            (self.expired, self.expired_bytes) = (0, 0);
+            self.reset();
         }
+    }
+
+    /// Undoes the growth after timeouts.
+    pub(super) fn reset(&mut self) {
+        (self.expired, self.expired_bytes) = (0, 0);
     }
 
     pub(super) fn on_expiry(&mut self, bytes: u64) {

@@ -1,5 +1,6 @@
 //! `RequestNetwork` and `ByteNetwork` with their defaults, over simulated calls.
 
+mod connections;
 mod cost;
 mod delays;
 mod ends;

@@ -56,7 +56,7 @@ async fn pieces_of_version_2_are_stored_and_the_last_gets_the_reply() {
         requests.close();
         golden(REQUESTS, &requests.collect::<Vec<_>>().await);
     }
-    let (network, mut received) = callee();
+    let (network, mut received) = callee_that_has_called().await;
     let calls = stream::iter(records(REQUESTS)).then(|request| network.handle(request));
     let reply = async {
         received.next().await;
@@ -88,7 +88,21 @@ fn network(id: u64, transport: Tap) -> Network {
 
 /// Node 2, and the text of what it receives.
 fn callee() -> (Network, UnboundedReceiver<String>) {
-    let (network, (sender, received)) = (network(2, Tap(None)), unbounded());
+    attach(network(2, Tap(None)))
+}
+
+/// Responses carry replies only to a node that the callee can call.
+async fn callee_that_has_called() -> (Network, UnboundedReceiver<String>) {
+    let (peer, mut received) = attach(network(1, Tap(None)));
+    let (sender, _requests) = unbounded();
+    let callee = network(2, Tap(Some((peer, sender))));
+    callee.send(1, Some(&"node:1".to_owned()), vec![Message::new(1, Body::TimeoutNow)]);
+    received.next().await;
+    attach(callee)
+}
+
+fn attach(network: Network) -> (Network, UnboundedReceiver<String>) {
+    let (sender, received) = unbounded();
     network.attach_receiver(Arc::new(Inbox(sender)));
     (network, received)
 }
@@ -98,7 +112,7 @@ struct Tap(Option<(Network, UnboundedSender<Vec<u8>>)>);
 
 impl ByteTransport<Kv> for Tap {
     async fn call(&self, _: u64, _: &String, request: Vec<u8>) -> io::Result<Vec<u8>> {
-        let (callee, requests) = self.0.as_ref().expect("only node 1 calls");
+        let (callee, requests) = self.0.as_ref().expect("this node makes no calls");
         requests.unbounded_send(request.clone()).unwrap();
         callee.handle(request).await
     }

@@ -80,6 +80,23 @@ fn a_stall_leaves_no_plain_write_waiting() {
 }
 
 #[test]
+fn a_forwarded_write_succeeds_whichever_lane_is_faster() {
+    on_both(&|wire| {
+        Box::pin(async move {
+            let cluster = Cluster::of(&wire, 3).await;
+            wire.set(|link| link.jitter = ms(10));
+            let writer = async |_| {
+                for _ in 0..25 {
+                    wire.world.let_pass(ms(wire.world.random() % 10)).await;
+                    cluster.nodes[1].0.write(put(10)).await.unwrap();
+                }
+            };
+            join_all((0..8).map(writer)).await;
+        })
+    });
+}
+
+#[test]
 fn a_session_writes_through_a_learner_beyond_the_election_timeout() {
     on_both(&|wire| {
         Box::pin(async move {

@@ -15,7 +15,7 @@ use openconsensus::{
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_tests::conformance::{KvSamples, NetworkFactory, Samples, Started};
 use openconsensus_tests::sim_runtime::{Sim, SimRuntime};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use crate::memstore::kv_samples;
 
@@ -57,8 +57,13 @@ pub(super) struct Link {
     pub(super) stalled_until: Duration,
     /// How long a call takes to connect if it finds no idle connection. A cancelled call closes its connection.
     pub(super) connect: Duration,
-    /// By caller and peer.
-    idle_connections: BTreeMap<(u64, u64), u64>,
+    /// Whether each idle connection still works.
+    pub(super) idle_connections: BTreeMap<Route, Vec<bool>>,
+    /// The size of each pool, for which further calls wait. A `RequestTransport` then has a second one for bulk data.
+    pub(super) connections_max: Option<usize>,
+    pools: BTreeMap<Route, Arc<Semaphore>>,
+    /// A node whose callers get no response.
+    pub(super) unreachable: Option<u64>,
     /// If present, each caller keeps the handler that it first finds at an address, until a call fails or it forgets the address.
     pub(super) kept: Option<BTreeMap<(u64, String), ByteNetwork<Kv, PostcardCodec>>>,
     /// Whether a server handles the calls of each caller one at a time.
@@ -75,6 +80,12 @@ pub(super) struct Link {
     pub(super) lost: u64,
     pub(super) oversized: u64,
 }
+
+/// The caller, the peer, and whether the connections are only for bulk data.
+type Route = (u64, u64, bool);
+
+/// A connection in use, and its place in a bounded pool.
+type Connection = (Route, Option<OwnedSemaphorePermit>);
 
 #[derive(Clone)]
 struct Listening {
@@ -139,21 +150,28 @@ impl Wire {
         listening.extend(swapped);
     }
 
-    async fn connect(&self, pair: (u64, u64)) {
-        let time = {
-            let mut link = self.link();
-            match link.idle_connections.get_mut(&pair) {
-                Some(idle @ 1..) => return *idle -= 1,
-                _ => link.connect,
-            }
-        };
-        self.world.let_pass(time).await;
+    async fn connect(&self, (from, to): (u64, u64), is_bulk: bool) -> Connection {
+        let Link { connections_max, connect, .. } = *self.link();
+        let route = (from, to, is_bulk && connections_max.is_some());
+        let mut slot = None;
+        if let Some(size) = connections_max {
+            let pool = self.link().pools.entry(route).or_insert_with(|| Semaphore::new(size).into()).clone();
+            slot = pool.acquire_owned().await.ok();
+        }
+        let works = self.link().idle_connections.entry(route).or_default().pop();
+        if works == Some(false) || self.link().unreachable == Some(to) {
+            std::future::pending::<()>().await;
+        }
+        if works.is_none() {
+            self.world.let_pass(connect).await;
+        }
+        (route, slot)
     }
 
     /// Carries a response back, which frees the connection.
-    async fn download(&self, pair: (u64, u64)) {
+    async fn download(&self, (route, _slot): Connection) {
         self.travel().await;
-        *self.link().idle_connections.entry(pair).or_default() += 1;
+        self.link().idle_connections.entry(route).or_default().push(true);
     }
 
     /// Carries a request to its peer.
@@ -212,7 +230,7 @@ fn aborted(why: &str) -> NetworkError {
 impl ByteTransport<Kv> for Calls {
     async fn call(&self, peer: u64, node: &String, request: Vec<u8>) -> io::Result<Vec<u8>> {
         let (pair, bytes) = ((self.from, peer), request.len() as u64);
-        self.wire.connect(pair).await;
+        let connection = self.wire.connect(pair, false).await;
         self.wire.upload(bytes).await?;
         let found = self.wire.listening.lock().unwrap().get(node).map(|found| found.network.clone());
         let Some(Network::Bytes(mut network)) = found else {
@@ -230,7 +248,7 @@ impl ByteTransport<Kv> for Calls {
             kept.remove(&(self.from, node.clone()));
         }
         self.wire.link().bytes += bytes + response.as_ref().map_or(0, Vec::len) as u64;
-        self.wire.download(pair).await;
+        self.wire.download(connection).await;
         response
     }
 
@@ -255,14 +273,14 @@ impl RequestTransport<Kv> for Calls {
     ) -> Result<(), NetworkError> {
         let messages = if self.wire.link().is_json { through_json(messages) } else { messages };
         let bytes = messages.iter().map(Message::size_bytes).sum();
-        self.wire.connect((self.from, peer)).await;
+        let connection = self.wire.connect((self.from, peer), messages.iter().any(Message::is_bulk)).await;
         self.wire.upload(bytes).await.map_err(|error| aborted(&error.to_string()))?;
         let Listening { receiver, network, .. } = self.find(peer, node)?;
         if let Network::Requests(network) = network {
             network.remember(self.from, self.node.clone());
         }
         let response = receiver.receive(self.from, messages).await;
-        self.wire.download((self.from, peer)).await;
+        self.wire.download(connection).await;
         response.map_err(|fatal| NetworkError::Unreachable(AnyError::new(&fatal)))
     }
 
