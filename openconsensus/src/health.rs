@@ -90,9 +90,9 @@ impl HealthFault {
             }
             Self::WrongAddress => "correct its address in the membership",
             Self::DiskStalled => "check the disk of its log, and replace the node if the disk has failed",
-            Self::DiskSlow => "move its log to a faster or less busy disk",
+            Self::DiskSlow => "give it a faster or less busy disk",
             Self::ApplyStalled => "check the disk of its state and what `apply` waits for, then restart it",
-            Self::ApplySlow => "give it more CPU or a faster disk for its state, or reduce the write load",
+            Self::ApplySlow => "give it more CPU or a faster disk, or reduce the write load",
             Self::CommitSlow => {
                 "check the bandwidth of its links to the other voters, or reduce the write load"
             }

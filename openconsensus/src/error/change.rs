@@ -54,9 +54,7 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         actual: LogId,
     },
     /// Rejected: a node that is named is not a member.
-    #[error(
-        "node {id} is not a member; members are {members:?}; name one of them, or add it as a learner first"
-    )]
+    #[error("node {id} is not a member; members are {members:?}; name one of them")]
     UnknownNode {
         /// The node.
         id: C::NodeId,
@@ -314,7 +312,7 @@ mod tests {
             E::NotReady => ("must commit an entry of its own term", "retry in a moment"),
             E::Transferring => ("while leadership is being transferred", "retry on the next leader"),
             E::Mismatch { .. } => ("the change expected", "read it again"),
-            E::UnknownNode { .. } => ("not a member; members are", "add it as a learner first"),
+            E::UnknownNode { .. } => ("not a member; members are", "name one of them"),
             E::AlreadyMember { .. } => ("is a member already", "update its address"),
             E::WrongRole { .. } => ("this change needs", "a learner"),
             E::BeingReplaced { .. } => ("is being replaced already", "name its successor"),

@@ -32,8 +32,7 @@ async fn rejects_unknown_nodes() {
         MembershipChange::UpdateNodes(BTreeMap::from([(9, "nine".to_string())])),
     ] {
         let error = expect_rejection(&cluster, change.clone()).await;
-        let expected =
-            "node 9 is not a member; members are {1, 2, 3}; name one of them, or add it as a learner first";
+        let expected = "node 9 is not a member; members are {1, 2, 3}; name one of them";
         assert_eq!(error.to_string(), expected, "{change:?}");
     }
 }
