@@ -109,6 +109,9 @@ pub struct ServeArgs {
 ///
 /// The host could not start, or its database failed.
 pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
+    // `Signals` ignores SIGHUP too, but only after the start, which is long with many regions.
+    #[cfg(unix)]
+    let _hangup = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?;
     let tls = args.tls.tls("shards", false)?;
     tls.iter().try_for_each(|tls| tls.check_own(Subject::AnyNode)).map_err(Failure::usage)?;
     let dashboard = Port::bind(args.dashboard.as_deref(), "the dashboard", args.insecure).await?;

@@ -1,4 +1,4 @@
-//! SIGTERM and SIGINT. The kernel discards them for PID 1 unless it has handlers, so every command installs some.
+//! Signals. The kernel discards SIGTERM and SIGINT for PID 1 unless it has handlers, so every command installs some.
 
 use std::io;
 use std::path::PathBuf;
@@ -19,6 +19,9 @@ static TEMPORARY_FILES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 ///
 /// If the process still runs 15 s after the first signal, it exits with code 6, whichever thread hangs. A second signal makes it exit
 /// at once, with code 1.
+///
+/// The server ignores SIGHUP. Hooks send it to all nodes at once after they rotate logs or certificates, and
+/// systemd does not restart a service that has died of it.
 #[derive(Debug)]
 pub struct Signals {
     first: mpsc::Receiver<&'static str>,
@@ -33,6 +36,8 @@ impl Signals {
     /// The handlers cannot be installed, or a thread cannot be started.
     pub fn new() -> io::Result<Self> {
         let ((forward, first), (failures, received)) = (mpsc::channel(1), mpsc::channel(1));
+        #[cfg(unix)]
+        signal_hook::flag::register(signal_hook::consts::SIGHUP, std::sync::Arc::default())?;
         watchdog::start(forward, received)?;
         IS_GRACEFUL.store(true, Ordering::SeqCst);
         Ok(Self { first, failures })

@@ -76,6 +76,16 @@ fn a_node_serves_and_stops_while_its_output_is_blocked() {
 }
 
 #[test]
+fn a_node_keeps_serving_after_sighup() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::new(dir.path(), 1);
+    let (running, _reader) = start_blocked(&node);
+    node.kv(&["put", "key", "value"]).ok();
+    running.signal(Signal::Hangup).unwrap();
+    assert_eq!(node.kv(&["get", "key"]).ok(), "value\n");
+}
+
+#[test]
 #[ignore = "needs several seconds of CPU to fill the log queue"]
 fn log_lines_dropped_by_blocked_output_are_counted() {
     let dir = tempfile::tempdir().unwrap();

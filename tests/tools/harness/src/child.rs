@@ -169,6 +169,8 @@ fn timed_out(what: &str, timeout: Duration) -> io::Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Signal {
+    /// SIGHUP.
+    Hangup,
     /// SIGINT.
     Interrupt,
     /// SIGTERM.
@@ -189,6 +191,7 @@ pub fn send_signal(pid: u32, signal: Signal) -> io::Result<()> {
     {
         use rustix::process::{self, Pid, kill_process};
         let signal = match signal {
+            Signal::Hangup => process::Signal::HUP,
             Signal::Interrupt => process::Signal::INT,
             Signal::Terminate => process::Signal::TERM,
             Signal::Stop => process::Signal::STOP,
