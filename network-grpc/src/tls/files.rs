@@ -1,7 +1,7 @@
 //! Loads and reloads the certificate, key and CA files.
 
-use std::fs;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,6 +18,9 @@ use super::chain::Side;
 use super::identity::{Identity, private_key};
 use super::trust::Trust;
 use super::{Subject, TlsConfig, names};
+
+/// Enough for a CRL with a million entries. A wrong path may name a database, or a device without an end.
+const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Why a [`Tls`](super::Tls) cannot be created.
 #[derive(Debug, thiserror::Error)]
@@ -82,7 +85,7 @@ impl Loaded {
         config: &TlsConfig,
     ) -> Result<(Arc<Self>, Option<TlsError>), TlsError> {
         // The CA file comes first and alone, so that a half-renewed certificate does not delay a revocation.
-        let (loaded, warning) = match fs::read(&config.ca) {
+        let (loaded, warning) = match read_bounded(&config.ca) {
             Ok(ca) if ca == self.ca => (self.clone(), None),
             Ok(ca) if ca.is_empty() => (self.clone(), Some(content(&config.ca, "the file is empty"))),
             Ok(ca) => (Arc::new(Self::parse(config, self.cert.clone(), self.key.clone(), ca)?), None),
@@ -169,7 +172,16 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|error| TlsError::Read { path: path.to_owned(), error })
+    read_bounded(path).map_err(|error| TlsError::Read { path: path.to_owned(), error })
+}
+
+fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if FILE_BYTES_MAX < File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 {
+        let reason = format!("a TLS file may have at most {} MiB; check the path", FILE_BYTES_MAX >> 20);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason));
+    }
+    Ok(bytes)
 }
 
 fn content(path: &Path, reason: impl ToString) -> TlsError {

@@ -3,7 +3,7 @@
 mod renewal;
 
 use std::fs::{self, OpenOptions};
-use std::io::Write as _;
+use std::io::{self, Read as _, Write as _};
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -95,6 +95,16 @@ fn run(args: &Request<'_>, nodes: &[u64]) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
+/// Reads a file of the CA, up to the size that a node accepts.
+fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    const FILE_BYTES_MAX: u64 = 64 << 20;
+    let mut bytes = Vec::new();
+    if FILE_BYTES_MAX < fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 {
+        return Err(io::Error::other(format!("a TLS file may have at most {} MiB", FILE_BYTES_MAX >> 20)));
+    }
+    Ok(bytes)
+}
+
 /// Starts the line of `ca-key.pem` that names the CA. PEM readers skip it.
 const SUBJECT: &str = "Subject: CN=";
 /// The name of a CA whose key file has no such line.
@@ -119,7 +129,8 @@ impl Ca {
             let key = KeyPair::generate().map_err(Failure::negative)?;
             format!("{SUBJECT}openconsensus CA {:016x}\n{}", fastrand::u64(..), key.serialize_pem())
         } else {
-            let text = fs::read_to_string(&key_file)
+            let text = read_bounded(&key_file)
+                .and_then(|bytes| io::read_to_string(&bytes[..]))
                 .map_err(|error| Failure::negative(format!("cannot read {}: {error}", key_file.display())))?;
             text.trim_start_matches('\u{feff}').to_owned()
         };

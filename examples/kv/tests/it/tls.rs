@@ -55,6 +55,22 @@ fn as_strs(args: &[String]) -> Vec<&str> {
     args.iter().map(String::as_str).collect()
 }
 
+#[test]
+fn oversized_file_is_rejected_by_its_size() {
+    for name in ["ca.pem", "ca-key.pem", "client.pem", "client-key.pem"] {
+        let directory = tempfile::tempdir().unwrap();
+        let certs = Certs::new(directory.path(), &[]);
+        fs::File::create(certs.path(name)).unwrap().set_len((64 << 20) + 1).unwrap();
+        if name.starts_with("ca") {
+            kv(&["certs", &certs.path("")]).fails(1, "at most 64 MiB");
+        }
+        if name != "ca-key.pem" {
+            let status = ["status", "--endpoints", &free_address()];
+            kv(&[&status[..], &as_strs(&certs.args("client"))].concat()).fails(2, "at most 64 MiB");
+        }
+    }
+}
+
 /// Reaching a node's port must not be enough to read or write data.
 #[test]
 fn unauthenticated_client_is_rejected_with_reason() {

@@ -20,7 +20,7 @@ pub(super) fn renew(
     needed_until: i64,
 ) -> Result<()> {
     let failed = |error: io::Error| Failure::negative(format!("cannot renew {}: {error}", path.display()));
-    let mut file = fs::read(path).map_err(failed)?;
+    let mut file = super::read_bounded(path).map_err(failed)?;
     let own = Summary::of(renewed.der()).expect("rcgen writes valid certificates");
     let versions = blocks(&file).filter_map(|range| {
         let summary = Summary::of(&CertificateDer::from_pem_slice(&file[range.clone()]).ok()?)?;
