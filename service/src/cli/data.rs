@@ -132,7 +132,8 @@ impl Input {
     /// The JSON text, if it is a valid `T`.
     fn read<T: Serialize + DeserializeOwned>(self, what: &str) -> Result<Payload> {
         let (mut data, limit) = (self.value.into_bytes(), self.stdin_bytes);
-        if data == b"-" {
+        let is_stdin = data == b"-";
+        if is_stdin {
             data.clear();
             if limit < io::stdin().take(limit.saturating_add(1)).read_to_end(&mut data)? as u64 {
                 return Err(Failure::refused(format!("the {what} is too large: --stdin-bytes is {limit}")));
@@ -149,7 +150,13 @@ impl Input {
         let payload = Payload { data: data.into(), ..Payload::default() };
         payload.check_json::<T>().map_err(|error| {
             let is_json = serde_json::from_slice::<IgnoredAny>(&payload.data).is_ok();
-            let hint = if is_json { "" } else { r#"; it must be JSON, quoted for the shell, as in '"a"'"# };
+            let hint = if is_json {
+                ""
+            } else if is_stdin {
+                "; it must be JSON"
+            } else {
+                r#"; it must be JSON, quoted for the shell, as in '"a"'"#
+            };
             Failure::usage(format!("invalid {what}: {error}{hint}"))
         })?;
         Ok(payload)

@@ -89,6 +89,12 @@ fn byte_order_mark_is_skipped_or_named() {
 }
 
 #[test]
+fn standard_input_gets_no_advice_on_quoting() {
+    let done = output(Nodes::new(1).cli.command("client", &["write", "-"]).stdin(Stdio::null()));
+    assert!(String::from_utf8_lossy(&done.stderr).ends_with("it must be JSON\n"), "{done:?}");
+}
+
+#[test]
 fn only_input_that_is_not_json_gets_advice_on_quoting() {
     let nodes = Nodes::new(1);
     for (input, has_advice) in [("a", true), ("{name:a}", true), ("1.5", false)] {
