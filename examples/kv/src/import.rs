@@ -6,7 +6,7 @@ use cli_common::import::{BATCH_LINES_MAX, InputArgs, Sink};
 pub use cli_common::import::{Summary, lines};
 
 use crate::cli::ClientArgs;
-use crate::client::{Client, ClientError, Command};
+use crate::client::{Client, Command};
 use crate::format::{Keys, Pair};
 use crate::outcome::{Exit, Failure, Result, say};
 
@@ -56,12 +56,9 @@ impl Sink for Cluster {
             .into_iter()
             .map(|(key, value)| String::from_utf8(key).map(|key| Command::Put { key, value }));
         let puts: Vec<Command> = puts.collect::<Result<_, _>>().map_err(Failure::refused)?;
-        let only = (puts.len() == 1).then(|| puts[0].clone());
-        match (self.0.apply(Command::Batch(puts)).await, only) {
-            // The largest value that `kv put` accepts exceeds the limit once it is wrapped in a batch.
-            (Err(ClientError::Refused(_)), Some(put)) => self.0.apply(put).await?,
-            (result, _) => result?,
-        };
+        // The largest value that `kv put` accepts exceeds the limit once it is wrapped in a batch.
+        let command = <[Command; 1]>::try_from(puts).map_or_else(Command::Batch, |[put]| put);
+        self.0.apply(command).await?;
         Ok(())
     }
 }

@@ -123,17 +123,22 @@ fn keys(batch: &Batch) -> impl Iterator<Item = &Vec<u8>> {
 }
 
 /// Writes a batch. Halves a rejected part until it is accepted, or is a single line.
-async fn write(sink: impl Sink, batch: Batch, on_error: OnError) -> Written {
+async fn write(sink: impl Sink, mut batch: Batch, on_error: OnError) -> Written {
     let (mut acknowledged, mut rejected, mut failure) = (0, Vec::new(), None);
-    let mut parts = vec![batch.pairs.as_slice()];
+    let mut parts = vec![batch.pairs.as_mut_slice()];
     while failure.is_none()
-        && let Some(part @ &[(line, _), ..]) = parts.pop()
+        && let Some(part) = parts.pop()
+        && let Some(&(line, _)) = part.first()
     {
-        let pairs = part.iter().map(|(_, pair)| pair.clone()).collect();
+        let pairs = match part {
+            // A single line is not sent again, so its value, which may be huge, needs no copy.
+            [(_, (key, value))] => vec![(key.clone(), std::mem::take(value))],
+            _ => part.iter().map(|(_, pair)| pair.clone()).collect(),
+        };
         match sink.write(pairs).await {
             Ok(()) => acknowledged += part.len() as u64,
             Err(Failure { exit: Exit::Refused, .. }) if 1 < part.len() => {
-                let (first, second) = part.split_at(part.len() / 2);
+                let (first, second) = part.split_at_mut(part.len() / 2);
                 parts.extend([second, first]);
             }
             Err(Failure { exit: Exit::Refused, text }) => {

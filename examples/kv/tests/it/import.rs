@@ -44,6 +44,13 @@ async fn batch_with_unknown_outcome_is_retried() {
 }
 
 #[tokio::test]
+async fn rejected_line_is_sent_once() {
+    let (address, script) = server(vec![Reply::Fails(Kind::Refused, None); 2]).await;
+    import(&address, &[], "a\t1\n".into()).await.fails(5, "line 1: refused");
+    assert_eq!(script.calls(), 1);
+}
+
+#[tokio::test]
 async fn import_stops_when_cluster_is_unavailable() {
     let (address, _) = server(vec![Reply::Fails(Kind::NotReady, None); 10_000]).await;
     let result = import(&address, &["--timeout", "0.5"], "a\t1\n".into()).await;
