@@ -3,6 +3,7 @@
 mod calls;
 mod conflict;
 mod facts;
+mod foreign;
 mod ready;
 mod restored;
 mod rivals;
@@ -166,7 +167,10 @@ impl Discovery {
     }
 
     pub(super) fn findings(&self) -> Findings {
-        Findings { other_cluster: self.gate.reason(), conflicts: self.conflicts() }
+        // A member's own status and its leader's explain what it waits for.
+        let is_outsider = self.raft.latest_metrics().standing == Standing::Outsider;
+        let waits_for = self.waits_for().clone().filter(|_| is_outsider);
+        Findings { other_cluster: self.gate.reason(), conflicts: self.conflicts(), waits_for }
     }
 
     pub(super) fn waits_for(&self) -> MutexGuard<'_, Option<String>> {

@@ -33,13 +33,15 @@ pub(super) struct Sources<'a> {
     pub(super) findings: Findings,
 }
 
-/// The faults that a node learns of through discovery.
+/// What a node learns through discovery.
 #[derive(Default)]
 pub(crate) struct Findings {
     /// Why the node serves no clients, if it sees another cluster.
     pub(crate) other_cluster: Option<String>,
     /// The peers that have stopped, because their committed entries conflict with this leader's.
     pub(crate) conflicts: Vec<u64>,
+    /// What keeps the node from bootstrapping or joining a cluster.
+    pub(crate) waits_for: Option<String>,
 }
 
 pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
@@ -57,6 +59,7 @@ pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
             layout.state_bytes(disk, metrics.snapshot_bytes),
         ));
     }
+    conditions.extend(findings.waits_for.map(conditions::other));
     let losses = losses::losses(membership, &of_peers);
     let mut status = node_status(&metrics, info, profile, network);
     status.conditions = conditions.iter().map(|condition| condition.text.clone()).collect();

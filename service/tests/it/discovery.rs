@@ -102,6 +102,18 @@ async fn each_lost_volume_is_replaced_before_its_node_is_ready() {
 }
 
 #[tokio::test]
+async fn status_names_the_peer_that_a_bootstrap_awaits() {
+    let mut pods = Pods::new(2);
+    pods.expected = 2;
+    pods.start([0]).await;
+    let awaited = format!("waiting for {}", pods.addresses[1]);
+    pods.await_text(0, "/readyz", &awaited).await;
+    let remarks = pods.remarks().await;
+    assert!(remarks.contains(&awaited), "{remarks}");
+    pods.stop([0]).await;
+}
+
+#[tokio::test]
 async fn wiped_majority_bootstraps_no_second_cluster() {
     let mut pods = Pods::new(3);
     pods.start(0..3).await;

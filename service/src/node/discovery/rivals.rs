@@ -188,7 +188,7 @@ pub(super) fn quorums_are_majorities(members: &Members, expected: &[String]) -> 
 }
 
 /// The cluster id of an outsider may be that of an ancestor whose log it is replaying.
-fn is_member(report: &Report) -> bool {
+pub(super) fn is_member(report: &Report) -> bool {
     !report.is_empty && !report.is_outsider
 }
 

@@ -7,6 +7,8 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use openconsensus_network_grpc::cluster::{format_id, parse_id};
 
+use super::foreign::ForeignClusters;
+use super::proto::Report;
 use super::rivals::{Rivals, Verdict, check_copies, quorums_are_majorities};
 use super::rules::{Probe, Probes};
 use super::{Discovery, members};
@@ -25,6 +27,8 @@ impl Discovery {
     pub(in crate::node) async fn watch_rivals(self: Arc<Self>) -> Result<()> {
         let (mut rivals, peers) = (Rivals::default(), &self.constant.peers);
         let is_majority = || quorums_are_majorities(&members(&self.raft.latest_metrics()), peers);
+        let mut until_served = Some(ForeignClusters::default());
+        let mut reported = BTreeMap::new();
         loop {
             let known = self.raft.latest_metrics().membership.membership.node(self.constant.id).cloned();
             let former = known.filter(|known| *known != self.constant.address);
@@ -34,14 +38,22 @@ impl Discovery {
             if former.is_some() || self.gate.check().is_err() || !is_majority() {
                 let probes = self.probe_for_copies(peers.iter().cloned().chain(former).collect()).await?;
                 let own = self.report_with_ancestors().await;
-                let reported = rivals.harmless().clone();
-                let verdict = rivals.judge(&own, is_majority(), &probes);
-                warn_of_new(rivals.harmless(), &reported);
+                let mut verdict = rivals.judge(&own, is_majority(), &probes);
+                if verdict == Verdict::Serve
+                    && let Some(foreign) = &mut until_served
+                    && let Err(reason) = self.check_list(foreign, &own, probes).await
+                {
+                    verdict = Verdict::Suspend(reason);
+                }
                 match verdict {
-                    Verdict::Serve if self.gate.set(None).is_some() => {
-                        tracing::info!("this node serves clients again");
+                    Verdict::Serve => {
+                        until_served = None;
+                        warn_of_new(rivals.harmless(), &reported);
+                        reported.clone_from(rivals.harmless());
+                        if self.gate.set(None).is_some() {
+                            tracing::info!("this node serves clients again");
+                        }
                     }
-                    Verdict::Serve => {}
                     Verdict::Suspend(reason) => {
                         if self.gate.set(Some(reason.clone())).as_ref() != Some(&reason) {
                             tracing::warn!("{reason}");
@@ -56,6 +68,29 @@ impl Discovery {
             }
             tokio::time::sleep(INTERVAL).await;
         }
+    }
+
+    /// Fails if the list of this starting node is that of another cluster.
+    async fn check_list(
+        &self,
+        foreign: &mut ForeignClusters,
+        own: &Report,
+        mut probes: Probes,
+    ) -> Result<(), String> {
+        let members = members(&self.raft.latest_metrics());
+        if foreign.check(own, &members, &probes).is_ok() {
+            return Ok(());
+        }
+        // Only now, because a silent member would delay every start.
+        let unlisted = members.nodes.values().filter(|address| !probes.contains_key(*address));
+        let unlisted: Vec<String> = unlisted.cloned().collect();
+        probes.extend(self.caller.fork().probe_all(&unlisted).await);
+        let result = foreign.check(own, &members, &probes);
+        if result.is_err() && own.is_leader && 1 < members.voters.len() {
+            // The other members send their clients to the leader. The next round repeats a failed transfer.
+            drop(self.raft.transfer_leadership(None).await);
+        }
+        result
     }
 
     /// Checks each response at once: while it waits for a silent address, a copy could vote a second time.
@@ -108,8 +143,9 @@ impl Discovery {
 fn warn_of_new(found: &BTreeMap<String, String>, reported: &BTreeMap<String, String>) {
     for (address, cluster) in found.iter().filter(|(at, cluster)| reported.get(*at) != Some(cluster)) {
         tracing::warn!(
-            "{address} is in --peers, but runs the separate cluster {cluster}: take that address out of \
-             --peers, and out of the clients' endpoints"
+            "{address} is in --peers, but runs the separate cluster {cluster}. If this node should join \
+             that cluster, move its directory aside, and restart it with an empty one. Otherwise take that address \
+             out of --peers, and out of the clients' endpoints"
         );
     }
 }

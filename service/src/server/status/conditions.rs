@@ -73,7 +73,7 @@ fn condition(kind: Kind, text: impl Into<String>) -> Condition {
     Condition { kind: kind.into(), text: text.into() }
 }
 
-fn other(text: String) -> Condition {
+pub(super) fn other(text: String) -> Condition {
     condition(Kind::Other, text)
 }
 

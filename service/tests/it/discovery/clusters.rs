@@ -204,6 +204,68 @@ async fn rehearsal_on_a_retired_machine_only_causes_a_warning() {
 
 #[tokio::test]
 #[ignore = "needs some seconds"]
+async fn machine_that_is_added_after_a_rehearsal_serves_nothing_until_it_is_emptied() {
+    let mut pods = backed_up(4).await;
+    rehearse(&mut pods, 3).await;
+    pods.stop([3]).await;
+    pods.expected = 4;
+    pods.start([3]).await;
+    assert_rejects_clients(&pods, 3).await;
+    pods.await_text(3, "/readyz", "restart the node with an empty one").await;
+    assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 8);
+
+    pods.wipe(3).await;
+    pods.start([3]).await;
+    pods.await_voters().await;
+    assert_eq!(client(&pods, 3).write(&add("n", 1)).await.unwrap(), 9);
+    pods.stop(0..4).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn new_cluster_on_most_listed_machines_stops_a_single_node_only_at_its_restart() {
+    let mut pods = backed_up(3).await;
+    let retired = [1, 2].map(|pod| pods.node(pod).id());
+    pods.change(Remove(retired.into()), |members| members.nodes().len() == 1).await;
+    swap_volumes(&mut pods, 1..3).await;
+    (1..3).for_each(|pod| pods.spawn(pod, pods.builder(pod).peers(&pods.addresses[1..])));
+    for address in &pods.addresses[1..] {
+        await_warning(&format!("{address} is in --peers, but runs the separate cluster")).await;
+    }
+    assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 8);
+
+    pods.stop([0]).await;
+    pods.start([0]).await;
+    pods.await_text(0, "/readyz", "without those addresses in --peers").await;
+    pods.stop([0]).await;
+    pods.expected = 1;
+    pods.start([0]).await;
+    assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 9);
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn member_with_the_list_of_another_cluster_does_not_lead_and_serves_once_a_peer_lists_it_too() {
+    let mut pods = backed_up(4).await;
+    rehearse(&mut pods, 3).await;
+    pods.stop([0]).await;
+    pods.spawn(0, pods.builder(0).peers([&pods.addresses[0], &pods.addresses[3]]));
+    assert_rejects_clients(&pods, 0).await;
+    let admin = Admin::new(pods.addresses[1..3].to_vec(), options());
+    poll(TIMEOUT, INTERVAL, async || admin.transfer(Some(pods.node(0).id())).await).await.unwrap();
+    let wait = pods.node(0).raft().wait(TIMEOUT);
+    wait.until("another leader", |metrics| metrics.leader.is_some_and(|id| id != metrics.id)).await.unwrap();
+
+    pods.stop([1]).await;
+    pods.expected = 4;
+    pods.start([1]).await;
+    pods.await_status(0, "/health", 200).await;
+    pods.stop(0..4).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
 async fn restored_node_that_has_served_restarts_beside_a_rehearsal() {
     // Its list gains the rehearsal's address, or its first check was inconclusive.
     for first_expected in [1, 3] {

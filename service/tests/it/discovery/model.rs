@@ -7,6 +7,8 @@
 mod proto {
     include!("../../../proto/openconsensus.discovery.v1.rs");
 }
+#[path = "../../../src/node/discovery/foreign.rs"]
+mod foreign;
 #[path = "../../../src/node/discovery/ready.rs"]
 mod ready;
 #[path = "../../../src/node/discovery/rivals.rs"]
@@ -17,6 +19,7 @@ mod rules;
 
 mod clusters;
 mod ordered;
+mod reuse;
 mod rollout;
 mod strays;
 

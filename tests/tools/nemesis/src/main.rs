@@ -53,7 +53,7 @@ enum Command {
 struct RolloutArgs {
     /// The seeds: each is one rollout on a new cluster. By default a random one
     seeds: Vec<u64>,
-    /// How many consecutive seeds to run from each of those; 102 pair every move with every mistake, 20 cover the strays, and 4 the reuse
+    /// How many consecutive seeds to run from each of those; 102 pair every move with every mistake, 28 cover the strays, and 4 the reuse
     #[arg(long, default_value_t = 1, value_name = "N")]
     count: u64,
     /// The executable of lease; by default the one beside the nemesis

@@ -49,7 +49,7 @@ pub struct Rollout {
 pub enum RolloutKind {
     /// An orchestrator replaces the nodes, with a mistake.
     Mistakes,
-    /// Stray processes start. Any 20 consecutive seeds pair each of their directories with each place.
+    /// Stray processes start. Any 28 consecutive seeds pair each of their directories with each place.
     Strays,
     /// An operator uses listed machines for another cluster. Any 4 consecutive seeds cover the operations.
     Reuse,

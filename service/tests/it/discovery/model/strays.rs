@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use super::foreign::ForeignClusters;
 use super::joiner;
 use super::proto::{Ancestor, JoinRequest, Report};
 use super::rivals::{Evidence, Rivals, Verdict, check_copies, find_serving, quorums_are_majorities};
@@ -43,6 +44,11 @@ fn ignoring_copies_lets_both_serve() {
 }
 
 #[test]
+fn ignoring_whose_list_a_node_has_lets_a_used_machine_serve() {
+    assert!(explore_all(Guards::AnyList).unwrap_err().starts_with("both serve"));
+}
+
+#[test]
 fn member_stays_if_a_copy_with_its_flags_starts_on_a_retired_machine() {
     let peers = vec!["a", "b", "c", "d"];
     let member =
@@ -71,6 +77,7 @@ enum Guards {
     OneCheck,
     AllListed,
     NoCopies,
+    AnyList,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -229,8 +236,12 @@ fn steps(world: &[Process], index: usize, guards: Guards) -> Result<Vec<Vec<Proc
     let (probes, is_majority) =
         (probe(world, process.watched(), guards), quorums_are_majorities(&process.members(&own), &own.peers));
     if own.has_moved || own.is_suspended || !is_majority {
+        let has_foreign_list = own.is_suspended
+            && guards != Guards::AnyList
+            && ForeignClusters::default().check(&own, &process.members(&own), &probes).is_err();
         let stage = match Rivals::default().judge(&own, is_majority, &probes) {
             _ if check_copies(&own, &probes).is_err() => Stage::Exited,
+            Verdict::Serve if has_foreign_list => Stage::Suspended,
             Verdict::Serve => Stage::Open,
             Verdict::Suspend(_) => Stage::Suspended,
             Verdict::Superseded(_) => Stage::Exited,
@@ -270,11 +281,18 @@ fn check(before: &[Process], after: &[Process]) -> Result<(), String> {
     }
     for (old, new) in before.iter().zip(after).filter(|(old, new)| !old.is_live() && old.stage != new.stage) {
         let own = new.report(Guards::All);
+        let listed = || new.peers.iter().filter(|at| **at != new.advertised);
+        let members = after.iter().filter(|other| other.is_live() && other.is_running());
+        let lists_mostly_members =
+            listed().count() < 2 * members.filter(|member| listed().any(|at| *at == member.at)).count();
         let is_second = |other: &Process| {
             let theirs = other.report(Guards::All);
             let is_twin = (&theirs.cluster_id, theirs.id) == (&own.cluster_id, own.id);
-            // A clone that the members do not list takes no clients from them.
-            let is_apart = new.has_served && !other.peers.contains(&new.at) && other.peers != new.peers;
+            // A clone that the members do not list takes no clients from them, unless it was started as one.
+            let is_apart = new.has_served
+                && !lists_mostly_members
+                && !other.peers.contains(&new.at)
+                && other.peers != new.peers;
             other.at != new.at
                 && !is_apart
                 && other.serves()

@@ -128,7 +128,7 @@ impl Orchestrator<'_> {
     }
 
     /// Starts `nodes` with a list of only themselves, and returns them once they are ready. They get no clients.
-    async fn start_apart(&mut self, mut nodes: Vec<Node>) -> Result<Vec<Node>, Error> {
+    pub(super) async fn start_apart(&mut self, mut nodes: Vec<Node>) -> Result<Vec<Node>, Error> {
         let (list, first) = (machines(&nodes), self.fleet.nodes.len());
         give_list(&mut nodes, &list);
         self.fleet.nodes.extend(nodes);

@@ -131,7 +131,7 @@ impl Scenario {
     /// reached each kind of stray.
     pub(super) fn without_rollout(seed: u64, rng: &mut fastrand::Rng) -> Self {
         Self {
-            has_autopilot: seed / 20 % 2 == 1,
+            has_autopilot: seed / 28 % 2 == 1,
             has_witness: false,
             forbids_bootstrap: true,
             ..Self::draw(0, rng)

@@ -29,6 +29,10 @@ enum Directory {
     Cloned,
     /// Such a copy that lacks acknowledged writes for certain.
     RolledBack,
+    /// Not emptied after a rehearsal of a restore.
+    Rehearsed,
+    /// Not emptied after it has served as a cluster of its own.
+    Unrelated,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +47,15 @@ enum Place {
     WithFlags,
 }
 
-const DIRECTORIES: [Directory; 5] =
-    [Directory::Restored, Directory::Empty, Directory::Recovered, Directory::Cloned, Directory::RolledBack];
+const DIRECTORIES: [Directory; 7] = [
+    Directory::Restored,
+    Directory::Empty,
+    Directory::Recovered,
+    Directory::Cloned,
+    Directory::RolledBack,
+    Directory::Rehearsed,
+    Directory::Unrelated,
+];
 /// Their number has no factor in common with that of the directories, so consecutive seeds reach every pair.
 const PLACES: [Place; 4] = [Place::OfMember, Place::Unlisted, Place::Listed, Place::WithFlags];
 
@@ -73,7 +84,7 @@ impl Orchestrator<'_> {
             let machine = self.fleet.nodes[index].machine;
             let advertised = if place == Place::WithFlags { member } else { machine };
             peers.extend((place == Place::Listed).then_some(machine));
-            self.fill(index, directory, &copy, &address(advertised))?;
+            self.fill(index, directory, &copy, &address(advertised)).await?;
             self.fleet.nodes[index].claims = Some((advertised, peers.clone()));
             self.start(index, None, load).await?;
         }
@@ -82,11 +93,13 @@ impl Orchestrator<'_> {
         self.require_write(load, "beside the strays").await?;
 
         let is_copy = matches!(directory, Directory::Cloned | Directory::RolledBack);
-        if directory != Directory::Empty && !(is_copy && place == Place::OfMember) {
+        if matches!(directory, Directory::Rehearsed | Directory::Unrelated) {
+            self.stop_once_suspended(&strays).await?;
+        } else if directory != Directory::Empty && !(is_copy && place == Place::OfMember) {
             self.require_exits(&strays).await?;
         }
         if place == Place::OfMember && !self.fleet.nodes[SOURCE].is_running() {
-            self.say(load, "the stray has exited: start an empty node");
+            self.say(load, "the stray has ended: start an empty node");
             self.fleet.nodes[SOURCE].stop(false).await?;
             self.fleet.nodes[SOURCE].wipe();
             self.start(SOURCE, None, load).await?;
@@ -113,10 +126,10 @@ impl Orchestrator<'_> {
     /// Returns a backup, or a copy of a member's directory.
     async fn save(&mut self, directory: Directory, load: &Load<LeaseModel>) -> Result<PathBuf, Error> {
         let copy = self.fleet.folder().join("copy");
-        if directory == Directory::Restored {
+        if matches!(directory, Directory::Restored | Directory::Rehearsed) {
             let endpoints = self.endpoints.list().join(",");
             self.fleet.run(&["backup", text(&copy)?, "--endpoints", &endpoints], true)?;
-        } else if directory != Directory::Empty {
+        } else if !matches!(directory, Directory::Empty | Directory::Unrelated) {
             self.stop(SOURCE, load).await?;
             copy_directory(&self.fleet.nodes[SOURCE].volume, &copy).map_err(message)?;
             self.start(SOURCE, None, load).await?;
@@ -129,7 +142,13 @@ impl Orchestrator<'_> {
         Ok(copy)
     }
 
-    fn fill(&self, index: usize, directory: Directory, copy: &Path, address: &str) -> Result<(), Error> {
+    async fn fill(
+        &mut self,
+        index: usize,
+        directory: Directory,
+        copy: &Path,
+        address: &str,
+    ) -> Result<(), Error> {
         let volume = &self.fleet.nodes[index].volume;
         let target = [text(copy)?, "--address", address, "--data-dir", text(volume)?];
         match directory {
@@ -137,7 +156,45 @@ impl Orchestrator<'_> {
             Directory::Restored => self.fleet.run(&[&["restore"], &target[..]].concat(), false),
             Directory::Recovered => self.fleet.run(&[&["recover", "--yes"], &target[..]].concat(), false),
             Directory::Cloned | Directory::RolledBack => copy_directory(copy, volume).map_err(message),
+            Directory::Rehearsed => self.use_apart(index, Some(copy)).await,
+            Directory::Unrelated => self.use_apart(index, None).await,
         }
+    }
+
+    /// Leaves the directory of a single node that has served, and that was restored if there is a `backup`.
+    async fn use_apart(&mut self, index: usize, backup: Option<&Path>) -> Result<(), Error> {
+        // Clients call a member's machine, so its volume comes from a spare one.
+        let host = if index == SOURCE { self.fleet.add(SOURCE) } else { index };
+        let node = self.fleet.nodes.remove(host);
+        if let Some(backup) = backup {
+            let target = ["--address", &address(node.machine), "--data-dir", text(&node.volume)?];
+            self.fleet.run(&[&["restore", text(backup)?, "--no-fence"], &target[..]].concat(), false)?;
+        }
+        let mut node = self.start_apart(vec![node]).await?.remove(0);
+        node.stop(self.rng.bool()).await?;
+        if host == index {
+            self.fleet.nodes.insert(index, node);
+        } else {
+            self.fleet.nodes[index].volume = node.volume;
+        }
+        Ok(())
+    }
+
+    /// Fails unless each stray exits, or says that it rejects clients.
+    async fn stop_once_suspended(&mut self, strays: &[usize]) -> Result<(), Error> {
+        for index in strays {
+            let node = &mut self.fleet.nodes[*index];
+            let serves = async || match node.probe("/health").await {
+                Ok(()) => Ok(true),
+                Err(reason) if reason.contains("serves no clients") || !node.is_running() => Ok(false),
+                Err(reason) => Err(reason),
+            };
+            if poll(EXIT_DEADLINE, POLL_INTERVAL, serves).await? {
+                return Err(format!("the stray {} serves as a second cluster", node.machine));
+            }
+            node.stop(false).await?;
+        }
+        Ok(())
     }
 
     async fn require_exits(&mut self, strays: &[usize]) -> Result<(), Error> {
