@@ -67,6 +67,13 @@ impl System {
         if !node.view.covers(before.last) && node.view.purged.index < before.last.index {
             state.note(Event::Truncated);
         }
+        let engine = &state.node(id).engine;
+        if before.role == RoleName::PreCandidate
+            && engine.role() == RoleName::Candidate
+            && before.term < engine.term()
+        {
+            state.note(Event::PreVoteWon);
+        }
         if self.is_violation_ignored(state) {
             state.violation = None;
         }

@@ -51,8 +51,12 @@
 //!
 //! The checker misses bugs that need more terms, entries or crashes than the budget allows. It also misses bugs in the
 //! real driver, because the model has its own.
+//!
+//! Pre-vote and check-quorum multiply the states, so they are on only in `defaults.rs`, in `pre_votes` and in the
+//! models of quiescence. No model forwards writes.
 
 mod check;
+mod defaults;
 mod driver;
 mod envelope;
 mod join;
@@ -138,6 +142,13 @@ explore! {
     commits_are_durable_in_two_zones: zones;
     relaxing_the_zones_is_safe: relaxed_zones;
     reads_of_a_leader_without_zones_are_never_stale: reads_without_zones;
+    replacing_a_voter_is_safe_with_the_defaults: membership_with_defaults;
+    #[ignore = "needs a long run"]
+    snapshots_are_safe_with_the_defaults: snapshots_with_defaults;
+    #[ignore = "needs a long run"]
+    reads_are_never_stale_with_the_defaults: reads_with_defaults;
+    #[ignore = "needs a long run"]
+    a_transfer_is_safe_with_the_defaults: transfer_with_defaults;
 }
 
 // ---- the checker finds injected faults

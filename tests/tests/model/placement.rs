@@ -63,8 +63,8 @@ fn with_witness(name: &'static str, budget: Budget, system: System) -> System {
     System { name, budget, witness: Some(2), slow_disks: false, permutations: permute_none(), ..system }
 }
 
-/// A second election follows that of a witness, so a complete search needs fewer links.
-fn cut_if_small(bound: Bound, links: &'static [(u64, u64)]) -> &'static [(u64, u64)] {
+/// A complete search needs fewer links if one election leads to a second, as that of a witness does.
+pub(crate) fn cut_if_small(bound: Bound, links: &'static [(u64, u64)]) -> &'static [(u64, u64)] {
     if bound == Bound::Small { links } else { &[] }
 }
 

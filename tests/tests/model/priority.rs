@@ -20,7 +20,12 @@ impl System {
         let is_request = |envelope: &Envelope| {
             matches!(envelope.packet, Packet::Message(Message { body: Body::TransferRequest { .. }, .. }))
         };
+        let now = state.node(leader).now;
         self.pass_time(state);
+        if self.config.tuning.check_quorum {
+            // The leader would step down, and only the followers' clocks time a probation.
+            state.node_mut(leader).now = now;
+        }
         self.settle(state);
         let mut requests = Vec::new();
         for _ in 0..3 {

@@ -11,7 +11,7 @@ use crate::system::System;
 use crate::systems::Bound;
 
 /// The names of the events, in the order of `Event`.
-const EVENTS: [&str; 16] = [
+const EVENTS: [&str; 19] = [
     "elections",
     "commits",
     "truncations",
@@ -28,6 +28,9 @@ const EVENTS: [&str; 16] = [
     "reads at an inherited index",
     "steps of a returned id as a member",
     "steps of a returned id as the leader",
+    "pre-votes won",
+    "step-downs by check-quorum",
+    "step-downs during work",
 ];
 
 /// The result of an exploration.

@@ -53,6 +53,11 @@ pub(crate) enum Event {
     /// The node that has taken a former member's id is a member.
     Returned,
     ReturnedLeads,
+    PreVoteWon,
+    /// A leader has stepped down, with check-quorum as the only possible cause.
+    QuorumLost,
+    /// A leader has stepped down during the work that `System::interrupts` names.
+    Interrupted,
 }
 
 /// How many more actions of each kind may occur. This bounds the exploration.

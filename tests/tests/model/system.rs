@@ -13,6 +13,7 @@ use openconsensus::{
 use openconsensus_tests::engines::{Disk, Priorities, Test, log_of, nodes, split_off};
 use stateright::{Model, Property};
 
+use crate::defaults::{self, Work};
 use crate::envelope::{Envelope, Packet};
 use crate::join::Newcomer;
 use crate::node::{Node, Permutation};
@@ -97,6 +98,8 @@ pub(crate) struct System {
     pub zones: &'static [&'static str],
     /// The directed links that lose every message after the initial state.
     pub cut: &'static [(u64, u64)],
+    /// The work during which some leader must step down.
+    pub interrupts: Option<Work>,
 
     pub change: Option<MembershipChange<Test>>,
     pub budget: Budget,
@@ -115,7 +118,7 @@ pub(crate) struct System {
     /// Set after the exploration. It lifts the limits, so that the checker can reconstruct whole paths.
     pub is_explored: AtomicBool,
     /// How often each event occurred.
-    pub counts: [AtomicU64; 16],
+    pub counts: [AtomicU64; 19],
 }
 
 /// All permutations of three nodes.
@@ -226,6 +229,7 @@ impl System {
             has_lagging_voter: false,
             zones: &[],
             cut: &[],
+            interrupts: None,
 
             change: None,
             budget: Budget::default(),
@@ -257,8 +261,11 @@ impl System {
 
     /// The initial state.
     fn first_state(&self) -> State {
-        let has_store_ids =
-            self.loses_disk || self.newcomer.is_some() || self.returning.is_some() || self.has_placement();
+        let has_store_ids = self.loses_disk
+            || self.has_lagging_voter
+            || self.newcomer.is_some()
+            || self.returning.is_some()
+            || self.has_placement();
         let split = self.is_split_off.then(|| split_off(self.size));
         let node = |id: u64| {
             let is_member = self.voters.contains(&id) || self.learners.contains(&id);
@@ -431,7 +438,7 @@ impl System {
             Action::Persist(id) => self.persist(state, *id),
             Action::Timeout(id) => {
                 state.left.timeouts -= 1;
-                self.step_late(state, *id, Input::Timeout);
+                self.time_out(state, *id);
             }
             Action::Silence(id) => {
                 state.left.timeouts -= 1;
@@ -723,6 +730,9 @@ impl Model for System {
         );
         properties.extend(self.newcomer.map(Newcomer::expected_outcome));
         properties.extend(self.returning.map(Return::expected_outcome));
+        if self.interrupts.is_some() {
+            properties.extend(defaults::expected_events());
+        }
         properties
     }
 }

@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 use openconsensus::{Config, MembershipChange, Tuning};
 use openconsensus_tests::engines::{Test, nodes};
 
+pub(crate) use crate::defaults::{
+    membership_with_defaults, reads_with_defaults, snapshots_with_defaults, transfer_with_defaults,
+};
 use crate::join::Newcomer;
 pub(crate) use crate::placement::{
     reads_without_zones, relaxed_zones, witness_ahead, witness_and_joint_consensus, witness_and_lease,
