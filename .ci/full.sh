@@ -20,7 +20,7 @@ readonly REUSES=4
 # Every nth mutant of tests/tools/mutation/breaks is applied.
 readonly EVERY_BREAK=24
 # The release from which a rolling upgrade must work. For an older one: PREVIOUS_RELEASE=ab677ea .ci/run upgrade
-readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-4aa9991}
+readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-5a74f3f}
 readonly RELEASE_WITHOUT_ZONES=6790a9c RELEASE_WITHOUT_READYZ=df0c0f0
 # The gates that need speed share one optimized build.
 readonly OPTIMIZED=(--release -p openconsensus-tests -p kv -p shards --test model)
@@ -36,7 +36,7 @@ gate_doc() { # Every public item is documented and every link resolves.
 }
 
 gate_opt_in() { # The small examples, with their golden data and conformance tests.
-  cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored --skip mixed_with_a_release
+  cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored --skip mixed_with_a_release --skip from_a_release
 }
 
 gate_python_clients() { # The Python clients work with the programs.
@@ -112,12 +112,18 @@ upgrade_from() {
   RELEASED_KV=$PWD/target/released/$1/target/debug/kv cargo test --workspace --test programs "$2" -- --test-threads 1 --nocapture
 }
 
+# Runs the ignored tests that match $2 with the SQLite example of release $1.
+mix_sqlite_with() {
+  build_release "$1" sqlite-cluster
+  RELEASED_SQLITE=$PWD/target/released/$1/target/debug/sqlite-cluster step cargo test --workspace --test sqlite "$2" -- --ignored
+}
+
 gate_upgrade() { # Rolling upgrades and rollbacks under load.
   need_programs
   upgrade_from "$PREVIOUS_RELEASE" rolling::a_rolling_upgrade
-  # 0.1.5, the only release whose responses over a `ByteNetwork` carry no replies.
-  build_release 4aa9991 sqlite-cluster
-  RELEASED_SQLITE=$PWD/target/released/4aa9991/target/debug/sqlite-cluster step cargo test --workspace --test sqlite mixed_with_a_release -- --ignored
+  mix_sqlite_with 5a74f3f _a_release
+  mix_sqlite_with 4aa9991 mixed_with_a_release # 0.1.5, whose snapshots differ, and whose responses carry no replies
+  upgrade_from 4aa9991 rolling::a_rolling_upgrade
   upgrade_from c7a456d rolling::a_rolling_upgrade # 0.1.4, the last release that needs a snapshot file
   upgrade_from "$RELEASE_WITHOUT_READYZ" rolling::a_rolling_upgrade
   upgrade_from "$RELEASE_WITHOUT_ZONES" rolling::

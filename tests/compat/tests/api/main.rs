@@ -89,3 +89,11 @@ include!("4aa9991/harness.rs");
 include!("4aa9991/raft.rs");
 include!("4aa9991/service.rs");
 include!("4aa9991/state.rs");
+
+// Only the lines that the releases above lack.
+include!("5a74f3f/grpc.rs");
+include!("5a74f3f/harness.rs");
+include!("5a74f3f/raft.rs");
+include!("5a74f3f/redb_store.rs");
+include!("5a74f3f/service.rs");
+include!("5a74f3f/state.rs");

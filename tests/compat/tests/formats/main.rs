@@ -4,6 +4,7 @@ mod bank;
 mod byte_form;
 mod byte_transport;
 mod compare;
+mod file_snapshots;
 mod messages;
 mod msgpack;
 mod placement;

@@ -12,6 +12,7 @@ use crate::program::{ACQUIRE, DEADLINE, Program, SMALL, golden, until};
 /// The addresses that `record-data` stored in the memberships.
 const ADDRESSES: [&str; 3] = ["127.0.0.1:19471", "127.0.0.1:19472", "127.0.0.1:19473"];
 const ADDRESS: &str = ADDRESSES[0];
+const SINCE_0_1_5: [&str; 2] = ["4aa9991", "5a74f3f"];
 
 async fn check(program: &Program, name: &str, serve: &str, client: &str, expected: &str) {
     let serve = format!("{serve} --listen {ADDRESS}");
@@ -37,7 +38,7 @@ fn unpack(release: &str) -> (TempDir, String) {
 
 #[tokio::test]
 async fn released_data_opens_intact() {
-    for release in ["ab677ea", "6790a9c", "df0c0f0", "c7a456d", "4aa9991"] {
+    for release in ["ab677ea", "6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f"] {
         let (directory, expected) = unpack(release);
         let kv = Program::from_env("KV", directory.path());
         kv.run("log verify kv-wal-sigterm").await;
@@ -55,9 +56,11 @@ async fn released_data_opens_intact() {
 
 #[tokio::test]
 async fn a_released_state_without_a_snapshot_file_opens_intact() {
-    let (directory, expected) = unpack("4aa9991");
-    let kv = Program::from_env("KV", directory.path());
-    check(&kv, "kv-flushed", &format!("--id 1 {SMALL}"), "--endpoints", &expected).await;
+    for release in SINCE_0_1_5 {
+        let (directory, expected) = unpack(release);
+        let kv = Program::from_env("KV", directory.path());
+        check(&kv, "kv-flushed", &format!("--id 1 {SMALL}"), "--endpoints", &expected).await;
+    }
 }
 
 async fn assert_does_not_start(program: &Program, name: &str, args: &str, reason: &str) {
@@ -69,30 +72,34 @@ async fn assert_does_not_start(program: &Program, name: &str, args: &str, reason
 
 #[tokio::test]
 async fn released_fence_checks_keep_their_outcomes() {
-    let (directory, expected) = unpack("4aa9991");
-    let kv = Program::from_env("KV", directory.path());
-    let beside = format!("--listen {0} --peers {ADDRESS},{0}", ADDRESSES[1]);
-    assert_does_not_start(&kv, "kv-fence-refused", &beside, "an earlier start has found").await;
+    for release in SINCE_0_1_5 {
+        let (directory, expected) = unpack(release);
+        let kv = Program::from_env("KV", directory.path());
+        let beside = format!("--listen {0} --peers {ADDRESS},{0}", ADDRESSES[1]);
+        assert_does_not_start(&kv, "kv-fence-refused", &beside, "an earlier start has found").await;
 
-    let mut server = kv.serve("kv-fence-passed", &format!("--listen {ADDRESS} {SMALL}")).await;
-    assert_eq!(kv.run(&format!("export --endpoints {ADDRESS}")).await, expected);
-    assert_does_not_start(&kv, "kv-fence-pending", &beside, &format!("is serving at {ADDRESS}")).await;
-    server.stop().await;
+        let mut server = kv.serve("kv-fence-passed", &format!("--listen {ADDRESS} {SMALL}")).await;
+        assert_eq!(kv.run(&format!("export --endpoints {ADDRESS}")).await, expected);
+        assert_does_not_start(&kv, "kv-fence-pending", &beside, &format!("is serving at {ADDRESS}")).await;
+        server.stop().await;
+    }
 }
 
 #[tokio::test]
 async fn a_released_history_conflict_keeps_its_node_stopped_and_recoverable() {
-    let (directory, expected) = unpack("4aa9991");
-    let kv = Program::from_env("KV", directory.path());
-    let serve = format!("--id 3 --listen {}", ADDRESSES[2]);
-    assert_does_not_start(&kv, "kv-conflict", &serve, "conflicting histories").await;
-    kv.run(&format!("recover kv-conflict --yes --address {ADDRESS} --data-dir recovered")).await;
-    check(&kv, "recovered", SMALL, "--endpoints", &expected).await;
+    for release in SINCE_0_1_5 {
+        let (directory, expected) = unpack(release);
+        let kv = Program::from_env("KV", directory.path());
+        let serve = format!("--id 3 --listen {}", ADDRESSES[2]);
+        assert_does_not_start(&kv, "kv-conflict", &serve, "conflicting histories").await;
+        kv.run(&format!("recover kv-conflict --yes --address {ADDRESS} --data-dir recovered")).await;
+        check(&kv, "recovered", SMALL, "--endpoints", &expected).await;
+    }
 }
 
 #[tokio::test]
 async fn a_released_deployment_of_shards_restarts_recovers_and_restores() {
-    for release in ["6790a9c", "df0c0f0", "c7a456d", "4aa9991"] {
+    for release in ["6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f"] {
         check_deployment(release).await;
     }
 }
@@ -181,7 +188,7 @@ fn placement(members: &str, zones: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn released_witnesses_zones_and_generated_ids_open_intact() {
-    for release in ["df0c0f0", "c7a456d", "4aa9991"] {
+    for release in ["df0c0f0", "c7a456d", "4aa9991", "5a74f3f"] {
         check_witnesses(release).await;
     }
 }

@@ -1,0 +1,20 @@
+// This file is @generated from the rustdoc JSON of the release, and frozen.
+use state::CopySource as _;
+use state::CopyTarget as _;
+use state::FileSnapshots as _;
+const _: () = { async fn f<C: state::SendConfig>(a: &state::FileSnapshots<C>) -> std::io::Result<()> { send(<state::FileSnapshots<C>>::remove(a)).await } };
+const _: () = { async fn f<C: state::SendConfig>(a: &state::FileSnapshots<C>) -> std::io::Result<Option<raft::Snapshot<C>>> { send(<state::FileSnapshots<C>>::current(a)).await } };
+const _: () = { async fn f<C: state::SendConfig>(a: &state::FileSnapshots<C>, b: raft::Snapshot<C>, c: impl FnOnce(state::CopySource) -> std::io::Result<()> + Send + 'static + Send + Sync) -> std::io::Result<()> { send(<state::FileSnapshots<C>>::install(a, b, c)).await } };
+const _: () = { fn f(a: &state::snapshot::Folder, b: u64) -> std::io::Result<()> { <state::snapshot::Folder>::check_room_for_flush(a, b) } };
+const _: () = { fn f(a: state::CopySource) -> impl Debug + Send + Sync + Unpin { a } };
+const _: () = { fn f(a: state::CopySource, b: impl AsRef<std::path::Path>) -> std::io::Result<()> { <state::CopySource>::move_to(a, b) } };
+const _: () = { fn f(a: state::CopyTarget<'_>) -> impl Debug { a } };
+const _: () = { fn f<'a, 's>(a: &'s state::CopyTarget<'a>) -> &'s std::path::Path { <state::CopyTarget<'a>>::path(a) } };
+const _: () = { fn f<'a>(a: &state::CopyTarget<'a>) -> std::io::Result<()> { <state::CopyTarget<'a>>::flush(a) } };
+const _: () = { fn f<'a>(a: &state::CopyTarget<'a>, b: u64) -> std::io::Result<()> { <state::CopyTarget<'a>>::check_space(a, b) } };
+const _: () = { fn f<'s>(a: &'s state::CopySource) -> &'s std::path::Path { <state::CopySource>::path(a) } };
+const _: () = { fn f<C: Clone + state::SendConfig>(a: state::FileSnapshots<C>) -> impl Clone { a } };
+const _: () = { fn f<C: state::SendConfig, K: raft::EntryCodec<C>>(a: impl AsRef<std::path::Path>) -> std::io::Result<state::FileSnapshots<C>> { <state::FileSnapshots<C>>::open::<K>(a) } };
+const _: () = { fn f<C: state::SendConfig>(a: &state::FileSnapshots<C>, b: impl FnOnce(&state::CopyTarget<'_>) -> std::io::Result<raft::AppliedState<C>> + Send + 'static) -> raft::BoxFuture<'static, std::io::Result<raft::SnapshotMeta<C>>> { <state::FileSnapshots<C>>::build(a, b) } };
+const _: () = { fn f<C: state::SendConfig>(a: state::FileSnapshots<C>) -> impl Debug + Send + Sync { a } };
+const _: () = { fn f<C: state::SendConfig>(a: state::FileSnapshots<C>, b: u64) -> state::FileSnapshots<C> { <state::FileSnapshots<C>>::free_bytes_min(a, b) } };
