@@ -250,6 +250,9 @@ pub struct Diagnosis {
     /// Set on a leader, once it knows its peers.
     #[prost(message, optional, tag = "8")]
     pub losses: ::core::option::Option<Losses>,
+    /// The election priority of each member, by id, as this node is configured. Empty before 0.1.7.
+    #[prost(btree_map = "uint64, uint32", tag = "9")]
+    pub priorities: ::prost::alloc::collections::BTreeMap<u64, u32>,
 }
 /// What the permanent loss of each node or zone would do now, given the members that are down or lag.
 #[non_exhaustive]

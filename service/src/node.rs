@@ -17,6 +17,7 @@ mod limits;
 mod moved;
 pub(crate) mod plan;
 mod ports;
+mod priorities;
 mod proxy;
 mod readiness;
 pub(crate) mod retired;

@@ -3,6 +3,7 @@
 // `status` and the dashboard each use a part of these modules.
 #[cfg_attr(not(all(feature = "cli", feature = "dashboard")), allow(dead_code))]
 mod clocks;
+mod priorities;
 #[cfg_attr(not(all(feature = "cli", feature = "dashboard")), allow(dead_code))]
 mod remarks;
 #[cfg_attr(not(all(feature = "cli", feature = "dashboard")), allow(dead_code))]

@@ -170,7 +170,12 @@ impl Discovery {
         // A member's own status and its leader's explain what it waits for.
         let is_outsider = self.raft.latest_metrics().standing == Standing::Outsider;
         let waits_for = self.waits_for().clone().filter(|_| is_outsider);
-        Findings { other_cluster: self.gate.reason(), conflicts: self.conflicts(), waits_for }
+        Findings {
+            other_cluster: self.gate.reason(),
+            conflicts: self.conflicts(),
+            waits_for,
+            ..Findings::default()
+        }
     }
 
     pub(super) fn waits_for(&self) -> MutexGuard<'_, Option<String>> {

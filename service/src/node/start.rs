@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use openconsensus::StartError;
+use openconsensus::{Raft, StartError};
 use openconsensus_network_grpc::Services;
 use openconsensus_network_grpc::cluster::{ClusterGuard, format_id};
 use openconsensus_store_common::reserve::Reserve;
@@ -22,14 +22,14 @@ use super::readiness::Health;
 use super::usage::Usage;
 use super::{
     Node, NodeBuilder, NodeHandle, Running, Service, Supervisor, Tasks, access, compare, disk_full, fencing,
-    initialize, leader, moved, retired, stores, witness, zone,
+    initialize, leader, moved, priorities, retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::http::{Port, Telling};
 use crate::process::lease_promise;
 use crate::process::outcome::{Failure, Result};
-use crate::server::{AdminCalls, AdminService, AnyRaft, NodeInfo};
-use crate::{Store, proto};
+use crate::server::{AdminCalls, AdminService, AnyRaft, Findings, NodeInfo};
+use crate::{NodeTypes, Store, proto};
 
 pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {
     let plan = &builder.plan;
@@ -58,9 +58,9 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
         Discovery::new(untyped.clone(), Box::new(network.clone()), plan, address.clone(), abandoned, is_new);
     let discovery = Arc::new(discovery);
     let info = node_info(plan, address, reserve);
-    let (node, status) = (discovery.clone(), Box::new(network.clone()));
+    let status = Box::new(network.clone());
     let calls = AdminCalls::new(P::PROFILE, untyped.clone(), status, info.clone(), builder.settings());
-    let calls = calls.with_tls(plan.tls.clone()).with_findings(move || node.findings());
+    let calls = calls.with_tls(plan.tls.clone()).with_findings(findings(&raft, &discovery, plan));
     let handle = NodeHandle::<P>(Arc::new(Parts {
         store: builder.store.clone(),
         reader,
@@ -114,6 +114,17 @@ fn bind_pages(plan: &Plan) -> BoxFuture<'_, Result<(Option<Port>, Option<Port>)>
         let metrics = Port::bind(plan.metrics.as_deref(), "metrics", plan.insecure).await?;
         Ok((metrics, Port::bind(plan.dashboard.as_deref(), "the dashboard", plan.insecure).await?))
     })
+}
+
+fn findings<C: NodeTypes>(
+    raft: &Raft<C>,
+    discovery: &Arc<Discovery>,
+    plan: &Plan,
+) -> impl Fn() -> Findings + use<C> {
+    let raft = raft.clone();
+    let discovery = discovery.clone();
+    let by_address = plan.priorities.clone();
+    move || Findings { priorities: priorities::of_members(&raft, &by_address), ..discovery.findings() }
 }
 
 fn node_info(plan: &Plan, address: String, reserve: Reserve) -> NodeInfo {

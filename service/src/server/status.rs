@@ -5,6 +5,8 @@ mod disk;
 mod faults;
 mod losses;
 
+use std::collections::BTreeMap;
+
 use openconsensus::{Histograms, PeerMetrics, RaftMetrics, Standing};
 
 use super::health::HealthTracker;
@@ -33,7 +35,7 @@ pub(super) struct Sources<'a> {
     pub(super) findings: Findings,
 }
 
-/// What a node learns through discovery.
+/// What a node knows from discovery and from its flags.
 #[derive(Default)]
 pub(crate) struct Findings {
     /// Why the node serves no clients, if it sees another cluster.
@@ -42,6 +44,8 @@ pub(crate) struct Findings {
     pub(crate) conflicts: Vec<u64>,
     /// What keeps the node from bootstrapping or joining a cluster.
     pub(crate) waits_for: Option<String>,
+    /// The election priority of each member.
+    pub(crate) priorities: BTreeMap<u64, u32>,
 }
 
 pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
@@ -60,6 +64,7 @@ pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
         ));
     }
     conditions.extend(findings.waits_for.map(conditions::other));
+    conditions.extend(conditions::preferred_voters(&of_peers));
     let losses = losses::losses(membership, &of_peers);
     let mut status = node_status(&metrics, info, profile, network);
     status.conditions = conditions.iter().map(|condition| condition.text.clone()).collect();
@@ -96,6 +101,7 @@ pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
         disk_bytes,
         clock_ms,
         losses,
+        priorities: findings.priorities,
     }
 }
 

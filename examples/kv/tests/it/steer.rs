@@ -3,7 +3,7 @@
 
 use kv::client::{Client, ClientOptions};
 
-use crate::nodes::{Cluster, Node, free_address, until};
+use crate::nodes::{Cluster, Node, free_address, responded, until};
 
 impl Cluster {
     /// Returns the indexes in `nodes` of the followers.
@@ -350,4 +350,32 @@ fn config_changes_at_runtime() {
     cluster.nodes[0].terminate();
     cluster.nodes[0].start(&["--snapshot-after", "0", "--command-bytes", "10000"]);
     assert_eq!(cluster.nodes[0].kv(&["config", "show"]).ok(), shown);
+}
+
+#[test]
+#[ignore = "needs some seconds"]
+fn status_shows_priorities_and_why_the_preferred_node_does_not_lead() {
+    let mut cluster = Cluster::start(3, &[]);
+    assert!(!responded(|| cluster.kv(&["status"])).out.contains("priorit"));
+    let flag = format!("--election-priority={}=5", cluster.nodes[2].address);
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    for node in &mut cluster.nodes[..2] {
+        node.start(&[&flag]);
+    }
+    let await_remark = |cluster: &Cluster, text: &str| {
+        until(text, || {
+            let status = cluster.kv(&["status"]).out;
+            status.contains(text).then_some(()).ok_or(status)
+        });
+    };
+    await_remark(&cluster, "election priorities: 5 for node 3\n");
+    await_remark(&cluster, "node 3 has a higher priority, but does not lead: it is unreachable");
+    until("the priority in JSON", || {
+        let status = cluster.kv(&["status", "--json"]).out;
+        status.contains(r#""priority":5"#).then_some(()).ok_or(status)
+    });
+    cluster.nodes[2].start(&[]);
+    await_remark(&cluster, "has other election priorities");
 }

@@ -46,6 +46,7 @@ impl Report {
         let health =
             self.members.iter().flat_map(|one| self.contact(one).into_iter().chain(self.faults(one)));
         health
+            .chain(self.priority_remarks())
             .chain(self.members.iter().flat_map(conditions))
             .chain(self.client_clock().map(|text| Remark { topic: Topic::Other, text }))
             .chain(self.log_time().map(|text| Remark { topic: Topic::Harmless, text }))

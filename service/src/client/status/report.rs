@@ -157,6 +157,7 @@ impl Report {
             "clock_skew_ms": diagnosis.and_then(|diagnosis| diagnosis.clock_skew_ms),
             "clock_offset_ms": one.clock_offset_ms,
             "disk_bytes": one.disk_bytes(),
+            "priority": self.priorities().and_then(|priorities| priorities.get(&one.member.id)),
         })
     }
 }

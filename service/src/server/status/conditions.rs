@@ -1,6 +1,6 @@
 //! The warnings in a node's status.
 
-use openconsensus::{ClusterId, RaftMetrics, RoleName, Standing, StoreId, Stranger};
+use openconsensus::{ClusterId, Health, RaftMetrics, RoleName, Standing, StoreId, Stranger};
 use openconsensus_network_grpc::RefusedCalls;
 use openconsensus_store_common::reserve::{Reserve, Room};
 
@@ -12,7 +12,7 @@ use crate::proto::condition::Kind;
 use crate::server::NetworkStatus;
 use crate::tls::Tls;
 
-/// All but those of [`tls_conditions`] and [`snapshot_space`], and those about witnesses and zones.
+/// Those that follow from the metrics, the reserve and the transport.
 pub(super) fn conditions<C: NodeTypes>(
     metrics: &RaftMetrics<C>,
     reserve: &Reserve,
@@ -44,6 +44,17 @@ pub(super) fn conditions<C: NodeTypes>(
         .chain(rejected_messages(metrics).map(other))
         .chain(refused_calls(network, &|id| metrics.is_removed(id)).map(other))
         .collect()
+}
+
+/// Why each voter with a higher priority than this leader does not lead. A fault has a warning of its own.
+pub(super) fn preferred_voters<C: NodeTypes>(health: &Health<C>) -> impl Iterator<Item = Condition> {
+    health.peers().filter_map(|(id, _)| {
+        let reason = health.condition(id)?.priority_wait()?;
+        Some(condition(
+            Kind::InProgress,
+            format!("node {id} has a higher priority, but does not lead: {reason}"),
+        ))
+    })
 }
 
 /// Warns before a snapshot is needed that it may not fit. A full disk has a warning of its own.

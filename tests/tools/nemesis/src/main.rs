@@ -43,7 +43,7 @@ struct Args {
 enum Command {
     /// Let an orchestrator that obeys the readiness route replace the nodes of lease, with mistakes in their flags or network
     Rollouts(RolloutArgs),
-    /// Start processes with restored, recovered, cloned, rolled-back or empty directories beside a serving cluster of lease
+    /// Start processes with restored, recovered, cloned, rolled-back, used or empty directories beside a serving cluster of lease
     Strays(RolloutArgs),
     /// Rehearse a restore or start a separate cluster on machines that a serving cluster of lease lists, and restart its nodes
     Reuse(RolloutArgs),
