@@ -5,6 +5,8 @@ mod disk;
 mod faults;
 mod losses;
 
+use std::collections::BTreeMap;
+
 use openconsensus::{Histograms, PeerMetrics, RaftMetrics, Standing};
 
 use super::health::HealthTracker;
@@ -33,13 +35,17 @@ pub(super) struct Sources<'a> {
     pub(super) findings: Findings,
 }
 
-/// The faults that a node learns of through discovery.
+/// What a node knows from discovery and from its flags.
 #[derive(Default)]
 pub(crate) struct Findings {
     /// Why the node serves no clients, if it sees another cluster.
     pub(crate) other_cluster: Option<String>,
     /// The peers that have stopped, because their committed entries conflict with this leader's.
     pub(crate) conflicts: Vec<u64>,
+    /// What keeps the node from bootstrapping or joining a cluster.
+    pub(crate) waits_for: Option<String>,
+    /// The election priority of each member.
+    pub(crate) priorities: BTreeMap<u64, u32>,
 }
 
 pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
@@ -57,6 +63,8 @@ pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
             layout.state_bytes(disk, metrics.snapshot_bytes),
         ));
     }
+    conditions.extend(findings.waits_for.map(conditions::other));
+    conditions.extend(conditions::preferred_voters(&of_peers));
     let losses = losses::losses(membership, &of_peers);
     let mut status = node_status(&metrics, info, profile, network);
     status.conditions = conditions.iter().map(|condition| condition.text.clone()).collect();
@@ -93,6 +101,7 @@ pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
         disk_bytes,
         clock_ms,
         losses,
+        priorities: findings.priorities,
     }
 }
 
