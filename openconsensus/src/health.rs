@@ -2,12 +2,14 @@
 
 pub(crate) mod condition;
 mod loss;
+mod priority_wait;
 
 use std::fmt;
 
 use crate::types::{Index, Membership, TypeConfig};
 
 pub use condition::PeerCondition;
+pub use priority_wait::PriorityWait;
 
 /// Why a node is unhealthy. `Display` states the cause.
 ///

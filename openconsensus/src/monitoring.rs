@@ -3,7 +3,7 @@
 //!
 //! [`Raft::metrics`](crate::Raft::metrics) provides them, and [the guide](crate::guide::observing) says what to watch.
 
-pub use crate::health::{NodeHealth, PeerCondition};
+pub use crate::health::{NodeHealth, PeerCondition, PriorityWait};
 pub use crate::metrics::{
     ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, PeerMetrics, ProgressName,
     QueueMetrics, ReadTimes, Stranger, WriteTimes,

@@ -54,6 +54,7 @@ impl<C: TypeConfig> View<'_, C> {
             is_outpaced: report.is_some_and(|it| it.health.is_only_outpaced(tuning.write_stall_timeout_ms)),
             is_clock_ahead: report.is_some_and(|it| it.is_clock_ahead),
             priority: priority_in(self.config, self.log.membership(), id),
+            priority_wait: None,
             is_witness: self.log.membership().is_witness(id),
             purged: report.and_then(|report| report.purged),
         })

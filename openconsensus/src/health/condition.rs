@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use crate::types::Index;
 
-use super::{HealthFault, NodeHealth};
+use super::{HealthFault, NodeHealth, PriorityWait};
 
 /// A leader's view of one peer. Promotion, the zone rule and the choice of a successor all read it. See
 /// [`Health::condition`](super::Health::condition).
@@ -26,6 +26,8 @@ pub struct PeerCondition {
     /// Its election would move log time forward.
     pub(crate) is_clock_ahead: bool,
     pub(crate) priority: u32,
+    /// Set only in a [`Health`](super::Health).
+    pub(crate) priority_wait: Option<PriorityWait>,
     pub(crate) is_witness: bool,
     /// The last entry that a witness has purged, if it has reported that.
     pub(crate) purged: Option<Index>,
@@ -104,6 +106,11 @@ impl PeerCondition {
     /// Whether it is a [witness](crate::Witness).
     pub fn is_witness(&self) -> bool {
         self.is_witness
+    }
+
+    /// Why it does not lead, if it is a voter with a higher priority than the leader.
+    pub fn priority_wait(&self) -> Option<PriorityWait> {
+        self.priority_wait
     }
 
     /// The most serious of the fault that it has reported, and those that only the leader can see.
@@ -212,6 +219,7 @@ impl PeerCondition {
             report,
             apply_timeouts,
             priority,
+            priority_wait: None,
             is_outpaced: false,
             is_clock_ahead: false,
             is_witness: false,

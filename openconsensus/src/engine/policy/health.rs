@@ -28,6 +28,9 @@ impl<C: TypeConfig> Policy<C> {
         let Some(view) = node.peers() else { return Health { own, ..Health::default() } };
         let mut peers = Vec::with_capacity(view.leader.peers.values().count());
         peers.extend(view.leader.peers.iter().filter_map(|(id, _)| Some((*id, view.condition(*id)?))));
+        for (id, peer) in &mut peers {
+            peer.priority_wait = self.priority_wait(node, *id, peer);
+        }
         let knows_peers = view.leader.since + millis(node.config.election_timeout_ms_max()) <= node.now
             || peers.iter().all(|(_, peer)| Holds::Unknown < peer.holds);
         let is_changing = node.log.committed() < node.log.membership_at().log_id.index

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
 use crate::engine::{fingerprint, millis};
+use crate::health::{PeerCondition, PriorityWait};
 use crate::types::{Membership, TypeConfig};
 
 use super::{Action, NodeView, Policy};
@@ -140,23 +141,45 @@ impl<C: TypeConfig> Policy<C> {
         may_change: bool,
     ) -> Option<Action<C>> {
         self.note_own_leadership(node);
-        let is_backing_off = self.backoff_end(from).is_some_and(|end| node.now < end);
-        if is_backing_off || !node.outranks(from, node.id) || !may_change || !self.may_grant(node) {
+        if !node.outranks(from, node.id) || !may_change || self.reason_to_reject(node, from).is_some() {
             return None;
         }
         self.transfer_by_priority(node, from).inspect(|_| self.note_incumbent(node, from))
     }
 
-    /// Whether this leader can grant a request without undoing a recent transfer, or disturbing a transfer, a
+    /// What the peer `id` waits for, if it outranks this leader.
+    pub(super) fn priority_wait(
+        &self,
+        node: &NodeView<'_, C>,
+        id: C::NodeId,
+        peer: &PeerCondition,
+    ) -> Option<PriorityWait> {
+        if peer.priority == 0 || !node.outranks(id, node.id) {
+            None
+        } else if !peer.is_fit() || !peer.is_healthy() {
+            Some(PriorityWait::Unhealthy)
+        } else {
+            self.reason_to_reject(node, id).or(Some(PriorityWait::Probation))
+        }
+    }
+
+    /// Why this leader would reject a request from `voter`. It must not undo a recent transfer, or disturb a
     /// membership change, a snapshot for a peer, or reads in a zone outage.
-    fn may_grant(&self, node: &NodeView<'_, C>) -> bool {
-        let Some(view) = node.peers() else { return false };
+    fn reason_to_reject(&self, node: &NodeView<'_, C>, voter: C::NodeId) -> Option<PriorityWait> {
+        let view = node.peers()?;
+        let is_backing_off = self.backoff_end(voter).is_some_and(|end| node.now < end);
         let is_recent =
             self.predecessor().is_some() && node.now < view.leader.since + backoff_period(node.config, 0);
         let is_changing =
             !view.leader.deferred_changes.is_empty() || !node.log.membership().goal().is_empty();
         // The claimant may have left because it could not build that snapshot.
         let is_sending = view.snapshot_receivers().any(|peer| !peer.is_stranded());
-        !is_recent && !is_changing && !is_sending && view.zone_shortage().is_none()
+        if is_backing_off {
+            Some(PriorityWait::Backoff)
+        } else if is_recent {
+            Some(PriorityWait::RecentTransfer)
+        } else {
+            (is_changing || is_sending || view.zone_shortage().is_some()).then_some(PriorityWait::LeaderBusy)
+        }
     }
 }

@@ -1,0 +1,52 @@
+//! Why a voter with a higher priority does not lead.
+
+use std::fmt;
+
+/// What a voter with a higher [priority](crate::guide::membership#election-priority) than its leader waits for.
+/// `Display` states the reason. See [`PeerCondition::priority_wait`](super::PeerCondition::priority_wait).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum PriorityWait {
+    /// It has a [fault](super::PeerCondition::fault) that would delay clients.
+    Unhealthy,
+    /// Its elections are paused.
+    Paused,
+    /// It has recently lost leadership, or failed to take it.
+    Backoff,
+    /// The leader has recently got leadership by a transfer.
+    RecentTransfer,
+    /// A membership change, a snapshot for a peer or a zone outage must end first.
+    LeaderBusy,
+    /// It has not asked for leadership, which it does once it has passed its probation.
+    Probation,
+}
+
+impl PriorityWait {
+    /// A stable name for JSON, such as `recent_transfer`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Unhealthy => "unhealthy",
+            Self::Paused => "paused",
+            Self::Backoff => "backoff",
+            Self::RecentTransfer => "recent_transfer",
+            Self::LeaderBusy => "leader_busy",
+            Self::Probation => "probation",
+        }
+    }
+}
+
+impl fmt::Display for PriorityWait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unhealthy => "it is unreachable, lagging or unhealthy",
+            Self::Paused => "its elections are paused",
+            Self::Backoff => "it has recently lost leadership or failed to take it, and is backing off",
+            Self::RecentTransfer => "leadership was transferred recently",
+            Self::LeaderBusy => "a membership change, a snapshot for a peer or a zone outage must end first",
+            Self::Probation => {
+                "it has yet to show that it applies about as fast as the leader, and can fsync and reach a quorum \
+                 within the election timeout"
+            }
+        })
+    }
+}
