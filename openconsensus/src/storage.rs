@@ -249,8 +249,6 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// Returns a future that resolves if background work, such as an fsync, fails. The node then stops without further
     /// calls, instead of leading with an unreadable state. The default never resolves.
     ///
-    /// Also resolve it if an fsync of the state's files fails in a call whose error does not stop the node.
-    ///
     /// Called once, after [`applied_state`](Self::applied_state). The future is polled between other calls.
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
         Box::pin(std::future::pending())
@@ -293,8 +291,8 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// even after a restart, and the log may be purged up to it. A repeated call must write the snapshot again even if
     /// nothing was applied: that is how the node replaces a corrupt one.
     ///
-    /// A dropped or failed future must leave the previous snapshot and the state intact. The node retries later. If an
-    /// fsync of the state's own files fails, also resolve [`failed`](Self::failed).
+    /// A dropped or failed future must leave the previous snapshot and the state intact. The node retries later,
+    /// unless [`failed`](Self::failed) reports that the state is not intact, as after a failed fsync of its own files.
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>>;
 
     /// Returns a future that resolves once all entries that were applied before this call survive a power loss
@@ -306,8 +304,9 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// The node then calls it in place of each automatic snapshot, and purges the log up to those entries. It
     /// builds a snapshot only for a peer or on request, and that must cover them too.
     ///
-    /// Return `Some` always or never. The node awaits the first call before it starts. A dropped future must leave the
-    /// state intact. The default is `None`. A wrapper should forward it.
+    /// Return `Some` always or never: the node tests that at start, and polls that future in the background while it
+    /// makes other calls. Two flushes never overlap. A dropped future must leave the state intact. The default is
+    /// `None`. A wrapper should forward it.
     ///
     /// # Errors
     ///

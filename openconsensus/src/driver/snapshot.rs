@@ -1,6 +1,7 @@
 //! The task that sends a snapshot to a peer.
 
 pub(super) mod build;
+pub(crate) mod first_flush;
 pub(super) mod outgoing;
 pub(super) mod source;
 

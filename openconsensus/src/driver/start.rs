@@ -23,7 +23,7 @@ use super::hosting::host_context::HostContext;
 use super::recovery::recover::{corruption, load, recover, state_machine_error};
 use super::recovery::{log_sizes, lost_ids};
 use super::replica::Replica;
-use super::snapshot::build::check_flush_error;
+use super::snapshot::first_flush::FirstFlush;
 use super::state::log_hold::LogHold;
 use super::state::shared::{Budgets, Shared};
 use super::stores::applier::Applier;
@@ -152,11 +152,6 @@ async fn start<C: TypeConfig>(
     let applied = recovered.applied.clone();
     let sessions = state_machine.sessions().await.map_err(state_machine_error("reading its sessions"))?;
     let flush = state_machine.make_durable();
-    let is_stored_once = flush.is_some();
-    // The call may have begun an fsync, whose error no later one would repeat.
-    if let Some(flush) = flush {
-        flush.await.or_else(|error| check_flush_error(&error)).map_err(StartError::StateMachine)?;
-    }
     tracing::info!(
         name: "raft.started", node = %id, term = recovered.hard_state.term, purged = %recovered.purged,
         last = %recovered.last, applied = %applied.last_applied, snapshot = %recovered.snapshot, "node started"
@@ -165,7 +160,7 @@ async fn start<C: TypeConfig>(
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
     engine.restore_log_sizes(&sizes);
     engine.restore_snapshot_size(snapshot_bytes);
-    if is_stored_once {
+    if flush.is_some() {
         engine.build_snapshots_on_demand();
     } else if config.lacks_snapshot_policy() && !state_machine.is_witness() {
         warn_of_missing_policy(id, context.as_ref());
@@ -187,8 +182,10 @@ async fn start<C: TypeConfig>(
         shared.watch.publish(Published::new(engine.metrics(now), health, None, shared.is_hosted()));
     }
     let catch_up = catch_up(reader.clone());
-    let machine =
-        Machine::new(Applier { state_machine, reader, applied, sessions, runtime, shared: shared.clone() });
+    let first_flush = FirstFlush::begin(flush, &applied, &runtime, &shared)?;
+    let applier =
+        Applier { first_flush, state_machine, reader, applied, sessions, runtime, shared: shared.clone() };
+    let machine = Machine::new(applier);
     let replica =
         Replica::new(engine, shared.clone(), context, LogWriter::new(log), machine, catch_up, log_hold);
     worker.push(WorkerEvent::Start(Box::new(replica)));

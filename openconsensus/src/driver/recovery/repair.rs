@@ -227,11 +227,15 @@ pub(super) async fn build_snapshot_of<C: TypeConfig>(
     last: LogId,
     state_machine: &mut impl RaftStateMachine<C>,
 ) -> Result<(), StartError> {
-    // A state machine may build its snapshots from its last flush.
-    if let Some(flush) = state_machine.make_durable() {
+    let mut built = state_machine.build_snapshot().await;
+    // A state machine may build its snapshots from its last flush. No other is flushed, because a flush may
+    // complete only with the next `apply`.
+    if built.as_ref().is_ok_and(|meta| meta.last != last)
+        && let Some(flush) = state_machine.make_durable()
+    {
         flush.await.map_err(state_machine_error("flushing the state"))?;
+        built = state_machine.build_snapshot().await;
     }
-    let built = state_machine.build_snapshot().await;
     let built = built.map_err(state_machine_error("building a snapshot of the state"))?.last;
     if built == last {
         return Ok(());

@@ -14,6 +14,7 @@ use futures::{FutureExt, select_biased};
 use tracing::Instrument;
 
 use crate::driver::snapshot::build::{build, flush};
+use crate::driver::snapshot::first_flush::FirstFlush;
 use crate::driver::state::event::{Event, Recall, SnapshotReader};
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::shared::Shared;
@@ -121,6 +122,7 @@ pub(super) trait AnyApplier<C: TypeConfig>: MaybeSend {
 }
 
 pub(crate) struct Applier<C: TypeConfig, R, D, S> {
+    pub(crate) first_flush: Option<Box<FirstFlush<C>>>,
     pub(crate) state_machine: S,
     pub(crate) reader: D,
     pub(crate) applied: AppliedState<C>,
@@ -183,10 +185,12 @@ where
                 Ok(())
             }
             Work::Flush { id, cancel } => {
-                let flushing = self.state_machine.make_durable().ok_or_else(|| {
+                let first = self.first_flush.take().and_then(|first| first.unfinished());
+                let next = first.or_else(|| Some((self.state_machine.make_durable()?, self.applied.clone())));
+                let (flushing, covers) = next.ok_or_else(|| {
                     Fatal::StateMachine(AnyError::error("make_durable returned Some at start, and now None"))
                 })?;
-                let task = flush(id, flushing, self.applied.clone(), cancel, self.shared.clone());
+                let task = flush(id, flushing, covers, cancel, self.shared.clone());
                 spawn(&self.runtime, &self.shared, task);
                 Ok(())
             }

@@ -178,6 +178,8 @@ impl<C: TypeConfig> Engine<C> {
         if self.snapshots.last.index < meta.last.index && meta.last.index <= self.log.dispatched() {
             self.snapshots.replace(meta.clone(), now);
         }
+        // The flush from the node's start may have taken the place of this one, which is then still due.
+        self.snapshots.requested = self.snapshots.requested.min(meta.last.index);
         if let Some(on_demand) = &mut self.snapshots.on_demand {
             on_demand.unflushed.take_if(|unflushed| *unflushed <= meta.last.index);
         }

@@ -5,6 +5,7 @@ mod availability;
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use futures::{TryStreamExt, stream};
 use openconsensus::{
@@ -37,6 +38,9 @@ struct Disk {
     declines_flushes: bool,
     /// The error of the next flush.
     flush_error: Option<io::ErrorKind>,
+    /// No flush completes while this is set.
+    holds_flushes: bool,
+    flushes: u64,
     fails_installs: bool,
 }
 
@@ -77,7 +81,11 @@ impl RaftStateMachine<Sizes> for State {
         let (state, mut disk) = (self.clone(), self.lock());
         let applied = disk.applied.clone();
         let error = disk.flush_error.take().or(disk.declines_flushes.then_some(io::ErrorKind::WouldBlock));
+        disk.flushes += 1;
         Some(Box::pin(async move {
+            while state.lock().holds_flushes {
+                run_for_ms(50).await;
+            }
             if let Some(kind) = error {
                 return Err(kind.into());
             }
@@ -258,6 +266,62 @@ async fn failed_flush_at_the_start_is_not_overlooked() {
             starts
         );
     }
+}
+
+/// Node 2 has restarted, and its first flush is held. That then ends with `error`.
+async fn with_held_first_flush(error: Option<io::ErrorKind>) -> Nodes {
+    let mut nodes = Nodes::new(Config::default()).await;
+    nodes.disk(2).holds_flushes = true;
+    nodes.disk(2).flush_error = error;
+    tokio::time::timeout(Duration::from_secs(1), nodes.restart(2)).await.expect("a start awaits no flush");
+    run_for_ms(1000).await;
+    nodes
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_flush_delays_only_later_flushes_and_purges() {
+    for error in [None, Some(io::ErrorKind::WouldBlock), Some(io::ErrorKind::Other)] {
+        let nodes = with_held_first_flush(error).await;
+        let flushes = nodes.disk(2).flushes;
+        nodes.write(300, MB).await;
+        assert!(nodes.has_caught_up(2));
+        assert_eq!((nodes.purged(2), nodes.disk(2).flushes), (0, flushes));
+        nodes.disk(2).holds_flushes = false;
+        run_for_ms(EXPIRY_MS).await;
+        if error == Some(io::ErrorKind::Other) {
+            assert!(nodes.raft(2).metrics().latest().fatal.is_some());
+            assert_eq!((nodes.purged(2), nodes.disk(2).flushes), (0, flushes));
+        } else {
+            assert!((100..=nodes.disk(2).durable.last_applied.index).contains(&nodes.purged(2)));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_failure_of_the_first_flush_stops_an_idle_node() {
+    let nodes = with_held_first_flush(Some(io::ErrorKind::Other)).await;
+    nodes.disk(2).holds_flushes = false;
+    run_for_ms(1000).await;
+    let fatal = nodes.raft(2).metrics().latest().fatal.clone().unwrap().to_string();
+    assert!(fatal.contains("make_durable"), "{fatal}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_and_shutdown_do_not_await_the_first_flush() {
+    let nodes = with_held_first_flush(None).await;
+    let calls = async {
+        nodes.raft(2).snapshot().await.unwrap();
+        nodes.stop(2).await;
+    };
+    tokio::time::timeout(Duration::from_secs(1), calls).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn import_awaits_no_flush_that_its_snapshot_does_not_need() {
+    let state = State::default();
+    state.lock().holds_flushes = true;
+    let import = openconsensus::import_cluster(1, (), TokioRuntime, MemLog::new(), state);
+    tokio::time::timeout(Duration::from_secs(1), import).await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
