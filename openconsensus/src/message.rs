@@ -116,7 +116,7 @@ pub enum Body<C: TypeConfig> {
         /// The last committed entry. The receiver adopts it only if its log contains this entry (Log Matching).
         commit: LogId,
         /// The last entry that the receiver has acknowledged to this leader, or [`LogId::ZERO`] if there is none or the
-        /// leader has purged it. A receiver that lacks this entry has lost data.
+        /// leader no longer knows its term. A receiver that lacks this entry has lost data.
         matched: LogId,
     },
     /// The response to a `Heartbeat`.

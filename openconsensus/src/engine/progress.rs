@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
 use crate::engine::effects::{LogReadId, SnapshotId};
+use crate::engine::leader::Context;
 use crate::engine::policy::ReceivedReport;
 use crate::engine::{fingerprint, millis};
 use crate::metrics::ProgressName;
 use crate::prefetch::prefetch_ends;
-use crate::types::{ClusterId, Index};
+use crate::types::{ClusterId, Index, LogId, TypeConfig};
 
 /// The back-off before resending a snapshot or lost entries doubles at most this many times.
 pub(super) const DOUBLINGS_MAX: u32 = 4;
@@ -187,6 +188,17 @@ impl Progress {
     /// two are equal for every voter.
     pub(super) fn proven(&self) -> Index {
         if self.matched < self.returned_at { 0 } else { self.matched }
+    }
+
+    /// The entry at [`proven`](Self::proven), which the peer must have. The term of a purged entry is known only from
+    /// the leader's `term_start` on. An acknowledgement of less has counted towards no commit.
+    pub(super) fn proven_entry<C: TypeConfig>(&self, cx: &Context<'_, C>, term_start: Index) -> LogId {
+        let index = self.proven();
+        if term_start <= index {
+            LogId::new(cx.term, index)
+        } else {
+            cx.log.log_id_at(index).unwrap_or_default()
+        }
     }
 
     pub(super) fn next(&self) -> Index {

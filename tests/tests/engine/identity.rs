@@ -5,12 +5,14 @@ use std::sync::{Arc, Mutex};
 
 use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::{
-    Body, ChangeMembershipError, ClusterId, Config, HardState, InitializeError, Introduction, JoinError,
-    LogId, MembershipChange, Message, Recipient, RoleName, Standing, StoreId,
+    Body, ChangeMembershipError, ClusterId, Config, HardState, HealthFault, InitializeError, Introduction,
+    JoinError, LogId, MembershipChange, Message, Recipient, RoleName, Standing, StoreId,
 };
 use openconsensus_tests::engines::{Cluster, Disk, ELECTION_TIMEOUT_MS, Letter, Test, What, nodes};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
+
+use super::known_bugs::common::purging;
 
 /// Nodes with empty stores and distinct store ids.
 fn with_empty_stores(ids: impl IntoIterator<Item = u64>) -> Cluster {
@@ -553,4 +555,30 @@ fn rejected_senders_are_logged_at_most_every_ten_seconds() {
         cluster.run(11_000);
     }
     assert_eq!(logged(), 3);
+}
+
+#[test]
+fn loss_of_entries_that_the_leader_has_purged_is_reported() {
+    for has_lost in [false, true] {
+        let mut cluster = Cluster::with_layout("abc", 0, purging());
+        cluster.elect(1);
+        let old_copy = cluster.node(3).copy_as(3);
+        cluster.write(1, 7);
+        cluster.settle();
+        cluster.crash(3);
+        cluster.run(3 * ELECTION_TIMEOUT_MS);
+        cluster.write(1, 8);
+        cluster.settle();
+        cluster.build_snapshot(1);
+        cluster.run(10 * ELECTION_TIMEOUT_MS);
+        assert_eq!(cluster.node(1).disk.entries(), []);
+        if has_lost {
+            cluster.replace(old_copy);
+        }
+        cluster.restart(3);
+        cluster.run(10 * ELECTION_TIMEOUT_MS);
+        let health = |id| cluster.node(id).engine().health(cluster.now);
+        let faults = [health(3).own().fault, health(1).peer(3).unwrap().fault];
+        assert_eq!(faults, [has_lost.then_some(HealthFault::DataLost); 2]);
+    }
 }

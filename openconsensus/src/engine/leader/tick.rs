@@ -75,7 +75,7 @@ impl<C: TypeConfig> Leader<C> {
         self.rounds.begin(self.round, now, millis(cx.config.election_timeout_ms_max()));
         let (round, commit) = (self.round, cx.commit());
         for (peer, progress) in self.peers.iter_mut() {
-            let matched = cx.log.log_id_at(progress.proven()).unwrap_or_default();
+            let matched = progress.proven_entry(cx, self.term_start);
             let body = if may_quiesce && commit.index <= matched.index {
                 progress.commit_sent = commit.index;
                 Body::Rest(Rest::Offered { round, last: commit })

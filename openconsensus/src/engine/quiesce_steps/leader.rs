@@ -145,7 +145,8 @@ impl<C: TypeConfig> Engine<C> {
             return leader.send_heartbeats(&mut cx, now, true);
         }
         for (id, peer) in leader.peers.iter().filter(|(_, peer)| peer.presence == Presence::Absent) {
-            let (commit, matched) = (cx.commit(), cx.log.log_id_at(peer.matched()).unwrap_or_default());
+            let commit = cx.commit();
+            let matched = peer.proven_entry(&cx, leader.term_start);
             cx.send(*id, Body::Heartbeat { round: leader.round, commit, matched });
         }
     }
