@@ -129,6 +129,8 @@ impl<C: TypeConfig> Engine<C> {
         let Some((leader, cx)) = self.leading() else { return };
         let matched = leader.quorum_matched(&cx, Progress::matched);
         self.policy.watch_commits(&node_view!(self, now), matched);
+        let action = self.policy.report_leader_delay(&node_view!(self, now));
+        self.execute(now, action);
     }
 
     /// Asks the policy whether this node should go on leading. `claimant` has just accepted an invitation.
@@ -213,6 +215,9 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn on_health_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
+        if self.leader() == Some(from) {
+            return self.policy.on_leader_report(&node_view!(self, now), report);
+        }
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         peer.report = Some(ReceivedReport::new(now, &self.config, peer.report, report));

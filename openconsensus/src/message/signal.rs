@@ -53,7 +53,7 @@ const FAULTS: [HealthFault; 7] = [
 
 #[derive(Clone, Debug)]
 pub(crate) enum Signal<C: TypeConfig> {
-    /// A follower's health.
+    /// A follower's health. A leader sends its apply delay to the voters that outrank it; earlier releases ignore that.
     Report(Report),
     /// A node whose store calls are long asks a peer for its `Speed`. It may need the fixed time of a call of
     /// `apply`, which the peer then measures.
@@ -229,12 +229,13 @@ impl Report {
             },
             purged: retained.and_then(|retained| applied.checked_sub(retained)),
             is_clock_ahead: (bits >> FAULT_SHIFT) as u8 == CLOCK_AHEAD,
+            has_paused_elections: (bits >> FAULT_SHIFT) as u8 == ELECTIONS_PAUSED,
         }
     }
 }
 
 impl<C: TypeConfig> Body<C> {
-    /// The sender's health, if this is a follower's report to its leader. Reports have the form of a
+    /// The sender's health, if this is a report, as from a follower to its leader. Reports have the form of a
     /// [`ReadResponse`](Self::ReadResponse), so transports need not know of them.
     #[inline]
     pub fn health_report(&self) -> Option<NodeHealth> {

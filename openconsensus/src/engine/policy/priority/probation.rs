@@ -3,15 +3,19 @@
 //! It must follow the leader for a whole period, and apply each announced commit index within an election timeout. It then
 //! [rehearses](crate::engine::policy::rehearsal) an election. Any failure starts the period again.
 //!
+//! A command may take long on every node. So a leader whose own entries wait reports that delay, which extends the
+//! time that the voter may take.
+//!
 //! Without writes, a slow state machine would pass the next period. So a late apply also starts a back-off, which a prompt one ends.
 //!
 //! The leader's heartbeats drive all this. A quiesced follower gets none, so it wakes when its period ends.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::engine::policy::rehearsal::Purpose;
-use crate::engine::policy::{Action, NodeView, Policy, Sample};
+use crate::engine::policy::{Action, NodeView, Policy, PolicySignal, Sample};
 use crate::engine::{Rng, fingerprint, millis};
+use crate::message::signal::Report;
 use crate::types::{Index, TypeConfig};
 
 use super::backoff_period;
@@ -35,10 +39,12 @@ struct ApplyRecord {
     backlog_end: Index,
     /// Set while the latest entry after those was applied late.
     backoff_end: Option<Instant>,
+    /// When the [`allowance`](Self::allowance) reaches zero.
+    excused_until: Option<Instant>,
 }
 
 fingerprint!(Probation { value: commit; deadline: ends, apply_by; part: record });
-fingerprint!(ApplyRecord { deadline: backoff_end; nothing: backlog_end });
+fingerprint!(ApplyRecord { deadline: backoff_end; nothing: backlog_end, excused_until });
 
 impl<C: TypeConfig> Policy<C> {
     /// Handles a heartbeat or quiesce request from `leader` that carries this commit index.
@@ -53,8 +59,8 @@ impl<C: TypeConfig> Policy<C> {
         if !node.outranks(node.id, leader) {
             return None;
         }
-        let record =
-            current.as_ref().map_or(ApplyRecord { backlog_end: commit, backoff_end: None }, |it| it.record);
+        let first = ApplyRecord { backlog_end: commit, backoff_end: None, excused_until: None };
+        let record = current.as_ref().map_or(first, |it| it.record);
         let is_fit = may_campaign && !node.clock.is_ahead() && !self.is_disk_full;
         let continued = current.filter(|_| is_fit).and_then(|probation| probation.continued(node, commit));
         let has_passed = continued.as_ref().is_some_and(|(_, has_passed)| *has_passed);
@@ -74,7 +80,7 @@ impl<C: TypeConfig> Policy<C> {
         sample: Sample,
     ) -> Option<Action<C>> {
         let mut record = self.priorities.as_ref()?.probation.as_ref()?.record;
-        let is_late = millis(node.config.election_timeout_ms) <= sample.delay;
+        let is_late = millis(node.config.election_timeout_ms) + record.allowance(node.now) <= sample.delay;
         if !is_late && record.backoff_end.is_none() {
             return None;
         }
@@ -84,6 +90,26 @@ impl<C: TypeConfig> Policy<C> {
         let ends = probation.ends;
         self.priorities.as_mut()?.probation = Some(probation);
         node.is_quiesced.then_some(Action::WakeBy(ends))
+    }
+
+    /// Tells the voters that outrank this leader of its apply delay, unless that is too short to matter.
+    pub(in crate::engine) fn report_leader_delay(&self, node: &NodeView<'_, C>) -> Option<Action<C>> {
+        if self.apply_delay.current(node.now) < millis(node.config.election_timeout_ms) / 4 {
+            return None;
+        }
+        let voters = node.peers()?.voters().into_iter();
+        let preferred = voters.filter(|(id, peer)| peer.is_reachable() && node.outranks(*id, node.id));
+        let preferred = Vec::from_iter(preferred.map(|(id, _)| id));
+        let report = Report { health: self.own_health(node), ..Report::default() };
+        (!preferred.is_empty()).then_some(Action::Broadcast(preferred, PolicySignal::Report(report)))
+    }
+
+    /// Handles that report. The limit keeps one long stall from excusing a slow voter for hours.
+    pub(in crate::engine) fn on_leader_report(&mut self, node: &NodeView<'_, C>, report: Report) {
+        let delay = millis(report.health.apply_delay_ms).min(node.config.stall_timeout());
+        if let Some(probation) = self.priorities.as_mut().and_then(|state| state.probation.as_mut()) {
+            probation.record.excuse(node.now, delay);
+        }
     }
 
     /// Called when this node loses its leader.
@@ -113,11 +139,23 @@ impl<C: TypeConfig> Policy<C> {
     }
 }
 
+impl ApplyRecord {
+    fn excuse(&mut self, now: Instant, leader_delay: Duration) {
+        self.excused_until = self.excused_until.max(Some(now + 3 * leader_delay));
+    }
+
+    /// The extra time for an apply. It starts at 1.5 times the leader's delay, which is less than a slow node takes.
+    /// It then fades, but outlasts the same command on a voter that is a third slower.
+    fn allowance(&self, now: Instant) -> Duration {
+        self.excused_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now) / 2)
+    }
+}
+
 impl Probation {
     /// The probation after a heartbeat with this commit index, and whether it has passed. `None` if it has failed.
     fn continued<C: TypeConfig>(mut self, node: &NodeView<'_, C>, commit: Index) -> Option<(Self, bool)> {
         if node.log.applied().index < self.commit {
-            return (node.now < self.apply_by).then_some((self, false));
+            return (node.now < self.apply_by + self.record.allowance(node.now)).then_some((self, false));
         }
         (self.commit, self.apply_by) = (commit, node.now + millis(node.config.election_timeout_ms_max()));
         let has_passed = self.ends <= node.now;
