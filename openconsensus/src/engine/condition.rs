@@ -53,6 +53,7 @@ impl<C: TypeConfig> View<'_, C> {
             apply_timeouts: report.map_or(0, |it| it.health.apply_delay_ms / self.config.election_timeout_ms),
             is_outpaced: report.is_some_and(|it| it.health.is_only_outpaced(tuning.write_stall_timeout_ms)),
             is_clock_ahead: report.is_some_and(|it| it.is_clock_ahead),
+            has_paused_elections: report.is_some_and(|it| it.has_paused_elections),
             priority: priority_in(self.config, self.log.membership(), id),
             priority_wait: None,
             is_witness: self.log.membership().is_witness(id),

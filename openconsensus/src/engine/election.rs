@@ -115,6 +115,10 @@ impl<C: TypeConfig> Engine<C> {
         if paused && matches!(self.role, Role::PreCandidate(_)) {
             self.skip_election(now);
         }
+        // The operator may stop the leader before its next heartbeat.
+        if let Role::Follower(Some(contact)) = self.role {
+            self.report_health(now, contact.leader);
+        }
     }
 
     /// Forgets the leader, which ends leader stickiness (thesis 4.2.3).

@@ -16,6 +16,7 @@ mod priority;
 mod rehearsal;
 mod troubles;
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
@@ -76,6 +77,8 @@ struct Tenure<C: TypeConfig> {
     /// The earliest time for another transfer of the leader's own accord.
     transfer_not_before: Option<Instant>,
     invite_not_before: Option<Instant>,
+    /// The voters that have declined a transfer, and until when they get no other.
+    declined: BTreeMap<C::NodeId, Instant>,
     /// The latest tick at which it was building a snapshot for a peer.
     built_for_peer_at: Option<Instant>,
 }
@@ -84,8 +87,8 @@ fingerprint! { Tenure<C> {
     node: predecessor;
     deadline: transfer_not_before, invite_not_before;
     part: backoff, commit_watch;
-    // It only delays a transfer.
-    nothing: built_for_peer_at
+    // These only delay a transfer.
+    nothing: declined, built_for_peer_at
 } }
 
 impl<C: TypeConfig> Policy<C> {
@@ -112,6 +115,7 @@ impl<C: TypeConfig> Policy<C> {
             commit_watch: CommitWatch::default(),
             transfer_not_before: None,
             invite_not_before: None,
+            declined: BTreeMap::new(),
             built_for_peer_at: None,
         }));
     }

@@ -143,6 +143,10 @@ impl<C: TypeConfig> Engine<C> {
         self.execute(now, action);
     }
 
+    pub(super) fn note_declined_transfer(&mut self, now: Instant, voter: C::NodeId) {
+        self.policy.on_transfer_declined(&node_view!(self, now), voter);
+    }
+
     /// Call it whenever the commit, durable or applied index may have advanced.
     #[inline]
     pub(super) fn observe_apply(&mut self, now: Instant) {

@@ -25,6 +25,7 @@ pub struct PeerCondition {
     pub(crate) is_outpaced: bool,
     /// Its election would move log time forward.
     pub(crate) is_clock_ahead: bool,
+    pub(crate) has_paused_elections: bool,
     pub(crate) priority: u32,
     /// Set only in a [`Health`](super::Health).
     pub(crate) priority_wait: Option<PriorityWait>,
@@ -196,7 +197,9 @@ impl PeerCondition {
     pub(crate) fn rank(&self) -> impl Ord + use<> {
         let is_ready = (!self.is_witness, self.can_take_over(), self.is_reachable());
         let is_healthy = (self.is_prompt(), self.is_healthy(), !self.is_clock_ahead);
-        let keeps_up = (is_healthy, self.lag == Lag::None, !self.is_outpaced);
+        // A report has no room for both a fault and a pause, so a voter with any fault may be paused too.
+        let is_wanted = (!self.has_paused_elections, !self.is_outpaced, self.reported_fault().is_none());
+        let keeps_up = (is_healthy, self.lag == Lag::None, is_wanted);
         (is_ready, keeps_up, Reverse(self.apply_timeouts), self.priority, self.report.is_some(), self.matched)
     }
 }
@@ -222,6 +225,7 @@ impl PeerCondition {
             priority_wait: None,
             is_outpaced: false,
             is_clock_ahead: false,
+            has_paused_elections: false,
             is_witness: false,
             purged: None,
         };
@@ -231,6 +235,7 @@ impl PeerCondition {
                 "witness" => (peer.is_witness, peer.purged) = (true, Some(0)),
                 "purged" => peer.purged = Some(50),
                 "preferred" => peer.priority = 1,
+                "paused" => peer.has_paused_elections = true,
                 "mute" => (peer.report, peer.purged) = (None, None),
                 "wiped" => peer.reach = Reach::DataLost,
                 "hung" => peer.reach = Reach::DiskStalled,
@@ -311,7 +316,9 @@ mod tests {
             "committed",
             "mute",
             "sluggish preferred",
+            "unbuilt preferred",
             "outpaced preferred",
+            "paused preferred",
             "overdue",
             "full",
             "stalled",

@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | 63, 62 | `0b10` |
 //! | 61 to 40 | from a witness, the number of applied entries in its log plus 1, saturating; otherwise 0 |
-//! | 39 to 32 | the fault, as its position in `FAULTS` plus 1; else 255 if its clock is ahead, or 0 |
+//! | 39 to 32 | the fault, as its position in `FAULTS` plus 1; else 255 if its clock is ahead, 254 if its elections are paused, or 0 |
 //! | 31 to 0 | the apply delay in milliseconds |
 //!
 //! A speed is three times in seconds, each as the 31 bits of an `f32` without its sign. The `index` is the
@@ -31,6 +31,7 @@ const RETAINED_MAX: u64 = (1 << 22) - 1;
 const FAULT_SHIFT: u32 = 32;
 /// Earlier releases take an unknown fault for none.
 const CLOCK_AHEAD: u8 = u8::MAX;
+const ELECTIONS_PAUSED: u8 = u8::MAX - 1;
 const SPEED: u64 = 0b11 << 62;
 const SPEED_REQUEST: u64 = u64::MAX - 1;
 /// The first ids of [`Signal::Retired`]. They must not be used again.
@@ -107,6 +108,8 @@ pub(crate) struct Report {
     pub(crate) purged: Option<Index>,
     /// It has no fault, but its election would move log time forward.
     pub(crate) is_clock_ahead: bool,
+    /// Its elections are paused. A fault or a clock that is ahead hides this from the recipient.
+    pub(crate) has_paused_elections: bool,
 }
 
 /// How many seconds a node's stores take.
@@ -214,6 +217,7 @@ impl Report {
         let retained = self.purged.map_or(0, |purged| (self.applied() - purged + 1).min(RETAINED_MAX));
         let fault = FAULTS.iter().position(|fault| Some(*fault) == self.health.fault).map_or(0, |at| at + 1);
         let fault = if self.is_clock_ahead { CLOCK_AHEAD.into() } else { fault };
+        let fault = if fault == 0 && self.has_paused_elections { ELECTIONS_PAUSED.into() } else { fault };
         let delay_ms = self.health.apply_delay_ms.min(u32::MAX.into());
         TOP | retained << RETAINED_SHIFT | (fault as u64) << FAULT_SHIFT | delay_ms
     }
@@ -273,7 +277,7 @@ mod tests {
         purged: Option<Index>,
     ) -> Report {
         let health = NodeHealth { applied: Some(applied), apply_delay_ms, fault };
-        Report { health, purged, is_clock_ahead: false }
+        Report { health, purged, ..Report::default() }
     }
 
     #[test]
@@ -282,7 +286,7 @@ mod tests {
         let (last, kind, answer) = (LogId::new(1, 2), VoteKind::Pre, TransferAnswer::Begun { target: 3 });
         let error = Box::new(ChangeMembershipError::Empty);
         let who = Introduction { store: StoreId::NONE, cluster: ClusterId::NONE, is_founding: false };
-        let rows: [(Signal<U64>, Body<U64>); 16] = [
+        let rows: [(Signal<U64>, Body<U64>); 17] = [
             (
                 Signal::SpeedRequest { needs_fixed_time: true },
                 Body::ReadResponse { read: 0xFFFF_FFFF_FFFF_FFFE, index: 1 },
@@ -306,6 +310,10 @@ mod tests {
             (
                 Signal::Report(Report { is_clock_ahead: true, ..report(7, 0, None, None) }),
                 Body::ReadResponse { read: 0x8000_00FF_0000_0000, index: 7 },
+            ),
+            (
+                Signal::Report(Report { has_paused_elections: true, ..report(7, 0, None, None) }),
+                Body::ReadResponse { read: 0x8000_00FE_0000_0000, index: 7 },
             ),
             (Signal::ComparisonPoll, Body::ReadResponse { read: u64::MAX, index: 0 }),
             (Signal::TransferNotice(answer.clone()), Body::TransferResponse { transfer: 0, answer }),

@@ -270,7 +270,8 @@ impl<C: TypeConfig> Raft<C> {
     /// [`elections_paused`](crate::RaftMetrics::elections_paused).
     ///
     /// The node still votes, follows and leads, and [`campaign`](Self::campaign) and leadership transfers still work.
-    /// A leader that is merely [slow](crate::guide::health#a-slow-node) does not choose it, but a stuck one may.
+    /// A leader that is merely [slow](crate::guide::health#a-slow-node) does not choose it. One that stops or is stuck
+    /// does so only if no other voter is healthy.
     /// An election in progress may still succeed, but a pre-vote is abandoned. With all voters paused there is no
     /// failover.
     ///

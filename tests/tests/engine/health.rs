@@ -257,3 +257,38 @@ fn woken_follower_repeats_a_lost_wake_up() {
     assert!(!cluster.node(3).engine().is_waking());
     assert_eq!(cluster.term(3), term);
 }
+
+#[test]
+fn leader_passes_over_a_voter_whose_elections_are_paused() {
+    let departures: [fn(&mut Cluster); 6] = [
+        |cluster| _ = leave(cluster, |_| false),
+        |cluster| _ = cluster.transfer(1, None),
+        |cluster| _ = cluster.change(1, MembershipChange::Demote([1].into())),
+        |cluster| cluster.step(1, Input::DiskFull { is_full: true }),
+        |cluster| stall(cluster, &[1]),
+        |cluster| {
+            cluster.slow_disk(1);
+            cluster.write(1, 7);
+        },
+    ];
+    for (number, depart) in departures.into_iter().enumerate() {
+        for (paused, other) in [(2, 3), (3, 2)] {
+            for mut cluster in [plain(), quiesced()] {
+                cluster.step(paused, Input::PauseElections { paused: true });
+                cluster.settle();
+                depart(&mut cluster);
+                cluster.run(STALL + 3 * TIMEOUT);
+                assert_eq!(cluster.leader(), Some(other), "departure {number}");
+            }
+        }
+    }
+}
+
+#[test]
+fn paused_voter_succeeds_if_the_other_is_sick() {
+    let mut cluster = plain();
+    cluster.step(2, Input::PauseElections { paused: true });
+    stall(&mut cluster, &[3]);
+    cluster.run(STALL + TIMEOUT);
+    assert_eq!(leave(&mut cluster, |_| false), Some(2));
+}

@@ -237,3 +237,21 @@ fn downtime_counts_after_a_full_restart() {
     cluster.elect(2);
     assert_eq!(write(&mut cluster, 2), before + HOUR_MS + ELECTION_TIMEOUT_MS.cast_signed());
 }
+
+#[test]
+fn sick_leader_does_not_keep_asking_a_voter_that_has_resigned_for_its_clock() {
+    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
+    cluster.sends_advisories = true;
+    step_clocks(&mut cluster, 1, &[1], HOUR_MS);
+    cluster.run(ELECTION_TIMEOUT_MS);
+    let leader = cluster.leader().unwrap();
+    for id in [5 - leader, leader] {
+        cluster.step(id, Input::DiskFull { is_full: true });
+        cluster.run(ELECTION_TIMEOUT_MS);
+    }
+    cluster.run(25_000);
+    assert_eq!((cluster.leader(), cluster.metrics(leader).counters.transfers_begun), (Some(leader), 1));
+    set_clock(&mut cluster, 1, NOON);
+    cluster.run(6_000);
+    assert_eq!(cluster.leader(), Some(1));
+}

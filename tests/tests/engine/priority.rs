@@ -1,6 +1,7 @@
 //! Election priority, rule by rule. The simulator covers unhealthy voters and random faults.
 
 use openconsensus::engine::{Input, Reply};
+use openconsensus::monitoring::PriorityWait;
 use openconsensus::{Body, Config, MembershipChange, Message, Tuning, VoteKind};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Outcome, Priorities};
 
@@ -245,4 +246,62 @@ fn slow_catch_up_starts_no_backoff() {
     cluster.run(3 * TIMEOUT);
     cluster.speed_up(3);
     takes_over_after(&mut cluster, 3, PERIOD);
+}
+
+/// Commands take `leader_ms` on node 1, and `voter_ms` on node 3. Returns whether node 3 takes over between them.
+fn takes_over_between_long_commands(mut cluster: Cluster, leader_ms: u64, voter_ms: u64) -> bool {
+    cluster.sends_advisories = true;
+    cluster.elect(1);
+    cluster.run(TIMEOUT);
+    (0..6).any(|_| {
+        cluster.node_mut(1).is_machine_slow = true;
+        cluster.node_mut(3).is_machine_slow = true;
+        cluster.write(1, 7);
+        cluster.run(leader_ms.min(voter_ms));
+        cluster.speed_up(if leader_ms < voter_ms { 1 } else { 3 });
+        cluster.run(leader_ms.abs_diff(voter_ms));
+        cluster.speed_up(1);
+        cluster.speed_up(3);
+        cluster.run(PERIOD / 3);
+        cluster.is_leader(3)
+    })
+}
+
+#[test]
+fn long_commands_keep_a_voter_from_leading_only_if_the_leader_is_much_faster() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    for (leader_ms, voter_ms, expected) in [
+        (200, 200, true),
+        (140, 160, true),
+        (1000, 800, true),
+        (2000, 2500, true),
+        (10, 200, false),
+        (200, 500, false),
+        (2000, 3500, false),
+    ] {
+        for cluster in [Cluster::with_config(3, config()), Cluster::of_hosts(3, config())] {
+            let takes_over = takes_over_between_long_commands(cluster, leader_ms, voter_ms);
+            assert_eq!(takes_over, expected, "{leader_ms} ms on the leader, {voter_ms} ms on the voter");
+        }
+    }
+}
+
+#[test]
+fn leader_says_what_a_preferred_voter_waits_for() {
+    let _priorities = Priorities::set(&[0, 0, 1, 2]);
+    let mut cluster = led_by_1(config());
+    cluster.sends_advisories = true;
+    let waits = |cluster: &mut Cluster| {
+        cluster.run(2 * TIMEOUT);
+        let health = cluster.node(cluster.leader().unwrap()).engine().health(cluster.now);
+        [2, 3].map(|id| health.condition(id)?.priority_wait())
+    };
+    assert_eq!(waits(&mut cluster), [Some(PriorityWait::Probation); 2]);
+    transfer(&mut cluster, 1, 3);
+    assert_eq!(waits(&mut cluster), [None; 2]);
+    transfer(&mut cluster, 3, 1);
+    assert_eq!(waits(&mut cluster), [PriorityWait::RecentTransfer, PriorityWait::Backoff].map(Some));
+    cluster.step(2, Input::PauseElections { paused: true });
+    cluster.crash(3);
+    assert_eq!(waits(&mut cluster), [PriorityWait::Paused, PriorityWait::Unhealthy].map(Some));
 }

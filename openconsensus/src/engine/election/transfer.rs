@@ -369,6 +369,10 @@ impl<C: TypeConfig> Engine<C> {
     /// the current transfer too. That is safe, and the client can retry.
     pub(in crate::engine) fn on_timeout_now_declined(&mut self, now: Instant, from: C::NodeId) {
         if self.transfer_target() == Some(from) {
+            let transfer = self.as_leader().and_then(|leader| leader.transfer.as_ref());
+            if transfer.is_some_and(|transfer| transfer.origin == Origin::Policy) {
+                self.note_declined_transfer(now, from);
+            }
             self.fail_transfer(now, TransferRefusal::Declined { target: from });
         }
     }

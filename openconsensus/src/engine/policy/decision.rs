@@ -72,6 +72,8 @@ pub(super) struct Situation<'a, I> {
     pub(super) voters: &'a [(I, PeerCondition)],
     /// Those that would serve writes much faster.
     pub(super) faster: &'a [I],
+    /// Those that have recently declined a transfer.
+    pub(super) declined: &'a [I],
     /// The leader that transferred leadership to this one.
     pub(super) predecessor: Option<I>,
     /// The voters that a witness has followed, the latest last.
@@ -106,9 +108,19 @@ pub(in crate::engine) fn immediate_successor<I: Copy + Ord>(
 ) -> Option<I> {
     voters.iter().find(|(_, peer)| !peer.is_witness && peer.is_active() && peer.reach != Reach::Presumed)?;
     // The leader cannot wait for a voter to catch up, so the longest log counts for more than a priority.
-    let voters: Vec<_> =
-        voters.iter().map(|(id, peer)| (*id, PeerCondition { priority: 0, ..*peer })).collect();
+    // A paused voter with the longest log would neither elect another nor campaign by itself.
+    let has_choice = voters.iter().any(|(_, peer)| is_willing(peer) && peer.holds == Holds::All);
+    let mut voters = voters.to_vec();
+    for (_, peer) in &mut voters {
+        peer.priority = 0;
+        peer.has_paused_elections &= has_choice;
+    }
     ranked(&voters, |_, peer| peer.may_win()).into_iter().cycle().nth(returns)
+}
+
+/// Whether `voter` could lead in place of one whose elections are paused.
+fn is_willing(voter: &PeerCondition) -> bool {
+    voter.is_fit() && voter.is_healthy() && !voter.has_paused_elections
 }
 
 /// The full voters that a witness can catch up: the healthy ones, if there are any. Its predecessor has given
@@ -155,7 +167,12 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 let recency = |id: &I| self.former_leaders.iter().position(|leader| leader == id);
                 let least_recent = voters.iter().map(recency).min().flatten();
                 voters.retain(|id| recency(id) == least_recent);
-                voters.retain(|id| self.condition(*id).is_some_and(|peer| peer.holds == Holds::All));
+                let has_choice =
+                    voters.iter().filter_map(|id| self.condition(*id)).any(|peer| is_willing(&peer));
+                let is_ready = |peer: PeerCondition| {
+                    peer.holds == Holds::All && !(has_choice && peer.has_paused_elections)
+                };
+                voters.retain(|id| self.condition(*id).is_some_and(is_ready));
                 self.transfer(trouble, voters).unwrap_or(Decision::Stay)
             }
             Trouble::ClockAhead => {
@@ -291,7 +308,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
         Decision::StepDown(trouble, may_win.then_some(claimant))
     }
 
-    fn transfer(&self, trouble: Trouble, voters: Vec<I>) -> Option<Decision<I>> {
+    fn transfer(&self, trouble: Trouble, mut voters: Vec<I>) -> Option<Decision<I>> {
+        voters.retain(|id| !self.declined.contains(id));
         (self.attempt == Attempt::None && !voters.is_empty()).then_some(Decision::Transfer(trouble, voters))
     }
 

@@ -158,6 +158,8 @@ impl<C: TypeConfig> Policy<C> {
             None
         } else if !peer.is_fit() || !peer.is_healthy() {
             Some(PriorityWait::Unhealthy)
+        } else if peer.has_paused_elections {
+            Some(PriorityWait::Paused)
         } else {
             self.reason_to_reject(node, id).or(Some(PriorityWait::Probation))
         }

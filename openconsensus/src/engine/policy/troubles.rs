@@ -12,6 +12,10 @@ use super::{Action, NodeView, Policy};
 /// The time between two invitations, in maximum election timeouts.
 const INVITATION_TIMEOUTS: u64 = 2;
 
+/// For how many stall timeouts a leader passes over a voter that has declined. A wrong clock, the usual cause,
+/// lasts until an operator corrects it, and each attempt holds writes.
+const DECLINE_TIMEOUTS: u32 = 6;
+
 /// The results of the engine's own checks on a leader.
 #[derive(Clone, Copy)]
 pub(in crate::engine) struct LeaderChecks {
@@ -48,6 +52,14 @@ impl<C: TypeConfig> Policy<C> {
         claimant: C::NodeId,
     ) -> Option<Action<C>> {
         self.decide(node, &[Trouble::Outranked], Some(claimant))
+    }
+
+    /// Records that `voter` has declined a transfer that this policy began. A witness serves no clients, so it keeps
+    /// trying.
+    pub(in crate::engine) fn on_transfer_declined(&mut self, node: &NodeView<'_, C>, voter: C::NodeId) {
+        if let Some(tenure) = self.tenure.as_mut().filter(|_| !node.is_witness) {
+            tenure.declined.insert(voter, node.now + node.config.stall_timeout() * DECLINE_TIMEOUTS);
+        }
     }
 
     fn troubles(&self, node: &NodeView<'_, C>, checks: LeaderChecks) -> Vec<Trouble> {
@@ -115,10 +127,14 @@ impl<C: TypeConfig> Policy<C> {
         faster.retain(|id| {
             view.has_quorum_elsewhere() || view.condition(*id).is_some_and(|peer| peer.is_fit())
         });
+        let declined = &Vec::from_iter(
+            tenure.declined.iter().filter(|(_, until)| node.now < **until).map(|(id, _)| *id),
+        );
         match (Situation {
             troubles,
             voters,
             faster,
+            declined,
             predecessor,
             former_leaders,
             claimant,

@@ -1,5 +1,6 @@
 //! A member needs a snapshot on demand, while builds fail, take long or block `apply`. It must catch up if one voter
-//! that may lead can build, and a leader that can build must stay.
+//! that may lead can build. A leader that can build must stay, and one that cannot must not keep asking a voter
+//! that declines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,11 +19,14 @@ const LATER_WRITES: u32 = 8;
 /// The longest build, in stall timeouts. A leader takes an `apply` that waits for six as hung.
 const BUILD_TIMEOUTS_MAX: u64 = 4;
 
+/// After a voter has declined a transfer, its leader waits for this many stall timeouts.
+const DECLINE_TIMEOUTS: u64 = 6;
+
 /// Runs on a converged group. Returns whether that has a member that it can spare.
 ///
 /// # Panics
 ///
-/// If the member does not catch up, or leadership moves without need.
+/// If the member does not catch up, leadership moves without need, or declined transfers repeat.
 pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
     let (world, mut random) = (group.world(), group.world().generator());
     let (config, first) = (&group.shared.options.config, group.leader().await);
@@ -38,9 +42,7 @@ pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
 
     let stall_ms = config.tuning.write_stall_timeout_ms;
     let voters = Vec::from_iter(membership.full_voters().filter(|id| *id != lagging));
-    let leader = group.leader().await;
-    let may_lead = |id: &&u64| **id == leader || !may_decline_for_its_clock(group, **id);
-    let (able, mut faults) = (random.choice(Vec::from_iter(voters.iter().filter(may_lead))), BTreeMap::new());
+    let (able, mut faults) = (random.choice(&voters), BTreeMap::new());
     for id in voters.iter().filter(|id| site.features.stores_state_once(**id)) {
         let time = Duration::from_millis(random.u64(..BUILD_TIMEOUTS_MAX * stall_ms));
         let fault =
@@ -48,20 +50,36 @@ pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
         group.machine_faults(*id).set_build_fault(fault);
         faults.insert(*id, fault);
     }
-    let before = group.metrics(leader);
+    let before = group.metrics(group.leader().await);
     let what = format!("n{lagging} returns, n{} leads {membership}, builds: {faults:?}", before.id);
     world.note(format_args!("{what}"));
+    let can_build = |id: &&u64| faults.get(id).is_none_or(|fault| !fault.fails);
+    let is_owed =
+        voters.iter().filter(can_build).any(|id| *id == before.id || !may_decline_for_its_clock(group, *id));
+    let declines =
+        || voters.iter().map(|id| group.metrics(*id).counters.sent.timeout_nows_declined).sum::<u64>();
+    let declines_before = declines();
     group.start(lagging).await;
+    let began = world.elapsed();
 
     // Each voter may fail twice, and then hand over.
     let turns = faults.values().map(|fault| 2 * fault.time + super::recovery_max(config));
-    let end = world.elapsed() + super::recovery_max(config) + turns.sum::<Duration>();
+    let end = began + super::recovery_max(config) + turns.sum::<Duration>();
     let mut writes = 0..LATER_WRITES;
     while group.metrics(lagging).applied.index < before.committed {
-        assert!(world.elapsed() < end, "a lagging member does not catch up: {what}");
+        if end <= world.elapsed() {
+            assert!(!is_owed, "a lagging member does not catch up: {what}");
+            break;
+        }
         world.let_pass(Duration::from_millis(stall_ms / 2)).await;
         group.find_leader().filter(|_| writes.next().is_some()).into_iter().for_each(|id| probes.write(id));
     }
+    let terms = 1 + group.metrics(before.id).term - before.term;
+    let pauses = (world.elapsed() - began).as_millis() as u64 / (DECLINE_TIMEOUTS * stall_ms);
+    // A leader may resend `TimeoutNow` before the response arrives.
+    let declines_max = 2 * (terms + pauses) * (voters.len() as u64).saturating_sub(1);
+    let declined = declines() - declines_before;
+    assert!(declined <= declines_max, "voters have declined {declined} transfers: {what}");
     if !site.features.has_priorities() && faults.get(&before.id).is_some_and(|fault| !fault.fails) {
         assert_eq!(group.metrics(before.id).term, before.term, "a leader that can build has left: {what}");
     }

@@ -18,7 +18,8 @@ fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, returns: usize) 
                 .replace("predecessor", "")
                 .replace("earlier", "")
                 .replace("lately", "")
-                .replace("faster", ""),
+                .replace("faster", "")
+                .replace("declined", ""),
         )
     };
     let voters: Vec<_> = words().map(|(id, words)| (id, condition(words))).collect();
@@ -29,6 +30,7 @@ fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, returns: usize) 
         troubles,
         voters: &voters,
         faster,
+        declined: &Vec::from_iter(marked("declined")),
         predecessor,
         former_leaders,
         claimant,
@@ -215,4 +217,29 @@ fn transfer_in_progress_is_awaited_and_a_failed_one_is_not_repeated_at_once() {
         assert_eq!(decisions, [running, failed], "{trouble:?}");
     }
     check(&[Trouble::ClockAhead], &[("silent, stalled, witness", "transfer to [3, 2]")]);
+}
+
+#[test]
+fn paused_voter_succeeds_only_if_no_other_can() {
+    for trouble in [APPLY, Trouble::DiskFull, Trouble::CannotBuild, Trouble::ClockAhead] {
+        check(&[trouble], &[("ok, paused preferred", "transfer to [2, 3]")]);
+    }
+    for trouble in [LATE, Trouble::DiskStalled] {
+        check(&[trouble], &[("ok, paused", "step down for 2"), ("committed, paused", "step down for 3")]);
+    }
+    check(
+        &[Trouble::Witness],
+        &[
+            ("ok, paused", "transfer to [2]"),
+            ("committed, paused", "stay"),
+            ("committed overdue, paused", "transfer to [3]"),
+        ],
+    );
+}
+
+#[test]
+fn voter_that_has_declined_gets_no_transfer() {
+    for trouble in [APPLY, Trouble::DiskFull, Trouble::CannotBuild] {
+        check(&[trouble], &[("ok, declined", "transfer to [2]"), ("stalled, declined", "stay")]);
+    }
 }

@@ -62,7 +62,8 @@ impl ReceivedReport {
 }
 
 impl<C: TypeConfig> Policy<C> {
-    /// Reports to `leader` at once if the fault, the term or the log start of a witness has changed, and otherwise at most once per election timeout.
+    /// Reports to `leader` at once if more than the progress of `apply` has changed, and otherwise at most once per
+    /// election timeout.
     pub(in crate::engine) fn report_health(
         &mut self,
         node: &NodeView<'_, C>,
@@ -70,14 +71,16 @@ impl<C: TypeConfig> Policy<C> {
     ) -> Option<Action<C>> {
         let (health, sent) = (self.own_health(node), self.sent_report);
         let purged = node.is_witness.then(|| node.log.purged().index);
+        let is_clock_ahead = health.fault.is_none() && node.clock.is_skewed;
         let report =
-            Report { health, purged, is_clock_ahead: health.fault.is_none() && node.clock.is_skewed };
+            Report { health, purged, is_clock_ahead, has_paused_elections: node.has_paused_elections };
         let timeout = millis(node.config.election_timeout_ms);
         let is_unwell = health.fault.is_some() || timeout <= self.apply_delay.current(node.now);
         let has_news = !node.is_quiesced || report != sent.report || 0 < sent.repeats;
         let is_urgent = health.fault != sent.report.health.fault
             || report.purged != sent.report.purged
             || report.is_clock_ahead != sent.report.is_clock_ahead
+            || report.has_paused_elections != sent.report.has_paused_elections
             || node.term != sent.term;
         self.sent_report.refresh_at = node.now + node.config.stall_timeout();
         if is_urgent || has_news && sent.not_before <= node.now {
