@@ -129,6 +129,8 @@ impl<C: TypeConfig> Engine<C> {
         let Some((leader, cx)) = self.leading() else { return };
         let matched = leader.quorum_matched(&cx, Progress::matched);
         self.policy.watch_commits(&node_view!(self, now), matched);
+        let action = self.policy.report_leader_delay(&node_view!(self, now));
+        self.execute(now, action);
     }
 
     /// Asks the policy whether this node should go on leading. `claimant` has just accepted an invitation.
@@ -139,6 +141,10 @@ impl<C: TypeConfig> Engine<C> {
         };
         let action = self.policy.reconsider(&node_view!(self, now), checks, claimant);
         self.execute(now, action);
+    }
+
+    pub(super) fn note_declined_transfer(&mut self, now: Instant, voter: C::NodeId) {
+        self.policy.on_transfer_declined(&node_view!(self, now), voter);
     }
 
     /// Call it whenever the commit, durable or applied index may have advanced.
@@ -213,6 +219,9 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn on_health_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
+        if self.leader() == Some(from) {
+            return self.policy.on_leader_report(&node_view!(self, now), report);
+        }
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         peer.report = Some(ReceivedReport::new(now, &self.config, peer.report, report));
