@@ -1,14 +1,27 @@
 //! The rule for rejection: keep a queue short if it does not drain, and its callers cannot wait.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::HORIZON;
+use super::{HORIZON, RESOLUTION};
 
 /// Callers cannot wait if they abandon one write for this many that complete.
 const COMPLETED_PER_ABANDONED: u64 = 4;
 
 /// While no write completes, the same holds for this many that wait.
 const WAITING_PER_ABANDONED: u64 = 64;
+
+/// A write takes up to two and a half backlogs: half in the queue, one for the call of `apply` in flight, and
+/// one for its own. The rest of its caller's time is for the fixed latency, and for earlier attempts.
+const BACKLOGS_PER_PATIENCE: u32 = 6;
+
+/// With a shorter backlog than this allows, no batch could show that a rate has risen.
+const PATIENCE_MIN: Duration = RESOLUTION.saturating_mul(2 * BACKLOGS_PER_PATIENCE);
+
+/// Added for each horizon in which few callers give up, so that a wave of cancellations has no lasting effect.
+const PATIENCE_GROWTH: Duration = HORIZON.checked_div(8).unwrap();
+
+/// A queue whose backlog is below the horizon runs empty by chance, so it must be idle this long after it was busy.
+const IDLE_MIN: Duration = HORIZON.checked_div(4).unwrap();
 
 /// How many writes wait, and how many have ended in each way.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,6 +32,16 @@ pub struct Calls {
     pub completed: u64,
     /// Their callers have stopped waiting.
     pub abandoned: u64,
+    /// How long those callers had waited, summed over the writes.
+    pub abandoned_after: Duration,
+}
+
+impl Calls {
+    /// Counts `count` writes whose caller has given up after `time`.
+    pub fn abandon(&mut self, count: u32, time: Duration) {
+        self.abandoned += u64::from(count);
+        self.abandoned_after = self.abandoned_after.saturating_add(time.saturating_mul(count));
+    }
 }
 
 /// How much of its window a queue uses.
@@ -39,28 +62,35 @@ pub enum Usage {
 #[derive(Clone, Copy, Debug)]
 pub struct Overload {
     busy_at: Instant,
-    /// The queue has been full without a break since then, or at least busy once the overload lasts. These were
-    /// the counts at that time.
+    /// The queue has been full without a break since then.
+    full_since: Option<Instant>,
+    /// It has been at least busy since then. These were the counts at that time.
     start: Option<(Instant, Calls)>,
     is_lasting: bool,
-    loses_callers: bool,
+    patience: Option<Duration>,
 }
 
 impl Overload {
     /// The state that follows `previous`.
     pub fn next(previous: Option<Self>, now: Instant, usage: Usage, calls: Calls) -> Option<Self> {
-        let new = Self { busy_at: now, start: None, is_lasting: false, loses_callers: false };
+        let new = Self { busy_at: now, full_since: None, start: None, is_lasting: false, patience: None };
+        let calm_for = |time| {
+            previous.filter(|it| now < it.busy_at + time).map(|it| Self {
+                full_since: None,
+                start: None,
+                ..it
+            })
+        };
         match usage {
-            Usage::Idle => None,
-            Usage::Light => {
-                previous.filter(|it| now < it.busy_at + HORIZON).map(|it| Self { start: None, ..it })
+            Usage::Idle => calm_for(IDLE_MIN).filter(|it| it.backlog().is_some_and(|time| time < HORIZON)),
+            Usage::Light => calm_for(HORIZON),
+            // The writes in flight may time out although none has to wait.
+            Usage::Busy => previous.map(|it| Self { full_since: None, ..it }.count_calls(now, calls)),
+            Usage::Full => {
+                let mut next = previous.unwrap_or(new).count_calls(now, calls);
+                next.is_lasting |= *next.full_since.get_or_insert(now) + HORIZON <= now;
+                Some(next)
             }
-            // Rejecting the callers that have asked not to wait empties the queue, but those in flight may time out.
-            Usage::Busy if previous.is_some_and(Self::is_lasting) => {
-                previous.map(|it| it.count_calls(now, calls))
-            }
-            Usage::Busy => previous.map(|it| Self { busy_at: now, start: None, ..it }),
-            Usage::Full => Some(previous.unwrap_or(new).count_calls(now, calls)),
         }
     }
 
@@ -74,19 +104,34 @@ impl Overload {
                 _ => completed <= abandoned * COMPLETED_PER_ABANDONED,
             };
             // One abandoned write is an ordinary cancellation.
-            self.loses_callers |= 1 < abandoned && is_common;
-            (self.start, self.is_lasting) = (Some((now, calls)), true);
+            self.patience = if 1 < abandoned && is_common {
+                let mean = (calls.abandoned_after - before.abandoned_after).div_f64(abandoned as f64);
+                Some(mean.max(PATIENCE_MIN))
+            } else {
+                self.patience.map(|time| time + PATIENCE_GROWTH)
+            };
+            self.start = Some((now, calls));
         }
         Self { busy_at: now, ..self }
     }
 
     /// Whether to reject the callers that have asked not to wait.
     pub fn is_lasting(self) -> bool {
-        self.is_lasting
+        self.is_lasting || self.loses_callers()
     }
 
     /// Whether to reject the others too. A long FIFO queue would serve only those whose time is nearly up.
     pub fn loses_callers(self) -> bool {
-        self.loses_callers
+        self.patience.is_some()
+    }
+
+    /// How long callers wait before they give up, once many do.
+    pub fn patience(self) -> Option<Duration> {
+        self.patience
+    }
+
+    /// How long the writes in flight may then queue.
+    pub(crate) fn backlog(self) -> Option<Duration> {
+        self.patience.map(|time| HORIZON.min(time / BACKLOGS_PER_PATIENCE))
     }
 }

@@ -127,7 +127,10 @@ impl<C: TypeConfig> Session<C> {
                 ) => {}
                 Err(WriteError::Busy { .. }) => {
                     busy_pause = (2 * busy_pause).min(BUSY_PAUSE_MAX).max(pause);
-                    pause = busy_pause;
+                    // Without jitter, retries wake in step with new calls, and the oldest take every free place.
+                    let random =
+                        f64::from(self.raft.shared().clock.random_bits() as u32) / f64::from(u32::MAX);
+                    pause = busy_pause.mul_f64(1.0 - random / 2.0);
                 }
                 // Leadership is being transferred.
                 Err(WriteError::NotLeader { .. }) if forwards => {}

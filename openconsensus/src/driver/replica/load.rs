@@ -24,7 +24,7 @@ impl<C: TypeConfig> Replica<C> {
             applying: self.machine.applying(),
             unapplied: last.saturating_sub(self.engine.applied().index),
             commit: commit_latency(&self.engine, &self.log, now),
-            loses_callers: self.overload.is_some_and(Overload::loses_callers),
+            backlog: self.overload.and_then(Overload::backlog),
         })
     }
 

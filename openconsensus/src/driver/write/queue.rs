@@ -11,7 +11,7 @@ use std::time::Instant;
 use crate::clock::Clock;
 use crate::config::WRITE_OVERHEAD_BYTES;
 use crate::error::WriteError;
-use crate::load::Overload;
+use crate::load::{Calls, Overload};
 use crate::sync::{Reasons, Signal, lock};
 use crate::types::{Commands, SessionWrite, TypeConfig};
 
@@ -49,8 +49,8 @@ struct State<C: TypeConfig> {
     queued: Load,
     /// How many commands were ever taken.
     taken: u64,
-    /// How many commands have lost their caller before their response.
-    abandoned: u64,
+    /// Counts the commands that have lost their caller during an overload.
+    calls: Calls,
     /// The latest [`Limit`], and how many of its own writes this node may therefore have in flight.
     limit: Load,
     window: Load,
@@ -121,7 +121,7 @@ impl<C: TypeConfig> WriteQueue<C> {
             spare_buffers: Vec::new(),
             queued: Load::default(),
             taken: 0,
-            abandoned: 0,
+            calls: Calls::default(),
             window: FLOOR,
             limit: FLOOR,
             overload: None,
@@ -156,9 +156,11 @@ impl<C: TypeConfig> WriteQueue<C> {
         let mut state = lock(&self.state);
         self.check_shedding(&state, mode)?;
         let seq = state.next_seq;
+        // A chunk waits long only under overload. Otherwise its time is close enough, and saves reading the clock.
+        let now = state.overload.is_some().then(|| self.clock.now());
         if let Some(last) = state.chunks.back_mut()
             && last.mode == mode
-            && let Some(handle) = last.responder.join(seq)
+            && let Some(handle) = last.responder.join(seq, now.unwrap_or(last.since))
         {
             last.commands.push(command, write);
             last.bytes += bytes;
@@ -209,14 +211,15 @@ impl<C: TypeConfig> WriteQueue<C> {
         if state.closed {
             return Err(EnqueueError::Closed);
         }
-        let (responder, handle) = Responder::new(self, state.next_seq, commands.len());
+        let since = self.clock.now();
+        let (responder, handle) = Responder::new(self, state.next_seq, commands.len(), since);
         state.next_seq += commands.len() as u64;
         state.queued += Load { commands: commands.len() as u64, bytes };
         // Only the first chunk needs to wake the worker, which checks the queue itself when capacity is released. A
         // try-write always wakes it, to be rejected promptly.
         state.has_try_writes |= mode == EnqueueMode::TryBatch;
         let wakes_worker = state.chunks.is_empty() || state.has_try_writes;
-        state.chunks.push_back(Chunk { commands, responder, bytes, since: self.clock.now(), mode });
+        state.chunks.push_back(Chunk { commands, responder, bytes, since, mode });
         drop(state);
         if wakes_worker {
             self.signal.raise(Reasons::WRITES);
@@ -225,10 +228,12 @@ impl<C: TypeConfig> WriteQueue<C> {
     }
 
     /// Removes the `count` commands from sequence number `seq` on, if they are still queued. Their caller has dropped
-    /// its future.
-    pub(crate) fn cancel(&self, seq: u64, count: usize) {
+    /// its future, after waiting from `since` on.
+    pub(crate) fn cancel(&self, seq: u64, count: usize, since: Instant) {
         let mut state = lock(&self.state);
-        state.abandoned += count as u64;
+        if state.overload.is_some() {
+            state.calls.abandon(count as u32, self.clock.now().saturating_duration_since(since));
+        }
         let Some(at) = state.chunks.partition_point(|chunk| chunk.responder.seq() <= seq).checked_sub(1)
         else {
             return;
@@ -262,7 +267,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         limit: impl FnOnce() -> Limit,
     ) -> Option<Taken<C>> {
         let mut state = lock(&self.state);
-        let is_timed = !(state.queued + self.load_in_flight(&state)).fits(FLOOR);
+        let is_timed = !(state.queued + self.load_in_flight(&state)).fits(FLOOR.min(state.limit));
         if is_timed {
             let limit = limit();
             self.set_window(&mut state, limit);

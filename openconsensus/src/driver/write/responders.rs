@@ -6,6 +6,7 @@
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use smallvec::SmallVec;
 
@@ -78,20 +79,25 @@ pub(crate) struct Responder<C: TypeConfig> {
 
 impl<C: TypeConfig> Responder<C> {
     /// Creates both halves for one caller's `count` commands, starting at sequence number `seq`.
-    pub(crate) fn new(queue: &Arc<WriteQueue<C>>, seq: u64, count: usize) -> (Self, ResponseHandle<C>) {
+    pub(crate) fn new(
+        queue: &Arc<WriteQueue<C>>,
+        seq: u64,
+        count: usize,
+        since: Instant,
+    ) -> (Self, ResponseHandle<C>) {
         let state = Mutex::new(State { slots: SmallVec::new(), entry: LogId::ZERO });
         let array = Arc::new(SlotArray { queue: queue.clone(), seq, state });
-        let handle = ResponseHandle { array: array.clone(), slots: 0..count, is_pending: true };
+        let handle = ResponseHandle { array: array.clone(), slots: 0..count, since, is_pending: true };
         (Self { array, slots: 0..count, entry: LogId::ZERO, bytes: 0 }, handle)
     }
 
     /// Adds another caller's command, if `seq` directly follows this run and the slot array is not full.
-    pub(crate) fn join(&mut self, seq: u64) -> Option<ResponseHandle<C>> {
+    pub(crate) fn join(&mut self, seq: u64, since: Instant) -> Option<ResponseHandle<C>> {
         let slot = self.slots.end;
         let is_next = slot < CALLERS_PER_ARRAY_MAX && seq == self.array.seq + slot as u64;
         is_next.then(|| {
             self.slots.end += 1;
-            ResponseHandle { array: self.array.clone(), slots: slot..slot + 1, is_pending: true }
+            ResponseHandle { array: self.array.clone(), slots: slot..slot + 1, since, is_pending: true }
         })
     }
 
@@ -204,6 +210,8 @@ impl<C: TypeConfig> Drop for Responder<C> {
 pub(crate) struct ResponseHandle<C: TypeConfig> {
     array: Arc<SlotArray<C>>,
     slots: Range<usize>,
+    /// When the commands were queued.
+    since: Instant,
     is_pending: bool,
 }
 
@@ -250,7 +258,7 @@ impl<C: TypeConfig> Drop for ResponseHandle<C> {
     fn drop(&mut self) {
         let is_ready = |state: &State<C>| matches!(state.slots.get(self.slots.end - 1), Some(Slot::Ready(_)));
         if self.is_pending && !is_ready(&lock(&self.array.state)) {
-            self.array.queue.cancel(self.array.seq + self.slots.start as u64, self.slots.len());
+            self.array.queue.cancel(self.array.seq + self.slots.start as u64, self.slots.len(), self.since);
         }
     }
 }

@@ -13,16 +13,14 @@ use crate::types::{Index, Term};
 use super::call_cost::CallCost;
 use super::load::Load;
 
-/// The lowest limit. A load within it needs no measurement.
+/// The lowest limit, unless callers time out. A load within the lowest limit needs no measurement.
 pub(super) const FLOOR: Load = Load { commands: 4, bytes: 64 << 10 };
 
 /// The rates per second before the first measurement. The groups of a host each start with them.
 const INITIAL: Load = Load { commands: 64, bytes: 1 << 20 };
 
-/// How long the writes in flight may queue.
+/// How long the writes in flight may queue, unless callers time out.
 const BACKLOG: Duration = HORIZON.saturating_mul(2);
-/// The same once callers time out.
-const SHORT_BACKLOG: Duration = HORIZON;
 
 /// Times are in seconds.
 #[derive(Debug)]
@@ -57,7 +55,8 @@ pub(crate) struct Situation {
     /// The entries that are on their way to the state machine, or in that call.
     pub(crate) unapplied: u64,
     pub(crate) commit: CommitLatency,
-    pub(crate) loses_callers: bool,
+    /// How long the writes in flight may queue, if callers time out.
+    pub(crate) backlog: Option<Duration>,
 }
 
 /// The fixed part of a commit, in seconds.
@@ -105,9 +104,12 @@ impl Window {
         let replication = self.replication.at_most(bytes, committing - situation.commit.longest);
         // After its commit, an entry waits for the call of `apply` in flight, and for its own.
         let fixed = situation.commit.usual + 2.0 * self.call.fixed();
-        let time = fixed + if situation.loses_callers { SHORT_BACKLOG } else { BACKLOG }.as_secs_f64();
+        let backlog = situation.backlog.unwrap_or(BACKLOG);
+        let time = fixed + backlog.as_secs_f64();
+        // Each node keeps its floor in flight, and a thin link must carry the sum before the callers time out.
+        let floor = Load { bytes: (FLOOR.bytes as f64 * backlog.div_duration_f64(BACKLOG)) as u64, ..FLOOR };
         let load =
-            Load { commands: apply.within(time) as u64, bytes: replication.within(time) as u64 }.max(FLOOR);
+            Load { commands: apply.within(time) as u64, bytes: replication.within(time) as u64 }.max(floor);
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
         Limit { load, occupied, unsplit_bytes: replication.within(situation.commit.usual) as u64 }

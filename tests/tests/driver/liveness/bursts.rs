@@ -29,6 +29,8 @@ enum Bottleneck {
 enum Call {
     /// `write`, whose caller gives up after this time.
     Write(Duration),
+    /// The same in a session, which retries after `Busy`.
+    Session(Duration),
     TryWrite,
     /// `check_load` and then `write`, as a server does.
     Checked,
@@ -47,6 +49,10 @@ struct Burst {
     one_way_ms: u64,
     /// How much faster the cluster is before the burst.
     speedup_before: u32,
+    /// `None` is 1 s, or 3 s if heartbeats wait for the entries.
+    election_timeout_ms: Option<u64>,
+    /// How much of the capacity must serve a waiting caller.
+    useful_percent_min: u64,
 }
 
 const BURST: Burst = Burst {
@@ -58,6 +64,8 @@ const BURST: Burst = Burst {
     nodes: 1,
     one_way_ms: 1,
     speedup_before: 1,
+    election_timeout_ms: None,
+    useful_percent_min: 80,
 };
 
 #[derive(Default)]
@@ -102,8 +110,15 @@ impl Burst {
         fleet.spawn(async move {
             let began = world.elapsed();
             let outcome = match self.call {
-                Call::Write(timeout) => {
-                    match select(pin!(raft.write(bytes)), pin!(world.let_pass(timeout))).await {
+                Call::Write(timeout) | Call::Session(timeout) => {
+                    let write = async {
+                        if self.call == Call::Session(timeout) {
+                            raft.session().write(&bytes).await
+                        } else {
+                            raft.write(bytes).await
+                        }
+                    };
+                    match select(pin!(write), pin!(world.let_pass(timeout))).await {
                         Either::Left((outcome, _)) => outcome,
                         Either::Right(_) => return calls.lock().unwrap().abandoned.push(began),
                     }
@@ -160,8 +175,12 @@ impl Burst {
     }
 
     fn check(self) {
-        let election_timeout_ms = if self.bottleneck == Bottleneck::Links { 3000 } else { 1000 };
-        with_election_timeout(election_timeout_ms, async |fleet| {
+        let usual_ms = if self.bottleneck == Bottleneck::Links { 3000 } else { 1000 };
+        with_election_timeout(self.election_timeout_ms.unwrap_or(usual_ms), async |fleet| {
+            fleet
+                .disks
+                .values()
+                .for_each(|disk| disk.lock().keeps_sessions = matches!(self.call, Call::Session(_)));
             for group in 1..=self.groups {
                 fleet.bootstrap(group, &VOTERS).await.write(1).await.unwrap();
             }
@@ -175,7 +194,8 @@ impl Burst {
             let context = format!("{:?}, {self:?}", fleet.mode);
             let useful = written.iter().filter(|(_, ended)| (start..end).contains(ended)).count() as u64;
             let percent = 100 * useful / (CAPACITY * self.time.as_secs());
-            assert!(80 <= percent, "{context}: {percent} % of the capacity was useful");
+
+            assert!(self.useful_percent_min <= percent, "{context}: {percent} % of the capacity was useful");
             assert_eq!(fleet.leadership(1), leadership, "{context}");
 
             let is_calm = |began: &Duration| !(start..end + RECOVERY).contains(began);
@@ -204,6 +224,44 @@ fn try_writes_beyond_the_capacity_are_rejected() {
 #[test]
 fn queue_stays_short_once_callers_time_out() {
     Burst { call: Call::Write(ms(3000)), time: ms(20_000), ..BURST }.check();
+}
+
+/// A session's pauses begin at the heartbeat interval, so the default timeouts cause the most retries.
+fn short_timeouts() -> Burst {
+    let election_timeout_ms = Some(Config::default().election_timeout_ms);
+    Burst { election_timeout_ms, time: ms(20_000), ..BURST }
+}
+
+#[test]
+fn sessions_with_a_timeout_of_one_second_get_most_of_the_capacity() {
+    Burst { call: Call::Session(ms(1000)), useful_percent_min: 75, ..short_timeouts() }.check();
+}
+
+#[test]
+fn backlog_follows_a_timeout_of_half_a_second() {
+    Burst { call: Call::Write(ms(500)), nodes: 3, time: ms(10_000), useful_percent_min: 50, ..BURST }.check();
+}
+
+fn check_short_timeouts(burst: Burst) {
+    for (timeout_ms, factor, useful_percent_min) in
+        [(1000, 2, 75), (1000, 10, 60), (500, 2, 50), (500, 10, 50)]
+    {
+        for call in [Call::Write(ms(timeout_ms)), Call::Session(ms(timeout_ms))] {
+            Burst { call, factor, useful_percent_min, ..burst }.check();
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn short_timeouts_survive_every_burst_on_the_leader() {
+    check_short_timeouts(short_timeouts());
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn short_timeouts_survive_every_forwarded_burst() {
+    check_short_timeouts(Burst { nodes: 3, ..short_timeouts() });
 }
 
 /// Checks each kind of call at twice and ten times the capacity, for a minute.
@@ -262,6 +320,32 @@ fn patient_writers_wait_and_are_applied_in_order() {
         };
         let (outcomes, ()) = join(join_all((0..1000).map(|_| leader.write(1))), impatient).await;
         assert!(outcomes.into_iter().map(Result::unwrap).eq(2..=1001));
+    });
+}
+
+/// Eighty callers in a closed loop keep the node busy, so the overload itself never ends.
+#[test]
+fn backlog_grows_again_after_a_wave_of_cancellations() {
+    simulate(&[Mode::Standalone], Config::default(), async |fleet| {
+        let leader = fleet.bootstrap(1, &VOTERS).await;
+        leader.write(1).await.unwrap();
+        slow_down_entries(fleet, 1, ms(5));
+        let start = fleet.world.elapsed();
+        let cancel = async {
+            for _ in 0..15 {
+                select(pin!(join_all((0..300).map(|_| leader.write(1)))), pin!(fleet.world.let_pass(TICK)))
+                    .await;
+            }
+        };
+        let call = async |number: u64| {
+            while fleet.world.elapsed() < start + ms(20_000) {
+                if let Err(error) = leader.write(1).await {
+                    assert!(fleet.world.elapsed() < start + ms(17_000), "{error}");
+                    fleet.world.let_pass(TICK + ms(number)).await;
+                }
+            }
+        };
+        join(cancel, join_all((0..80).map(call))).await;
     });
 }
 

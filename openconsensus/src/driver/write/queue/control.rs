@@ -30,7 +30,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         let calls = Calls {
             waiting: state.queued.commands,
             completed: self.completed.load(Ordering::Acquire),
-            abandoned: state.abandoned,
+            ..state.calls
         };
         let was_shedding = state.overload.is_some_and(Overload::loses_callers);
         state.overload = Overload::next(state.overload, now, self.usage(&state), calls);

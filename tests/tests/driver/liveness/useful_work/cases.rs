@@ -2,7 +2,7 @@
 
 use openconsensus::{HealthFault, NodeOptions};
 
-use super::measure::share_of_staying;
+use super::measure::{share_of_capacity, share_of_staying};
 use super::plan::{Method, Plan, Route, SLOW, Speed, Stall};
 use super::run::{Outcome, run};
 use crate::liveness::fleet::Mode;
@@ -108,6 +108,20 @@ fn leader_stays_if_every_commit_takes_a_stall_timeout_of_fsyncs() {
     let outcome =
         run(&Plan { speed: Speed { fsync: 3.0, ..FAST }, burst: 2, ..PLAN }, NodeOptions::default());
     assert_eq!(outcome.leaders.len(), 1, "{:?}", outcome.leaders);
+}
+
+/// Each link carries 50 commands a second.
+#[test]
+#[ignore = "needs a long run"]
+fn short_timeouts_survive_an_overload_of_thin_links() {
+    for route in [Route::Leader, Route::Follower, Route::All] {
+        for (timeout, burst, share_min) in [(1.0, 5, 0.75), (1.0, 25, 0.6), (0.5, 5, 0.5)] {
+            let plan =
+                Plan { bandwidth: 250_000.0, bytes: 5000, period: 0.05, burst, route, timeout, ..PLAN };
+            let share = share_of_capacity(&plan, &run(&plan, NodeOptions::default()));
+            assert!(share_min <= share, "{share:.2} of the capacity is useful: {plan:?}");
+        }
+    }
 }
 
 /// One caller writes in a loop beside two nodes that have `speed`. A fast standby is 80 ms away.

@@ -9,9 +9,6 @@ use super::run::{Outcome, run};
 /// decides the calls that come closer, even in runs whose window never fills.
 const TIMELY: f64 = 0.75;
 
-/// Under overload, callers with a timeout of up to this many seconds get no promise.
-const SHORT_TIMEOUT: f64 = 2.0;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Yardstick {
     /// The successes without load control.
@@ -55,9 +52,6 @@ fn share_of_no_control(plan: &Plan, outcome: &Outcome) -> Option<f64> {
     if !plan.is_closed_loop && outcome.calls.iter().all(|call| call.is_ok) {
         return Some(1.0);
     }
-    if plan.timeout <= SHORT_TIMEOUT && plan.exceeds_capacity() {
-        return None;
-    }
     let uncontrolled = run(plan, NodeOptions::default().without_load_control());
     // A backlog can depose a slow leader that may otherwise stay. That would compare leaders, not load control.
     let moved_at = |outcome: &Outcome| outcome.leaders.get(1).map_or(SLOW.end, |(.., since)| *since);
@@ -65,7 +59,7 @@ fn share_of_no_control(plan: &Plan, outcome: &Outcome) -> Option<f64> {
     is_comparable.then(|| share(outcome, uncontrolled.successes_within(SLOW, TIMELY * plan.timeout)))
 }
 
-fn share_of_capacity(plan: &Plan, outcome: &Outcome) -> f64 {
+pub(super) fn share_of_capacity(plan: &Plan, outcome: &Outcome) -> f64 {
     let useful = outcome.calls.iter().filter(|call| call.is_ok && SLOW.contains(&call.ended));
     useful.map(|call| call.bytes as f64).sum::<f64>() / (plan.capacity() * (SLOW.end - SLOW.start))
 }

@@ -236,11 +236,6 @@ impl Plan {
         self.has_fast_standby || self.slow_node.is_some_and(|(id, _)| id == 1)
     }
 
-    /// Whether the callers can offer more than the first leader serves.
-    pub(super) fn exceeds_capacity(&self) -> bool {
-        self.capacity() < self.rate() * self.bytes as f64
-    }
-
     /// The most load that the callers offer, in ordinary commands per second.
     fn rate(&self) -> f64 {
         let weight = if self.has_mixed_sizes { 2.0 - 1.0 / RARE as f64 } else { 1.0 };
