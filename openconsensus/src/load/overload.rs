@@ -14,10 +14,13 @@ const WAITING_PER_ABANDONED: u64 = 64;
 /// one for its own. The rest of its caller's time is for the fixed latency, and for earlier attempts.
 const BACKLOGS_PER_PATIENCE: u32 = 6;
 
+/// Callers that give up sooner have cancelled. A backlog short enough for them would starve a distant cluster.
+const TIMEOUT_MIN: Duration = HORIZON.checked_div(2).unwrap();
+
 /// With a shorter backlog than this allows, no batch could show that a rate has risen.
 const PATIENCE_MIN: Duration = RESOLUTION.saturating_mul(2 * BACKLOGS_PER_PATIENCE);
 
-/// Added for each horizon in which few callers give up, so that a wave of cancellations has no lasting effect.
+/// Added for each horizon in which few callers give up, so that a wave of timeouts has no lasting effect.
 const PATIENCE_GROWTH: Duration = HORIZON.checked_div(8).unwrap();
 
 /// A queue whose backlog is below the horizon runs empty by chance, so it must be idle this long after it was busy.
@@ -82,14 +85,14 @@ impl Overload {
             })
         };
         match usage {
-            Usage::Idle => calm_for(IDLE_MIN).filter(|it| it.backlog().is_some_and(|time| time < HORIZON)),
+            Usage::Idle => calm_for(IDLE_MIN).filter(|it| it.has_short_backlog()),
             Usage::Light => calm_for(HORIZON),
             // The writes in flight may time out although none has to wait.
             Usage::Busy => previous.map(|it| Self { full_since: None, ..it }.count_calls(now, calls)),
             Usage::Full => {
-                let mut next = previous.unwrap_or(new).count_calls(now, calls);
+                let mut next = previous.unwrap_or(new);
                 next.is_lasting |= *next.full_since.get_or_insert(now) + HORIZON <= now;
-                Some(next)
+                Some(next.count_calls(now, calls))
             }
         }
     }
@@ -106,13 +109,27 @@ impl Overload {
             // One abandoned write is an ordinary cancellation.
             self.patience = if 1 < abandoned && is_common {
                 let mean = (calls.abandoned_after - before.abandoned_after).div_f64(abandoned as f64);
-                Some(mean.max(PATIENCE_MIN))
+                self.patience_after(mean)
             } else {
-                self.patience.map(|time| time + PATIENCE_GROWTH)
+                self.patience.map(|time| time.saturating_add(PATIENCE_GROWTH))
             };
             self.start = Some((now, calls));
         }
         Self { busy_at: now, ..self }
+    }
+
+    /// Many callers have given up, after `mean` on average.
+    fn patience_after(self, mean: Duration) -> Option<Duration> {
+        // Once writes are rejected, their retries have only the rest of a timeout.
+        if TIMEOUT_MIN <= mean || self.has_short_backlog() {
+            Some(mean.max(PATIENCE_MIN))
+        } else {
+            self.patience.or(self.is_lasting.then_some(Duration::MAX))
+        }
+    }
+
+    fn has_short_backlog(self) -> bool {
+        self.backlog().is_some_and(|time| time < HORIZON)
     }
 
     /// Whether to reject the callers that have asked not to wait.
@@ -125,7 +142,7 @@ impl Overload {
         self.patience.is_some()
     }
 
-    /// How long callers wait before they give up, once many do.
+    /// How long callers wait before they give up, once many do. It is unlimited if they only cancel.
     pub fn patience(self) -> Option<Duration> {
         self.patience
     }

@@ -106,10 +106,12 @@ impl Window {
         let fixed = situation.commit.usual + 2.0 * self.call.fixed();
         let backlog = situation.backlog.unwrap_or(BACKLOG);
         let time = fixed + backlog.as_secs_f64();
-        // Each node keeps its floor in flight, and a thin link must carry the sum before the callers time out.
-        let floor = Load { bytes: (FLOOR.bytes as f64 * backlog.div_duration_f64(BACKLOG)) as u64, ..FLOOR };
+        // A short backlog has no margin for a commit that takes longer than assumed, as through a distant follower.
+        let margin = (self.commit_seconds - situation.commit.usual)
+            .clamp(0.0, HORIZON.saturating_sub(backlog).as_secs_f64());
         let load =
-            Load { commands: apply.within(time) as u64, bytes: replication.within(time) as u64 }.max(floor);
+            Load { commands: apply.within(time + margin) as u64, bytes: replication.within(time) as u64 }
+                .max(floor(backlog));
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
         Limit { load, occupied, unsplit_bytes: replication.within(situation.commit.usual) as u64 }
@@ -172,4 +174,11 @@ impl Window {
             (self.commit_seconds, self.probe) = (time, None);
         }
     }
+}
+
+/// Each node keeps this much in flight, so it shrinks with a short backlog. Two commands still overlap a commit
+/// with a call of `apply`.
+fn floor(backlog: Duration) -> Load {
+    let share = if backlog < HORIZON { backlog.div_duration_f64(BACKLOG) } else { 1.0 };
+    FLOOR.map(|amount| ((amount as f64 * share) as u64).max(2))
 }

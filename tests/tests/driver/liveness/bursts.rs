@@ -323,18 +323,41 @@ fn patient_writers_wait_and_are_applied_in_order() {
     });
 }
 
+/// A forwarded write takes 150 ms here, so a backlog that suited these callers would leave `apply` idle.
+#[test]
+fn early_cancellations_do_not_starve_a_distant_cluster() {
+    simulate(&[Mode::Standalone], Config::default(), async |fleet| {
+        fleet.bootstrap(1, &VOTERS).await.write(1).await.unwrap();
+        fleet.network.set_faults(delay(35));
+        BURST.limit_capacity(fleet, 1);
+        let calls = Arc::<Mutex<Calls>>::default();
+        for _ in 0..100 {
+            for timeout_ms in [10_000, 50, 10_000].repeat(7) {
+                let burst = Burst { call: Call::Write(ms(timeout_ms)), ..BURST };
+                burst.spawn_write(fleet, fleet.live(1, 2).unwrap(), &calls);
+            }
+            fleet.world.let_pass(TICK).await;
+        }
+        let applied = fleet.replica(1, 2).unwrap().count.get();
+        assert!(8 * CAPACITY <= applied, "{applied} commands in ten seconds");
+    });
+}
+
 /// Eighty callers in a closed loop keep the node busy, so the overload itself never ends.
 #[test]
-fn backlog_grows_again_after_a_wave_of_cancellations() {
+fn backlog_grows_again_after_a_wave_of_timeouts() {
     simulate(&[Mode::Standalone], Config::default(), async |fleet| {
         let leader = fleet.bootstrap(1, &VOTERS).await;
         leader.write(1).await.unwrap();
         slow_down_entries(fleet, 1, ms(5));
         let start = fleet.world.elapsed();
         let cancel = async {
-            for _ in 0..15 {
-                select(pin!(join_all((0..300).map(|_| leader.write(1)))), pin!(fleet.world.let_pass(TICK)))
-                    .await;
+            for _ in 0..4 {
+                select(
+                    pin!(join_all((0..300).map(|_| leader.write(1)))),
+                    pin!(fleet.world.let_pass(4 * TICK)),
+                )
+                .await;
             }
         };
         let call = async |number: u64| {
