@@ -122,13 +122,21 @@ impl<P: WriteProtocol> Merger<P> {
     ) -> Result<P::Output, ClientError> {
         let started = Instant::now();
         let deadline = started + connection.timeout();
-        let admitted = self.0.backlog.admit(started, task::round_trips::<P>(&command), connection.timeout());
+        let length = task::round_trips::<P>(&command);
+        let admitted = self.0.backlog.admit(started, length, connection.timeout());
         let admitted = admitted.ok_or_else(|| ClientError::Busy(BACKLOGGED.into()))?;
         let session = connection.session().await?;
         let write = session.begin();
         let ((responder, result), is_taken) = (oneshot::channel(), Arc::<AtomicBool>::default());
-        let queued =
-            Queued { command: command.clone(), write: write.name(), responder, is_taken: is_taken.clone() };
+        let queued = Queued {
+            command: command.clone(),
+            write: write.name(),
+            responder,
+            length,
+            since: started,
+            timeout: connection.timeout(),
+            is_taken: is_taken.clone(),
+        };
         let attempt = async {
             match self.queue(connection).send(queued).await {
                 Ok(()) => result.await,
@@ -136,11 +144,14 @@ impl<P: WriteProtocol> Merger<P> {
             }
         };
         let outcome = tokio::time::timeout_at(deadline, attempt).await;
-        if outcome.is_ok() {
+        if let Ok(Ok(Err(NotApplied::TooLate))) = outcome {
+            admitted.expire(connection.timeout());
+        } else if outcome.is_ok() {
             admitted.complete();
         }
         let is_in_doubt = match outcome {
             Ok(Ok(Ok(output))) => return Ok(output),
+            Ok(Ok(Err(NotApplied::TooLate))) => return Err(ClientError::Busy(BACKLOGGED.into())),
             Ok(Ok(Err(NotApplied::Rejected))) => false,
             Ok(Ok(Err(NotApplied::Busy))) => {
                 // All commands of the request are retried, each in a call of its own.

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, Room};
 use super::{Responses, WriteProtocol};
 use crate::client::errors::is_broken;
 use crate::client::lease::Lease;
@@ -22,7 +22,7 @@ use crate::proto::failure::Kind;
 use crate::proto::{Fallible, Session};
 
 /// Maximum requests in flight. Commands that arrive meanwhile form the next request, so merging needs no timer.
-const REQUESTS_MAX: usize = 2;
+pub(super) const REQUESTS_MAX: usize = 2;
 
 /// Maximum commands in a request.
 const COMMANDS_MAX: usize = 1024;
@@ -38,6 +38,11 @@ pub(super) struct Queued<P: WriteProtocol> {
     pub(super) command: P::Command,
     pub(super) write: SessionWrite,
     pub(super) responder: Responder<P>,
+    /// Its [`round_trips`].
+    pub(super) length: f64,
+    /// When the call began, and how long it may take.
+    pub(super) since: Instant,
+    pub(super) timeout: Duration,
     /// Set by the task before it sends the command, or by a caller that stops waiting. The first to set it decides.
     pub(super) is_taken: Arc<AtomicBool>,
 }
@@ -50,6 +55,8 @@ type Responder<P> = oneshot::Sender<Result<<P as WriteProtocol>::Output, NotAppl
 pub(super) enum NotApplied {
     Rejected,
     Busy,
+    /// It was not sent, because its caller would time out.
+    TooLate,
 }
 
 /// The fraction of a round trip that `command` takes when the requests are full.
@@ -84,8 +91,18 @@ struct OpenStream<P: WriteProtocol> {
     since: Instant,
     requests: mpsc::Sender<P::Request>,
     responses: Responses<P::Response>,
-    /// The send time of each request, and the callers of its commands.
-    in_flight: VecDeque<(Instant, Vec<Responder<P>>)>,
+    in_flight: VecDeque<Sent<P>>,
+}
+
+/// A request in flight.
+struct Sent<P: WriteProtocol> {
+    since: Instant,
+    callers: Vec<Responder<P>>,
+    /// The sum of its commands' [`round_trips`].
+    length: f64,
+    /// The commands and the length of the requests that were in flight before it.
+    commands_ahead: usize,
+    length_ahead: f64,
 }
 
 impl<P: WriteProtocol> Task<P> {
@@ -139,7 +156,7 @@ impl<P: WriteProtocol> Task<P> {
                 self.send_next(&mut open);
                 continue;
             }
-            let oldest = open.in_flight.front().map(|(since, _)| *since);
+            let oldest = open.in_flight.front().map(|sent| sent.since);
             if oldest.is_none() && !is_usable {
                 return;
             }
@@ -157,7 +174,7 @@ impl<P: WriteProtocol> Task<P> {
                 count = self.commands.recv_many(&mut self.next, COMMANDS_MAX), if may_send => is_usable = 0 < count,
                 () = abandoned(&open.lease, open.forward.as_deref(), oldest.unwrap_or(open.since)), if oldest.is_some() => return,
                 () = sleep(IDLE_TIMEOUT) => {
-                    if open.in_flight.iter().flat_map(|(_, callers)| callers).all(Responder::<P>::is_closed) {
+                    if open.in_flight.iter().flat_map(|sent| &sent.callers).all(Responder::<P>::is_closed) {
                         return;
                     }
                 }
@@ -165,23 +182,45 @@ impl<P: WriteProtocol> Task<P> {
         }
     }
 
+    /// Fills `next` with commands whose callers will wait for a response.
+    fn refill(&mut self, room: &Room) {
+        let now = Instant::now();
+        let is_useless = |queued: &Queued<P>| {
+            queued.responder.is_closed() || room.is_too_late(now - queued.since, queued.timeout)
+        };
+        let useless = self.next.extract_if(.., |queued| is_useless(queued));
+        report_not_applied::<P>(useless.map(|queued| queued.responder), NotApplied::TooLate);
+        while self.next.len() < COMMANDS_MAX
+            && let Ok(queued) = self.commands.try_recv()
+        {
+            if is_useless(&queued) {
+                report_not_applied::<P>([queued.responder], NotApplied::TooLate);
+            } else {
+                self.next.push(queued);
+            }
+        }
+    }
+
     /// Sends as many commands of one session as fit into a request. Skips those whose caller has gone.
     fn send_next(&mut self, open: &mut OpenStream<P>) {
-        let room = COMMANDS_MAX - self.next.len();
-        self.next.extend(std::iter::from_fn(|| self.commands.try_recv().ok()).take(room));
-        let mut session = Session::from(self.next[0].write);
-        let (id, mut bytes) = (self.next[0].write.session, 0);
+        let room = self.backlog.room();
+        self.refill(&room);
+        let Some(first) = self.next.first().map(|queued| queued.write) else { return };
+        let mut session = Session::from(first);
+        let mut length = 0.0;
         let fitting = self.next.iter().take_while(|queued| {
-            bytes += P::size_bytes(&queued.command);
-            bytes <= P::REQUEST_BYTES_MAX && queued.write.session == id
+            length += queued.length;
+            length <= room.length && queued.write.session == first.session
         });
         let count = fitting.count().max(1);
         let (mut numbers, mut commands, mut responders) = (Vec::new(), Vec::new(), Vec::new());
+        let mut length = 0.0;
         for queued in self.next.drain(..count) {
             if queued.responder.is_closed() || queued.is_taken.swap(true, Ordering::Relaxed) {
                 continue;
             }
             session.oldest_open = session.oldest_open.max(queued.write.oldest_open);
+            length += queued.length;
             numbers.push(queued.write.number);
             commands.push(queued.command);
             responders.push(queued.responder);
@@ -191,15 +230,23 @@ impl<P: WriteProtocol> Task<P> {
         }
         // The channel has capacity for all requests in flight, so this fails only if the stream is closed.
         match open.requests.try_send(P::request(session, numbers, commands)) {
-            Ok(()) => open.in_flight.push_back((Instant::now(), responders)),
+            Ok(()) => open.in_flight.push_back(Sent {
+                since: Instant::now(),
+                callers: responders,
+                length,
+                commands_ahead: open.in_flight.iter().map(|sent| sent.callers.len()).sum(),
+                length_ahead: open.in_flight.iter().map(|sent| sent.length).sum(),
+            }),
             Err(_) => report_not_applied::<P>(responders, NotApplied::Rejected),
         }
     }
 
     /// Delivers the response to the oldest request. Returns whether the stream is still usable.
     fn deliver(&self, open: &mut OpenStream<P>, mut response: P::Response) -> bool {
-        let Some((sent, waiting)) = open.in_flight.pop_front() else { return false };
-        self.backlog.on_response(sent.elapsed());
+        let Some(sent) = open.in_flight.pop_front() else { return false };
+        let waiting = sent.callers;
+        let round_trip = sent.since.elapsed();
+        self.backlog.on_response(round_trip);
         if let Some(failure) = response.take_failure() {
             let kind = failure.kind();
             if !matches!(kind, Kind::Unknown | Kind::Unspecified) {
@@ -217,6 +264,11 @@ impl<P: WriteProtocol> Task<P> {
             return is_usable;
         }
         open.lease.report(Outcome::Served);
+        self.backlog.on_success(
+            sent.commands_ahead + waiting.len(),
+            sent.length_ahead + sent.length,
+            round_trip,
+        );
         let outputs = P::outputs(response);
         if outputs.len() != waiting.len() {
             return false;

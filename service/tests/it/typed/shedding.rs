@@ -3,7 +3,7 @@
 use futures::{FutureExt, StreamExt};
 use openconsensus_service::Admin;
 use openconsensus_service::client::{Merger, Responses, Stub, WriteProtocol};
-use openconsensus_service::proto::{Session, SnapshotResponse};
+use openconsensus_service::proto::{Failure, Fallible, Session};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -14,42 +14,55 @@ use super::*;
 const COMMAND_TIME: Duration = Duration::from_millis(20);
 const CALL_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// The commands that the stream has received.
-static SENT: Mutex<Vec<u64>> = Mutex::new(Vec::new());
+/// The commands that the streams have received, with their sizes.
+static SENT: Mutex<Vec<(u64, usize)>> = Mutex::new(Vec::new());
 
-/// A protocol whose requests have one command each, and never reach the node.
-struct Slow;
+/// A protocol whose commands have this size, and never reach the node.
+struct Slow<const BYTES: usize>;
 
-impl WriteProtocol for Slow {
+/// The response to so many commands.
+struct Applied(usize);
+
+impl Fallible for Applied {
+    fn take_failure(&mut self) -> Option<Failure> {
+        None
+    }
+
+    fn failure(&self) -> Option<&Failure> {
+        None
+    }
+}
+
+impl<const BYTES: usize> WriteProtocol for Slow<BYTES> {
     type Command = u64;
     type Output = ();
     type Request = Vec<u64>;
-    type Response = SnapshotResponse;
+    type Response = Applied;
 
     fn size_bytes(_: &u64) -> usize {
-        Self::REQUEST_BYTES_MAX
+        BYTES
     }
 
     fn request(_: Session, _: Vec<u64>, commands: Vec<u64>) -> Vec<u64> {
         commands
     }
 
-    fn outputs(_: SnapshotResponse) -> Vec<()> {
-        vec![()]
+    fn outputs(Applied(count): Applied) -> Vec<()> {
+        vec![(); count]
     }
 
-    fn unary(_: Stub, _: Vec<u64>) -> BoxFuture<'static, Result<Response<SnapshotResponse>, Status>> {
+    fn unary(_: Stub, _: Vec<u64>) -> BoxFuture<'static, Result<Response<Applied>, Status>> {
         std::future::pending().boxed()
     }
 
     fn stream(
         _: Stub,
         requests: ReceiverStream<Vec<u64>>,
-    ) -> BoxFuture<'static, Result<Responses<SnapshotResponse>, Status>> {
-        let responses = requests.then(async |commands| {
-            SENT.lock().unwrap().extend(commands);
-            sleep(COMMAND_TIME).await; // paces
-            Ok(SnapshotResponse::default())
+    ) -> BoxFuture<'static, Result<Responses<Applied>, Status>> {
+        let responses = requests.then(async |commands: Vec<u64>| {
+            SENT.lock().unwrap().extend(commands.iter().map(|command| (*command, BYTES)));
+            sleep(COMMAND_TIME * commands.len() as u32).await; // paces
+            Ok(Applied(commands.len()))
         });
         ready(Ok(responses.boxed())).boxed()
     }
@@ -57,10 +70,21 @@ impl WriteProtocol for Slow {
 
 #[tokio::test]
 async fn writes_succeed_again_after_their_callers_began_to_time_out() {
+    check_recovery::<{ 1 << 20 }>(20).await;
+}
+
+/// A full request would take five seconds.
+#[tokio::test]
+async fn requests_shrink_to_what_their_callers_wait_for() {
+    check_recovery::<4096>(60).await;
+}
+
+/// Offers writes until one has timed out, and then `successes_min` in a row succeed.
+async fn check_recovery<const BYTES: usize>(successes_min: u32) {
     let (_dir, node) = single::<Counters>().await;
     let admin = Admin::new(vec![node.address().into()], options());
     admin.session().await.unwrap();
-    let (merger, start) = (Merger::<Slow>::default(), Instant::now());
+    let (merger, start) = (Merger::<Slow<BYTES>>::default(), Instant::now());
     let (mut calls, mut has_timed_out, mut successes) = (JoinSet::new(), false, 0);
     for command in 0.. {
         let (merger, admin) = (merger.clone(), admin.clone());
@@ -75,11 +99,14 @@ async fn writes_succeed_again_after_their_callers_began_to_time_out() {
                 (command, Ok(Err(error))) => {
                     assert!(matches!(error, ClientError::Busy(_)), "{error}");
                     assert!(has_timed_out, "a burst that fits its timeouts is not rejected");
-                    assert!(!SENT.lock().unwrap().contains(&command), "a rejected write has no effect");
+                    assert!(
+                        !SENT.lock().unwrap().contains(&(command, BYTES)),
+                        "a rejected write has no effect"
+                    );
                 }
             }
         }
-        if has_timed_out && 20 <= successes {
+        if has_timed_out && successes_min <= successes {
             break;
         }
         assert!(start.elapsed() < TIMEOUT, "only callers that are about to time out are served");
