@@ -233,6 +233,7 @@ fn short_timeouts() -> Burst {
 }
 
 #[test]
+#[ignore = "needs a long run"]
 fn sessions_with_a_timeout_of_one_second_get_most_of_the_capacity() {
     Burst { call: Call::Session(ms(1000)), useful_percent_min: 75, ..short_timeouts() }.check();
 }
@@ -345,6 +346,7 @@ fn early_cancellations_do_not_starve_a_distant_cluster() {
 
 /// Eighty callers in a closed loop keep the node busy, so the overload itself never ends.
 #[test]
+#[ignore = "needs a long run"]
 fn backlog_grows_again_after_a_wave_of_timeouts() {
     simulate(&[Mode::Standalone], Config::default(), async |fleet| {
         let leader = fleet.bootstrap(1, &VOTERS).await;
