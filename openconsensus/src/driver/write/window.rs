@@ -13,16 +13,14 @@ use crate::types::{Index, Term};
 use super::call_cost::CallCost;
 use super::load::Load;
 
-/// The lowest limit. A load within it needs no measurement.
+/// The lowest limit, unless callers time out. A load within the lowest limit needs no measurement.
 pub(super) const FLOOR: Load = Load { commands: 4, bytes: 64 << 10 };
 
 /// The rates per second before the first measurement. The groups of a host each start with them.
 const INITIAL: Load = Load { commands: 64, bytes: 1 << 20 };
 
-/// How long the writes in flight may queue.
+/// How long the writes in flight may queue, unless callers time out.
 const BACKLOG: Duration = HORIZON.saturating_mul(2);
-/// The same once callers time out.
-const SHORT_BACKLOG: Duration = HORIZON;
 
 /// Times are in seconds.
 #[derive(Debug)]
@@ -57,7 +55,8 @@ pub(crate) struct Situation {
     /// The entries that are on their way to the state machine, or in that call.
     pub(crate) unapplied: u64,
     pub(crate) commit: CommitLatency,
-    pub(crate) loses_callers: bool,
+    /// How long the writes in flight may queue, if callers time out.
+    pub(crate) backlog: Option<Duration>,
 }
 
 /// The fixed part of a commit, in seconds.
@@ -105,9 +104,14 @@ impl Window {
         let replication = self.replication.at_most(bytes, committing - situation.commit.longest);
         // After its commit, an entry waits for the call of `apply` in flight, and for its own.
         let fixed = situation.commit.usual + 2.0 * self.call.fixed();
-        let time = fixed + if situation.loses_callers { SHORT_BACKLOG } else { BACKLOG }.as_secs_f64();
+        let backlog = situation.backlog.unwrap_or(BACKLOG);
+        let time = fixed + backlog.as_secs_f64();
+        // A short backlog has no margin for a commit that takes longer than assumed, as through a distant follower.
+        let margin = (self.commit_seconds - situation.commit.usual)
+            .clamp(0.0, HORIZON.saturating_sub(backlog).as_secs_f64());
         let load =
-            Load { commands: apply.within(time) as u64, bytes: replication.within(time) as u64 }.max(FLOOR);
+            Load { commands: apply.within(time + margin) as u64, bytes: replication.within(time) as u64 }
+                .max(floor(backlog));
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
         Limit { load, occupied, unsplit_bytes: replication.within(situation.commit.usual) as u64 }
@@ -170,4 +174,11 @@ impl Window {
             (self.commit_seconds, self.probe) = (time, None);
         }
     }
+}
+
+/// Each node keeps this much in flight, so it shrinks with a short backlog. Two commands still overlap a commit
+/// with a call of `apply`.
+fn floor(backlog: Duration) -> Load {
+    let share = if backlog < HORIZON { backlog.div_duration_f64(BACKLOG) } else { 1.0 };
+    FLOOR.map(|amount| ((amount as f64 * share) as u64).max(2))
 }
