@@ -6,14 +6,17 @@ use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
 use futures::stream;
-use openconsensus::{EntryCodec, PostcardCodec, Snapshot, SnapshotMeta, snapshot_stream};
+use openconsensus::{
+    AppliedState, ByteForm, EntryCodec, PostcardCodec, Snapshot, SnapshotMeta, snapshot_stream,
+};
 
 use crate::codec::Codec;
 use crate::config::{SendConfig, StoredConfig};
+use crate::file_snapshots::{is_backup, read_backup, verify_backup};
 use crate::snapshot::{FrameReader, Header, SnapshotFrames};
 
 /// A file that holds the stream of [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot) from a node with one of the
-/// durable state machines of openconsensus.
+/// durable state machines of openconsensus, or with [`FileSnapshots`](crate::FileSnapshots).
 #[derive(Debug)]
 pub struct Backup<C: SendConfig> {
     path: PathBuf,
@@ -38,13 +41,19 @@ impl<C: SendConfig> Backup<C> {
     /// As [`open`](Self::open), for a cluster that uses the given codec.
     pub fn open_with_codec<K: EntryCodec<C>>(path: impl AsRef<Path>, _codec: K) -> io::Result<Self> {
         let (path, codec) = (path.as_ref().to_path_buf(), Codec::of::<K>());
-        let (header, _, mut frames) = FrameReader::begin(BufReader::new(File::open(&path)?), codec)?;
-        while frames.next_frame()?.is_some() {}
+        let header = if is_backup(&path)? {
+            Header { cluster: String::new(), applied: AppliedState::from_bytes::<K>(verify_backup(&path)?)? }
+        } else {
+            let (header, _, mut frames) = FrameReader::begin(BufReader::new(File::open(&path)?), codec)?;
+            while frames.next_frame()?.is_some() {}
+            header
+        };
         let size_bytes = path.metadata()?.len();
         Ok(Self { path, header, size_bytes, codec })
     }
 
-    /// The name of its cluster. Only stores with the same cluster name install it.
+    /// The name of its cluster. Only stores with the same cluster name install it. It is empty for
+    /// `FileSnapshots`, which records the name of neither cluster nor codec.
     pub fn cluster(&self) -> &str {
         &self.header.cluster
     }
@@ -60,8 +69,13 @@ impl<C: SendConfig> Backup<C> {
     ///
     /// The file cannot be opened again.
     pub fn snapshot(&self) -> io::Result<Snapshot<C>> {
-        let (_, frames) = SnapshotFrames::open(&self.path, self.codec)?;
-        let data = snapshot_stream(stream::try_unfold(frames, |frames| ready(frames.next_part())));
+        let data = if is_backup(&self.path)? {
+            let next = |file: File| ready(read_backup(&file).map(|chunk| Some((chunk?, file))));
+            snapshot_stream(stream::try_unfold(File::open(&self.path)?, next))
+        } else {
+            let (_, frames) = SnapshotFrames::open(&self.path, self.codec)?;
+            snapshot_stream(stream::try_unfold(frames, |frames| ready(frames.next_part())))
+        };
         Ok(Snapshot { meta: self.meta(), data })
     }
 }

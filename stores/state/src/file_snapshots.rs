@@ -1,14 +1,17 @@
 //! `FileSnapshots`: the snapshots of a state that can copy itself to a file or a directory.
 
+mod backup;
 mod copy;
 mod directory;
 mod manifest;
 mod receive;
+mod replace;
 mod send;
+mod sparse;
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
@@ -19,6 +22,7 @@ use openconsensus_store_common::worker::{Worker, run_aside};
 use crate::config::SendConfig;
 use crate::error::{catch_panic, invalid_data};
 
+pub(crate) use backup::{is_backup, read_backup, verify_backup};
 pub use copy::{CopySource, CopyTarget};
 use directory::{Directory, Location, Stored};
 use manifest::Manifest;
@@ -34,6 +38,8 @@ const FREE_BYTES_MIN: u64 = 64 << 20;
 /// [`install`](Self::install). This type checksums, fsyncs, streams and removes the files. It does so on
 /// threads of its own, so it works on any runtime. It handles one file at a time, and keeps only their names
 /// in memory.
+///
+/// A stream that is saved to a file is a backup, which [`Backup`](crate::Backup) opens.
 ///
 /// Clones share the snapshots. Dropping the last one unlocks the directory, and fails the open streams.
 ///
@@ -54,7 +60,8 @@ impl<C: SendConfig> FileSnapshots<C> {
     /// the node ids and nodes of memberships. This call blocks.
     ///
     /// Give `dir` the same parent as the state's own file or directory. Files can then be linked and moved
-    /// between the two, and this call makes durable what a killed process has moved.
+    /// between the two, and this call makes durable what a killed process has moved. For other layouts, see
+    /// [`prepare_state`](Self::prepare_state).
     ///
     /// # Errors
     ///
@@ -77,6 +84,22 @@ impl<C: SendConfig> FileSnapshots<C> {
     pub fn free_bytes_min(mut self, bytes: u64) -> Self {
         self.location.free_bytes_min = bytes;
         self
+    }
+
+    /// Checks that [`CopySource::move_to`] can replace the file or directory `state`, which need not exist yet.
+    /// It also fsyncs what a killed process has moved there, and deletes what that has left. This call blocks.
+    ///
+    /// Call it before you open the database, and open that at the returned path. It has no symbolic links: a
+    /// crash can leave one dangling.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidInput` if `state` contains the snapshots or is a mount point, which only Linux 5.8 and later
+    /// report. An I/O error if its parent is missing or not writable.
+    pub fn prepare_state(&self, state: impl AsRef<Path>) -> io::Result<PathBuf> {
+        let state = state.as_ref();
+        exclusively(&self.application, || replace::prepare(state, &self.location))
+            .map_err(|error| cannot("install snapshots at", state, &error))
     }
 
     /// Implements [`build_snapshot`](openconsensus::RaftStateMachine::build_snapshot).
@@ -160,6 +183,7 @@ impl<C: SendConfig> FileSnapshots<C> {
                 worker.read(move |directory| receiver.push(&chunk, directory).map(|()| receiver)).await?;
         }
         let (application, decode) = (self.application.clone(), self.decode);
+        let location = self.location.clone();
         let install = move |directory: &mut Directory| {
             let (stored, copy) = receiver.finish()?;
             let applied = decode(stored.manifest.applied.clone())?;
@@ -169,8 +193,9 @@ impl<C: SendConfig> FileSnapshots<C> {
                     applied.last_applied, meta.last
                 )));
             }
-            directory
-                .install(stored, || CopySource::lend(copy, |copy| exclusively(&application, || take(copy))))
+            directory.install(stored, || {
+                CopySource::lend(copy, location, |copy| exclusively(&application, || take(copy)))
+            })
         };
         worker.read(install).await
     }

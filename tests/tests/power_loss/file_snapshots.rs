@@ -8,10 +8,13 @@ use openconsensus::{AppliedState, LogId, PostcardCodec, Snapshot};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_store_state::FileSnapshots;
 
-use super::{Acknowledged, Scenario, acknowledge, ensure, scenario_tests, temporary};
+use super::disk::Disk;
+use super::{Acknowledged, Scenario, acknowledge, ensure, process, scenario_tests, temporary};
 
 scenario_tests!(a_file, Copies<false>);
 scenario_tests!(a_directory, Copies<true>);
+scenario_tests!(a_file_on_another_volume, OtherVolume<false>);
+scenario_tests!(a_directory_on_another_volume, OtherVolume<true>);
 
 struct Copies<const IS_DIRECTORY: bool>;
 
@@ -45,6 +48,71 @@ impl<const IS_DIRECTORY: bool> Scenario for Copies<IS_DIRECTORY> {
         node.install(snapshot)?;
         ensure(node.index()? == index, "the snapshot is older than the installed state")
     }
+}
+
+/// Only the state is below `root`, which is in memory, so no snapshot repairs it after a crash.
+struct OtherVolume<const IS_DIRECTORY: bool>;
+
+impl<const IS_DIRECTORY: bool> OtherVolume<IS_DIRECTORY> {
+    fn start(root: &Path) -> io::Result<(tempfile::TempDir, Node)> {
+        let dir = tempfile::tempdir()?;
+        let snapshots = FileSnapshots::open::<PostcardCodec>(&dir)?;
+        let state = snapshots.prepare_state(root.join("state"))?;
+        Ok((dir, Node { snapshots, state, is_directory: IS_DIRECTORY }))
+    }
+}
+
+impl<const IS_DIRECTORY: bool> Scenario for OtherVolume<IS_DIRECTORY> {
+    const IS_COPIED: bool = false;
+
+    fn run(root: &Path) -> io::Result<()> {
+        let (_dir, node) = Self::start(root)?;
+        let start = node.index()?;
+        acknowledge("index", start);
+        // A process that finds no state must still continue above the indexes of its predecessor.
+        let start = if start == 0 && root.join("used").exists() { 10 } else { start };
+        fs::write(root.join("used"), "")?;
+        for index in [start + 1, start + 2] {
+            node.build(index)?;
+            acknowledge("begun", index);
+            node.restore()?;
+            acknowledge("index", index);
+        }
+        Ok(())
+    }
+
+    fn check(root: &Path, acknowledged: &Acknowledged) -> io::Result<()> {
+        let (_dir, node) = Self::start(root)?;
+        let may_be_absent = IS_DIRECTORY && acknowledged.get("index") < acknowledged.get("begun");
+        match node.index()? {
+            0 if may_be_absent => Ok(()),
+            index => acknowledged.check("index", index),
+        }
+    }
+}
+
+#[test]
+fn a_flush_fsyncs_only_the_files_that_have_changed() -> io::Result<()> {
+    const FILES: usize = 10;
+    if let Some(root) = process::child_root() {
+        let node = Node::start(&root, true)?;
+        let built = node.snapshots.build(|target| {
+            target.flush()?;
+            fs::create_dir(target.path())?;
+            for step in 0..2 * FILES {
+                fs::write(target.path().join(format!("{}.sst", step / 2)), "x".repeat(step))?;
+                target.flush()?;
+            }
+            Ok(AppliedState::default())
+        });
+        return block_on(built).map(drop);
+    }
+    let scratch = temporary()?;
+    let points = process::record(Disk::of(scratch.path())?, Acknowledged::default(), scratch.path())?;
+    let fsyncs = points.iter().filter_map(|point| point.next_fsync.as_ref()?.extension());
+    // One for each change, and one at the end.
+    assert_eq!(fsyncs.filter(|extension| *extension == "sst").count(), 3 * FILES);
+    Ok(())
 }
 
 struct Node {

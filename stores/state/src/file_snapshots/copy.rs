@@ -1,17 +1,21 @@
 //! The paths that the application copies its state to, and takes it from.
 
+use std::cell::RefCell;
+use std::collections::HashMap;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
 
 use openconsensus_store_common::files;
 
 use super::cannot;
 use super::directory::{Location, Slot};
 use super::manifest::{Content, Entry, check_name};
+use super::replace::replace;
 use super::send::CHUNK_BYTES;
 use crate::error::misuse;
 
@@ -20,6 +24,8 @@ pub struct CopyTarget<'a> {
     path: PathBuf,
     location: &'a Location,
     is_wanted: &'a dyn Fn() -> bool,
+    /// The length and modification time of each file at its last flush.
+    flushed: RefCell<HashMap<PathBuf, (u64, Option<SystemTime>)>>,
 }
 
 impl<'a> CopyTarget<'a> {
@@ -39,8 +45,8 @@ impl<'a> CopyTarget<'a> {
         self.location.check_space(bytes)
     }
 
-    /// Fsyncs what has been copied so far. If the database copies in steps, call it every few megabytes: one
-    /// large fsync at the end would delay those of the log.
+    /// Fsyncs the files that have changed since the last call. If the database copies in steps, call it every
+    /// few megabytes: one large fsync at the end would delay those of the log.
     ///
     /// # Errors
     ///
@@ -48,11 +54,11 @@ impl<'a> CopyTarget<'a> {
     pub fn flush(&self) -> io::Result<()> {
         self.check_wanted()?;
         self.check_space(0)?;
-        if self.path.try_exists()? { files::sync_tree(&self.path) } else { Ok(()) }
+        self.flush_changed(&self.path)
     }
 
     pub(super) fn new(path: PathBuf, location: &'a Location, is_wanted: &'a dyn Fn() -> bool) -> Self {
-        Self { path, location, is_wanted }
+        Self { path, location, is_wanted, flushed: RefCell::default() }
     }
 
     pub(super) fn check_wanted(&self) -> io::Result<()> {
@@ -80,6 +86,21 @@ impl<'a> CopyTarget<'a> {
         Ok(entries)
     }
 
+    /// A change that this misses is harmless, because `finish` fsyncs everything.
+    fn flush_changed(&self, path: &Path) -> io::Result<()> {
+        let flush = || {
+            let found = path.symlink_metadata()?;
+            if found.is_dir() {
+                return fs::read_dir(path)?.try_for_each(|entry| self.flush_changed(&entry?.path()));
+            }
+            let version = (found.len(), found.modified().ok());
+            let is_changed = self.flushed.borrow_mut().insert(path.into(), version) != Some(version);
+            if found.is_file() && is_changed { files::sync_tree(path) } else { Ok(()) }
+        };
+        // The database may not have created the file yet, or may have renamed it.
+        flush().or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    }
+
     fn finish_file(&self, path: &Path) -> io::Result<Content> {
         // Windows fsyncs only a file that is open for writing.
         let file = File::options().read(true).write(cfg!(windows)).open(path)?;
@@ -105,6 +126,7 @@ impl fmt::Debug for CopyTarget<'_> {
 #[derive(Debug)]
 pub struct CopySource {
     path: PathBuf,
+    location: Location,
     is_moved: Arc<AtomicBool>,
 }
 
@@ -114,43 +136,46 @@ impl CopySource {
         &self.path
     }
 
-    /// Durably puts the copy in the place of the file or directory `state`, which is deleted. Close the
-    /// database first, and reopen it afterwards.
+    /// Checks that `bytes` more fit on the disk of the snapshots. Call it first if you load the copy into the
+    /// database instead of moving it.
+    ///
+    /// # Errors
+    ///
+    /// `StorageFull`, with the needed and the free bytes.
+    pub fn check_space(&self, bytes: u64) -> io::Result<()> {
+        self.location.check_space(bytes)
+    }
+
+    /// Durably puts the copy in the place of the file or directory `state`, which is deleted. Close **every**
+    /// handle of the database first, in all processes, and reopen it afterwards.
+    ///
+    /// If `state` is on another file system, this first copies the files to `STATE.snapshot-install`. That
+    /// file system then needs space for both states.
     ///
     /// A crash leaves the old state or the new one. It may also leave no directory at `state`, which the
     /// application must open as an empty state. The node then installs the snapshot again.
     ///
     /// # Errors
     ///
-    /// `state` is on another file system or contains the snapshots, or an I/O operation fails.
+    /// An I/O operation fails, or `state` cannot be replaced.
+    /// [`prepare_state`](super::FileSnapshots::prepare_state) reports the latter before the node starts.
     pub fn move_to(self, state: impl AsRef<Path>) -> io::Result<()> {
-        // A rename would replace a symbolic link itself, and leave the old state on its volume.
-        let state = fs::canonicalize(&state).or_else(|_| std::path::absolute(&state))?;
+        let state = state.as_ref();
         self.is_moved.store(true, Ordering::Relaxed);
-        self.replace(&state).map_err(|error| cannot("move the snapshot to", &state, &error))
+        replace(&self.path, state, &self.location)
+            .map_err(|error| cannot("move the snapshot to", state, &error))
     }
 
     /// Passes the copy in `slot` to `take`.
-    pub(super) fn lend(slot: Arc<Slot>, take: impl FnOnce(Self) -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn lend(
+        slot: Arc<Slot>,
+        location: Location,
+        take: impl FnOnce(Self) -> io::Result<()>,
+    ) -> io::Result<()> {
         let is_moved = Arc::new(AtomicBool::new(false));
-        let taken = take(Self { path: slot.data(), is_moved: is_moved.clone() });
+        let taken = take(Self { path: slot.data(), location, is_moved: is_moved.clone() });
         // Some kinds of error would tell the node that the state is unchanged.
         if is_moved.load(Ordering::Relaxed) { taken.map_err(io::Error::other) } else { taken }
-    }
-
-    fn replace(&self, state: &Path) -> io::Result<()> {
-        if self.path.canonicalize()?.starts_with(state) {
-            return Err(misuse("it contains the directory of the snapshots, which must be next to it"));
-        }
-        // The application may have changed the copy.
-        files::sync_tree(&self.path)?;
-        // A rename replaces only a file, and only with a file.
-        if state.try_exists()? && (state.is_dir() || self.path.is_dir()) {
-            fs::rename(state, self.path.with_file_name("replaced"))?;
-        }
-        // A journal that the old database deleted when it closed must not reappear next to the new one.
-        files::sync_dir(state.parent().unwrap_or(state))?;
-        files::rename(&self.path, state)
     }
 }
 

@@ -124,7 +124,7 @@ impl Directory {
 }
 
 /// Where new copies go.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(super) struct Location {
     pub(super) dir: PathBuf,
     pub(super) free_bytes_min: u64,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{invalid_data, misuse, unsupported};
 
-const MAGIC: [u8; 8] = *b"OCFILE\r\n";
+pub(super) const MAGIC: [u8; 8] = *b"OCFILE\r\n";
 const VERSION: u32 = 1;
 /// The magic, the version and the length of the body.
 const PREFIX_BYTES: usize = 16;

@@ -1,7 +1,7 @@
 //! Verifies a stream, and writes its files twice: as a snapshot, and as the application's copy.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -11,11 +11,12 @@ use super::cannot;
 use super::directory::{Directory, Location, Slot, Stored};
 use super::manifest::{self, Content, Entry, Manifest};
 use super::send::Reader;
+use super::sparse;
 use crate::error::invalid_data;
 
 /// The free space is checked again after this many bytes. A large file is also fsynced then, because one fsync
 /// of all of it would delay those of the log.
-const PART_BYTES: u64 = 8 << 20;
+pub(super) const PART_BYTES: u64 = 8 << 20;
 
 /// Dropping it deletes what it has written.
 pub(super) struct Receiver {
@@ -117,7 +118,7 @@ impl Writer {
         let (own, rest) =
             bytes.split_at((expected.bytes - self.written.bytes).min(bytes.len() as u64) as usize);
         *bytes = rest;
-        self.open.iter_mut().try_for_each(|file| file.write_all(own))?;
+        self.open.iter_mut().try_for_each(|file| sparse::append(file, own))?;
         self.written.add(own);
         let missing_parts = self.missing_bytes / PART_BYTES;
         self.missing_bytes -= own.len() as u64;

@@ -1,5 +1,8 @@
 //! Transfers between real directories, and all that can go wrong with them.
 
+#[cfg(target_os = "linux")]
+mod layouts;
+
 use std::fs;
 use std::io::ErrorKind::{self, InvalidData, InvalidInput, Other, StorageFull, Unsupported};
 use std::path::PathBuf;
@@ -15,6 +18,7 @@ use tempfile::TempDir;
 
 use super::manifest::{Content, Entry};
 use super::*;
+use crate::Backup;
 
 const GOLDEN_STREAM: &[u8] = include_bytes!("../../golden/files-1/stream");
 const GOLDEN_CURRENT: &[u8] = include_bytes!("../../golden/files-1/current");
@@ -115,6 +119,11 @@ fn listing(entries: &[(&str, Option<u64>)]) -> Snapshot<Kv> {
     arriving(&manifest::encode(&manifest).unwrap(), 100)
 }
 
+fn backup(dir: &Path, bytes: &[u8]) -> io::Result<Backup<Kv>> {
+    fs::write(dir.join("backup"), bytes)?;
+    Backup::open(dir.join("backup"))
+}
+
 #[track_caller]
 fn assert_fails<T: fmt::Debug>(result: io::Result<T>, kind: ErrorKind, text: &str) {
     let error = result.unwrap_err();
@@ -152,6 +161,7 @@ fn a_newer_format_is_unsupported_and_changes_nothing() {
     record.extend(crc32fast::hash(&record).to_le_bytes());
     let node = Node::new();
     assert_fails(node.install(arriving(&record, 50)), Unsupported, "format 2");
+    assert_fails(backup(&node.dir, &record), Unsupported, "format 2");
     let slots = node.slots(1);
     drop(node.snapshots);
     fs::write(node.dir.join("snapshots/current"), record).unwrap();
@@ -372,4 +382,43 @@ fn install_follows_a_link_to_the_state_and_never_replaces_the_snapshots() {
     let dir = node.dir.clone();
     let installed = block_on(node.snapshots.install(arriving(GOLDEN_STREAM, 100), |copy| copy.move_to(dir)));
     assert_fails(installed, Other, "contains the directory of the snapshots");
+}
+
+#[test]
+fn a_backup_installs_from_its_file_alone() {
+    let leader = Node::new();
+    // Both the list of files and the last file take several chunks.
+    let write = |path: &Path| {
+        write_tree(path)?;
+        (0..1200).try_for_each(|number| fs::create_dir(path.join(format!("{number:0250}"))))?;
+        fs::write(path.join("z"), b"012345678".repeat(100_000))
+    };
+    leader.build(7, write).unwrap();
+    for bytes in [GOLDEN_STREAM, &read(leader.current()).unwrap()] {
+        let node = Node::new();
+        let backup = backup(&leader.dir, bytes).unwrap();
+        node.install(backup.snapshot().unwrap()).unwrap();
+        assert_eq!(backup.meta(), node.current().meta);
+        assert!(read(node.current()).unwrap() == bytes);
+    }
+}
+
+#[test]
+fn a_backup_that_is_corrupt_or_truncated_at_any_byte_is_rejected() {
+    let [node, other] = [(); 2].map(|()| Node::new());
+    let intact = backup(&other.dir, GOLDEN_STREAM).unwrap();
+    for at in 0..GOLDEN_STREAM.len() {
+        let mut corrupt = GOLDEN_STREAM.to_vec();
+        corrupt[at] ^= 1 << (at % 8);
+        // Without its magic and lengths, the file may look like anything.
+        let text = |text| if at < 16 { "" } else { text };
+        assert_fails(backup(&other.dir, &GOLDEN_STREAM[..at]), InvalidData, text("truncated"));
+        assert_fails(backup(&other.dir, &corrupt), InvalidData, text("corrupt"));
+        // The file has changed since it was opened.
+        assert_fails(intact.snapshot().and_then(|snapshot| node.install(snapshot)), InvalidData, "");
+    }
+    assert_fails(backup(&other.dir, &[GOLDEN_STREAM, b"x"].concat()), InvalidData, "after its last file");
+    let unsafe_name = read(listing(&[("", None), ("../x", Some(0))])).unwrap();
+    assert_fails(backup(&other.dir, &unsafe_name), InvalidData, "unsafe file name");
+    node.assert_unchanged();
 }
