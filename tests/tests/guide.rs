@@ -105,7 +105,9 @@ fn the_tutorial_has_every_file_dependency_and_feature_of_its_example() {
     let further = ["/power_loss.rs", "/processes.rs", "/replace_node.rs", "/snapshots.rs"];
     for file in files(&root().join("examples/sqlite")) {
         let path = file.strip_prefix(root()).unwrap().to_str().unwrap();
-        let is_listed = tutorial.contains(&format!("<!-- listing: {path} -->"));
+        let name = path.trim_start_matches("examples/sqlite/");
+        let is_listed = tutorial.contains(&format!("<!-- listing: {path} -->"))
+            || tutorial.contains(&format!("Copy [`{name}`](../../{path}) as it is"));
         assert!(
             is_listed || !path.ends_with(".rs") || further.iter().any(|name| path.ends_with(name)),
             "{path}"

@@ -1,14 +1,13 @@
 //! A SQLite connection on its own thread, where an fsync cannot delay heartbeats.
 
 use std::sync::{Arc, mpsc};
-use std::{fs::File, io, path::Path, thread, time::Duration};
+use std::{fs, io, path::Path, path::PathBuf, thread};
 
 use anyhow::Result;
 use openconsensus::{BoxFuture, ByteForm};
-use openconsensus_store_state::CopySource;
-use rusqlite::{Connection, ErrorCode, OptionalExtension, TransactionBehavior};
+use rusqlite::{Connection, OptionalExtension, TransactionBehavior};
 
-use crate::{App, Codec};
+use crate::{App, Codec, view::View};
 
 /// Every commit and checkpoint is fsynced.
 pub(crate) const FSYNCS: &str = "PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;";
@@ -54,22 +53,18 @@ impl Database {
 
     /// Makes all commits durable. Each is in the WAL, or a checkpoint has fsynced it.
     pub(crate) fn fsync(&self) -> BoxFuture<'static, io::Result<()>> {
-        let mut wal = self.path.as_os_str().to_owned();
-        wal.push("-wal");
-        self.call(|_| Ok(File::options().write(true).open(wal)?.sync_all()?))
+        let path = self.path.clone();
+        self.call(move |_| Ok(sync_wal(&path)?))
     }
 
-    /// Closes the database, replaces its file with `copy`, and reopens it.
-    pub(crate) fn replace(&self, copy: CopySource) -> BoxFuture<'static, io::Result<()>> {
-        let (path, setup) = (self.path.clone(), self.setup.clone());
+    /// Overwrites the database with the one at `copy` in one transaction, and deletes that. Never replace the
+    /// file instead: another connection could pair the old file with the new WAL, and corrupt both.
+    pub(crate) fn restore(&self, copy: PathBuf) -> BoxFuture<'static, io::Result<()>> {
+        let Self { path, setup, .. } = self.clone();
         self.call(move |connection| {
-            // The old WAL would corrupt the new file. This deletes it, once all other connections have closed.
-            while let Err(error) = connection.execute_batch("PRAGMA journal_mode = DELETE") {
-                anyhow::ensure!(error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy), error);
-                thread::sleep(Duration::from_millis(10));
-            }
-            *connection = Connection::open_in_memory()?;
-            copy.move_to(&path)?;
+            View::open(&copy)?.copy_pages(connection, || sync_wal(&path))?;
+            fs::remove_file(copy)?;
+            // The text encoding may have changed. This also checkpoints, into the space that the copy took.
             *connection = connect(&path, &setup)?;
             Ok(())
         })
@@ -88,9 +83,18 @@ impl Database {
 
 /// Opens a connection. Register your own functions and collations here.
 pub(crate) fn connect(path: &Path, setup: &str) -> Result<Connection> {
+    // In earlier versions, a checkpoint that races with another connection can corrupt the database.
+    anyhow::ensure!(3_051_003 <= rusqlite::version_number(), "SQLite 3.51.3 or later is required");
     let connection = Connection::open(path)?;
     connection.execute_batch(setup)?;
     Ok(connection)
+}
+
+/// Never open the database's own file like this: closing it would release SQLite's locks.
+fn sync_wal(database: &Path) -> io::Result<()> {
+    let mut wal = database.as_os_str().to_owned();
+    wal.push("-wal");
+    fs::File::options().write(true).open(wal)?.sync_all()
 }
 
 /// The node tells corrupt data from newer data by the kind of the error, so keep that.

@@ -9,7 +9,8 @@ use openconsensus_store_state::FileSnapshots;
 use rusqlite::{Connection, OptionalExtension};
 
 use crate::database::{Database, into_io, load, save};
-use crate::{App, Codec, view::View};
+use crate::view::{View, prepare_restore};
+use crate::{App, Codec};
 
 const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS pairs (key TEXT PRIMARY KEY, value TEXT, version INTEGER);
@@ -92,7 +93,8 @@ impl RaftStateMachine<App> for State {
 
     async fn install_snapshot(&mut self, snapshot: Snapshot<App>) -> io::Result<()> {
         let database = self.database.clone();
-        self.snapshots.install(snapshot, move |copy| block_on(database.replace(copy))).await
+        let take = move |copy| block_on(database.restore(prepare_restore(&copy, &database.path)?));
+        self.snapshots.install(snapshot, take).await
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<App>>> {

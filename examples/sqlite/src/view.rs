@@ -1,10 +1,11 @@
 //! Copies and hashes a whole database from a second connection, while the first one writes.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use openconsensus::{AppliedState, StateDigest};
-use openconsensus_store_state::CopyTarget;
+use openconsensus_store_state::{CopySource, CopyTarget};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, types::ValueRef};
 
@@ -34,17 +35,21 @@ impl View {
         Ok(Self { applied: load(&db, "applied")?, db })
     }
 
-    /// Copies page by page. `VACUUM INTO` cannot run in a transaction, and does not promise to keep rowids.
     pub(crate) fn copy_to(self, target: &CopyTarget<'_>) -> Result<AppliedState<App>> {
-        let number = |name| self.db.pragma_query_value(None, name, |row| row.get::<_, u64>(0));
-        let page_bytes = number("page_size")?;
-        target.check_space(number("page_count")? * page_bytes)?;
+        target.check_space(self.pragma("page_count")? * self.pragma("page_size")?)?;
         let mut copy = connect(target.path(), "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")?;
-        let backup = Backup::new(&self.db, &mut copy)?;
+        self.copy_pages(&mut copy, || target.flush())?;
+        Ok(self.applied.clone())
+    }
+
+    /// Overwrites `to` in one transaction. It flushes between steps, because one large fsync would delay the log.
+    pub(crate) fn copy_pages(&self, to: &mut Connection, flush: impl Fn() -> io::Result<()>) -> Result<()> {
+        let pages = (STEP_BYTES / self.pragma("page_size")?) as i32;
+        let backup = Backup::new(&self.db, to)?;
         loop {
-            match backup.step((STEP_BYTES / page_bytes) as i32)? {
-                StepResult::More => target.flush()?,
-                StepResult::Done => return Ok(self.applied.clone()),
+            match backup.step(pages)? {
+                StepResult::More => flush()?,
+                StepResult::Done => return Ok(()),
                 other => bail!("cannot copy the database: {other:?}"),
             }
         }
@@ -64,6 +69,10 @@ impl View {
         }
         Ok(digest)
     }
+
+    fn pragma(&self, name: &str) -> Result<u64> {
+        Ok(self.db.pragma_query_value(None, name, |row| row.get(0))?)
+    }
 }
 
 /// The WAL has grown while the view was open. Checkpoint it here, or the next `apply` would have to. The second
@@ -72,6 +81,37 @@ impl Drop for View {
     fn drop(&mut self) {
         let _ = self.db.execute_batch("COMMIT; PRAGMA wal_checkpoint; PRAGMA wal_checkpoint");
     }
+}
+
+/// Makes `copy` fit the database at `live`, and returns its path. An error of SQLite only rejects the snapshot.
+pub(crate) fn prepare_restore(copy: &CopySource, live: &Path) -> io::Result<PathBuf> {
+    let rejected =
+        |error| io::Error::new(io::ErrorKind::InvalidData, format!("cannot restore the snapshot: {error}"));
+    let prepare = || {
+        let page_bytes = View::open(live)?.pragma("page_size")?;
+        // Frees the space that an interrupted install took, unless a reader uses the WAL.
+        connect(live, &format!("{FSYNCS} PRAGMA busy_timeout = 0; PRAGMA wal_checkpoint(TRUNCATE)"))?;
+        set_page_size(copy, page_bytes)
+    };
+    prepare().map_err(|error| error.downcast().unwrap_or_else(rejected))?;
+    // Every page goes through the WAL.
+    copy.check_space(copy.path().metadata()?.len())?;
+    Ok(copy.path().into())
+}
+
+/// The live database could change its page size only with no other connection open, so this converts the copy.
+fn set_page_size(copy: &CopySource, page_bytes: u64) -> Result<()> {
+    if View::open(copy.path())?.pragma("page_size")? == page_bytes {
+        return Ok(());
+    }
+    copy.check_space(copy.path().metadata()?.len())?;
+    let converted = copy.path().with_extension("converted");
+    connect(copy.path(), &format!("PRAGMA synchronous = OFF; PRAGMA page_size = {page_bytes}"))?
+        .execute("VACUUM INTO ?", [converted.to_str().context("the path is not UTF-8")?])?;
+    // `VACUUM INTO` keeps rowids, but does not promise to.
+    let is_equal = View::open(&converted)?.digest()? == View::open(copy.path())?.digest()?;
+    ensure!(is_equal, "its rows change with the page size");
+    Ok(fs::rename(converted, copy.path())?)
 }
 
 fn encode(value: ValueRef<'_>) -> Vec<u8> {

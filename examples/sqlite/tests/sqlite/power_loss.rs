@@ -22,9 +22,10 @@ use crate::snapshots::{apply, entry, transfer};
 use explore::{Effort, Scenario, assert_survives, ensure, temporary};
 use process::{Acknowledged, acknowledge};
 
-struct Stores;
+/// With `HAS_READER`, a read transaction spans the install, and the snapshot has another page size.
+struct Stores<const HAS_READER: bool>;
 
-impl Scenario for Stores {
+impl<const HAS_READER: bool> Scenario for Stores<HAS_READER> {
     /// SQLite does not fsync a database that it has not written.
     const IS_COPIED: bool = false;
 
@@ -44,6 +45,10 @@ impl Scenario for Stores {
             apply(&mut state, 1).await;
 
             let elsewhere = temporary()?;
+            let reader = HAS_READER.then(|| {
+                connect(elsewhere.path(), "PRAGMA page_size = 1024; CREATE TABLE other (a)");
+                connect(root, "BEGIN; SELECT * FROM records")
+            });
             let mut leader = State::open(elsewhere.path())?;
             apply(&mut leader, applied + 300).await;
             transfer(&mut leader, &mut state).await;
@@ -56,7 +61,7 @@ impl Scenario for Stores {
             log.append(vec![entry(last + 1)].into(), 0).await?;
             acknowledge("log", last + 1);
             // Closing would fsync, and race with the exit.
-            std::mem::forget((log, state, leader));
+            std::mem::forget((log, state, leader, reader));
             Ok(())
         })
     }
@@ -76,6 +81,12 @@ impl Scenario for Stores {
     }
 }
 
+fn connect(dir: &Path, sql: &str) -> rusqlite::Connection {
+    let db = rusqlite::Connection::open(dir.join("state.db")).unwrap();
+    db.execute_batch(sql).unwrap();
+    db
+}
+
 /// Installs the state's own snapshot if that is later, as `Raft::start` does. Returns the last applied index.
 async fn start(root: &Path) -> io::Result<(State, u64)> {
     let mut state = State::open(root)?;
@@ -89,11 +100,17 @@ async fn start(root: &Path) -> io::Result<(State, u64)> {
 
 #[test]
 fn survives_kill_then_power_loss() {
-    assert_survives::<Stores>(Effort::Sample);
+    assert_survives::<Stores<false>>(Effort::Sample);
 }
 
 #[test]
 #[ignore = "needs a long run"]
 fn survives_kill_at_each_fsync_then_power_loss() {
-    assert_survives::<Stores>(Effort::Points);
+    assert_survives::<Stores<false>>(Effort::Points);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn survives_kill_at_each_fsync_with_a_reader_and_another_page_size() {
+    assert_survives::<Stores<true>>(Effort::Points);
 }

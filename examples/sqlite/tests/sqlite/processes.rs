@@ -1,16 +1,21 @@
-//! Processes import an existing database, open the data of an earlier version, and survive kills while writes are in flight.
+//! Processes import a database, start from a backup or the data of a release, and survive kills while writes are in flight.
 
 use std::io::ErrorKind;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use openconsensus::{ByteForm, RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream};
+use openconsensus::{TokioRuntime, restore_cluster};
 use openconsensus_harness::{Child, eventually_blocking, free_addresses};
-use sqlite_cluster::{Codec, state::State};
+use openconsensus_store_state::Backup;
+use sqlite_cluster::{Codec, log::Log, state::State};
 use tempfile::TempDir;
 
 const WRITES_PER_ROUND: u64 = 40;
+const EXISTING: &str = "CREATE TABLE pairs (key TEXT PRIMARY KEY, value TEXT, version INTEGER);
+    INSERT INTO pairs VALUES ('key', 'old', 7)";
 
 fn response(node: &mut Child) -> String {
     node.read_line(Duration::from_secs(60)).unwrap().expect("the node runs")
@@ -54,9 +59,7 @@ fn an_imported_database_reaches_new_nodes_and_outlives_the_first() {
     let import = || command(1, &addresses[0], dirs[0].path()).arg("import").output().unwrap();
     assert!(String::from_utf8_lossy(&import().stderr).contains("there is no state.db"));
 
-    let existing = "CREATE TABLE pairs (key TEXT PRIMARY KEY, value TEXT, version INTEGER);
-        INSERT INTO pairs VALUES ('key', 'old', 7)";
-    rusqlite::Connection::open(dirs[0].path().join("state.db")).unwrap().execute_batch(existing).unwrap();
+    rusqlite::Connection::open(dirs[0].path().join("state.db")).unwrap().execute_batch(EXISTING).unwrap();
     assert_eq!(import().stdout, b"imported\n");
     assert!(!import().status.success(), "a second import must fail");
 
@@ -110,7 +113,7 @@ fn each_acknowledged_write_is_applied_once_across_kills() {
 
 /// With two voters, every write needs both releases.
 #[test]
-#[ignore = "needs the program of 0.1.5 in RELEASED_SQLITE"]
+#[ignore = "needs the program of a release in RELEASED_SQLITE"]
 fn a_cluster_mixed_with_a_release_serves_under_either_leader() {
     let released = std::env::var("RELEASED_SQLITE").expect("RELEASED_SQLITE");
     for old in [0, 1] {
@@ -136,18 +139,72 @@ fn a_cluster_mixed_with_a_release_serves_under_either_leader() {
     }
 }
 
-/// Unpacks data directories of version 0.1.5; see `golden/README.md`.
-fn released() -> TempDir {
-    let (dir, archive) =
-        (TempDir::new().unwrap(), concat!(env!("CARGO_MANIFEST_DIR"), "/golden/4aa9991.tar.gz"));
-    assert!(Command::new("tar").args(["-xzf", archive]).current_dir(&dir).status().unwrap().success());
+/// A new node has pages of 4096 bytes.
+#[test]
+#[ignore = "needs the program of 0.1.6 or later in RELEASED_SQLITE"]
+fn snapshots_travel_to_and_from_a_release() {
+    let released = std::env::var("RELEASED_SQLITE").expect("RELEASED_SQLITE");
+    for (old, page_bytes) in [(0, 1024), (0, 4096), (1, 1024), (1, 4096)] {
+        let addresses: Vec<_> = free_addresses(2).unwrap().iter().map(ToString::to_string).collect();
+        let dirs = [(); 2].map(|()| TempDir::new().unwrap());
+        let program = |at: usize| {
+            let current = command(at + 1, &addresses[at], dirs[at].path());
+            let mut earlier = Command::new(&released);
+            earlier.args(current.get_args());
+            if at == old { earlier } else { current }
+        };
+        let existing = format!("PRAGMA page_size = {page_bytes}; {EXISTING}");
+        rusqlite::Connection::open(dirs[0].path().join("state.db"))
+            .unwrap()
+            .execute_batch(&existing)
+            .unwrap();
+        assert_eq!(program(0).arg("import").output().unwrap().stdout, b"imported\n");
+        let mut nodes = [0, 1].map(|at| run(&mut program(at)));
+        assert_eq!(call(&mut nodes[0], &format!("add 2 {}", addresses[1])), "node 2 votes");
+        assert_eq!(call(&mut nodes[1], "put key new"), "version 8");
+        assert_eq!(call(&mut nodes[0], "compare"), "equal: true");
+    }
+}
+
+#[tokio::test]
+async fn a_backup_restores_from_its_file_alone() {
+    let [old, new] = [(); 2].map(|()| TempDir::new().unwrap());
+    let mut state = State::open(old.path()).unwrap();
+    crate::snapshots::apply(&mut state, 3).await;
+    state.build_snapshot().await.unwrap();
+    let data = state.current_snapshot().await.unwrap().unwrap().data;
+    let file = old.path().join("backup");
+    std::fs::write(&file, data.map_ok(Vec::from).try_concat().await.unwrap()).unwrap();
+
+    let backup = Backup::open_with_codec(file, Codec).unwrap().snapshot().unwrap();
+    let address = free_addresses(1).unwrap()[0].to_string();
+    let log = Log::open(new.path()).unwrap();
+    restore_cluster(7, address.clone(), TokioRuntime, log, State::open(new.path()).unwrap(), backup)
+        .await
+        .unwrap();
+    let mut node = spawn(7, &address, new.path());
+    assert_eq!(call(&mut node, "put 3 again"), "version 2");
+    assert_eq!(call(&mut node, "get 2"), "word2, version 1");
+}
+
+/// Unpacks the data directories of a release; see `golden/README.md`.
+fn released(commit: &str) -> TempDir {
+    let dir = TempDir::new().unwrap();
+    let archive = format!("{}/golden/{commit}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    assert!(Command::new("tar").args(["-xzf", &archive]).current_dir(&dir).status().unwrap().success());
     dir
 }
 
 #[test]
-fn data_of_0_1_5_opens_and_reaches_a_new_node() {
-    let root = released();
-    for name in ["stopped", "killed"] {
+fn data_of_each_release_opens_and_reaches_a_new_node() {
+    for (commit, name) in [
+        ("4aa9991", "stopped"),
+        ("4aa9991", "killed"),
+        ("5a74f3f", "stopped"),
+        ("5a74f3f", "killed"),
+        ("5a74f3f", "installing"),
+    ] {
+        let root = released(commit);
         let (dir, empty) = (root.path().join(name), TempDir::new().unwrap());
         let address = free_addresses(1).unwrap()[0].to_string();
         // The data names the address of node 1.
@@ -164,7 +221,8 @@ fn data_of_0_1_5_opens_and_reaches_a_new_node() {
 
 #[tokio::test]
 async fn a_snapshot_of_0_1_5_is_rejected_with_advice() {
-    let (root, dir) = (released(), TempDir::new().unwrap());
+    let root = released("4aa9991");
+    let dir = TempDir::new().unwrap();
     let db = rusqlite::Connection::open(root.path().join("killed/state.db")).unwrap();
     let (meta, data): (Vec<u8>, Vec<u8>) =
         db.query_row("SELECT meta, data FROM snapshot", [], |row| row.try_into()).unwrap();
@@ -181,7 +239,7 @@ async fn a_snapshot_of_0_1_5_is_rejected_with_advice() {
 async fn write_to_a_deleted_log_fails() {
     use openconsensus::{HardState, RaftLogStorage};
     let dir = TempDir::new().unwrap();
-    let mut log = sqlite_cluster::log::Log::open(dir.path()).unwrap();
+    let mut log = Log::open(dir.path()).unwrap();
     std::fs::remove_file(dir.path().join("log.db")).unwrap();
     let error = log.save_hard_state(HardState::default()).await.unwrap_err();
     assert!(error.to_string().contains("log.db was deleted"), "{error}");

@@ -1,12 +1,12 @@
-//! Snapshots and digests cover any schema, and do not hold up `apply`.
+//! Snapshots and digests cover any schema, and hold up neither `apply` nor further connections.
 
-use std::pin::pin;
+use std::{fs, io::ErrorKind, time::Duration};
 
 use futures::FutureExt;
 use openconsensus::{ApplyBatch, Entry, LogId, LogTime, Payload, RaftStateMachine};
-use openconsensus_tests::eventually_blocking;
+use openconsensus_store_state::FileSnapshots;
 use rusqlite::Connection;
-use sqlite_cluster::{App, Put, state::State};
+use sqlite_cluster::{App, Codec, Put, state::State};
 
 use crate::{disk::Disk, state::execute};
 
@@ -139,20 +139,93 @@ async fn apply_continues_during_a_copy_and_a_digest() {
     }
 }
 
+fn count(db: &Connection) -> u64 {
+    db.query_row("SELECT count(value) FROM pairs", [], |row| row.get(0)).unwrap()
+}
+
+/// A connection holds no lock before its first read, so no install could wait for it.
 #[tokio::test]
-async fn an_install_waits_for_other_connections() {
-    let ((_disk, mut leader), (disk, mut peer)) = (open(SCHEMA), open(""));
-    apply(&mut leader, 3).await;
-    apply(&mut peer, 1).await;
-    let reader = Connection::open(disk.path().join("state.db")).unwrap();
-    reader.execute_batch("SELECT * FROM pairs").unwrap();
-    let mut install = pin!(transfer(&mut leader, &mut peer));
-    eventually_blocking("the snapshot to arrive", || {
-        assert!((&mut install).now_or_never().is_none());
-        disk.path().join("snapshots/current").metadata()
-    });
-    assert!(tokio::time::timeout(std::time::Duration::from_millis(100), &mut install).await.is_err());
-    drop(reader);
-    install.await;
-    assert_eq!(query(&disk, "SELECT count(*) FROM pairs"), "3");
+async fn a_connection_that_first_reads_after_an_install_sees_and_keeps_all_rows() {
+    let (_disk, mut leader) = open("");
+    let (disk, mut peer) = open("");
+    apply(&mut leader, 600).await;
+    apply(&mut peer, 300).await;
+    let early = Connection::open(disk.path().join("state.db")).unwrap();
+    transfer(&mut leader, &mut peer).await;
+    apply(&mut peer, 5).await;
+    assert_eq!(count(&early), 605);
+    early.execute_batch("PRAGMA wal_checkpoint").unwrap();
+    drop(early);
+    apply(&mut peer, 95).await;
+    let killed = disk.killed();
+    assert_eq!(query(&killed, "SELECT count(value) FROM pairs"), "700");
+    assert_eq!(query(&killed, "SELECT * FROM pragma_integrity_check"), "ok");
+}
+
+#[tokio::test]
+async fn an_install_neither_waits_for_a_read_transaction_nor_changes_what_it_sees() {
+    for setup in ["", SCHEMA, "PRAGMA page_size = 65536; PRAGMA auto_vacuum = FULL; CREATE TABLE other (a)"] {
+        let (_disk, mut leader) = open(setup);
+        // The install shrinks this database.
+        let (disk, mut peer) = open("CREATE TABLE stale AS SELECT zeroblob(1000000)");
+        apply(&mut leader, 600).await;
+        apply(&mut peer, 300).await;
+        let [idle, reading] = [(); 2].map(|()| Connection::open(disk.path().join("state.db")).unwrap());
+        assert_eq!(count(&idle), 300);
+        reading.execute_batch("BEGIN; SELECT * FROM records").unwrap();
+
+        let install = tokio::time::timeout(Duration::from_secs(30), transfer(&mut leader, &mut peer));
+        install.await.expect("the install waits for a reader");
+        assert_eq!(peer.state_digest().await.unwrap(), leader.state_digest().await.unwrap());
+        apply(&mut peer, 5).await;
+        assert_eq!([count(&idle), count(&reading)], [605, 300]);
+        assert_eq!(query(&disk.killed(), "SELECT count(value) FROM pairs"), "605");
+        reading.execute_batch("COMMIT; PRAGMA wal_checkpoint").unwrap();
+        assert_eq!(count(&reading), 605);
+        assert_eq!(query(&disk, "SELECT * FROM pragma_integrity_check"), "ok");
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_with_another_text_encoding_installs() {
+    for page_bytes in [1024, 4096] {
+        let (_disk, mut leader) = open(&format!(
+            "PRAGMA page_size = {page_bytes}; PRAGMA encoding = 'UTF-16'; CREATE TABLE other (a)"
+        ));
+        let (_disk, mut peer) = open("");
+        apply(&mut leader, 2).await;
+        transfer(&mut leader, &mut peer).await;
+        apply(&mut peer, 1).await;
+        assert_eq!(peer.get("2".into()).await.unwrap(), Some(("word2".into(), 1)));
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_that_is_no_database_changes_nothing() {
+    let (disk, mut state) = open("");
+    apply(&mut state, 2).await;
+    let applied = state.applied_state().await.unwrap();
+    let other = FileSnapshots::open::<Codec>(disk.path().join("other")).unwrap();
+    other.build(|to| fs::write(to.path(), [1; 5000]).map(|()| applied)).await.unwrap();
+    let error = state.install_snapshot(other.current().await.unwrap().unwrap()).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidData, "{error}");
+    assert!(state.current_snapshot().await.unwrap().is_none());
+    assert_eq!(query(&disk, "SELECT count(*) FROM pairs"), "2");
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn an_install_keeps_the_volume_and_the_mode_of_the_database() {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+    let (_disk, mut leader) = open("");
+    let disk = Disk::new();
+    let volume = tempfile::tempdir().unwrap();
+    let file = volume.path().join("db");
+    fs::File::create(&file).unwrap().set_permissions(fs::Permissions::from_mode(0o640)).unwrap();
+    symlink(&file, disk.path().join("state.db")).unwrap();
+    let mut peer = State::open(disk.path()).unwrap();
+    apply(&mut leader, 2).await;
+    transfer(&mut leader, &mut peer).await;
+    assert_eq!(count(&Connection::open(&file).unwrap()), 2);
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o640);
 }

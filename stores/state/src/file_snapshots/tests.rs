@@ -234,6 +234,9 @@ fn too_little_space_is_reported_with_the_size() {
         &format!("{} are needed", 2 * bytes),
     );
 
+    let install = node.snapshots.install(arriving(GOLDEN_STREAM, 50), move |copy| copy.check_space(bytes));
+    assert_fails(block_on(install), StorageFull, &format!("{bytes} are needed"));
+
     let reserving = node.snapshots.clone().free_bytes_min(bytes);
     let install = reserving.install(node.current(), |_| Ok(()));
     assert_fails(block_on(install), StorageFull, &format!(": 3 are needed, and {bytes} must stay free"));
