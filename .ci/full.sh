@@ -14,7 +14,7 @@ readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 # That many consecutive seeds have each mistake once. The listed seeds have found bugs.
 readonly ROLLOUTS=17 ROLLOUT_SEEDS=(41 56 175 279)
 # That many consecutive seeds have each kind of directory in each place.
-readonly STRAYS=20
+readonly STRAYS=28
 # That many consecutive seeds have each legitimate operation on a reused machine.
 readonly REUSES=4
 # Every nth mutant of tests/tools/mutation/breaks is applied.
