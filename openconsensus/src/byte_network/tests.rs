@@ -10,6 +10,7 @@ use super::uploads::UPLOADS_MAX;
 use super::*;
 use crate::driver::fakes::{FakeRuntime, entries};
 use crate::error::Fatal;
+use crate::message::Body;
 use crate::message::SnapshotMeta;
 use crate::sync::lock;
 use crate::testing::{Plain, U64};
