@@ -77,6 +77,9 @@ impl<S: Store> BackupFile<S> {
             Content::Supplied(backup) => (backup.cluster(), backup.meta()),
             Content::Custom(envelope) => (envelope.cluster(), envelope.meta()),
         };
+        if cluster.is_empty() {
+            return Err(Failure::refused(format!("{name} is not a valid backup: it names no cluster")));
+        }
         let members = meta.membership.membership.nodes().keys().copied().collect();
         let info = BackupInfo { cluster: cluster.into(), last: meta.last, size_bytes: found.len(), members };
         Ok(Self { info, content, expanded })

@@ -224,6 +224,19 @@ async fn envelope_matches_its_golden_file_and_detects_every_change() {
 }
 
 #[tokio::test]
+async fn backup_without_a_cluster_name_is_invalid() {
+    let meta = snapshot(&InMemory::<Counters>::default()).await.meta;
+    let snapshot = Snapshot { meta, data: snapshot_stream(stream::iter([Ok("state".into())])) };
+    let parts: Vec<Bytes> = backup_stream(&PROFILE, "", snapshot).await.unwrap().try_collect().await.unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, parts.concat()).unwrap();
+    assert_refused(
+        BackupFile::<Custom>::open(file.path(), &PROFILE),
+        "not a valid backup: it names no cluster",
+    );
+}
+
+#[tokio::test]
 async fn backup_of_another_program_is_not_restored() {
     let root = tempfile::tempdir().unwrap();
     let tables = Redb::<Types, Amounts>::default();
