@@ -15,6 +15,7 @@ use openconsensus_network_grpc::cluster::{self, ClusterGuard, format_id, parse_i
 use tokio::net::TcpStream;
 use tonic::Code;
 
+use self::check_file::CheckFile;
 use super::discovery::Discovery;
 use super::plan::{Origin, Plan};
 use crate::address::{for_clients, parse_reachable};
@@ -85,6 +86,7 @@ pub(super) fn run(
         connections: Connections::between_nodes(plan.profile, plan.tls.clone()),
     };
     let (dir, inherits) = (plan.data_dir.clone(), matches!(plan.origin, Origin::Peers(_) | Origin::Joins));
+    let addresses = [vec![address.to_owned()], plan.peers()].concat();
     async move {
         let mut all = Targets { path: targets.path.clone(), nodes: targets.nodes.clone() };
         let inherit = async {
@@ -96,7 +98,13 @@ pub(super) fn run(
             never = fencer.fence(&targets) => match never {},
             () = inherit => {}
         }
-        if let Err(error) = all.save_in(&dir) {
+        // The check is saved first. Without it, the node would fence its ancestors at any later list.
+        let checked = if targets.nodes.is_empty() && !dir.join(check_file::NAME).exists() {
+            CheckFile::joined(fencer.guard.id().map(format_id).unwrap_or_default(), addresses).save_in(&dir)
+        } else {
+            Ok(())
+        };
+        if let Err(error) = checked.and_then(|()| all.save_in(&dir)) {
             tracing::error!("cannot write {}, so this node fences nothing new: {error}", all.path.display());
         }
         fencer.fence(&all).await

@@ -49,12 +49,13 @@ pub(in crate::node) fn check_restored<'a>(
         let own = Report {
             cluster_id,
             address: address.to_owned(),
-            peers,
+            // A node that has joined looks only for ancestors, or a stray could keep every member from restarting.
+            peers: if file.has_joined() { Vec::new() } else { peers.clone() },
             ancestors: ancestors(targets),
             ..Report::default()
         };
         let old = targets.nodes.iter().map(|(_, at)| at).chain(&file.former_members);
-        let all: BTreeSet<_> = own.peers.iter().chain(old).collect();
+        let all: BTreeSet<_> = peers.iter().chain(old).collect();
         let addresses = Vec::from_iter(all.into_iter().filter(|at| *at != NO_ADDRESS).cloned());
         // A node that rejects this one's certificate may accept that of the next start. A proxy may accept calls for this one.
         let is_unknown = |(at, probe): (&String, &Probe)| {
@@ -69,8 +70,8 @@ pub(in crate::node) fn check_restored<'a>(
                     tokio::time::sleep(INTERVAL).await;
                 }
                 Some((Evidence::Leader | Evidence::Quorum, at, node)) => {
-                    // A node that has served stays able to start with its former addresses.
-                    if !has_cleared_addresses {
+                    // The first node, once it has served, still starts unchecked with its former addresses.
+                    if !has_cleared_addresses || file.has_joined() {
                         file.last_check = Check::Refused(checked);
                         file.save_in(&plan.data_dir)?;
                     }

@@ -1,11 +1,13 @@
 //! The file `fence-check`, which marks a node that must not start beside a serving cluster. A restore or
-//! recovery creates it, unless it was told to replace a live cluster.
+//! recovery creates it, unless it was told to replace a live cluster. A node that joins such a cluster creates
+//! it together with its first targets.
 
 use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use super::NO_ADDRESS;
 use crate::process::outcome::{Failure, Result};
 
 pub(crate) const NAME: &str = "fence-check";
@@ -17,7 +19,7 @@ pub(crate) struct CheckFile {
     /// The id of the new cluster.
     pub(crate) cluster_id: String,
     /// The addresses of the backup's members, if this node has taken one of them. They are probed, but not
-    /// fenced.
+    /// fenced. A node that has joined has only [`NO_ADDRESS`] here, which every release skips.
     pub(crate) former_members: Vec<String>,
     pub(crate) last_check: Check,
 }
@@ -36,6 +38,15 @@ pub(crate) enum Check {
 impl CheckFile {
     pub(crate) fn new(cluster_id: String, former_members: Vec<String>) -> Self {
         Self { version: VERSION, cluster_id, former_members, last_check: Check::Pending }
+    }
+
+    /// For a node that has joined the new cluster at these `addresses`.
+    pub(super) fn joined(cluster_id: String, addresses: Vec<String>) -> Self {
+        Self { last_check: Check::Passed(addresses), ..Self::new(cluster_id, vec![NO_ADDRESS.to_owned()]) }
+    }
+
+    pub(crate) fn has_joined(&self) -> bool {
+        self.former_members == [NO_ADDRESS]
     }
 
     pub(crate) fn load(data_dir: &Path) -> Result<Option<Self>> {

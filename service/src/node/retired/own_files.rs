@@ -13,17 +13,18 @@ use crate::process::{atomic_file, lease_promise};
 use crate::store::SUPPLIED_FILES;
 
 /// What belongs to the directory rather than to the member.
-const KEPT: &[&str] =
-    &[super::DIRECTORY, id_file::LOCK, plan::FIRST_START, fencing::TARGETS, "reserve", LOST_AND_FOUND];
-/// What the node itself writes for a member.
-const NODE_FILES: &[&str] = &[
-    id_file::FILE,
-    id_file::TEMPORARY,
-    fencing::MARKER,
+const KEPT: &[&str] = &[
+    super::DIRECTORY,
+    id_file::LOCK,
+    plan::FIRST_START,
+    fencing::TARGETS,
     fencing::check_file::NAME,
-    lease_promise::FILE,
-    lease_promise::TEMPORARY,
+    "reserve",
+    LOST_AND_FOUND,
 ];
+/// What the node itself writes for a member.
+const NODE_FILES: &[&str] =
+    &[id_file::FILE, id_file::TEMPORARY, fencing::MARKER, lease_promise::FILE, lease_promise::TEMPORARY];
 /// What conversions and migrations of the supplied stores leave.
 const FORMER_STORES: &[&str] =
     &["outgrown", "store-conversion", "format-1", "migration.new", "migration.undone"];

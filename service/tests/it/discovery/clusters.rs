@@ -3,8 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
+use clap::Parser;
 use openconsensus::MembershipChange::Remove;
 use openconsensus_harness::poll;
+use openconsensus_service::cli::{QueryArgs, query};
 use openconsensus_service::client::status::cluster_status;
 use openconsensus_service::{Admin, Client, ClientOptions, Exit, NodeBuilder};
 use tokio::net::TcpListener;
@@ -46,6 +48,10 @@ async fn rehearse(pods: &mut Pods, pod: usize) {
     pods.await_status(pod, "/health", 200).await;
 }
 
+async fn await_targets(pods: &Pods, pod: usize) {
+    poll(TIMEOUT, INTERVAL, async || fs::metadata(pods.dir(pod).join("fence-targets"))).await.unwrap();
+}
+
 async fn assert_does_not_start(node: NodeBuilder<Counters>) {
     let error = node.start().await.unwrap_err();
     assert!(error.exit == Exit::Refused && error.text.contains("is serving at"), "{error}");
@@ -76,6 +82,24 @@ async fn assert_rejects_clients(pods: &Pods, pod: usize) {
         Ok(sum) => panic!("node {pod} has acknowledged a write: {sum}"),
         Err(error) if error.to_string().contains("serves no clients") => Ok(()),
         Err(error) => Err(error),
+    };
+    poll(TIMEOUT, INTERVAL, rejected).await.unwrap();
+}
+
+/// For a node whose peers serve. A client would send a write to them, but keeps a local query at this node.
+async fn assert_member_rejects_clients(pods: &Pods, pod: usize) {
+    #[derive(Parser)]
+    struct Cli {
+        #[command(flatten)]
+        args: QueryArgs<Counters>,
+    }
+
+    pods.await_text(pod, "/readyz", "serves no clients").await;
+    assert_eq!(pods.get(pod, "/health").await, 503);
+    let line = ["query", r#""n""#, "--local", "--timeout=1", "--endpoints", &pods.addresses[pod]];
+    let rejected = async || {
+        let error = query(Cli::try_parse_from(line).unwrap().args).await.unwrap_err();
+        if error.text.contains("serves no clients") { Ok(()) } else { Err(error) }
     };
     poll(TIMEOUT, INTERVAL, rejected).await.unwrap();
 }
@@ -133,13 +157,12 @@ async fn old_volumes_are_fenced_after_every_node_of_the_new_cluster_was_replaced
         let remarks = pods.remarks().await;
         assert!(!remarks.contains("correct the address"), "{remarks}");
         for pod in [1, 2, 0] {
-            let inherited = async || fs::metadata(pods.dir(pod).join("fence-targets"));
-            poll(TIMEOUT, INTERVAL, inherited).await.unwrap();
+            await_targets(&pods, pod).await;
         }
         pods.wipe(0).await;
         pods.start([0]).await;
         pods.await_voters().await;
-        poll(TIMEOUT, INTERVAL, async || fs::metadata(pods.dir(0).join("fence-targets"))).await.unwrap();
+        await_targets(&pods, 0).await;
 
         // Node 1 finds its successor, and the successor finds node 2, which has no list.
         swap_volumes(&mut pods, 1..3).await;
@@ -223,6 +246,59 @@ async fn machine_that_is_added_after_a_rehearsal_serves_nothing_until_it_is_empt
 
 #[tokio::test]
 #[ignore = "needs some seconds"]
+async fn node_that_has_joined_a_restored_cluster_fences_only_with_the_list_that_it_had() {
+    let mut pods = backed_up(5).await;
+    restore(&pods, 3, 3).await;
+    let rehearsal = pods.addresses[3..].to_vec();
+    (3..5).for_each(|pod| pods.spawn(pod, pods.builder(pod).peers(&rehearsal)));
+    await_targets(&pods, 4).await;
+    pods.stop(3..5).await;
+    assert_does_not_start(pods.builder(4).peers(&pods.addresses)).await;
+    assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 8);
+
+    // A restart loop must not succeed at the next outage.
+    pods.stop(0..3).await;
+    assert_does_not_start(pods.builder(4).peers(&pods.addresses)).await;
+
+    // After a true restore, it fences a quorum that returns, even while the restored node is down.
+    for pod in 3..5 {
+        pods.wipe(pod).await;
+    }
+    restore(&pods, 3, 3).await;
+    pods.expected = 5;
+    pods.start(3..5).await;
+    await_targets(&pods, 4).await;
+    pods.stop(3..5).await;
+    pods.start(0..3).await;
+    assert_eq!(pods.add("n", 1).await, 9);
+    pods.start([4]).await;
+    for pod in 0..3 {
+        assert!(pods.await_failure(pod).await.text.contains("is fenced"));
+    }
+    pods.stop([4]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn node_that_has_joined_a_restored_cluster_restarts_with_a_used_machine_in_its_list() {
+    let mut pods = backed_up(4).await;
+    swap_volumes(&mut pods, 0..3).await;
+    restore(&pods, 0, 0).await;
+    pods.start(0..3).await;
+    pods.await_voters().await;
+    await_targets(&pods, 1).await;
+    rehearse(&mut pods, 3).await;
+    pods.expected = 4;
+    for pod in [3, 1] {
+        pods.stop([pod]).await;
+        pods.start([pod]).await;
+    }
+    pods.await_status(1, "/health", 200).await;
+    pods.stop(0..4).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
 async fn new_cluster_on_most_listed_machines_stops_a_single_node_only_at_its_restart() {
     let mut pods = backed_up(3).await;
     let retired = [1, 2].map(|pod| pods.node(pod).id());
@@ -251,7 +327,7 @@ async fn member_with_the_list_of_another_cluster_does_not_lead_and_serves_once_a
     rehearse(&mut pods, 3).await;
     pods.stop([0]).await;
     pods.spawn(0, pods.builder(0).peers([&pods.addresses[0], &pods.addresses[3]]));
-    assert_rejects_clients(&pods, 0).await;
+    assert_member_rejects_clients(&pods, 0).await;
     let admin = Admin::new(pods.addresses[1..3].to_vec(), options());
     poll(TIMEOUT, INTERVAL, async || admin.transfer(Some(pods.node(0).id())).await).await.unwrap();
     let wait = pods.node(0).raft().wait(TIMEOUT);

@@ -104,6 +104,19 @@ async fn rejoins_neither_move_nor_delete_an_operators_files() {
 }
 
 #[tokio::test]
+async fn rejoin_keeps_the_check_that_guards_fence_targets() {
+    let dir = tempfile::tempdir().unwrap();
+    let former = start_and_stop(dir.path(), false).await;
+    let check = dir.path().join("fence-check");
+    let text =
+        r#"{"version":1,"cluster_id":"07","former_members":[],"last_check":{"passed":["127.0.0.1:0"]}}"#;
+    fs::write(&check, text).unwrap();
+    fs::create_dir_all(dir.path().join("retired/cluster.incomplete")).unwrap();
+    assert_ne!(start_and_stop(dir.path(), false).await, former);
+    assert!(check.exists());
+}
+
+#[tokio::test]
 async fn node_without_its_newest_segment_does_not_start_but_is_recovered_up_to_there() {
     let (root, address) = (tempfile::tempdir().unwrap(), addresses(1).remove(0));
     let [old, new] = ["old", "new"].map(|name| root.path().join(name));
