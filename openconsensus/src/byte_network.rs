@@ -237,7 +237,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
             Err(reason) => return Ok(Response::Failed(reason)),
         };
         let messages = whole.map_or_else(|| ByteForm::from_bytes::<K>(batch), Ok)?;
-        // Appends get longer, so that usually the reply to one heartbeat is the only call.
+        // The time ends first for heartbeats, so one heartbeat's reply is usually the only extra call.
         let callable_for = election_timeout.unwrap_or_else(default_election_timeout)
             * (CALLABLE_ELECTION_TIMEOUTS + u32::from(!is_small));
         let awaited = if is_version_2 && self.lanes.has_reached(from, &node, callable_for) {

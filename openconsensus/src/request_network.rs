@@ -39,7 +39,7 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     ///
     /// The network waits for at most three calls per peer: for small messages, bulk data, and responses without an address.
     /// A [late call](crate::guide::network#sizes-and-timeouts) may stay open beside the next, which may wait for
-    /// it, as for a connection under a mutex.
+    /// it, as for a connection under a mutex. Bulk data needs a connection of its own.
     /// The future is dropped on timeout. Failed calls are not retried, because Raft retransmits.
     ///
     /// Send `messages` in their [`ByteForm`](crate::ByteForm), which encodes entries once for all peers, along with this node's id and

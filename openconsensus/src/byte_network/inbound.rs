@@ -84,6 +84,8 @@ impl<C: TypeConfig> Inbound<C> {
         overtake_after: Option<Duration>,
     ) -> Result<Option<Bytes>, String> {
         let turn = lock(&self.state).arrive(self.clock.now(), from, node, position)?;
+        // Overtaking would discard the pieces of an earlier batch.
+        let overtake_after = overtake_after.filter(|_| turn.is_some() && !self.has_pieces(from, position));
         if let Some(turn) = turn
             && within(&*self.clock, overtake_after.unwrap_or(self.timeout), turn).await.is_none()
             && overtake_after.is_none()
@@ -101,6 +103,10 @@ impl<C: TypeConfig> Inbound<C> {
         if let Some(lane) = lock(&self.state).lanes.get_mut(&(from, position.lane)) {
             lane.advance(position.number.saturating_add(1));
         }
+    }
+
+    fn has_pieces(&self, from: C::NodeId, position: Position) -> bool {
+        lock(&self.state).lanes.get(&(from, position.lane)).is_some_and(|lane| 0 < lane.partial.bytes)
     }
 }
 

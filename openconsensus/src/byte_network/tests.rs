@@ -248,6 +248,32 @@ fn a_batch_waits_for_earlier_ones_that_are_in_flight() {
 }
 
 #[test]
+fn small_messages_overtake_a_late_batch_unless_some_of_its_pieces_have_arrived() {
+    for has_pieces in [false, true] {
+        let runtime = FakeRuntime::new();
+        let inbound = Inbound::<U64>::new(Arc::new(runtime.clone()), Duration::from_secs(5));
+        let wait = Duration::from_millis(50);
+        let accept = |number, is_last| {
+            let position = Position { lane: 1, number, preceding: number };
+            Box::pin(inbound.accept(
+                1,
+                (),
+                position,
+                Piece { offset: 0, is_last, data: "x".into() },
+                Some(wait),
+            ))
+        };
+        if has_pieces {
+            assert_eq!(runtime.run_until(accept(0, false)), Some(Ok(None)));
+        }
+        let mut later = accept(1, true);
+        assert_eq!(runtime.run_until(&mut later), None);
+        runtime.advance(wait);
+        assert_eq!(runtime.run_until(later), (!has_pieces).then(|| Ok(Some("x".into()))));
+    }
+}
+
+#[test]
 fn incoming_lanes_are_bounded_and_expire() {
     let fixture = Fixture::new();
     for lane in 1..=LANES_MAX as u64 {

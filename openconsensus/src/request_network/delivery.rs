@@ -265,8 +265,8 @@ impl<C: TypeConfig> Delivery<C> {
             Kind::Bulk => (1 < self.failures).then_some(began),
             Kind::Small | Kind::Response => scheduled,
         };
-        if let Some(time) = before.min(now.checked_sub(connect_max)) {
-            self.shared.cancel_late_calls(self.peer, self.kind, time);
+        if let Some((before, spared_from)) = before.zip(now.checked_sub(connect_max)) {
+            self.shared.cancel_late_calls(self.peer, self.kind, before.min(spared_from));
         }
         // A transport that gets one call at a time often has one connection under a mutex. Waiting for a second
         // timeout would cause an election.

@@ -30,7 +30,7 @@ pub(super) struct LateCalls<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> LateCalls<C> {
-    /// Cancels calls beyond the limits. It spares the oldest, so that some call gets the whole request timeout.
+    /// Cancels calls beyond the limits. It spares the oldest, which is the nearest to connecting.
     pub(super) fn push(&mut self, now: Instant, mut call: Call<C>, waited: Duration) {
         if call.bytes <= LATE_BYTES_MAX {
             call.waited = Some(waited);
@@ -59,6 +59,7 @@ impl<C: TypeConfig> LateCalls<C> {
             // the outage so far, and the count wraps so that they recur.
             3..10 if !self.is_connected => None,
             17..20 | 33..40 | 65..80 | 129..160 => None,
+            // The oldest call, and those that were in flight with it.
             count => self.calls.first().filter(|_| count.is_multiple_of(2)).map(|(late_at, _)| *late_at),
         }
     }

@@ -228,9 +228,9 @@ pub(super) async fn build_snapshot_of<C: TypeConfig>(
     state_machine: &mut impl RaftStateMachine<C>,
 ) -> Result<(), StartError> {
     let mut built = state_machine.build_snapshot().await;
-    // A state machine may build its snapshots from its last flush. No other is flushed, because a flush may
-    // complete only with the next `apply`.
-    if built.as_ref().is_ok_and(|meta| meta.last != last)
+    // A state machine may build its snapshots from its last flush. Flush only if the build falls short,
+    // because a flush may complete only with the next `apply`.
+    if !built.as_ref().is_ok_and(|meta| meta.last == last)
         && let Some(flush) = state_machine.make_durable()
     {
         flush.await.map_err(state_machine_error("flushing the state"))?;
