@@ -77,7 +77,7 @@ struct Tenure<C: TypeConfig> {
     /// The earliest time for another transfer of the leader's own accord.
     transfer_not_before: Option<Instant>,
     invite_not_before: Option<Instant>,
-    /// The voters that have declined a transfer, and until when they get no other.
+    /// The voters that have declined a transfer, and until when a sick leader passes them over.
     declined: BTreeMap<C::NodeId, Instant>,
     /// The latest tick at which it was building a snapshot for a peer.
     built_for_peer_at: Option<Instant>,

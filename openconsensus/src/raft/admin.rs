@@ -271,7 +271,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// The node still votes, follows and leads, and [`campaign`](Self::campaign) and leadership transfers still work.
     /// A leader that is merely [slow](crate::guide::health#a-slow-node) does not choose it. One that stops or is stuck
-    /// does so only if no other voter is healthy.
+    /// prefers a voter that is healthy and current.
     /// An election in progress may still succeed, but a pre-vote is abandoned. With all voters paused there is no
     /// failover.
     ///
