@@ -3,6 +3,7 @@
 mod backup;
 mod copy;
 mod directory;
+mod links;
 mod manifest;
 mod receive;
 mod replace;
@@ -31,6 +32,8 @@ use send::Reader;
 
 const FREE_BYTES_MIN: u64 = 64 << 20;
 
+type Verify = dyn Fn(&Path) -> io::Result<()> + Send + Sync;
+
 /// The four snapshot methods of a [`RaftStateMachine`](openconsensus::RaftStateMachine), for a database that
 /// can copy itself to a file or a directory.
 ///
@@ -51,6 +54,7 @@ pub struct FileSnapshots<C: SendConfig> {
     location: Location,
     /// Held while a function of the application runs.
     application: Arc<Mutex<()>>,
+    verify: Arc<Verify>,
     encode: fn(&AppliedState<C>) -> io::Result<Vec<u8>>,
     decode: fn(Vec<u8>) -> io::Result<AppliedState<C>>,
 }
@@ -72,7 +76,8 @@ impl<C: SendConfig> FileSnapshots<C> {
         let worker = Worker::spawn("snapshot files", dir.display().to_string(), Directory::open(&dir)?)?;
         Ok(Self {
             worker: Arc::new(worker),
-            location: Location { dir, free_bytes_min: FREE_BYTES_MIN },
+            location: Location { dir, free_bytes_min: FREE_BYTES_MIN, is_immutable: |_| false },
+            verify: Arc::new(|_| Ok(())),
             application: Arc::default(),
             encode: |applied| applied.to_bytes::<K>(),
             decode: |bytes| AppliedState::from_bytes::<K>(bytes),
@@ -83,6 +88,27 @@ impl<C: SendConfig> FileSnapshots<C> {
     #[must_use]
     pub fn free_bytes_min(mut self, bytes: u64) -> Self {
         self.location.free_bytes_min = bytes;
+        self
+    }
+
+    /// Selects the files that the database never changes, such as the tables of an LSM tree. An install writes them
+    /// once, and hard-links them into the application's copy. By default it writes every file twice.
+    ///
+    /// `is_immutable` gets the path below the copy, with slashes. The database may rename and delete these files.
+    #[must_use]
+    pub fn immutable_files(mut self, is_immutable: fn(&str) -> bool) -> Self {
+        self.location.is_immutable = is_immutable;
+        self
+    }
+
+    /// Lets the database verify its own checksums in each built or received copy, before that becomes the current
+    /// snapshot. Those of this type cannot show that a file was corrupt before it was copied.
+    ///
+    /// `verify` gets the path of the copy, and must not change it. It runs on another thread, and may block. Its
+    /// error fails the build or the install: return `InvalidData` for a corrupt copy.
+    #[must_use]
+    pub fn verify_with(mut self, verify: impl Fn(&Path) -> io::Result<()> + Send + Sync + 'static) -> Self {
+        self.verify = Arc::new(verify);
         self
     }
 
@@ -116,18 +142,22 @@ impl<C: SendConfig> FileSnapshots<C> {
     /// # Errors
     ///
     /// `copy` fails or panics, or an I/O operation fails. `InvalidInput` if the copy has a symbolic link, a
-    /// special file, or a name that is not portable. The previous snapshot then stays.
+    /// special file, or a name that is not portable. `InvalidData`, on Unix, if a hard-linked file has changed
+    /// since the previous snapshot. That snapshot then stays.
     pub fn build(
         &self,
         copy: impl FnOnce(&CopyTarget<'_>) -> io::Result<AppliedState<C>> + Send + 'static,
     ) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         let (location, application, encode) = (self.location.clone(), self.application.clone(), self.encode);
         let (worker, name) = (self.worker.handle().clone(), location.dir.display().to_string());
+        let verify = self.verify.clone();
         let write = move |is_wanted: &dyn Fn() -> bool| {
             let slot = location.create_slot()?;
             let target = CopyTarget::new(slot.data(), &location, is_wanted);
             let applied = exclusively(&application, || target.check_wanted().and_then(|()| copy(&target)))?;
             let (index, entries) = (applied.last_applied.index, target.finish()?);
+            // After the checksums, so that no change can escape both.
+            exclusively(&application, || verify(&slot.data()))?;
             let stored = Stored::new(slot, Manifest { index, applied: encode(&applied)?, entries })?;
             stored.slot.sync()?;
             Ok((SnapshotMeta::of(&applied, Some(stored.size_bytes())), stored))
@@ -159,7 +189,7 @@ impl<C: SendConfig> FileSnapshots<C> {
     ///
     /// It receives and verifies the whole snapshot, and durably makes it the current one. Then it calls `take`
     /// on another thread, with a second copy that the application may change or move. So it needs free space
-    /// of twice the snapshot's size.
+    /// of twice the snapshot's size, less the [immutable files](Self::immutable_files).
     ///
     /// `take` replaces the state with that copy, usually by [`CopySource::move_to`]. If it uses other means, a
     /// crash must leave the old state, the new one or an empty one. The node then finishes the install at its
@@ -184,6 +214,7 @@ impl<C: SendConfig> FileSnapshots<C> {
         }
         let (application, decode) = (self.application.clone(), self.decode);
         let location = self.location.clone();
+        let verify = self.verify.clone();
         let install = move |directory: &mut Directory| {
             let (stored, copy) = receiver.finish()?;
             let applied = decode(stored.manifest.applied.clone())?;
@@ -193,6 +224,8 @@ impl<C: SendConfig> FileSnapshots<C> {
                     applied.last_applied, meta.last
                 )));
             }
+            // Before it is current, because a restart would insist on installing it.
+            exclusively(&application, || verify(&copy.data()))?;
             directory.install(stored, || {
                 CopySource::lend(copy, location, |copy| exclusively(&application, || take(copy)))
             })

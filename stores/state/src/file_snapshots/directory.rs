@@ -11,6 +11,7 @@ use openconsensus_store_common::worker::Work;
 use openconsensus_store_common::{LockGuard, files, room};
 
 use super::cannot;
+use super::links::Links;
 use super::manifest::{self, Manifest};
 use crate::error::{OpenError, invalid_data};
 
@@ -25,6 +26,8 @@ pub(super) struct Directory {
     current: Result<Option<Arc<Stored>>, String>,
     /// The slots that the file `current` may name after a crash.
     kept: Vec<Arc<Slot>>,
+    /// Those of the latest snapshot, even if it was removed.
+    links: Links,
     _lock: LockGuard<File>,
 }
 
@@ -52,7 +55,8 @@ impl Directory {
         }
         // The directory may be a copy that nothing has fsynced.
         files::sync_tree(dir)?;
-        Ok(Self { dir: dir.into(), current, kept, _lock: lock })
+        let links = current.iter().flatten().next().map(|stored| Links::of(stored)).unwrap_or_default();
+        Ok(Self { dir: dir.into(), current, kept, links, _lock: lock })
     }
 
     pub(super) fn current(&self) -> io::Result<Option<Arc<Stored>>> {
@@ -62,6 +66,7 @@ impl Directory {
     /// Makes a built snapshot the current one, unless that is later.
     pub(super) fn publish(&mut self, built: Arc<Stored>) -> io::Result<()> {
         if self.current.iter().flatten().all(|current| current.manifest.index <= built.manifest.index) {
+            self.links.check(&built)?;
             self.set_current(Some(built))?;
             self.release_others();
         }
@@ -76,11 +81,13 @@ impl Directory {
     ) -> io::Result<()> {
         use ErrorKind::{InvalidData, StorageFull, Unsupported};
         let previous = self.current().ok().flatten();
+        let links = self.links.clone();
         self.set_current(Some(received))?;
         let taken = take();
         if taken.as_ref().is_err_and(|error| matches!(error.kind(), InvalidData | StorageFull | Unsupported))
         {
             self.set_current(previous).map_err(io::Error::other)?;
+            self.links = links;
         }
         self.release_others();
         taken
@@ -111,6 +118,10 @@ impl Directory {
         }
         // After this error a restart may find either snapshot, so its kind must not say that nothing has changed.
         files::sync_dir(&self.dir).map_err(|error| io::Error::other(cannot("fsync", &self.dir, &error)))?;
+        match &stored {
+            Some(stored) => self.links = Links::of(stored),
+            None => self.links.outlive_snapshot(),
+        }
         self.current = Ok(stored);
         Ok(())
     }
@@ -123,11 +134,12 @@ impl Directory {
     }
 }
 
-/// Where new copies go.
+/// Where new copies go, and how they are written.
 #[derive(Clone, Debug)]
 pub(super) struct Location {
     pub(super) dir: PathBuf,
     pub(super) free_bytes_min: u64,
+    pub(super) is_immutable: fn(&str) -> bool,
 }
 
 impl Location {

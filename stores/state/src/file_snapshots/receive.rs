@@ -1,4 +1,4 @@
-//! Verifies a stream, and writes its files twice: as a snapshot, and as the application's copy.
+//! Verifies a stream, and writes its files as a snapshot and as the application's copy, which share the immutable ones.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -10,6 +10,7 @@ use openconsensus_store_common::files;
 use super::cannot;
 use super::directory::{Directory, Location, Slot, Stored};
 use super::manifest::{self, Content, Entry, Manifest};
+use super::replace::copy_tree;
 use super::send::Reader;
 use super::sparse;
 use crate::error::invalid_data;
@@ -60,7 +61,7 @@ impl Receiver {
 }
 
 struct Writer {
-    /// The files of the entry `at`, one below each root. They close before their slots are deleted.
+    /// The files of the entry `at`, one below each of its roots. They close before their slots are deleted.
     open: Vec<File>,
     /// What they contain.
     written: Content,
@@ -68,8 +69,11 @@ struct Writer {
     location: Location,
     stored: Arc<Stored>,
     copy: Arc<Slot>,
+    /// The application's copy, and then the snapshot, unless the node has it already.
     roots: Vec<PathBuf>,
     missing_bytes: u64,
+    /// The disk space that the missing bytes will take.
+    needed_bytes: u64,
 }
 
 impl Writer {
@@ -87,7 +91,12 @@ impl Writer {
             }
         };
         let (open, written) = (Vec::new(), Content::default());
-        let writer = Self { open, written, at: 0, location, stored, copy, roots, missing_bytes };
+        let mut writer =
+            Self { open, written, at: 0, location, stored, copy, roots, missing_bytes, needed_bytes: 0 };
+        let needed =
+            |entry: &Entry| Some(entry.content?.bytes.saturating_mul(writer.roots_of(entry).len() as u64));
+        writer.needed_bytes =
+            writer.stored.manifest.entries.iter().filter_map(needed).fold(0, u64::saturating_add);
         writer.check_space().map_err(|error| writer.failed(&error))?;
         Ok(writer)
     }
@@ -109,7 +118,7 @@ impl Writer {
 
     /// Consumes the entry's share of `bytes`, and returns whether the entry is complete.
     fn write_entry(&mut self, entry: &Entry, bytes: &mut &[u8]) -> io::Result<bool> {
-        let mut paths = self.roots.iter().map(|root| entry.path(root));
+        let mut paths = self.roots_of(entry).iter().map(|root| entry.path(root));
         let Some(expected) = entry.content else { return paths.try_for_each(fs::create_dir).map(|()| true) };
         if self.open.is_empty() {
             self.open =
@@ -122,6 +131,7 @@ impl Writer {
         self.written.add(own);
         let missing_parts = self.missing_bytes / PART_BYTES;
         self.missing_bytes -= own.len() as u64;
+        self.needed_bytes -= (own.len() * self.open.len()) as u64;
         if self.missing_bytes / PART_BYTES < missing_parts {
             self.open.iter().try_for_each(File::sync_data)?;
             self.check_space()?;
@@ -132,11 +142,30 @@ impl Writer {
         if std::mem::take(&mut self.written) != expected {
             return Err(invalid_data("the file is corrupt: its checksum does not match"));
         }
-        self.open.drain(..).try_for_each(|file| file.sync_all()).map(|()| true)
+        self.open.drain(..).try_for_each(|file| file.sync_all())?;
+        if self.is_linked(entry) {
+            self.link(entry)?;
+        }
+        Ok(true)
+    }
+
+    fn is_linked(&self, entry: &Entry) -> bool {
+        entry.content.is_some() && (self.location.is_immutable)(&entry.name)
+    }
+
+    /// The roots below which the entry is written.
+    fn roots_of(&self, entry: &Entry) -> &[PathBuf] {
+        &self.roots[usize::from(self.is_linked(entry))..]
+    }
+
+    fn link(&self, entry: &Entry) -> io::Result<()> {
+        let [from, to] = [&self.stored.slot, &self.copy].map(|slot| entry.path(&slot.data()));
+        // Some file systems have no hard links.
+        fs::hard_link(&from, &to).or_else(|_| copy_tree(&from, &to, self.location.free_bytes_min))
     }
 
     fn check_space(&self) -> io::Result<()> {
-        self.location.check_space(self.missing_bytes.saturating_mul(self.roots.len() as u64))
+        self.location.check_space(self.needed_bytes)
     }
 
     fn failed(&self, error: &io::Error) -> io::Error {

@@ -88,7 +88,7 @@ fn create_staging(state: &Path) -> io::Result<PathBuf> {
     fs::create_dir(&staging).map(|()| staging)
 }
 
-fn copy_tree(from: &Path, to: &Path, free_bytes_min: u64) -> io::Result<()> {
+pub(super) fn copy_tree(from: &Path, to: &Path, free_bytes_min: u64) -> io::Result<()> {
     if from.is_dir() {
         fs::create_dir(to)?;
         for entry in fs::read_dir(from)? {

@@ -1,5 +1,7 @@
 //! Transfers between real directories, and all that can go wrong with them.
 
+#[cfg(unix)]
+mod checkpoints;
 #[cfg(target_os = "linux")]
 mod layouts;
 
