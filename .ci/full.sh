@@ -5,7 +5,7 @@ readonly FULL_WAITING_GATES=(nemesis python_clients kubernetes processes ignored
 # These run beside the waiting gates at a low priority, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package licences)
 # These run last, because they would starve a gate of low priority until it times out.
-readonly FULL_BUSY_GATES=(samples opt_in shards liveness slow_targets upgrade clusters benchmarks single_threaded model simulation fresh demo breaks)
+readonly FULL_BUSY_GATES=(samples opt_in shards liveness slow_targets upgrade clusters benchmarks rocksdb single_threaded model simulation fresh demo breaks)
 
 # The size of each randomized run; openconsensus/guide/verification.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
@@ -163,17 +163,70 @@ gate_processes() { # Five processes each of kv, shards and lease stay linearizab
 }
 
 gate_benchmarks() { # Every benchmark builds and runs, including the comparisons. The figures are not checked.
+  need_rocksdb
   (
     # A separate workspace that shares the target directory.
     cd tests/bench/versus
     export CARGO_TARGET_DIR=../../../target
     step cargo tree --locked >/dev/null
     step cargo fmt --all --check
-    step cargo clippy --workspace --all-targets -- -D warnings
+    step cargo clippy --workspace --all-targets --features rocksdb -- -D warnings
     # The targets that have tests. The smoke run builds the others.
     step cargo test --workspace --lib --bin log_stores --bin openconsensus-schemas
   )
   step tests/bench/run --smoke
+  step tests/bench/run --smoke rocksdb
+}
+
+# Runs the manual's RocksDB program as a user's project in the directory $1: from a git URL, and then from the package.
+use_rocksdb_crate() {
+  local name source git="git = \"file://$1/repository\"" runs=0
+  mkdir -p "$1"/{repository,package,user/src}
+  git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x -C "$1/repository"
+  cd "$1/repository"
+  git init -q && git add -A && git -c user.name=ci -c user.email=ci@example.invalid commit -qm 'The working tree'
+  cd stores/rocksdb
+  cargo package --no-verify --exclude-lockfile --target-dir "$1"
+  tar -xzf "$1"/package/*.crate -C "$1/package" --strip-components 1
+  ls "$1"/package/{README.md,LICENSE-MIT,LICENSE-APACHE}
+  check_markdown_links "$1"/package/*.md
+  cp Cargo.lock "$1/user" && cp examples/three_nodes.rs "$1/user/src/main.rs"
+  cd "$1/user"
+  for source in "$git" 'path = "../package"'; do
+    cat >Cargo.toml <<END
+package = { name = "rocksdb-user", edition = "2024" }
+profile.dev = { debug = false, incremental = false, package.crc32fast.opt-level = 2 }
+[dependencies]
+openconsensus = { $git, features = ["msgpack", "tokio"] }
+openconsensus-network-grpc = { $git }
+openconsensus-rocksdb = { $source, default-features = false }
+tokio = { version = "1", features = ["rt-multi-thread", "macros"] }
+[patch.crates-io]
+END
+    if [ "$source" != "$git" ]; then
+      for name in openconsensus{,-store-common,-store-state,-wal}; do printf '%s.%s\n' "$name" "$git" >>Cargo.toml; done
+    fi
+    runs=$((runs + 1))
+    cargo run | grep "node 3 reads $runs"
+  done
+}
+
+gate_rocksdb() { # The RocksDB crate passes its lints, its tests and a small benchmark, and works from a git URL and from its package.
+  local scratch crate=(--manifest-path stores/rocksdb/Cargo.toml --workspace --no-default-features --locked)
+  need_rocksdb
+  # Outside the repository, whose workspace would claim the user's project.
+  scratch=$(mktemp -d)
+  export CARGO_TARGET_DIR=$PWD/target
+  # The README's commands must need neither C++ nor libclang.
+  step test "$(grep -cE '^name = "(librocksdb|clang)-sys"' Cargo.lock)" = 0
+  step cargo fmt --manifest-path stores/rocksdb/Cargo.toml -p openconsensus-rocksdb -p rocksdb-replace --check
+  step cargo clippy "${crate[@]}" --all-targets -- -D warnings
+  RUSTDOCFLAGS="-D warnings" step cargo doc "${crate[@]}" --no-deps
+  step cargo test "${crate[@]}" --test it -- --include-ignored
+  step cargo build "${crate[@]}" --bins --examples
+  step target/debug/rocksdb-replace 200 "$scratch/replace"
+  step use_rocksdb_crate "$scratch"
+  rm -rf "$scratch"
 }
 
 gate_core() { # The core builds without features, and with each feature alone.

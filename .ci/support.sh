@@ -47,6 +47,17 @@ need_cargo_deny() {
   micromamba create -qy -p "$prefix" -c conda-forge cargo-deny="$version"
 }
 
+# Installs RocksDB and libclang from conda-forge, and makes the crate `rocksdb` link that instead of compiling its C++.
+need_rocksdb() {
+  local version prefix
+  version=$(sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p}' stores/rocksdb/Cargo.lock)
+  prefix=$TOOLS/rocksdb-$version
+  [ -e "$prefix/lib/librocksdb.so" ] || micromamba create -qy -p "$prefix" -c conda-forge rocksdb="$version" libclang
+  # That libclang has no standard headers.
+  BINDGEN_EXTRA_CLANG_ARGS=-I$(cc -print-file-name=include)
+  export BINDGEN_EXTRA_CLANG_ARGS ROCKSDB_LIB_DIR=$prefix/lib LIBCLANG_PATH=$prefix/lib LD_LIBRARY_PATH=$prefix/lib
+}
+
 need_python_packages() {
   [ -x "$TOOLS/venv/bin/pip" ] || python3 -m venv "$TOOLS/venv"
   export PATH=$TOOLS/venv/bin:$PATH

@@ -19,6 +19,8 @@ pub enum StoreKind {
     Fjall,
     /// One node on the snapshot store.
     Snapshot,
+    /// One node on RocksDB.
+    RocksDb,
 }
 
 impl StoreKind {
@@ -29,6 +31,7 @@ impl StoreKind {
             Self::RedbGroups => "groups.redb",
             Self::Fjall => "state.fjall",
             Self::Snapshot => "snapshot-store",
+            Self::RocksDb => "state.rocksdb",
         }
     }
 
@@ -48,6 +51,7 @@ impl StoreKind {
             (Self::RedbGroups, "the groups of a host, which `RedbGroups` opens"),
             (Self::Fjall, "a single node, which `openconsensus-fjall` opens"),
             (Self::Snapshot, "a single node, which `openconsensus-snapshot-store` opens"),
+            (Self::RocksDb, "a single node, which `openconsensus-rocksdb` opens"),
         ] {
             if kind != self && files::len(&dir.join(kind.marker()))?.is_some() {
                 return Err(About(dir).foreign(format!("it holds {content}")));

@@ -250,6 +250,8 @@ fn state_machines() -> Vec<Figure> {
                 Figure::new(benchmark, parameters! { megabytes: megabytes }, metric, label).against("redb"),
             );
         }
+        let label = format!("RocksDB, 2 GB: {what}");
+        figures.push(Figure::new("rocksdb", parameters! { megabytes: 2000 }, metric, label).against("fjall"));
     }
     figures
 }

@@ -1,9 +1,10 @@
-//! Durable state machines: fjall against redb, both with their default options.
+//! Durable state machines: fjall against redb, both with their default options, or RocksDB against fjall.
 //!
 //! ```sh
 //! cd tests/bench/versus
 //! cargo run --profile fast --bin state_stores -- --megabytes 200,2000 --seconds 10
 //! cargo run --profile fast --bin state_stores -- --small-rows --megabytes 32 --seconds 3
+//! cargo run --profile fast --bin state_stores --features rocksdb -- --rocksdb
 //! ```
 //!
 //! One caller applies batches of 256 puts straight to the state machine, without a log. A row is an 8-byte key and 992 random bytes,
@@ -17,6 +18,8 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "rocksdb")]
+mod rocks;
 mod stores;
 
 use std::path::{Path, PathBuf};
@@ -49,6 +52,9 @@ struct Args {
     /// Use rows of 16 bytes instead of 1000, so that indexes and filters matter
     #[arg(long)]
     small_rows: bool,
+    /// Compare RocksDB with fjall; needs the feature `rocksdb`
+    #[arg(long, conflicts_with = "small_rows")]
+    rocksdb: bool,
     /// The directory for the stores; the temporary directory by default
     #[arg(long = "folder", value_name = "DIRECTORY")]
     directory: Option<PathBuf>,
@@ -61,6 +67,7 @@ struct Args {
 enum Kind {
     Fjall,
     Redb,
+    Rocksdb,
 }
 
 fn main() -> Result<(), Failure> {
@@ -75,15 +82,21 @@ fn main() -> Result<(), Failure> {
         let sample = match kind {
             Kind::Fjall => round::<OnFjall>(directory.path(), rows, row_bytes, duration)?,
             Kind::Redb => round::<OnRedb>(directory.path(), rows, row_bytes, duration)?,
+            #[cfg(feature = "rocksdb")]
+            Kind::Rocksdb => round::<rocks::OnRocksDb>(directory.path(), rows, row_bytes, duration)?,
+            #[cfg(not(feature = "rocksdb"))]
+            Kind::Rocksdb => return Err("--rocksdb needs a build with `--features rocksdb`".into()),
         };
         println!("{}", serde_json::to_string(&sample.values().collect::<Vec<_>>())?);
         return Ok(());
     }
+    let (name, stores) =
+        if args.rocksdb { ("rocksdb", ["rocksdb", "fjall"]) } else { (name, ["fjall", "redb"]) };
     let report = Report::new(name, &args.options).on_disk_of(&parent)?;
-    let mut report = report.version("fjall", &version_of("fjall")).version("redb", &version_of("redb"));
+    let mut report = stores.iter().fold(report, |report, store| report.version(store, &version_of(store)));
     for megabytes in if args.options.smoke { vec![1] } else { args.megabytes.clone() } {
         let (parent, args) = (&parent, &args);
-        let mut contenders = ["fjall", "redb"].map(|name| -> Contender<'_> {
+        let mut contenders = stores.map(|name| -> Contender<'_> {
             (name, Box::new(move |_| round_in_child(name, parent, megabytes, args)))
         });
         report.compare(parameters! { megabytes: megabytes }, &mut contenders)?;

@@ -1,0 +1,89 @@
+//! Checks a closed database or a checkpoint, without changing a file.
+
+use std::ffi::CStr;
+use std::io;
+use std::path::Path;
+
+use openconsensus::AppliedState;
+use openconsensus_store_common::invalid_data;
+use openconsensus_store_state::{Codec, SendConfig, unsupported};
+use rocksdb::{AsRawPtr, ColumnFamilyRef, DB, IteratorMode};
+
+use crate::database::{full_scan, prefix_scan};
+use crate::error::{from_status, into_io};
+use crate::schema::{APPLIED, FAMILY_PREFIX, FORMAT, RECORDS, Schema, decode_applied, format_of};
+
+pub(crate) struct Inspection<'a> {
+    db: DB,
+    names: Vec<String>,
+    schema: &'a Schema,
+}
+
+impl<'a> Inspection<'a> {
+    pub(crate) fn open(path: &Path, schema: &'a Schema) -> io::Result<Self> {
+        let names = DB::list_cf(&schema.options, path).map_err(into_io)?;
+        let families = names.iter().map(|name| schema.descriptor(name));
+        let db =
+            DB::open_cf_descriptors_read_only(&schema.options, path, families, false).map_err(into_io)?;
+        Ok(Self { db, names, schema })
+    }
+
+    /// Checks the format and the column families, and returns the applied state.
+    pub(crate) fn check<C: SendConfig>(&self, codec: &Codec<C>) -> io::Result<AppliedState<C>> {
+        let records = self.family(RECORDS)?;
+        let expected = format_of(codec);
+        if let Some(found) = self.db.get_cf(&records, FORMAT).map_err(into_io)?
+            && found != expected.as_bytes()
+        {
+            return Err(unsupported(format!("the database has {}, not {expected}", found.escape_ascii())));
+        }
+        for row in self.db.iterator_cf_opt(&records, prefix_scan(FAMILY_PREFIX), IteratorMode::Start) {
+            self.family(&String::from_utf8_lossy(&row.map_err(into_io)?.0[FAMILY_PREFIX.len()..]))?;
+        }
+        for name in
+            self.names.iter().filter(|name| *name != RECORDS && !self.schema.families.contains_key(*name))
+        {
+            if self.db.iterator_cf(&self.family(name)?, IteratorMode::Start).next().is_some() {
+                return Err(unsupported(format!(
+                    "the column family {name:?} has rows, but the application does not declare it"
+                )));
+            }
+        }
+        decode_applied(self.db.get_cf(&records, APPLIED).map_err(into_io)?, codec)
+    }
+
+    /// Reads all tables and blobs, and verifies RocksDB's checksums.
+    pub(crate) fn verify(&self) -> io::Result<()> {
+        verify_tables(&self.db)?;
+        for name in &self.names {
+            let family = self.family(name)?;
+            // RocksDB verifies a blob only when it reads the value.
+            if self.db.property_int_value_cf(&family, "rocksdb.num-blob-files").map_err(into_io)? != Some(0) {
+                let mut rows = self.db.iterator_cf_opt(&family, full_scan(), IteratorMode::Start);
+                rows.try_for_each(|row| row.map(drop)).map_err(into_io)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn family(&self, name: &str) -> io::Result<ColumnFamilyRef<'_>> {
+        self.db.cf_handle(name).ok_or_else(|| invalid_data(format!("the column family {name:?} is missing")))
+    }
+}
+
+/// Calls `DB::VerifyChecksum`, which the `rocksdb` crate does not wrap. A scan would skip filters, and would take
+/// blocks from a cache that the checkpoint shares with the live database.
+#[expect(unsafe_code)]
+fn verify_tables(db: &DB) -> io::Result<()> {
+    let mut error = std::ptr::null_mut();
+    // SAFETY: `db` stays open during the call, which leaves `error` null or sets it to a C string for us to free.
+    unsafe {
+        librocksdb_sys::rocksdb_verify_checksum(db.as_raw_ptr(), &raw mut error);
+        if error.is_null() {
+            return Ok(());
+        }
+        let status = CStr::from_ptr(error).to_string_lossy().into_owned();
+        librocksdb_sys::rocksdb_free(error.cast());
+        Err(from_status(status))
+    }
+}
