@@ -11,6 +11,9 @@
 //! | [`EntryCodec`](openconsensus::EntryCodec) | [`check_codec`] | [`Samples`], and some responses |
 //! | [`AsyncRuntime`](openconsensus::AsyncRuntime) | [`check_runtime`] | a function that returns a runtime |
 //!
+//! For a store on files, implement only [`OpenLog`] or [`OpenStateMachine`]. [`OnDisk`] is then its factory, and
+//! supplies the faults.
+//!
 //! A suite runs all its checks and returns a [`Report`]. Each failure states the requirement, the observed behaviour
 //! and the expected one. Checks that need a fault the factory cannot inject are reported as skipped, and the report
 //! [says what it has not tested](Report::untested). A call that hangs fails its check.
@@ -26,7 +29,7 @@
 //! use openconsensus_memstore::MemLog;
 //! use openconsensus_tests::conformance::{KvSamples, LogStorageFactory, Samples, check_log_storage};
 //!
-//! /// Creates logs for the suite. Here a disk is a handle to an in-memory log. For a file store it is a directory.
+//! /// Creates logs for the suite. Here a disk is a handle to an in-memory log.
 //! struct MemLogs;
 //!
 //! impl Samples<Kv> for MemLogs {
@@ -66,6 +69,8 @@ mod fields;
 mod groups;
 mod log_storage;
 mod network;
+mod on_disk;
+mod progress;
 mod report;
 mod runtime;
 mod samples;
@@ -77,11 +82,12 @@ mod witness;
 pub use cluster::check_cluster;
 pub use codec::check_codec;
 pub use groups::{GroupsFactory, check_groups};
-pub use log_storage::{LogStorageFactory, check_log_storage};
+pub use log_storage::{LogStorageFactory, check_log_storage, check_log_storage_only};
 pub use network::{NetworkFactory, NetworkLimits, Started, check_network};
+pub use on_disk::{OnDisk, OpenLog, OpenStateMachine};
 pub use openconsensus::Receiver;
 pub use report::{Outcome, Report, Verdict};
 pub use runtime::{RuntimeLimits, check_runtime, check_runtime_within};
 pub use samples::{KvSamples, Samples};
-pub use state_machine::{StateMachineFactory, check_state_machine};
+pub use state_machine::{StateMachineFactory, check_state_machine, check_state_machine_only};
 pub use witness::{WitnessStorageFactory, check_witness_storage};

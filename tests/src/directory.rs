@@ -1,6 +1,6 @@
 //! Images of data directories, for tests that compare, corrupt or copy the files of a store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -52,21 +52,34 @@ pub fn write(image: &Image, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Copies the files of `from` into `to`, at a moment when none changes. For an open store, the copy is what a killed process leaves.
+/// Copies the files and directories of `from` into `to`, at a moment when none changes. For an open store, the copy is what a killed process leaves.
 /// See [`read`] for `blank`.
 ///
 /// # Errors
 ///
 /// As for [`read`] and [`write()`], or `TimedOut` if the files keep changing for a minute.
 pub fn copy(from: &Path, to: &Path, blank: &[&str]) -> io::Result<()> {
-    let (start, mut previous) = (Instant::now(), read(from, blank)?);
+    let start = Instant::now();
+    let mut previous = (read(from, blank)?, directories(from));
     // Two equal reads rule out a concurrent background write.
     while start.elapsed() < COPY_TIMEOUT {
-        let image = read(from, blank)?;
+        let image = (read(from, blank)?, directories(from));
         if image == previous {
-            return write(&image, to);
+            image.1.iter().try_for_each(|dir| fs::create_dir_all(to.join(dir)))?;
+            return write(&image.0, to);
         }
         previous = image;
     }
     Err(io::Error::new(io::ErrorKind::TimedOut, format!("the files in {} keep changing", from.display())))
+}
+
+/// The relative paths of the directories below `dir`. An [`Image`] omits the empty ones.
+fn directories(dir: &Path) -> BTreeSet<PathBuf> {
+    let mut found = BTreeSet::new();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir()) {
+        let name = PathBuf::from(entry.file_name());
+        found.extend(directories(&entry.path()).iter().map(|below| name.join(below)));
+        found.insert(name);
+    }
+    found
 }

@@ -11,9 +11,8 @@
 //!   application's own state machine and store.
 //! - [`everywhere`] is a cluster test that runs on any runtime.
 //! - [`linearizability`] checks client histories against a sequential model.
+//! - [`disk`] simulates power loss and I/O errors under any store on real files.
 //! - [`directory`] reads and copies the files of a store.
-
-#![forbid(unsafe_code)]
 
 // The hidden modules test the library itself. What they have released keeps working, and what they add may
 // change.
@@ -22,6 +21,7 @@ mod client;
 mod cluster;
 pub mod conformance;
 pub mod directory;
+pub mod disk;
 #[doc(hidden)]
 pub mod engines;
 mod eventually;

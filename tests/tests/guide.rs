@@ -102,7 +102,7 @@ fn the_first_service_is_the_program_of_the_service_readme() {
 fn the_tutorial_has_every_file_dependency_and_feature_of_its_example() {
     let tutorial = ["own_state_machine", "own_log", "own_transport", "existing_data"].map(chapter).concat();
     // These test the example further, and a reader does not need them.
-    let further = ["/power_loss.rs", "/processes.rs", "/replace_node.rs", "/snapshots.rs"];
+    let further = ["/processes.rs", "/replace_node.rs", "/snapshots.rs"];
     for file in files(&root().join("examples/sqlite")) {
         let path = file.strip_prefix(root()).unwrap().to_str().unwrap();
         let name = path.trim_start_matches("examples/sqlite/");
@@ -114,13 +114,13 @@ fn the_tutorial_has_every_file_dependency_and_feature_of_its_example() {
         );
     }
     let manifest = read("examples/sqlite/Cargo.toml");
-    // The third table is for `power_loss.rs`.
-    let tables = manifest.split("dependencies]\n").skip(1).take(2);
+    let tables = manifest.split("dependencies]\n").skip(1);
     let dependencies: Vec<_> =
         tables.flat_map(|table| table.lines().take_while(|line| !line.is_empty())).collect();
     assert!(10 < dependencies.len(), "{dependencies:?}");
-    // Only `processes.rs` needs the harness.
-    for dependency in dependencies.iter().filter(|line| !line.starts_with("openconsensus-harness")) {
+    // Only those further tests need these.
+    let is_further = |line: &str| line.starts_with("openconsensus-harness") || line.starts_with("tempfile");
+    for dependency in dependencies.iter().filter(|line| !is_further(line)) {
         let name = dependency.split(['.', ' ']).next().unwrap();
         let shown = tutorial.lines().find(|line| line.starts_with(&format!("{name} = ")));
         let shown = shown.unwrap_or_else(|| panic!("the tutorial lacks the dependency {name}"));

@@ -15,6 +15,7 @@ use openconsensus::TypeConfig;
 use super::report::Report;
 use super::verdict::CheckError;
 use super::{LogStorageFactory, NetworkFactory, StateMachineFactory};
+use crate::disk::Disk;
 use nodes::Cluster;
 
 /// Runs a cluster of up to five nodes on the parts that these factories create, and checks its history. See
@@ -28,6 +29,9 @@ use nodes::Cluster;
 /// * All nodes apply the same entries, with the responses and contents of a state machine that never restarts.
 /// * Each part returns the entries and metadata that it was given. A failure names the part and the field.
 ///
+/// If both stores are [`OnDisk`](super::OnDisk), each node has one directory for the two, which loses power when the
+/// node stops. They can then [share a database](Disk::shared).
+///
 /// The checks share the cluster, so those after a failure are skipped. The commands come from `machines`, and the node ids from `network`.
 ///
 /// Call it inside the network's runtime, and pause that runtime's clock only if no part uses threads or sockets. Each wait is bounded
@@ -39,8 +43,9 @@ where
     M: StateMachineFactory<C>,
     N: NetworkFactory<C>,
 {
-    let mut report = Report::new("cluster");
     let mut cluster = Cluster::new(logs, machines, network);
+    let is_on_disk = cluster.both_on(&Disk::new()).is_some();
+    let mut report = if is_on_disk { Report::on_disk("cluster") } else { Report::new("cluster") };
     // The name of a stage appears in reports and is passed to `assert_passed_except`, so it is public API.
     macro_rules! stages {
         ($($stage:ident: $contract:literal,)+) => {$(

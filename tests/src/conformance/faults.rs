@@ -10,15 +10,36 @@ use futures::FutureExt;
 
 use super::report::watchdog;
 use super::verdict::CheckError;
+use crate::disk::Disk;
 
 /// Enough polls for a call to finish, unless it waits for another.
 pub(super) const TO_THE_END: u32 = 200;
 /// A call that takes longer may be waiting for a lock of the paused one.
 const PATIENCE: Duration = Duration::from_millis(20);
 /// The last disk operation of a call that is made to fail.
-const OPERATIONS_MAX: u64 = 64;
+pub(super) const OPERATIONS_MAX: u64 = 64;
 /// A call may ignore the failure of this many consecutive operations, such as those of a cleanup.
 const IGNORED_MAX: u64 = 2;
+/// The entries of a long batch: more than an `i16` counts, or one SQLite statement binds.
+pub(super) const LONG_BATCH: u64 = 34_000;
+
+/// Paces the attempts at a call that may fail for a while, for 16 seconds in all.
+#[derive(Default)]
+pub(super) struct Backoff {
+    attempts: u32,
+}
+
+impl Backoff {
+    /// Waits, and returns whether to try again.
+    pub(super) async fn wait(&mut self) -> bool {
+        if self.attempts == 14 {
+            return false;
+        }
+        let (elapsed, _running) = watchdog(Duration::from_millis(1 << self.attempts));
+        self.attempts += 1;
+        elapsed.await.is_ok()
+    }
+}
 
 /// Runs `call` alone, until it ends or has been polled `polls` times. Returns even if it waits for a call that is paused.
 pub(super) async fn advance(mut call: Pin<&mut impl Future<Output = ()>>, mut polls: u32) {
@@ -96,8 +117,10 @@ impl Sweep {
         (self.successes <= IGNORED_MAX && self.next < OPERATIONS_MAX).then_some(self.next)
     }
 
-    pub(super) fn record(&mut self, has_succeeded: bool) {
-        self.successes = if has_succeeded { self.successes + 1 } else { 0 };
+    /// A supplied `disk` knows whether the call has reached the failure, however many it ignores.
+    pub(super) fn record(&mut self, has_succeeded: bool, disk: Option<Disk>) {
+        let is_reached = disk.and_then(|disk| disk.faults(|faults| faults.has_failed())) == Some(true);
+        self.successes = if has_succeeded && !is_reached { self.successes + 1 } else { 0 };
         self.next += 1;
     }
 }

@@ -8,6 +8,7 @@ mod fidelity;
 mod model;
 mod random;
 mod reading;
+mod realistic;
 mod removal;
 mod subject;
 
@@ -18,12 +19,13 @@ use openconsensus::{RaftLogStorage, TypeConfig};
 
 use super::report::{Report, checks};
 use super::samples::Samples;
+use crate::disk::Disk;
 
 /// Creates log storages for [`check_log_storage`].
 ///
 /// Most checks need only [`disk`](Self::disk) and [`open`](Self::open). The other methods inject power loss, write
-/// failures and corruption, and every durable store should provide them. A simulated disk makes that easy; copying a
-/// directory simulates a killed process.
+/// failures and corruption, and every durable store should provide them. For a store on files,
+/// [`OnDisk`](super::OnDisk) does.
 pub trait LogStorageFactory<C: TypeConfig>: Samples<C> {
     /// The storage of one log: a directory, a simulated disk or shared memory.
     type Disk;
@@ -77,6 +79,17 @@ pub trait LogStorageFactory<C: TypeConfig>: Samples<C> {
     fn damaged(&self, _disk: &Self::Disk, _number: u64) -> Option<Self::Disk> {
         None
     }
+
+    /// Only [`OnDisk`](super::OnDisk) implements this and the next, for the checks that need its disk.
+    #[doc(hidden)]
+    fn wrap_supplied_disk(&self, _disk: &Disk) -> Option<Self::Disk> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn supplied_disk(&self, _disk: &Self::Disk) -> Option<Disk> {
+        None
+    }
 }
 
 /// Checks a log storage against its contract, on any executor. See [`Report::assert_passed`].
@@ -87,8 +100,30 @@ where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
-    let mut report = Report::of_store("log storage", factory.loses_unsynced_data());
-    run_checks(&mut report, factory).await;
+    check_log_storage_only(factory, "").await
+}
+
+/// Runs the checks whose names contain `filter`, for the tests of the suite itself.
+#[doc(hidden)]
+pub async fn check_log_storage_only<C, F>(factory: &F, filter: &'static str) -> Report
+where
+    C: TypeConfig<Command: PartialEq>,
+    F: LogStorageFactory<C>,
+{
+    let is_on_disk = factory.wrap_supplied_disk(&Disk::new()).is_some();
+    let mut report = match is_on_disk {
+        true => Report::on_disk("log storage"),
+        false => Report::of_store("log storage", factory.loses_unsynced_data()),
+    };
+    report.filter = filter;
+    Box::pin(run_checks(&mut report, factory)).await;
+    // The remaining checks are slow, and would mostly repeat a failure with more data.
+    if report.failed().is_empty() {
+        run_long_checks(&mut report, factory).await;
+        if is_on_disk {
+            run_disk_checks(&mut report, factory).await;
+        }
+    }
     report
 }
 
@@ -189,5 +224,20 @@ checks! {
     ];
     random::a_random_workload_does_as_the_model: [
         "Each write is durable when its future resolves.",
+    ];
+}
+
+checks! {
+    run_long_checks where [C: TypeConfig<Command: PartialEq>, F: LogStorageFactory<C>];
+    realistic::long_writes_are_complete_and_leave_no_gap: [
+        "Each write is complete and durable when its future resolves, however many entries it has.",
+        "A crash never leaves a gap.",
+    ];
+}
+
+checks! {
+    run_disk_checks where [C: TypeConfig<Command: PartialEq>, F: LogStorageFactory<C>];
+    realistic::an_io_error_never_shortens_the_log: [
+        "A failed read or write returns an error, which stops the node.",
     ];
 }

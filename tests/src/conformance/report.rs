@@ -13,8 +13,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::channel::oneshot;
 
+use crate::disk::Disk;
 use crate::panics::text_of;
 
+use super::progress::Progress;
 use super::verdict::CheckError;
 
 /// The result of one check.
@@ -57,20 +59,29 @@ pub struct Report {
     /// What is untested although no check was skipped for it.
     gaps: Vec<&'static str>,
     has_failed: Arc<AtomicBool>,
+    /// Only the checks whose names contain this are run.
+    pub(super) filter: &'static str,
 }
 
-/// A check that takes longer is considered hung.
+/// A check that makes no progress for this long is considered hung.
 const CHECK_LIMIT: Duration = Duration::from_secs(120);
 
 impl Report {
     pub(super) fn new(suite: &'static str) -> Self {
-        Self { suite, outcomes: Vec::new(), gaps: Vec::new(), has_failed: Arc::default() }
+        Self { suite, outcomes: Vec::new(), gaps: Vec::new(), has_failed: Arc::default(), filter: "" }
     }
 
     /// A report on a store, whose factory may or may not simulate a power loss.
     pub(super) fn of_store(suite: &'static str, loses_unsynced_data: bool) -> Self {
         let gap = "the loss of unsynced data, so a missing fsync can pass: the factory's `loses_unsynced_data` is `false`";
         Self { gaps: if loses_unsynced_data { Vec::new() } else { vec![gap] }, ..Self::new(suite) }
+    }
+
+    /// A report on stores that run on a [`Disk`].
+    pub(super) fn on_disk(suite: &'static str) -> Self {
+        let gap = "power loss, torn writes and I/O errors, so a missing fsync can pass: the disk simulates only \
+                   kills, unless the test program has `intercept_io!()` and runs on 64-bit Linux with glibc";
+        Self { gaps: if Disk::loses_unsynced_data() { Vec::new() } else { vec![gap] }, ..Self::new(suite) }
     }
 
     /// A flag that is set when a check fails.
@@ -150,8 +161,12 @@ impl Report {
         contract: &'static [&'static str],
         checking: impl Future<Output = Result<(), CheckError>>,
     ) {
-        let (mut checking, mut timer) = (pin!(checking), None);
-        let verdict = poll_fn(|cx| poll_check(checking.as_mut(), &mut timer, &mut self.gaps, cx)).await;
+        if !check.contains(self.filter) {
+            return;
+        }
+        let mut checking = pin!(checking);
+        let mut watch = Watch::new(CHECK_LIMIT);
+        let verdict = poll_fn(|cx| poll_check(checking.as_mut(), &mut watch, &mut self.gaps, cx)).await;
         self.has_failed.fetch_or(matches!(verdict, Verdict::Failed { .. }), Ordering::Relaxed);
         self.outcomes.push(Outcome { check, contract, verdict });
     }
@@ -160,11 +175,13 @@ impl Report {
 /// Not generic, so that it is not compiled again for each check of each factory.
 fn poll_check(
     checking: Pin<&mut (dyn Future<Output = Result<(), CheckError>> + '_)>,
-    timer: &mut Option<(oneshot::Receiver<()>, mpsc::Sender<()>)>,
+    watch: &mut Watch,
     gaps: &mut Vec<&'static str>,
     cx: &mut Context<'_>,
 ) -> Poll<Verdict> {
-    Poll::Ready(match catch_unwind(AssertUnwindSafe(|| checking.poll(cx))) {
+    let polled = catch_unwind(AssertUnwindSafe(|| checking.poll(cx)));
+    watch.progress.collect();
+    let mut verdict = match polled {
         Ok(Poll::Ready(Ok(()))) => Verdict::Passed,
         Ok(Poll::Ready(Err(CheckError::Incomplete { untested }))) => {
             gaps.push(untested);
@@ -178,14 +195,42 @@ fn poll_check(
             Verdict::Failed { seen: format!("a panic: {}", text_of(&*panic)), right: "no panic".into() }
         }
         Ok(Poll::Pending) => {
-            // A check that never waits needs no timer thread.
-            let _ = ready!(timer.get_or_insert_with(|| watchdog(CHECK_LIMIT)).0.poll_unpin(cx));
+            ready!(watch.poll_hung(cx));
             Verdict::Failed {
                 seen: format!("a call that has not returned within {CHECK_LIMIT:?}"),
                 right: "every call returns".into(),
             }
         }
-    })
+    };
+    if let (Verdict::Failed { seen, .. }, Some(crash)) = (&mut verdict, &watch.progress.last_crash) {
+        *seen += &format!("\n    the last crash: {crash}");
+    }
+    Poll::Ready(verdict)
+}
+
+/// Tells a check that hangs from one that is slow, as on a busy machine.
+struct Watch {
+    limit: Duration,
+    /// A check that never waits needs no timer thread.
+    timer: Option<(oneshot::Receiver<()>, mpsc::Sender<()>)>,
+    progress: Progress,
+}
+
+impl Watch {
+    fn new(limit: Duration) -> Self {
+        Self { limit, timer: None, progress: Progress::default() }
+    }
+
+    fn poll_hung(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        loop {
+            let timer = self.timer.get_or_insert_with(|| watchdog(self.limit));
+            let _ = ready!(timer.0.poll_unpin(cx));
+            if !std::mem::take(&mut self.progress.has_advanced) {
+                return Poll::Ready(());
+            }
+            self.timer = None;
+        }
+    }
 }
 
 /// A real-time timer that works on any executor. Dropping the second value cancels it.
@@ -271,6 +316,23 @@ mod tests {
         }
         let asserted = catch_unwind(|| report.assert_passed());
         assert!(asserted.is_err());
+    }
+
+    #[test]
+    fn a_slow_check_hangs_only_if_it_makes_no_progress() {
+        let run = |step: fn()| {
+            let mut watch = Watch::new(Duration::from_millis(200));
+            // Only the timer wakes it, so it outlasts the limit three times.
+            let mut polls = 0;
+            let mut checking = poll_fn(|_| {
+                step();
+                polls += 1;
+                if polls < 4 { Poll::Pending } else { Poll::Ready(Ok(())) }
+            });
+            block_on(poll_fn(|cx| poll_check(Pin::new(&mut checking), &mut watch, &mut Vec::new(), cx)))
+        };
+        assert_eq!(run(super::super::progress::note_step), Verdict::Passed);
+        assert_ne!(run(|| ()), Verdict::Passed);
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod fidelity;
 mod image;
 mod installing;
 mod promises;
+mod realistic;
 mod scenario;
 mod script;
 mod sessions;
@@ -23,11 +24,13 @@ use openconsensus::{RaftStateMachine, TypeConfig};
 
 use super::report::{Report, checks};
 use super::samples::Samples;
+use crate::disk::Disk;
 
 /// Creates persistent or volatile state machines for [`check_state_machine`].
 ///
 /// Most checks need only [`disk`](Self::disk), [`open`](Self::open) and [`contents`](Self::contents). The other methods
-/// inject faults, as in [`LogStorageFactory`](super::LogStorageFactory).
+/// inject faults, as in [`LogStorageFactory`](super::LogStorageFactory). For a store on files,
+/// [`OnDisk`](super::OnDisk) provides them.
 pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
     /// The storage of one state machine: its snapshot and any persistent state.
     type Disk;
@@ -98,6 +101,17 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
     fn fail_once(&self, _disk: &Self::Disk, _operations: u64) -> bool {
         false
     }
+
+    /// Only [`OnDisk`](super::OnDisk) implements this and the next, for the checks that need its disk.
+    #[doc(hidden)]
+    fn wrap_supplied_disk(&self, _disk: &Disk) -> Option<Self::Disk> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn supplied_disk(&self, _disk: &Self::Disk) -> Option<Disk> {
+        None
+    }
 }
 
 /// Checks a state machine against its contract, on any executor. See [`Report::assert_passed`].
@@ -147,8 +161,30 @@ where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
-    let mut report = Report::of_store("state machine", factory.loses_unsynced_data());
-    run_checks(&mut report, factory).await;
+    check_state_machine_only(factory, "").await
+}
+
+/// Runs the checks whose names contain `filter`, for the tests of the suite itself.
+#[doc(hidden)]
+pub async fn check_state_machine_only<C, F>(factory: &F, filter: &'static str) -> Report
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let is_on_disk = factory.wrap_supplied_disk(&Disk::new()).is_some();
+    let mut report = match is_on_disk {
+        true => Report::on_disk("state machine"),
+        false => Report::of_store("state machine", factory.loses_unsynced_data()),
+    };
+    report.filter = filter;
+    Box::pin(run_checks(&mut report, factory)).await;
+    // The remaining checks are slow, and would mostly repeat a failure with more data.
+    if report.failed().is_empty() {
+        run_long_checks(&mut report, factory).await;
+        if is_on_disk {
+            run_disk_checks(&mut report, factory).await;
+        }
+    }
     report
 }
 
@@ -248,5 +284,30 @@ checks! {
         "A failed call stops the node, except for snapshot errors that leave the state unchanged.",
         "A call that succeeds is as durable as ever. If a failed fsync may have lost data, `failed` resolves.",
         "A dropped or failed build leaves the previous snapshot and the state intact.",
+    ];
+}
+
+checks! {
+    run_long_checks where [C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>];
+    realistic::a_long_batch_is_applied_whole: [
+        "`apply` applies all commands of a batch or, on error, none.",
+        "A persistent one stores the applied state in the same transaction as the effects.",
+    ];
+}
+
+checks! {
+    run_disk_checks where [C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>];
+    realistic::writes_during_a_build_do_not_spoil_it: [
+        "`build_snapshot` writes out a consistent view of any applied entry, concurrently with `apply`.",
+        "The metadata, the data and the session rows all come from that view, which never holds half a batch.",
+    ];
+    realistic::a_state_of_megabytes_survives_builds_and_installs: [
+        "`build_snapshot` writes out a consistent view of any applied entry, concurrently with `apply`.",
+        "`install_snapshot` replaces the state and the current snapshot atomically, even across a crash.",
+        "If `make_durable` returns a future, the entries applied before the call survive a crash once it resolves.",
+    ];
+    realistic::an_io_error_never_becomes_a_response: [
+        "`apply` is deterministic, so an I/O error fails the call, and never just a command.",
+        "`apply` applies all commands of a batch or, on error, none.",
     ];
 }

@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 
 use fastrand::Rng;
+use openconsensus_tests::disk::tree::{Loss, Tree};
 
-use super::disk::{Disk, Loss};
 use super::process::{self, Acknowledged, Point};
 
 /// A program under test. Each test runs only one, because the child process re-executes that test.
@@ -66,7 +66,7 @@ pub(super) fn explore<S: Scenario>(effort: Effort, seed: u64) -> io::Result<()> 
     }
     let (scratch, initial, mut random) = (temporary()?, temporary()?, Rng::with_seed(seed));
     S::prepare(initial.path())?;
-    let points = process::record(Disk::of(initial.path())?, Acknowledged::default(), scratch.path())?;
+    let points = process::record(Tree::of(initial.path())?, Acknowledged::default(), scratch.path())?;
     let (exit, fsyncs) = points.split_last().expect("the exit is a point");
     ensure(!fsyncs.is_empty(), "no fsync was recorded")?;
     lose_power::<S>(exit, Loss::All)?;
@@ -141,7 +141,7 @@ fn lose_power_later<S: Scenario>(
 
 fn lose_power<S: Scenario>(point: &Point, loss: Loss) -> io::Result<()> {
     let root = temporary()?;
-    point.disk.lose_power(loss, root.path())?;
+    point.disk.after(loss).mount(root.path())?;
     process::without_spawning(|| S::check(root.path(), &point.acknowledged))
         .map_err(|error| io::Error::other(format!("power loss ({loss:?}) {}:\n{error}", describe(point))))
 }

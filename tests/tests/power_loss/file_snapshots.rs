@@ -7,8 +7,8 @@ use futures::executor::block_on;
 use openconsensus::{AppliedState, LogId, PostcardCodec, Snapshot};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_store_state::FileSnapshots;
+use openconsensus_tests::disk::tree::Tree;
 
-use super::disk::Disk;
 use super::{Acknowledged, Scenario, acknowledge, ensure, process, scenario_tests, temporary};
 
 scenario_tests!(a_file, Copies<false>);
@@ -108,7 +108,7 @@ fn a_flush_fsyncs_only_the_files_that_have_changed() -> io::Result<()> {
         return block_on(built).map(drop);
     }
     let scratch = temporary()?;
-    let points = process::record(Disk::of(scratch.path())?, Acknowledged::default(), scratch.path())?;
+    let points = process::record(Tree::of(scratch.path())?, Acknowledged::default(), scratch.path())?;
     let fsyncs = points.iter().filter_map(|point| point.next_fsync.as_ref()?.extension());
     // One for each change, and one at the end.
     assert_eq!(fsyncs.filter(|extension| *extension == "sst").count(), 3 * FILES);

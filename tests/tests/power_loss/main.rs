@@ -1,7 +1,7 @@
 //! Repeated crashes on real files: a process is killed, restarts on what the page cache holds, writes, and then loses
 //! power.
 //!
-//! A [`Scenario`] runs in a child process that stops before each fsync. [`disk`] tracks what is durable at each of these crash points,
+//! A [`Scenario`] runs in a child process that stops before each fsync. A `Tree` tracks what is durable at each of these crash points,
 //! and rebuilds the directory as a kill or a power loss leaves it.
 //!
 //! `POWER_LOSS_SEED` changes the sample of crash points. `POWER_LOSS_EFFORT=points` kills the first process at every point, and
@@ -9,9 +9,7 @@
 
 #![cfg(target_os = "linux")]
 
-mod content;
 mod directories;
-mod disk;
 mod explore;
 mod file_snapshots;
 mod lost_files;

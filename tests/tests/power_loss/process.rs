@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
+use openconsensus_tests::disk::tree::Tree;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
-
-use super::disk::Disk;
 
 /// The environment variable with the child's directory.
 const ROOT: &str = "POWER_LOSS_ROOT";
@@ -37,7 +36,7 @@ pub(super) fn acknowledge(counter: &str, value: u64) {
 
 /// A moment at which the process may be killed or the power may fail.
 pub(super) struct Point {
-    pub(super) disk: Disk,
+    pub(super) disk: Tree,
     pub(super) acknowledged: Acknowledged,
     /// The path that the process is about to fsync, or `None` after its exit.
     pub(super) next_fsync: Option<PathBuf>,
@@ -63,7 +62,7 @@ pub(super) fn child_root() -> Option<PathBuf> {
 }
 
 /// Runs the child on `disk`. It is an error if the child fails.
-pub(super) fn record(disk: Disk, mut acknowledged: Acknowledged, scratch: &Path) -> io::Result<Vec<Point>> {
+pub(super) fn record(disk: Tree, mut acknowledged: Acknowledged, scratch: &Path) -> io::Result<Vec<Point>> {
     let (root, output) = (tempfile::tempdir_in(scratch)?, tempfile::NamedTempFile::new()?);
     let mut mounted = disk.mount(root.path())?;
     let writer = File::options().append(true).open(&output)?;
@@ -79,7 +78,7 @@ pub(super) fn record(disk: Disk, mut acknowledged: Acknowledged, scratch: &Path)
     while waitid(WaitId::Pid(pid), until_stopped)?.is_some_and(|status| status.stopped()) {
         if let Some(inode) = parse(&io::read_to_string(&mut unread)?, &mut acknowledged) {
             mounted.scan()?;
-            let disk = mounted.disk.clone();
+            let disk = mounted.tree.clone();
             if let next_fsync @ Some(_) = mounted.fsync(inode) {
                 points.push(Point { disk, acknowledged: acknowledged.clone(), next_fsync });
             }
@@ -90,7 +89,7 @@ pub(super) fn record(disk: Disk, mut acknowledged: Acknowledged, scratch: &Path)
     super::ensure(status.success(), format!("the process failed, {status}:\n{}", messages(output.path())?))?;
     parse(&io::read_to_string(&mut unread)?, &mut acknowledged);
     mounted.scan()?;
-    points.push(Point { disk: mounted.disk, acknowledged, next_fsync: None });
+    points.push(Point { disk: mounted.tree, acknowledged, next_fsync: None });
     Ok(points)
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use openconsensus::{ByteNetwork, Receiver, TokioRuntime};
-use openconsensus_tests::conformance::{NetworkFactory, Started, check_cluster, check_network};
+use openconsensus_tests::conformance::{NetworkFactory, OnDisk, Started, check_cluster, check_network};
 use sqlite_cluster::http::{Http, serve};
 use sqlite_cluster::{App, Codec};
 use tokio::{net::TcpListener, task::JoinHandle};
@@ -50,5 +50,5 @@ async fn network_conforms() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_conforms() {
-    check_cluster(&Parts, &Parts, &Parts).await.assert_passed_except(&[]);
+    check_cluster(&OnDisk(Parts), &OnDisk(Parts), &Parts).await.assert_passed_except(&[]);
 }

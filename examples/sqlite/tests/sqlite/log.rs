@@ -1,47 +1,35 @@
 //! The log passes its suite.
 
-use std::io;
+use std::{io, path::Path};
 
-use openconsensus_tests::conformance::{LogStorageFactory, check_log_storage};
+use openconsensus_tests::conformance::{OnDisk, OpenLog, check_log_storage};
+use openconsensus_tests::disk::Disk;
 use sqlite_cluster::{App, log::Log};
 
-use crate::{Parts, disk::Disk};
+use crate::Parts;
 
-impl LogStorageFactory<App> for Parts {
-    type Disk = Disk;
+impl OpenLog<App> for Parts {
     type Log = Log;
-
-    fn disk(&self) -> Disk {
-        Disk::new()
-    }
 
     async fn open(&self, disk: &Disk) -> io::Result<Log> {
         Log::open(disk.path())
     }
 
-    fn crashed(&self, disk: &Disk) -> Option<Disk> {
-        Some(disk.killed())
-    }
-
-    fn crashes(&self, disk: &Disk) -> Vec<Disk> {
-        disk.kills("log.db")
-    }
-
     /// Flips a bit in one row.
-    fn damaged(&self, disk: &Disk, number: u64) -> Option<Disk> {
-        let (copy, table) = (disk.killed(), if number.is_multiple_of(3) { "records" } else { "entries" });
-        let db = rusqlite::Connection::open(copy.path().join("log.db")).unwrap();
+    fn damage(&self, dir: &Path, number: u64) -> bool {
+        let table = if number.is_multiple_of(3) { "records" } else { "entries" };
+        let db = rusqlite::Connection::open(dir.join("log.db")).unwrap();
         let query =
             format!("SELECT rowid, bytes FROM {table} LIMIT 1 OFFSET ? % (SELECT count(*) FROM {table})");
         let (row, mut bytes): (i64, Vec<u8>) = db.query_row(&query, [number], |row| row.try_into()).unwrap();
         let at = number as usize % bytes.len();
         bytes[at] ^= 1;
         db.execute(&format!("UPDATE {table} SET bytes = ? WHERE rowid = ?"), (bytes, row)).unwrap();
-        Some(copy)
+        true
     }
 }
 
 #[tokio::test]
 async fn log_conforms() {
-    check_log_storage(&Parts).await.assert_passed_except(&["a_write_that_fails_is_reported"]);
+    check_log_storage(&OnDisk(Parts)).await.assert_passed();
 }

@@ -1,15 +1,15 @@
 //! The example's parts pass the conformance suites, and its processes import data and survive kills.
 
-mod disk;
 mod http;
 mod log;
-mod power_loss;
 mod processes;
 mod snapshots;
 mod state;
 
 use openconsensus_tests::conformance::{Samples, check_codec};
 use sqlite_cluster::{App, Codec, Put};
+
+openconsensus_tests::intercept_io!();
 
 const KEYS: u64 = 20;
 

@@ -5,10 +5,9 @@ use std::{fs, io::ErrorKind, time::Duration};
 use futures::FutureExt;
 use openconsensus::{ApplyBatch, Entry, LogId, LogTime, Payload, RaftStateMachine};
 use openconsensus_store_state::FileSnapshots;
+use openconsensus_tests::disk::Disk;
 use rusqlite::Connection;
 use sqlite_cluster::{App, Codec, Put, state::State};
-
-use crate::{disk::Disk, state::execute};
 
 /// `VACUUM` would close the gap in the rowids of `plain`. A new node has another page size.
 const SCHEMA: &str = r#"
@@ -31,7 +30,7 @@ const SCHEMA: &str = r#"
     END"#;
 
 /// Sets the key `index`.
-pub(crate) fn entry(index: u64) -> Entry<App> {
+fn entry(index: u64) -> Entry<App> {
     let put = Put { key: index.to_string(), value: format!("word{index}") };
     Entry { log_id: LogId::new(1, index), time: LogTime::ZERO, payload: Payload::Command(put) }
 }
@@ -43,7 +42,7 @@ pub(crate) async fn apply(state: &mut State, count: u64) {
     state.apply(ApplyBatch::new(&applied, entries.into())).await.unwrap();
 }
 
-pub(crate) async fn transfer(from: &mut State, to: &mut State) {
+async fn transfer(from: &mut State, to: &mut State) {
     from.build_snapshot().await.unwrap();
     to.install_snapshot(from.current_snapshot().await.unwrap().unwrap()).await.unwrap();
 }
@@ -53,6 +52,10 @@ fn open(sql: &str) -> (Disk, State) {
     execute(&disk, sql);
     let state = State::open(disk.path()).unwrap();
     (disk, state)
+}
+
+fn execute(disk: &Disk, sql: &str) {
+    Connection::open(disk.path().join("state.db")).unwrap().execute_batch(sql).unwrap();
 }
 
 fn query(disk: &Disk, query: &str) -> String {
@@ -183,6 +186,42 @@ async fn an_install_neither_waits_for_a_read_transaction_nor_changes_what_it_see
         reading.execute_batch("COMMIT; PRAGMA wal_checkpoint").unwrap();
         assert_eq!(count(&reading), 605);
         assert_eq!(query(&disk, "SELECT * FROM pragma_integrity_check"), "ok");
+    }
+}
+
+/// Installs the state's own snapshot if that is later, as `Raft::start` does. Returns the last applied index.
+async fn recover(disk: &Disk) -> (State, u64) {
+    let mut state = State::open(disk.path()).unwrap();
+    let applied = state.applied_state().await.unwrap().last_applied;
+    if let Some(later) = state.current_snapshot().await.unwrap().filter(|found| applied < found.meta.last) {
+        state.install_snapshot(later).await.unwrap();
+    }
+    let index = state.applied_state().await.unwrap().last_applied.index;
+    assert_eq!(query(disk, "SELECT count(*) FROM pairs WHERE version = 1"), index.to_string(), "{disk:?}");
+    assert_eq!(query(disk, "SELECT * FROM pragma_integrity_check"), "ok", "{disk:?}");
+    (state, index)
+}
+
+#[tokio::test]
+async fn an_install_with_a_reader_and_pages_of_16_kib_survives_two_crashes() {
+    let (_disk, mut leader) = open("");
+    let (disk, mut peer) = open("PRAGMA page_size = 16384; CREATE TABLE other (a)");
+    apply(&mut leader, 300).await;
+    apply(&mut peer, 2).await;
+    let reading = Connection::open(disk.path().join("state.db")).unwrap();
+    reading.execute_batch("BEGIN; SELECT * FROM records").unwrap();
+    drop(disk.crashes());
+    transfer(&mut leader, &mut peer).await;
+    apply(&mut peer, 1).await;
+    peer.make_durable().unwrap().await.unwrap();
+    peer.remove_snapshot().await.unwrap();
+    assert_eq!(recover(&disk.crashed()).await.1, 301);
+    for image in disk.crashes() {
+        let (mut state, index) = recover(&image).await;
+        assert!([2, 300, 301].contains(&index), "entry {index} on {image:?}");
+        state.make_durable().unwrap().await.unwrap();
+        state.remove_snapshot().await.unwrap();
+        assert_eq!(recover(&image.crashed()).await.1, index, "{image:?}");
     }
 }
 

@@ -18,6 +18,7 @@ use crate::AnyRuntime;
 use crate::conformance::silence::Silence;
 use crate::conformance::verdict::{CheckError, ensure_ok};
 use crate::conformance::{LogStorageFactory, NetworkFactory, Started, StateMachineFactory};
+use crate::disk::Disk;
 
 pub(super) struct Cluster<'a, C, L, M, N>
 where
@@ -120,9 +121,13 @@ where
         let returned = self.lent.remove(&id).expect("the node has a state machine");
         let mut machine = self.running.succeed(&what, returned).await?;
         self.reference().await?.compare(id, &mut machine).await?;
+        // Closing a database may fsync it, so the power fails first.
+        let shared = self.shared_disk(id).and_then(|disk| self.both_on(&disk.crashed()));
         drop(machine);
         let (log, state) = self.disks.remove(&id).expect("the node has disks");
-        let disks = (self.logs.crashed(&log).unwrap_or(log), self.machines.crashed(&state).unwrap_or(state));
+        let disks = shared.unwrap_or_else(|| {
+            (self.logs.crashed(&log).unwrap_or(log), self.machines.crashed(&state).unwrap_or(state))
+        });
         self.disks.insert(id, disks);
         Ok(())
     }
@@ -162,13 +167,31 @@ where
         futures::future::select(closing.boxed_local(), timeout.boxed_local()).await;
     }
 
+    /// One disk for both stores, if both factories take it.
+    pub(super) fn both_on(&self, disk: &Disk) -> Option<(L::Disk, M::Disk)> {
+        self.logs.wrap_supplied_disk(disk).zip(self.machines.wrap_supplied_disk(disk))
+    }
+
+    fn shared_disk(&self, node: C::NodeId) -> Option<Disk> {
+        let (log, state) = &self.disks[&node];
+        self.logs.supplied_disk(log).and(self.machines.supplied_disk(state))
+    }
+
     async fn open(
         &mut self,
         node: C::NodeId,
     ) -> Result<(Observed<C, L::Log>, Observed<C, Lent<M::Machine>>), CheckError> {
-        let (log, state) = self.disks.entry(node).or_insert_with(|| (self.logs.disk(), self.machines.disk()));
-        let log = ensure_ok(format!("opening the log storage of node {node}"), self.logs.open(log).await)?;
-        let machine = self.machines.open(state).await;
+        let shared = self.both_on(&Disk::new());
+        self.disks
+            .entry(node)
+            .or_insert_with(|| shared.unwrap_or_else(|| (self.logs.disk(), self.machines.disk())));
+        let (log, state) = &self.disks[&node];
+        let opening = async { (self.logs.open(log).await, self.machines.open(state).await) };
+        let (log, machine) = match self.shared_disk(node) {
+            Some(disk) => disk.sharing(opening).await,
+            None => opening.await,
+        };
+        let log = ensure_ok(format!("opening the log storage of node {node}"), log)?;
         let (machine, returned) =
             Lent::new(ensure_ok(format!("opening the state machine of node {node}"), machine)?);
         self.lent.insert(node, returned);

@@ -200,7 +200,7 @@ where
             }
             let write = kind.write(factory, &subject.model);
             let (states, result) = (subject.model.crash_states(&write), subject.try_write(&write).await);
-            sweep.record(result.is_ok());
+            sweep.record(result.is_ok(), factory.supplied_disk(&subject.disk));
             let allowed = if result.is_ok() { &states[..1] } else { &states[..] };
             let what =
                 format!("{}, {write}, which returns {result:?}, then a crash", outage.describe(operations));

@@ -9,6 +9,7 @@ use openconsensus::{
 use super::LogStorageFactory;
 use super::model::{Model, Write};
 use super::reading::check_memberships;
+use crate::conformance::progress::note_step;
 use crate::conformance::samples::mixed;
 use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_ok};
 
@@ -124,6 +125,7 @@ where
 
     /// Applies a write to the log only.
     pub(super) async fn try_write(&mut self, write: &Write<C>) -> std::io::Result<()> {
+        note_step();
         let log = self.log();
         match write.clone() {
             Write::HardState(state) => log.save_hard_state(state).await,
@@ -177,6 +179,7 @@ pub(super) async fn open<C: TypeConfig, F: LogStorageFactory<C>>(
     disk: &F::Disk,
     what: &str,
 ) -> Result<(F::Log, LogState<C>), CheckError> {
+    note_step();
     let mut log = ensure_ok(format!("{what}, opening"), factory.open(disk).await)?;
     let state = ensure_ok(format!("{what}, loading"), log.load().await)?;
     Ok((log, state))
@@ -196,7 +199,7 @@ where
     Subject::recover(factory, disk, allowed, what).await.map(drop)
 }
 
-async fn check_entries<C: TypeConfig<Command: PartialEq>>(
+pub(super) async fn check_entries<C: TypeConfig<Command: PartialEq>>(
     reader: &mut impl RaftLogReader<C>,
     model: &Model<C>,
     what: &str,

@@ -70,21 +70,24 @@ where
         let mut latest = 0;
         for step in 0..10 {
             let before = latest;
+            let mut call = "`apply`";
             match random.u8(0..5) {
                 0 if 0 < subject.at => {
                     subject.build().await?;
+                    call = "`build_snapshot`";
                     latest = subject.at;
                 }
                 1 if subject.at < LENGTH => {
                     latest = random.u64(subject.at.max(1)..=LENGTH.min(subject.at + 20));
                     let image = Subject::at(factory, &scenario, latest).await?.build().await?;
                     subject.install(&image, 4096).await?;
+                    call = "`install_snapshot`";
                 }
                 _ => subject.apply_to(LENGTH.min(subject.at + random.u64(1..9))).await?,
             }
             for (number, disk) in factory.crashes(&subject.disk).into_iter().enumerate() {
                 points += 1;
-                let what = seeded(&format!("a crash in step {step}, at point {number}"), seed);
+                let what = seeded(&format!("a crash in step {step}, {call}, at point {number}"), seed);
                 check_crash(factory, &scenario, disk, subject.at, [before, latest], &what).await?;
             }
         }

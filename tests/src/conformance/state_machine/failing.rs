@@ -44,7 +44,7 @@ where
             }
             run.events.push(outage.describe(operations));
             let result = run.try_step(peers, step).await?;
-            sweep.record(result.is_ok());
+            sweep.record(result.is_ok(), factory.supplied_disk(&run.subject.disk));
             run.events.push(format!("which returns {result:?}"));
             run.crash(peers).await?;
             let before = run.subject.at;

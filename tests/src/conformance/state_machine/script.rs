@@ -129,9 +129,18 @@ where
         self.events[self.events.len().saturating_sub(EVENTS_SHOWN)..].join(", ")
     }
 
-    /// Takes a step, which must succeed.
+    /// Takes a step, which must succeed. Like a node, it repeats a flush that is declined.
     pub(super) async fn step(&mut self, peers: &mut Peers<'a, C, F>, step: Step) -> Result<(), CheckError> {
         let result = self.try_step(peers, step).await?;
+        let is_flush = match step {
+            Step::Overlap { job: Job::Flush, change: Change::Apply(upto), .. } => self.subject.at == upto,
+            _ => matches!(step, Step::Job(Job::Flush)),
+        };
+        if is_flush && result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+            let durable = self.subject.make_durable().await.map_err(|error| error.after(&self.history()))?;
+            self.record_flush(durable);
+            return Ok(());
+        }
         ensure_ok(self.history(), result)
     }
 
@@ -159,6 +168,7 @@ where
             Step::DropFlush(polls) => {
                 if let Some(flushing) = self.subject.machine().make_durable() {
                     advance(pin!(flushing.map(drop)), polls).await;
+                    self.subject.has_dropped_job = true;
                 }
                 return Ok(Ok(()));
             }
@@ -240,15 +250,17 @@ where
         }
         match worked {
             Some(Ok(Some(meta))) => self.record_build(&meta, before)?,
-            Some(Ok(None)) => {
-                self.flushed = Some(before);
-                self.promises.durable = self.promises.durable.max(before);
-            }
+            Some(Ok(None)) => self.record_flush(before),
             Some(Err(error)) if image.is_none() => return Ok(Err(error)),
             // An install may abort the job, which it makes unnecessary.
             Some(Err(_)) | None => {}
         }
         Ok(Ok(()))
+    }
+
+    fn record_flush(&mut self, at: Index) {
+        self.flushed = Some(at);
+        self.promises.durable = self.promises.durable.max(at);
     }
 
     fn record_build(&mut self, meta: &SnapshotMeta<C>, flushed: Index) -> Result<(), CheckError> {

@@ -120,6 +120,7 @@ where
             yield_now().await;
         }
         drop(building);
+        subject.has_dropped_job = true;
         let what = format!("a build of entry {LENGTH} that was polled {polls} times and dropped");
         let first = subject.find_current(&what).await?.map_or(0, |snapshot| snapshot.meta.last.index);
         // A build that was polled may have finished in the background just before it was dropped.

@@ -1,5 +1,7 @@
 //! A state that is durable without a snapshot. These checks pass if `make_durable` always returns `None`.
 
+use std::io::ErrorKind;
+
 use futures::future::join;
 use openconsensus::{Index, RaftStateMachine, TypeConfig};
 
@@ -29,6 +31,7 @@ where
             "`Some` always or never; the node asks only at start, so the state is stored twice",
         );
     }
+    subject.has_dropped_job = true;
     ensure_ok("removing a snapshot where there is none", subject.machine().remove_snapshot().await)?;
     subject.apply_to(10).await?;
     drop(factory.crashes(&subject.disk));
@@ -118,7 +121,11 @@ where
     };
     // The future may hold a lock that `apply` needs, so both must be polled.
     let (flushed, applied) = join(flushing, subject.apply_to(upto)).await;
-    applied.and(ensure_ok("`make_durable`", flushed))
+    applied?;
+    match flushed {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => subject.make_durable().await.map(drop),
+        flushed => ensure_ok("`make_durable`", flushed),
+    }
 }
 
 /// Removes the snapshot of the last applied entry, as a node does.

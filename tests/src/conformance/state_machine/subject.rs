@@ -1,12 +1,16 @@
 //! `Subject`: a state machine under test, and its position in the log.
 
+use std::io::ErrorKind;
+
 use openconsensus::{AppliedState, Index, RaftStateMachine, Snapshot, TypeConfig};
 
 use super::StateMachineFactory;
 use super::image::Image;
 use super::scenario::Scenario;
 use super::sessions::difference;
+use crate::conformance::faults::Backoff;
 use crate::conformance::fields::ensure_same;
+use crate::conformance::progress::note_step;
 use crate::conformance::verdict::{CheckError, ensure_eq, ensure_ok, fail};
 
 /// A state machine on its own disk, which has applied a prefix of a scenario.
@@ -18,6 +22,8 @@ pub(super) struct Subject<'a, C: TypeConfig, F: StateMachineFactory<C>> {
     pub(super) disk: F::Disk,
     /// The position of the last applied entry in the scenario.
     pub(super) at: Index,
+    /// A thread may still work for a dropped future, and hold the database's lock. In a real restart, it would die.
+    pub(super) has_dropped_job: bool,
 }
 
 impl<'a, C, F> Subject<'a, C, F>
@@ -27,11 +33,12 @@ where
 {
     /// Opens a new state machine.
     pub(super) async fn new(factory: &'a F, scenario: &'a Scenario<C>) -> Result<Self, CheckError> {
+        note_step();
         let disk = factory.disk();
         let mut machine = ensure_ok("opening a new state machine", factory.open(&disk).await)?;
         let applied = ensure_ok("the applied state of a new state machine", machine.applied_state().await)?;
         ensure_eq("the applied state of a new state machine", applied, AppliedState::default())?;
-        Ok(Self { factory, scenario, disk, machine: Some(machine), at: 0 })
+        Ok(Self { factory, scenario, disk, machine: Some(machine), at: 0, has_dropped_job: false })
     }
 
     /// Opens a new state machine, and applies the scenario up to `at`.
@@ -54,6 +61,7 @@ where
         if upto <= self.at {
             return Ok(());
         }
+        note_step();
         let (before, scenario) = (self.at, self.scenario);
         let what =
             format!("applying the entries after {} up to {}", scenario.log_id(before), scenario.log_id(upto));
@@ -98,6 +106,20 @@ where
     pub(super) async fn flush(&mut self) -> Result<(), CheckError> {
         let factory = self.factory;
         ensure_ok("flushing the state", factory.flush(self.machine()).await)
+    }
+
+    /// Calls `make_durable` until it no longer declines. Returns the position that is durable by that, or 0.
+    pub(super) async fn make_durable(&mut self) -> Result<Index, CheckError> {
+        let mut backoff = Backoff::default();
+        while let Some(flushing) = self.machine().make_durable() {
+            let result = flushing.await;
+            if !(result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+                && backoff.wait().await)
+            {
+                return ensure_ok("`make_durable`", result).map(|()| self.at);
+            }
+        }
+        Ok(0)
     }
 
     /// Flushes the state and builds a snapshot, which must cover exactly the applied entries.
@@ -172,14 +194,20 @@ where
         upto: Index,
         what: &str,
     ) -> Result<Self, CheckError> {
-        let mut subject = Self { factory, scenario, disk, machine: None, at: 0 };
+        let mut subject = Self { factory, scenario, disk, machine: None, at: 0, has_dropped_job: false };
         subject.recover(what, upto).await?;
         Ok(subject)
     }
 
     async fn recover(&mut self, what: &str, upto: Index) -> Result<(), CheckError> {
         let factory = self.factory;
-        let mut machine = ensure_ok(format!("{what}, opening"), factory.open(&self.disk).await)?;
+        note_step();
+        let mut backoff = Backoff::default();
+        let mut opened = factory.open(&self.disk).await;
+        while opened.is_err() && self.has_dropped_job && backoff.wait().await {
+            opened = factory.open(&self.disk).await;
+        }
+        let mut machine = ensure_ok(format!("{what}, opening"), opened)?;
         let applied = ensure_ok(format!("{what}, the applied state"), machine.applied_state().await)?;
         self.machine = Some(machine);
         let index = applied.last_applied.index;

@@ -1,0 +1,214 @@
+//! [`Disk`]: a real directory that can lose power, for any store on files.
+//!
+//! The conformance suites use it through [`OnDisk`](crate::conformance::OnDisk).
+
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub mod calls;
+#[cfg(target_os = "linux")]
+mod content;
+#[cfg(target_os = "linux")]
+mod device;
+mod faults;
+mod intercept;
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub mod mounted;
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub mod tree;
+#[cfg(not(target_os = "linux"))]
+mod unsupported;
+
+use std::any::Any;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::{fmt, fs, io};
+
+use tempfile::TempDir;
+
+use crate::directory;
+pub(crate) use faults::{Failure, Faults};
+#[cfg(not(target_os = "linux"))]
+use unsupported::{Attached, Image};
+#[cfg(target_os = "linux")]
+use {calls::Attached, device::Image};
+
+const BROKEN: &str = "the simulated disk cannot read or write its own files";
+
+/// A temporary directory that knows which of its files are durable. Clones share it, and the last one removes it.
+///
+/// An fsync of a file makes its data durable, and an fsync of a directory its entries. The disk learns of them
+/// from [`intercept_io!`](crate::intercept_io). Without that, or on another system than Linux, every crash is a
+/// kill and no call fails. It does not see `O_SYNC`, `msync`, `syncfs`, io_uring, raw system calls or other
+/// processes.
+///
+/// It is in `TMPDIR` if that is set. Otherwise it prefers `/dev/shm`, if that has a gigabyte free.
+///
+/// # Panics
+///
+/// Its methods panic if they cannot read or write the directory.
+#[derive(Clone, Default)]
+pub struct Disk(Arc<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    /// The crashes that have led to this disk, in order.
+    crashes: Vec<Arc<Image>>,
+    /// Written on first use, so that a list of crash images takes no space.
+    files: OnceLock<Files>,
+    /// `Some` while a node's stores are being opened.
+    shared: Mutex<Option<Vec<Box<dyn Any + Send>>>>,
+}
+
+struct Files {
+    device: Option<Attached>,
+    dir: TempDir,
+}
+
+impl Drop for Files {
+    fn drop(&mut self) {
+        // A thread of the store may still be creating files, so `TempDir` makes a second attempt.
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}
+
+impl Disk {
+    /// An empty disk.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Whether disks can lose power and fail calls in this program.
+    pub fn loses_unsynced_data() -> bool {
+        Attached::is_possible()
+    }
+
+    /// The directory, which exists and is durable.
+    pub fn path(&self) -> &Path {
+        self.files().dir.path()
+    }
+
+    /// Opens a database that holds both the log and the state. Call it in both `open` methods: when
+    /// [`check_cluster`](crate::conformance::check_cluster) starts a node, the second call gets a clone of the
+    /// first one's result. Anywhere else, it just calls `open`.
+    ///
+    /// # Errors
+    ///
+    /// Those of `open`.
+    pub fn shared<T: Clone + Send + 'static>(
+        &self,
+        open: impl FnOnce(&Path) -> io::Result<T>,
+    ) -> io::Result<T> {
+        if let Some(database) = self.databases().iter().flatten().find_map(|any| any.downcast_ref::<T>()) {
+            return Ok(database.clone());
+        }
+        let database = open(self.path())?;
+        if let Some(databases) = &mut *self.databases() {
+            databases.push(Box::new(database.clone()));
+        }
+        Ok(database)
+    }
+
+    /// A copy as a killed process leaves it now: the unsynced data is readable, and still unsynced.
+    #[must_use]
+    pub fn killed(&self) -> Self {
+        let Some(device) = self.device() else {
+            let copy = Self::new();
+            directory::copy(self.path(), copy.path(), &[]).expect(BROKEN);
+            return copy;
+        };
+        self.after(device.killed().expect(BROKEN))
+    }
+
+    /// A copy as a power loss leaves it now, with only what was fsynced.
+    #[must_use]
+    pub fn crashed(&self) -> Self {
+        self.device().map_or_else(|| self.killed(), |device| self.after(device.crashed().expect(BROKEN)))
+    }
+
+    /// Copies after a kill, a power loss and torn writes: before each fsync since the previous call, and now. The
+    /// first call starts the recording.
+    ///
+    /// A torn file keeps some of its overwritten pages of 4 KiB, and a prefix of what was appended.
+    pub fn crashes(&self) -> Vec<Self> {
+        let Some(device) = self.device() else { return vec![self.killed()] };
+        device.crashes().expect(BROKEN).into_iter().map(|image| self.after(image)).collect()
+    }
+
+    /// Fails every write and fsync after this many more, with `ENOSPC`. Consecutive writes to one file count as
+    /// one. It replaces any earlier fault, and returns `false` if it cannot inject one.
+    pub fn fail_after(&self, operations: u64) -> bool {
+        self.faults(|faults| faults.fail(Failure::Full, operations)).is_some()
+    }
+
+    /// The same for a single operation, with `EIO`. As on Linux, a later fsync succeeds without the data of a failed
+    /// one.
+    pub fn fail_once(&self, operations: u64) -> bool {
+        self.faults(|faults| faults.fail(Failure::Write, operations)).is_some()
+    }
+
+    pub(crate) fn faults<T>(&self, work: impl FnOnce(&mut Faults) -> T) -> Option<T> {
+        self.device().map(|device| device.faults(work))
+    }
+
+    /// Until `opening` ends, [`shared`](Self::shared) opens each database once.
+    pub(crate) async fn sharing<T>(&self, opening: impl Future<Output = T>) -> T {
+        *self.databases() = Some(Vec::new());
+        let opened = opening.await;
+        *self.databases() = None;
+        opened
+    }
+
+    /// The last two crashes that have led to this disk, and what was not durable in each.
+    pub(crate) fn origin(&self) -> Option<String> {
+        self.0
+            .crashes
+            .iter()
+            .map(|image| image.describe())
+            .reduce(|first, next| format!("{first}. Then {next}"))
+    }
+
+    fn after(&self, image: Image) -> Self {
+        let crashes = self.0.crashes.last().cloned().into_iter().chain([Arc::new(image)]).collect();
+        Self(Arc::new(Inner { crashes, ..Inner::default() }))
+    }
+
+    fn device(&self) -> Option<&Attached> {
+        self.files().device.as_ref()
+    }
+
+    fn files(&self) -> &Files {
+        self.0.files.get_or_init(|| {
+            let dir = temporary().expect(BROKEN);
+            let image = self.0.crashes.last().cloned().unwrap_or_default();
+            Files {
+                device: Attached::is_possible().then(|| Attached::new(&image, dir.path()).expect(BROKEN)),
+                dir,
+            }
+        })
+    }
+
+    fn databases(&self) -> MutexGuard<'_, Option<Vec<Box<dyn Any + Send>>>> {
+        self.0.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Names the crash that has left this disk, and the files that were not durable.
+impl fmt::Debug for Disk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Disk({})", self.origin().unwrap_or_default())
+    }
+}
+
+/// A temporary directory, in memory if that has enough space.
+fn temporary() -> io::Result<TempDir> {
+    #[cfg(target_os = "linux")]
+    if std::env::var_os("TMPDIR").is_none()
+        && rustix::fs::statvfs("/dev/shm").is_ok_and(|found| 1 << 30 < found.f_bavail * found.f_frsize)
+        && let Ok(dir) = TempDir::new_in("/dev/shm")
+    {
+        return Ok(dir);
+    }
+    TempDir::new()
+}
