@@ -1,7 +1,8 @@
 //! Checks a closed database or a checkpoint, without changing a file.
 
 use std::ffi::CStr;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Read};
 use std::path::Path;
 
 use openconsensus::AppliedState;
@@ -13,6 +14,9 @@ use crate::database::{full_scan, prefix_scan};
 use crate::error::{from_status, into_io};
 use crate::schema::{APPLIED, FAMILY_PREFIX, FORMAT, RECORDS, Schema, decode_applied, format_of};
 
+const MANIFEST_BLOCK_BYTES: u64 = 32 << 10;
+const MANIFEST_RECORD_TYPE_MAX: u8 = 4;
+
 pub(crate) struct Inspection<'a> {
     db: DB,
     names: Vec<String>,
@@ -21,7 +25,7 @@ pub(crate) struct Inspection<'a> {
 
 impl<'a> Inspection<'a> {
     pub(crate) fn open(path: &Path, schema: &'a Schema) -> io::Result<Self> {
-        let names = DB::list_cf(&schema.options, path).map_err(into_io)?;
+        let names = list_families(path, schema)?;
         let families = names.iter().map(|name| schema.descriptor(name));
         let db =
             DB::open_cf_descriptors_read_only(&schema.options, path, families, false).map_err(into_io)?;
@@ -69,6 +73,33 @@ impl<'a> Inspection<'a> {
     fn family(&self, name: &str) -> io::Result<ColumnFamilyRef<'_>> {
         self.db.cf_handle(name).ok_or_else(|| invalid_data(format!("the column family {name:?} is missing")))
     }
+}
+
+pub(crate) fn list_families(path: &Path, schema: &Schema) -> io::Result<Vec<String>> {
+    check_record_types(path).map_err(|error| {
+        let kind =
+            if error.kind() == io::ErrorKind::NotFound { io::ErrorKind::InvalidData } else { error.kind() };
+        io::Error::new(kind, format!("cannot read CURRENT or its MANIFEST in {}: {error}", path.display()))
+    })?;
+    DB::list_cf(&schema.options, path).map_err(into_io)
+}
+
+/// RocksDB 11.8 loops for ever if a flipped bit gives a record of the manifest a type that only its WAL has.
+fn check_record_types(path: &Path) -> io::Result<()> {
+    let manifest = File::open(path.join(fs::read_to_string(path.join("CURRENT"))?.trim_end()))?;
+    let mut block = Vec::new();
+    while 0 < (&manifest).take(MANIFEST_BLOCK_BYTES).read_to_end(&mut block)? {
+        let mut records = &block[..];
+        // A header has a checksum, a length and a type. Zeros end the block.
+        while let [_, _, _, _, low, high, kind @ 1..=u8::MAX, rest @ ..] = records {
+            if MANIFEST_RECORD_TYPE_MAX < *kind {
+                return Err(invalid_data(format!("a record has the type {kind}")));
+            }
+            records = rest.get(u16::from_le_bytes([*low, *high]).into()..).unwrap_or_default();
+        }
+        block.clear();
+    }
+    Ok(())
 }
 
 /// Calls `DB::VerifyChecksum`, which the `rocksdb` crate does not wrap. A scan would skip filters, and would take

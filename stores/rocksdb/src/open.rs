@@ -15,7 +15,7 @@ use crate::application::Application;
 use crate::database::Database;
 use crate::directory::{Directory, delete};
 use crate::error::into_io;
-use crate::inspect::Inspection;
+use crate::inspect::{Inspection, list_families};
 use crate::schema::{APPLIED, IMPORTED, RECORDS, Schema, format_of};
 use crate::state_machine::RocksStateMachine;
 
@@ -94,7 +94,7 @@ pub fn import_database<C: SendConfig>(
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, what));
     }
     let schema = Schema::of(application)?;
-    let names = DB::list_cf(&schema.options, &existing).map_err(into_io)?;
+    let names = list_families(existing.as_ref(), &schema)?;
     if let Some(name) = names.iter().find(|name| !schema.families.contains_key(*name)) {
         return Err(misuse(format!(
             "the application does not declare the database's column family {name:?}"

@@ -100,3 +100,13 @@ fn a_database_that_lacks_a_file_is_rejected_unchanged() {
         assert!(directory::read(dir.path(), &[]).unwrap() == before);
     }
 }
+
+#[test]
+fn a_manifest_of_several_blocks_opens_unless_a_record_has_a_wrong_type() {
+    // The manifest has the first and last key of each table.
+    let dir = App::default().filled([put("k".repeat(30_000), "")]).0;
+    App::default().open(&dir).unwrap();
+    let manifest = &files(first_database(&dir), "MANIFEST")[0];
+    flip(manifest, (64 << 10) + 6);
+    assert_fails(App::default().open(&dir), InvalidData, "has the type");
+}
