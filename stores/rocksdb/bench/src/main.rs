@@ -86,7 +86,7 @@ impl Cluster {
             state,
         ))?;
         println!(
-            "the import wrote {} MB",
+            "the import wrote {} MB, including the empty segments of the log",
             (statistic(std::process::id(), "io", "wchar:")? - before) / 1_000_000
         );
         fs::remove_dir_all(plain)?;
@@ -127,10 +127,10 @@ impl Cluster {
         self.join("add", 5)?;
         for (side, id) in [("receiver", 5), ("sender", sender)] {
             let begun = Instant::now();
-            while self.written(5)? < self.bytes / 3 && begun.elapsed() < PATIENCE {
-                std::thread::sleep(Duration::from_millis(1)); // paces
+            while self.received(5) < self.bytes / 3 && begun.elapsed() < PATIENCE {
+                std::thread::sleep(Duration::from_millis(5)); // paces
             }
-            let written = self.written(5)?;
+            let written = self.received(5);
             if !(self.bytes / 3..self.bytes).contains(&written) || self.ask(WRITER, "leader")? != sender {
                 return Err(format!("the kill of the {side} would miss the transfer").into());
             }
@@ -173,6 +173,15 @@ impl Cluster {
         node.write_line(line)?;
         let response = node.read_line(PATIENCE)?.unwrap_or_else(|| "it has exited".into());
         response.trim().parse().map_err(|_| format!("node {id}, {line}: {response}").into())
+    }
+
+    /// The size of the largest snapshot that a node has, whole or in part.
+    fn received(&self, id: u64) -> u64 {
+        let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+        let size = |copy: fs::DirEntry| {
+            entries(copy.path().join("data")).flat_map(|file| file.metadata()).map(|file| file.len()).sum()
+        };
+        entries(self.dir.join(format!("{id}/snapshots"))).map(size).max().unwrap_or(0)
     }
 
     /// The bytes that a node has written to files, including its log.
