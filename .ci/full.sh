@@ -222,7 +222,8 @@ gate_rocksdb() { # The RocksDB crate passes its lints, its tests and a small ben
   step cargo fmt --manifest-path stores/rocksdb/Cargo.toml -p openconsensus-rocksdb -p rocksdb-replace --check
   step cargo clippy "${crate[@]}" --all-targets -- -D warnings
   RUSTDOCFLAGS="-D warnings" step cargo doc "${crate[@]}" --no-deps
-  step cargo test "${crate[@]}" --test it -- --include-ignored
+  # The suites open thousands of databases, for each of which glibc would map 40 MiB afresh.
+  MALLOC_MMAP_MAX_=0 MALLOC_TRIM_THRESHOLD_=1000000000 MALLOC_ARENA_MAX=1 step cargo test "${crate[@]}" --test it -- --include-ignored
   step cargo build "${crate[@]}" --bins --examples
   step target/debug/rocksdb-replace 200 "$scratch/replace"
   step use_rocksdb_crate "$scratch"

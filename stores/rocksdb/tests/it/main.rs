@@ -2,6 +2,8 @@
 
 mod applying;
 mod clusters;
+#[cfg(target_os = "linux")]
+mod conformance;
 mod corruption;
 #[cfg(target_os = "linux")]
 mod full_disk;

@@ -1,0 +1,136 @@
+//! The suites, on a disk that loses power.
+
+use std::sync::Arc;
+
+use openconsensus::{Receiver, TokioRuntime};
+use openconsensus_tests::conformance::{
+    NetworkFactory, NetworkLimits, OnDisk, OpenLog, OpenStateMachine, Samples, Started, check_cluster,
+    check_state_machine,
+};
+use openconsensus_tests::disk::Disk;
+use openconsensus_tests::{MemNetwork, MemNetworkNode};
+use openconsensus_wal::{WalLog, WalOptions};
+
+use crate::*;
+
+openconsensus_tests::intercept_io!();
+
+struct Parts(MemNetwork<Types>);
+
+fn parts() -> Parts {
+    Parts(MemNetwork::new(1))
+}
+
+/// Its families fill their memtables at different times. The disk reads a whole file at each fsync.
+fn small() -> (App, WalOptions) {
+    let wal = WalOptions {
+        segment_bytes: 64 << 10,
+        group_bytes_max: 4 << 10,
+        frame_bytes_max: 1 << 10,
+        ..WalOptions::default()
+    };
+    (App::with(|options| options.set_write_buffer_size(256 << 10)), wal)
+}
+
+impl Samples<Types> for Parts {
+    fn command(&self, number: u64, bytes: usize) -> Command {
+        put(number % 20, &(number.to_string() + &".".repeat(bytes)))
+    }
+
+    fn node_id(&self, number: u64) -> u64 {
+        number
+    }
+
+    fn node(&self, number: u64) -> String {
+        format!("node-{number}")
+    }
+}
+
+impl OpenStateMachine<Types> for Parts {
+    type Machine = Machine;
+
+    async fn open(&self, disk: &Disk) -> io::Result<Machine> {
+        small().0.open(disk.path())
+    }
+
+    async fn contents(&self, machine: &mut Machine) -> io::Result<Vec<u8>> {
+        contents(&machine.reader()).map(Vec::from)
+    }
+}
+
+impl OpenLog<Types> for Parts {
+    type Log = WalLog<Types, MessagePackCodec>;
+
+    async fn open(&self, disk: &Disk) -> io::Result<Self::Log> {
+        Ok(WalLog::open_checked(disk.path().join("log"), &identity(1), &small().1, |_| Ok(()))?)
+    }
+}
+
+impl NetworkFactory<Types> for Parts {
+    type Runtime = TokioRuntime;
+    type Network = MemNetworkNode<Types>;
+    type Endpoint = u64;
+
+    fn runtime(&self) -> TokioRuntime {
+        TokioRuntime
+    }
+
+    async fn start(
+        &self,
+        id: u64,
+        _: Option<&String>,
+        receiver: Arc<dyn Receiver<Types>>,
+    ) -> Started<Types, Self::Network, u64> {
+        self.0.connect_receiver(id, receiver);
+        Started { network: self.0.node(id), node: self.node(id), endpoint: id }
+    }
+
+    async fn stop(&self, id: u64) {
+        self.0.disconnect(id);
+    }
+
+    fn limits(&self) -> NetworkLimits {
+        NetworkLimits { passes_bulk: false, has_addresses: false, ..NetworkLimits::default() }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs minutes"]
+async fn state_machine_conforms() {
+    assert!(Disk::loses_unsynced_data());
+    let report = check_state_machine(&OnDisk(parts())).await;
+    println!("{report}");
+    report.assert_passed_except(&[]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_conforms() {
+    check_cluster(&OnDisk(parts()), &OnDisk(parts()), &parts()).await.assert_passed_except(&[]);
+}
+
+#[test]
+fn a_crash_during_the_first_open_or_an_import_can_be_followed_by_another() {
+    let (app, wal) = small();
+    let existing = temp();
+    rocksdb::DB::open_default(&existing).unwrap().put("a", "1").unwrap();
+    for expected in ["", "a=1 "] {
+        let check = |disk: &Disk| {
+            if !expected.is_empty() && !first_database(disk.path()).exists() {
+                openconsensus_rocksdb::import_database(&existing, disk.path(), &app).unwrap();
+            }
+            let opened = openconsensus_rocksdb::open_with(
+                disk.path(),
+                &identity(1),
+                app.clone(),
+                MessagePackCodec,
+                &wal,
+            );
+            let (_, machine) = opened.unwrap_or_else(|error| panic!("{disk:?}: {error}"));
+            assert_eq!(contents(&machine.reader()).unwrap(), expected, "{disk:?}");
+        };
+        let disk = Disk::new();
+        disk.crashes();
+        check(&disk);
+        disk.crashes().into_iter().for_each(|image| check(&image));
+    }
+}
