@@ -94,6 +94,8 @@ pub trait LogStorageFactory<C: TypeConfig>: Samples<C> {
 
 /// Checks a log storage against its contract, on any executor. See [`Report::assert_passed`].
 ///
+/// The checks with long writes come last, and are left out if another has failed.
+///
 /// A failed random check prints its seed. Set `CONFORMANCE_SEED` to reproduce it.
 pub async fn check_log_storage<C, F>(factory: &F) -> Report
 where

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 thread_local! {
     static HAS_ADVANCED: Cell<bool> = const { Cell::new(false) };
-    static CRASH: Cell<Option<String>> = const { Cell::new(None) };
+    static CRASH: Cell<Option<Option<String>>> = const { Cell::new(None) };
 }
 
 /// Notes that the check has reached another of its finitely many steps, so it is slow at worst, and does not hang.
@@ -12,11 +12,9 @@ pub(super) fn note_step() {
     HAS_ADVANCED.set(true);
 }
 
-/// Notes the origin of a disk that the check opens, if that is a crash image.
+/// Notes the origin of a disk that the check opens: `None` unless that is a crash image.
 pub(super) fn note_crash(origin: Option<String>) {
-    if origin.is_some() {
-        CRASH.set(origin);
-    }
+    CRASH.set(Some(origin));
 }
 
 #[derive(Default)]
@@ -28,6 +26,6 @@ pub(super) struct Progress {
 impl Progress {
     pub(super) fn collect(&mut self) {
         self.has_advanced |= HAS_ADVANCED.take();
-        self.last_crash = CRASH.take().or(self.last_crash.take());
+        self.last_crash = CRASH.take().unwrap_or(self.last_crash.take());
     }
 }

@@ -203,7 +203,7 @@ fn poll_check(
         }
     };
     if let (Verdict::Failed { seen, .. }, Some(crash)) = (&mut verdict, &watch.progress.last_crash) {
-        *seen += &format!("\n    the last crash: {crash}");
+        *seen += &format!("\n    the last crash image: {crash}");
     }
     Poll::Ready(verdict)
 }
@@ -333,6 +333,14 @@ mod tests {
         };
         assert_eq!(run(super::super::progress::note_step), Verdict::Passed);
         assert_ne!(run(|| ()), Verdict::Passed);
+    }
+
+    #[test]
+    fn without_interception_a_crash_is_a_kill_and_the_report_says_so() {
+        let disk = Disk::new();
+        std::fs::write(disk.path().join("unsynced"), "").unwrap();
+        assert!(disk.crashed().path().join("unsynced").exists() && !disk.fail_once(0));
+        assert!(Report::on_disk("part").untested()[0].contains("only kills"));
     }
 
     #[test]

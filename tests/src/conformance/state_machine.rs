@@ -120,6 +120,8 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
 /// an error or a panic, the check uses low indexes instead. See also [`StateMachineFactory::may_skip_indexes`].
 /// Likewise, another check stores 88 sessions instead of 2,100 if a restart after that many blank entries fails.
 ///
+/// The checks with large batches and states come last, and are left out if another has failed.
+///
 /// A failed random check prints its seed. Set `CONFORMANCE_SEED` to reproduce it.
 ///
 /// ```

@@ -81,7 +81,12 @@ pub(super) fn ensure(
 
 /// Fails if `result` is an error.
 pub(super) fn ensure_ok<T>(what: impl Display, result: io::Result<T>) -> Result<T, CheckError> {
-    result.or_else(|error| fail(format!("{what}: the error {error:?}: {error}"), "success"))
+    result.or_else(|error| fail(format!("{what}: the error {:?}: {error}", error.kind()), "success"))
+}
+
+/// Prints whether a call has failed. The `Debug` form of an error may have a backtrace, which would fill the message.
+pub(super) fn outcome<T>(result: &io::Result<T>) -> String {
+    result.as_ref().map_or_else(|error| format!("Err({:?}: {error})", error.kind()), |_| "Ok".into())
 }
 
 /// Fails unless the entries are equal, and names the first difference.

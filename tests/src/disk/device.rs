@@ -161,9 +161,9 @@ impl Device {
             recording.durable = durable;
             losses.push(Some(Loss::All));
         }
-        if !point.tree.unsynced_files().is_empty() {
-            losses.push(Some(Loss::Torn(self.random.u64(..))));
-        }
+        // A file that has durable data has more to lose than a new one.
+        let tears = point.tree.unsynced_files().iter().map(|(_, is_new)| if *is_new { 1 } else { 2 }).max();
+        losses.extend((0..tears.unwrap_or(0)).map(|_| Some(Loss::Torn(self.random.u64(..)))));
         let image = |loss| Image { point: point.clone(), loss, seed: self.random.u64(..) };
         recording.images.extend(losses.into_iter().map(image));
     }

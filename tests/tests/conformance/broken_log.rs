@@ -10,7 +10,9 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{MemLog, MemLogReader};
-use openconsensus_tests::conformance::{KvSamples, LogStorageFactory, Report, Samples, check_log_storage};
+use openconsensus_tests::conformance::{
+    KvSamples, LogStorageFactory, Report, Samples, check_log_storage, check_log_storage_only,
+};
 
 use crate::memstore::{copy_of, kv_samples};
 use crate::planted::{self, carry};
@@ -38,6 +40,8 @@ enum Fault {
     TruncatedComesBack,
     /// `truncate` keeps the first entry that it must remove.
     TruncatesOneLate,
+    /// `truncate` removes at most 20,000 entries.
+    TruncationIsLimited,
     /// `load` takes the last entry by the order of the indexes as text.
     LastByText,
     /// A purge beyond the last entry empties the log, but does not advance it.
@@ -263,6 +267,8 @@ impl RaftLogStorage<Kv> for BrokenLog {
         if !self.begin()? {
             return Ok(());
         }
+        let limit = if self.fault == Fault::TruncationIsLimited { 20_000 } else { u64::MAX };
+        let from = from.max(self.inner.state().last.index.saturating_sub(limit));
         self.inner.truncate(from + u64::from(self.fault == Fault::TruncatesOneLate)).await?;
         self.disk.0.lock().unwrap().truncated = cut;
         self.end();
@@ -399,6 +405,12 @@ fn catches_wrong_truncate_and_purge() {
     assert_caught(Fault::TruncatedComesBack, "truncated_entries_do_not_come_back");
     assert_caught(Fault::PurgeStopsAtTheEnd, "a_purge_behind_the_end_begins_the_log_anew");
     assert_caught(Fault::PurgedTermLost, "a_purge_removes_the_start_and_is_remembered");
+}
+
+#[test]
+fn catches_a_limit_on_truncations() {
+    let report = block_on(check_log_storage_only(&Logs(Fault::TruncationIsLimited), "long_writes"));
+    assert_eq!(report.failed().len(), 1, "{report}");
 }
 
 #[test]

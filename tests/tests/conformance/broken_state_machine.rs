@@ -15,7 +15,7 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Command, Kv, KvMap, Response, apply_command};
 use openconsensus_tests::conformance::{
-    KvSamples, Report, Samples, StateMachineFactory, check_state_machine,
+    KvSamples, Report, Samples, StateMachineFactory, check_state_machine, check_state_machine_only,
 };
 
 use crate::planted::{self, carry};
@@ -47,6 +47,8 @@ enum Fault {
     AppliedBeforeEffects,
     /// A batch is written in two parts, and a failure can leave only the first.
     HalfABatch,
+    /// `apply` counts its commands in an `i16`.
+    RejectsLongBatch,
     /// `failed` resolves after the first snapshot is built.
     SpuriousFailure,
     /// No bug: a snapshot reads the state when its future runs, instead of at the call.
@@ -404,6 +406,9 @@ impl RaftStateMachine<Kv> for Broken {
             Fault::RejectsHighIndexes | Fault::Dense if u32::try_from(first).is_err() => {
                 return Err(io::Error::other("out of range"));
             }
+            Fault::RejectsLongBatch if i16::try_from(responses.len()).is_err() => {
+                return Err(io::Error::other("too many variables"));
+            }
             Fault::AppliedBeforeEffects => {
                 self.disk.write(|stored| stored.applied = applied)?;
                 self.disk.write(|stored| stored.pairs = pairs)?;
@@ -556,6 +561,13 @@ pub(crate) async fn run_suite() -> Report {
 fn assert_caught(fault: Fault, check: &str) -> String {
     let report = block_on(check_state_machine(&Machines { fault, instances: AtomicU64::new(0) }));
     crate::assert_report_blames(&report, fault, check)
+}
+
+#[test]
+fn catches_a_limit_on_batches() {
+    let machines = Machines { fault: Fault::RejectsLongBatch, instances: AtomicU64::new(0) };
+    let report = block_on(check_state_machine_only(&machines, "a_long_batch"));
+    assert_eq!(report.failed().len(), 1, "{report}");
 }
 
 #[test]

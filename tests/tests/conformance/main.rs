@@ -10,6 +10,7 @@ mod durability;
 mod groups;
 mod memstore;
 mod networks;
+mod on_disk;
 mod planted;
 mod requests;
 mod witness;

@@ -15,12 +15,12 @@ impl OpenLog<App> for Parts {
         Log::open(disk.path())
     }
 
-    /// Flips a bit in one row.
+    /// Flips a bit in one of the last rows.
     fn damage(&self, dir: &Path, number: u64) -> bool {
         let table = if number.is_multiple_of(3) { "records" } else { "entries" };
         let db = rusqlite::Connection::open(dir.join("log.db")).unwrap();
-        let query =
-            format!("SELECT rowid, bytes FROM {table} LIMIT 1 OFFSET ? % (SELECT count(*) FROM {table})");
+        let offset = format!("? / 3 % (SELECT count(*) FROM {table})");
+        let query = format!("SELECT rowid, bytes FROM {table} ORDER BY rowid DESC LIMIT 1 OFFSET {offset}");
         let (row, mut bytes): (i64, Vec<u8>) = db.query_row(&query, [number], |row| row.try_into()).unwrap();
         let at = number as usize % bytes.len();
         bytes[at] ^= 1;

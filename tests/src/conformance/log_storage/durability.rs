@@ -12,7 +12,7 @@ use super::model::{Model, Write};
 use super::subject::{Subject, check_recovered};
 use crate::conformance::faults::{Outage, Sweep, advance, before_open, ensure_recovery_recorded};
 use crate::conformance::samples::{Samples, commands, commands_of, mixed};
-use crate::conformance::verdict::{CheckError, fail};
+use crate::conformance::verdict::{CheckError, fail, outcome};
 
 /// The kinds of write that a store may treat differently.
 #[derive(Clone, Copy)]
@@ -202,8 +202,11 @@ where
             let (states, result) = (subject.model.crash_states(&write), subject.try_write(&write).await);
             sweep.record(result.is_ok(), factory.supplied_disk(&subject.disk));
             let allowed = if result.is_ok() { &states[..1] } else { &states[..] };
-            let what =
-                format!("{}, {write}, which returns {result:?}, then a crash", outage.describe(operations));
+            let what = format!(
+                "{}, {write}, which returns {}, then a crash",
+                outage.describe(operations),
+                outcome(&result)
+            );
             if let Some(disk) = factory.crashed(&subject.disk) {
                 check_recovered(factory, disk, allowed, &what).await?;
             }

@@ -8,11 +8,11 @@ use super::model::{Model, Write};
 use super::subject::{Subject, check_entries, open};
 use crate::conformance::faults::{LONG_BATCH, OPERATIONS_MAX};
 use crate::conformance::samples::{commands, commands_of};
-use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_ok};
+use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_ok, outcome};
 use crate::disk::{Failure, Faults};
 
 /// The crash images that are checked for each long write.
-const IMAGES: usize = 5;
+const IMAGES: usize = 8;
 
 pub(super) async fn long_writes_are_complete_and_leave_no_gap<C, F>(factory: &F) -> Result<(), CheckError>
 where
@@ -83,7 +83,7 @@ where
         let states = subject.model.crash_states(&write);
         disk.faults(|faults| faults.fail(failure, 0));
         let result = subject.try_write(&write).await;
-        let what = format!("a failed write while {write}, which returns {result:?}, then a crash");
+        let what = format!("a failed write while {write}, which returns {}, then a crash", outcome(&result));
         let Some(image) = factory.crashed(&subject.disk) else { return Ok(()) };
         Subject::recover(factory, image, if result.is_ok() { &states[..1] } else { &states }, &what).await?;
     }

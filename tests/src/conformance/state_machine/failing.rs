@@ -11,7 +11,7 @@ use super::promises::Peers;
 use super::scenario::{LENGTH, Scenario};
 use super::script::{BUILD, Change, FLUSH, Job, Run, Step, apply, install};
 use crate::conformance::faults::{Outage, Sweep};
-use crate::conformance::verdict::{CheckError, ensure};
+use crate::conformance::verdict::{CheckError, ensure, outcome};
 
 /// More disk operations than any check makes.
 const NEVER: u64 = 1 << 30;
@@ -45,7 +45,7 @@ where
             run.events.push(outage.describe(operations));
             let result = run.try_step(peers, step).await?;
             sweep.record(result.is_ok(), factory.supplied_disk(&run.subject.disk));
-            run.events.push(format!("which returns {result:?}"));
+            run.events.push(format!("which returns {}", outcome(&result)));
             run.crash(peers).await?;
             let before = run.subject.at;
             if let (Step::Change(Change::Apply(upto)), Err(_)) = (step, &result) {

@@ -14,14 +14,14 @@ use super::sessions::{accepts_long_log, entry};
 use super::subject::Subject;
 use crate::conformance::faults::{LONG_BATCH, OPERATIONS_MAX};
 use crate::conformance::fields::ensure_same;
-use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, fail};
+use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, fail, outcome};
 use crate::disk::{Disk, Failure, Faults};
 
 /// The commands of a batch that exceeds a database's cache and fills its own log, and their size.
 const HEAVY: (u64, usize) = (20, 500_000);
 const LIGHT: (u64, usize) = (2, 0);
 /// The crash images that are checked for each large call.
-const IMAGES: usize = 8;
+const IMAGES: usize = 16;
 /// A build is no longer paused once it has held up this many batches.
 const BLOCKED_MAX: u32 = 10;
 
@@ -72,13 +72,13 @@ where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
-    let scenario = record(factory, &[LIGHT, HEAVY, LIGHT, HEAVY, LIGHT]).await?;
+    let scenario = record(factory, &[LIGHT, HEAVY, LIGHT, LIGHT, HEAVY, LIGHT]).await?;
     let mut subject = Subject::at(factory, &scenario, 2).await?;
     subject.flush_and_crash("a batch of megabytes").await?;
     subject.apply_to(3).await?;
     subject.flush_and_crash("a batch of megabytes, a small one").await?;
-    let image = subject.build_during_writes(4, 3 << 20, Duration::from_secs(5)).await?;
-    subject.apply_to(5).await?;
+    let image = subject.build_during_writes(5, 3 << 20, Duration::from_secs(5)).await?;
+    subject.apply_to(6).await?;
     subject.flush_and_crash("a build of megabytes, with `apply` during and after it").await?;
     drop(subject);
 
@@ -93,10 +93,11 @@ where
         ensure_ok("`remove_snapshot`", peer.machine().remove_snapshot().await)?;
     }
     peer.flush_and_crash(&format!("{what}, `remove_snapshot`")).await?;
-    for upto in [4, 5] {
+    for upto in peer.at + 1..=6 {
         peer.apply_to(upto).await?;
+        peer.flush_and_crash(&format!("{what}, `apply`")).await?;
     }
-    peer.flush_and_crash(&format!("{what}, `apply`")).await
+    Ok(())
 }
 
 /// A database does I/O inside a command only if its cache is full or cold.
@@ -182,12 +183,14 @@ where
             drop(is_building);
             built
         };
+        let mut crashes = Vec::new();
         let writing = async {
             let mut blocked = 0;
             while let Some(pausing) = paused.take() {
                 let Ok(resume) = pausing.await else { break };
                 self.apply_to(self.at + 1).await?;
-                self.make_durable().await?;
+                let durable = self.make_durable().await?;
+                crashes.extend(self.factory.crashed(&self.disk).map(|image| (image, durable)));
                 if self.at < upto && blocked < BLOCKED_MAX && ended.try_recv().is_ok() {
                     paused = pause();
                 }
@@ -201,6 +204,10 @@ where
             return fail(format!("{what}: it ends with {}", meta.last), "a batch that was applied by then");
         };
         ensure_same(what, &meta.applied_state(), &self.scenario.applied[at as usize])?;
+        for (image, durable) in crashes {
+            self.check_image(image, durable, "`apply` and `make_durable` during a build, then a crash")
+                .await?;
+        }
         self.current(what).await
     }
 
@@ -251,7 +258,7 @@ where
     F: StateMachineFactory<C>,
 {
     let result = machine.apply(scenario.batch(before, upto).0).await;
-    let what = format!("{what}, `apply` returns {:?}", result.as_ref().map(drop));
+    let what = format!("{what}, `apply` returns {}", outcome(&result));
     if let Ok(responses) = result {
         let expected: Vec<_> =
             scenario.responses[before as usize + 1..=upto as usize].iter().flatten().collect();
