@@ -222,14 +222,14 @@ impl Watch {
     }
 
     fn poll_hung(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        loop {
-            let timer = self.timer.get_or_insert_with(|| watchdog(self.limit));
-            let _ = ready!(timer.0.poll_unpin(cx));
-            if !std::mem::take(&mut self.progress.has_advanced) {
-                return Poll::Ready(());
-            }
-            self.timer = None;
+        let _ = ready!(self.timer.get_or_insert_with(|| watchdog(self.limit)).0.poll_unpin(cx));
+        if !std::mem::take(&mut self.progress.has_advanced) {
+            return Poll::Ready(());
         }
+        // The next poll starts another timer.
+        self.timer = None;
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 }
 
@@ -321,15 +321,15 @@ mod tests {
     #[test]
     fn a_slow_check_hangs_only_if_it_makes_no_progress() {
         let run = |step: fn()| {
-            let mut watch = Watch::new(Duration::from_millis(200));
-            // Only the timer wakes it, so it outlasts the limit three times.
+            let mut watch = Watch::new(Duration::from_millis(10));
+            // Only the timer wakes it, so it outlasts the limit.
             let mut polls = 0;
-            let mut checking = poll_fn(|_| {
+            let mut checking = pin!(poll_fn(|_| {
                 step();
                 polls += 1;
                 if polls < 4 { Poll::Pending } else { Poll::Ready(Ok(())) }
-            });
-            block_on(poll_fn(|cx| poll_check(Pin::new(&mut checking), &mut watch, &mut Vec::new(), cx)))
+            }));
+            block_on(poll_fn(|cx| poll_check(checking.as_mut(), &mut watch, &mut Vec::new(), cx)))
         };
         assert_eq!(run(super::super::progress::note_step), Verdict::Passed);
         assert_ne!(run(|| ()), Verdict::Passed);

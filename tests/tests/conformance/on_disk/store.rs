@@ -1,7 +1,7 @@
 //! A small database on real files, with unusual habits and optional bugs.
 //!
 //! Its directory has a journal of whole states, an immutable table that snapshots link, and an empty directory. It
-//! declines every other flush, and a build keeps it locked.
+//! declines two of three flushes, and a build keeps it locked.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -23,7 +23,7 @@ static TABLE: [u8; 20_000] = [7; 20_000];
 pub(super) struct Store {
     database: Arc<Database>,
     snapshots: FileSnapshots<Kv>,
-    is_busy: bool,
+    flushes: u32,
 }
 
 struct Database {
@@ -59,7 +59,7 @@ impl Store {
         let journal = Journal::open(&dir)?;
         let first_journal = journal.file.try_clone()?;
         let database = Database { bug, dir, journal: journal.into(), first_journal, _lock: lock };
-        Ok(Self { database: database.into(), snapshots, is_busy: false })
+        Ok(Self { database: database.into(), snapshots, flushes: 0 })
     }
 
     pub(super) fn contents(&self) -> io::Result<Vec<u8>> {
@@ -92,10 +92,10 @@ impl RaftStateMachine<Kv> for Store {
     }
 
     fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
-        self.is_busy = !self.is_busy;
+        self.flushes += 1;
         let file = &self.database.journal.lock().unwrap().file;
         let result = match self.database.bug {
-            _ if self.is_busy => Err(io::ErrorKind::WouldBlock.into()),
+            _ if !self.flushes.is_multiple_of(3) => Err(io::ErrorKind::WouldBlock.into()),
             Bug::FsyncsOldHandle => self.database.first_journal.sync_all(),
             _ => file.sync_all(),
         };
