@@ -20,9 +20,11 @@ pub trait Application<C: TypeConfig>: Send + 'static {
         Options::default()
     }
 
-    /// Declares the column families, with their options. The name `openconsensus` is reserved.
+    /// Declares the column families, with their options, which inherit nothing from [`options`](Self::options).
+    /// The name `openconsensus` is reserved.
     ///
-    /// A later version may add families. They start empty, and prevent a rollback only once they have rows.
+    /// A later version may add families. They start empty, and prevent a rollback only if they have rows or a
+    /// comparator of their own. A family with rows must stay declared.
     fn column_families(&self) -> Vec<(String, Options)> {
         Vec::new()
     }
@@ -44,7 +46,8 @@ pub trait Application<C: TypeConfig>: Send + 'static {
 /// The atomic change that one batch makes. It dereferences to RocksDB's transaction, whose reads and iterators see
 /// its own writes. They stay in memory until the batch ends.
 ///
-/// Batches differ between nodes. So undo a command with a savepoint, never with `rollback`.
+/// Batches differ between nodes. So undo a command with a savepoint, never with `rollback`, and do not read through
+/// `snapshot`.
 pub struct Transaction<'a> {
     pub(crate) database: &'a Database,
     pub(crate) inner: rocksdb::Transaction<'a, Db>,

@@ -6,13 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use openconsensus_store_common::watch::Anchor;
-use openconsensus_store_state::misuse;
+use openconsensus_store_state::{Codec, SendConfig, misuse};
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{ColumnFamily, FlushOptions, PrefixRange, ReadOptions, WriteBatchWithTransaction, properties};
+use rocksdb::{
+    ColumnFamily, FlushOptions, PrefixRange, ReadOptions, ReadTier, WriteBatchWithTransaction, properties,
+};
 
 use crate::application::Db;
 use crate::error::into_io;
-use crate::schema::{FAMILY_PREFIX, FORMAT, RECORDS, Schema};
+use crate::schema::{APPLIED, FAMILY_PREFIX, FORMAT, RECORDS, Schema, decode_applied};
 
 type Batch = WriteBatchWithTransaction<true>;
 
@@ -62,10 +64,21 @@ impl Database {
         self.written_families().into_iter().filter_map(bytes).sum()
     }
 
-    /// A manual flush is atomic only across the families that it names.
-    pub(crate) fn flush(&self) -> io::Result<()> {
-        self.db.flush_cfs_opt(&self.written_families(), &FlushOptions::default()).map_err(into_io)?;
-        self.check_health()
+    /// Makes the applied batches durable, and returns the index of their last entry.
+    pub(crate) fn flush<C: SendConfig>(&self, codec: &Codec<C>) -> io::Result<u64> {
+        let applied_in = |tier| {
+            let mut options = ReadOptions::default();
+            options.set_read_tier(tier);
+            let value = self.db.get_cf_opt(self.records(), APPLIED, &options).map_err(into_io)?;
+            decode_applied(value, codec).map(|applied| applied.last_applied.index)
+        };
+        let applied = applied_in(ReadTier::All)?;
+        // If another flush is in flight, RocksDB 11.8 may wait for only that one: it mixes up the families' memtable ids.
+        while applied_in(ReadTier::Persisted)? < applied {
+            // A manual flush is atomic only across the families that it names.
+            self.db.flush_cfs_opt(&self.written_families(), &FlushOptions::default()).map_err(into_io)?;
+        }
+        self.check_health().map(|()| applied)
     }
 
     /// Flushes all families, and links their files into `path`.

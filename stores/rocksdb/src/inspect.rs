@@ -27,8 +27,17 @@ impl<'a> Inspection<'a> {
     pub(crate) fn open(path: &Path, schema: &'a Schema) -> io::Result<Self> {
         let names = list_families(path, schema)?;
         let families = names.iter().map(|name| schema.descriptor(name));
-        let db =
-            DB::open_cf_descriptors_read_only(&schema.options, path, families, false).map_err(into_io)?;
+        let db = DB::open_cf_descriptors_read_only(&schema.options, path, families, false)
+            .map_err(into_io)
+            .map_err(|error| {
+            let undeclared: Vec<_> = names.iter().filter(|name| schema.lacks(name)).collect();
+            if error.kind() != io::ErrorKind::InvalidInput || undeclared.is_empty() {
+                return error;
+            }
+            unsupported(format!(
+                "the application does not declare the column families {undeclared:?}: {error}"
+            ))
+        })?;
         Ok(Self { db, names, schema })
     }
 
@@ -44,9 +53,7 @@ impl<'a> Inspection<'a> {
         for row in self.db.iterator_cf_opt(&records, prefix_scan(FAMILY_PREFIX), IteratorMode::Start) {
             self.family(&String::from_utf8_lossy(&row.map_err(into_io)?.0[FAMILY_PREFIX.len()..]))?;
         }
-        for name in
-            self.names.iter().filter(|name| *name != RECORDS && !self.schema.families.contains_key(*name))
-        {
+        for name in self.names.iter().filter(|name| self.schema.lacks(name)) {
             if self.db.iterator_cf(&self.family(name)?, IteratorMode::Start).next().is_some() {
                 return Err(unsupported(format!(
                     "the column family {name:?} has rows, but the application does not declare it"

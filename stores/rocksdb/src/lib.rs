@@ -14,6 +14,7 @@ mod error;
 mod inspect;
 mod open;
 mod reader;
+mod scans;
 mod schema;
 mod state;
 mod state_machine;

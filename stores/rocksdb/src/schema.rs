@@ -53,6 +53,10 @@ impl Schema {
         Ok(Self { options, families })
     }
 
+    pub(crate) fn lacks(&self, name: &str) -> bool {
+        name != RECORDS && !self.families.contains_key(name)
+    }
+
     pub(crate) fn descriptor(&self, name: &str) -> ColumnFamilyDescriptor {
         let mut options = self.families.get(name).cloned().unwrap_or_default();
         if name == RECORDS {
@@ -61,6 +65,8 @@ impl Schema {
             // It flushes with every other family, and must not be the first to stall writes.
             options.set_max_write_buffer_number(8);
         }
+        // An update in place would change what open views see.
+        options.set_inplace_update_support(false);
         // With 0, a transaction database keeps flushed memtables to detect conflicts, which one writer cannot have.
         options.set_max_write_buffer_size_to_maintain(1);
         // Each read releases a snapshot, after which RocksDB would rewrite every bottom table just to clear its sequence

@@ -112,7 +112,7 @@ impl<C: SendConfig> RaftStateMachine<C> for RocksStateMachine<C> {
             let database = reader.database()?;
             check_room(database.db.path(), database.unflushed_bytes(), FLUSH_MARGIN_BYTES)
                 .map_err(|error| io::Error::new(io::ErrorKind::WouldBlock, error))?;
-            database.flush()
+            database.flush(reader.codec).map(drop)
         };
         Some(Box::pin(async { run_aside("rocksdb flush", "flushing the database", flush)?.await }))
     }
@@ -174,13 +174,13 @@ fn checkpoint<C: SendConfig>(
     reader: &StateReader<C>,
     target: &CopyTarget<'_>,
 ) -> io::Result<AppliedState<C>> {
-    let before = reader.view(|view| view.applied_state())?.last_applied;
     let database = reader.database()?;
     target.check_space(database.unflushed_bytes())?;
+    let before = database.flush(reader.codec)?;
     database.checkpoint(target.path())?;
     let applied = Inspection::open(target.path(), &database.schema)?.check(reader.codec)?;
     // RocksDB takes some damage to a manifest for a torn write, and opens an earlier state.
-    if applied.last_applied.index < before.index {
+    if applied.last_applied.index < before {
         return Err(invalid_data(format!(
             "its manifest ends at entry {}, before {before}",
             applied.last_applied

@@ -135,5 +135,36 @@ fn the_applications_comparator_orders_ranges_also_after_an_install() {
     let commands = [put(1, ""), put(2, ""), Command::Unmark("2".into(), "1".into()), Command::List];
     assert_eq!(apply(&mut follower, commands).unwrap()[3], "3=+ 1=++ 0=+ ");
     drop(leader);
+    assert_fails(App { families: &[], ..reversed() }.open(&dir), ErrorKind::Unsupported, "marks");
     assert_fails(App::default().open(dir), ErrorKind::InvalidInput, "comparator");
+}
+
+#[test]
+fn scans_with_a_prefix_extractor_depend_on_neither_batches_nor_flushes() {
+    let app =
+        App::with(|options| options.set_prefix_extractor(rocksdb::SliceTransform::create_fixed_prefix(2)));
+    let scans = || ["aa", "ab"].map(|prefix| Command::Scan(prefix.into()));
+    let expected = ["aa1=+ | aa1=+ bb1=+ ", "| bb1=+ "];
+    let (_dir, mut machine) = app.filled([]);
+    assert_eq!(
+        apply(&mut machine, [[put("aa1", ""), put("bb1", "")], scans()].concat()).unwrap()[2..],
+        expected
+    );
+    assert_eq!(apply(&mut machine, scans()).unwrap(), expected);
+    flush(&mut machine).unwrap();
+    assert_eq!(apply(&mut machine, scans()).unwrap(), expected);
+}
+
+#[test]
+fn a_view_stays_unchanged_though_the_options_ask_for_updates_in_place() {
+    let app = App::with(|options| {
+        options.set_inplace_update_support(true);
+        options.set_allow_concurrent_memtable_write(false);
+    });
+    let (_dir, mut machine) = app.filled([put("a", "1")]);
+    let seen = machine.reader().read(|db| {
+        apply(&mut machine, [put("a", "2")])?;
+        Ok(db.get("a")?)
+    });
+    assert_eq!(seen.unwrap().unwrap(), b"1");
 }

@@ -134,3 +134,24 @@ fn a_crash_during_the_first_open_or_an_import_can_be_followed_by_another() {
         disk.crashes().into_iter().for_each(|image| check(&image));
     }
 }
+
+#[test]
+fn a_flush_is_durable_though_another_was_in_flight() {
+    let slow = App::with(|options| options.set_ratelimiter(4000, 100_000, 10));
+    // Whether RocksDB returns too early depends on the order of a hash map.
+    for _ in 0..4 {
+        let disk = Disk::new();
+        let mut machine = slow.open(disk.path()).unwrap();
+        apply(&mut machine, [put("a", "1")]).unwrap();
+        futures::FutureExt::now_or_never(machine.make_durable().unwrap());
+        openconsensus_harness::eventually_blocking("the first flush to begin", || {
+            files(first_database(disk.path()), ".sst").pop().ok_or("no table".to_owned())
+        });
+        // This changes only the applied state, so the families' memtables get different ids.
+        apply(&mut machine, [Command::List]).unwrap();
+        flush(&mut machine).unwrap();
+        let image = disk.crashed();
+        let mut recovered = App::default().open(image.path()).unwrap();
+        assert_eq!(block_on(recovered.applied_state()).unwrap().last_applied.index, 2);
+    }
+}

@@ -46,6 +46,8 @@ enum Command {
     Unmark(String, String),
     /// Returns all of `marks`.
     List,
+    /// Returns the keys of `marks` with a prefix, and those from it on.
+    Scan(String),
     Fail,
     Panic,
 }
@@ -115,6 +117,10 @@ impl Application<Types> for App {
             }
             Command::Unmark(from, to) => Ok(db.delete_range_cf(marks, from, to).map(|()| String::new())?),
             Command::List => list(db.iterator_cf(marks, IteratorMode::Start)),
+            Command::Scan(prefix) => {
+                let from = IteratorMode::From(prefix.as_bytes(), rocksdb::Direction::Forward);
+                Ok(list(db.prefix_iterator_cf(marks, prefix))? + "| " + &list(db.iterator_cf(marks, from))?)
+            }
             Command::Fail => Err("asked to fail".into()),
             Command::Panic => panic!("asked to panic"),
         };

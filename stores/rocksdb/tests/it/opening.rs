@@ -128,3 +128,25 @@ fn the_first_format_opens() {
     assert!(!block_on(machine.applied_state()).unwrap().membership.membership.is_empty());
     assert_ne!(block_on(machine.sessions()).unwrap().unwrap(), openconsensus::Sessions::default());
 }
+
+#[test]
+fn an_import_drops_no_write_of_the_old_wal() {
+    let [existing, wal, dir] = [temp(), temp(), temp()];
+    let mut options = App::default().options;
+    options.create_if_missing(true);
+    options.set_wal_dir(&wal);
+    let db = DB::open(&options, &existing).unwrap();
+    db.merge("a", "1").and_then(|()| db.put("b", "2")).unwrap();
+    drop(db);
+    assert_fails(import_database(&existing, &dir, &App::default()), InvalidInput, "wal_dir");
+    let old = &files(&wal, ".log")[0];
+    let log = existing.path().join(old.file_name().unwrap());
+    fs::rename(old, &log).unwrap();
+    let without_merges = App { options: Options::default(), families: &[] };
+    import_database(&existing, &dir, &without_merges).unwrap_err();
+    flip(&log, 20);
+    assert_fails(import_database(&existing, &dir, &App::default()), InvalidData, "checksum");
+    flip(&log, 20);
+    import_database(&existing, &dir, &App::default()).unwrap();
+    assert_eq!(contents(&App::default().open(&dir).unwrap().reader()).unwrap(), "a=1 b=2 ");
+}
