@@ -10,7 +10,7 @@ use futures::FutureExt;
 
 use super::report::watchdog;
 use super::verdict::CheckError;
-use crate::disk::Disk;
+use crate::disk::{Disk, Failure};
 
 /// Enough polls for a call to finish, unless it waits for another.
 pub(super) const TO_THE_END: u32 = 200;
@@ -22,6 +22,9 @@ pub(super) const OPERATIONS_MAX: u64 = 64;
 const IGNORED_MAX: u64 = 2;
 /// The entries of a long batch: more than an `i16` counts, or one SQLite statement binds.
 pub(super) const LONG_BATCH: u64 = 34_000;
+/// The faults while a store opens, and the words for them.
+pub(super) const OPEN_FAILURES: [(Failure, &str); 2] =
+    [(Failure::Read, "an I/O error at read"), (Failure::Full, "a full disk from write or fsync")];
 
 /// Paces the attempts at a call that may fail for a while, for 16 seconds in all.
 #[derive(Default)]
@@ -63,6 +66,11 @@ pub(super) async fn advance(mut call: Pin<&mut impl Future<Output = ()>>, mut po
 /// Calls a factory on a crash image that no store has opened. Returns `None` if it panics, as it may for a file that opening creates.
 pub(super) fn before_open<T>(call: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(call)).ok()
+}
+
+/// Runs `opening` on a failing disk. Returns `None` if it fails, or panics, as a factory that unwraps does.
+pub(super) async fn try_open<T>(opening: impl Future<Output = std::io::Result<T>>) -> Option<T> {
+    AssertUnwindSafe(opening).catch_unwind().await.ok()?.ok()
 }
 
 /// Ends a check that should have recorded the crash images of some recovery.

@@ -239,6 +239,9 @@ checks! {
 
 checks! {
     run_disk_checks where [C: TypeConfig<Command: PartialEq>, F: LogStorageFactory<C>];
+    realistic::a_failed_open_loses_nothing: [
+        "A store that cannot read or write its files fails to open. It never discards them, or appears empty.",
+    ];
     realistic::an_io_error_never_shortens_the_log: [
         "A failed read or write returns an error, which stops the node.",
     ];

@@ -308,6 +308,9 @@ checks! {
         "`install_snapshot` replaces the state and the current snapshot atomically, even across a crash.",
         "If `make_durable` returns a future, the entries applied before the call survive a crash once it resolves.",
     ];
+    realistic::a_failed_open_loses_nothing: [
+        "A store that cannot read or write its files fails to open. It never discards them, or appears empty.",
+    ];
     realistic::an_io_error_never_becomes_a_response: [
         "`apply` is deterministic, so an I/O error fails the call, and never just a command.",
         "`apply` applies all commands of a batch or, on error, none.",

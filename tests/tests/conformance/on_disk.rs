@@ -5,14 +5,14 @@
 mod files;
 mod store;
 
-use std::io;
+use std::{fs, io};
 
 use futures::executor::block_on;
 use openconsensus::PostcardCodec;
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_tests::conformance::{
     KvSamples, OnDisk, OpenLog, OpenStateMachine, Report, Samples, check_cluster, check_log_storage,
-    check_state_machine_only,
+    check_log_storage_only, check_state_machine_only,
 };
 use openconsensus_tests::disk::Disk;
 use openconsensus_wal::{Identity, WalLog, WalOptions};
@@ -31,6 +31,7 @@ enum Bug {
     SnapshotCopiesLiveFile,
     ErrorBecomesResponse,
     InstallReplacesLog,
+    FailedOpenStartsAnew,
 }
 
 impl Samples<Kv> for Bug {
@@ -51,6 +52,9 @@ impl OpenStateMachine<Kv> for Bug {
     type Machine = Store;
 
     async fn open(&self, disk: &Disk) -> io::Result<Store> {
+        if *self == Self::FailedOpenStartsAnew && Store::open(disk.path(), *self).is_err() {
+            fs::remove_dir_all(disk.path().join("state"))?;
+        }
         disk.shared(|dir| Store::open(dir, *self))
     }
 
@@ -74,7 +78,11 @@ impl OpenLog<Kv> for Bug {
             frame_bytes_max: 1 << 10,
             ..WalOptions::default()
         };
-        Ok(WalLog::open(dir, &Identity::new("test", 1), &options)?)
+        let opened = WalLog::open(&dir, &Identity::new("test", 1), &options);
+        if *self == Self::FailedOpenStartsAnew && opened.is_err() {
+            fs::remove_dir_all(dir)?;
+        }
+        Ok(opened?)
     }
 }
 
@@ -143,6 +151,20 @@ fn catches_a_snapshot_that_copies_the_live_file() {
 #[test]
 fn catches_an_io_error_that_becomes_a_response() {
     assert_caught(Bug::ErrorBecomesResponse, "an_io_error", &["`apply` returns Ok, the responses"]);
+}
+
+#[test]
+fn catches_a_state_that_starts_anew_if_it_cannot_open() {
+    run(Bug::None, "a_failed_open").assert_passed();
+    assert_caught(Bug::FailedOpenStartsAnew, "a_failed_open", &["of `open`, which succeeds"]);
+}
+
+#[test]
+fn catches_a_log_that_starts_anew_if_it_cannot_open() {
+    let run = |bug| block_on(check_log_storage_only(&OnDisk(bug), "a_failed_open"));
+    run(Bug::None).assert_passed();
+    let report = run(Bug::FailedOpenStartsAnew);
+    assert!(report.to_string().contains("of `open`, then a restart"), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

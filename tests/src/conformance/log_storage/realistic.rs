@@ -6,7 +6,7 @@ use openconsensus::{LogId, RaftLogReader, RaftLogStorage, TypeConfig};
 use super::LogStorageFactory;
 use super::model::{Model, Write};
 use super::subject::{Subject, check_entries, open};
-use crate::conformance::faults::{LONG_BATCH, OPERATIONS_MAX};
+use crate::conformance::faults::{LONG_BATCH, OPEN_FAILURES, OPERATIONS_MAX, try_open};
 use crate::conformance::samples::{commands, commands_of};
 use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_ok, outcome};
 use crate::disk::{Failure, Faults};
@@ -68,6 +68,37 @@ where
     }
     model.check_state(what, &state)?;
     check_entries(&mut log.reader(), &model, what).await
+}
+
+pub(super) async fn a_failed_open_loses_nothing<C, F>(factory: &F) -> Result<(), CheckError>
+where
+    C: TypeConfig<Command: PartialEq>,
+    F: LogStorageFactory<C>,
+{
+    let mut subject = Subject::with_entries(factory, 8).await?;
+    subject.save(3, Some(2), 0).await?;
+    subject.purge_to(2).await?;
+    for (failure, fault) in OPEN_FAILURES {
+        for operations in 0..OPERATIONS_MAX {
+            let Some(image) = factory.crashed(&subject.disk) else { break };
+            let Some(disk) = factory.supplied_disk(&image) else { break };
+            disk.faults(|faults| faults.fail(failure, operations));
+            let mut opened = try_open(factory.open(&image)).await;
+            if disk.faults(Faults::repair) != Some(true) {
+                break;
+            }
+            let what = format!("{fault} {operations} of `open`");
+            if let Some(log) = &mut opened
+                && let Ok(state) = log.load().await
+            {
+                subject.model.check_state(&format!("{what}, which succeeds"), &state)?;
+            }
+            let Some(killed) = factory.wrap_supplied_disk(&disk.killed()) else { break };
+            let allowed = std::slice::from_ref(&subject.model);
+            Subject::recover(factory, killed, allowed, &format!("{what}, then a restart")).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Fails a write in the middle of a batch that exceeds a database's cache, and each read after a start.

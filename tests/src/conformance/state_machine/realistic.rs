@@ -12,7 +12,7 @@ use super::promises::ensure_covers;
 use super::scenario::{LENGTH, Scenario};
 use super::sessions::{accepts_long_log, entry};
 use super::subject::Subject;
-use crate::conformance::faults::{LONG_BATCH, OPERATIONS_MAX};
+use crate::conformance::faults::{LONG_BATCH, OPEN_FAILURES, OPERATIONS_MAX, try_open};
 use crate::conformance::fields::ensure_same;
 use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, fail, outcome};
 use crate::disk::{Disk, Failure, Faults};
@@ -96,6 +96,39 @@ where
     for upto in peer.at + 1..=6 {
         peer.apply_to(upto).await?;
         peer.flush_and_crash(&format!("{what}, `apply`")).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn a_failed_open_loses_nothing<C, F>(factory: &F) -> Result<(), CheckError>
+where
+    C: TypeConfig<Response: PartialEq>,
+    F: StateMachineFactory<C>,
+{
+    let scenario = record(factory, &[LIGHT]).await?;
+    let mut subject = Subject::at(factory, &scenario, 1).await?;
+    let flushed = scenario.log_id(subject.make_durable().await?).index;
+    if flushed == 0 {
+        subject.build().await?;
+    }
+    for (failure, fault) in OPEN_FAILURES {
+        for operations in 0..OPERATIONS_MAX {
+            let Some(image) = factory.crashed(&subject.disk) else { break };
+            let Some(disk) = factory.supplied_disk(&image) else { break };
+            disk.faults(|faults| faults.fail(failure, operations));
+            let mut opened = try_open(factory.open(&image)).await;
+            if disk.faults(Faults::repair) != Some(true) {
+                break;
+            }
+            let what = format!("{fault} {operations} of `open`");
+            if let Some(machine) = &mut opened
+                && let Ok(applied) = machine.applied_state().await
+            {
+                ensure_covers(&format!("{what}, which succeeds"), applied.last_applied.index, flushed)?;
+            }
+            let Some(killed) = factory.wrap_supplied_disk(&disk.killed()) else { break };
+            subject.check_image(killed, 1, &format!("{what}, then a restart")).await?;
+        }
     }
     Ok(())
 }
