@@ -1,5 +1,6 @@
 //! A network over one function from bytes to bytes.
 
+mod chunks;
 mod client;
 mod inbound;
 mod replies;
@@ -31,11 +32,12 @@ use crate::request_network::lanes::{Executor, Lanes, Position};
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::types::{CodecError, Schema, TypeConfig};
 
+use chunks::Chunks;
 use client::Client;
 use inbound::{BATCH_BYTES_MAX, Inbound};
 use replies::Replies;
 use uploads::Uploads;
-use wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS};
+use wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS, VERSION_3_IDS};
 
 /// For this long after a failed heartbeat, a query of the peer's schema fails without a call.
 const DOWN_FOR: Duration = Duration::from_millis(500);
@@ -201,7 +203,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
             Request::Messages(position, piece) => self.receive(&*receiver, header, position, piece).await?,
             Request::Begin(id, snapshot) => {
                 let snapshot = InstallSnapshot::from_bytes::<K>(snapshot)?;
-                let (chunks, data) = uploads::channel();
+                let (chunks, data) = Chunks::new(id >> 64 == VERSION_3_IDS);
                 let install = async move {
                     let response =
                         receiver.receive_snapshot(snapshot, data).await.map_err(io::Error::other)?;

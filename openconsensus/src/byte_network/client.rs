@@ -26,8 +26,8 @@ use super::wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS};
 /// The most calls in flight per lane. Under load a message waits for this fraction of a round trip.
 const CALLS_MAX: usize = 8;
 
-/// The most pieces of one batch in flight.
-const PIECES_MAX: usize = 32;
+/// The most pieces of one batch or snapshot in flight.
+pub(super) const PIECES_MAX: usize = 32;
 
 /// The number of pieces in flight grows only while this many rounds of them fit into the request timeout.
 const ROUNDS_PER_TIMEOUT: u32 = 4;
@@ -264,9 +264,12 @@ pub(super) fn error_of(response: Response) -> NetworkError {
     match response {
         Response::Refused(reason) => refused(reason),
         Response::Failed(reason) => aborted(reason),
-        Response::Ready | Response::Busy | Response::Done(_) | Response::Stored | Response::Replies(..) => {
-            aborted("the transport returned the response to another request")
-        }
+        Response::Ready
+        | Response::Busy
+        | Response::Done(_)
+        | Response::Stored
+        | Response::Replies(..)
+        | Response::Window(_) => aborted("the transport returned the response to another request"),
     }
 }
 

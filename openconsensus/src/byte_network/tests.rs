@@ -178,11 +178,14 @@ fn reply() -> Bytes {
     vec![Message::new(7, body)].to_bytes::<Codec>().unwrap().into()
 }
 
-fn begin(id: u128, term: u64) -> Request {
+fn snapshot(term: u64) -> InstallSnapshot<U64> {
     let (recipient, part, applied) = Default::default();
     let meta = SnapshotMeta::<U64>::of(&applied, None);
-    let snapshot = InstallSnapshot { recipient, term, leader: 1, meta, part };
-    Request::Begin(id, snapshot.to_bytes::<Codec>().unwrap().into())
+    InstallSnapshot { recipient, term, leader: 1, meta, part }
+}
+
+fn begin(id: u128, term: u64) -> Request {
+    Request::Begin(id, snapshot(term).to_bytes::<Codec>().unwrap().into())
 }
 
 fn chunk(id: u128, offset: u64, is_last: bool) -> Request {
@@ -316,6 +319,57 @@ fn an_upload_buffers_one_chunk_and_allows_no_gap() {
 }
 
 #[test]
+fn chunks_of_version_3_may_be_reordered_within_the_window() {
+    let fixture = Fixture::new();
+    let id = VERSION_3_IDS << 64;
+    let first = Some(Response::Window(32 << 10));
+    assert_eq!(fixture.call(begin(id, 1)), first);
+    for offset in [2, 1, 0] {
+        assert_eq!(fixture.call(chunk(id, offset, false)), first);
+    }
+    fixture.runtime.run();
+    assert_eq!(fixture.call(Request::Chunk(id, Piece::default())), Some(Response::Window(3 + (8 << 20))));
+    assert!(matches!(fixture.call(chunk(id, 3, true)), Some(Response::Done(_))));
+    for repeated_or_early in [5, 32 << 10, u64::MAX] {
+        fixture.call(begin(id, 0));
+        assert_eq!(fixture.call(chunk(id, 5, false)), first);
+        fixture.assert_fails(chunk(id, repeated_or_early, false), "repeated or early");
+    }
+}
+
+#[test]
+fn a_peer_before_version_3_gets_one_chunk_at_a_time() {
+    /// Takes a while, and hides the caller's version. Its network then rejects an early chunk.
+    struct Older(ByteNetwork<U64, Codec>, FakeRuntime);
+
+    impl ByteTransport<U64> for Older {
+        async fn call(&self, _: u64, (): &(), request: Vec<u8>) -> io::Result<Vec<u8>> {
+            self.1.sleep_until(self.1.now() + Duration::from_millis(1)).await;
+            let request = match Request::decode(request.into())?.1 {
+                Request::Begin(_, snapshot) => Request::Begin(1, snapshot),
+                Request::Chunk(_, piece) => Request::Chunk(1, piece),
+                request => request,
+            };
+            self.0.handle(request.encode(&header())).await
+        }
+
+        fn call_bytes_max(&self) -> u64 {
+            1100
+        }
+    }
+    let Fixture { runtime, network, .. } = Fixture::new();
+    let caller =
+        ByteNetwork::<U64, Codec>::new(runtime.clone(), Older(network, runtime.clone()), "test", 1, ());
+    let data = crate::snapshot_stream(futures::stream::iter([Ok(vec![7; 20_000].into())]));
+    let mut sending = Box::pin(caller.send_snapshot(2, &(), snapshot(1), data));
+    let ended = (0..100).find_map(|round_trips| {
+        runtime.advance(Duration::from_millis(1));
+        Some((round_trips, runtime.run_until(&mut sending)?))
+    });
+    assert!(matches!(ended, Some((20.., Ok(_)))), "{ended:?}");
+}
+
+#[test]
 fn pieces_may_be_reordered_and_repeated_but_not_missing() {
     let (fixture, data) = (Fixture::new(), reply());
     let piece = |lane, offset: usize| {
@@ -408,6 +462,7 @@ fn the_wire_format_is_unchanged() {
         (Response::Refused("r".into()), "f3517706010f030172"),
         (Response::Failed("f".into()), "0b93e219010f040166"),
         (Response::Stored, "010bd3ef010f0500"),
+        (Response::Window(300), "b74ad24a010f07ac02"),
         (Response::Replies(header.into(), "m".into()), "03d36470010f060163016b05732f312d320166016e0174016d"),
     ] {
         assert_eq!(hex(&response.encode()), golden);

@@ -1,12 +1,14 @@
-//! Sends a snapshot as a sequence of calls. After a failure, the driver resumes it in a new upload.
+//! Sends a snapshot in chunks, several at a time. After a failure, the driver resumes it in a new upload.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
 use futures::channel::oneshot;
+use futures::future::RemoteHandle;
+use futures::{FutureExt, TryStreamExt};
 
 use crate::byte_form::ByteForm;
 use crate::clock::{Clock, within};
@@ -16,12 +18,10 @@ use crate::network::NetworkError;
 use crate::runtime::SnapshotStream;
 use crate::types::TypeConfig;
 
-use super::client::{Client, aborted, error_of};
+use super::chunks::WINDOW_BYTES;
+use super::client::{Client, PIECES_MAX, Target, aborted, error_of};
 use super::uploads::poll_interval;
-use super::wire::{Piece, Request, Response};
-
-/// The size of the first chunk. It doubles while calls are quick, so that none times out on a thin link.
-const FIRST_CHUNK_BYTES: usize = 16 << 10;
+use super::wire::{FIRST_CHUNK_BYTES, Piece, Request, Response, VERSION_3_IDS};
 
 /// How long a chunk waits for more data.
 const LINGER: Duration = Duration::from_millis(20);
@@ -34,8 +34,9 @@ pub(super) async fn send<C: TypeConfig, K: EntryCodec<C>>(
     data: SnapshotStream,
 ) -> Result<InstallSnapshotResponse, NetworkError> {
     let (clock, interval) = (&*client.executor, poll_interval(client.timeout));
-    let (id, target) = (clock.random_bits(), client.target(peer, node)?);
-    let mut request = Request::Begin(id, snapshot.to_bytes::<K>().map_err(aborted)?.into());
+    let id = VERSION_3_IDS << 64 | clock.random_bits() >> 64;
+    let target = client.target(peer, node)?;
+    let begin = Request::Begin(id, snapshot.to_bytes::<K>().map_err(aborted)?.into());
     let (finish, finished) = oneshot::channel();
     let aborting = (client.clone(), target.clone());
     clock.spawn_boxed(Box::pin(async move {
@@ -45,27 +46,110 @@ pub(super) async fn send<C: TypeConfig, K: EntryCodec<C>>(
         }
     }));
     let mut source = Source { data, unsent: Bytes::new(), offset: 0, has_ended: false };
-    let (mut chunk_bytes, mut sent_bytes) = (FIRST_CHUNK_BYTES, 0);
+    let mut calls = Calls::new(client.clone(), target);
+    calls.begin(begin);
+    let mut is_concurrent = false;
+    // A chunk that waits for all calls in flight.
+    let mut held = None;
     loop {
-        let began = clock.now();
-        let response = client.call_with_timeout(&target, request).await?;
-        if clock.now() < began + interval {
-            chunk_bytes = chunk_bytes.max(2 * sent_bytes);
-        }
-        let piece = match response {
-            Response::Ready if !source.has_ended => source
-                .next(clock, chunk_bytes.min(target.piece_bytes_max), interval)
-                .await
-                .map_err(aborted)?,
-            Response::Busy => Piece::default(),
-            Response::Done(response) => {
+        while calls.must_wait(is_concurrent, source.offset) {
+            if let Some(response) = calls.complete_oldest(source.next_offset()).await? {
                 let _ = finish.send(());
                 return ByteForm::<C>::from_bytes::<K>(response).map_err(aborted);
             }
+        }
+        let piece = match held.take() {
+            Some(piece) => piece,
+            None if source.has_ended || calls.window_end <= source.offset => Piece::default(),
+            None => source.next(clock, calls.chunk_bytes, interval).await.map_err(aborted)?,
+        };
+        is_concurrent = piece.is_concurrent();
+        if is_concurrent || calls.in_flight.is_empty() {
+            calls.begin(Request::Chunk(id, piece));
+        } else {
+            held = Some(piece);
+        }
+    }
+}
+
+/// The calls of one upload, and their flow control.
+struct Calls<C: TypeConfig, K> {
+    client: Arc<Client<C, K>>,
+    target: Arc<Target<C>>,
+    /// Oldest first.
+    in_flight: VecDeque<Call>,
+    in_flight_max: usize,
+    chunk_bytes: usize,
+    /// The peer takes chunks that begin before this offset.
+    window_end: u64,
+    /// The time of the fastest call.
+    round_trip: Duration,
+}
+
+struct Call {
+    /// The response and the time that it took. A task makes the call, so that it proceeds while the snapshot is read.
+    outcome: RemoteHandle<(Result<Response, NetworkError>, Duration)>,
+    bytes: usize,
+    /// How many calls were in flight once it had begun.
+    load: usize,
+}
+
+impl<C: TypeConfig, K: EntryCodec<C>> Calls<C, K> {
+    fn new(client: Arc<Client<C, K>>, target: Target<C>) -> Self {
+        Self {
+            in_flight: VecDeque::new(),
+            in_flight_max: 1,
+            chunk_bytes: FIRST_CHUNK_BYTES.min(target.piece_bytes_max),
+            window_end: 0,
+            round_trip: poll_interval(client.timeout),
+            client,
+            target: target.into(),
+        }
+    }
+
+    /// Whether a call must complete before the chunk at `offset` is sent.
+    fn must_wait(&self, is_concurrent: bool, offset: u64) -> bool {
+        let limit = if is_concurrent && offset < self.window_end { self.in_flight_max } else { 1 };
+        limit <= self.in_flight.len()
+    }
+
+    fn begin(&mut self, request: Request) {
+        let bytes = if let Request::Chunk(_, piece) = &request { piece.data.len() } else { 0 };
+        let client = self.client.clone();
+        let target = self.target.clone();
+        let call = async move {
+            let began = client.executor.now();
+            let response = client.call_with_timeout(&target, request).await;
+            (response, client.executor.now() - began)
+        };
+        let (task, outcome) = call.remote_handle();
+        self.client.executor.spawn_boxed(Box::pin(task));
+        self.in_flight.push_back(Call { outcome, bytes, load: self.in_flight.len() + 1 });
+    }
+
+    /// Returns the encoded `InstallSnapshotResponse` if the install has ended.
+    async fn complete_oldest(&mut self, next_offset: Option<u64>) -> Result<Option<Bytes>, NetworkError> {
+        let Call { outcome, bytes, load } = self.in_flight.pop_front().expect("a call is in flight");
+        let (response, elapsed) = outcome.await;
+        self.window_end = match response? {
+            Response::Window(end) => end,
+            // A peer before version 3 takes one chunk at a time.
+            Response::Ready => next_offset.ok_or_else(|| error_of(Response::Ready))? + 1,
+            Response::Busy => 0,
+            Response::Done(response) => return Ok(Some(response)),
             response => return Err(error_of(response)),
         };
-        sent_bytes = piece.data.len();
-        request = Request::Chunk(id, piece);
+        self.round_trip = self.round_trip.min(elapsed);
+        let bytes_max = self.target.piece_bytes_max.min(WINDOW_BYTES as usize / 2);
+        if bytes == bytes_max {
+            // As many calls as complete in two round trips. More would queue on the link or for a connection, and
+            // delay the heartbeats.
+            let calls = load as f64 * (2 * self.round_trip).div_duration_f64(elapsed);
+            self.in_flight_max = (calls.ceil() as usize).clamp(1, PIECES_MAX);
+        } else if elapsed < poll_interval(self.client.timeout) {
+            self.chunk_bytes = self.chunk_bytes.max(2 * bytes).min(bytes_max);
+        }
+        Ok(None)
     }
 }
 
@@ -78,6 +162,10 @@ struct Source {
 }
 
 impl Source {
+    fn next_offset(&self) -> Option<u64> {
+        (!self.has_ended).then_some(self.offset)
+    }
+
     /// The next piece. It is empty if the stream yields nothing for `wait`, which keeps the upload alive.
     async fn next(&mut self, clock: &dyn Clock, bytes_max: usize, wait: Duration) -> io::Result<Piece> {
         let (mut data, mut deadline) = (Vec::new(), clock.now() + wait);

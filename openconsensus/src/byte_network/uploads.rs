@@ -1,23 +1,24 @@
-//! `Uploads`: the incoming snapshots. Each buffers one chunk, and expires when its sender stops calling.
+//! `Uploads`: the incoming snapshots. Each expires when its sender stops calling.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
 use std::panic::AssertUnwindSafe;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use futures::channel::{mpsc, oneshot};
-use futures::future::{RemoteHandle, join};
-use futures::stream::try_unfold;
-use futures::{FutureExt, StreamExt};
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::{MaybeDone, RemoteHandle, join, maybe_done};
 
 use crate::clock::{reached, within};
 use crate::request_network::lanes::Executor;
-use crate::runtime::{BoxFuture, SnapshotStream, snapshot_stream};
+use crate::runtime::BoxFuture;
 use crate::sync::lock;
 
+use super::chunks::Chunks;
 use super::wire::{Piece, Response};
 
 pub(super) const UPLOADS_MAX: usize = 256;
@@ -33,12 +34,10 @@ pub(super) struct Uploads {
     table: Arc<Table>,
 }
 
-/// Dropping it ends the install's stream with an error, unless that has the last chunk.
 struct Upload {
-    chunks: mpsc::Sender<Piece>,
-    offset: u64,
+    chunks: Chunks,
     contact: Instant,
-    result: oneshot::Receiver<io::Result<Vec<u8>>>,
+    result: MaybeDone<oneshot::Receiver<io::Result<Vec<u8>>>>,
     /// Dropping it ends the upload's task.
     _task: RemoteHandle<((), ())>,
 }
@@ -46,20 +45,6 @@ struct Upload {
 /// The longest that either side of an upload waits before it calls or responds.
 pub(super) fn poll_interval(request_timeout: Duration) -> Duration {
     (request_timeout / 5).min(Duration::from_secs(1))
-}
-
-/// The channel from the calls of an upload to its install.
-pub(super) fn channel() -> (mpsc::Sender<Piece>, SnapshotStream) {
-    let (sender, chunks) = mpsc::channel::<Piece>(0);
-    let data = try_unfold(Some(chunks), |chunks| async {
-        let Some(mut chunks) = chunks else { return Ok(None) };
-        match chunks.next().await {
-            Some(Piece { data, is_last: true, .. }) => Ok((!data.is_empty()).then_some((data, None))),
-            Some(Piece { data, .. }) => Ok(Some((data, Some(chunks)))),
-            None => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the upload was abandoned")),
-        }
-    });
-    (sender, snapshot_stream(data))
 }
 
 impl Uploads {
@@ -71,12 +56,13 @@ impl Uploads {
     pub(super) fn begin(
         &self,
         id: u128,
-        chunks: mpsc::Sender<Piece>,
+        chunks: Chunks,
         install: BoxFuture<'static, io::Result<Vec<u8>>>,
     ) -> Response {
         let mut table = lock(&self.table);
+        let response = invitation(&chunks);
         if table.contains_key(&id) {
-            return Response::Ready;
+            return response;
         }
         if UPLOADS_MAX <= table.len() {
             return Response::Failed(format!("it already receives {UPLOADS_MAX} snapshots"));
@@ -86,13 +72,13 @@ impl Uploads {
         let expiry = expire(self.executor.clone(), Arc::downgrade(&self.table), id, silence_max);
         let install = AssertUnwindSafe(install.map(|result| drop(finish.send(result))));
         let (task, _task) = join(install.catch_unwind().map(drop), expiry).remote_handle();
-        table.insert(id, Upload { chunks, offset: 0, contact: self.executor.now(), result, _task });
+        table.insert(id, Upload { chunks, contact: self.executor.now(), result: maybe_done(result), _task });
         drop(table);
         self.executor.spawn_boxed(Box::pin(task));
-        Response::Ready
+        response
     }
 
-    /// Passes a chunk to the install, and waits briefly for that to take it or to end.
+    /// Passes a chunk to the install, and may wait briefly for that to read or to end.
     pub(super) async fn accept(&self, id: u128, piece: Piece) -> Response {
         let mut piece = Some(piece);
         let response = poll_fn(|cx| {
@@ -120,30 +106,34 @@ impl Uploads {
 
 impl Upload {
     fn poll(&mut self, piece: Option<Piece>, cx: &mut Context<'_>) -> Poll<Response> {
-        if let Poll::Ready(result) = self.result.poll_unpin(cx) {
-            return Poll::Ready(match result {
-                Ok(Ok(response)) => Response::Done(response.into()),
-                Ok(Err(error)) => Response::Failed(error.to_string()),
-                Err(_) => Response::Failed("the install has ended without a result".into()),
-            });
+        // Such calls never wait, because together they could hold all connections of a pool.
+        let is_concurrent = self.chunks.is_pipelined && piece.as_ref().is_some_and(Piece::is_concurrent);
+        if self.result.poll_unpin(cx).is_ready() {
+            return Poll::Ready(if is_concurrent { Response::Busy } else { self.take_result() });
         }
-        if let Some(piece) = piece.filter(|piece| piece.is_last || !piece.data.is_empty()) {
-            let (bytes, is_last) = (piece.data.len() as u64, piece.is_last);
-            // An install that has dropped its stream is about to respond.
-            if piece.offset != self.offset || self.chunks.try_send(piece).is_err_and(|error| error.is_full())
-            {
-                return Poll::Ready(Response::Failed("a chunk is missing, repeated or early".into()));
-            }
-            self.offset += bytes;
-            if is_last {
-                self.chunks.disconnect();
-            }
+        if let Some(piece) = piece.filter(|piece| piece.is_last || !piece.data.is_empty())
+            && !self.chunks.insert(piece)
+        {
+            return Poll::Ready(Response::Failed("a chunk is missing, repeated or early".into()));
         }
-        match self.chunks.poll_ready(cx) {
-            Poll::Ready(Ok(())) => Poll::Ready(Response::Ready),
-            Poll::Ready(Err(_)) | Poll::Pending => Poll::Pending,
+        if !is_concurrent {
+            ready!(self.chunks.poll_room(cx));
+        }
+        Poll::Ready(invitation(&self.chunks))
+    }
+
+    fn take_result(&mut self) -> Response {
+        match Pin::new(&mut self.result).take_output().and_then(Result::ok) {
+            Some(Ok(response)) => Response::Done(response.into()),
+            Some(Err(error)) => Response::Failed(error.to_string()),
+            None => Response::Failed("the install has ended without a result".into()),
         }
     }
+}
+
+/// The response that asks for further chunks.
+fn invitation(chunks: &Chunks) -> Response {
+    if chunks.is_pipelined { Response::Window(chunks.window_end()) } else { Response::Ready }
 }
 
 /// Removes an upload once it has had no call for `silence_max`.

@@ -21,6 +21,13 @@ const EMPTY_REQUEST_BYTES: usize = 7;
 /// accepts any number, but no additional field.
 pub(super) const VERSION_2_NUMBERS: u64 = 1 << 48;
 
+/// A caller of version 3 puts this into the upper half of each upload's id, and only it gets the responses of that
+/// version. Older callers draw all 128 bits.
+pub(super) const VERSION_3_IDS: u128 = 3;
+
+/// The size of an upload's first chunk. It grows while calls are quick, so that none times out on a thin link.
+pub(super) const FIRST_CHUNK_BYTES: usize = 16 << 10;
+
 /// The sender and the intended peer. Every request has one, as do replies, because there is no connection to
 /// make a handshake on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +77,8 @@ pub(super) enum Response {
     Stored,
     /// Version 2: the batch is delivered, and these encoded messages are for the caller.
     Replies(Box<Header>, Bytes),
+    /// Version 3: the upload takes chunks that begin before this offset, in any order, except for the last.
+    Window(u64),
 }
 
 impl Request {
@@ -128,11 +137,14 @@ impl Response {
             Self::Failed(reason) => (4, reason.as_bytes()),
             Self::Stored => (5, &[]),
             Self::Replies(_, messages) => (6, messages),
+            Self::Window(_) => (7, &[]),
         };
         encode(Kind::Response, &|out| {
             put_varint(number, out);
-            if let Self::Replies(header, _) = self {
-                header.put(out);
+            match self {
+                Self::Replies(header, _) => header.put(out),
+                Self::Window(end) => return put_varint((*end).into(), out),
+                _ => {}
             }
             put_bytes(&[content], out);
         })
@@ -147,6 +159,7 @@ impl Response {
             4 => take_text(bytes).map(Self::Failed),
             5 => take_bytes(bytes).map(|_| Self::Stored),
             6 => Ok(Self::Replies(Header::take(bytes)?.into(), take_bytes(bytes)?)),
+            7 => take_u64(bytes).map(Self::Window),
             number => Err(CodecError(format!("a response has no variant {number}"))),
         })?)
     }
@@ -182,6 +195,12 @@ impl Header {
 }
 
 impl Piece {
+    /// Whether a chunk may be in flight beside others. The handlers of the last chunk and of an empty one wait for
+    /// the install, and only they report its result.
+    pub(super) fn is_concurrent(&self) -> bool {
+        !self.is_last && !self.data.is_empty()
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
         put_numbers(&[self.offset.into(), self.is_last.into()], out);
         put_bytes(&[&self.data], out);

@@ -4,6 +4,7 @@ mod connections;
 mod cost;
 mod delays;
 mod ends;
+mod snapshots;
 mod wire;
 
 use std::sync::Arc;
@@ -156,6 +157,31 @@ fn a_catch_up_fills_a_thin_link() {
             })
         });
     }
+}
+
+/// Each command crosses two links, and waits for the call in flight on each.
+#[test]
+#[ignore = "needs a long run"]
+fn short_timeouts_do_not_starve_a_distant_follower_on_a_thin_link() {
+    let sim = Sim::new(1);
+    let wire = Wire::new(&sim, Api::Requests);
+    sim.run(async {
+        let cluster = Cluster::of(&wire, 2).await;
+        wire.set(|link| link.delay = ms(25));
+        wire.set(|link| link.bytes_per_second = Some(300_000));
+        let caller = async |number: u64| {
+            wire.world.let_pass(ms(10 * number)).await;
+            let write = cluster.nodes[1].0.write(put(5000)).boxed_local();
+            matches!(
+                select(write, wire.world.let_pass(ms(1000)).boxed_local()).await,
+                Either::Left((Ok(_), _))
+            )
+        };
+        let outcomes = join_all((0..3000).map(caller)).await;
+        let per_second = outcomes[1000..].iter().filter(|is_ok| **is_ok).count() / 20;
+        println!("{per_second} writes a second");
+        assert!(20 <= per_second);
+    });
 }
 
 #[test]

@@ -19,20 +19,25 @@ use crate::{golden, is_to_record, records};
 
 type Network = ByteNetwork<Kv, PostcardCodec>;
 
-const REQUESTS: &str = "byte-transport-1/requests.hex";
 const STATE: &[u8] = &[7; 600];
 
 #[tokio::test(start_paused = true)]
 async fn released_requests_are_delivered_and_get_the_same_responses() {
-    if is_to_record(REQUESTS) {
-        record().await;
+    if is_to_record("byte-transport-3/requests.hex") {
+        record("byte-transport-3/requests.hex").await;
     }
+    for directory in ["byte-transport-1", "byte-transport-3"] {
+        replay(directory).await;
+    }
+}
+
+async fn replay(directory: &str) {
     let (network, mut received) = callee();
     let mut responses = Vec::new();
-    for request in records(REQUESTS) {
+    for request in records(&format!("{directory}/requests.hex")) {
         responses.push(network.handle(request).await.unwrap());
     }
-    golden("byte-transport-1/responses.hex", &responses);
+    golden(&format!("{directory}/responses.hex"), &responses);
 
     received.close();
     let mut expected = Vec::from_iter(messages().iter().map(|message| format!("1: {message:?}")));
@@ -68,7 +73,7 @@ async fn pieces_of_version_2_are_stored_and_the_last_gets_the_reply() {
 }
 
 /// Node 1 asks for the schema, and sends each message and a snapshot.
-async fn record() {
+async fn record(file: &str) {
     let ((callee, mut received), (sender, mut requests)) = (callee(), unbounded());
     let (caller, address) = (network(1, Tap(Some((callee, sender)))), "node:2".to_owned());
     caller.peer_schema(2, &address).await.unwrap();
@@ -79,7 +84,7 @@ async fn record() {
     let ([request, _], data) = (snapshot_requests(), stream::iter([Ok(Bytes::from(STATE))]));
     caller.send_snapshot(2, &address, request, snapshot_stream(data)).await.unwrap();
     requests.close();
-    golden(REQUESTS, &requests.collect::<Vec<_>>().await);
+    golden(file, &requests.collect::<Vec<_>>().await);
 }
 
 fn network(id: u64, transport: Tap) -> Network {
