@@ -105,13 +105,13 @@ impl Window {
         // After its commit, an entry waits for the call of `apply` in flight, and for its own.
         let fixed = situation.commit.usual + 2.0 * self.call.fixed();
         let backlog = situation.backlog.unwrap_or(BACKLOG);
-        let time = fixed + backlog.as_secs_f64();
         // A short backlog has no margin for a commit that takes longer than assumed, as through a distant follower.
+        // Only half counts, because the window's own queue on a link also lengthens the commit.
         let margin = (self.commit_seconds - situation.commit.usual)
             .clamp(0.0, HORIZON.saturating_sub(backlog).as_secs_f64());
-        let load =
-            Load { commands: apply.within(time + margin) as u64, bytes: replication.within(time) as u64 }
-                .max(floor(backlog));
+        let time = fixed + backlog.as_secs_f64() + margin / 2.0;
+        let load = Load { commands: apply.within(time) as u64, bytes: replication.within(time) as u64 }
+            .max(floor(backlog));
         // Counting the progress of a call lets the next batch commit meanwhile.
         let occupied = situation.unapplied.saturating_sub(apply.within(applying).min(entries) as u64);
         Limit { load, occupied, unsplit_bytes: replication.within(situation.commit.usual) as u64 }
