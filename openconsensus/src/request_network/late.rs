@@ -5,6 +5,7 @@
 //! calls wait. A lane cannot tell which. So while its calls keep timing out, it cancels the oldest at every
 //! second timeout. That frees a mutex promptly, and calls that run concurrently still get ever more time.
 
+use std::ops::Range;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,12 @@ use super::call::Call;
 /// own retransmission.
 pub(super) const LATE_CALLS_MAX: usize = 16;
 const LATE_BYTES_MAX: u64 = 64 << 10;
+
+/// At these counts of timeouts a lane cancels nothing, so that a slow connect can end, also under a mutex. Each
+/// later pause takes a quarter of the outage so far, and the count wraps so that they recur.
+const FIRST_PAUSE: Range<u32> = 3..10;
+const LATER_PAUSES: [Range<u32>; 4] = [17..20, 33..40, 65..80, 129..160];
+const TIMEOUTS_PER_CYCLE: u32 = 256;
 
 #[derive(Default)]
 pub(super) struct LateCalls<C: TypeConfig> {
@@ -52,13 +59,11 @@ impl<C: TypeConfig> LateCalls<C> {
     /// Notes the timeout of a call that `began` then. If it is time to cancel late calls, returns the
     /// argument for [`cancel_before`](Self::cancel_before).
     pub(super) fn on_timeout(&mut self, began: Instant) -> Option<Instant> {
-        self.timeouts = self.timeouts % 256 + 1;
+        self.timeouts = self.timeouts % TIMEOUTS_PER_CYCLE + 1;
         match self.timeouts {
             2 => Some(began),
-            // In these pauses a slow connect can end, also under a mutex. The later ones take a quarter of
-            // the outage so far, and the count wraps so that they recur.
-            3..10 if !self.is_connected => None,
-            17..20 | 33..40 | 65..80 | 129..160 => None,
+            count if !self.is_connected && FIRST_PAUSE.contains(&count) => None,
+            count if LATER_PAUSES.iter().any(|pause| pause.contains(&count)) => None,
             // The oldest call, and those that were in flight with it.
             count => self.calls.first().filter(|_| count.is_multiple_of(2)).map(|(late_at, _)| *late_at),
         }

@@ -80,19 +80,28 @@ impl Leaders {
 
     /// Whether the leader at the start has been able to commit ever since, and has no reason to yield to a priority.
     pub(super) fn is_first_able(&self, view: &View<'_>) -> bool {
-        let is_able =
-            |first: &Leadership| self.always_able.contains(&first.id) && view.able.contains(&first.id);
+        let is_able = |first: &Leadership| {
+            self.always_able.contains(&first.id)
+                && view.able.contains(&first.id)
+                && view.site.nat.lost_call_at(first.id).is_none()
+        };
         self.history.first().is_some_and(is_able) && !self.site.features.has_priorities()
     }
 
     /// Returns since when the current leader leads, if writes are owed.
     pub(super) fn check(&mut self, view: &View<'_>) -> Option<Duration> {
-        // A pool may have any number of dead connections, and each costs a timeout.
-        self.always_able.retain(|id| view.able.contains(id) && view.site.nat.lost_call_at(*id).is_none());
+        self.always_able.retain(|id| view.able.contains(id));
         self.awaits_transfer = false;
         let leader = view.leader.as_ref()?;
         let (id, term, is_late) = (leader.id, leader.term, view.is_due && view.owed == Owed::Writes);
         if self.history.last().is_none_or(|last| last.term < term) {
+            // A pool may have any number of dead connections, and each costs a timeout.
+            if let Some(former) = self.history.last()
+                && let Some(lost_at) = view.site.nat.lost_call_at(former.id)
+                && view.now < lost_at + super::recovery_max(&view.group.shared.options.config)
+            {
+                self.always_able.remove(&former.id);
+            }
             self.history.push(Leadership { id, term, since: view.now, is_late });
         }
         let (history, features) = (&self.history, &self.site.features);
