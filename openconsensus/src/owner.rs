@@ -69,7 +69,9 @@ pub(crate) fn check_store<C: TypeConfig>(
         return Ok(());
     }
     match membership.nodes().keys().find(|member| membership.store(**member) == Some(store)) {
-        Some(owner) => Err(StartError::WrongId(format!("node {id} was given the stores of node {owner}"))),
+        Some(owner) => Err(StartError::WrongId(format!(
+            "node {id} was given the stores of node {owner}, or a snapshot contained the log of that node"
+        ))),
         None => Ok(()),
     }
 }

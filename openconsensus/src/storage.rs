@@ -352,7 +352,7 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
 
     /// Replaces the whole state with a snapshot and makes that the current snapshot, atomically even across a crash.
     /// It must be durable when the future resolves, because the node then purges its log. The snapshot is never older
-    /// than the state.
+    /// than the state. If the log is in the same database, [leave it untouched](crate::guide::log_storage#sharing-a-database-with-the-state).
     ///
     /// # Errors
     ///

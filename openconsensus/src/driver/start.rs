@@ -16,7 +16,7 @@ use crate::network::RaftNetwork;
 use crate::owner;
 use crate::runtime::AsyncRuntime;
 use crate::session::Sessions;
-use crate::storage::{RaftLogStorage, RaftStateMachine};
+use crate::storage::{LogState, RaftLogStorage, RaftStateMachine};
 use crate::types::{GroupId, TypeConfig};
 
 use super::hosting::host_context::HostContext;
@@ -157,6 +157,7 @@ async fn start<C: TypeConfig>(
         last = %recovered.last, applied = %applied.last_applied, snapshot = %recovered.snapshot, "node started"
     );
     let now = runtime.now();
+    let stored = log_state(&recovered);
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
     engine.restore_log_sizes(&sizes);
     engine.restore_snapshot_size(snapshot_bytes);
@@ -186,10 +187,14 @@ async fn start<C: TypeConfig>(
     let applier =
         Applier { first_flush, state_machine, reader, applied, sessions, runtime, shared: shared.clone() };
     let machine = Machine::new(applier);
-    let replica =
-        Replica::new(engine, shared.clone(), context, LogWriter::new(log), machine, catch_up, log_hold);
+    let writer = LogWriter::new(log, stored);
+    let replica = Replica::new(engine, shared.clone(), context, writer, machine, catch_up, log_hold);
     worker.push(WorkerEvent::Start(Box::new(replica)));
     Ok(shared)
+}
+
+fn log_state<C: TypeConfig>(recovered: &Recovered<C>) -> LogState<C> {
+    LogState { hard_state: recovered.hard_state, purged: recovered.purged, last: recovered.last }
 }
 
 /// The nodes of a host share their settings, so only the first one warns.

@@ -627,6 +627,7 @@ mod known_bugs;
 mod latency;
 mod lossy_codecs;
 mod queue;
+mod replaced_log;
 mod sessions;
 mod snapshot_views;
 mod transfers;

@@ -179,6 +179,7 @@ impl<C: TypeConfig> Replica<C> {
                 Event::Compare(call) => self.on_compare_call(*call),
                 Event::Superseded { entry } => self.pending.superseded(entry),
                 Event::OpenSnapshot(reader) => self.machine.push(Work::OpenSnapshot(reader)),
+                Event::CheckLog(reply) => self.log.end_install(reply),
                 Event::KeepSnapshot => self.engine.keep_snapshot(),
                 Event::Recall(recall) => self.machine.push(Work::Recall(recall)),
                 Event::Input(input) => self.accept_input(round, *input),
@@ -205,6 +206,7 @@ impl<C: TypeConfig> Replica<C> {
         let is_installed = matches!(input, Input::SnapshotInstalled { installed: true, .. });
         self.engine.step(round.now, input);
         if is_installed {
+            self.log.save_hard_state_again();
             let last = self.engine.applied().index;
             self.pending.covered_by_snapshot(last);
             self.requests.applied(round.now, last, &mut round.times);

@@ -11,6 +11,7 @@ use crate::driver::state::event::Event;
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::throttle::Priority;
 use crate::driver::stores::applier::Work;
+use crate::driver::stores::log_guard::LogGuard;
 use crate::engine::{Input, SnapshotEffect, SnapshotId};
 use crate::sync::lock;
 use crate::types::TypeConfig;
@@ -67,6 +68,10 @@ impl<C: TypeConfig> Replica<C> {
                         .push(Event::input(Input::SnapshotInstalled { id, installed: false }));
                     return;
                 }
+                self.log.begin_install(LogGuard {
+                    reader: self.catch_up.clone(),
+                    snapshot: snapshot.meta.last.index,
+                });
                 let (incoming, installing) = Incoming::new(&snapshot, data, round.now);
                 *lock(&self.shared.incoming) = Some(incoming.clone());
                 Work::InstallSnapshot { id, snapshot, incoming, installing, cancel: self.cancel(id) }

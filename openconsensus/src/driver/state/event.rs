@@ -39,6 +39,8 @@ pub(crate) enum Event<C: TypeConfig> {
     OpenSnapshot(SnapshotReader<C>),
     /// The application is about to ask for a snapshot, so the node must not remove it.
     KeepSnapshot,
+    /// `install_snapshot` has returned. The reply confirms that it has not replaced the log.
+    CheckLog(oneshot::Sender<()>),
     /// Queries the schemas of other nodes for a handle.
     Schemas(Box<SchemaQuery<C>>),
     /// The result of one of the leader's schema checks.

@@ -207,6 +207,12 @@ where
                 let last = snapshot.meta.last;
                 let span = tracing::info_span!("raft.snapshot.install", node = %self.shared.id, leader = %snapshot.leader, %last);
                 let installed = self.install(snapshot, &incoming, cancel).instrument(span).await?;
+                let (reply, checked) = oneshot::channel();
+                self.notify_worker(Event::CheckLog(reply));
+                if checked.await.is_err() {
+                    // The node is stopping, and has its reason.
+                    return Ok(());
+                }
                 self.notify_worker(Event::input(Input::SnapshotInstalled { id, installed }));
                 *lock(&self.shared.incoming) = None;
                 // A resumed transfer is now passed to the engine, whose inbox already has the result.

@@ -13,7 +13,7 @@ use crate::engine::{Input, LogRead, Reply, RequestId};
 use crate::entries::Entries;
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync};
 use crate::storage::RaftLogReader;
-use crate::types::{Index, TypeConfig};
+use crate::types::{Index, LogId, TypeConfig};
 
 /// Read errors may be transient, so the engine retries. After this many, a snapshot replaces the unreadable entries.
 const FAILURES_MAX: u32 = 5;
@@ -22,6 +22,9 @@ const FAILURES_MAX: u32 = 5;
 pub(crate) trait CatchUp<C: TypeConfig>: MaybeSend + MaybeSync {
     /// The task for one read, so that a slow reader delays neither the worker nor the state machine. Reads run one at a time.
     fn task(self: Arc<Self>, read: LogRead, shared: Arc<Shared<C>>) -> BoxFuture<'static, ()>;
+
+    /// The id of the entry at `index`, if the log has one.
+    fn log_id_at(&self, index: Index) -> BoxFuture<'_, io::Result<Option<LogId>>>;
 }
 
 struct State<D> {
@@ -46,6 +49,10 @@ impl<C: TypeConfig, D: RaftLogReader<C>> CatchUp<C> for Mutex<State<D>> {
             }
             Ok(())
         }))
+    }
+
+    fn log_id_at(&self, index: Index) -> BoxFuture<'_, io::Result<Option<LogId>>> {
+        Box::pin(async move { Ok(read(&mut self.lock().await.reader, index..index + 1, 0).await?.first()) })
     }
 }
 

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use anyerror::AnyError;
+use futures::channel::oneshot;
 
 use crate::driver::state::task::guarded;
 use crate::engine::{LogWrite, Period, WriteId};
@@ -14,10 +15,11 @@ use crate::error::Fatal;
 use crate::metrics::{Histogram, Recorder, record};
 use crate::prefetch::prefetch;
 use crate::runtime::{BoxFuture, MaybeSend};
-use crate::storage::RaftLogStorage;
+use crate::storage::{LogState, RaftLogStorage};
 use crate::types::{HardState, Index, LogId, TypeConfig};
 
 use super::fifo::Fifo;
+use super::log_guard::{Check, Extent, LogGuard};
 
 /// One call of the storage.
 enum Call<C: TypeConfig> {
@@ -30,6 +32,8 @@ enum Call<C: TypeConfig> {
         more: Vec<Entries<C>>,
         commit: Index,
     },
+    /// Only the guard's check at the end of an install.
+    Check(oneshot::Sender<()>),
 }
 
 type CallFuture<C> = BoxFuture<'static, (Box<dyn Store<C>>, io::Result<()>)>;
@@ -46,6 +50,7 @@ impl<C: TypeConfig, L: RaftLogStorage<C>> Store<C> for L {
                 Call::Truncate(from) => self.truncate(from).await,
                 Call::Purge(upto) => self.purge(upto).await,
                 Call::Append { entries, commit, .. } => self.append(entries, commit).await,
+                Call::Check(reply) => reply.send(()).or(Ok(())),
             };
             (self as Box<dyn Store<C>>, result)
         })
@@ -60,8 +65,11 @@ struct InFlight<C: TypeConfig> {
     bytes: u64,
     /// For the error message.
     action: &'static str,
-    histogram: fn(&mut Recorder) -> &mut Histogram,
+    /// `None` if nothing is written.
+    histogram: Option<HistogramOf>,
 }
+
+type HistogramOf = fn(&mut Recorder) -> &mut Histogram;
 
 pub(crate) struct LogWriter<C: TypeConfig> {
     /// `None` during a call, and after a panic.
@@ -73,13 +81,18 @@ pub(crate) struct LogWriter<C: TypeConfig> {
     durable: WriteId,
     reported: WriteId,
     has_failed: bool,
+    /// As of the last write that was pushed, with the latest commit hint.
+    hard_state: HardState<C>,
+    /// As of the last call that has begun.
+    extent: Extent,
+    guard: Option<Box<LogGuard<C>>>,
     pub(crate) period: Period,
     /// How long the latest call took.
     pub(crate) latest_nanos: u64,
 }
 
 impl<C: TypeConfig> LogWriter<C> {
-    pub(crate) fn new(log: impl RaftLogStorage<C>) -> Self {
+    pub(crate) fn new(log: impl RaftLogStorage<C>, stored: LogState<C>) -> Self {
         Self {
             store: Some(Box::new(log)),
             in_flight: None,
@@ -88,6 +101,9 @@ impl<C: TypeConfig> LogWriter<C> {
             durable: WriteId::default(),
             reported: WriteId::default(),
             has_failed: false,
+            hard_state: stored.hard_state,
+            extent: Extent::new(stored.purged, stored.last),
+            guard: None,
             period: Period::default(),
             latest_nanos: 0,
         }
@@ -98,6 +114,7 @@ impl<C: TypeConfig> LogWriter<C> {
     pub(crate) fn push(&mut self, write: LogWrite<C>) {
         let (queued, previous) = (&mut self.queued, self.pushed);
         if let Some(state) = write.hard_state {
+            self.hard_state = state;
             match queued.back_mut() {
                 Some((Call::SaveHardState(last), _)) => **last = state,
                 _ => queued.push_back((Call::SaveHardState(Box::new(state)), previous)),
@@ -113,6 +130,7 @@ impl<C: TypeConfig> LogWriter<C> {
             }
         }
         if !write.append.is_empty() {
+            self.hard_state.commit = self.hard_state.commit.max(write.commit);
             if let Some((Call::Append { more, commit, .. }, _)) = queued.back_mut() {
                 more.push(write.append);
                 *commit = write.commit;
@@ -128,10 +146,26 @@ impl<C: TypeConfig> LogWriter<C> {
         }
     }
 
+    /// Checks the log around each call, until [`end_install`](Self::end_install). The check before a write keeps
+    /// this node's id out of a foreign log, so that a restart rejects that too. The one after it holds back the response.
+    pub(crate) fn begin_install(&mut self, guard: LogGuard<C>) {
+        self.guard = Some(guard.into());
+    }
+
+    /// Checks the log once more, and replies if it is still this node's.
+    pub(crate) fn end_install(&mut self, reply: oneshot::Sender<()>) {
+        self.queued.push_back((Call::Check(reply), self.pushed));
+    }
+
+    /// Repairs the one replacement of the log that a [`LogGuard`] cannot see.
+    pub(crate) fn save_hard_state_again(&mut self) {
+        self.queued.push_back((Call::SaveHardState(self.hard_state.into()), self.pushed));
+    }
+
     /// Whether [`poll`](Self::poll) has work that no waker will announce.
     #[inline]
     pub(crate) fn can_start(&self) -> bool {
-        self.in_flight.is_none() && self.reported != self.pushed
+        self.in_flight.is_none() && (self.reported != self.pushed || !self.queued.is_empty())
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -163,8 +197,10 @@ impl<C: TypeConfig> LogWriter<C> {
                 self.store = Some(store);
                 result
                     .map_err(|error| Fatal::LogStorage(AnyError::new(&error).add_context(|| call.action)))?;
-                self.latest_nanos = record((call.histogram)(times), call.began, now, 1);
-                self.period.add(call.bytes, self.latest_nanos);
+                if let Some(histogram) = call.histogram {
+                    self.latest_nanos = record(histogram(times), call.began, now, 1);
+                    self.period.add(call.bytes, self.latest_nanos);
+                }
                 self.durable = call.completes;
                 self.in_flight = None;
             }
@@ -175,10 +211,17 @@ impl<C: TypeConfig> LogWriter<C> {
 
     fn start(&mut self, mut call: Call<C>, completes: WriteId, began: Instant, times: &mut Recorder) {
         let mut bytes = 0;
-        let (action, histogram): (_, fn(&mut Recorder) -> &mut Histogram) = match &mut call {
-            Call::SaveHardState(_) => ("saving the hard state", |times| &mut times.save_hard_state),
-            Call::Truncate(_) => ("truncating the log", |times| &mut times.truncate),
-            Call::Purge(_) => ("purging the log", |times| &mut times.purge),
+        let before = self.check();
+        let (action, histogram): (_, Option<HistogramOf>) = match &mut call {
+            Call::SaveHardState(_) => ("saving the hard state", Some(|times| &mut times.save_hard_state)),
+            Call::Truncate(from) => {
+                self.extent.truncate(*from);
+                ("truncating the log", Some(|times| &mut times.truncate))
+            }
+            Call::Purge(upto) => {
+                self.extent.purge(upto.index);
+                ("purging the log", Some(|times| &mut times.purge))
+            }
             Call::Append { entries, more, .. } => {
                 if !more.is_empty() {
                     *entries =
@@ -187,11 +230,24 @@ impl<C: TypeConfig> LogWriter<C> {
                 times.append_entries.record(entries.len() as u64);
                 bytes = entries.size_bytes();
                 times.append_bytes.record(bytes);
-                ("appending entries", |times| &mut times.append)
+                entries.last().into_iter().for_each(|last| self.extent.append(last));
+                ("appending entries", Some(|times| &mut times.append))
+            }
+            Call::Check(_) => {
+                self.guard = None;
+                ("installing a snapshot", None)
             }
         };
-        let future = self.store.take().expect("no call is in flight").call(call);
+        let store = self.store.take().expect("no call is in flight");
+        let future = match before {
+            None => store.call(call),
+            Some(before) => checked(before, store, call, self.check()),
+        };
         self.in_flight = Some(InFlight { future, completes, began, bytes, action, histogram });
+    }
+
+    fn check(&self) -> Option<Check> {
+        Some(self.guard.as_ref()?.check(self.extent))
     }
 
     #[inline(always)]
@@ -211,6 +267,24 @@ impl<C: TypeConfig> LogWriter<C> {
         })
         .await;
     }
+}
+
+#[cold]
+fn checked<C: TypeConfig>(
+    before: Check,
+    store: Box<dyn Store<C>>,
+    call: Call<C>,
+    after: Option<Check>,
+) -> CallFuture<C> {
+    Box::pin(async move {
+        if let Err(error) = before.await {
+            return (store, Err(error));
+        }
+        match (store.call(call).await, after) {
+            ((store, Ok(())), Some(after)) => (store, after.await),
+            (outcome, _) => outcome,
+        }
+    })
 }
 
 #[cfg(test)]
@@ -238,7 +312,7 @@ mod tests {
 
     /// Returns the result, the calls that the storage received, and the last write reported as durable.
     fn run(log: FakeLog, writes: Vec<LogWrite<U64>>) -> (Result<(), Fatal>, Vec<String>, Option<u64>) {
-        let mut writer = LogWriter::new(log.clone());
+        let mut writer = LogWriter::new(log.clone(), LogState::default());
         writes.into_iter().for_each(|write| writer.push(write));
         let result = writer.poll(Waker::noop(), start(), &mut Recorder::default()).map_err(|error| *error);
         block_on(writer.close(start()));
@@ -249,7 +323,7 @@ mod tests {
     fn write_is_durable_only_after_its_last_call() {
         let log = FakeLog::default();
         log.with(|state| state.hang_at_append = true);
-        let mut writer = LogWriter::new(log);
+        let mut writer = LogWriter::new(log, LogState::default());
         let hard_state = Some(HardState { term: 1, ..HardState::default() });
         writer.push(LogWrite { hard_state, ..write(1) });
         writer.push(LogWrite { hard_state, ..append(2, 1..2) });

@@ -122,7 +122,17 @@ impl Fixture {
         };
         let mut events = Vec::new();
         self.shared.inbox.take_now(&mut events);
-        events.into_iter().map(describe).collect()
+        let mut reported = Vec::new();
+        for event in events {
+            if let Event::CheckLog(reply) = event {
+                reply.send(()).unwrap();
+                self.runtime.run();
+                reported.extend(self.reported());
+            } else {
+                reported.push(describe(event));
+            }
+        }
+        reported
     }
 
     fn install(&self, data: SnapshotStream, size_bytes: Option<u64>) -> oneshot::Sender<()> {
