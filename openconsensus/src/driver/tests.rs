@@ -631,4 +631,5 @@ mod replaced_log;
 mod sessions;
 mod snapshot_views;
 mod transfers;
+mod until_committed;
 mod worker;

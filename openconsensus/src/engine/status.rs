@@ -71,6 +71,11 @@ impl<C: TypeConfig> Engine<C> {
         self.log.committed()
     }
 
+    /// Whether the log has this entry, durable or not.
+    pub(crate) fn has_entry(&self, entry: LogId) -> bool {
+        self.log.contains(entry)
+    }
+
     /// The last entry that the state machine is known to have applied.
     pub fn applied(&self) -> LogId {
         self.log.applied()

@@ -2,7 +2,9 @@
 
 use std::future::poll_fn;
 use std::iter::Peekable;
+use std::task::Poll;
 
+use futures::FutureExt;
 use futures::channel::oneshot;
 
 use crate::driver::{BatchResponse, EnqueueError, EnqueueMode, Event, Recall, ResponseHandle, write_bytes};
@@ -36,6 +38,33 @@ impl<C: TypeConfig> Raft<C> {
         self.require_version(C::command_version(&command)).await?;
         let mut handle = self.enqueue(command, None, bytes, EnqueueMode::Single)?;
         poll_fn(|cx| handle.poll(cx)).await
+    }
+
+    /// Like [`write`](Self::write), but returns the command's log id as soon as this node knows it to be committed.
+    ///
+    /// A quorum has then stored the command, and every later [`read`](Self::read) sees it. This node may not have
+    /// stored or applied it yet, and its response is discarded. Until it is applied, the command counts as in flight,
+    /// so a slow state machine still holds back further writes.
+    ///
+    /// # Errors
+    ///
+    /// As for [`write`](Self::write).
+    pub async fn write_until_committed(&self, command: C::Command) -> Result<LogId, WriteError<C>> {
+        let mut command = Commands::from(vec![command]);
+        let bytes = self.admit_all(&mut command).await?;
+        command.compare_version(self.schema_version_in_use());
+        let (on_commit, committed) = oneshot::channel();
+        let queued = self.shared().writes.push_until_committed(command, bytes, on_commit);
+        let mut handle = queued.map_err(|error| self.enqueue_error(&error))?;
+        let mut committed = committed.fuse();
+        poll_fn(|cx| match committed.poll_unpin(cx) {
+            Poll::Ready(Ok(log_id)) => {
+                handle.dismiss();
+                Poll::Ready(Ok(log_id))
+            }
+            Poll::Ready(Err(_)) | Poll::Pending => handle.poll_all(cx).map_ok(|applied| applied.first),
+        })
+        .await
     }
 
     /// Like [`write`](Self::write), but fails instead of waiting in the queue.

@@ -162,6 +162,28 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             .unwrap_or(Err(WriteError::Unknown { log_id: LogId::ZERO }))
     }
 
+    /// Makes one attempt that returns at the commit, and checks that a read on any node then covers it.
+    pub(super) async fn write_until_committed(self, id: u64, command: C::Command)
+    where
+        C::Command: Clone,
+    {
+        let Some(node) = self.running_node(id) else { return };
+        let oracle = &self.observed.oracle;
+        let shown = format!("{:?}", Payload::<C>::Command(command.clone()));
+        oracle.record_attempt(&shown);
+        let log_id = match node.raft.write_until_committed(command).await {
+            Ok(log_id) => log_id,
+            Err(_) if node.runtime.is_killed() => return,
+            Err(error) => return oracle.record_outcome(&shown, &Err(error)),
+        };
+        drop(node);
+        oracle.record_commit(log_id, shown);
+        let Some(raft) = self.some_node().map(|id| self.raft(id)) else { return };
+        if let Some(index) = raft.read().await.ok().filter(|index| *index < log_id.index) {
+            oracle.report(format!("a read at index {index} misses the earlier write {log_id}"));
+        }
+    }
+
     /// Confirms a linearizable read on node `id`, and returns the reader of its state, which then has every write that
     /// was acknowledged before this call. Returns `None` if the node is not running or the read fails.
     pub async fn read(&self, id: u64) -> Option<S> {

@@ -17,8 +17,8 @@ use super::oracle::{any_session_key, session_key};
 /// The maximum number of futures that are kept without being polled.
 const KEPT_MAX: usize = 20;
 
-/// Clients that poll a future once and then keep it, ignore the responses of a write stream, and cancel and repeat
-/// calls. Dropping this value stops them.
+/// Clients that poll a future once and then keep it, ignore the responses of a write stream, cancel and repeat
+/// calls, and wait only for a commit. Dropping this value stops them.
 #[derive(Debug)]
 pub(super) struct MisbehavingClients {
     is_stopped: Arc<AtomicBool>,
@@ -54,6 +54,8 @@ async fn run(cluster: &Group, is_stopped: &AtomicBool) {
         if let Some(any) = cluster.some_node().filter(|_| random.u8(0..3) == 0) {
             written += 1;
             cluster.spawn_request(call_repeatedly(cluster.clone(), cluster.raft(any), written));
+            let command = Command::Put { key: "hasty".to_owned(), value: written.to_string().into_bytes() };
+            cluster.spawn_request(cluster.clone().write_until_committed(any, command));
         }
         let raft = cluster.raft(id);
         let commands: Vec<Command> = (0..random.u64(1..30))

@@ -36,6 +36,8 @@ struct Observed {
     applied: BTreeMap<Index, Applied>,
     /// The entries that witnesses have passed and no state machine has applied yet.
     witnessed: Vec<Applied>,
+    /// The commands that were acknowledged at their commit, and that no state machine has applied yet.
+    committed: Vec<(LogId, String)>,
     violations: Vec<String>,
     /// The counts that the oracle keeps itself.
     counted: Coverage,
@@ -186,6 +188,13 @@ impl Oracle {
         known.is_tracked = true;
     }
 
+    /// Records that an attempt was acknowledged at its commit. It stays open, because it may not be applied yet.
+    pub(super) fn record_commit(&self, log_id: LogId, command: String) {
+        let mut observed = self.lock();
+        observed.committed.push((log_id, command));
+        observed.compare_committed();
+    }
+
     /// Records the result of an attempt. A success must match an application, and a definite failure can no longer
     /// account for one.
     pub(super) fn record_outcome<C: TypeConfig>(
@@ -260,6 +269,17 @@ impl Observed {
         }
     }
 
+    fn compare_committed(&mut self) {
+        self.committed.retain(|(log_id, command)| {
+            let Some(applied) = self.applied.get(&log_id.index) else { return true };
+            if applied.at.log_id != *log_id || applied.entry != *command {
+                self.violations
+                    .push(format!("{command} was acknowledged as {log_id}, but lost to {applied:?}"));
+            }
+            false
+        });
+    }
+
     fn on_applied(&mut self, node: u64, at: Stamp, entry: &str, response: Option<&str>) {
         let applied = || Applied { node, at, entry: entry.into(), response: response.map(Into::into) };
         let index = at.log_id.index;
@@ -280,7 +300,7 @@ impl Observed {
                 }
             }
             self.applied.insert(index, applied());
-            return;
+            return self.compare_committed();
         };
         let is_same_response =
             first.response.is_none() || response.is_none() || first.response.as_deref() == response;

@@ -22,11 +22,13 @@ pub(crate) struct Pending<C: TypeConfig> {
     orphans: Vec<(Responder<C>, Instant)>,
     /// The entries before this index have been passed to the state machine.
     end: Index,
+    /// The commit index at the last call of [`committed`](Self::committed).
+    committed: Index,
 }
 
 impl<C: TypeConfig> Pending<C> {
     pub(crate) fn new() -> Self {
-        Self { leading: VecDeque::new(), orphans: Vec::new(), end: 0 }
+        Self { leading: VecDeque::new(), orphans: Vec::new(), end: 0, committed: 0 }
     }
 
     /// Adds writes that this node has just appended, starting at `first`. Those of other terms must have been orphaned.
@@ -42,6 +44,26 @@ impl<C: TypeConfig> Pending<C> {
         let is_in_time = |responder: &Responder<C>| self.end <= responder.entry().index;
         let in_time = assign_log_ids(first, responders).into_iter().filter(is_in_time);
         self.orphans.extend(in_time.map(|responder| (responder, deadline)));
+    }
+
+    /// Notifies the callers that wait only for the commit of an entry up to `index`. Another entry may have been
+    /// committed in its place, which `is_in_log` tells.
+    #[inline]
+    pub(crate) fn committed(&mut self, index: Index, is_in_log: impl Fn(LogId) -> bool) {
+        let notify = |responder: &mut Responder<C>| {
+            let entry = responder.entry();
+            if let Some(caller) = responder.on_commit.take_if(|_| entry.index <= index && is_in_log(entry)) {
+                // The caller may have been cancelled.
+                let _ = caller.send(entry);
+            }
+        };
+        // The leader's response to a forwarded write may arrive after the commit index.
+        self.orphans.iter_mut().map(|(responder, _)| responder).for_each(notify);
+        let before = std::mem::replace(&mut self.committed, index);
+        if before < index {
+            let start = self.leading.partition_point(|run| run.entry().index <= before);
+            self.leading.range_mut(start..).take_while(|run| run.entry().index <= index).for_each(notify);
+        }
     }
 
     /// Whether [`keep_only`](Self::keep_only) has anything to do.

@@ -8,12 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use futures::channel::oneshot;
+
 use crate::clock::Clock;
 use crate::config::WRITE_OVERHEAD_BYTES;
 use crate::error::WriteError;
 use crate::load::{Calls, Overload};
 use crate::sync::{Reasons, Signal, lock};
-use crate::types::{Commands, SessionWrite, TypeConfig};
+use crate::types::{Commands, LogId, SessionWrite, TypeConfig};
 
 use super::load::Load;
 use super::responders::{Responder, Responders, ResponseHandle};
@@ -170,7 +172,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         }
         let mut commands = state.spare_buffers.pop().unwrap_or_default();
         commands.push(command, write);
-        self.push_chunk(state, commands, bytes, mode)
+        self.push_chunk(state, commands, bytes, mode, None)
     }
 
     /// Queues commands of one caller, at least one. `bytes` is the sum of their [`write_bytes`].
@@ -188,7 +190,19 @@ impl<C: TypeConfig> WriteQueue<C> {
         if mode == EnqueueMode::TryBatch && !state.closed && 0 < before && limit < after {
             return Err(EnqueueError::Busy(Busy { bytes: after, limit }));
         }
-        self.push_chunk(state, commands, bytes, mode)
+        self.push_chunk(state, commands, bytes, mode, None)
+    }
+
+    /// Queues one command, whose log id goes to `on_commit` once it is committed.
+    pub(crate) fn push_until_committed(
+        self: &Arc<Self>,
+        command: Commands<C>,
+        bytes: u64,
+        on_commit: oneshot::Sender<LogId>,
+    ) -> Result<ResponseHandle<C>, EnqueueError> {
+        let state = lock(&self.state);
+        self.check_shedding(&state, EnqueueMode::Batch)?;
+        self.push_chunk(state, command, bytes, EnqueueMode::Batch, Some(on_commit))
     }
 
     #[cold]
@@ -207,12 +221,14 @@ impl<C: TypeConfig> WriteQueue<C> {
         commands: Commands<C>,
         bytes: u64,
         mode: EnqueueMode,
+        on_commit: Option<oneshot::Sender<LogId>>,
     ) -> Result<ResponseHandle<C>, EnqueueError> {
         if state.closed {
             return Err(EnqueueError::Closed);
         }
         let since = self.clock.now();
-        let (responder, handle) = Responder::new(self, state.next_seq, commands.len(), since);
+        let (mut responder, handle) = Responder::new(self, state.next_seq, commands.len(), since);
+        responder.on_commit = on_commit;
         state.next_seq += commands.len() as u64;
         state.queued += Load { commands: commands.len() as u64, bytes };
         // Only the first chunk needs to wake the worker, which checks the queue itself when capacity is released. A

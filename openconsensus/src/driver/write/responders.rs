@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
+use futures::channel::oneshot;
 use smallvec::SmallVec;
 
 use crate::entries::Entries;
@@ -75,6 +76,8 @@ pub(crate) struct Responder<C: TypeConfig> {
     entry: LogId,
     /// The remaining commands' charge against the in-flight limit.
     bytes: u64,
+    /// For a single command whose caller waits only for the commit. The charge remains until the command is applied.
+    pub(super) on_commit: Option<oneshot::Sender<LogId>>,
 }
 
 impl<C: TypeConfig> Responder<C> {
@@ -88,7 +91,7 @@ impl<C: TypeConfig> Responder<C> {
         let state = Mutex::new(State { slots: SmallVec::new(), entry: LogId::ZERO });
         let array = Arc::new(SlotArray { queue: queue.clone(), seq, state });
         let handle = ResponseHandle { array: array.clone(), slots: 0..count, since, is_pending: true };
-        (Self { array, slots: 0..count, entry: LogId::ZERO, bytes: 0 }, handle)
+        (Self { array, slots: 0..count, entry: LogId::ZERO, bytes: 0, on_commit: None }, handle)
     }
 
     /// Adds another caller's command, if `seq` directly follows this run and the slot array is not full.
@@ -146,7 +149,8 @@ impl<C: TypeConfig> Responder<C> {
         let at = self.slots.start + count;
         let bytes = self.bytes - self.prefix_bytes(count);
         let entry = if self.entry == LogId::ZERO { self.entry } else { self.entry_at_offset(count) };
-        let tail = Self { array: self.array.clone(), slots: at..self.slots.end, entry, bytes };
+        let tail =
+            Self { array: self.array.clone(), slots: at..self.slots.end, entry, bytes, on_commit: None };
         self.slots.end = at;
         self.bytes -= bytes;
         tail
@@ -223,6 +227,11 @@ pub(crate) struct BatchResponse<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> ResponseHandle<C> {
+    /// Stops waiting, without counting as a caller that has given up.
+    pub(crate) fn dismiss(&mut self) {
+        self.is_pending = false;
+    }
+
     /// Polls the outcome of a single command. Must not be called again after it returns `Ready`.
     pub(crate) fn poll(&mut self, cx: &Context<'_>) -> Poll<Result<C::Response, WriteError<C>>> {
         let mut state = lock(&self.array.state);
