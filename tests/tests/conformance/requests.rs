@@ -166,9 +166,10 @@ fn short_timeouts_do_not_starve_a_distant_follower_on_a_thin_link() {
     let sim = Sim::new(1);
     let wire = Wire::new(&sim, Api::Requests);
     sim.run(async {
-        let cluster = Cluster::of(&wire, 2).await;
+        let cluster = Cluster::of(&wire, 3).await;
         wire.set(|link| link.delay = ms(25));
-        wire.set(|link| link.bytes_per_second = Some(300_000));
+        // 256 kB/s for each of the three links in use.
+        wire.set(|link| link.bytes_per_second = Some(768_000));
         let caller = async |number: u64| {
             wire.world.let_pass(ms(10 * number)).await;
             let write = cluster.nodes[1].0.write(put(5000)).boxed_local();

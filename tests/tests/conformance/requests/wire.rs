@@ -76,6 +76,7 @@ pub(super) struct Link {
     pub(super) calls: u64,
     /// The size of the requests and responses of a `ByteNetwork`.
     pub(super) bytes: u64,
+    /// Without the lost ones.
     pub(super) large_calls: u64,
     pub(super) lost: u64,
     pub(super) oversized: u64,
@@ -184,7 +185,7 @@ impl Wire {
             let is_large = 1500 < bytes;
             link.lost += u64::from(is_lost);
             link.oversized += u64::from(is_oversized);
-            link.large_calls += u64::from(is_large);
+            link.large_calls += u64::from(is_large && !is_lost);
             (is_lost, is_oversized, link.bytes_per_second.filter(|_| is_large))
         };
         if is_lost {
