@@ -3,7 +3,7 @@
 # These leave much of the CPU idle.
 readonly FULL_WAITING_GATES=(nemesis python_clients kubernetes processes ignored)
 # These run beside the waiting gates at a low priority, so they must not build in target/debug.
-readonly FULL_BUILD_GATES=(doc core grpc service cross nightly unlocked package licences)
+readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked package licences workflows)
 # These run last, because they would starve a gate of low priority until it times out.
 readonly FULL_BUSY_GATES=(samples opt_in shards liveness slow_targets upgrade clusters benchmarks single_threaded model simulation fresh demo breaks)
 
@@ -216,6 +216,21 @@ gate_cross() { # The libraries and programs compile for macOS and Windows.
   .ci/cross
 }
 
+# Prints Cargo's arguments for the workspace's published crates, with all features but `single-threaded`, which gRPC rejects.
+published_crates() {
+  cargo metadata --no-deps --format-version 1 | python3 -c '
+import json, sys
+for crate in json.load(sys.stdin)["packages"]:
+    if crate["publish"] != []:
+        name = crate["name"]
+        print(f"--package={name}", *(f"--features={name}/{f}" for f in crate["features"] if f != "single-threaded"))'
+}
+
+gate_msrv() { # The published crates build with the oldest Rust that they promise.
+  need_oldest_rust
+  published_crates | xargs -r cargo build --locked --target-dir target/msrv
+}
+
 gate_nightly() { # The workspace and the fuzz targets compile on nightly Rust, which docs.rs and cargo-fuzz use.
   RUSTUP_AUTO_INSTALL=0 rustc +nightly --version || skip "nightly Rust is not installed"
   export CARGO_TARGET_DIR=$PWD/target/nightly
@@ -280,6 +295,11 @@ gate_package() { # Each library builds from its package, which has the README, t
 gate_licences() { # Every dependency of the workspace, on every platform, has a licence that .ci/deny.toml allows.
   need_cargo_deny
   cargo deny --workspace --locked check --config .ci/deny.toml licenses
+}
+
+gate_workflows() { # The GitHub workflows pass actionlint.
+  need_actionlint
+  actionlint .github/workflows/*.yml
 }
 
 gate_model() { # Model checking within the small bounds.

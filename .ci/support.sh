@@ -38,6 +38,29 @@ need_kubernetes() {
   micromamba create -qy -p "$prefix" -c conda-forge etcd kubernetes-{server,client}="$version"
 }
 
+# Installs actionlint from conda-forge, unless it is in PATH.
+need_actionlint() {
+  local version=1.7.12
+  local prefix=$TOOLS/actionlint-$version
+  export PATH=$PATH:$prefix/bin
+  if command -v actionlint >/dev/null; then return; fi
+  micromamba create -qy -p "$prefix" -c conda-forge actionlint="$version"
+}
+
+# Installs the first release of the workspace's `rust-version` from conda-forge, and selects its Cargo and compiler.
+need_oldest_rust() {
+  local version prefix
+  version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
+  [[ $version = *.*.* ]] || version+=.0
+  prefix=$TOOLS/rust-$version
+  if [ ! -x "$prefix/bin/rustc" ]; then
+    # Without dependencies: the system has a C compiler.
+    micromamba create -qy --no-deps -p "$prefix" -c conda-forge {rust,"rust-std-$(rustc --print host-tuple)"}="$version"
+  fi
+  export PATH=$prefix/bin:$PATH RUSTC=$prefix/bin/rustc
+  rustc --version
+}
+
 # Installs cargo-deny from conda-forge, unless it is in PATH.
 need_cargo_deny() {
   local version=0.19

@@ -1,0 +1,19 @@
+# Runs the default tier for each change.
+name: default
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+# A push to a pull request cancels its earlier run. Each push to main keeps its own.
+concurrency:
+  group: default-${{ github.event.pull_request.number || github.sha }}
+  cancel-in-progress: true
+
+jobs:
+  default:
+    uses: ./.github/workflows/run.yml
