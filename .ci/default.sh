@@ -46,8 +46,8 @@ gate_api() { # Programs written for earlier releases still compile. Clippy, to r
   cargo clippy --workspace --test api --test programs -- -D warnings
 }
 
-gate_tidy() { # Architecture rules, size limits and links. Part of `test`; listed so that it can run alone.
-  cargo test --workspace --test tidy
+gate_tidy() { # Architecture rules, size limits and links. Part of `test` and `ignored`; listed so that it can run alone.
+  cargo test --workspace --test tidy -- --include-ignored
 }
 
 gate_unit() { # The unit tests that `test` omits: those of the service, kv and the harness.

@@ -1,0 +1,152 @@
+//! Plants violations of each rule of ARCHITECTURE.md in copies of the real files.
+
+use super::{driver, engine, layers, manifests, runtime};
+use crate::check::{Rule, violations};
+use crate::source::{Source, file};
+
+const CONFIG: &str = "openconsensus/src/config.rs";
+const HOST: &str = "openconsensus/src/host.rs";
+const MANIFEST: &str = "openconsensus/Cargo.toml";
+const POLICY: &str = "openconsensus/src/engine/policy.rs";
+const QUIESCE: &str = "openconsensus/src/engine/quiesce.rs";
+const REPLICA: &str = "openconsensus/src/driver/replica.rs";
+const TIMER: &str = "openconsensus/src/engine/timer.rs";
+
+/// Words of the table's row, the rule that enforces it, a file, and texts that the rule must reject at its end.
+const PLANTED: &[(&str, Rule, &str, &[&str])] = &[
+    (
+        "imports no driver",
+        engine::is_sans_io,
+        TIMER,
+        &[
+            "use crate::{Raft, TokioRuntime};",
+            "use crate::Raft;",
+            "use crate::TokioRuntime;",
+            "use crate::BoxFuture;",
+            "use crate::recover_cluster;",
+            "use std::{fmt, future::Future};",
+            "use std::sync::atomic::AtomicU64;",
+            "fn f() { std::fs::read(path); }",
+        ],
+    ),
+    (
+        "get no Engine",
+        engine::heuristics_only_read,
+        POLICY,
+        &["fn f(engine: &Engine<C>) {}", "fn f(role: &mut Role<C>) {}"],
+    ),
+    (
+        "get no Engine",
+        engine::heuristics_only_read,
+        QUIESCE,
+        &["fn f(both: &mut (u8, Log<C>)) {}", "impl<C> A\nfor Log<C> {}"],
+    ),
+    (
+        "lower layers",
+        layers::of_the_core,
+        CONFIG,
+        &[
+            "use crate::raft::Raft;",
+            "use crate::{host::Host, raft::Raft};",
+            "use crate::Raft;",
+            "use crate::raft;",
+            "use super::raft::Raft;",
+            "use crate::*;",
+            "use crate as root; fn f(raft: root::Raft) {}",
+            "mod inner { use super::super::Host; }",
+            "macro_rules! m { () => { $crate::Raft::start() } }",
+            "#[cfg(any(test, unix))] use crate::raft::Raft;",
+        ],
+    ),
+    (
+        "lower layers",
+        layers::of_the_core,
+        REPLICA,
+        &["use super::worker::Worker;", "use crate::driver::Workers;"],
+    ),
+    (
+        "lower layers",
+        layers::of_the_service,
+        "service/src/store.rs",
+        &["use crate::{Client as C};", "use super::*;"],
+    ),
+    (
+        "compares terms",
+        driver::compares_no_terms,
+        REPLICA,
+        &[
+            "fn f() { log.term_at(index) < other }",
+            "fn f() { std::cmp::max(a.term, b) }",
+            "fn f() { ids.max_by_key(|id| id.term) }",
+            "fn f() { matches!(a, Some(b) if b.term > c) }",
+            "fn f() { select_biased! { a = b => if a.term > c {} } }",
+        ],
+    ),
+    (
+        "only the log writer",
+        driver::has_one_log_writer,
+        REPLICA,
+        &["fn f() { RaftLogStorage::append(&mut log, entries, 1) }"],
+    ),
+    ("only the log writer", driver::has_one_log_writer, HOST, &["fn f() { log.purge(upto) }"]),
+    (
+        "only the applier",
+        driver::has_one_applier,
+        REPLICA,
+        &["fn f() { machine.make_durable() }", "fn f() { M::state_digest(machine) }"],
+    ),
+    (
+        "no system clock",
+        runtime::is_deterministic,
+        HOST,
+        &[
+            "use std::time::Instant as Moment; fn f() { Moment::now() }",
+            "fn f() { at.unwrap_or_else(Instant::now) }",
+            "fn f() { Instant::elapsed(&at) }",
+            "use std::thread::{sleep};",
+            "use std::collections::HashMap as Map;",
+            "fn f() { select! {} }",
+            "fn f() { fastrand::u8(..) }",
+        ],
+    ),
+    (
+        "names Send, Sync",
+        runtime::hides_send_modes,
+        HOST,
+        &["fn f<T>() where T:\nSend,\n{}", "fn f(a: &dyn std::marker::Sync) {}"],
+    ),
+    ("or tokio", runtime::hides_tokio, HOST, &["use tokio::spawn;", "use crate::TokioRuntime;"]),
+    (
+        "fixed list of dependencies",
+        manifests::limits_the_core,
+        MANIFEST,
+        &[
+            "[dependencies.rand]\nversion = '1'",
+            "[target.'cfg(unix)'.dependencies]\nlibc = '1'",
+            "[build-dependencies]\ncc = '1'",
+        ],
+    ),
+];
+
+#[test]
+fn every_planted_violation_is_caught() {
+    for (_, rule, path, texts) in PLANTED {
+        let original = file(path);
+        let before = violations(*rule, original).len();
+        for text in *texts {
+            let planted = Source::sample(path, &format!("{}{text}\n", original.text));
+            assert!(before < violations(*rule, &planted).len(), "`{text}` passes in {path}");
+        }
+    }
+}
+
+#[test]
+fn every_documented_rule_has_a_planted_violation() {
+    let rows = file("ARCHITECTURE.md").markdown.first_column("rule");
+    for row in &rows {
+        assert!(PLANTED.iter().any(|(words, ..)| row.contains(words)), "nothing enforces: {row}");
+    }
+    for (words, ..) in PLANTED {
+        assert!(rows.iter().any(|row| row.contains(words)), "no rule of ARCHITECTURE.md says: {words}");
+    }
+}
