@@ -42,10 +42,6 @@ jobs:
         if: inputs.gate == 'nightly'
         run: rustup toolchain install nightly --profile minimal --no-self-update
 
-      - name: Install libclang, for the bindings of RocksDB
-        if: inputs.gate
-        run: sudo apt-get update && sudo apt-get install --yes libclang-dev
-
       - name: Install micromamba
         if: inputs.gate
         uses: mamba-org/setup-micromamba@v2
