@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use openconsensus::{RaftMetrics, RoleName};
 
 use super::plan::Plan;
@@ -61,10 +62,19 @@ async fn advertised(admin: &Admin, metrics: &RaftMetrics<Untyped>, id: u64) -> O
 async fn hand_over(raft: &AnyRaft, admin: &Admin) {
     let metrics = raft.latest_metrics();
     let membership = &metrics.membership.membership;
-    for id in membership.full_voters().filter(|id| *id != metrics.id && metrics.role == RoleName::Leader) {
-        if advertised(admin, &metrics, id).await.as_ref() == membership.node(id)
-            && raft.transfer_leadership(Some(id)).await.is_ok()
-        {
+    let health = raft.health();
+    let others = membership.full_voters().filter(|id| *id != metrics.id && metrics.role == RoleName::Leader);
+    let reachable = others.filter(|id| health.condition(*id).is_some_and(|peer| peer.is_reachable()));
+    let reachable: Vec<u64> = reachable.collect();
+    let addresses = join_all(reachable.iter().map(|id| advertised(admin, &metrics, *id))).await;
+    let unmoved = reachable.iter().zip(addresses).filter(|(id, at)| at.as_ref() == membership.node(**id));
+    let mut targets: Vec<_> = unmoved.map(|(id, _)| Some(*id)).collect();
+    // Raft chooses the best successor, but does not know which voters have moved.
+    if 1 < targets.len() && targets.len() == reachable.len() {
+        targets = vec![None];
+    }
+    for target in targets {
+        if let Ok(id) = raft.transfer_leadership(target).await {
             return tracing::warn!(
                 "node {} has moved, so node {id} leads now: run `member address`",
                 metrics.id

@@ -105,6 +105,19 @@ async fn moved_voter_is_ready_once_the_members_know_its_address() {
         tokio::time::timeout(INTERVAL * 40, await_warning(&handed_over)).await
     };
     poll(TIMEOUT, INTERVAL, elect).await.unwrap();
+    for paused in 0..2 {
+        (0..2).for_each(|pod| pods.node(pod).raft().pause_elections(pod == paused).unwrap());
+        // A new leader may hand over before it has learnt of the pause.
+        let passes_over = async || {
+            let term = moved.metrics().latest().term;
+            moved.force_campaign().unwrap();
+            let wait = moved.wait(INTERVAL * 40);
+            let led = wait.until("a successor", |now| term + 1 < now.term && now.leader.is_some()).await;
+            let leader = led.ok().and_then(|now| now.leader);
+            if leader == Some(pods.node(1 - paused).id()) { Ok(()) } else { Err(leader) }
+        };
+        poll(TIMEOUT, INTERVAL, passes_over).await.unwrap();
+    }
     Admin::new(pods.addresses[..2].to_vec(), options()).member_move(id, &pods.addresses[3]).await.unwrap();
     pods.await_status(3, "/readyz", 200).await;
     pods.stop(0..4).await;
