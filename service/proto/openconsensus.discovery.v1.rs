@@ -62,6 +62,9 @@ pub struct Report {
     /// It rejects clients, or has yet to decide.
     #[prost(bool, tag = "23")]
     pub is_suspended: bool,
+    /// The clusters from which its own was restored or recovered without fencing. Empty before 0.1.7.
+    #[prost(string, repeated, tag = "24")]
+    pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Ancestor {

@@ -21,6 +21,7 @@ use openconsensus_network_grpc::cluster::format_id;
 use crate::Store;
 use crate::address::parse_reachable;
 use crate::node::fencing::check_file::CheckFile;
+use crate::node::fencing::history_file::HistoryFile;
 use crate::node::fencing::{NO_ADDRESS, Targets};
 use crate::node::id_file;
 use crate::process::data_dir::check_outside;
@@ -139,7 +140,7 @@ pub async fn restore_with<S: Store>(
         targets.nodes.insert((ancestor, NO_ADDRESS.into()));
         targets.save_in(new.path())?;
     }
-    finish(new, old_nodes, former_members, NewCluster { cluster, cluster_id, id })
+    finish(new, old_nodes, &[ancestor], former_members, NewCluster { cluster, cluster_id, id })
 }
 
 /// Creates a cluster from a copy of `survivor`, whose id its node keeps. It replays the logs of the witnesses that the survey has
@@ -175,27 +176,38 @@ pub async fn recover<S: Store>(
     let recovered = recover_cluster_with(*id, address, TokioRuntime, log, state, options).await;
     let cluster_id = recovered.map_err(Failure::refused)?;
 
+    let (_, mut memberships) = survey::read::<S>(copy::reopen(store, survivor, &new, target)?).await?;
+    memberships.retain(|old| old.cluster() != cluster_id && !old.cluster().is_none());
     if old_nodes != OldNodes::Ignore {
         // The survivor may itself be fencing an even older cluster.
         let mut targets = Targets::load(dir)?;
-        let (_, memberships) = survey::read::<S>(copy::reopen(store, survivor, &new, target)?).await?;
-        for old in memberships.iter().filter(|old| old.cluster() != cluster_id && !old.cluster().is_none()) {
+        for old in &memberships {
             targets.nodes.extend(old.nodes().values().map(|address| (old.cluster(), address.clone())));
         }
         targets.save_in(new.path())?;
     }
-    finish(new, old_nodes, Vec::new(), NewCluster { cluster: cluster.clone(), cluster_id, id: *id })
+    let ancestors = Vec::from_iter(memberships.iter().map(|old| old.cluster()));
+    finish(
+        new,
+        old_nodes,
+        &ancestors,
+        Vec::new(),
+        NewCluster { cluster: cluster.clone(), cluster_id, id: *id },
+    )
 }
 
 fn finish(
     dir: NewDirectory,
     old_nodes: OldNodes,
+    ancestors: &[ClusterId],
     former_members: Vec<String>,
     new: NewCluster,
 ) -> Result<NewCluster> {
     if old_nodes != OldNodes::ReplaceLive {
         CheckFile::new(format_id(new.cluster_id), former_members).save_in(dir.path())?;
     }
+    let sources = ancestors.iter().filter(|_| old_nodes == OldNodes::Ignore);
+    HistoryFile::new(sources.copied().map(format_id).collect()).save_in(dir.path())?;
     id_file::write(dir.path(), new.id)?;
     dir.finish()?;
     Ok(new)

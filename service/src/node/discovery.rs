@@ -34,6 +34,7 @@ use self::calls::Caller;
 use self::proto::{Ancestor, Report};
 use self::rules::{Bootstrap, Members, Probe};
 use super::fencing::Targets;
+use super::fencing::history_file::HistoryFile;
 use super::gate::Gate;
 use super::id_file;
 use super::plan::Plan;
@@ -45,7 +46,7 @@ use crate::store::Untyped;
 
 pub(super) use conflict::check_no_conflict;
 pub(crate) use conflict::has_conflict;
-pub(super) use restored::check_restored;
+pub(super) use restored::{check_restored, check_unrecorded};
 pub(super) use task::Task;
 
 /// The schema as an encoded `FileDescriptorSet`.
@@ -196,9 +197,13 @@ impl Discovery {
     /// Reads the ancestors anew, because an operator ends fencing by deleting their file.
     async fn report_with_ancestors(&self) -> Report {
         let dir = self.data_dir.clone();
-        let targets = tokio::task::spawn_blocking(move || Targets::load(&dir)).await;
-        let ancestors = targets.ok().and_then(Result::ok).as_ref().map(ancestors).unwrap_or_default();
-        Report { ancestors, ..self.report(&self.raft.latest_metrics()) }
+        let load = move || (Targets::load(&dir).ok(), HistoryFile::load(&dir).ok());
+        let (targets, history) = tokio::task::spawn_blocking(load).await.unwrap_or_default();
+        Report {
+            ancestors: targets.as_ref().map(ancestors).unwrap_or_default(),
+            sources: history.into_iter().flat_map(|history| history.sources).collect(),
+            ..self.report(&self.raft.latest_metrics())
+        }
     }
 
     fn report(&self, metrics: &RaftMetrics<Untyped>) -> Report {

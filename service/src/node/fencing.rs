@@ -1,6 +1,7 @@
 //! Fencing after a restore or recovery: the new cluster stops the nodes of its ancestors, and they do not restart.
 
 pub(crate) mod check_file;
+pub(crate) mod history_file;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -16,6 +17,7 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use self::check_file::CheckFile;
+use self::history_file::HistoryFile;
 use super::discovery::Discovery;
 use super::plan::{Origin, Plan};
 use crate::address::{for_clients, parse_reachable};
@@ -89,8 +91,9 @@ pub(super) fn run(
     let addresses = [vec![address.to_owned()], plan.peers()].concat();
     async move {
         let mut all = Targets { path: targets.path.clone(), nodes: targets.nodes.clone() };
+        let mut sources = BTreeSet::new();
         let inherit = async {
-            if !inherits || !discovery.inherit(&mut all).await {
+            if !inherits || !discovery.inherit(&mut all, &mut sources).await {
                 std::future::pending().await
             }
         };
@@ -98,17 +101,31 @@ pub(super) fn run(
             never = fencer.fence(&targets) => match never {},
             () = inherit => {}
         }
-        // The check is saved first. Without it, the node would fence its ancestors at any later list.
-        let checked = if targets.nodes.is_empty() && !dir.join(check_file::NAME).exists() {
-            CheckFile::joined(fencer.guard.id().map(format_id).unwrap_or_default(), addresses).save_in(&dir)
-        } else {
-            Ok(())
-        };
-        if let Err(error) = checked.and_then(|()| all.save_in(&dir)) {
-            tracing::error!("cannot write {}, so this node fences nothing new: {error}", all.path.display());
+        let check = CheckFile::joined(fencer.guard.id().map(format_id).unwrap_or_default(), addresses);
+        if let Err(error) = save_inherited(&dir, &check, sources, &all) {
+            tracing::error!("cannot write to {}, so this node fences nothing new: {error}", dir.display());
         }
         fencer.fence(&all).await
     }
+}
+
+/// Saves the `check` first, if it is the node's first. Without it, the node would start with any later list.
+fn save_inherited(dir: &Path, check: &CheckFile, sources: BTreeSet<String>, targets: &Targets) -> Result<()> {
+    if is_unrecorded(dir) {
+        check.save_in(dir)?;
+    }
+    let mut history = HistoryFile::load(dir)?;
+    history.sources.extend(sources);
+    history.save_in(dir)?;
+    if !targets.nodes.is_empty() {
+        targets.save_in(dir)?;
+    }
+    Ok(())
+}
+
+/// Whether `data_dir` records neither a check, nor that an operator has waived it.
+pub(super) fn is_unrecorded(data_dir: &Path) -> bool {
+    [check_file::NAME, history_file::NAME].iter().all(|name| !data_dir.join(name).exists())
 }
 
 struct Fencer {

@@ -30,6 +30,7 @@ const FIRST_FILES: &[&str] = &[
     "state.redb.new",
     fencing::TARGETS,
     fencing::check_file::NAME,
+    fencing::history_file::NAME,
     "reserve",
     "snapshots",
     "log",

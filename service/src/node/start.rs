@@ -35,13 +35,12 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let plan = &builder.plan;
     let advertise = plan.check(|dir| witness::has_stores(&*builder.store, plan.is_witness, dir))?;
     let limits = Limits::new(plan)?;
-    check_markers(plan)?;
-    let targets = fencing::Targets::load(&plan.data_dir)?;
+    let targets = check_markers(plan).and_then(|()| fencing::Targets::load(&plan.data_dir))?;
     let checked = discovery::check_restored(plan, advertise.as_deref(), &targets).await?;
     // The ports come first, so that a second start of the same node does not touch its files.
     let ports = Ports::bind(plan, |path| access::is_exempt_from_limit(&P::PROFILE, path)).await?;
     let (metrics, dashboard) = bind_pages(plan).await?;
-    let address = advertise.unwrap_or_else(|| ports.address().to_owned());
+    let address = advertise.clone().unwrap_or_else(|| ports.address().to_owned());
 
     let ((stores, reader), reserve, id, is_new) = stores::open(builder.store.clone(), plan).await?;
     checked.map_or(Ok(()), |restored| restored.save_in(&plan.data_dir))?;
@@ -54,6 +53,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let network = ports::skip_replaced_peers(network, plan, raft.metrics());
     let untyped: AnyRaft = Arc::new(raft.clone());
     moved::check_listed(&untyped, &address, plan).await?;
+    discovery::check_unrecorded(&untyped, plan, advertise.as_deref(), &targets).await?;
     let discovery =
         Discovery::new(untyped.clone(), Box::new(network.clone()), plan, address.clone(), abandoned, is_new);
     let discovery = Arc::new(discovery);

@@ -23,6 +23,7 @@ const NODE_FILES: &[&str] = &[
     "reserve",
     fencing::MARKER,
     fencing::check_file::NAME,
+    fencing::history_file::NAME,
     fencing::TARGETS,
     id_file::FILE,
     id_file::LOCK,

@@ -157,14 +157,14 @@ pub(super) enum Evidence {
 /// The strongest evidence that another cluster than that of `own` serves at an expected address, or an ancestor at any. It comes
 /// with the address and the report that give it.
 ///
-/// For a node that `has_served`, only the clusters count that its start could stop: it would fence an ancestor, and
-/// be the rival of one that competes.
+/// For a node that `has_served`, only the clusters count that its start could harm: it would fence an ancestor
+/// or take its clients, and be the rival of one that competes.
 pub(super) fn find_serving<'a>(
     own: &Report,
     has_served: bool,
     probes: &'a Probes,
 ) -> Option<(Evidence, &'a str, &'a Report)> {
-    let is_ancestor = |node: &Report| own.ancestors.iter().any(|old| old.cluster_id == node.cluster_id);
+    let is_ancestor = |node: &Report| descends_from(own, node);
     let counts = |at: &str, node: &Report| {
         node.cluster_id != own.cluster_id && own.peers.iter().any(|peer| peer == at) || is_ancestor(node)
     };
@@ -178,6 +178,11 @@ pub(super) fn find_serving<'a>(
         (if has_quorum { Evidence::Quorum } else { weaker }, address, node)
     });
     found.max_by_key(|(evidence, ..)| *evidence)
+}
+
+/// Whether the cluster of `own` was restored or recovered from that of `other`, with or without fencing.
+pub(super) fn descends_from(own: &Report, other: &Report) -> bool {
+    own.ancestors.iter().map(|old| &old.cluster_id).chain(&own.sources).any(|id| *id == other.cluster_id)
 }
 
 /// Whether every quorum of `members` has a majority of the `expected` addresses. Such a cluster has no rival while it has a leader.

@@ -1,6 +1,6 @@
 //! The tasks that watch for other clusters and for copies of the node, and that learn the ancestors of the node's own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -106,8 +106,14 @@ impl Discovery {
     }
 
     /// Adds the targets of the other members to `targets`, so that fencing outlasts the node that was restored or recovered.
-    /// Resolves once the leader has responded, and returns whether there are new ones.
-    pub(in crate::node) async fn inherit(&self, targets: &mut Targets) -> bool {
+    /// Adds to `sources` those that this node lacks. Resolves once the leader has responded, and returns whether
+    /// there is anything new.
+    pub(in crate::node) async fn inherit(
+        &self,
+        targets: &mut Targets,
+        sources: &mut BTreeSet<String>,
+    ) -> bool {
+        let known = self.report_with_ancestors().await.sources;
         let count = targets.nodes.len();
         loop {
             if is_current(&self.raft).await {
@@ -120,6 +126,7 @@ impl Discovery {
                     if let Probe::Up(report) = probe
                         && report.cluster_id == format_id(membership.cluster())
                     {
+                        sources.extend(report.sources.iter().filter(|id| !known.contains(id)).cloned());
                         let ancestors = report.ancestors.iter();
                         targets.nodes.extend(
                             ancestors.filter_map(|old| {
@@ -130,7 +137,7 @@ impl Discovery {
                 }
                 let leader = metrics.leader.and_then(|id| probes.get(membership.node(id)?));
                 if !matches!(leader, Some(Probe::Down(_) | Probe::Silent(_))) {
-                    return count < targets.nodes.len();
+                    return count < targets.nodes.len() || !sources.is_empty();
                 }
                 tokio::time::sleep(INTERVAL).await;
             }

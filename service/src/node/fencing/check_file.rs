@@ -1,10 +1,11 @@
 //! The file `fence-check`, which marks a node that must not start beside a serving cluster. A restore or
 //! recovery creates it, unless it was told to replace a live cluster. A node that joins such a cluster creates
-//! it together with its first targets.
+//! it together with its first targets or sources.
 
 use std::io;
 use std::path::Path;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::NO_ADDRESS;
@@ -41,7 +42,7 @@ impl CheckFile {
     }
 
     /// For a node that has joined the new cluster at these `addresses`.
-    pub(super) fn joined(cluster_id: String, addresses: Vec<String>) -> Self {
+    pub(crate) fn joined(cluster_id: String, addresses: Vec<String>) -> Self {
         Self { last_check: Check::Passed(addresses), ..Self::new(cluster_id, vec![NO_ADDRESS.to_owned()]) }
     }
 
@@ -58,23 +59,24 @@ impl CheckFile {
                 path.display()
             ))
         };
-        super::read(&path)?.map(|text| Self::parse(&text).map_err(unusable)).transpose()
+        super::read(&path)?.map(|text| parse_versioned(&text, VERSION).map_err(unusable)).transpose()
     }
 
     pub(crate) fn save_in(&self, data_dir: &Path) -> io::Result<()> {
         super::write(&data_dir.join(NAME), &(serde_json::to_string(self)? + "\n"))
     }
+}
 
-    fn parse(text: &str) -> Result<Self, String> {
-        let corrupt = |error| format!("it is corrupt ({error})");
-        let fields: serde_json::Value =
-            serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(corrupt)?;
-        match fields["version"].as_u64() {
-            Some(version) if version != u64::from(VERSION) => {
-                Err(format!("it has version {version}, and this release reads only {VERSION}"))
-            }
-            _ => serde_json::from_value(fields).map_err(corrupt),
+/// Parses a JSON object whose `version` must be the `supported` one.
+pub(super) fn parse_versioned<T: DeserializeOwned>(text: &str, supported: u32) -> Result<T, String> {
+    let corrupt = |error| format!("it is corrupt ({error})");
+    let fields: serde_json::Value =
+        serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(corrupt)?;
+    match fields["version"].as_u64() {
+        Some(version) if version != u64::from(supported) => {
+            Err(format!("it has version {version}, and this release reads only {supported}"))
         }
+        _ => serde_json::from_value(fields).map_err(corrupt),
     }
 }
 
@@ -106,7 +108,7 @@ mod tests {
         for (text, reason) in
             [("", "corrupt"), (r#"{"version":1}"#, "corrupt"), (r#"{"version":2}"#, "version 2")]
         {
-            let error = CheckFile::parse(text).unwrap_err();
+            let error = parse_versioned::<CheckFile>(text, VERSION).unwrap_err();
             assert!(error.contains(reason), "{error}");
         }
     }

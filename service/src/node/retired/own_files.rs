@@ -19,6 +19,7 @@ const KEPT: &[&str] = &[
     plan::FIRST_START,
     fencing::TARGETS,
     fencing::check_file::NAME,
+    fencing::history_file::NAME,
     "reserve",
     LOST_AND_FOUND,
 ];

@@ -1,5 +1,7 @@
 //! Several clusters at one list of addresses: after restores, recoveries, and volumes that mount late or return.
 
+mod rehearsals;
+
 use std::fs;
 use std::time::Duration;
 
@@ -231,6 +233,8 @@ async fn machine_that_is_added_after_a_rehearsal_serves_nothing_until_it_is_empt
     let mut pods = backed_up(4).await;
     rehearse(&mut pods, 3).await;
     pods.stop([3]).await;
+    // Before 0.1.7, a rehearsal did not record its source.
+    fs::remove_file(pods.dir(3).join("fence-history")).unwrap();
     pods.expected = 4;
     pods.start([3]).await;
     assert_rejects_clients(&pods, 3).await;

@@ -49,6 +49,11 @@ fn ignoring_whose_list_a_node_has_lets_a_used_machine_serve() {
 }
 
 #[test]
+fn rehearsal_that_forgets_its_source_serves_beside_it() {
+    assert!(explore_all(Guards::NoSources).unwrap_err().starts_with("both serve"));
+}
+
+#[test]
 fn member_stays_if_a_copy_with_its_flags_starts_on_a_retired_machine() {
     let peers = vec!["a", "b", "c", "d"];
     let member =
@@ -78,6 +83,7 @@ enum Guards {
     AllListed,
     NoCopies,
     AnyList,
+    NoSources,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -95,6 +101,8 @@ enum Directory {
     Recovered,
     /// Restored with `--no-fence`.
     Rehearsal,
+    /// The same by a release before 0.1.7, so it looks like any other cluster.
+    Unrelated,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -155,7 +163,9 @@ impl Process {
             Directory::Own(id) | Directory::Copy(id) => (id as u64, LIVE, (0..self.voters as u64).collect()),
             Directory::RolledBack(id) => (id as u64, LIVE, vec![id as u64]),
             Directory::Empty => (7, "", Vec::new()),
-            Directory::Restored | Directory::Recovered | Directory::Rehearsal => (0, self.at, vec![0]),
+            Directory::Restored | Directory::Recovered | Directory::Rehearsal | Directory::Unrelated => {
+                (0, self.at, vec![0])
+            }
         };
         let targets = match self.directory {
             Directory::Restored => &[""],
@@ -163,6 +173,7 @@ impl Process {
             _ => &[],
         };
         let is_leader = self.has_leader && (voters == [id] || self.directory == Directory::Own(0));
+        let knows_source = self.directory == Directory::Rehearsal && guards != Guards::NoSources;
         Report {
             id,
             address: self.advertised.into(),
@@ -177,6 +188,7 @@ impl Process {
                 .iter()
                 .map(|at| Ancestor { cluster_id: LIVE.into(), address: (*at).into() })
                 .collect(),
+            sources: Vec::from_iter(knows_source.then(|| LIVE.into())),
             run_id: if guards == Guards::NoCopies { 0 } else { self.at.as_bytes()[0].into() },
             voters,
             has_moved: self.home != self.advertised,
@@ -288,8 +300,9 @@ fn check(before: &[Process], after: &[Process]) -> Result<(), String> {
         let is_second = |other: &Process| {
             let theirs = other.report(Guards::All);
             let is_twin = (&theirs.cluster_id, theirs.id) == (&own.cluster_id, own.id);
-            // A clone that the members do not list takes no clients from them, unless it was started as one.
+            // A cluster that the members do not list takes no clients from them, unless it was started as one.
             let is_apart = new.has_served
+                && new.directory == Directory::Unrelated
                 && !lists_mostly_members
                 && !other.peers.contains(&new.at)
                 && other.peers != new.peers;
@@ -386,9 +399,13 @@ fn clusters() -> Vec<Vec<Process>> {
 }
 
 fn explore_all(guards: Guards) -> Result<(), String> {
-    use Directory::{Copy, Empty, Recovered, Rehearsal, Restored, RolledBack};
+    use Directory::{Copy, Empty, Recovered, Rehearsal, Restored, RolledBack, Unrelated};
     let directories = [Restored, Recovered, Rehearsal, Empty, Copy(0), Copy(2), RolledBack(0), RolledBack(2)];
-    let kinds = [&directories.map(|kind| (kind, false))[..], &[(Restored, true), (Rehearsal, true)]].concat();
+    let kinds = [
+        &directories.map(|kind| (kind, false))[..],
+        &[(Restored, true), (Rehearsal, true), (Unrelated, true)],
+    ]
+    .concat();
     for (cluster, (directory, has_served)) in
         clusters().iter().flat_map(|cluster| kinds.iter().map(move |kind| (cluster, *kind)))
     {
@@ -412,9 +429,14 @@ fn explore_all(guards: Guards) -> Result<(), String> {
             let own = || places.iter().map(|(_, advertised)| *advertised);
             let with_own =
                 |others: &[_]| Vec::from_iter(BTreeSet::from_iter(own().chain(others.iter().copied())));
-            for peers in
-                [Vec::new(), with_own(&[]), live.peers.clone(), with_own(&[live.at]), with_own(&live.peers)]
-            {
+            for peers in [
+                Vec::new(),
+                with_own(&[]),
+                live.peers.clone(),
+                with_own(&[live.at]),
+                with_own(&[live.at, "x"]),
+                with_own(&live.peers),
+            ] {
                 let stray = |&(at, advertised): &(&'static str, &'static str)| Process {
                     advertised,
                     home: home.unwrap_or(advertised),

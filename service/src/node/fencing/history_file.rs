@@ -1,0 +1,64 @@
+//! The file `fence-history`, which extends `fence-check`. It is separate, because a release before 0.1.7 does
+//! not start with a later version of that file.
+//!
+//! If it exists without `fence-check`, an operator has waived the check.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::check_file::parse_versioned;
+use crate::process::outcome::{Failure, Result};
+
+pub(crate) const NAME: &str = "fence-history";
+const VERSION: u32 = 1;
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct HistoryFile {
+    version: u32,
+    /// The ids of the clusters from which this one was restored or recovered with `--no-fence`.
+    pub(crate) sources: BTreeSet<String>,
+    /// The addresses of each check that has failed beside an ancestor or a source.
+    pub(crate) refused: BTreeSet<Vec<String>>,
+}
+
+impl HistoryFile {
+    pub(crate) fn new(sources: BTreeSet<String>) -> Self {
+        Self { version: VERSION, sources, refused: BTreeSet::new() }
+    }
+
+    /// The history is empty if there is no file.
+    pub(crate) fn load(data_dir: &Path) -> Result<Self> {
+        let path = data_dir.join(NAME);
+        let Some(text) = super::read(&path)? else { return Ok(Self::new(BTreeSet::new())) };
+        parse_versioned(&text, VERSION).map_err(|reason| {
+            Failure::refused(format!(
+                "cannot use {}: {reason}. Delete it only if --peers has no node of the cluster that this one \
+                 was restored or recovered from",
+                path.display()
+            ))
+        })
+    }
+
+    pub(crate) fn save_in(&self, data_dir: &Path) -> io::Result<()> {
+        super::write(&data_dir.join(NAME), &(serde_json::to_string(self)? + "\n"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_keeps_its_bytes() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = HistoryFile::new(["07".into()].into());
+        file.refused.insert(vec!["a:1".into(), "b:1".into()]);
+        file.save_in(directory.path()).unwrap();
+        let golden = r#"{"version":1,"sources":["07"],"refused":[["a:1","b:1"]]}"#;
+        assert_eq!(std::fs::read_to_string(directory.path().join(NAME)).unwrap(), format!("{golden}\n"));
+        assert_eq!(HistoryFile::load(directory.path()).unwrap(), file);
+    }
+}
