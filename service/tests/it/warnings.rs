@@ -34,6 +34,10 @@ pub(crate) fn capture() {
     });
 }
 
+pub(crate) fn count_warnings(text: &str) -> usize {
+    LOG.lock().unwrap().matches(text).count()
+}
+
 pub(crate) async fn await_warning(text: &str) {
     poll(TIMEOUT, INTERVAL, async || LOG.lock().unwrap().contains(text).then_some(()).ok_or(text))
         .await

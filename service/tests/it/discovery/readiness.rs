@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 
 use super::pods::Pods;
 use crate::common::{Counters, INTERVAL, TIMEOUT, addresses, options};
-use crate::warnings::await_warning;
+use crate::warnings::{await_warning, count_warnings};
 
 /// Three ready voters.
 async fn cluster(
@@ -99,25 +99,18 @@ async fn moved_voter_is_ready_once_the_members_know_its_address() {
     assert_eq!(pods.get(3, "/ready").await, 503);
 
     // As the leader, it would be out of reach of clients that ask the others.
-    let (moved, handed_over) = (pods.node(3).raft().clone(), format!("node {id} has moved, so node"));
-    let elect = async || {
-        moved.force_campaign().unwrap();
-        tokio::time::timeout(INTERVAL * 40, await_warning(&handed_over)).await
-    };
-    poll(TIMEOUT, INTERVAL, elect).await.unwrap();
-    for paused in 0..2 {
-        (0..2).for_each(|pod| pods.node(pod).raft().pause_elections(pod == paused).unwrap());
-        // A new leader may hand over before it has learnt of the pause.
-        let passes_over = async || {
-            let term = moved.metrics().latest().term;
-            moved.force_campaign().unwrap();
-            let wait = moved.wait(INTERVAL * 40);
-            let led = wait.until("a successor", |now| term + 1 < now.term && now.leader.is_some()).await;
-            let leader = led.ok().and_then(|now| now.leader);
-            if leader == Some(pods.node(1 - paused).id()) { Ok(()) } else { Err(leader) }
+    for successor in 0..2 {
+        (0..2).for_each(|pod| pods.node(pod).raft().pause_elections(pod != successor).unwrap());
+        let count = |pod| count_warnings(&format!("node {id} has moved, so node {} ", pods.node(pod).id()));
+        let before = [0, 1].map(count);
+        // The paused voter is the last resort when the other responds late, so the first to lead thrice wins.
+        let elect = async || {
+            pods.node(3).raft().force_campaign().unwrap();
+            (0..2).find(|pod| before[*pod] + 3 <= count(*pod)).ok_or("too few transfers")
         };
-        poll(TIMEOUT, INTERVAL, passes_over).await.unwrap();
+        assert_eq!(poll(TIMEOUT, INTERVAL * 14, elect).await.unwrap(), successor);
     }
+    (0..2).for_each(|pod| pods.node(pod).raft().pause_elections(false).unwrap());
     Admin::new(pods.addresses[..2].to_vec(), options()).member_move(id, &pods.addresses[3]).await.unwrap();
     pods.await_status(3, "/readyz", 200).await;
     pods.stop(0..4).await;
