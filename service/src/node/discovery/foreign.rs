@@ -19,6 +19,19 @@ pub(super) struct ForeignClusters {
 }
 
 impl ForeignClusters {
+    /// Continues with the [`lasting`](Self::lasting) entries of an earlier start that are still `listed`.
+    pub(super) fn resume(mut ids: BTreeMap<String, String>, listed: &[String]) -> Self {
+        ids.retain(|address, _| listed.contains(address));
+        Self { ids }
+    }
+
+    /// The entries that outlast a restart. At a member's address, that member may be about to return.
+    pub(super) fn lasting(&self, members: &Members) -> BTreeMap<String, String> {
+        let mut ids = self.ids.clone();
+        ids.retain(|address, _| members.nodes.values().all(|member| member != address));
+        ids
+    }
+
     /// Records a round of `probes`. Fails if one other cluster has most of the other expected addresses, and
     /// nothing shows that the list is that of the node's own cluster.
     pub(super) fn check(&mut self, own: &Report, members: &Members, probes: &Probes) -> Result<(), String> {

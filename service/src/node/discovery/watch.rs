@@ -12,6 +12,7 @@ use super::proto::Report;
 use super::rivals::{Rivals, Verdict, check_copies, quorums_are_majorities};
 use super::rules::{Probe, Probes};
 use super::{Discovery, members};
+use crate::node::fencing::history_file::HistoryFile;
 use crate::node::fencing::{self, Targets};
 use crate::node::readiness::is_current;
 use crate::process::outcome::{Failure, Result};
@@ -27,7 +28,8 @@ impl Discovery {
     pub(in crate::node) async fn watch_rivals(self: Arc<Self>) -> Result<()> {
         let (mut rivals, peers) = (Rivals::default(), &self.constant.peers);
         let is_majority = || quorums_are_majorities(&members(&self.raft.latest_metrics()), peers);
-        let mut until_served = Some(ForeignClusters::default());
+        let seen = HistoryFile::load(&self.data_dir)?.foreign;
+        let mut until_served = Some(ForeignClusters::resume(seen, peers));
         let mut reported = BTreeMap::new();
         loop {
             let known = self.raft.latest_metrics().membership.membership.node(self.constant.id).cloned();
@@ -47,7 +49,9 @@ impl Discovery {
                 }
                 match verdict {
                     Verdict::Serve => {
-                        until_served = None;
+                        if until_served.take().is_some() {
+                            self.save_foreign(BTreeMap::new());
+                        }
                         warn_of_new(rivals.harmless(), &reported);
                         reported.clone_from(rivals.harmless());
                         if self.gate.set(None).is_some() {
@@ -86,11 +90,28 @@ impl Discovery {
         let unlisted: Vec<String> = unlisted.cloned().collect();
         probes.extend(self.caller.fork().probe_all(&unlisted).await);
         let result = foreign.check(own, &members, &probes);
+        if result.is_err() {
+            self.save_foreign(foreign.lasting(&members));
+        }
         if result.is_err() && own.is_leader && 1 < members.voters.len() {
             // The other members send their clients to the leader. The next round repeats a failed transfer.
             drop(self.raft.transfer_leadership(None).await);
         }
         result
+    }
+
+    /// Without the record, a restart during an outage of those clusters would let this node serve.
+    fn save_foreign(&self, foreign: BTreeMap<String, String>) {
+        let saved = HistoryFile::load(&self.data_dir).and_then(|mut history| {
+            if history.foreign != foreign {
+                history.foreign = foreign;
+                history.save_in(&self.data_dir)?;
+            }
+            Ok(())
+        });
+        if let Err(error) = saved {
+            tracing::error!("cannot record the other clusters in {}: {error}", self.data_dir.display());
+        }
     }
 
     /// Checks each response at once: while it waits for a silent address, a copy could vote a second time.

@@ -1,9 +1,9 @@
-//! The file `fence-history`, which extends `fence-check`. It is separate, because a release before 0.1.7 does
-//! not start with a later version of that file.
+//! The file `fence-history`, with what a node has learnt of other clusters. It is not part of `fence-check`,
+//! because a release before 0.1.7 does not start with a later version of that file.
 //!
 //! If it exists without `fence-check`, an operator has waived the check.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
@@ -22,11 +22,13 @@ pub(crate) struct HistoryFile {
     pub(crate) sources: BTreeSet<String>,
     /// The addresses of each check that has failed beside an ancestor or a source.
     pub(crate) refused: BTreeSet<Vec<String>>,
+    /// The ids of the clusters in its list that keep this node from serving, by address.
+    pub(crate) foreign: BTreeMap<String, String>,
 }
 
 impl HistoryFile {
     pub(crate) fn new(sources: BTreeSet<String>) -> Self {
-        Self { version: VERSION, sources, refused: BTreeSet::new() }
+        Self { version: VERSION, sources, refused: BTreeSet::new(), foreign: BTreeMap::new() }
     }
 
     /// The history is empty if there is no file.
@@ -56,8 +58,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut file = HistoryFile::new(["07".into()].into());
         file.refused.insert(vec!["a:1".into(), "b:1".into()]);
+        file.foreign.insert("c:1".into(), "08".into());
         file.save_in(directory.path()).unwrap();
-        let golden = r#"{"version":1,"sources":["07"],"refused":[["a:1","b:1"]]}"#;
+        let golden = r#"{"version":1,"sources":["07"],"refused":[["a:1","b:1"]],"foreign":{"c:1":"08"}}"#;
         assert_eq!(std::fs::read_to_string(directory.path().join(NAME)).unwrap(), format!("{golden}\n"));
         assert_eq!(HistoryFile::load(directory.path()).unwrap(), file);
     }

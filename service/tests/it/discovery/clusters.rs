@@ -241,6 +241,12 @@ async fn machine_that_is_added_after_a_rehearsal_serves_nothing_until_it_is_empt
     pods.await_text(3, "/readyz", "restart the node with an empty one").await;
     assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 8);
 
+    // After a power cut, it may be the first to start.
+    pods.stop(0..4).await;
+    pods.start([3]).await;
+    assert_rejects_clients(&pods, 3).await;
+    pods.start(0..3).await;
+
     pods.wipe(3).await;
     pods.start([3]).await;
     pods.await_voters().await;
@@ -525,8 +531,9 @@ async fn volume_that_returns_to_an_empty_cluster_is_kept() {
     pods.await_voters().await;
     swap_volumes(&mut pods, [2]).await;
     pods.start([2]).await;
-    let (cluster, other) = (pods.membership(0).cluster().bits(), pods.addresses[0].clone());
-    await_warning(&format!("{other} is in cluster {cluster:032x}. Keep this node's directory")).await;
+    // The warning names the first node that knows a leader, which an election can change.
+    let cluster = pods.membership(0).cluster().bits();
+    await_warning(&format!("is in cluster {cluster:032x}. Keep this node's directory")).await;
     swap_volumes(&mut pods, 0..2).await;
     pods.start(0..2).await;
     assert_eq!(pods.add("n", 1).await, 8);

@@ -59,6 +59,25 @@ fn cluster_that_stops_responding_counts_until_its_addresses_are_empty() {
     assert!(passes(&mut seen, "d", "abcd", &live));
 }
 
+#[test]
+fn cluster_counts_after_a_restart_unless_its_addresses_are_unlisted_or_those_of_members() {
+    for (voters, list, serves) in [("d", "abcd", false), ("d", "de", true), ("abcd", "abcd", true)] {
+        let mut seen = ForeignClusters::default();
+        assert!(!passes(&mut seen, voters, "abcd", &cluster("live", "abc", "abc")));
+        let listed = Vec::from_iter(list.chars().map(String::from));
+        let mut resumed = ForeignClusters::resume(seen.lasting(&members(voters)), &listed);
+        assert_eq!(passes(&mut resumed, voters, list, &[]), serves, "{voters} with {list}");
+    }
+}
+
+fn members(voters: &str) -> Members {
+    Members {
+        nodes: voters.chars().map(|at| (at.into(), at.into())).collect(),
+        voters: voters.chars().map(u64::from).collect(),
+        ..Members::default()
+    }
+}
+
 fn cluster(id: &str, running: &str, list: &str) -> Vec<Report> {
     let node = |at: char| Report {
         id: at.into(),
@@ -78,12 +97,7 @@ fn serves(voters: &str, list: &str, others: &[Report]) -> bool {
 fn passes(seen: &mut ForeignClusters, voters: &str, list: &str, others: &[Report]) -> bool {
     let mut own = cluster("own", "d", list).remove(0);
     own.ancestors.push(Ancestor { cluster_id: "ancestor".into(), address: String::new() });
-    let members = Members {
-        nodes: voters.chars().map(|at| (at.into(), at.into())).collect(),
-        voters: voters.chars().map(u64::from).collect(),
-        ..Members::default()
-    };
     let mut probes: Probes = list.chars().map(|at| (at.into(), Probe::Down(String::new()))).collect();
     probes.extend(others.iter().chain([&own]).map(|node| (node.address.clone(), Probe::Up(node.clone()))));
-    seen.check(&own, &members, &probes).is_ok()
+    seen.check(&own, &members(voters), &probes).is_ok()
 }
