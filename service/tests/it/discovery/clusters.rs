@@ -1,5 +1,7 @@
 //! Several clusters at one list of addresses: after restores, recoveries, and volumes that mount late or return.
 
+mod rehearsals;
+
 use std::fs;
 use std::time::Duration;
 
@@ -231,11 +233,19 @@ async fn machine_that_is_added_after_a_rehearsal_serves_nothing_until_it_is_empt
     let mut pods = backed_up(4).await;
     rehearse(&mut pods, 3).await;
     pods.stop([3]).await;
+    // Before 0.1.7, a rehearsal did not record its source.
+    fs::remove_file(pods.dir(3).join("fence-history")).unwrap();
     pods.expected = 4;
     pods.start([3]).await;
     assert_rejects_clients(&pods, 3).await;
     pods.await_text(3, "/readyz", "restart the node with an empty one").await;
     assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 8);
+
+    // After a power cut, it may be the first to start.
+    pods.stop(0..4).await;
+    pods.start([3]).await;
+    assert_rejects_clients(&pods, 3).await;
+    pods.start(0..3).await;
 
     pods.wipe(3).await;
     pods.start([3]).await;
@@ -521,8 +531,9 @@ async fn volume_that_returns_to_an_empty_cluster_is_kept() {
     pods.await_voters().await;
     swap_volumes(&mut pods, [2]).await;
     pods.start([2]).await;
-    let (cluster, other) = (pods.membership(0).cluster().bits(), pods.addresses[0].clone());
-    await_warning(&format!("{other} is in cluster {cluster:032x}. Keep this node's directory")).await;
+    // The warning names the first node that knows a leader, which an election can change.
+    let cluster = pods.membership(0).cluster().bits();
+    await_warning(&format!("is in cluster {cluster:032x}. Keep this node's directory")).await;
     swap_volumes(&mut pods, 0..2).await;
     pods.start(0..2).await;
     assert_eq!(pods.add("n", 1).await, 8);
