@@ -129,7 +129,7 @@ pub struct Tuning {
     /// Caps the size of the entries that `log_keep_entries` retains. The size of a recovered log is estimated.
     /// [`u64::MAX`] means no limit. Default 128 MiB.
     pub log_keep_bytes: u64,
-    /// How many entries that the snapshot covers may be retained for a slow peer that still responds or is receiving a
+    /// How many entries that the snapshot covers may be retained for a peer that is slow, absent or receiving a
     /// snapshot. [`NodeOptions::log_hold_bytes_max`] limits their size. At least `log_keep_entries`; default 1,000,000.
     pub log_hold_entries_max: u64,
     /// Aborts a snapshot transfer after this long without progress. The network must move 64 KiB in half this time. An

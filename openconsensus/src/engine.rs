@@ -279,6 +279,7 @@ impl<C: TypeConfig> Engine<C> {
         if first_hard_state.is_some() {
             engine.start_first_term(now);
         }
+        engine.hold_recovered_log();
         engine.wake_others();
         engine.check_now();
         Ok(engine)

@@ -35,7 +35,7 @@ impl NodeOptions {
     /// Limits the [log that slow nodes keep on this disk](crate::guide::disk#the-held-log), for a node or for all nodes of a
     /// [`Host`](crate::Host) together. Any number; [`u64::MAX`] means no limit.
     ///
-    /// A leader retains at most this much for lagging peers, in addition to
+    /// A voter retains at most this much for lagging or absent peers, in addition to
     /// [`log_keep_bytes`](crate::Tuning::log_keep_bytes). A follower whose apply lags by more accepts no
     /// entries until it has caught up that far. Up to [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max), that takes a
     /// lag of an election timeout too.

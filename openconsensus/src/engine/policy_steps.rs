@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::health::{Health, HealthFault};
+use crate::health::{Health, HealthFault, NodeHealth};
 use crate::message::Body;
 use crate::message::signal::{Report, Signal};
 use crate::types::{Index, Term, TypeConfig};
@@ -117,6 +117,10 @@ impl<C: TypeConfig> Engine<C> {
         self.execute(now, action);
     }
 
+    pub(super) fn own_health(&self, now: Instant) -> NodeHealth {
+        self.policy.own_health(&node_view!(self, now))
+    }
+
     pub(super) fn delay_fault(&self, now: Instant) -> Option<HealthFault> {
         self.policy.delay_fault(&node_view!(self, now))
     }
@@ -210,6 +214,7 @@ impl<C: TypeConfig> Engine<C> {
     #[cold]
     pub(super) fn note_leader(&mut self, now: Instant, leader: C::NodeId) {
         self.is_loss_revealed = false;
+        self.await_needed_entries(now);
         self.policy.note_leader(&node_view!(self, now), leader);
     }
 
@@ -220,6 +225,7 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(super) fn on_health_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
         if self.leader() == Some(from) {
+            self.on_needed_entries(now, report);
             return self.policy.on_leader_report(&node_view!(self, now), report);
         }
         let Role::Leader(leader) = &mut self.role else { return };

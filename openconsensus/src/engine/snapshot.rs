@@ -3,6 +3,7 @@
 mod backoff;
 mod hold;
 mod install;
+mod needed;
 mod on_demand;
 mod schedule;
 
@@ -19,6 +20,7 @@ use super::{Engine, Reply, RequestId, Role, SnapshotEffect, SnapshotId, fingerpr
 use backoff::Backoff;
 use hold::Hold;
 use install::Installing;
+use needed::Needed;
 use on_demand::OnDemand;
 use schedule::Threshold;
 
@@ -48,6 +50,7 @@ pub(super) struct Snapshots<C: TypeConfig> {
     /// No entries are applied during an installation.
     pub(super) installing: Option<Box<Installing<C>>>,
     hold: Hold,
+    needed: Needed,
     /// Until the log reaches this, writes cause no compaction.
     next_work: Threshold,
     /// Set if the state machine makes its own state durable.
@@ -59,9 +62,9 @@ fingerprint! { Snapshots<C> {
     past: since;
     part: backoff;
     parts: meta, installing;
-    // Only the built-in driver sets or reads `hold` and `on_demand`. `requested` only delays an automatic build.
-    // `next_work` follows from the rest.
-    nothing: hold, on_demand, requested, next_work
+    // Only the built-in driver sets or reads `hold` and `on_demand`. `requested` only delays an automatic build,
+    // and `needed` a purge. `next_work` follows from the rest.
+    nothing: hold, on_demand, requested, needed, next_work
 } }
 
 #[derive(Clone, Debug, Hash)]
@@ -87,6 +90,7 @@ impl<C: TypeConfig> Snapshots<C> {
             seed,
             installing: None,
             hold: Hold::default(),
+            needed: Needed::new(now),
             next_work: Threshold::REACHED,
             on_demand: None,
         }
@@ -289,13 +293,12 @@ impl<C: TypeConfig> Engine<C> {
     /// Returns whether entries remain that a later call may purge.
     fn purge(&mut self, now: Instant) -> bool {
         self.snapshots.hold.for_peers_bytes = 0;
+        let needed = self.update_needed(now);
         let (purged, wanted) = (self.log.purged().index, self.unretained());
         if wanted <= purged || self.snapshots.installing.is_some() {
             return false;
         }
         let bound = self.hold_bound(now, wanted);
-        let timeout_ms = 2 * self.config.election_timeout_ms_max();
-        let needed = self.needed_by_peers(|progress| progress.is_alive_within(timeout_ms, now));
         let upto = wanted.min(needed.max(bound)).min(self.log.applied().index);
         // Each purge costs a write, so do not purge for every entry that a lagging peer acknowledges.
         let is_worthwhile = upto == wanted || purged < bound || purged + PURGE_ENTRIES_MIN <= upto;
@@ -322,15 +325,11 @@ impl<C: TypeConfig> Engine<C> {
         self.writes.stage_purge(upto);
     }
 
-    /// The index after which peers still need entries. It covers the peers that are receiving a snapshot, and those
-    /// that `is_kept` selects.
-    fn needed_by_peers(&self, is_kept: impl Fn(&Progress) -> bool) -> Index {
+    /// The index after which the peers that are receiving a snapshot need entries.
+    fn needed_by_transfers(&self) -> Index {
         let Role::Leader(leader) = &self.role else { return Index::MAX };
         let needed = |progress: &Progress| match progress.state() {
             ProgressState::Snapshot { pending, .. } => *pending,
-            // A probed peer's match index may still be 0. That retains the whole log, of which the peer may need any
-            // entry.
-            ProgressState::Replicate | ProgressState::Probe if is_kept(progress) => progress.matched(),
             ProgressState::Replicate | ProgressState::Probe => Index::MAX,
         };
         leader.peers.values().map(needed).min().unwrap_or(Index::MAX)
@@ -362,7 +361,7 @@ impl<C: TypeConfig> Engine<C> {
         if snapshot.index < upto || self.log.applied().index < upto {
             return Err(PurgeError::NotInSnapshot { upto, snapshot });
         }
-        let needed = self.needed_by_peers(|_| false);
+        let needed = self.needed_by_transfers();
         if needed < upto {
             return Err(PurgeError::Sending { upto, snapshot: needed });
         }

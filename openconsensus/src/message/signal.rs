@@ -11,7 +11,7 @@
 //! | bits | content |
 //! | --- | --- |
 //! | 63, 62 | `0b10` |
-//! | 61 to 40 | from a witness, the number of applied entries in its log plus 1, saturating; otherwise 0 |
+//! | 61 to 40 | from a witness or leader, the number of applied entries that it keeps plus 1, saturating; otherwise 0 |
 //! | 39 to 32 | the fault, as its position in `FAULTS` plus 1; else 255 if its clock is ahead, 254 if its elections are paused, or 0 |
 //! | 31 to 0 | the apply delay in milliseconds |
 //!
@@ -54,7 +54,8 @@ const FAULTS: [HealthFault; 7] = [
 
 #[derive(Clone, Debug)]
 pub(crate) enum Signal<C: TypeConfig> {
-    /// A follower's health. A leader sends its apply delay to the voters that outrank it; earlier releases ignore that.
+    /// A follower's health. A leader sends its own to the voters that outrank it, for its apply delay, and to all
+    /// voters while it keeps entries for a lagging member. Earlier releases ignore what they do not know of that.
     Report(Report),
     /// A node whose store calls are long asks a peer for its `Speed`. It may need the fixed time of a call of
     /// `apply`, which the peer then measures.
@@ -104,7 +105,7 @@ pub(crate) enum Signal<C: TypeConfig> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Report {
     pub(crate) health: NodeHealth,
-    /// On a witness, its log has at least the entries after this one.
+    /// On a witness or leader, its log keeps at least the entries after this one.
     pub(crate) purged: Option<Index>,
     /// It has no fault, but its election would move log time forward.
     pub(crate) is_clock_ahead: bool,

@@ -159,6 +159,10 @@ pub struct Coverage {
     pub leases_checked: u64,
     /// Runs with lasting faults in which the oracle required reads to continue with too few zones.
     pub zone_outages_checked: u64,
+    /// Transfers to a peer that had, or was installing, a snapshot which the sender's log continued.
+    pub needless_snapshots: u64,
+    /// Those of them for which that snapshot came from an earlier leader.
+    pub snapshots_repeated_by_new_leaders: u64,
     /// The features that runs have exercised together.
     pub(super) pairs: FeaturePairs,
     /// The runs that recovered after a delay, by seed.
@@ -174,6 +178,8 @@ impl Default for Coverage {
             sick_leaders_replaced: 0,
             leases_checked: 0,
             zone_outages_checked: 0,
+            needless_snapshots: 0,
+            snapshots_repeated_by_new_leaders: 0,
             pairs: FeaturePairs::default(),
             delays: BTreeMap::new(),
         }
@@ -206,6 +212,8 @@ impl Coverage {
         self.sick_leaders_replaced += other.sick_leaders_replaced;
         self.leases_checked += other.leases_checked;
         self.zone_outages_checked += other.zone_outages_checked;
+        self.needless_snapshots += other.needless_snapshots;
+        self.snapshots_repeated_by_new_leaders += other.snapshots_repeated_by_new_leaders;
         self.pairs.add(&other.pairs);
         self.delays.extend(other.delays.clone());
     }
@@ -230,6 +238,8 @@ impl fmt::Display for Coverage {
         writeln!(f, "{:>14}  healthy quorums checked under lasting faults", self.promises_checked)?;
         writeln!(f, "{:>14}  timestamps checked against a lease of an earlier term", self.leases_checked)?;
         writeln!(f, "{:>14}  zone outages checked for reads", self.zone_outages_checked)?;
+        writeln!(f, "{:>14}  needless snapshots", self.needless_snapshots)?;
+        writeln!(f, "{:>14}  of them after a change of leader", self.snapshots_repeated_by_new_leaders)?;
         writeln!(f, "{:>14}  sick leaders replaced", self.sick_leaders_replaced)
     }
 }

@@ -66,6 +66,18 @@ impl World {
         self.mix(id.term << 32 | id.index);
     }
 
+    /// Counts a transfer that `leader` starts in `term`, if its log continues a snapshot that `peer` has received.
+    pub(super) fn count_needless_snapshot(&mut self, leader: u64, peer: u64, term: Term) {
+        let Some(node) = self.nodes.get(&peer) else { return };
+        let installing = node.installing.as_ref().map(|it| &it.announced);
+        let received = installing.map(|it| (it.term, it.meta.last)).or(self.envs[peer as usize].installed);
+        let Some((sent_in, last)) = received else { return };
+        if self.nodes[&leader].view.id_at(last.index) == Some(last) {
+            self.coverage.needless_snapshots += 1;
+            self.coverage.snapshots_repeated_by_new_leaders += u64::from(sent_in < term);
+        }
+    }
+
     /// Records a vote request, to count split votes.
     pub(super) fn saw_candidate(&mut self, term: Term, id: u64) {
         let (latest, candidate) = self.seen_candidate;

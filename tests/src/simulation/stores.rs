@@ -86,6 +86,7 @@ impl World {
         let starts = before.starts;
         self.nodes.insert(id, Node { starts, ..node });
         self.envs[id as usize].lost_us = Some(self.now_us);
+        self.envs[id as usize].installed = None;
         self.touched |= 1 << id;
     }
 

@@ -100,6 +100,8 @@ pub(super) struct NodeEnv {
     pub(super) is_disk_full: bool,
     /// When the node last lost its store.
     pub(super) lost_us: Option<u64>,
+    /// The term of the sender and the last entry of the latest snapshot that its store has installed.
+    pub(super) installed: Option<(Term, LogId)>,
 }
 
 /// A snapshot transfer that waits for the state machine to open the snapshot.
@@ -142,6 +144,7 @@ impl World {
             store_owner: id,
             is_disk_full: false,
             lost_us: None,
+            installed: None,
         };
         let mut world = Self {
             nodes: BTreeMap::new(),
@@ -438,6 +441,7 @@ impl World {
             SnapshotEffect::Send { id: snapshot, peer, term, recipient } => {
                 let delayed_us = Some(self.now_us + 1000 * self.config.election_timeout_ms);
                 env.to_send.push_back(Transfer { id: snapshot, peer, term, recipient, delayed_us });
+                self.count_needless_snapshot(id, peer, term);
             }
             SnapshotEffect::Install { id: snapshot, request, snapshot: announced } => {
                 node.to_do.push_back(Work::Install(Installation { id: snapshot, request, announced }));
@@ -708,6 +712,7 @@ impl World {
             let applied = node.machine.applied.last_applied;
             let last = announced.meta.last;
             assert!(applied.index <= last.index, "node {id} would regress from {applied} to {last}");
+            self.envs[id as usize].installed = Some((announced.term, last));
             node.machine = image.clone();
             node.replace_snapshot(image);
             self.oracle.state_replaced(id);

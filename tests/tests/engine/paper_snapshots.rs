@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use openconsensus::engine::{Input, Reply, SnapshotId};
 use openconsensus::{
     AppendResult, Body, Config, Entries, InstallSnapshot, InstallSnapshotResponse, LogId, MembershipChange,
-    Message, ProgressName, SnapshotError, SnapshotPart, Term, Tuning,
+    Message, ProgressName, SnapshotError, SnapshotMeta, SnapshotPart, Term, Tuning,
 };
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, nodes};
 
@@ -278,7 +278,8 @@ fn log_is_retained_while_snapshot_is_in_flight() {
         cluster.write(1, command);
         cluster.settle();
     }
-    // Node 3 becomes inactive, so the leader retains no entries for it.
+    // Node 3 becomes inactive and needs a snapshot, so the leader retains no entries for it.
+    cluster.purge_log(1, 10);
     cluster.run(4 * ELECTION_TIMEOUT_MS);
     cluster.write(1, 20);
     cluster.run(ELECTION_TIMEOUT_MS);
@@ -301,8 +302,8 @@ fn log_is_retained_while_snapshot_is_in_flight() {
     assert!(cluster.metrics(1).purged.index > sent + 20, "purging resumes after the catch-up");
 }
 
-/// The log is retained only for active peers. A peer that has not responded for two election timeouts gets a snapshot
-/// when it returns.
+/// A log that is larger than the snapshot is retained only for active peers. A peer that has not responded for two
+/// election timeouts gets the snapshot when it returns.
 #[test]
 fn log_is_not_retained_for_inactive_follower() {
     let config = Config {
@@ -315,7 +316,12 @@ fn log_is_not_retained_for_inactive_follower() {
     cluster.isolate(&[3]);
     cluster.write_many(1, &[7; 100]);
     cluster.settle();
+    cluster.node_mut(1).is_building_slow = true;
     cluster.build_snapshot(1);
+    let (id, image) = cluster.node_mut(1).to_build.pop_front().unwrap();
+    let meta = SnapshotMeta { size_bytes: Some(1000), ..image.meta() };
+    cluster.node_mut(1).replace_snapshot(image);
+    cluster.step(1, Input::SnapshotBuilt { id, meta });
     cluster.settle();
     let metrics = cluster.metrics(1);
     assert!(metrics.purged.index + 100 <= metrics.snapshot.index, "node 3 still counts as active");

@@ -77,6 +77,7 @@ fn safety_and_liveness_hold_under_random_faults() {
     assert_eq!(tally.verdict(), Verdict::Passed);
     assert!(SEEDS < report.runs || tally.late_runs() == 0, "a run is late");
     assert_eq!(report.missing(), Vec::<&str>::new(), "events not covered in {} runs", report.runs);
+    assert_eq!(report.coverage.snapshots_repeated_by_new_leaders, 0);
     if 40 <= report.runs {
         let often = [
             (Count::CommandsCommitted, 200),

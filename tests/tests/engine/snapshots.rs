@@ -302,7 +302,7 @@ fn purge_is_rejected_beyond_snapshot_or_during_install() {
 /// the next snapshot would lose both state and log.
 #[test]
 fn corrupt_snapshot_blocks_purging() {
-    let tuning = Tuning { log_hold_entries_max: 1000, ..Tuning::default() };
+    let tuning = Tuning { log_hold_entries_max: 15, ..Tuning::default() };
     let config = Config { log_keep_entries: 10, tuning, ..manual() };
     let mut cluster = with_commands(3, config, 20, &[]);
     cluster.isolate(&[3]);
@@ -313,7 +313,7 @@ fn corrupt_snapshot_blocks_purging() {
     cluster.node_mut(1).is_building_slow = true;
     let last = cluster.metrics(1).snapshot;
     cluster.step(1, Input::SnapshotUnreadable { id: SnapshotId(0), last: Some(last) });
-    // Node 3 becomes inactive, which ends the retention.
+    // Node 3 becomes inactive, and lacks more than the limit, which ends the retention.
     cluster.run(4 * ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.metrics(1).purged, held);
     let rejected = PurgeError::NotInSnapshot { upto: last.index, snapshot: LogId::ZERO };
@@ -373,6 +373,61 @@ fn limit_held_log(cluster: &mut Cluster, id: u64) {
     let config = Config { tuning: Tuning::default(), ..manual() }.validate().unwrap();
     let config = config.with_options(NodeOptions::default().log_hold_bytes_max(20 * ENTRY_BYTES));
     cluster.step(id, Input::Reconfigure { config: Box::new(config) });
+}
+
+/// Node 3 has missed 10 entries, which the snapshots of the others cover.
+fn with_absent_member(cluster: fn(u64, Config) -> Cluster) -> Cluster {
+    let mut cluster = cluster(3, Config { tuning: Tuning::default(), ..manual() });
+    cluster.sends_advisories = true;
+    cluster.elect(1);
+    cluster.crash(3);
+    cluster.run(20 * ELECTION_TIMEOUT_MS);
+    write(&mut cluster, 10);
+    cluster.run(ELECTION_TIMEOUT_MS);
+    for id in [1, 2] {
+        cluster.build_snapshot(id);
+        assert!(10 <= held(&cluster, id), "node {id}");
+    }
+    cluster
+}
+
+fn held(cluster: &Cluster, id: u64) -> u64 {
+    cluster.metrics(id).snapshot.index - cluster.metrics(id).purged.index
+}
+
+#[test]
+fn each_voter_keeps_its_own_limit_for_an_absent_member() {
+    let mut cluster = with_absent_member(Cluster::with_config);
+    write(&mut cluster, 20);
+    limit_held_log(&mut cluster, 2);
+    cluster.build_snapshot(2);
+    assert_eq!(held(&cluster, 2), 20);
+    limit_held_log(&mut cluster, 1);
+    cluster.build_snapshot(1);
+    cluster.settle();
+    assert_eq!([1, 2].map(|id| held(&cluster, id)), [0, 0], "node 3 needs a snapshot anyway");
+}
+
+/// As under a leader of an earlier release.
+#[test]
+fn follower_releases_the_log_if_its_leader_reports_nothing() {
+    for cluster in [Cluster::with_config, Cluster::of_hosts] {
+        let mut cluster = with_absent_member(cluster);
+        cluster.sends_advisories = false;
+        cluster.run(40 * ELECTION_TIMEOUT_MS);
+        assert!(10 <= held(&cluster, 1) && held(&cluster, 2) == 0);
+    }
+}
+
+#[test]
+fn new_leader_ends_a_transfer_that_its_predecessor_has_left_unfinished() {
+    let mut cluster = with_commands(3, manual(), 10, &[3]);
+    cluster.build_snapshot(1);
+    cluster.node_mut(3).is_machine_slow = true;
+    cluster.heal();
+    cluster.run_until(1000, "an install", |cluster| cluster.metrics(3).is_installing_snapshot);
+    cluster.crash(1);
+    cluster.run_until(5000, "the log of node 2", |cluster| cluster.committed(3) > 12);
 }
 
 #[test]

@@ -38,7 +38,7 @@ impl<C: TypeConfig> Policy<C> {
         Health { own, peers, membership: knows_peers.then(|| node.log.membership().clone()), is_changing }
     }
 
-    pub(super) fn own_health(&self, node: &NodeView<'_, C>) -> NodeHealth {
+    pub(in crate::engine) fn own_health(&self, node: &NodeView<'_, C>) -> NodeHealth {
         let fault = if node.is_disk_stalled() {
             Some(HealthFault::DiskStalled)
         } else {

@@ -62,6 +62,10 @@ impl<C: TypeConfig> Engine<C> {
             return self.acknowledge(from, last_sent.max(self.log.purged().index), commit);
         }
         if committed < prev.index && !self.log.contains(prev) {
+            // A rejection would have the leader send another snapshot. It probes again at each heartbeat.
+            if self.end_earlier_transfer() {
+                return;
+            }
             let hint = self.log.last_not_above(prev.index, prev.term).unwrap_or_else(|| self.log.purged());
             let result = AppendResult::Conflict { rejected: prev.index, hint };
             return self.send(from, Body::AppendResponse { result });

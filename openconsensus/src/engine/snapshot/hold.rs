@@ -1,4 +1,4 @@
-//! Limits the held log: the entries that stay on disk only because a peer or the local state machine is slow.
+//! Limits the held log: the entries that stay on disk only because a peer lags or the local state machine is slow.
 
 use std::time::Instant;
 

@@ -80,6 +80,17 @@ impl<C: TypeConfig> Engine<C> {
         self.prepare_install(request, snapshot);
     }
 
+    /// Returns whether a snapshot of an earlier leader is being installed. No more of its data will come, so this
+    /// cancels the transfer. The installation still finishes if it has all data.
+    pub(in crate::engine) fn end_earlier_transfer(&mut self) -> bool {
+        let Some(installing) = &self.snapshots.installing else { return false };
+        let is_earlier = installing.snapshot.term < self.term;
+        if is_earlier && installing.after.is_none() {
+            self.effects.snapshots.push(SnapshotEffect::Discard { id: installing.id });
+        }
+        is_earlier
+    }
+
     /// Rejects the pending installation, if any.
     pub(in crate::engine) fn reject_pending_install(&mut self) {
         if let Some(installing) = self.snapshots.installing.take() {

@@ -38,7 +38,8 @@ impl<C: TypeConfig> Engine<C> {
             self.build_snapshot(Vec::new(), false);
             self.timers.stop(Timer::Snapshot);
         } else {
-            self.timers.set_or_stop(Timer::Snapshot, due.into_iter().chain(expires).min());
+            let release = self.needed_until().filter(|_| holds_entries);
+            self.timers.set_or_stop(Timer::Snapshot, due.into_iter().chain(expires).chain(release).min());
         }
         let purged = self.log.purged().index;
         let is_expiring = self.snapshots.on_demand.as_ref().is_some_and(|it| it.is_expiring(purged));

@@ -2,6 +2,7 @@
 //! declare their sizes, so the tests use the default settings.
 
 mod availability;
+mod catch_up;
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -42,6 +43,10 @@ struct Disk {
     holds_flushes: bool,
     flushes: u64,
     fails_installs: bool,
+    /// How long an install takes after it has read the snapshot.
+    install_ms: u64,
+    /// If set, the state is not stored once, and has snapshots that declare this size.
+    file_bytes: Option<u64>,
 }
 
 #[derive(Clone, Default)]
@@ -65,7 +70,8 @@ fn full_if(is_full: bool) -> io::Result<()> {
 impl RaftStateMachine<Sizes> for State {
     async fn applied_state(&mut self) -> io::Result<AppliedState<Sizes>> {
         let mut disk = self.lock();
-        disk.applied = disk.durable.clone();
+        let file = disk.file_bytes.and(disk.snapshot.as_ref());
+        disk.applied = file.map_or_else(|| disk.durable.clone(), SnapshotMeta::applied_state);
         Ok(disk.applied.clone())
     }
 
@@ -79,6 +85,9 @@ impl RaftStateMachine<Sizes> for State {
 
     fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
         let (state, mut disk) = (self.clone(), self.lock());
+        if disk.file_bytes.is_some() {
+            return None;
+        }
         let applied = disk.applied.clone();
         let error = disk.flush_error.take().or(disk.declines_flushes.then_some(io::ErrorKind::WouldBlock));
         disk.flushes += 1;
@@ -101,7 +110,8 @@ impl RaftStateMachine<Sizes> for State {
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Sizes>>> {
         let (state, mut disk) = (self.clone(), self.lock());
-        let (meta, time) = (SnapshotMeta::of(&disk.applied, Some(SNAPSHOT.len() as u64)), disk.build_ms);
+        let meta = SnapshotMeta::of(&disk.applied, disk.file_bytes.or(Some(SNAPSHOT.len() as u64)));
+        let time = disk.build_ms;
         disk.builds += 1;
         disk.building += 1;
         Box::pin(async move {
@@ -122,6 +132,10 @@ impl RaftStateMachine<Sizes> for State {
     async fn install_snapshot(&mut self, Snapshot { meta, data }: Snapshot<Sizes>) -> io::Result<()> {
         full_if(self.lock().fails_installs)?;
         data.try_collect::<Vec<_>>().await?;
+        let time = self.lock().install_ms;
+        if 0 < time {
+            run_for_ms(time).await;
+        }
         let mut disk = self.lock();
         (disk.applied, disk.snapshot) = (meta.applied_state(), Some(meta));
         Ok(())
@@ -146,9 +160,15 @@ struct Nodes {
 
 impl Nodes {
     async fn new(config: Config) -> Self {
+        Self::of_kind(config, None).await
+    }
+
+    async fn of_kind(config: Config, file_bytes: Option<u64>) -> Self {
         let mut nodes = Self { network: MemNetwork::new(1), config, nodes: Vec::new() };
         for id in 1..=3 {
-            let node = nodes.start(id, MemLog::new(), State::default()).await;
+            let state = State::default();
+            state.lock().file_bytes = file_bytes;
+            let node = nodes.start(id, MemLog::new(), state).await;
             nodes.nodes.push(node);
         }
         nodes.raft(1).initialize((1..=3).map(|id| (id, ())).collect()).await.unwrap();
@@ -163,6 +183,9 @@ impl Nodes {
         nodes.stop(3).await;
         run_for_ms(10 * nodes.config.election_timeout_ms).await;
         nodes.write(300, MB).await;
+        // The leader holds nothing for a member that needs a snapshot anyway.
+        nodes.raft(1).purge_log(100).await.unwrap();
+        run_for_ms(100).await;
         assert!(100 < nodes.purged(1) && nodes.disk(1).builds == 0);
         nodes
     }

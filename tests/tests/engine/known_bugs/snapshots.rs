@@ -345,7 +345,8 @@ fn slow_install_needs_no_second_snapshot() {
             ..purging()
         };
         let mut cluster = with_commands(network, 3, config, 20, &[3]);
-        // Wait until the leader stops retaining entries for the silent peer.
+        // The leader retains nothing for a silent peer that needs a snapshot anyway.
+        cluster.purge_log(1, 10);
         network.run(&mut cluster, 4 * ELECTION_TIMEOUT_MS);
         cluster.write(1, 20);
         network.run(&mut cluster, ELECTION_TIMEOUT_MS);

@@ -19,6 +19,7 @@ pub(crate) fn run(input: &mut BytesIn<'_>) {
         snapshot_after_entries: (choice & 8 == 0).then_some(4),
         log_keep_entries: u64::from(choice & 16 == 0),
         tuning: Tuning {
+            log_hold_entries_max: 4,
             pre_vote: choice & 2 == 0,
             check_quorum: choice & 4 == 0,
             tail_bytes_max: if choice & 32 == 0 { 0 } else { 1 << 20 },

@@ -1,0 +1,151 @@
+//! Which entries other members still need. A node holds them, within the [limits](super::hold), to spare those
+//! members a snapshot.
+//!
+//! Only the leader knows who lags, but any voter may lead next. So while a member lags far, the leader sends the
+//! voters its health report, with the part of its log that it keeps, and they keep that part too. For example,
+//! node 3 stops at entry 500, and leader 1 reports "after 500". Node 2 then purges no further, and can catch
+//! node 3 up when node 1 restarts in turn.
+//!
+//! A report expires, because its withdrawal may be lost, and a leader of an earlier release sends none.
+
+use std::time::Instant;
+
+use crate::engine::progress::{Progress, ProgressState};
+use crate::engine::{Dirty, Engine, millis};
+use crate::message::signal::{Report, Signal};
+use crate::types::{Index, TypeConfig};
+
+/// A report lasts for this many election timeouts. A quiesced leader repeats it only while it has work.
+const REPORT_TIMEOUTS: u64 = 32;
+
+/// The latest report of the needed entries, from this node or its leader.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Needed {
+    /// Members need the entries after this one.
+    after: Option<Index>,
+    /// When `after` expires on a node that follows a leader.
+    expires: Instant,
+    /// The earliest time of a leader's next report.
+    next_report: Instant,
+}
+
+impl Needed {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { after: None, expires: now, next_report: now }
+    }
+}
+
+impl<C: TypeConfig> Engine<C> {
+    /// Keeps the recovered log until a leader could report, because it may have been held before the restart.
+    pub(in crate::engine) fn hold_recovered_log(&mut self) {
+        let purged = self.log.purged().index;
+        if purged < self.log.applied().index && self.uses_reports() {
+            self.snapshots.needed.after = Some(purged);
+        }
+    }
+
+    /// Gives a new leader time to confirm what this node holds.
+    pub(in crate::engine) fn await_needed_entries(&mut self, now: Instant) {
+        self.snapshots.needed.expires = now + 2 * millis(self.config.election_timeout_ms_max());
+        if self.snapshots.needed.after.is_some() {
+            self.dirty = Dirty::All;
+        }
+    }
+
+    /// Handles a report of the leader. One that keeps no applied entry withdraws the previous one.
+    pub(in crate::engine) fn on_needed_entries(&mut self, now: Instant, report: Report) {
+        if report.purged.is_some() {
+            self.snapshots.needed.after = report.purged.filter(|_| report.purged < report.health.applied);
+            self.snapshots.needed.expires = now + millis(REPORT_TIMEOUTS * self.config.election_timeout_ms);
+        }
+    }
+
+    /// When this follower stops holding entries, unless its leader reports again.
+    pub(super) fn needed_until(&self) -> Option<Instant> {
+        let is_following = self.leader().is_some_and(|leader| leader != self.id);
+        self.snapshots.needed.after.filter(|_| is_following).map(|_| self.snapshots.needed.expires)
+    }
+
+    /// Returns the index after which other members need entries. A leader also reports it, if that is due.
+    pub(super) fn update_needed(&mut self, now: Instant) -> Index {
+        let Some(leader) = self.as_leader() else {
+            if self.needed_until().is_some_and(|until| until <= now) {
+                self.snapshots.needed.after = None;
+            }
+            return self.snapshots.needed.after.unwrap_or(Index::MAX);
+        };
+        let needed = leader.peers.iter().filter_map(|(id, peer)| self.needed_by(now, *id, peer)).min();
+        let needed = needed.unwrap_or(Index::MAX).max(self.log.purged().index);
+        self.report_needed(now, needed);
+        needed
+    }
+
+    /// Whether this node may hold entries beyond those that it always retains.
+    fn uses_reports(&self) -> bool {
+        0 < self.config.tuning.log_hold_entries_max && !self.is_witness()
+    }
+
+    fn needed_by(&self, now: Instant, id: C::NodeId, peer: &Progress) -> Option<Index> {
+        if let ProgressState::Snapshot { pending, .. } = peer.state() {
+            return Some(*pending);
+        }
+        // A probed peer's match index may still be 0. That retains the whole log, of which the peer may need any
+        // entry.
+        if peer.is_alive_within(2 * self.config.election_timeout_ms_max(), now) {
+            return Some(peer.matched());
+        }
+        // A snapshot for a witness costs nothing, and a witness retains all that its disk must fit anyway.
+        if self.is_witness() || self.log.membership().is_witness(id) {
+            return None;
+        }
+        let snapshot = self.snapshots.last.index;
+        // A peer that has acknowledged nothing to this leader, such as its predecessor, may have all earlier entries.
+        let end = if peer.matched() == 0 { peer.next() - 1 } else { peer.matched() };
+        let by_size = self.log.sizes().start_of(self.state_bytes(end), snapshot);
+        let by_entries = snapshot.saturating_sub(self.config.tuning.log_hold_entries_max);
+        let wanted = self.unretained();
+        let limit = by_size.max(by_entries).max(self.hold_bound(now, wanted)).min(wanted);
+        let oldest = limit.max(self.log.purged().index);
+        // No entry is of use to a peer that will need a snapshot.
+        (oldest <= end).then_some(peer.matched().max(oldest))
+    }
+
+    /// The size of the snapshot that a peer whose log ends at `end` would get.
+    ///
+    /// Without regular snapshots, only a build could measure it. So this estimate errs on the large side: any
+    /// earlier entry may have added its size, and an import may have added more.
+    fn state_bytes(&self, end: Index) -> u64 {
+        let measured = self.snapshots.size_bytes;
+        if self.snapshots.on_demand.is_none() && 0 < measured {
+            return measured;
+        }
+        let average = self.log.sizes().all() / (self.log.last().index - self.log.purged().index).max(1);
+        measured.saturating_add(average.saturating_mul(end)).max(self.config.log_hold_bytes_max())
+    }
+
+    /// Reports `needed` once per heartbeat interval while the voters might purge beyond it, and then withdraws it.
+    fn report_needed(&mut self, now: Instant, needed: Index) {
+        let applied = self.log.applied().index;
+        // Half of what they retain anyway leaves time for the report to arrive.
+        let is_at_risk = needed < applied
+            && self.uses_reports()
+            && (self.config.log_keep_entries / 2 < applied - needed
+                || self.config.tuning.log_keep_bytes / 2 < self.log.sizes().between(needed, applied));
+        let state = &mut self.snapshots.needed;
+        if is_at_risk && state.next_report <= now {
+            state.after = Some(needed);
+            state.next_report = now + millis(self.config.heartbeat_interval_ms());
+        } else if is_at_risk || state.after.take().is_none() {
+            return;
+        }
+        let purged = state.after.or(Some(applied));
+        let report = Report { health: self.own_health(now), purged, ..Report::default() };
+        let Some((leader, mut cx)) = self.leading() else { return };
+        for (id, peer) in leader.peers.iter() {
+            let membership = cx.log.membership();
+            if membership.is_voter(*id) && !membership.is_witness(*id) && !peer.presence.is_absent() {
+                cx.send(*id, Signal::Report(report).into());
+            }
+        }
+    }
+}
