@@ -80,6 +80,7 @@ impl Nodes {
             election_timeout_ms: 1000,
             snapshot_after_entries: Some(100),
             log_keep_entries: 10,
+            tuning: openconsensus::Tuning { log_hold_entries_max: 100, ..ClusterOptions::config().tuning },
             ..ClusterOptions::config()
         };
         let raft = Raft::start(id, config, runtime.clone(), network.clone(), log, machine).await.unwrap();
