@@ -31,7 +31,7 @@ pub struct ConfigArgs {
     /// Entries to retain although a snapshot covers them
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().log_keep_entries, value_name = "ENTRIES"))]
     log_keep_entries: u64,
-    /// Maximum entries to retain for lagging peers that still respond
+    /// Maximum entries to retain for lagging or absent peers
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().log_hold_entries, value_name = "ENTRIES"))]
     log_hold_entries: u64,
     /// Maximum size of a command. Use the same value on all nodes

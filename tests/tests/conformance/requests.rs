@@ -181,7 +181,7 @@ fn short_timeouts_do_not_starve_a_distant_follower_on_a_thin_link() {
         let outcomes = join_all((0..3000).map(caller)).await;
         let per_second = outcomes[1000..].iter().filter(|is_ok| **is_ok).count() / 20;
         println!("{per_second} writes a second");
-        assert!(20 <= per_second);
+        assert!(27 <= per_second);
     });
 }
 

@@ -33,7 +33,7 @@ where
         let mut log = ensure_ok("opening a new log", factory.open(&disk).await)?;
         let state = ensure_ok("loading a new log", log.load().await)?;
         let model = Model::default();
-        model.check_state("loading a new log", &state)?;
+        model.check_state("loading a new log, which must keep all its data on the given disk", &state)?;
         Ok(Self { factory, disk, log: Some(log), model })
     }
 

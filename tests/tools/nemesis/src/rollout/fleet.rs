@@ -25,7 +25,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Frequent snapshots make an empty node catch up from one.
 const SETTINGS: &str = "--log info --election-timeout-ms 1000 --snapshot-after 100 --log-keep-entries 10 \
-    --log-segment-bytes 65536 --disk-reserve-bytes 0";
+    --log-hold-entries 100 --log-segment-bytes 65536 --disk-reserve-bytes 0";
 const AUTOPILOT: &str = "--autopilot 3 --autopilot-stable-seconds 0.5 --autopilot-dead-seconds 2";
 
 /// A node, as its orchestrator knows it.
