@@ -11,6 +11,7 @@ mod application;
 mod database;
 mod directory;
 mod error;
+mod import;
 mod inspect;
 mod open;
 mod reader;
@@ -20,7 +21,8 @@ mod state;
 mod state_machine;
 
 pub use application::{Application, Db, Transaction};
-pub use open::{Stores, import_database, open, open_with};
+pub use import::import_database;
+pub use open::{Stores, open, open_with};
 pub use openconsensus_store_common::{Identity, OpenError};
 pub use openconsensus_store_state::{Backup, BoxError, SendConfig, StoredConfig};
 pub use openconsensus_wal::WalOptions;

@@ -1,25 +1,24 @@
-//! Opens the log and the state machine of a node in one directory, and imports a database into it.
+//! Opens the log and the state machine of a node in one directory.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::{fs, io};
 
 use openconsensus::{AppliedState, EntryCodec, MessagePackCodec};
 use openconsensus_store_common::{About, Identity, OpenError, files};
-use openconsensus_store_state::{Codec, FileSnapshots, SendConfig, StoredConfig, misuse};
+use openconsensus_store_state::{Codec, FileSnapshots, SendConfig, StoredConfig};
 use openconsensus_wal::{WalLog, WalOptions, inspect};
 use rocksdb::DB;
-use rocksdb::checkpoint::Checkpoint;
 
 use crate::application::Application;
 use crate::database::Database;
 use crate::directory::{Directory, delete};
 use crate::error::into_io;
-use crate::inspect::{Inspection, list_families};
-use crate::schema::{APPLIED, IMPORTED, RECORDS, Schema, format_of};
+use crate::inspect::Inspection;
+use crate::schema::{IMPORTED, RECORDS, Schema, format_of};
 use crate::state_machine::RocksStateMachine;
 
-const LOG: &str = "log";
+pub(crate) const LOG: &str = "log";
 
 /// The log and the state machine of a node.
 pub type Stores<C, K = MessagePackCodec> = (WalLog<C, K>, RocksStateMachine<C>);
@@ -71,73 +70,6 @@ pub fn open_with<C: SendConfig, K: EntryCodec<C>>(
     let state = RocksStateMachine::start(checked, identity, application)?;
     log.on_lost_files(state.stopper());
     Ok((log, state))
-}
-
-/// Makes the closed database at `existing` the state of a new node in `dir`. Then pass the result of [`open`] to
-/// [`import_cluster`](openconsensus::import_cluster); no node starts on it before that. Blocks.
-///
-/// It opens `existing` for writing, as its own program would, and takes a checkpoint. On one file system, that links
-/// the tables instead of copying them. Back it up first: RocksDB takes a truncated manifest for a crash, and deletes the
-/// tables that it omits.
-///
-/// # Errors
-///
-/// `AlreadyExists` if `dir` has a node's data. Otherwise the database is missing, in use or corrupt, or has an
-/// undeclared column family.
-pub fn import_database<C: SendConfig>(
-    existing: impl AsRef<Path>,
-    dir: impl AsRef<Path>,
-    application: &impl Application<C>,
-) -> io::Result<()> {
-    let directory = Directory::of(dir.as_ref())?;
-    if !directory.databases()?.is_empty() || inspect::exists(&dir.as_ref().join(LOG))? {
-        let what = format!("{} has a node's data: import into a new directory", dir.as_ref().display());
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, what));
-    }
-    let schema = Schema::of(application)?;
-    let names = list_families(existing.as_ref(), &schema)?;
-    if let Some(name) = names.iter().find(|name| !schema.families.contains_key(*name)) {
-        return Err(misuse(format!(
-            "the application does not declare the database's column family {name:?}"
-        )));
-    }
-    check_wal_files(existing.as_ref())?;
-    let mut options = schema.options.clone();
-    // The default would silently discard the WAL from the first record that it cannot replay.
-    options.set_wal_recovery_mode(rocksdb::DBRecoveryMode::TolerateCorruptedTailRecords);
-    let families = || names.iter().map(|name| schema.descriptor(name));
-    let import = |path: &Path| {
-        let source = DB::open_cf_descriptors(&options, &existing, families())?;
-        Checkpoint::new(&source)?.create_checkpoint(path)?;
-        let db =
-            DB::open_cf_descriptors(&schema.options, path, families().chain([schema.descriptor(RECORDS)]))?;
-        let records = db.cf_handle(RECORDS).expect("it was just opened");
-        db.put_cf(&records, APPLIED, [])?;
-        db.flush_cf(&records)
-    };
-    directory.create(|path| import(path).map_err(into_io)).map(drop)
-}
-
-/// Fails if the database has left its latest writes in a `wal_dir`. The import must not consume them there, because
-/// `existing` may be a copy.
-fn check_wal_files(existing: &Path) -> io::Result<()> {
-    let names = |dir: &Path| {
-        fs::read_dir(dir).into_iter().flatten().flatten().flat_map(|entry| entry.file_name().into_string())
-    };
-    let latest = names(existing).filter_map(|name| name.strip_prefix("OPTIONS-")?.parse::<u64>().ok()).max();
-    let Some(latest) = latest else { return Ok(()) };
-    let options = fs::read_to_string(existing.join(format!("OPTIONS-{latest:06}")))?;
-    let wal_dir = options.lines().find_map(|line| line.trim().strip_prefix("wal_dir=")).unwrap_or_default();
-    let logs = |dir: &Path| names(dir).filter(|name| name.ends_with(".log"));
-    if wal_dir.is_empty()
-        || logs(existing).next().is_some() && logs(wal_dir.as_ref()).all(|name| existing.join(name).exists())
-    {
-        return Ok(());
-    }
-    Err(misuse(format!(
-        "the database has the `wal_dir` {wal_dir}: first move its *.log files into {}",
-        existing.display()
-    )))
 }
 
 /// A locked state that RocksDB has not opened for writing. That would delete the tables that a truncated manifest

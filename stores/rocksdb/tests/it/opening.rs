@@ -150,3 +150,19 @@ fn an_import_drops_no_write_of_the_old_wal() {
     import_database(&existing, &dir, &App::default()).unwrap();
     assert_eq!(contents(&App::default().open(&dir).unwrap().reader()).unwrap(), "a=1 b=2 ");
 }
+
+#[test]
+fn an_import_rejects_a_truncated_manifest_and_keeps_its_tables() {
+    let [existing, dir] = [temp(), temp()];
+    let db = DB::open_default(&existing).unwrap();
+    let manifest = existing.path().join(fs::read_to_string(existing.path().join("CURRENT")).unwrap().trim());
+    let truncated = fs::read(&manifest).unwrap();
+    db.put("a", "1").and_then(|()| db.flush()).unwrap();
+    drop(db);
+    let whole = fs::read(&manifest).unwrap();
+    fs::write(&manifest, truncated).unwrap();
+    assert_fails(import_database(&existing, &dir, &App::default()), InvalidData, "omits the table");
+    fs::write(&manifest, whole).unwrap();
+    import_database(&existing, &dir, &App::default()).unwrap();
+    assert_eq!(contents(&App::default().open(&dir).unwrap().reader()).unwrap(), "a=1 ");
+}
