@@ -17,7 +17,7 @@ readonly FULL_OPT_IN=(--lib --test nodes --test mixed_builds --test power_loss)
 gate_lock() { # The lock files are up to date.
   local workspace
   step cargo tree --workspace --locked >/dev/null
-  for workspace in tests/bench/versus tests/tools/fuzzing/fuzz; do
+  for workspace in stores/rocksdb tests/bench/versus tests/tools/fuzzing/fuzz; do
     step cargo update --workspace --locked --manifest-path "$workspace/Cargo.toml"
   done
 }

@@ -59,14 +59,13 @@ where
     if applied.first_hard_state(id, &state).is_none()
         && let Some(contradiction) = state.stale_hard_state(applied.last_applied)
     {
-        let is_foreign = is_new && applied.membership.membership.is_empty();
-        let hint = if is_foreign {
-            " (for data that no cluster of this library wrote: if another node has imported it, start this one \
-             empty; otherwise call `import_cluster` on one node)"
-        } else {
-            ""
-        };
-        return Err(corruption(contradiction + hint));
+        if is_new && applied.membership.membership.is_empty() {
+            return Err(StartError::Damaged(format!(
+                "{contradiction}. No cluster of this library wrote this state. If another node has imported it, \
+                 start this one empty; otherwise call `import_cluster` on one node"
+            )));
+        }
+        return Err(corruption(contradiction));
     }
     if join_log_with_state(log, &mut reader, &mut state, applied.last_applied, snapshot).await? {
         reader.entries = Entries::empty();
