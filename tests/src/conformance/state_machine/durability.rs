@@ -7,7 +7,7 @@ use super::StateMachineFactory;
 use super::promises::Peers;
 use super::scenario::{LENGTH, Scenario};
 use super::script::{BUILD, Change, FLUSH, Run, Step, apply, install};
-use super::sessions::{accepts_long_log, entry};
+use super::sessions::{MANY, accepts_long_log, entry};
 use super::subject::Subject;
 use crate::conformance::faults::{before_open, ensure_recovery_recorded};
 use crate::conformance::verdict::CheckError;
@@ -131,7 +131,7 @@ where
     F: StateMachineFactory<C>,
 {
     const COMMANDS: u64 = 1100;
-    if !accepts_long_log(factory).await {
+    if !accepts_long_log(factory, MANY + 2).await {
         return Ok(());
     }
     let batch = (1..=COMMANDS).map(|index| entry(index, Payload::Command(factory.command(index, 0))));

@@ -30,7 +30,7 @@ where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
-    if !accepts_long_log(factory).await {
+    if !accepts_long_log(factory, LONG_BATCH).await {
         return Ok(());
     }
     // The reference gets short batches, so it does not share a mistake that only a long one causes.

@@ -14,7 +14,7 @@ use crate::conformance::samples::{membership, time};
 use crate::conformance::verdict::{CheckError, abbreviate, skip_without_sessions};
 
 /// More sessions, with a row each, than the usual page of a query or the parameters of a statement.
-const MANY: u64 = 2100;
+pub(super) const MANY: u64 = 2100;
 
 pub(super) async fn what_it_stores_of_sessions_is_part_of_its_state<C, F>(
     factory: &F,
@@ -45,7 +45,7 @@ where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
-    let count = if accepts_long_log(factory).await { MANY } else { LENGTH - 2 };
+    let count = if accepts_long_log(factory, MANY + 2).await { MANY } else { LENGTH - 2 };
     let write = |random| {
         let write = SessionWrite { session: SessionId { after: 1, random }, number: 1, oldest_open: 1 };
         Payload::InSession(Box::new(SessionCommand { write, command: factory.command(random, 0) }))
@@ -68,14 +68,23 @@ where
     one.restart(&what).await
 }
 
-/// Whether it restarts after as many blank entries. A factory may pair its state machines with a short log, and then rejects that.
+/// Whether it restarts after `length` blank entries. A factory may pair its state machines with a short log, and then rejects that.
 pub(super) async fn accepts_long_log<C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>>(
     factory: &F,
+    length: u64,
 ) -> bool {
     let probe = async {
-        let blanks = (1..=MANY + 2).map(|index| entry(index, Payload::Blank)).collect();
-        let scenario = Scenario::of_batches(factory, |_| vec![blanks]).await?;
-        Subject::at(factory, &scenario, 1).await?.restart("after a long log").await
+        // In short batches, so that a mistake with long ones is not taken for a short log.
+        const BATCH: u64 = 1000;
+        let count = length.div_ceil(BATCH);
+        let indexes = |batch: u64| batch * BATCH + 1..=length.min((batch + 1) * BATCH);
+        let blanks = |batch| indexes(batch).map(|index| entry(index, Payload::Blank)).collect();
+        let scenario = Scenario::of_batches(factory, |_| (0..count).map(blanks).collect()).await?;
+        let mut subject = Subject::new(factory, &scenario).await?;
+        for batch in 1..=count {
+            subject.apply_to(batch).await?;
+        }
+        subject.restart("after a long log").await
     };
     matches!(AssertUnwindSafe(probe).catch_unwind().await, Ok(Ok(())))
 }
