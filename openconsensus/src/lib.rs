@@ -67,7 +67,6 @@
 #![warn(missing_docs)]
 
 mod byte_form;
-mod byte_network;
 mod clock;
 mod codec;
 mod compare;
@@ -93,8 +92,6 @@ mod network;
 mod owner;
 mod prefetch;
 mod raft;
-mod receiver;
-mod request_network;
 mod retype;
 mod runtime;
 mod schema_rules;
@@ -104,13 +101,13 @@ mod storage;
 mod sync;
 #[cfg(test)]
 mod testing;
+mod transport;
 mod types;
 pub mod wire;
 mod witness;
 
 pub use anyerror::AnyError;
 pub use byte_form::ByteForm;
-pub use byte_network::{ByteNetwork, ByteTransport};
 #[cfg(feature = "postcard")]
 pub use codec::PostcardCodec;
 pub use codec::{CommandGuard, EntryCodec};
@@ -137,8 +134,6 @@ pub use metrics::{RaftMetrics, RoleName, Standing};
 pub use network::{NetworkError, RaftNetwork};
 pub use owner::Owner;
 pub use raft::{Freshness, LeadershipWatch, MetricsWatch, Raft, Session, Wait, WeakRaft};
-pub use receiver::Receiver;
-pub use request_network::{RequestNetwork, RequestNetworkLimits, RequestTransport};
 #[cfg(feature = "smol")]
 pub use runtime::SmolRuntime;
 #[cfg(feature = "tokio")]
@@ -151,6 +146,9 @@ pub use split::begin_split_off;
 pub use storage::{
     AppliedState, ApplyBatch, FreeSpace, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot,
 };
+pub use transport::byte_network::{ByteNetwork, ByteTransport};
+pub use transport::receiver::Receiver;
+pub use transport::request_network::{RequestNetwork, RequestNetworkLimits, RequestTransport};
 #[doc(hidden)]
 pub use types::MembershipFields;
 pub use types::{

@@ -11,8 +11,8 @@ use futures::channel::oneshot;
 
 use crate::clock::within;
 use crate::message::{AppendResult, Body, Message};
-use crate::request_network::lanes::Executor;
 use crate::sync::lock;
+use crate::transport::request_network::lanes::Executor;
 use crate::types::{GroupId, Index, TypeConfig};
 
 /// The longest wait.

@@ -14,9 +14,9 @@ use futures::channel::oneshot;
 use futures::future::{MaybeDone, RemoteHandle, join, maybe_done};
 
 use crate::clock::{reached, within};
-use crate::request_network::lanes::Executor;
 use crate::runtime::BoxFuture;
 use crate::sync::lock;
+use crate::transport::request_network::lanes::Executor;
 
 use super::chunks::Chunks;
 use super::wire::{Piece, Response};

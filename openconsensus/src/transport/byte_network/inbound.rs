@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 
 use crate::clock::within;
-use crate::request_network::lanes::{Executor, Position};
 use crate::sync::lock;
+use crate::transport::request_network::lanes::{Executor, Position};
 use crate::types::TypeConfig;
 
 use super::wire::{PIECE_OVERHEAD_BYTES, Piece};

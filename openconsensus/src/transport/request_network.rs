@@ -24,9 +24,9 @@ use crate::host::Host;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::network::{NetworkError, RaftNetwork, no_schema_exchange};
 use crate::raft::Raft;
-use crate::receiver::Receiver;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::sync::lock;
+use crate::transport::receiver::Receiver;
 use crate::types::{Schema, TypeConfig};
 
 use lanes::{Batch, Capacity, Carrier, Lanes};

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use crate::clock::Clock;
 use crate::message::{Body, Message, WriteAnswer};
 use crate::network::NetworkError;
-use crate::receiver::Receiver;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync};
 use crate::sync::lock;
+use crate::transport::receiver::Receiver;
 use crate::types::TypeConfig;
 
 use super::RequestNetworkLimits;

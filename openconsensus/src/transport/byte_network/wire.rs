@@ -8,7 +8,7 @@ use std::io;
 use bytes::Bytes;
 
 use crate::codec::form::{Kind, put_bytes, put_varint, take_bytes, take_flag, take_varint};
-use crate::request_network::lanes::Position;
+use crate::transport::request_network::lanes::Position;
 use crate::types::CodecError;
 
 /// An upper bound on what a request with a piece adds to its header and the piece's data.

@@ -14,10 +14,10 @@ use crate::clock::within;
 use crate::codec::EntryCodec;
 use crate::message::Message;
 use crate::network::NetworkError;
-use crate::receiver::Receiver;
-use crate::request_network::lanes::{Batch, Capacity, Carrier, Executor, Position, Progress};
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync};
 use crate::sync::lock;
+use crate::transport::receiver::Receiver;
+use crate::transport::request_network::lanes::{Batch, Capacity, Carrier, Executor, Position, Progress};
 use crate::types::{CodecError, Schema, TypeConfig};
 
 use super::ByteTransport;

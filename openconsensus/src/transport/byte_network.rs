@@ -26,10 +26,10 @@ use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::network::{NetworkError, RaftNetwork};
 use crate::owner::Owner;
 use crate::raft::Raft;
-use crate::receiver::Receiver;
-use crate::request_network::RequestNetworkLimits;
-use crate::request_network::lanes::{Executor, Lanes, Position};
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
+use crate::transport::receiver::Receiver;
+use crate::transport::request_network::RequestNetworkLimits;
+use crate::transport::request_network::lanes::{Executor, Lanes, Position};
 use crate::types::{CodecError, Schema, TypeConfig};
 
 use chunks::Chunks;
