@@ -53,7 +53,7 @@ pub use quiesce::host_heartbeats::{Beats, Silent, Tick};
 pub use crate::config::ValidConfig;
 use crate::error::LeaderHint;
 use crate::message::{Body, Message, VoteKind};
-use crate::metrics::{Counters, Stranger};
+use crate::monitoring::metrics::{Counters, Stranger};
 use crate::types::{HardState, Index, Membership, StoreId, Term, TypeConfig};
 
 use collect::{Dirty, Outbox};

@@ -23,7 +23,7 @@ use metrics_facade::with_recorder;
 
 use crate::clock::deadline_after;
 use crate::health::Health;
-use crate::metrics::RaftMetrics;
+use crate::monitoring::metrics::RaftMetrics;
 use crate::raft::{MetricsWatch, Raft};
 use crate::runtime::MaybeSend;
 use crate::types::{Membership, TypeConfig};

@@ -3,8 +3,12 @@
 //!
 //! [`Raft::metrics`](crate::Raft::metrics) provides them, and [the guide](crate::guide::observing) says what to watch.
 
-pub use crate::health::{NodeHealth, PeerCondition, PriorityWait};
-pub use crate::metrics::{
+pub(crate) mod leadership;
+pub(crate) mod metrics;
+pub(crate) mod retype;
+
+pub use self::metrics::{
     ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, PeerMetrics, ProgressName,
     QueueMetrics, ReadTimes, Stranger, WriteTimes,
 };
+pub use crate::health::{NodeHealth, PeerCondition, PriorityWait};

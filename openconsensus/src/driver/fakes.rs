@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::driver::state::shared::{Resources, Shared};
 use crate::entries::Entries;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message, SnapshotMeta};
-use crate::metrics::{Counters, RaftMetrics, RoleName};
+use crate::monitoring::metrics::{Counters, RaftMetrics, RoleName};
 use crate::network::{NetworkError, RaftNetwork};
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, SnapshotStream, snapshot_stream};
 use crate::session::Sessions;
@@ -220,7 +220,7 @@ fn metrics() -> RaftMetrics<U64> {
         heartbeats_paused: false,
         disk_stalled: false,
         tail_bytes: 0,
-        queues: crate::metrics::QueueMetrics::default(),
+        queues: crate::monitoring::metrics::QueueMetrics::default(),
         counters: Counters::default(),
         histograms: Arc::default(),
         fatal: None,

@@ -12,7 +12,7 @@ use crate::driver::state::event::Event;
 use crate::driver::state::task::guarded;
 use crate::driver::stores::offload::Yields;
 use crate::engine::Effects;
-use crate::metrics::{Histograms, Recorder};
+use crate::monitoring::metrics::{Histograms, Recorder};
 use crate::prefetch::Gradual;
 use crate::sync::Latest;
 use crate::types::{LogTime, TypeConfig};

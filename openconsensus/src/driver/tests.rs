@@ -16,7 +16,7 @@ use crate::error::{
     WaitError, WriteError,
 };
 use crate::message::{AppendResult, Body, InstallSnapshot, Message, SnapshotMeta};
-use crate::metrics::{RaftMetrics, RoleName};
+use crate::monitoring::metrics::{RaftMetrics, RoleName};
 use crate::network::NetworkError;
 use crate::raft::Raft;
 use crate::runtime::snapshot_stream;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::leadership::LeadershipEvent;
+use crate::monitoring::leadership::LeadershipEvent;
 use crate::types::{LogId, TypeConfig};
 
 use super::{Apply, Dirty, Engine, Role};
@@ -100,7 +100,7 @@ mod tests {
     use crate::config::{Config, Tuning};
     use crate::engine::{Input, Recovered, RequestId};
     use crate::message::{Body, Message};
-    use crate::metrics::RoleName;
+    use crate::monitoring::metrics::RoleName;
     use crate::testing::U64;
     use crate::types::{Entry, Payload};
 

@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use crate::leadership::LeadershipEvent;
 use crate::message::{Body, Message};
+use crate::monitoring::leadership::LeadershipEvent;
 use crate::types::TypeConfig;
 
 use super::{Effects, Engine, Input, LogRead, Reply, RequestId, Role, SnapshotEffect};

@@ -7,8 +7,8 @@ use crate::error::{
     ChangeMembershipError, ForgetLeaderError, InitializeError, LeaderHint, PurgeError, SnapshotError,
     TransferError,
 };
-use crate::leadership::LeadershipEvent;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message, SnapshotMeta};
+use crate::monitoring::leadership::LeadershipEvent;
 use crate::types::{HardState, Index, LogId, Recipient, Term, TypeConfig};
 
 use super::input::RequestId;

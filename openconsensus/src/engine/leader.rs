@@ -30,9 +30,9 @@ use crate::engine::snapshot::Snapshots;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect};
 use crate::entries::NewEntries;
-use crate::leadership::LeadershipEvent;
 use crate::message::{Body, Message};
-use crate::metrics::Counters;
+use crate::monitoring::leadership::LeadershipEvent;
+use crate::monitoring::metrics::Counters;
 use crate::prefetch::{Depth, prefetch};
 use crate::types::{Entry, Index, LogId, Membership, Payload, Term, TypeConfig};
 

@@ -16,7 +16,7 @@ use crate::config::ValidConfig;
 use crate::error::{ChangeMembershipError, JoinError, check_member};
 use crate::message::signal::Signal;
 use crate::message::{Body, Rest};
-use crate::metrics::Standing;
+use crate::monitoring::metrics::Standing;
 use crate::types::{LogId, Membership, MembershipAt, MembershipChange, Payload, StoreId, TypeConfig};
 
 use super::election::transfer::Origin;

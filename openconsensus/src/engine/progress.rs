@@ -10,7 +10,7 @@ use crate::engine::effects::{LogReadId, SnapshotId};
 use crate::engine::leader::Context;
 use crate::engine::policy::ReceivedReport;
 use crate::engine::{fingerprint, millis};
-use crate::metrics::ProgressName;
+use crate::monitoring::metrics::ProgressName;
 use crate::prefetch::prefetch_ends;
 use crate::types::{ClusterId, Index, LogId, TypeConfig};
 

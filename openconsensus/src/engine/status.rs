@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::metrics::{Counters, Histograms, PeerMetrics, QueueMetrics, RaftMetrics, RoleName};
+use crate::monitoring::metrics::{Counters, Histograms, PeerMetrics, QueueMetrics, RaftMetrics, RoleName};
 use crate::types::{Index, LogId, MembershipAt, Term, TypeConfig, inserted};
 
 use super::leader::Leader;

@@ -3,7 +3,7 @@
 use metrics_facade::{Key, Label, Level, Metadata, with_recorder};
 
 use crate::health::{HealthFault, NodeHealth};
-use crate::metrics::{
+use crate::monitoring::metrics::{
     ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, PeerMetrics, ProgressName,
     QueueMetrics, RaftMetrics, ReadTimes, RoleName, Standing, WriteTimes,
 };

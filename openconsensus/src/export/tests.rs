@@ -13,7 +13,7 @@ use super::*;
 use crate::config::Config;
 use crate::engine::{Engine, Recovered};
 use crate::health::{HealthFault, NodeHealth, PeerCondition};
-use crate::metrics::{Histogram, Histograms, PeerMetrics, ProgressName};
+use crate::monitoring::metrics::{Histogram, Histograms, PeerMetrics, ProgressName};
 use crate::testing::{U64, placed};
 
 /// The latest value of each series, by kind, name and labels.

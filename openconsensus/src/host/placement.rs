@@ -13,7 +13,7 @@ use futures::{StreamExt, TryFutureExt, stream};
 
 use crate::driver::watchers::Unread;
 use crate::error::{ChangeMembershipError, TransferError};
-use crate::metrics::{RaftMetrics, Standing};
+use crate::monitoring::metrics::{RaftMetrics, Standing};
 use crate::raft::Raft;
 use crate::sync::lock;
 use crate::types::{GroupId, Membership, MembershipChange, TypeConfig};

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 
 use crate::driver::panic_text;
-use crate::metrics::{RaftMetrics, Standing};
+use crate::monitoring::metrics::{RaftMetrics, Standing};
 use crate::raft::Raft;
 use crate::sync::lock;
 use crate::types::{ClusterId, GroupId, Term, TypeConfig};

@@ -14,7 +14,7 @@ use crate::error::{
     TransferError, WaitError,
 };
 use crate::message::SnapshotMeta;
-use crate::metrics::RaftMetrics;
+use crate::monitoring::metrics::RaftMetrics;
 use crate::runtime::SnapshotStream;
 use crate::storage::Snapshot;
 use crate::types::{ClusterId, Index, LogId, TypeConfig};

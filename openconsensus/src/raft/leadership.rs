@@ -9,7 +9,7 @@ use futures::Stream;
 use futures::future::poll_fn;
 
 use crate::driver::{Current, Leadership};
-use crate::leadership::LeadershipEvent;
+use crate::monitoring::leadership::LeadershipEvent;
 use crate::sync::{Latest, Watch};
 
 /// This node's leadership events, from [`Raft::leadership`](crate::Raft::leadership). Does not keep the node alive.

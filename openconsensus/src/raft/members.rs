@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::engine::{Input, Reply};
 use crate::error::{ChangeMembershipError, LeaderHint, ReadError, WaitError, check_member};
 use crate::health::PeerCondition;
-use crate::metrics::{PeerMetrics, RaftMetrics, RoleName};
+use crate::monitoring::metrics::{PeerMetrics, RaftMetrics, RoleName};
 use crate::runtime::MaybeSend;
 use crate::types::{Index, LogId, Membership, MembershipAt, MembershipChange, TypeConfig, inserted};
 

@@ -9,7 +9,7 @@ use futures::future::{Either, select};
 
 use crate::clock::{Clock, deadline_after, reached};
 use crate::error::WaitError;
-use crate::metrics::{RaftMetrics, RoleName};
+use crate::monitoring::metrics::{RaftMetrics, RoleName};
 use crate::types::{Index, TypeConfig};
 
 use super::MetricsWatch;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use crate::clock::Clock;
 use crate::driver::{Published, Shared};
 use crate::health::Health;
-use crate::metrics::{Histograms, RaftMetrics};
+use crate::monitoring::metrics::{Histograms, RaftMetrics};
 use crate::network::NetworkError;
 use crate::runtime::IfThreadSafe;
 use crate::sync::{Latest, Watch, lock};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::health::{Health, HealthFault};
-use crate::metrics::RaftMetrics;
+use crate::monitoring::metrics::RaftMetrics;
 use crate::types::TypeConfig;
 
 /// The least time between two rounds of events about peers. Under load a peer may lag and catch up many times a second.

@@ -11,7 +11,7 @@ use crate::driver::write::queue::Taken;
 use crate::engine::{Input, WriteHold, WriteId};
 use crate::error::{Fatal, WriteError};
 use crate::message::{Body, Message, Rest};
-use crate::metrics::record;
+use crate::monitoring::metrics::record;
 use crate::sync::Reasons;
 use crate::types::TypeConfig;
 

@@ -9,7 +9,7 @@ use crate::driver::round::Round;
 use crate::driver::state::published::{Clocks, Published};
 use crate::engine::Engine;
 use crate::health::HealthFault;
-use crate::metrics::{RaftMetrics, RoleName, Standing};
+use crate::monitoring::metrics::{RaftMetrics, RoleName, Standing};
 use crate::types::{LogId, StoreId, Term, TypeConfig};
 
 use super::Replica;

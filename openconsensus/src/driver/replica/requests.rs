@@ -11,7 +11,7 @@ use crate::driver::state::event::{Reader, Request};
 use crate::driver::write::responders::{Responders, count_commands};
 use crate::engine::{Input, Reply, RequestId};
 use crate::error::{ReadError, WriteError};
-use crate::metrics::{Recorder, record};
+use crate::monitoring::metrics::{Recorder, record};
 use crate::runtime::SnapshotStream;
 use crate::types::{Index, LogId, TypeConfig};
 

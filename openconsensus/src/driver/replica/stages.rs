@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::engine::Engine;
-use crate::metrics::{Recorder, record};
+use crate::monitoring::metrics::{Recorder, record};
 use crate::prefetch::prefetch_ends;
 use crate::types::{Index, LogId, Term, TypeConfig};
 
@@ -108,7 +108,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::metrics::Histogram;
+    use crate::monitoring::metrics::Histogram;
     use crate::testing::start;
 
     fn ms(histogram: &Histogram) -> (u64, u64) {

@@ -1,6 +1,6 @@
 //! The published state of a node's leadership.
 
-use crate::leadership::LeadershipEvent;
+use crate::monitoring::leadership::LeadershipEvent;
 use crate::sync::Latest;
 use crate::types::{Index, Term};
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::clock::Clock;
 use crate::health::Health;
-use crate::metrics::{Histograms, PeerMetrics, RaftMetrics};
+use crate::monitoring::metrics::{Histograms, PeerMetrics, RaftMetrics};
 use crate::network::NetworkError;
 use crate::types::{LogTime, TypeConfig};
 

@@ -15,7 +15,7 @@ use crate::driver::write::queue::WriteQueue;
 use crate::engine::{Input, Reply};
 use crate::error::{ConfigError, Fatal, WriteError};
 use crate::health::Health;
-use crate::metrics::{Histograms, RaftMetrics, RoleName};
+use crate::monitoring::metrics::{Histograms, RaftMetrics, RoleName};
 use crate::sync::{Inbox, Latest, Reasons, RunQueue, Signal, TaskGuard, Tasks};
 use crate::types::{Index, TypeConfig};
 

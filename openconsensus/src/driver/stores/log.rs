@@ -12,7 +12,7 @@ use crate::driver::state::task::guarded;
 use crate::engine::{LogWrite, Period, WriteId};
 use crate::entries::Entries;
 use crate::error::Fatal;
-use crate::metrics::{Histogram, Recorder, record};
+use crate::monitoring::metrics::{Histogram, Recorder, record};
 use crate::prefetch::prefetch;
 use crate::runtime::{BoxFuture, MaybeSend};
 use crate::storage::{LogState, RaftLogStorage};

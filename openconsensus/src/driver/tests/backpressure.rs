@@ -5,8 +5,8 @@ use futures::{Stream, StreamExt};
 use super::*;
 use crate::config::WRITE_OVERHEAD_BYTES;
 use crate::entries::Entries;
-use crate::leadership::LeadershipEvent;
 use crate::message::WriteAnswer;
+use crate::monitoring::leadership::LeadershipEvent;
 
 /// The bytes that each command of these tests counts against the limit.
 pub(super) const WRITE_BYTES: u64 = WRITE_OVERHEAD_BYTES + 8;

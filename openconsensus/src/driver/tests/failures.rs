@@ -8,7 +8,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
 use super::*;
-use crate::metrics::ProgressName;
+use crate::monitoring::metrics::ProgressName;
 use crate::runtime::BoxFuture;
 
 thread_local! {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::driver::fakes::entries;
 use crate::error::StartError;
-use crate::metrics::ProgressName;
+use crate::monitoring::metrics::ProgressName;
 use crate::types::{HardState, MembershipAt};
 
 impl Node {

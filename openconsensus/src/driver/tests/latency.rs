@@ -1,7 +1,7 @@
 //! Latency histograms and message counters. Time is virtual, so every delay is exact.
 
 use super::*;
-use crate::metrics::{Histogram, Histograms};
+use crate::monitoring::metrics::{Histogram, Histograms};
 
 impl Node {
     fn histograms(&self) -> Arc<Histograms> {

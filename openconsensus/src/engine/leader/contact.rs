@@ -33,7 +33,7 @@ mod tests {
     use crate::config::Config;
     use crate::engine::{Input, Recovered};
     use crate::message::{AppendResult, Body, Message, VoteKind};
-    use crate::metrics::RoleName;
+    use crate::monitoring::metrics::RoleName;
     use crate::testing::{U64, start};
     use crate::types::{Entry, HardState, LogId, Membership, Payload};
 

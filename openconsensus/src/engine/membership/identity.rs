@@ -9,7 +9,7 @@ use crate::engine::progress::WrongStore;
 use crate::engine::{Engine, millis};
 use crate::health::HealthFault;
 use crate::message::{Body, Message};
-use crate::metrics::Stranger;
+use crate::monitoring::metrics::Stranger;
 use crate::types::{ClusterId, Introduction, LogId, Membership, Recipient, TypeConfig};
 
 /// The minimum interval between log events about rejected senders.

@@ -6,7 +6,7 @@ use crate::codec::MembershipGuard;
 use crate::engine::Engine;
 use crate::engine::leader::Context;
 use crate::entries::Entries;
-use crate::metrics::Stranger;
+use crate::monitoring::metrics::Stranger;
 use crate::types::{LogId, Membership, Payload, Recipient, Term, TypeConfig};
 
 /// The leader's check. It accepts everything under a custom driver, which names no codec.

@@ -5,7 +5,7 @@
 
 use crate::health::Health;
 use crate::message::SnapshotMeta;
-use crate::metrics::{RaftMetrics, Stranger};
+use crate::monitoring::metrics::{RaftMetrics, Stranger};
 use crate::types::{Membership, MembershipAt, MembershipChange, MembershipFields, TypeConfig};
 
 impl<C: TypeConfig> Membership<C> {
