@@ -140,8 +140,11 @@ impl<C: TypeConfig> Host<C> {
         let failed =
             |error| StartError::LogStorage(AnyError::new(&error).add_context(|| "listing the groups"));
         let listed = groups.load().await.map_err(failed)?;
-        crate::owner::check_host::<C>(id, listed.iter().map(|(_, node)| *node))?;
-        crate::owner::warn_of_mismatches(id, &[("stores", groups.owner()), ("network", network.owner())]);
+        crate::storage::owner::check_host::<C>(id, listed.iter().map(|(_, node)| *node))?;
+        crate::storage::owner::warn_of_mismatches(
+            id,
+            &[("stores", groups.owner()), ("network", network.owner())],
+        );
         let mut stored: BTreeMap<_, _> =
             listed.into_iter().map(|(group, id)| (group, Stored::Node(id))).collect();
         let unfinished = groups.unfinished_removals().await.map_err(failed)?;

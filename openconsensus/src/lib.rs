@@ -87,13 +87,11 @@ pub mod load;
 mod message;
 pub mod monitoring;
 mod network;
-mod owner;
 mod prefetch;
 mod raft;
 mod runtime;
 mod schema_rules;
 mod session;
-mod split;
 mod storage;
 mod sync;
 #[cfg(test)]
@@ -101,7 +99,6 @@ mod testing;
 mod transport;
 mod types;
 pub mod wire;
-mod witness;
 
 pub use anyerror::AnyError;
 pub use byte_form::ByteForm;
@@ -129,7 +126,6 @@ pub use message::SnapshotMeta;
 pub use monitoring::leadership::LeadershipEvent;
 pub use monitoring::metrics::{RaftMetrics, RoleName, Standing};
 pub use network::{NetworkError, RaftNetwork};
-pub use owner::Owner;
 pub use raft::{Freshness, LeadershipWatch, MetricsWatch, Raft, Session, Wait, WeakRaft};
 #[cfg(feature = "smol")]
 pub use runtime::SmolRuntime;
@@ -139,7 +135,9 @@ pub use runtime::{
     AsyncRuntime, BoxFuture, BoxStream, MaybeSend, MaybeSync, SnapshotStream, snapshot_stream,
 };
 pub use session::{NumberedWrite, SessionNumbers, SessionRow, Sessions};
-pub use split::begin_split_off;
+pub use storage::owner::Owner;
+pub use storage::split::begin_split_off;
+pub use storage::witness::{OrWitness, Witness, WitnessStorage};
 pub use storage::{
     AppliedState, ApplyBatch, FreeSpace, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot,
 };
@@ -153,7 +151,6 @@ pub use types::{
     LogTime, Membership, MembershipAt, MembershipChange, Payload, Schema, SchemaMismatch, SessionId,
     SessionWrite, Stamp, StoreId, Term, TypeConfig, ZoneLoss, check_zone_name,
 };
-pub use witness::{OrWitness, Witness, WitnessStorage};
 
 // The documentation shows these in their modules. Programs may use either path.
 #[doc(hidden)]

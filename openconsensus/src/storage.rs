@@ -2,7 +2,10 @@
 
 mod batch;
 mod free_space;
+pub(crate) mod owner;
 mod position;
+pub(crate) mod split;
+pub(crate) mod witness;
 
 use std::fmt;
 use std::future::Future;

@@ -23,8 +23,8 @@ use crate::message::{InstallSnapshot, InstallSnapshotResponse, SnapshotPart};
 use crate::network::{NetworkError, RaftNetwork};
 use crate::runtime::snapshot_stream;
 use crate::storage::Snapshot;
+use crate::storage::witness::without_state;
 use crate::types::{LogId, Recipient, Term, TypeConfig};
-use crate::witness::without_state;
 
 use outgoing::Outgoing;
 use source::Source;

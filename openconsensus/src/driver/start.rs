@@ -13,9 +13,9 @@ use crate::engine::{Engine, Input, Recovered};
 use crate::error::StartError;
 use crate::message::Message;
 use crate::network::RaftNetwork;
-use crate::owner;
 use crate::runtime::AsyncRuntime;
 use crate::session::Sessions;
+use crate::storage::owner;
 use crate::storage::{LogState, RaftLogStorage, RaftStateMachine};
 use crate::types::{GroupId, TypeConfig};
 

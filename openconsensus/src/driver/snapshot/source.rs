@@ -14,8 +14,8 @@ use crate::driver::state::throttle::{Permit, Priority};
 use crate::engine::{Input, Reply, RequestId, SnapshotId};
 use crate::message::SnapshotMeta;
 use crate::storage::Snapshot;
+use crate::storage::witness::without_state;
 use crate::types::TypeConfig;
-use crate::witness::without_state;
 
 /// What a transfer sends.
 pub(crate) enum Source<C: TypeConfig> {

@@ -6,9 +6,9 @@ use futures::{FutureExt, TryFutureExt, TryStreamExt, stream};
 
 use crate::compare::StateDigest;
 use crate::message::SnapshotMeta;
-use crate::owner::Owner;
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync, snapshot_stream};
 use crate::session::Sessions;
+use crate::storage::owner::Owner;
 use crate::storage::{AppliedState, ApplyBatch, RaftStateMachine, Snapshot};
 use crate::types::TypeConfig;
 
