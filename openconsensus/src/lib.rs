@@ -66,7 +66,6 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
-mod byte_form;
 mod clock;
 mod codec;
 mod compare;
@@ -101,7 +100,6 @@ mod types;
 pub mod wire;
 
 pub use anyerror::AnyError;
-pub use byte_form::ByteForm;
 #[cfg(feature = "postcard")]
 pub use codec::PostcardCodec;
 pub use codec::{CommandGuard, EntryCodec};
@@ -151,6 +149,7 @@ pub use types::{
     LogTime, Membership, MembershipAt, MembershipChange, Payload, Schema, SchemaMismatch, SessionId,
     SessionWrite, Stamp, StoreId, Term, TypeConfig, ZoneLoss, check_zone_name,
 };
+pub use wire::byte_form::ByteForm;
 
 // The documentation shows these in their modules. Programs may use either path.
 #[doc(hidden)]

@@ -3,6 +3,8 @@
 //! Only a network or store with an encoding of its own needs these. [`ByteNetwork`](crate::ByteNetwork) and
 //! [`ByteForm`](crate::ByteForm) encode a whole [`Message`].
 
+pub(crate) mod byte_form;
+
 pub use crate::entries::EncodedEntries;
 pub use crate::message::{
     AppendResult, Between, Body, Compare, DigestStatus, InstallSnapshot, InstallSnapshotResponse, Message,

@@ -18,7 +18,6 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 
-use crate::byte_form::ByteForm;
 use crate::codec::{CommandGuard, EntryCodec};
 use crate::config::Config;
 use crate::host::Host;
@@ -31,6 +30,7 @@ use crate::transport::receiver::Receiver;
 use crate::transport::request_network::RequestNetworkLimits;
 use crate::transport::request_network::lanes::{Executor, Lanes, Position};
 use crate::types::{CodecError, Schema, TypeConfig};
+use crate::wire::byte_form::ByteForm;
 
 use chunks::Chunks;
 use client::Client;

@@ -9,7 +9,6 @@ use anyerror::AnyError;
 use bytes::Bytes;
 use futures::future::{poll_immediate, try_join_all};
 
-use crate::byte_form::ByteForm;
 use crate::clock::within;
 use crate::codec::EntryCodec;
 use crate::message::Message;
@@ -19,6 +18,7 @@ use crate::sync::lock;
 use crate::transport::receiver::Receiver;
 use crate::transport::request_network::lanes::{Batch, Capacity, Carrier, Executor, Position, Progress};
 use crate::types::{CodecError, Schema, TypeConfig};
+use crate::wire::byte_form::ByteForm;
 
 use super::ByteTransport;
 use super::wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS};

@@ -10,13 +10,13 @@ use futures::channel::oneshot;
 use futures::future::RemoteHandle;
 use futures::{FutureExt, TryStreamExt};
 
-use crate::byte_form::ByteForm;
 use crate::clock::{Clock, within};
 use crate::codec::EntryCodec;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse};
 use crate::network::NetworkError;
 use crate::runtime::SnapshotStream;
 use crate::types::TypeConfig;
+use crate::wire::byte_form::ByteForm;
 
 use super::chunks::WINDOW_BYTES;
 use super::client::{Client, PIECES_MAX, Target, aborted, error_of};

@@ -26,7 +26,7 @@ const CORE: &[&str] = &[
     "monitoring::retype",
     "monitoring",
     "storage",
-    "byte_form",
+    "wire",
     "network",
     "schema_rules",
     "first_term",
@@ -49,7 +49,6 @@ const CORE: &[&str] = &[
     "transport::byte_network",
     "transport",
     "export",
-    "wire",
     "guide",
 ];
 
