@@ -21,11 +21,11 @@ use std::time::Duration;
 
 use metrics_facade::with_recorder;
 
-use crate::clock::deadline_after;
 use crate::health::Health;
 use crate::monitoring::metrics::RaftMetrics;
 use crate::raft::{MetricsWatch, Raft};
 use crate::runtime::MaybeSend;
+use crate::sync::clock::deadline_after;
 use crate::types::{Membership, TypeConfig};
 
 pub use host::HostExporter;

@@ -133,7 +133,7 @@ impl<C: TypeConfig> Raft<C> {
     }
 
     #[cfg(feature = "metrics")]
-    pub(crate) fn clock(&self) -> Arc<dyn crate::clock::Clock> {
+    pub(crate) fn clock(&self) -> Arc<dyn crate::sync::clock::Clock> {
         self.shared().clock.clone()
     }
 

@@ -1,5 +1,6 @@
 //! Synchronization primitives that need no runtime.
 
+pub(crate) mod clock;
 mod inbox;
 mod signal;
 mod watch;

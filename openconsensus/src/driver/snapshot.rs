@@ -13,7 +13,6 @@ use futures::channel::oneshot;
 use futures::{FutureExt, select_biased, stream};
 use tracing::Instrument;
 
-use crate::clock::reached;
 use crate::driver::state::event::Event;
 use crate::driver::state::shared::Shared;
 use crate::driver::state::throttle::Priority;
@@ -24,6 +23,7 @@ use crate::network::{NetworkError, RaftNetwork};
 use crate::runtime::snapshot_stream;
 use crate::storage::Snapshot;
 use crate::storage::witness::without_state;
+use crate::sync::clock::reached;
 use crate::types::{LogId, Recipient, Term, TypeConfig};
 
 use outgoing::Outgoing;

@@ -9,7 +9,6 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 
-use crate::clock::Timer;
 use crate::config::ValidConfig;
 use crate::driver::replica::Replica;
 use crate::driver::round::Round;
@@ -20,6 +19,7 @@ use crate::driver::stores::offload::Yields;
 use crate::message::Message;
 use crate::network::RaftNetwork;
 use crate::runtime::AsyncRuntime;
+use crate::sync::clock::Timer;
 use crate::sync::{RunQueue, lock};
 use crate::types::TypeConfig;
 

@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use crate::clock::reached;
 use crate::driver::monitor::{Actions, Outgoing};
 use crate::engine::Input;
 use crate::network::RaftNetwork;
 use crate::runtime::AsyncRuntime;
+use crate::sync::clock::reached;
 use crate::sync::lock;
 use crate::types::{GroupId, TypeConfig};
 

@@ -5,9 +5,9 @@ use std::sync::Weak;
 
 use futures::{StreamExt, stream};
 
-use crate::clock::reached;
 use crate::raft::Raft;
 use crate::runtime::AsyncRuntime;
+use crate::sync::clock::reached;
 use crate::sync::lock;
 use crate::types::{GroupId, TypeConfig};
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-use crate::clock::deadline_after;
 use crate::compare::Comparison;
 use crate::driver::{CompareCall, Event};
 use crate::error::CompareError;
+use crate::sync::clock::deadline_after;
 use crate::types::TypeConfig;
 
 use super::Raft;

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::clock::reached;
 use crate::driver::EnqueueMode;
 use crate::error::WriteError;
 use crate::session::{NumberedWrite, SessionNumbers};
+use crate::sync::clock::reached;
 use crate::sync::lock;
 use crate::types::{SessionId, SessionWrite, TypeConfig};
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 
-use crate::clock::{Clock, deadline_after, reached};
 use crate::error::WaitError;
 use crate::monitoring::metrics::{RaftMetrics, RoleName};
+use crate::sync::clock::{Clock, deadline_after, reached};
 use crate::types::{Index, TypeConfig};
 
 use super::MetricsWatch;

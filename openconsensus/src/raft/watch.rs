@@ -4,12 +4,12 @@ use std::fmt;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 
-use crate::clock::Clock;
 use crate::driver::{Published, Shared};
 use crate::health::Health;
 use crate::monitoring::metrics::{Histograms, RaftMetrics};
 use crate::network::NetworkError;
 use crate::runtime::IfThreadSafe;
+use crate::sync::clock::Clock;
 use crate::sync::{Latest, Watch, lock};
 use crate::types::TypeConfig;
 

@@ -9,13 +9,13 @@ use std::ops::Range;
 
 use anyerror::AnyError;
 
-use crate::clock::Clock;
 use crate::driver::stores::catch_up::is_corruption;
 use crate::engine::Recovered;
 use crate::entries::Entries;
 use crate::error::StartError;
 use crate::runtime::AsyncRuntime;
 use crate::storage::{AppliedState, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
+use crate::sync::clock::Clock;
 use crate::types::{Index, LOST_ZONES, LogId, LogTime, MembershipAt, Payload, StoreId, TypeConfig};
 
 use super::foreign_snapshot;

@@ -2,12 +2,12 @@
 
 use anyerror::AnyError;
 
-use crate::clock::Clock;
 use crate::codec::MembershipGuard;
 use crate::error::{RepairError, StartError};
 use crate::first_term::{RepairOptions, first_term, raised_to, term_min};
 use crate::runtime::AsyncRuntime;
 use crate::storage::{LogState, RaftLogStorage, RaftStateMachine, Snapshot};
+use crate::sync::clock::Clock;
 use crate::types::{
     ClusterId, Entry, HardState, Index, LogId, Membership, Payload, StoreId, Term, TypeConfig, inserted,
 };

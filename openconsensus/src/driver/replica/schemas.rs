@@ -8,7 +8,6 @@ use anyerror::AnyError;
 use futures::future::join_all;
 use futures::{FutureExt, select_biased};
 
-use crate::clock::reached;
 use crate::driver::round::Round;
 use crate::driver::state::event::{Event, SchemaQuery, SchemaReport, Schemas};
 use crate::driver::state::task::supervised;
@@ -17,6 +16,7 @@ use crate::error::{ChangeMembershipError, JoinError};
 use crate::network::NetworkError;
 use crate::runtime::BoxFuture;
 use crate::schema_rules as rules;
+use crate::sync::clock::reached;
 use crate::types::{Schema, TypeConfig, inserted};
 
 use super::Replica;

@@ -12,12 +12,12 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{empty, try_unfold};
 
-use crate::clock::reached;
 use crate::config::{PIECE_BYTES_MAX, RESUME_BUFFER_BYTES_MAX};
 use crate::driver::state::integrity::{Checksum, checked};
 use crate::driver::state::shared::Shared;
 use crate::message::ReceivedSnapshot;
 use crate::runtime::{SnapshotStream, snapshot_stream};
+use crate::sync::clock::reached;
 use crate::sync::lock;
 use crate::types::TypeConfig;
 

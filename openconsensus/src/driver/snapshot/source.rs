@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::{FutureExt, select_biased};
 
-use crate::clock::reached;
 use crate::driver::state::event::Event;
 use crate::driver::state::shared::{Shared, call_engine};
 use crate::driver::state::throttle::{Permit, Priority};
@@ -15,6 +14,7 @@ use crate::engine::{Input, Reply, RequestId, SnapshotId};
 use crate::message::SnapshotMeta;
 use crate::storage::Snapshot;
 use crate::storage::witness::without_state;
+use crate::sync::clock::reached;
 use crate::types::TypeConfig;
 
 /// What a transfer sends.

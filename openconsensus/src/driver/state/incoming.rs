@@ -13,9 +13,9 @@ use futures::channel::oneshot;
 use futures::stream::try_unfold;
 use futures::{FutureExt, StreamExt, TryStreamExt, select_biased};
 
-use crate::clock::reached;
 use crate::message::{InstallSnapshot, ReceivedSnapshot, SnapshotPart};
 use crate::runtime::{SnapshotStream, snapshot_stream};
+use crate::sync::clock::reached;
 use crate::sync::{TaskGuard, Tasks, lock};
 use crate::types::{Term, TypeConfig};
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::clock::Clock;
 use crate::health::Health;
 use crate::monitoring::metrics::{Histograms, PeerMetrics, RaftMetrics};
 use crate::network::NetworkError;
+use crate::sync::clock::Clock;
 use crate::types::{LogTime, TypeConfig};
 
 pub(crate) struct Published<C: TypeConfig> {

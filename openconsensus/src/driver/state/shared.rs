@@ -7,7 +7,6 @@ use std::time::Instant;
 
 use futures::channel::oneshot;
 
-use crate::clock::Clock;
 use crate::config::{Config, ValidConfig};
 use crate::driver::write::admission::Admission;
 use crate::driver::write::applying::Applying;
@@ -16,6 +15,7 @@ use crate::engine::{Input, Reply};
 use crate::error::{ConfigError, Fatal, WriteError};
 use crate::health::Health;
 use crate::monitoring::metrics::{Histograms, RaftMetrics, RoleName};
+use crate::sync::clock::Clock;
 use crate::sync::{Inbox, Latest, Reasons, RunQueue, Signal, TaskGuard, Tasks};
 use crate::types::{Index, TypeConfig};
 

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use futures::channel::oneshot;
 use futures::{FutureExt, select_biased};
 
-use crate::clock::{Clock, reached};
 use crate::config::Tuning;
+use crate::sync::clock::{Clock, reached};
 use crate::sync::lock;
 use crate::types::{Membership, TypeConfig};
 

@@ -10,10 +10,10 @@ use std::time::Instant;
 
 use futures::channel::oneshot;
 
-use crate::clock::Clock;
 use crate::config::WRITE_OVERHEAD_BYTES;
 use crate::error::WriteError;
 use crate::load::{Calls, Overload};
+use crate::sync::clock::Clock;
 use crate::sync::{Reasons, Signal, lock};
 use crate::types::{Commands, LogId, SessionWrite, TypeConfig};
 

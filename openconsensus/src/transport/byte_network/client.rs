@@ -9,11 +9,11 @@ use anyerror::AnyError;
 use bytes::Bytes;
 use futures::future::{poll_immediate, try_join_all};
 
-use crate::clock::within;
 use crate::codec::EntryCodec;
 use crate::message::Message;
 use crate::network::NetworkError;
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync};
+use crate::sync::clock::within;
 use crate::sync::lock;
 use crate::transport::receiver::Receiver;
 use crate::transport::request_network::lanes::{Batch, Capacity, Carrier, Executor, Position, Progress};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::channel::oneshot;
 
-use crate::clock::within;
+use crate::sync::clock::within;
 use crate::sync::lock;
 use crate::transport::request_network::lanes::{Executor, Position};
 use crate::types::TypeConfig;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
 
-use crate::clock::within;
 use crate::message::{AppendResult, Body, Message};
+use crate::sync::clock::within;
 use crate::sync::lock;
 use crate::transport::request_network::lanes::Executor;
 use crate::types::{GroupId, Index, TypeConfig};

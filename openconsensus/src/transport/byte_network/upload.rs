@@ -10,11 +10,11 @@ use futures::channel::oneshot;
 use futures::future::RemoteHandle;
 use futures::{FutureExt, TryStreamExt};
 
-use crate::clock::{Clock, within};
 use crate::codec::EntryCodec;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse};
 use crate::network::NetworkError;
 use crate::runtime::SnapshotStream;
+use crate::sync::clock::{Clock, within};
 use crate::types::TypeConfig;
 use crate::wire::byte_form::ByteForm;
 

@@ -13,8 +13,8 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{MaybeDone, RemoteHandle, join, maybe_done};
 
-use crate::clock::{reached, within};
 use crate::runtime::BoxFuture;
+use crate::sync::clock::{reached, within};
 use crate::sync::lock;
 use crate::transport::request_network::lanes::Executor;
 

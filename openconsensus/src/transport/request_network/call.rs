@@ -9,9 +9,9 @@ use anyerror::AnyError;
 use futures::FutureExt;
 use futures::future::{MaybeDone, maybe_done};
 
-use crate::clock::Clock;
 use crate::network::NetworkError;
 use crate::runtime::{BoxFuture, MaybeSend};
+use crate::sync::clock::Clock;
 use crate::types::TypeConfig;
 
 pub(super) struct Call<C: TypeConfig> {

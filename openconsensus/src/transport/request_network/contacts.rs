@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-use crate::clock::within;
+use crate::sync::clock::within;
 use crate::sync::lock;
 use crate::types::TypeConfig;
 

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyerror::AnyError;
 
-use crate::clock::Timer;
 use crate::message::Message;
 use crate::network::NetworkError;
+use crate::sync::clock::Timer;
 use crate::sync::lock;
 use crate::types::TypeConfig;
 

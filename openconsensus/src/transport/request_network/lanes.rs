@@ -5,10 +5,10 @@ use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use crate::clock::Clock;
 use crate::message::{Body, Message, WriteAnswer};
 use crate::network::NetworkError;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync};
+use crate::sync::clock::Clock;
 use crate::sync::lock;
 use crate::transport::receiver::Receiver;
 use crate::types::TypeConfig;

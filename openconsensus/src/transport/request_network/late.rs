@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
-use crate::clock::Clock;
 use crate::network::NetworkError;
+use crate::sync::clock::Clock;
 use crate::types::TypeConfig;
 
 use super::call::Call;

@@ -30,7 +30,6 @@ pub(super) fn is_sans_io(source: &Source, found: &mut Findings) {
         "UdpSocket",
     ];
     const MODULES: &[&str] = &[
-        "crate::clock",
         "crate::driver",
         "crate::host",
         "crate::raft",

@@ -12,7 +12,6 @@ const CORE: &[&str] = &[
     "load",
     "types",
     "sync",
-    "clock",
     "codec",
     "compare",
     "error",

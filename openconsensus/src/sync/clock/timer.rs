@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use futures::FutureExt;
 
-use crate::clock::Clock;
 use crate::runtime::BoxTimer;
+use crate::sync::clock::Clock;
 
 /// A timer for a deadline that usually moves later.
 ///
