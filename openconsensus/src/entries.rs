@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::prefetch::{Depth, prefetch, prefetch_shared};
+use crate::types::prefetch::{Depth, prefetch, prefetch_shared};
 use crate::types::{CodecError, Commands, Entry, Index, LogId, LogTime, Payload, TypeConfig};
 
 mod batch;

@@ -67,7 +67,6 @@
 #![warn(missing_docs)]
 
 mod codec;
-mod compare;
 mod config;
 #[doc(hidden)]
 pub mod driver;
@@ -85,7 +84,6 @@ pub mod load;
 mod message;
 pub mod monitoring;
 mod network;
-mod prefetch;
 mod raft;
 mod runtime;
 mod schema_rules;
@@ -104,7 +102,6 @@ pub use codec::PostcardCodec;
 pub use codec::{CommandGuard, EntryCodec};
 #[cfg(feature = "msgpack")]
 pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
-pub use compare::{Comparison, NoDigest, StateDigest};
 pub use config::{Config, NodeOptions, SnapshotPolicy, Tuning};
 pub use driver::repair::{
     LatestLog, WitnessReplay, import_cluster, latest_log, recover_cluster, recover_cluster_with,
@@ -143,6 +140,7 @@ pub use transport::receiver::Receiver;
 pub use transport::request_network::{RequestNetwork, RequestNetworkLimits, RequestTransport};
 #[doc(hidden)]
 pub use types::MembershipFields;
+pub use types::compare::{Comparison, NoDigest, StateDigest};
 pub use types::{
     ClusterId, CodecError, Commands, Condition, DeploymentId, Entry, GroupId, HardState, Index, LogId,
     LogTime, Membership, MembershipAt, MembershipChange, Payload, Schema, SchemaMismatch, SessionId,

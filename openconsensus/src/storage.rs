@@ -13,11 +13,11 @@ use std::io;
 use std::ops::Range;
 
 use crate::codec::CommandGuard;
-use crate::compare::StateDigest;
 use crate::entries::Entries;
 use crate::message::SnapshotMeta;
 use crate::runtime::{BoxFuture, MaybeSend, SnapshotStream};
 use crate::session::Sessions;
+use crate::types::compare::StateDigest;
 use crate::types::{HardState, Index, LogId, LogTime, MembershipAt, TypeConfig};
 
 pub use batch::ApplyBatch;

@@ -2,6 +2,8 @@
 //!
 //! Each module imports only those above it in this list.
 
+pub(crate) mod prefetch;
+
 mod collect;
 
 mod ids;
@@ -23,6 +25,8 @@ mod session;
 mod entry;
 
 mod commands;
+
+pub(crate) mod compare;
 
 pub use codec_error::CodecError;
 pub(crate) use codec_error::LOST_ZONES;

@@ -39,8 +39,8 @@ use crate::engine::{Effects, Engine, Input, Period, SnapshotId};
 use crate::error::Fatal;
 use crate::load::Overload;
 use crate::message::Message;
-use crate::prefetch::{Depth, prefetch, prefetch_shared};
 use crate::sync::{Reasons, TaskGuard};
+use crate::types::prefetch::{Depth, prefetch, prefetch_shared};
 use crate::types::{GroupId, TypeConfig};
 
 use batching::Batching;

@@ -13,8 +13,8 @@ use crate::driver::state::task::guarded;
 use crate::driver::stores::offload::Yields;
 use crate::engine::Effects;
 use crate::monitoring::metrics::{Histograms, Recorder};
-use crate::prefetch::Gradual;
 use crate::sync::Latest;
+use crate::types::prefetch::Gradual;
 use crate::types::{LogTime, TypeConfig};
 
 use clock_watch::ClockWatch;

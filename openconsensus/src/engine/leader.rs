@@ -33,7 +33,7 @@ use crate::entries::NewEntries;
 use crate::message::{Body, Message};
 use crate::monitoring::leadership::LeadershipEvent;
 use crate::monitoring::metrics::Counters;
-use crate::prefetch::{Depth, prefetch};
+use crate::types::prefetch::{Depth, prefetch};
 use crate::types::{Entry, Index, LogId, Membership, Payload, Term, TypeConfig};
 
 use rounds::RoundTimes;

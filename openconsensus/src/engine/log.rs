@@ -10,8 +10,8 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use crate::entries::{Entries, check_order};
-use crate::prefetch::{Depth, prefetch};
 use crate::storage::AppliedState;
+use crate::types::prefetch::{Depth, prefetch};
 use crate::types::{Entry, Index, LogId, Membership, MembershipAt, Payload, StoreId, Term, TypeConfig};
 
 use super::fingerprint;

@@ -1,7 +1,7 @@
 //! The memory of an engine, of which a host may run thousands: releases what is unused, and prefetches what a write needs.
 
-use crate::prefetch::{Depth, prefetch};
 use crate::types::TypeConfig;
+use crate::types::prefetch::{Depth, prefetch};
 
 use super::{Engine, Role};
 

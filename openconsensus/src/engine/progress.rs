@@ -11,7 +11,7 @@ use crate::engine::leader::Context;
 use crate::engine::policy::ReceivedReport;
 use crate::engine::{fingerprint, millis};
 use crate::monitoring::metrics::ProgressName;
-use crate::prefetch::prefetch_ends;
+use crate::types::prefetch::prefetch_ends;
 use crate::types::{ClusterId, Index, LogId, TypeConfig};
 
 /// The back-off before resending a snapshot or lost entries doubles at most this many times.

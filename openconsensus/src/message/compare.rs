@@ -1,7 +1,7 @@
 //! The messages of a replica comparison.
 
-use crate::compare::StateDigest;
 use crate::types::Index;
+use crate::types::compare::StateDigest;
 
 /// A message of [`Raft::compare_replicas`](crate::Raft::compare_replicas). The driver handles it, and the engine ignores it.
 ///

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-use crate::compare::Comparison;
 use crate::driver::{CompareCall, Event};
 use crate::error::CompareError;
 use crate::sync::clock::deadline_after;
 use crate::types::TypeConfig;
+use crate::types::compare::Comparison;
 
 use super::Raft;
 

@@ -4,13 +4,13 @@ use std::{fmt, io};
 
 use futures::{FutureExt, TryFutureExt, TryStreamExt, stream};
 
-use crate::compare::StateDigest;
 use crate::message::SnapshotMeta;
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync, snapshot_stream};
 use crate::session::Sessions;
 use crate::storage::owner::Owner;
 use crate::storage::{AppliedState, ApplyBatch, RaftStateMachine, Snapshot};
 use crate::types::TypeConfig;
+use crate::types::compare::StateDigest;
 
 /// Durable storage for the one record of a witness: the metadata of its latest snapshot. `openconsensus-wal` has `WitnessFiles`.
 ///

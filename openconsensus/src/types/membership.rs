@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::identity::{ClusterId, StoreId};
 use super::ids::LogId;
 use super::type_config::TypeConfig;
-use crate::prefetch::{Depth, prefetch};
+use crate::types::prefetch::{Depth, prefetch};
 
 pub use fields::MembershipFields;
 use zones::Zones;

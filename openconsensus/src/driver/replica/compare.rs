@@ -11,12 +11,12 @@ use std::time::Instant;
 use futures::FutureExt;
 use futures::channel::oneshot;
 
-use crate::compare::Comparison;
 use crate::driver::state::event::CompareCall;
 use crate::driver::stores::digest::Capture;
 use crate::error::CompareError;
 use crate::message::{Body, Compare, DigestStatus, Message};
 use crate::sync::lock;
+use crate::types::compare::Comparison;
 use crate::types::{Index, Term, TypeConfig};
 
 use super::{Replica, earliest};

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::engine::Engine;
 use crate::monitoring::metrics::{Recorder, record};
-use crate::prefetch::prefetch_ends;
+use crate::types::prefetch::prefetch_ends;
 use crate::types::{Index, LogId, Term, TypeConfig};
 
 /// The batches that this leader has appended but not yet applied. Timestamps are those of the worker's rounds.

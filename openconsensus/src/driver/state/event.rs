@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use futures::channel::oneshot;
 
-use crate::compare::Comparison;
 use crate::engine::{Input, Reply};
 use crate::error::{CompareError, ReadError, WriteError};
 use crate::message::Message;
 use crate::network::NetworkError;
 use crate::runtime::SnapshotStream;
 use crate::storage::Snapshot;
+use crate::types::compare::Comparison;
 use crate::types::{Index, LogId, Schema, SessionWrite, TypeConfig};
 
 use super::backlog::Counted;

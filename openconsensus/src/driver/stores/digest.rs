@@ -6,11 +6,11 @@ use std::panic::AssertUnwindSafe;
 use futures::channel::oneshot;
 use futures::{FutureExt, select_biased};
 
-use crate::compare::StateDigest;
 use crate::driver::state::task::panic_text;
 use crate::message::DigestStatus;
 use crate::runtime::BoxFuture;
 use crate::types::Index;
+use crate::types::compare::StateDigest;
 
 /// Bounds the size of a message that carries an error.
 const ERROR_CHARS_MAX: usize = 300;

@@ -13,9 +13,9 @@ use crate::engine::{LogWrite, Period, WriteId};
 use crate::entries::Entries;
 use crate::error::Fatal;
 use crate::monitoring::metrics::{Histogram, Recorder, record};
-use crate::prefetch::prefetch;
 use crate::runtime::{BoxFuture, MaybeSend};
 use crate::storage::{LogState, RaftLogStorage};
+use crate::types::prefetch::prefetch;
 use crate::types::{HardState, Index, LogId, TypeConfig};
 
 use super::fifo::Fifo;

@@ -11,9 +11,9 @@ use futures::FutureExt;
 use crate::driver::state::task::poll_guarded;
 use crate::entries::Entries;
 use crate::error::Fatal;
-use crate::prefetch::prefetch;
 use crate::runtime::{AsyncRuntime, BoxFuture};
 use crate::storage::{RaftLogReader, RaftStateMachine};
+use crate::types::prefetch::prefetch;
 use crate::types::{LogId, TypeConfig};
 
 use super::applier::{AnyApplier, Applier, Call, Committed, Done, Job, Queued, Work};

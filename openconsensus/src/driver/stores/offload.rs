@@ -6,10 +6,10 @@ use std::task::{Context, Poll, Waker};
 
 use crate::driver::state::task::poll_guarded;
 use crate::error::Fatal;
-use crate::prefetch::prefetch_shared;
 use crate::runtime::BoxFuture;
 use crate::sync::lock;
 use crate::types::TypeConfig;
+use crate::types::prefetch::prefetch_shared;
 
 use super::applier::{Call, Done, Job};
 

@@ -9,8 +9,8 @@ use crate::driver::round::Round;
 use crate::driver::state::task::guarded;
 use crate::error::Fatal;
 use crate::message::{Body, Message};
-use crate::prefetch::{Depth, prefetch};
 use crate::types::TypeConfig;
+use crate::types::prefetch::{Depth, prefetch};
 
 use super::group_map::GroupMap;
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::error::WriteError;
-use crate::prefetch::prefetch_ends;
+use crate::types::prefetch::prefetch_ends;
 use crate::types::{Index, LogId, Term, TypeConfig};
 
 use super::responders::{Responder, Responders};

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::engine::fingerprint;
-use crate::prefetch::prefetch;
+use crate::types::prefetch::prefetch;
 
 /// The most send times that are kept per election timeout.
 const TIMES_MAX: u32 = 256;

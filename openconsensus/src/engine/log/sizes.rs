@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::engine::Fingerprint;
-use crate::prefetch::prefetch_ends;
+use crate::types::prefetch::prefetch_ends;
 use crate::types::{Index, TypeConfig};
 
 use super::tail::partition_from_end;

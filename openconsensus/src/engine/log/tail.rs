@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::engine::fingerprint;
 use crate::entries::Entries;
-use crate::prefetch::{Depth, prefetch_ends};
+use crate::types::prefetch::{Depth, prefetch_ends};
 use crate::types::{Index, TypeConfig};
 
 /// How many items at the end are scanned before falling back to binary search.

@@ -8,7 +8,7 @@ use crate::engine::effects::{LogWrite, WriteId};
 use crate::engine::log::Log;
 use crate::engine::{Reply, RequestId, fingerprint};
 use crate::message::{AppendResult, Body, Message};
-use crate::prefetch::prefetch_ends;
+use crate::types::prefetch::prefetch_ends;
 use crate::types::{HardState, Index, LogId, TypeConfig};
 
 /// The staged write, the writes in flight, and the messages that wait for them.

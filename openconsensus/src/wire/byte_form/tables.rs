@@ -8,7 +8,6 @@ use bytes::Bytes;
 
 use crate::codec::EntryCodec;
 use crate::codec::form::{Field, converted, put_varint, structs, take_varint};
-use crate::compare::StateDigest;
 use crate::error::{ChangeMembershipError, Fatal, JoinError, LeaderHint};
 use crate::message::{
     AppendResult, Between, Body, Compare, DigestStatus, InstallSnapshot, InstallSnapshotResponse, Message,
@@ -16,6 +15,7 @@ use crate::message::{
     WriteAnswer,
 };
 use crate::storage::{AppliedState, LogState};
+use crate::types::compare::StateDigest;
 use crate::types::{
     CodecError, Condition, HardState, Introduction, LogId, LogTime, MembershipAt, MembershipChange,
     Recipient, TypeConfig,

@@ -8,12 +8,10 @@ use crate::source::{Source, file, sources};
 /// above or below the rest of `a`.
 const CORE: &[&str] = &[
     "runtime",
-    "prefetch",
     "load",
     "types",
     "sync",
     "codec",
-    "compare",
     "error",
     "config",
     "entries",

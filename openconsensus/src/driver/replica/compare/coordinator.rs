@@ -12,10 +12,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::compare::{Comparison, NoDigest};
 use crate::config::ValidConfig;
 use crate::message::signal::Signal;
 use crate::message::{Body, Compare, DigestStatus};
+use crate::types::compare::{Comparison, NoDigest};
 use crate::types::{Index, Membership, TypeConfig, inserted};
 
 /// How many indexes one comparison tries.
@@ -232,9 +232,9 @@ impl<C: TypeConfig> Coordinator<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compare::StateDigest;
     use crate::config::Config;
     use crate::testing::{U64, start};
+    use crate::types::compare::StateDigest;
 
     fn done(bits: u128) -> DigestStatus {
         DigestStatus::Done(StateDigest::from_bits(bits))

@@ -7,7 +7,9 @@ mod serialized;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::types::{Index, Membership, TypeConfig};
+use super::ids::Index;
+use super::membership::Membership;
+use super::type_config::TypeConfig;
 
 pub use digest::StateDigest;
 

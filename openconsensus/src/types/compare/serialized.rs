@@ -7,7 +7,7 @@ use std::io;
 use serde::ser::{self, Serialize, Serializer};
 use siphasher::sip128::SipHasher13;
 
-use crate::types::CodecError;
+use super::super::codec_error::CodecError;
 
 use super::digest::{StateDigest, write_field};
 
