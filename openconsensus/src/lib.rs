@@ -75,7 +75,6 @@ mod entries;
 mod error;
 #[cfg(feature = "metrics")]
 pub mod export;
-mod first_term;
 pub mod guide;
 mod health;
 mod host;
@@ -113,7 +112,6 @@ pub use error::{
     LeaderHint, OpenError, PurgeError, ReadError, RepairError, SnapshotError, StartError, TransferError,
     WaitError, WriteError,
 };
-pub use first_term::RepairOptions;
 pub use health::{Health, HealthFault};
 pub use host::{DeploymentMismatch, GroupChanges, Groups, Host, HostOptions, PeerHost};
 pub use message::SnapshotMeta;
@@ -129,6 +127,7 @@ pub use runtime::{
     AsyncRuntime, BoxFuture, BoxStream, MaybeSend, MaybeSync, SnapshotStream, snapshot_stream,
 };
 pub use session::{NumberedWrite, SessionNumbers, SessionRow, Sessions};
+pub use storage::first_term::RepairOptions;
 pub use storage::owner::Owner;
 pub use storage::split::begin_split_off;
 pub use storage::witness::{OrWitness, Witness, WitnessStorage};

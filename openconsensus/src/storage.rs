@@ -1,6 +1,7 @@
 //! The log storage and state machine traits, and their contracts.
 
 mod batch;
+pub(crate) mod first_term;
 mod free_space;
 pub(crate) mod owner;
 mod position;

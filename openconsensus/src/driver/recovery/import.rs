@@ -1,8 +1,8 @@
 //! Creates a cluster from a state that no cluster of this library wrote.
 
 use crate::error::RepairError;
-use crate::first_term::{RepairOptions, term_min};
 use crate::runtime::AsyncRuntime;
+use crate::storage::first_term::{RepairOptions, term_min};
 use crate::storage::{ApplyBatch, RaftLogStorage, RaftStateMachine};
 use crate::types::{ClusterId, Entry, LogId, Payload, TypeConfig};
 

@@ -4,8 +4,8 @@ use anyerror::AnyError;
 
 use crate::codec::MembershipGuard;
 use crate::error::{RepairError, StartError};
-use crate::first_term::{RepairOptions, first_term, raised_to, term_min};
 use crate::runtime::AsyncRuntime;
+use crate::storage::first_term::{RepairOptions, first_term, raised_to, term_min};
 use crate::storage::{LogState, RaftLogStorage, RaftStateMachine, Snapshot};
 use crate::sync::clock::Clock;
 use crate::types::{

@@ -1,8 +1,8 @@
 //! Disaster recovery: continues a survivor's log with the entries that only a witness has.
 
 use crate::error::{RepairError, StartError};
-use crate::first_term::first_term;
 use crate::runtime::AsyncRuntime;
+use crate::storage::first_term::first_term;
 use crate::storage::{LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
 use crate::types::{HardState, Index, LogId, TypeConfig};
 

@@ -26,7 +26,6 @@ const CORE: &[&str] = &[
     "wire",
     "network",
     "schema_rules",
-    "first_term",
     "engine",
     "driver::write",
     "driver::state",
