@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use super::identity::{ClusterId, StoreId};
 use super::ids::LogId;
+use super::prefetch::{Depth, prefetch};
 use super::type_config::TypeConfig;
-use crate::types::prefetch::{Depth, prefetch};
 
 pub use fields::MembershipFields;
 use zones::Zones;
