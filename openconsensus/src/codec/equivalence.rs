@@ -3,12 +3,16 @@
 //! Comparing their encodings would not do. A format may write the same bytes for different values, such as `None` and `Some(None)`,
 //! and different bytes for equal ones, such as two hash maps.
 
+mod sinks;
+
 use std::fmt::{Debug, Display};
 use std::mem::discriminant;
 
 use serde::ser::{self, Serialize, Serializer};
 
 use crate::types::CodecError;
+
+use sinks::{Canonical, Comparison, Record, Sink};
 
 /// How much of a value an error shows.
 const SHOWN_CHARS_MAX: usize = 200;
@@ -26,15 +30,16 @@ pub(super) fn check<T: Serialize + Debug>(original: &T, decoded: &T) -> Result<(
 }
 
 pub(super) fn serialize_alike<T: Serialize>(left: &T, right: &T) -> Result<bool, CodecError> {
-    Ok(traces_match(left, right, false)? || traces_match(left, right, true)?)
+    let record = trace(left, Record::new())?;
+    // Most values serialize in the same order, which needs neither a second buffer nor sorting.
+    Ok(trace(right, Comparison::with(&record))?.is_equal()
+        || trace(left, Canonical::default())? == trace(right, Canonical::default())?)
 }
 
-fn traces_match<T: Serialize>(original: &T, decoded: &T, sorts: bool) -> Result<bool, CodecError> {
-    let mut trace = Trace { out: Vec::with_capacity(1000), sorts };
-    original.serialize(&mut trace)?;
-    let middle = trace.out.len();
-    decoded.serialize(&mut trace)?;
-    Ok(trace.out[..middle] == trace.out[middle..])
+fn trace<T: Serialize, S: Sink>(value: &T, sink: S) -> Result<S, CodecError> {
+    let mut trace = Trace(sink);
+    value.serialize(&mut trace).map_err(|error| *error)?;
+    Ok(trace.0)
 }
 
 fn shown(value: &dyn Debug) -> String {
@@ -51,73 +56,63 @@ impl ser::Error for CodecError {
     }
 }
 
-/// A serializer that records every call unambiguously: a tag, then the arguments.
-struct Trace {
-    out: Vec<u8>,
-    /// Whether the elements of maps and sequences are put into a canonical order.
-    sorts: bool,
+/// A box returns in a register.
+impl ser::Error for Box<CodecError> {
+    fn custom<T: Display>(message: T) -> Self {
+        CodecError::new(message).into()
+    }
 }
 
-/// An open sequence, map, tuple or struct.
-struct Compound<'a> {
-    trace: &'a mut Trace,
-    /// Where each element that is to be sorted starts.
-    starts: Vec<usize>,
-}
+/// A serializer that writes every call unambiguously: a tag, then the arguments.
+struct Trace<S>(S);
 
-type Done = Result<(), CodecError>;
-type Opened<'a> = Result<Compound<'a>, CodecError>;
+type Done = Result<(), Box<CodecError>>;
+type Opened<T> = Result<T, Box<CodecError>>;
 
-impl Trace {
-    #[inline]
-    fn fixed(&mut self, tag: u8, bytes: &[u8]) -> Done {
-        self.out.push(tag);
-        self.out.extend_from_slice(bytes);
+impl<S: Sink> Trace<S> {
+    #[inline(always)]
+    fn fixed<const N: usize>(&mut self, tag: u8, bytes: [u8; N]) -> Done {
+        self.0.write(tag, &bytes);
         Ok(())
     }
 
     #[inline]
     fn sized(&mut self, tag: u8, bytes: &[u8]) -> Done {
-        self.fixed(tag, &bytes.len().to_le_bytes())?;
-        self.out.extend_from_slice(bytes);
+        self.fixed(tag, bytes.len().to_le_bytes())?;
+        self.0.write(b'"', bytes);
         Ok(())
+    }
+
+    #[inline(always)]
+    fn name(&mut self, tag: u8, name: &'static str) -> Done {
+        if S::IS_CANONICAL {
+            return self.sized(tag, name.as_bytes());
+        }
+        // Static strings with the same address and length are equal.
+        self.fixed(tag, ((name.len() as u128) << 64 | name.as_ptr().addr() as u128).to_le_bytes())
     }
 
     #[inline]
     fn variant(&mut self, index: u32) -> Done {
-        self.fixed(b'V', &index.to_le_bytes())
+        self.fixed(b'V', index.to_le_bytes())
     }
 
     #[inline]
-    fn open(&mut self, tag: u8) -> Opened<'_> {
-        self.out.push(tag);
-        Ok(Compound { trace: self, starts: Vec::new() })
+    fn open(&mut self, tag: u8) -> Opened<&mut Self> {
+        self.fixed(tag, [])?;
+        self.0.open();
+        Ok(self)
     }
-}
 
-impl Compound<'_> {
+    #[inline]
     fn ordered<T: Serialize + ?Sized>(&mut self, value: &T) -> Done {
-        value.serialize(&mut *self.trace)
+        value.serialize(self)
     }
 
+    #[inline]
     fn unordered<T: Serialize + ?Sized>(&mut self, value: &T) -> Done {
-        if self.trace.sorts {
-            self.starts.push(self.trace.out.len());
-        }
-        self.ordered(value)
-    }
-
-    fn close(mut self) -> Done {
-        let out = &mut self.trace.out;
-        if let Some(&first) = self.starts.first() {
-            self.starts.push(out.len());
-            let mut elements: Vec<_> = self.starts.windows(2).map(|pair| &out[pair[0]..pair[1]]).collect();
-            elements.sort_unstable();
-            let sorted = elements.concat();
-            out[first..].copy_from_slice(&sorted);
-        }
-        out.push(b')');
-        Ok(())
+        self.0.begin_unordered();
+        value.serialize(self)
     }
 }
 
@@ -125,21 +120,21 @@ macro_rules! numbers {
     ($($tag:literal $method:ident($type:ty))*) => {$(
         #[inline]
         fn $method(self, value: $type) -> Done {
-            self.fixed($tag, &value.to_le_bytes())
+            self.fixed($tag, value.to_le_bytes())
         }
     )*};
 }
 
-impl<'a> Serializer for &'a mut Trace {
+impl<S: Sink> Serializer for &mut Trace<S> {
     type Ok = ();
-    type Error = CodecError;
-    type SerializeSeq = Compound<'a>;
-    type SerializeTuple = Compound<'a>;
-    type SerializeTupleStruct = Compound<'a>;
-    type SerializeTupleVariant = Compound<'a>;
-    type SerializeMap = Compound<'a>;
-    type SerializeStruct = Compound<'a>;
-    type SerializeStructVariant = Compound<'a>;
+    type Error = Box<CodecError>;
+    type SerializeSeq = Self;
+    type SerializeTuple = Self;
+    type SerializeTupleStruct = Self;
+    type SerializeTupleVariant = Self;
+    type SerializeMap = Self;
+    type SerializeStruct = Self;
+    type SerializeStructVariant = Self;
 
     numbers! {
         0 serialize_i8(i8) 1 serialize_i16(i16) 2 serialize_i32(i32) 3 serialize_i64(i64) 4 serialize_i128(i128)
@@ -147,49 +142,60 @@ impl<'a> Serializer for &'a mut Trace {
         10 serialize_f32(f32) 11 serialize_f64(f64)
     }
 
+    #[inline]
     fn serialize_bool(self, value: bool) -> Done {
-        self.fixed(b'?', &[value.into()])
+        self.fixed(b'?', [value.into()])
     }
 
+    #[inline]
     fn serialize_char(self, value: char) -> Done {
-        self.fixed(b'c', &u32::from(value).to_le_bytes())
+        self.fixed(b'c', u32::from(value).to_le_bytes())
     }
 
+    #[inline]
     fn serialize_str(self, value: &str) -> Done {
         self.sized(b's', value.as_bytes())
     }
 
+    #[inline]
     fn serialize_bytes(self, value: &[u8]) -> Done {
         self.sized(b'b', value)
     }
 
+    #[inline]
     fn serialize_none(self) -> Done {
-        self.fixed(b'N', &[])
+        self.fixed(b'N', [])
     }
 
+    #[inline]
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Done {
-        self.out.push(b'S');
+        self.fixed(b'S', [])?;
         value.serialize(self)
     }
 
+    #[inline]
     fn serialize_unit(self) -> Done {
-        self.fixed(b'u', &[])
+        self.fixed(b'u', [])
     }
 
+    #[inline]
     fn serialize_unit_struct(self, name: &'static str) -> Done {
-        self.sized(b'U', name.as_bytes())
+        self.name(b'U', name)
     }
 
+    #[inline]
     fn serialize_unit_variant(self, _: &'static str, index: u32, _: &'static str) -> Done {
         self.variant(index)?;
         self.serialize_unit()
     }
 
+    #[inline]
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> Done {
-        self.sized(b'T', name.as_bytes())?;
+        self.name(b'T', name)?;
         value.serialize(self)
     }
 
+    #[inline]
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
         _: &'static str,
@@ -201,33 +207,46 @@ impl<'a> Serializer for &'a mut Trace {
         value.serialize(self)
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Opened<'a> {
+    #[inline]
+    fn serialize_seq(self, _: Option<usize>) -> Opened<Self> {
         self.open(b'[')
     }
 
-    fn serialize_tuple(self, _: usize) -> Opened<'a> {
+    #[inline]
+    fn serialize_tuple(self, _: usize) -> Opened<Self> {
         self.open(b'(')
     }
 
-    fn serialize_tuple_struct(self, name: &'static str, len: usize) -> Opened<'a> {
+    #[inline]
+    fn serialize_tuple_struct(self, name: &'static str, len: usize) -> Opened<Self> {
         self.serialize_struct(name, len)
     }
 
-    fn serialize_tuple_variant(self, _: &'static str, index: u32, _: &'static str, _: usize) -> Opened<'a> {
+    #[inline]
+    fn serialize_tuple_variant(self, _: &'static str, index: u32, _: &'static str, _: usize) -> Opened<Self> {
         self.variant(index)?;
         self.open(b'(')
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Opened<'a> {
+    #[inline]
+    fn serialize_map(self, _: Option<usize>) -> Opened<Self> {
         self.open(b'{')
     }
 
-    fn serialize_struct(self, name: &'static str, _: usize) -> Opened<'a> {
-        self.sized(b'T', name.as_bytes())?;
+    #[inline]
+    fn serialize_struct(self, name: &'static str, _: usize) -> Opened<Self> {
+        self.name(b'T', name)?;
         self.open(b'(')
     }
 
-    fn serialize_struct_variant(self, _: &'static str, index: u32, _: &'static str, _: usize) -> Opened<'a> {
+    #[inline]
+    fn serialize_struct_variant(
+        self,
+        _: &'static str,
+        index: u32,
+        _: &'static str,
+        _: usize,
+    ) -> Opened<Self> {
         self.variant(index)?;
         self.open(b'(')
     }
@@ -239,17 +258,20 @@ impl<'a> Serializer for &'a mut Trace {
 
 macro_rules! compounds {
     ($($trait:ident { $($method:ident($($key:ident)?) => $record:ident)* })*) => {$(
-        impl ser::$trait for Compound<'_> {
+        impl<S: Sink> ser::$trait for &mut Trace<S> {
             type Ok = ();
-            type Error = CodecError;
+            type Error = Box<CodecError>;
 
-            $(fn $method<T: Serialize + ?Sized>(&mut self, $($key: &'static str,)? value: &T) -> Done {
-                $(self.trace.sized(b':', $key.as_bytes())?;)?
+            $(#[inline]
+            fn $method<T: Serialize + ?Sized>(&mut self, $($key: &'static str,)? value: &T) -> Done {
+                $(self.name(b':', $key)?;)?
                 self.$record(value)
             })*
 
+            #[inline]
             fn end(self) -> Done {
-                self.close()
+                self.0.close();
+                self.fixed(b')', [])
             }
         }
     )*};

@@ -1,0 +1,119 @@
+//! What becomes of a value's trace: it is recorded, compared with a record, or put into a canonical order.
+
+/// The initial size of a [`Record`], and the room that it has after growing.
+const FIRST_BYTES: usize = 512;
+const SPARE_BYTES: usize = 4096;
+
+pub(super) trait Sink {
+    /// Whether different traces prove that the values differ. Equal traces always prove that they are alike.
+    const IS_CANONICAL: bool = false;
+
+    fn write(&mut self, tag: u8, bytes: &[u8]);
+
+    /// A sequence, map, tuple or struct begins.
+    #[inline]
+    fn open(&mut self) {}
+
+    /// One of its elements begins, whose position does not matter.
+    #[inline]
+    fn begin_unordered(&mut self) {}
+
+    #[inline]
+    fn close(&mut self) {}
+}
+
+/// A buffer whose writes compile to plain stores. `Vec::extend_from_slice` would call `memcpy` for each scalar.
+pub(super) struct Record {
+    buffer: Vec<u8>,
+    length: usize,
+}
+
+impl Record {
+    pub(super) fn new() -> Self {
+        Self { buffer: [0; FIRST_BYTES].to_vec(), length: 0 }
+    }
+
+    #[cold]
+    fn grow(&mut self, tag: u8, bytes: &[u8]) {
+        self.buffer.truncate(self.length);
+        self.buffer.reserve(1 + bytes.len() + SPARE_BYTES);
+        self.buffer.push(tag);
+        self.buffer.extend_from_slice(bytes);
+        self.buffer.resize(self.buffer.len() + SPARE_BYTES, 0);
+    }
+}
+
+impl Sink for Record {
+    #[inline(always)]
+    fn write(&mut self, tag: u8, bytes: &[u8]) {
+        let end = self.length + 1 + bytes.len();
+        if let Some([first, rest @ ..]) = self.buffer.get_mut(self.length..end) {
+            *first = tag;
+            rest.copy_from_slice(bytes);
+        } else {
+            self.grow(tag, bytes);
+        }
+        self.length = end;
+    }
+}
+
+pub(super) struct Comparison<'a> {
+    /// The part of the record that has not been compared yet.
+    rest: &'a [u8],
+    differs: bool,
+}
+
+impl<'a> Comparison<'a> {
+    pub(super) fn with(record: &'a Record) -> Self {
+        Self { rest: &record.buffer[..record.length], differs: false }
+    }
+
+    pub(super) fn is_equal(&self) -> bool {
+        !self.differs && self.rest.is_empty()
+    }
+}
+
+impl Sink for Comparison<'_> {
+    #[inline(always)]
+    fn write(&mut self, tag: u8, bytes: &[u8]) {
+        match self.rest.split_at_checked(1 + bytes.len()) {
+            Some(([first, next @ ..], rest)) if *first == tag && next == bytes => self.rest = rest,
+            _ => self.differs = true,
+        }
+    }
+}
+
+/// Sorts the elements of maps and sequences.
+#[derive(Default, PartialEq)]
+pub(super) struct Canonical {
+    out: Vec<u8>,
+    /// For each open compound, where its unordered elements start.
+    starts: Vec<Vec<usize>>,
+}
+
+impl Sink for Canonical {
+    const IS_CANONICAL: bool = true;
+
+    fn write(&mut self, tag: u8, bytes: &[u8]) {
+        self.out.push(tag);
+        self.out.extend_from_slice(bytes);
+    }
+
+    fn open(&mut self) {
+        self.starts.push(Vec::new());
+    }
+
+    fn begin_unordered(&mut self) {
+        self.starts.last_mut().expect("a compound is open").push(self.out.len());
+    }
+
+    fn close(&mut self) {
+        let mut starts = self.starts.pop().expect("a compound is open");
+        let Some(&first) = starts.first() else { return };
+        starts.push(self.out.len());
+        let mut elements: Vec<_> = starts.windows(2).map(|pair| &self.out[pair[0]..pair[1]]).collect();
+        elements.sort_unstable();
+        let sorted = elements.concat();
+        self.out[first..].copy_from_slice(&sorted);
+    }
+}
