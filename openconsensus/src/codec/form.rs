@@ -48,11 +48,21 @@ impl Kind {
         put: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
     ) -> Result<Vec<u8>, CodecError> {
         let mut out = Vec::with_capacity(SMALL_VALUE_BYTES);
+        self.append(&mut out, put).map(|()| out)
+    }
+
+    /// The same at the end of `out`.
+    pub(crate) fn append(
+        self,
+        out: &mut Vec<u8>,
+        put: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
+    ) -> Result<(), CodecError> {
+        let start = out.len();
         out.extend_from_slice(&[0, 0, 0, 0, VERSION, self as u8]);
-        put(&mut out)?;
-        let (checksum, rest) = out.split_at_mut(CHECKSUM_BYTES);
+        put(out)?;
+        let (checksum, rest) = out[start..].split_at_mut(CHECKSUM_BYTES);
         checksum.copy_from_slice(&crc32fast::hash(rest).to_le_bytes());
-        Ok(out)
+        Ok(())
     }
 
     /// Checks the header, and decodes all remaining bytes with `take`.

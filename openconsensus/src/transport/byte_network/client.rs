@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::{poll_immediate, try_join_all};
 
 use crate::codec::EntryCodec;
+use crate::codec::form::Field;
 use crate::message::Message;
 use crate::network::NetworkError;
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync};
@@ -157,11 +158,21 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
         &self,
         target: &Target<C>,
         position: Position,
-        batch: Bytes,
+        messages: Vec<Message<C>>,
         progress: &Mutex<Progress>,
     ) -> Result<Response, NetworkError> {
         let on_wire = Position { number: VERSION_2_NUMBERS + position.number, ..position };
         let size = target.piece_bytes_max;
+        let estimate = messages.iter().map(Message::size_bytes).sum::<u64>().min(size as u64) as usize;
+        let put = |out: &mut Vec<u8>| Field::<C, K, _>::put(&messages, out);
+        let (request, batch_bytes) =
+            Request::encode_batch(&target.header, on_wire, estimate, put).map_err(aborted)?;
+        if batch_bytes <= size {
+            lock(progress).on_last_call(position);
+            return self.call_encoded(target, request).await;
+        }
+        let start = request.len() - batch_bytes;
+        let batch = Bytes::from(request).slice(start..);
         let last = batch.len().saturating_sub(1) / size;
         let call = |number: usize| {
             let data = batch.slice(number * size..batch.len().min((number + 1) * size));
@@ -214,8 +225,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
     }
 
     async fn call(&self, target: &Target<C>, request: Request) -> Result<Response, NetworkError> {
-        let response =
-            self.transport.call_boxed(target.peer, &target.node, request.encode(&target.header)).await;
+        self.call_encoded(target, request.encode(&target.header)).await
+    }
+
+    async fn call_encoded(&self, target: &Target<C>, request: Vec<u8>) -> Result<Response, NetworkError> {
+        let response = self.transport.call_boxed(target.peer, &target.node, request).await;
         let response = response.map_err(|error| NetworkError::Unreachable(AnyError::new(&error)))?;
         let response = Response::decode(response.into()).map_err(aborted)?;
         if let Response::Refused(_) = response {
@@ -238,8 +252,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Carrier<C> for Client<C, K> {
     fn carry(self: Arc<Self>, batch: Batch<C>) -> BoxFuture<'static, Result<(), NetworkError>> {
         Box::pin(async move {
             let target = self.target(batch.peer, batch.node)?;
-            let bytes = batch.messages.to_bytes::<K>().map_err(aborted)?.into();
-            match self.call_in_pieces(&target, batch.position, bytes, &batch.progress).await? {
+            match self.call_in_pieces(&target, batch.position, batch.messages, &batch.progress).await? {
                 Response::Ready => {}
                 Response::Replies(header, replies) => {
                     let from = self.check_replies(batch.peer, &header)?;

@@ -104,6 +104,34 @@ impl Request {
         })
     }
 
+    /// Encodes [`Request::Messages`] with a whole batch, which `put` appends in place. That saves a copy of all
+    /// entries. Also returns the size of the batch, which ends the request.
+    pub(super) fn encode_batch(
+        header: &Header,
+        Position { lane, number, preceding }: Position,
+        estimated_bytes: usize,
+        put: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
+    ) -> Result<(Vec<u8>, usize), CodecError> {
+        let mut request = Vec::with_capacity(header.overhead_bytes() + estimated_bytes);
+        let mut batch_bytes = 0;
+        Kind::Request.append(&mut request, |out| {
+            header.put(out);
+            // The last piece, at offset 0.
+            put_numbers(&[1, lane, number, preceding, 0, 1].map(u128::from), out);
+            let length_at = out.len();
+            put_varint(estimated_bytes as u128, out);
+            let start = out.len();
+            Kind::Messages.append(out, put)?;
+            batch_bytes = out.len() - start;
+            // The batch moves only if its length takes more or fewer bytes than the estimate.
+            let mut length = Vec::new();
+            put_varint(batch_bytes as u128, &mut length);
+            out.splice(length_at..start, length);
+            Ok(())
+        })?;
+        Ok((request, batch_bytes))
+    }
+
     pub(super) fn decode(bytes: Bytes) -> io::Result<(Header, Self)> {
         Ok(Kind::Request.decode(bytes, |bytes| {
             let header = Header::take(bytes)?;
@@ -229,4 +257,28 @@ fn take_u64(bytes: &mut Bytes) -> Result<u64, CodecError> {
 
 fn take_text(bytes: &mut Bytes) -> Result<String, CodecError> {
     String::from_utf8(take_bytes(bytes)?.to_vec()).map_err(CodecError::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batch_in_place_has_the_bytes_of_one_piece_whatever_the_estimate() {
+        let [cluster, codec, schema, from, node, to] = ["a", "b", "c", "d", "e", "f"].map(Bytes::from);
+        let header = Header { cluster, codec, schema, from, node, to };
+        let position = Position { lane: 300, number: VERSION_2_NUMBERS, preceding: 2 };
+        let sizes = [0, 121, 122, 20_000];
+        for (size, estimate) in sizes.into_iter().flat_map(|size| sizes.map(|estimate| (size, estimate))) {
+            let put = |out: &mut Vec<u8>| {
+                out.extend((0..size).map(|byte| byte as u8));
+                Ok(())
+            };
+            let data = Bytes::from(Kind::Messages.encode(put).unwrap());
+            let (request, batch_bytes) = Request::encode_batch(&header, position, estimate, put).unwrap();
+            assert_eq!(request[request.len() - batch_bytes..], data);
+            let piece = Piece { offset: 0, is_last: true, data };
+            assert_eq!(request, Request::Messages(position, piece).encode(&header));
+        }
+    }
 }
