@@ -5,6 +5,7 @@ mod batching;
 mod compare;
 mod effects;
 mod fault_log;
+mod group_commit;
 mod inputs;
 mod load;
 mod peers;
@@ -45,6 +46,7 @@ use crate::types::{GroupId, TypeConfig};
 
 use batching::Batching;
 use compare::Comparisons;
+use group_commit::GroupCommit;
 use peers::Peers;
 use publish::Publisher;
 use requests::Requests;
@@ -78,6 +80,8 @@ pub(crate) struct Replica<C: TypeConfig> {
     /// The previous visit deferred its timeout.
     has_deferred: bool,
     batching: Batching,
+    /// `None` until this node has led with a slow log.
+    group_commit: Option<Box<GroupCommit>>,
     /// The write queue may hold commands.
     has_writes: bool,
     /// Since when they have waited for a transfer or a bootstrap.
@@ -140,6 +144,7 @@ impl<C: TypeConfig> Replica<C> {
             clock_jumps: None,
             has_deferred: false,
             batching: Batching::new(now),
+            group_commit: None,
             has_writes: false,
             held_since: None,
             overload: None,
@@ -235,13 +240,7 @@ impl<C: TypeConfig> Replica<C> {
             self.requests.expire(round.now, &mut round.times);
         }
         self.limit_hung_writes(round.now);
-        let window_deadline = self.update_window(round.now);
-        if self.has_writes
-            && !self.engine.is_waking()
-            && self.shared.writes.has_work(|| self.engine.holds_writes())
-        {
-            self.shared.signal.raise(Reasons::WRITES);
-        }
+        let window_deadline = earliest(self.update_window(round.now), self.schedule_writes());
         if let Some((_, presence)) = &mut self.hosted {
             presence.after_visit(round.now, &self.engine);
             if self.is_quiesced != self.engine.is_resting() {
@@ -258,6 +257,19 @@ impl<C: TypeConfig> Replica<C> {
             earliest(self.timeout, apply_deadline),
             earliest(self.publisher.next_deadline(), comparison_deadline),
         ))
+    }
+
+    /// Has the queued writes submitted in the next round, if they can be. Otherwise returns when their hold expires.
+    #[inline]
+    fn schedule_writes(&self) -> Option<Instant> {
+        if !self.has_writes || self.engine.is_waking() {
+            return None;
+        }
+        let deadline = self.hold_deadline();
+        if deadline.is_none() && self.shared.writes.has_work(|| self.engine.holds_writes()) {
+            self.shared.signal.raise(Reasons::WRITES);
+        }
+        deadline
     }
 
     /// Whether to defer the timeout by one round. Late in a slow round, the engine would also fire timers that queued

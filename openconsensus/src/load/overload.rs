@@ -128,7 +128,7 @@ impl Overload {
         }
     }
 
-    fn has_short_backlog(self) -> bool {
+    pub(crate) fn has_short_backlog(self) -> bool {
         self.backlog().is_some_and(|time| time < HORIZON)
     }
 

@@ -6,6 +6,7 @@ mod bursts;
 mod cancellation;
 mod differential;
 mod fleet;
+mod group_commit;
 mod identity;
 mod isolation;
 mod lifecycle;

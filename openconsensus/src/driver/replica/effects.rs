@@ -37,6 +37,7 @@ impl<C: TypeConfig> Replica<C> {
                 round.environment.spawn(self.catch_up.clone().task(read, self.shared.clone()));
             }
         }
+        self.count_returning_callers(round.now);
         self.pending.committed(self.engine.committed(), |entry| self.engine.has_entry(entry));
         if let Some(apply) = round.effects.apply.take() {
             let responders = self.pending.take_before(apply.range.end);

@@ -10,6 +10,7 @@ use crate::driver::stores::machine::Applied;
 use crate::driver::write::queue::Taken;
 use crate::engine::{Input, WriteHold, WriteId};
 use crate::error::{Fatal, WriteError};
+use crate::load::Overload;
 use crate::message::{Body, Message, Rest};
 use crate::monitoring::metrics::record;
 use crate::sync::Reasons;
@@ -237,8 +238,8 @@ impl<C: TypeConfig> Replica<C> {
             // A quiesced follower must wake to learn whether it has a leader to forward to.
             self.engine.step(now, Input::Wake);
         }
-        if self.engine.is_waking() {
-            // Waking takes one round trip, for which even a `try_write` waits.
+        if self.engine.is_waking() || self.holds_for_callers(now) {
+            // Waking takes one round trip, and group commit one fsync. Even a `try_write` waits that long.
             self.has_writes = true;
             return;
         }
@@ -250,16 +251,21 @@ impl<C: TypeConfig> Replica<C> {
         // A forwarded batch must fit into one message.
         let bytes_max = if leads { u64::MAX } else { self.engine.config().tuning.append_bytes_max };
         if hold.is_none()
-            && let Some(Taken { commands, responders, since, is_drained, is_timed }) =
+            && let Some(Taken { commands, responders, callers, since, is_drained, is_timed }) =
                 self.shared.writes.take(COMMANDS_MAX, bytes_max, || self.write_limit(now))
         {
             self.batch_commits(now);
             let request = self.requests.add(Requester::Write(responders, since));
             if is_timed {
-                self.window.on_submitted(now, request, self.engine.term(), self.shared.writes.in_flight());
+                let is_short = self.overload.is_some_and(Overload::has_short_backlog);
+                let bytes = self.shared.writes.in_flight();
+                self.window.on_submitted(now, request, self.engine.term(), bytes, is_short);
             }
             self.engine.step(now, Input::Write { request, commands });
             if is_drained {
+                if leads && 0 < callers {
+                    self.await_callers(now, callers);
+                }
                 self.has_writes = false;
                 return;
             }

@@ -168,6 +168,10 @@ impl<C: TypeConfig> LogWriter<C> {
         self.in_flight.is_none() && (self.reported != self.pushed || !self.queued.is_empty())
     }
 
+    pub(crate) fn is_busy(&self) -> bool {
+        self.in_flight.is_some()
+    }
+
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed
     }

@@ -61,6 +61,8 @@ struct State<C: TypeConfig> {
     next_seq: u64,
     /// The queue may hold an [`EnqueueMode::TryBatch`] chunk, which the worker must either take or reject.
     has_try_writes: bool,
+    /// The signal is raised after this many more calls.
+    expected_calls: u64,
     closed: bool,
 }
 
@@ -68,6 +70,7 @@ struct State<C: TypeConfig> {
 pub(crate) struct Taken<C: TypeConfig> {
     pub(crate) commands: Commands<C>,
     pub(crate) responders: Responders<C>,
+    pub(crate) callers: u64,
     /// When the first command was queued.
     pub(crate) since: Instant,
     /// The queue is empty now, so its next command raises the signal.
@@ -129,6 +132,7 @@ impl<C: TypeConfig> WriteQueue<C> {
             overload: None,
             next_seq: 0,
             has_try_writes: false,
+            expected_calls: 0,
             closed: false,
         };
         Arc::new(Self {
@@ -168,6 +172,10 @@ impl<C: TypeConfig> WriteQueue<C> {
             last.bytes += bytes;
             state.queued += Load { commands: 1, bytes };
             state.next_seq += 1;
+            if state.count_call() {
+                drop(state);
+                self.signal.raise(Reasons::WRITES);
+            }
             return Ok(handle);
         }
         let mut commands = state.spare_buffers.pop().unwrap_or_default();
@@ -234,7 +242,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         // Only the first chunk needs to wake the worker, which checks the queue itself when capacity is released. A
         // try-write always wakes it, to be rejected promptly.
         state.has_try_writes |= mode == EnqueueMode::TryBatch;
-        let wakes_worker = state.chunks.is_empty() || state.has_try_writes;
+        let wakes_worker = state.count_call() || state.chunks.is_empty() || state.has_try_writes;
         state.chunks.push_back(Chunk { commands, responder, bytes, since, mode });
         drop(state);
         if wakes_worker {
@@ -300,6 +308,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         self.charge(&mut state, &mut chunk);
         drop(state);
         Some(Taken {
+            callers: chunk.callers(),
             commands: chunk.commands,
             responders: [chunk.responder].into(),
             since: chunk.since,
@@ -357,9 +366,17 @@ impl<C: TypeConfig> WriteQueue<C> {
         state.has_try_writes &= !is_drained;
         drop(state);
         let since = chunks.first()?.since;
+        let callers = chunks.iter().map(Chunk::callers).sum();
         if let [_] = chunks[..] {
             let Chunk { commands, responder, .. } = chunks.pop()?;
-            return Some(Taken { commands, responders: [responder].into(), since, is_drained, is_timed });
+            return Some(Taken {
+                commands,
+                responders: [responder].into(),
+                callers,
+                since,
+                is_drained,
+                is_timed,
+            });
         }
         let mut commands = Commands::default();
         commands.reserve(count);
@@ -373,7 +390,7 @@ impl<C: TypeConfig> WriteQueue<C> {
             }
         }
         lock(&self.state).spare_buffers = emptied;
-        Some(Taken { commands, responders, since, is_drained, is_timed })
+        Some(Taken { commands, responders, callers, since, is_drained, is_timed })
     }
 
     /// Removes the try-writes if they would have to wait, and returns them with the state of the queue. `is_held` says that the engine
@@ -497,6 +514,13 @@ impl<C: TypeConfig> WriteQueue<C> {
 }
 
 impl<C: TypeConfig> State<C> {
+    /// Returns whether this call is the last that the worker expects.
+    fn count_call(&mut self) -> bool {
+        let is_last = self.expected_calls == 1;
+        self.expected_calls = self.expected_calls.saturating_sub(1);
+        is_last
+    }
+
     /// Removes the chunks for which `is_removed` holds, in order, and returns their responders.
     fn remove(&mut self, is_removed: impl FnMut(&Chunk<C>) -> bool) -> Vec<Responder<C>> {
         let (removed, kept) = std::mem::take(&mut self.chunks).into_iter().partition(is_removed);

@@ -22,6 +22,9 @@ const INITIAL: Load = Load { commands: 64, bytes: 1 << 20 };
 /// How long the writes in flight may queue, unless callers time out.
 const BACKLOG: Duration = HORIZON.saturating_mul(2);
 
+/// Writes that are submitted within this time are parts of one window.
+const SAME_WINDOW: Duration = RESOLUTION.checked_div(32).unwrap();
+
 /// Times are in seconds.
 #[derive(Debug)]
 pub(crate) struct Window {
@@ -133,10 +136,23 @@ impl Window {
     }
 
     /// Times `request`, unless another write is being timed. `bytes` are in flight with it.
-    pub(crate) fn on_submitted(&mut self, now: Instant, request: RequestId, term: Term, bytes: u64) {
-        self.probe.get_or_insert_with(|| {
-            Probe { request, term, index: None, began: now, bytes: bytes as f64 }.into()
-        });
+    ///
+    /// A window is submitted in parts. With a short backlog they may all complete together, and the first alone
+    /// would never show that the rate has risen. So the last is timed then.
+    pub(crate) fn on_submitted(
+        &mut self,
+        now: Instant,
+        request: RequestId,
+        term: Term,
+        bytes: u64,
+        has_short_backlog: bool,
+    ) {
+        let began = match &self.probe {
+            None => now,
+            Some(probe) if has_short_backlog && now < probe.began + SAME_WINDOW => probe.began,
+            Some(_) => return,
+        };
+        self.probe = Some(Probe { request, term, index: None, began, bytes: bytes as f64 }.into());
     }
 
     /// `last` is the last entry of `request`, unless that was rejected.

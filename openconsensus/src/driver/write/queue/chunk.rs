@@ -51,6 +51,15 @@ impl<C: TypeConfig> Chunk<C> {
         Load { commands: self.commands.len() as u64, bytes: self.bytes }
     }
 
+    /// Those that wait for a response before they write again.
+    pub(super) fn callers(&self) -> u64 {
+        match self.mode {
+            EnqueueMode::Single => self.commands.len() as u64,
+            EnqueueMode::Batch | EnqueueMode::TryBatch => 1,
+            EnqueueMode::Streamed | EnqueueMode::LaterBatch => 0,
+        }
+    }
+
     /// How many commands fit into `room`. One caller's batch is never split.
     pub(super) fn count_within(&self, room: Load) -> usize {
         if self.load().fits(room) {

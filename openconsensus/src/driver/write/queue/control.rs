@@ -1,4 +1,4 @@
-//! Applies the window and the rule for [`Overload`] to the write queue.
+//! Applies the window, group commit and the rule for [`Overload`] to the write queue.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -45,6 +45,15 @@ impl<C: TypeConfig> WriteQueue<C> {
             shed.into_iter().for_each(|mut responder| responder.fail(&busy));
         }
         Some(overload)
+    }
+
+    /// Has the signal raised once `count` more calls have queued commands.
+    pub(crate) fn expect_calls(&self, count: u64) {
+        lock(&self.state).expected_calls = count;
+    }
+
+    pub(crate) fn expects_calls(&self) -> bool {
+        0 < lock(&self.state).expected_calls
     }
 
     /// Rejects all queued writes if the first has waited for `limit`.

@@ -1,0 +1,129 @@
+//! Group commit: on a slow log, a leader holds new writes until the callers of its previous batch have written
+//! again, but at most for the time of one more fsync.
+//!
+//! Otherwise the first caller to return would begin an fsync alone, and all others would wait for two. Writes that
+//! arrive at other times, such as independent ones, only lose by a hold. If they are common, the leader backs off.
+
+use std::time::{Duration, Instant};
+
+use crate::types::{Index, TypeConfig};
+
+use super::Replica;
+
+/// The timers of a runtime are too coarse for a faster log.
+const FSYNC_MIN: Duration = Duration::from_micros(500);
+
+/// The time of a larger batch depends on its size, so the log should not idle.
+const BYTES_MAX: u64 = 128 << 10;
+
+/// Callers that are out of step need up to three holds to join one batch.
+const MISSES_MAX: u32 = 4;
+
+/// The pause after that many misses grows by this factor, and is halved by each hit.
+const BACKOFF_FACTOR: u32 = 16;
+
+/// In fsyncs. It keeps the writes that are held in vain below one in a hundred.
+const BACKOFF_MAX: u32 = 1024;
+
+pub(super) struct GroupCommit {
+    previous: Option<Batch>,
+    /// The holds that began before the commit or expired, less the others.
+    misses: u32,
+    /// In fsyncs.
+    backoff: u32,
+    paused_until: Instant,
+}
+
+impl GroupCommit {
+    fn on_hit(&mut self) {
+        self.misses = self.misses.saturating_sub(1);
+        self.backoff = self.backoff.div_ceil(2);
+    }
+
+    fn on_miss(&mut self, now: Instant, fsync: Duration) {
+        self.misses = (self.misses + 1) % MISSES_MAX;
+        if self.misses == 0 {
+            self.backoff = BACKOFF_MAX.min(BACKOFF_FACTOR * self.backoff);
+            self.paused_until = now + self.backoff * fsync;
+        }
+    }
+}
+
+struct Batch {
+    callers: u64,
+    /// Its last entry, until that is committed.
+    uncommitted: Option<Index>,
+    submitted: Instant,
+    fsync: Duration,
+    deadline: Instant,
+    has_held: bool,
+    has_held_before_commit: bool,
+}
+
+impl<C: TypeConfig> Replica<C> {
+    /// Call it when a leader has submitted all queued writes, which had this many `callers`.
+    #[inline]
+    pub(super) fn await_callers(&mut self, now: Instant, callers: u64) {
+        let fsync = Duration::from_nanos(self.log.latest_nanos);
+        // The groups of a host share their fsyncs, so one that waits saves none.
+        if self.hosted.is_some() || fsync < FSYNC_MIN || BYTES_MAX < self.shared.writes.in_flight() {
+            return;
+        }
+        // A stall must not prolong the next hold.
+        let fsync = fsync.min(Duration::from_millis(self.engine.config().heartbeat_interval_ms()) / 2);
+        let new = || GroupCommit { previous: None, misses: 0, backoff: 1, paused_until: now }.into();
+        let state = self.group_commit.get_or_insert_with(new);
+        state.previous = (state.paused_until <= now).then(|| Batch {
+            callers,
+            uncommitted: Some(self.engine.last().index),
+            submitted: now,
+            fsync,
+            // After any fsync in flight, and that of the batch.
+            deadline: now + (2 + u32::from(self.log.is_busy())) * fsync,
+            has_held: false,
+            has_held_before_commit: false,
+        });
+    }
+
+    /// Begins to count the callers that return. Call it before any of them learns of a commit.
+    #[inline]
+    pub(super) fn count_returning_callers(&mut self, now: Instant) {
+        if let Some(GroupCommit { previous: Some(batch), .. }) = self.group_commit.as_deref_mut()
+            && batch.uncommitted.take_if(|last| *last <= self.engine.committed()).is_some()
+        {
+            self.shared.writes.expect_calls(batch.callers);
+            // The followers may have faster logs, and a write may return at its commit.
+            batch.deadline = batch.deadline.min(now + (now - batch.submitted));
+        }
+    }
+
+    /// Whether the queued writes must wait. The queue raises the signal when the last caller has returned.
+    #[inline]
+    pub(super) fn holds_for_callers(&mut self, now: Instant) -> bool {
+        let Some(state) = &mut self.group_commit else { return false };
+        let Some(batch) = &mut state.previous else { return false };
+        let has_expired = batch.deadline <= now;
+        if !has_expired && (batch.uncommitted.is_some() || self.shared.writes.expects_calls()) {
+            batch.has_held = true;
+            batch.has_held_before_commit |= batch.uncommitted.is_some();
+            return true;
+        }
+        match state.previous.take().filter(|batch| batch.has_held) {
+            Some(batch) if has_expired || batch.has_held_before_commit => state.on_miss(now, batch.fsync),
+            Some(_) => state.on_hit(),
+            None => {}
+        }
+        false
+    }
+
+    /// When the hold expires, if there is one.
+    #[inline]
+    pub(super) fn hold_deadline(&self) -> Option<Instant> {
+        self.group_commit
+            .as_ref()?
+            .previous
+            .as_ref()
+            .filter(|batch| batch.has_held)
+            .map(|batch| batch.deadline)
+    }
+}

@@ -1,0 +1,135 @@
+//! Group commit on a slow log. A group on a host never holds writes, so it is the yardstick.
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use fastrand::Rng;
+use futures::{StreamExt, stream};
+use openconsensus::Config;
+use openconsensus_tests::LinkFaults;
+
+use super::fleet::{Fleet, Mode, ms, simulate};
+
+const FSYNC: Duration = ms(2);
+
+#[derive(Clone, Copy, Debug)]
+struct Load {
+    /// Each has one write in flight. With 0, writes arrive independently.
+    writers: u64,
+    /// The mean time before each write of a writer, or between independent ones.
+    pause_us: u64,
+    round_trip_us: u64,
+    /// Writes go to the first so many voters.
+    nodes: u64,
+    time: Duration,
+}
+
+const LOAD: Load = Load { writers: 8, pause_us: 50, round_trip_us: 200, nodes: 1, time: ms(200) };
+
+impl Load {
+    async fn start(self, fleet: &Fleet) {
+        fleet.bootstrap(1, &[1, 2, 3]).await.write(1).await.unwrap();
+        let delay = Duration::from_micros(self.round_trip_us / 2);
+        fleet.network.set_faults(LinkFaults { delay: delay..delay, ..LinkFaults::default() });
+        (1..=3).for_each(|id| fleet.replica(1, id).unwrap().log_faults.slow_down(FSYNC));
+        fleet.world.let_pass(ms(100)).await;
+    }
+
+    async fn mean_latency(self, fleet: &Fleet) -> Duration {
+        let end = fleet.world.elapsed() + self.time;
+        let random = RefCell::new(Rng::with_seed(1));
+        let latencies = RefCell::new(Vec::new());
+        let pause = async || {
+            let factor = -(1.0 - random.borrow_mut().f64()).ln();
+            fleet.world.let_pass(Duration::from_micros(self.pause_us).mul_f64(factor)).await;
+            fleet.world.elapsed() < end
+        };
+        let write = async |number: u64| {
+            let began = fleet.world.elapsed();
+            fleet.live(1, 1 + number % self.nodes).unwrap().write(1).await.unwrap();
+            latencies.borrow_mut().push(fleet.world.elapsed() - began);
+        };
+        let writer = async |number| {
+            while pause().await {
+                write(number).await;
+            }
+        };
+        match self.writers {
+            0 => stream::iter(0..).take_while(|_| pause()).for_each_concurrent(None, &write).await,
+            count => stream::iter(0..count).for_each_concurrent(None, writer).await,
+        }
+        let latencies = latencies.take();
+        latencies.iter().sum::<Duration>() / latencies.len() as u32
+    }
+
+    /// The mean latency with group commit, over that without it.
+    fn ratio(self) -> f64 {
+        let [with, without] = [Mode::Standalone, Mode::Hosted].map(|mode| {
+            let mean = Cell::default();
+            simulate(&[mode], Config::default(), async |fleet| {
+                self.start(fleet).await;
+                mean.set(self.mean_latency(fleet).await);
+            });
+            mean.get()
+        });
+        println!("{:.3}: {with:.2?} and {without:.2?} for {self:?}", with.div_duration_f64(without));
+        with.div_duration_f64(without)
+    }
+}
+
+#[test]
+fn writers_that_return_share_one_fsync() {
+    assert!(LOAD.ratio() < 0.7);
+}
+
+#[test]
+fn leader_stops_waiting_for_callers_that_do_not_return() {
+    assert!(Load { writers: 0, pause_us: 1500, time: ms(1000), ..LOAD }.ratio() < 1.05);
+}
+
+#[test]
+fn lone_writer_never_waits_whatever_its_calls() {
+    simulate(&[Mode::Standalone], Config::default(), async |fleet| {
+        LOAD.start(fleet).await;
+        let leader = fleet.live(1, 1).unwrap();
+        for call in [0, 0, 1, 0, 2, 2, 3, 0, 1, 2] {
+            let began = fleet.world.elapsed();
+            match call {
+                0 => assert!(leader.write(1).await.is_ok()),
+                1 => assert!(leader.write_many(vec![1; 3]).await.is_ok()),
+                2 => assert!(leader.write_until_committed(1).await.is_ok()),
+                _ => assert!(leader.write_stream(vec![1; 3]).all(async |it| it.is_ok()).await),
+            }
+            let time = fleet.world.elapsed() - began;
+            assert!(time < FSYNC + FSYNC / 4, "call {call} took {time:?}");
+        }
+    });
+}
+
+#[test]
+fn stall_of_the_log_does_not_prolong_the_next_hold() {
+    simulate(&[Mode::Standalone], Config::default(), async |fleet| {
+        LOAD.start(fleet).await;
+        let leader = fleet.live(1, 1).unwrap();
+        for fsync in [ms(1000), FSYNC] {
+            (1..=3).for_each(|id| fleet.replica(1, id).unwrap().log_faults.slow_down(fsync));
+            futures::future::try_join(leader.write(1), leader.write(1)).await.unwrap();
+        }
+        fleet.within(5 * FSYNC / 2, "the only caller that returns", leader.write(1)).await.unwrap();
+    });
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn no_load_loses_more_than_a_twentieth() {
+    let mut ratios = Vec::new();
+    for (round_trip_us, nodes) in [(200, 1), (1200, 1), (3000, 1), (10_000, 1), (200, 3), (1200, 3)] {
+        let independent = [(0, 500), (0, 2000), (0, 6000)];
+        for (writers, pause_us) in
+            independent.into_iter().chain([(2, 50), (9, 50), (2, 1000), (9, 500), (9, 4000)])
+        {
+            ratios.push(Load { writers, pause_us, round_trip_us, nodes, time: ms(2000) }.ratio());
+        }
+    }
+    assert!(ratios.iter().all(|ratio| *ratio < 1.05), "{ratios:.2?}");
+}
