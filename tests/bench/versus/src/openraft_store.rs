@@ -8,12 +8,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::{Stream, TryStreamExt};
-use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
+use openraft::alias::{
+    DefaultEntryOf, EntryOf, EntryPayloadOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
+};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
+use openraft::{
+    EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder, RaftTypeConfig, Snapshot, SnapshotMeta,
+};
 
-use crate::load::Payload;
+use crate::load::{Checksum, Payload};
 
 openraft::declare_raft_types!(
     /// Commands are bytes, and the response is a running count of commands.
@@ -29,44 +33,42 @@ impl fmt::Display for Payload {
     }
 }
 
-type Entry = <Types as openraft::RaftTypeConfig>::Entry;
-
 /// Invariant: the entries are consecutive, and start right after `purged`.
 #[derive(Default)]
-struct Data {
-    entries: VecDeque<Entry>,
-    purged: Option<LogIdOf<Types>>,
-    vote: Option<VoteOf<Types>>,
+struct Data<C: RaftTypeConfig> {
+    entries: VecDeque<EntryOf<C>>,
+    purged: Option<LogIdOf<C>>,
+    vote: Option<VoteOf<C>>,
 }
 
-impl Data {
+impl<C: RaftTypeConfig> Data<C> {
     /// The index of the first entry.
     fn first(&self) -> u64 {
         self.purged.as_ref().map_or(0, |purged| purged.index + 1)
     }
 
-    fn last(&self) -> Option<LogIdOf<Types>> {
-        self.entries.back().map(RaftEntry::log_id).or(self.purged)
+    fn last(&self) -> Option<LogIdOf<C>> {
+        self.entries.back().map(RaftEntry::log_id).or(self.purged.clone())
     }
 }
 
 /// The log, which is also its own reader.
 #[derive(Clone, Default)]
-pub struct Log {
-    data: Arc<Mutex<Data>>,
+pub struct Log<C: RaftTypeConfig = Types> {
+    data: Arc<Mutex<Data<C>>>,
 }
 
-impl Log {
-    fn data(&self) -> MutexGuard<'_, Data> {
+impl<C: RaftTypeConfig> Log<C> {
+    fn data(&self) -> MutexGuard<'_, Data<C>> {
         self.data.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl RaftLogReader<Types> for Log {
+impl<C: RaftTypeConfig<Entry: Clone>> RaftLogReader<C> for Log<C> {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, io::Error> {
+    ) -> Result<Vec<C::Entry>, io::Error> {
         let data = self.data();
         let offset = |index: u64| (index.saturating_sub(data.first()) as usize).min(data.entries.len());
         let start = match range.start_bound() {
@@ -82,31 +84,31 @@ impl RaftLogReader<Types> for Log {
         Ok(data.entries.range(start..end.max(start)).cloned().collect())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<VoteOf<Types>>, io::Error> {
-        Ok(self.data().vote)
+    async fn read_vote(&mut self) -> Result<Option<VoteOf<C>>, io::Error> {
+        Ok(self.data().vote.clone())
     }
 }
 
-impl RaftLogStorage<Types> for Log {
+impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for Log<C> {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
+    async fn get_log_state(&mut self) -> Result<LogState<C>, io::Error> {
         let data = self.data();
-        Ok(LogState { last_purged_log_id: data.purged, last_log_id: data.last() })
+        Ok(LogState { last_purged_log_id: data.purged.clone(), last_log_id: data.last() })
     }
 
     async fn get_log_reader(&mut self) -> Self {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &VoteOf<Types>) -> Result<(), io::Error> {
-        self.data().vote = Some(*vote);
+    async fn save_vote(&mut self, vote: &VoteOf<C>) -> Result<(), io::Error> {
+        self.data().vote = Some(vote.clone());
         Ok(())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> Result<(), io::Error>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = C::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         self.data().entries.extend(entries);
@@ -114,14 +116,14 @@ impl RaftLogStorage<Types> for Log {
         Ok(())
     }
 
-    async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> Result<(), io::Error> {
+    async fn truncate_after(&mut self, last: Option<LogIdOf<C>>) -> Result<(), io::Error> {
         let mut data = self.data();
         let kept = last.map_or(0, |last| last.index + 1).saturating_sub(data.first());
         data.entries.truncate(kept as usize);
         Ok(())
     }
 
-    async fn purge(&mut self, upto: LogIdOf<Types>) -> Result<(), io::Error> {
+    async fn purge(&mut self, upto: LogIdOf<C>) -> Result<(), io::Error> {
         let mut data = self.data();
         let purged = ((upto.index + 1).saturating_sub(data.first()) as usize).min(data.entries.len());
         data.entries.drain(..purged);
@@ -132,56 +134,57 @@ impl RaftLogStorage<Types> for Log {
 
 /// Counts commands.
 #[derive(Clone, Default)]
-pub struct Counter {
-    applied: Option<LogIdOf<Types>>,
-    membership: StoredMembershipOf<Types>,
+pub struct Counter<C: RaftTypeConfig = Types> {
+    applied: Option<LogIdOf<C>>,
+    membership: StoredMembershipOf<C>,
     /// This state machine is the only writer.
     count: Arc<AtomicU64>,
     checksum: Option<Arc<AtomicU64>>,
 }
 
-impl Counter {
+impl<C: RaftTypeConfig> Counter<C> {
     /// Creates a state machine that adds to `count`.
     pub fn adding_to(count: Arc<AtomicU64>) -> Self {
         Self { count, ..Self::default() }
     }
 
-    /// Also adds the [checksum](Payload::checksum) of each command to `sum`.
+    /// Also adds the [checksum](Checksum) of each command to `sum`.
     #[must_use]
     pub fn with_checksum(self, sum: Arc<AtomicU64>) -> Self {
         Self { checksum: Some(sum), ..self }
     }
 
-    fn meta(&self) -> SnapshotMetaOf<Types> {
-        SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
+    fn meta(&self) -> SnapshotMetaOf<C> {
+        SnapshotMeta { last_log_id: self.applied.clone(), last_membership: self.membership.clone() }
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Counter {
+impl<C: RaftTypeConfig> RaftSnapshotBuilder<C> for Counter<C> {
     type SnapshotData = ();
 
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, ()>, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<C, ()>, io::Error> {
         Ok(Snapshot { meta: self.meta(), snapshot: () })
     }
 }
 
-impl RaftStateMachine<Types> for Counter {
+impl<C> RaftStateMachine<C> for Counter<C>
+where
+    C: RaftTypeConfig<D: Checksum, R = u64, Payload = EntryPayloadOf<C>, Entry = DefaultEntryOf<C>>,
+{
     type SnapshotData = ();
     type SnapshotBuilder = Self;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>), io::Error> {
-        Ok((self.applied, self.membership.clone()))
+    async fn applied_state(&mut self) -> Result<(Option<LogIdOf<C>>, StoredMembershipOf<C>), io::Error> {
+        Ok((self.applied.clone(), self.membership.clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
     where
-        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = Result<EntryResponder<C>, io::Error>> + Unpin + OptionalSend,
     {
         let mut count = self.count.load(Ordering::Relaxed);
         while let Some((entry, responder)) = entries.try_next().await? {
-            self.applied = Some(entry.log_id);
+            self.applied = Some(entry.log_id.clone());
             match entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(command) => {
@@ -191,7 +194,7 @@ impl RaftStateMachine<Types> for Counter {
                     }
                 }
                 EntryPayload::Membership(membership) => {
-                    self.membership = StoredMembershipOf::<Types>::new(Some(entry.log_id), membership);
+                    self.membership = StoredMembershipOf::<C>::new(Some(entry.log_id), membership);
                 }
             }
             if let Some(responder) = responder {
@@ -206,15 +209,11 @@ impl RaftStateMachine<Types> for Counter {
         self.clone()
     }
 
-    async fn install_snapshot(
-        &mut self,
-        _meta: &SnapshotMetaOf<Types>,
-        _snapshot: (),
-    ) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, _meta: &SnapshotMetaOf<C>, _snapshot: ()) -> Result<(), io::Error> {
         Err(io::Error::other("this benchmark sends no snapshots"))
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, ()>>, io::Error> {
-        Ok(self.applied.map(|_| Snapshot { meta: self.meta(), snapshot: () }))
+    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<C, ()>>, io::Error> {
+        Ok(self.applied.as_ref().map(|_| Snapshot { meta: self.meta(), snapshot: () }))
     }
 }

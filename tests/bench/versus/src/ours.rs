@@ -16,7 +16,7 @@ use openconsensus::{
 use openconsensus_bench::Failure;
 use openconsensus_memstore::MemLog;
 
-use crate::load::{Client, Cluster, Payload};
+use crate::load::{Checksum, Client, Cluster, Payload};
 
 /// Commands are bytes, and the response is the number of earlier commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,7 +76,7 @@ impl<C: TypeConfig> Counter<C> {
         Self { count, ..Self::default() }
     }
 
-    /// Also adds the [checksum](Payload::checksum) of each command to `sum`.
+    /// Also adds the [checksum](Checksum) of each command to `sum`.
     #[must_use]
     pub fn with_checksum(self, sum: Arc<AtomicU64>) -> Self {
         Self { checksum: Some(sum), ..self }
@@ -89,7 +89,7 @@ impl<C: TypeConfig> Counter<C> {
     }
 }
 
-impl<C: TypeConfig<Command = Payload, Response = u64>> RaftStateMachine<C> for Counter<C> {
+impl<C: TypeConfig<Command: Checksum, Response = u64>> RaftStateMachine<C> for Counter<C> {
     async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
         Ok(self.applied.clone())
     }

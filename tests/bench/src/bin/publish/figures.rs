@@ -10,8 +10,10 @@ pub(crate) struct Figure {
     pub(crate) metric: &'static str,
     /// The contender to compare with, or the prefix of several, of which the one with the highest value counts.
     pub(crate) peer: Option<&'static str>,
-    /// Whether the peer with the lowest value counts instead.
+    /// Whether lower is better. The peer with the lowest value then counts, and the README inverts the ratio.
     pub(crate) is_cost: bool,
+    /// Another metric, whose highest value selects the peer instead.
+    pub(crate) mode_metric: Option<&'static str>,
     /// Whether the README shows it.
     pub(crate) is_headline: bool,
     /// Its label among the adverse results of the README, if it is one.
@@ -31,6 +33,7 @@ impl Figure {
             metric,
             peer: None,
             is_cost: false,
+            mode_metric: None,
             is_headline: false,
             adverse: None,
             shows_modes: false,
@@ -113,6 +116,7 @@ fn end_to_end() -> Vec<Figure> {
         kv("etcd_loads", "merged puts", 64, "keys_per_s", "puts/s, merged on one stream"),
         kv("etcd_loads", "put", 64, "keys_per_s", "puts/s of 4 KiB"),
         kv("etcd_loads", "put", 64, "p99_us", "p99 latency in µs of 4 KiB puts (lower is better)")
+            .cost()
             .adverse(Some("p99 latency of 4 KiB puts, 64 clients")),
         kv("etcd_loads", "put", 4, "keys_per_s", "puts/s of 256 KiB"),
         offered("p50_us", "median"),
@@ -124,6 +128,7 @@ fn end_to_end() -> Vec<Figure> {
             "p50_us",
             "median put latency in µs with a 2 ms round trip (lower is better)",
         )
+        .cost()
         .adverse(Some("median put latency with a 2 ms round trip between the nodes")),
         failover("without_writes_ms", "ms from the kill to the next acknowledged write"),
         failover("restart_to_caught_up_ms", "ms from the restart until the node has caught up"),
@@ -143,6 +148,7 @@ fn at_size() -> Vec<Figure> {
         figure(1500, "unpaused_percent", "% of the time outside waits over 250 ms"),
         figure(1500, "peak_disk_mb", "peak MB on a node's disk (lower is better)"),
         figure(1500, "written_per_byte", "bytes written for each byte put (lower is better)")
+            .cost()
             .adverse(Some("bytes written for puts on a state of 1.5 GB")),
         figure(1500, "replace_s", "seconds to replace a node (lower is better)"),
         figure(1500, "restart_s", "seconds to restart after a kill (lower is better)"),
@@ -172,32 +178,32 @@ fn overload() -> Vec<Figure> {
 }
 
 fn own_rpc() -> Vec<Figure> {
-    let mut figures = Vec::new();
-    for (round_trip_ms, link) in [(0_u64, "loopback"), (10, "10 ms round trip")] {
-        for log in ["memory", "fsynced"] {
-            for writers in [1_u64, 8, 64] {
-                let figure = |metric: &'static str, what: &str| {
-                    let case = parameters! { round_trip_ms: round_trip_ms, log: log, writers: writers };
-                    let label = with_clients(&format!("{what}, {link}, {log} log"), writers);
-                    Figure::new("own_rpc", case, metric, label).against("openraft")
-                };
-                let is_headline = log == "fsynced" && writers != 8;
-                let only_in = |case, label| ((round_trip_ms, log, writers) == case).then_some(label);
-                let p99 = only_in((0, "fsynced", 64), "p99 latency over HTTP, fsynced log, 64 clients");
-                let bytes = only_in((0, "fsynced", 1), "bytes for a lone write over HTTP");
-                let cpu = only_in((10, "fsynced", 8), "CPU time over HTTP, 10 ms round trip, 8 clients");
-                figures.extend([
-                    Figure { is_headline, ..figure("ops_per_s", "writes/s over HTTP") },
-                    figure("p50_us", "median latency in µs").cost(),
-                    figure("p99_us", "p99 latency in µs").cost().adverse(p99),
-                    figure("calls", "calls per write").cost(),
-                    figure("http_bytes", "bytes per write").cost().adverse(bytes),
-                    figure("cpu_us", "CPU µs per write").cost().adverse(cpu),
-                ]);
-            }
-        }
-    }
-    figures
+    let figure = |case: &str, metric, label: &str| Figure {
+        mode_metric: Some("ops_per_s"),
+        ..Figure::new("own_rpc", parameters! { case: case }, metric, label.into()).against("openraft")
+    };
+    let writes = |case, what: &str| figure(case, "ops_per_s", &format!("writes/s over HTTP, {what}"));
+    let offered = "median latency in µs, 2 ms fsync, 2000 writes/s offered (lower is better)";
+    vec![
+        writes("local-1", "1 client").headline(),
+        writes("local-64", "64 clients").headline(),
+        writes("cloud-1", "2 ms fsync, 1 client"),
+        writes("cloud-8", "2 ms fsync, 8 clients").headline(),
+        writes("cloud-64", "2 ms fsync, 64 clients").headline(),
+        writes("cloud-64", "2 ms fsync, 64 clients").against("no Raft"),
+        writes("remote", "2 ms fsync, 64 clients in another process")
+            .adverse(Some("writes/s over HTTP, 64 clients in another process")),
+        writes("distant", "2 ms fsync, 10 ms round trip, 64 clients")
+            .adverse(Some("writes/s over HTTP, 10 ms round trip")),
+        Figure { mode_metric: None, ..figure("offered", "p50_us", offered).cost() },
+        writes("vec", "a plain `Vec<u8>` of 1 KiB, 64 clients")
+            .adverse(Some("writes/s over HTTP, a plain `Vec<u8>` of 1 KiB")),
+        writes("struct", "a struct of 1 KiB, 64 clients")
+            .adverse(Some("writes/s over HTTP, a struct of 1 KiB")),
+        figure("large", "cpu_us", "CPU µs per write of 64 KiB, 8 clients (lower is better)")
+            .cost()
+            .adverse(Some("CPU time for commands of 64 KiB over HTTP")),
+    ]
 }
 
 fn one_group() -> Vec<Figure> {
@@ -250,8 +256,8 @@ fn state_machines() -> Vec<Figure> {
                 Figure::new(benchmark, parameters! { megabytes: megabytes }, metric, label).against("redb"),
             );
         }
-        let label = format!("RocksDB, 2 GB: {what}");
-        figures.push(Figure::new("rocksdb", parameters! { megabytes: 2000 }, metric, label).against("fjall"));
+        let label = format!("RocksDB, 1 GB: {what}");
+        figures.push(Figure::new("rocksdb", parameters! { megabytes: 1000 }, metric, label).against("fjall"));
     }
     figures
 }

@@ -69,10 +69,14 @@ fn row<'a>(report: &'a Report, figure: &Figure, mode: &str) -> Result<Row<'a>, F
         } else {
             case.ratio(&first.name, &other.name, figure.metric)
         };
-        Some(Comparison { peer: &other.name, theirs, ratio: ratio? })
+        let merit = match figure.mode_metric {
+            Some(metric) => other.spread(metric)?.median,
+            None if figure.is_cost => -theirs,
+            None => theirs,
+        };
+        Some((merit, Comparison { peer: &other.name, theirs, ratio: ratio? }))
     });
-    let merit = |it: &Comparison<'_>| if figure.is_cost { -it.theirs } else { it.theirs };
-    let best = comparisons.max_by(|one, other| merit(one).total_cmp(&merit(other))).ok_or_else(missing)?;
+    let (_, best) = comparisons.max_by(|one, other| one.0.total_cmp(&other.0)).ok_or_else(missing)?;
     Ok(Row { ours, comparison: Some(best) })
 }
 
@@ -105,7 +109,8 @@ fn with_range(Spread { median, min, max }: Spread, unit: &str) -> String {
 
 fn headlines(reports: &[Report]) -> Result<String, Failure> {
     let mut text = format!(
-        "Median throughput ratios from interleaved runs on {} cores. Below 1, openconsensus is slower.\n\n\
+        "Median ratios from interleaved runs on {} cores. Above 1, openconsensus is better in every row: \
+         ratios of latency, bytes and CPU time are inverted.\n\n\
          | workload, three replicas | ratio (range) | compared with |\n| --- | --: | --- |\n",
         reports[0].run.machine.cores
     );
@@ -119,15 +124,16 @@ fn headlines(reports: &[Report]) -> Result<String, Failure> {
             text += &format!("| {} | {} | {peer} |\n", figure.label, with_range(comparison.ratio, " ×"));
         }
     }
-    text += "\nIn the next table, lower is better for latency, bytes and CPU time. \
-             In its other rows, higher is better.\n\n\
-             | other losses and close results | result |\n| --- | --: |\n";
+    text += "\n| other losses and close results | result |\n| --- | --: |\n";
     for figure in figures::all() {
         if let Some(label) = figure.adverse
             && let Some(report) = reports.iter().find(|report| report.benchmark == figure.benchmark)
         {
             let result = match row(report, &figure, "")? {
-                Row { comparison: Some(it), .. } => format!("{} × {}", number(it.ratio.median), it.peer),
+                Row { comparison: Some(it), .. } => {
+                    let ratio = if figure.is_cost { it.ratio.median.recip() } else { it.ratio.median };
+                    format!("{} × {}", number(ratio), figure.peer.unwrap_or(it.peer))
+                }
                 Row { ours, comparison: None } => number(ours.median),
             };
             text += &format!("| {label} | {result} |\n");
@@ -196,6 +202,18 @@ mod tests {
         let figure = figures::all().into_iter().find(|figure| figure.benchmark == "engine").unwrap();
         let text = table(&report, &[Figure { is_cost: true, ..figure }]).unwrap();
         assert!(text.contains("| 200 | raft-rs, a | 100 | 2.00 × |"), "{text}");
+    }
+
+    #[test]
+    fn the_readme_inverts_a_cost() {
+        let [mut report] = engine(&[("ours", 1.0)]);
+        report.benchmark = "etcd_distant".into();
+        let sample = |name: &str, us| (name.into(), vec![Sample::new().with("p50_us", us)]);
+        report.add(
+            parameters! { operation: "put", clients: 1 },
+            vec![sample("ours", 4.0), sample("etcd", 1.0)],
+        );
+        assert!(block(&[report], "headlines").unwrap().contains("| 0.250 × etcd |"));
     }
 
     #[test]

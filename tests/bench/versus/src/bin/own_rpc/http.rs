@@ -13,11 +13,17 @@ use hyper::{Request, Response};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use openconsensus_bench::Failure;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::io::{InspectReader, InspectWriter};
 
+use crate::command::Command;
+use crate::load::Writer;
 use crate::node::Node;
+
+/// Clients post their commands here. Peers use the root.
+const WRITE_PATH: &str = "/write";
 
 static CALLS: AtomicU64 = AtomicU64::new(0);
 static HTTP_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -51,13 +57,36 @@ impl Http {
     }
 
     pub(crate) async fn post(&self, address: &str, body: Vec<u8>) -> io::Result<Bytes> {
-        let post = Request::post(format!("http://{address}/")).body(body.into()).map_err(io::Error::other)?;
+        self.post_to(&format!("http://{address}/"), body).await
+    }
+
+    async fn post_to(&self, url: &str, body: Vec<u8>) -> io::Result<Bytes> {
+        let post = Request::post(url).body(body.into()).map_err(io::Error::other)?;
         let (head, body) = self.0.request(post).await.map_err(io::Error::other)?.into_parts();
         let body = read(body).await?;
         if !head.status.is_success() {
             return Err(io::Error::other(format!("{}: {}", head.status, String::from_utf8_lossy(&body))));
         }
         Ok(body)
+    }
+}
+
+/// A client in another process.
+pub(crate) struct Remote {
+    http: Http,
+    url: String,
+}
+
+impl Remote {
+    pub(crate) fn new(address: &str) -> Self {
+        Self { http: Http::new(), url: format!("http://{address}{WRITE_PATH}") }
+    }
+}
+
+impl Writer for Remote {
+    async fn write(&self, command: Command) -> Result<(), Failure> {
+        self.http.post_to(&self.url, postcard::to_stdvec(&command)?).await?;
+        Ok(())
     }
 }
 
@@ -77,21 +106,28 @@ fn spawn_connection<N: Node>(tcp: TcpStream, node: Arc<N>) -> io::Result<()> {
     }
     tcp.set_nodelay(true)?;
     let counted = TokioIo::new(InspectReader::new(InspectWriter::new(tcp, count), count));
-    let service = service_fn(move |request: Request<Incoming>| respond(node.clone(), request.into_body()));
+    let service = service_fn(move |request: Request<Incoming>| respond(node.clone(), request));
     tokio::spawn(http1::Builder::new().serve_connection(counted, service));
     Ok(())
 }
 
-async fn respond<N: Node>(node: Arc<N>, request: Incoming) -> io::Result<Response<Full<Bytes>>> {
-    let request = read(request).await?;
+async fn respond<N: Node>(node: Arc<N>, request: Request<Incoming>) -> io::Result<Response<Full<Bytes>>> {
+    let is_write = request.uri().path() == WRITE_PATH;
+    let request = read(request.into_body()).await?;
     CALLS.fetch_add(1, Ordering::Relaxed);
     BODY_BYTES.fetch_add(request.len() as u64, Ordering::Relaxed);
-    let (status, body) = match node.handle(request).await {
+    let response = if is_write { write(&*node, &request).await } else { node.handle(request).await };
+    let (status, body) = match response {
         Ok(body) => (200_u16, body),
         Err(error) => (400, error.to_string().into_bytes()),
     };
     BODY_BYTES.fetch_add(body.len() as u64, Ordering::Relaxed);
     Response::builder().status(status).body(Full::<Bytes>::from(body)).map_err(io::Error::other)
+}
+
+async fn write(node: &impl Node, request: &[u8]) -> io::Result<Vec<u8>> {
+    let command = postcard::from_bytes(request).map_err(io::Error::other)?;
+    node.write(command).await.map(|()| Vec::new()).map_err(io::Error::other)
 }
 
 async fn read(body: Incoming) -> io::Result<Bytes> {

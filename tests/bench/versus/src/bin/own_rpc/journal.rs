@@ -8,12 +8,14 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 /// The file is filled in advance, so that an fsync writes no metadata. Writes wrap around at its end.
 const FILE_BYTES: usize = 8 << 20;
 const PAGE_BYTES: usize = 4 << 10;
+const CLOUD_FSYNC: Duration = Duration::from_millis(2);
 
 static FSYNCS: AtomicU64 = AtomicU64::new(0);
 
@@ -32,14 +34,14 @@ struct Record {
 }
 
 impl Journal {
-    pub(crate) fn create(path: &Path) -> io::Result<Self> {
+    pub(crate) fn create(path: &Path, is_cloud: bool) -> io::Result<Self> {
         let mut file = File::create_new(path)?;
         for _ in 0..FILE_BYTES / PAGE_BYTES {
             file.write_all(&[0; PAGE_BYTES])?;
         }
         file.sync_all()?;
         let (records, queue) = channel();
-        std::thread::Builder::new().name("journal".into()).spawn(move || commit(&file, &queue))?;
+        std::thread::Builder::new().name("journal".into()).spawn(move || commit(&file, &queue, is_cloud))?;
         Ok(Self { records })
     }
 
@@ -61,7 +63,14 @@ impl Journal {
     }
 }
 
-fn commit(file: &File, queue: &Receiver<Record>) {
+fn commit(file: &File, queue: &Receiver<Record>, is_cloud: bool) {
+    let fsync = || {
+        if !is_cloud {
+            return file.sync_data();
+        }
+        std::thread::sleep(CLOUD_FSYNC);
+        Ok(())
+    };
     let (mut offset, mut frame) = (0_usize, Vec::<u8>::new());
     while let Ok(first) = queue.recv() {
         let group: Vec<Record> = std::iter::once(first).chain(queue.try_iter()).collect();
@@ -72,7 +81,7 @@ fn commit(file: &File, queue: &Receiver<Record>) {
         if FILE_BYTES < offset + frame.len() {
             offset = 0;
         }
-        let result = file.write_all_at(&frame, offset as u64).and_then(|()| file.sync_data());
+        let result = file.write_all_at(&frame, offset as u64).and_then(|()| fsync());
         let result = result.map_err(|error| error.to_string());
         offset += frame.len();
         FSYNCS.fetch_add(1, Ordering::Relaxed);

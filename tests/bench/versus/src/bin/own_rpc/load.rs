@@ -1,25 +1,26 @@
-//! Closed-loop writers in the leader's process, which time every write and tally the acknowledged ones.
+//! The clients, which time every write and tally the acknowledged ones.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use openconsensus_bench::{Failure, Latencies};
-use openconsensus_versus::load::{Payload, payload};
+use openconsensus_versus::load::Checksum;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
 
-use crate::node::Node;
+use crate::cases::{Case, Load};
+use crate::command::Command;
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Work {
-    pub(crate) writers: u64,
-    pub(crate) payload_bytes: u64,
-    pub(crate) round_trip: Duration,
-    pub(crate) duration: Duration,
+/// A node, or a connection to one.
+pub(crate) trait Writer: Send + Sync + 'static {
+    /// Writes one command, and waits until the node has applied it.
+    fn write(&self, command: Command) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Outcome {
-    pub(crate) writes: u64,
+    pub(crate) acknowledged: Tally,
     pub(crate) elapsed: Duration,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
@@ -33,7 +34,7 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    pub(crate) fn of(command: &Payload) -> Self {
+    pub(crate) fn of(command: &Command) -> Self {
         Self { count: 1, checksum: command.checksum() }
     }
 
@@ -43,51 +44,80 @@ impl Tally {
     }
 }
 
-/// Runs the writers, and adds their writes to `acknowledged`. No write is in flight on success.
-pub(crate) async fn run<N: Node>(
-    node: &Arc<N>,
-    work: Work,
-    acknowledged: &mut Tally,
+/// Runs the clients. No write is in flight on success.
+pub(crate) fn run<W: Writer>(
+    runtime: &Runtime,
+    writer: Arc<W>,
+    case: Case,
+    duration: Duration,
 ) -> Result<Outcome, Failure> {
-    let latencies = Arc::new(Mutex::new(Latencies::new()));
+    let clients = Arc::new(Clients { writer, case, latencies: Mutex::new(Latencies::new()) });
     let begun = Instant::now();
-    let end = begun + work.duration;
-    let writers: Vec<_> = (0..work.writers)
-        .map(|number| tokio::spawn(write(node.clone(), number, work, end, latencies.clone())))
-        .collect();
-    for writer in writers {
-        acknowledged.merge(writer.await??);
+    let tasks = match case.load {
+        Load::Writers(count) => clients.spawn_writers(runtime, count, begun + duration),
+        Load::Offered(rate) => clients.offer(runtime, rate, begun + duration),
+    };
+    let mut acknowledged = Tally::default();
+    for task in tasks {
+        acknowledged.merge(runtime.block_on(task)??);
     }
     let elapsed = begun.elapsed();
-    let latencies = latencies.lock().unwrap_or_else(PoisonError::into_inner);
+    let latencies = clients.latencies.lock().unwrap_or_else(PoisonError::into_inner);
     Ok(Outcome {
-        writes: latencies.count(),
+        acknowledged,
         elapsed,
         p50_us: latencies.quantile_us(0.5),
         p99_us: latencies.quantile_us(0.99),
     })
 }
 
-/// Writes until `end`, and at least once.
-async fn write<N: Node>(
-    node: Arc<N>,
-    number: u64,
-    work: Work,
-    end: Instant,
-    latencies: Arc<Mutex<Latencies>>,
-) -> Result<Tally, Failure> {
-    // Writers that start together travel in one batch, which would hide a lack of pipelining.
-    tokio::time::sleep(work.round_trip.mul_f64(number as f64 / work.writers as f64)).await;
-    let mut tally = Tally::default();
-    loop {
-        let command = payload(fastrand::u64(..), work.payload_bytes);
-        tally.merge(Tally::of(&command));
-        let begun = Instant::now();
-        node.write(command).await?;
-        let now = Instant::now();
-        latencies.lock().unwrap_or_else(PoisonError::into_inner).record(now - begun);
-        if end <= now {
-            return Ok(tally);
+type Tasks = Vec<JoinHandle<Result<Tally, Failure>>>;
+
+struct Clients<W> {
+    writer: Arc<W>,
+    case: Case,
+    latencies: Mutex<Latencies>,
+}
+
+impl<W: Writer> Clients<W> {
+    fn spawn_writers(self: &Arc<Self>, runtime: &Runtime, count: u64, end: Instant) -> Tasks {
+        let spawn = |number: u64| {
+            // Writers that start together travel in one batch, which would hide a lack of pipelining.
+            let delay = Duration::from_micros(1000 * self.case.round_trip_ms * number / count);
+            let clients = self.clone();
+            runtime.spawn(async move {
+                tokio::time::sleep(delay).await;
+                clients.write_until(end).await
+            })
+        };
+        (0..count).map(spawn).collect()
+    }
+
+    /// Paces a Poisson process on this thread, because tokio's timers would round it to milliseconds.
+    fn offer(self: &Arc<Self>, runtime: &Runtime, rate: u64, end: Instant) -> Tasks {
+        let mut tasks = Tasks::new();
+        let mut next = Instant::now();
+        while tasks.is_empty() || next < end {
+            std::thread::sleep(next.saturating_duration_since(Instant::now()));
+            tasks.push(runtime.spawn(self.clone().write_until(next)));
+            next += Duration::from_secs_f64(-(1.0 - fastrand::f64()).ln() / rate as f64);
+        }
+        tasks
+    }
+
+    /// Writes at least once.
+    async fn write_until(self: Arc<Self>, end: Instant) -> Result<Tally, Failure> {
+        let mut tally = Tally::default();
+        loop {
+            let command = Command::random(self.case.shape, self.case.payload_bytes);
+            tally.merge(Tally::of(&command));
+            let begun = Instant::now();
+            self.writer.write(command).await?;
+            let now = Instant::now();
+            self.latencies.lock().unwrap_or_else(PoisonError::into_inner).record(now - begun);
+            if end <= now {
+                return Ok(tally);
+            }
         }
     }
 }

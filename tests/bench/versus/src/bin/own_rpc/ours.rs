@@ -10,25 +10,27 @@ use openconsensus::{
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::{MemLog, MemLogReader};
-use openconsensus_versus::load::Payload;
 use openconsensus_versus::ours::Counter;
 
+use crate::command::Command;
 use crate::http::Http;
 use crate::journal::Journal;
+use crate::load::Writer;
 use crate::node::{Applied, Node, Setup};
+use crate::tail::Tail;
 
 /// Nodes have real addresses, because a caller's address counts towards the bytes of its calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Types;
 
 impl TypeConfig for Types {
-    type Command = Payload;
+    type Command = Command;
     type Response = u64;
     type NodeId = u64;
     type Node = String;
 
-    fn command_bytes(command: &Payload) -> u64 {
-        command.0.len() as u64
+    fn command_bytes(command: &Command) -> u64 {
+        command.size()
     }
 }
 
@@ -53,7 +55,7 @@ pub(crate) async fn start(
         setup.id,
         setup.addresses[&setup.id].clone(),
     );
-    let log = Log { memory: MemLog::new(), journal };
+    let log = Log { memory: MemLog::new(), tail: Tail::new(setup.case.payload_bytes), journal };
     // By default a state machine may block, so it applies in a task, as that of openraft does.
     let counter = Counter::<Types>::adding_to(applied.count.clone())
         .with_checksum(applied.checksum.clone())
@@ -63,16 +65,18 @@ pub(crate) async fn start(
     Ok(Ours { raft, network })
 }
 
+impl Writer for Ours {
+    async fn write(&self, command: Command) -> Result<(), Failure> {
+        self.raft.write(command).await?;
+        Ok(())
+    }
+}
+
 impl Node for Ours {
-    async fn initialize(&self, setup: &Setup, first: Payload) -> Result<(), Failure> {
+    async fn initialize(&self, setup: &Setup, first: Command) -> Result<(), Failure> {
         self.raft.initialize(setup.addresses.clone()).await?;
         self.write(first).await?;
         self.raft.wait(Duration::from_secs(10)).role(RoleName::Leader).await?;
-        Ok(())
-    }
-
-    async fn write(&self, command: Payload) -> Result<(), Failure> {
-        self.raft.write(command).await?;
         Ok(())
     }
 
@@ -94,7 +98,15 @@ impl ByteTransport<Types> for Http {
 /// A memory log whose writes also go to the journal, if there is one.
 struct Log {
     memory: MemLog<Types>,
+    tail: Tail<LogId>,
     journal: Option<Journal>,
+}
+
+impl Log {
+    async fn forget(&mut self, upto: Option<LogId>) -> io::Result<()> {
+        let Some(upto) = upto else { return Ok(()) };
+        self.memory.purge(upto).await
+    }
 }
 
 impl RaftLogStorage<Types> for Log {
@@ -118,9 +130,14 @@ impl RaftLogStorage<Types> for Log {
     /// The node merges the entries that arrive during an fsync into its next append.
     async fn append(&mut self, entries: Entries<Types>, commit: Index) -> io::Result<()> {
         if let Some(journal) = &self.journal {
-            journal.write(encode(&entries)?).await?;
+            // Without the checksum of the byte form, since the log of openraft has none either.
+            journal
+                .write(entries.encoded::<PostcardCodec>().map_err(io::Error::other)?.parts().concat())
+                .await?;
         }
-        self.memory.append(entries, commit).await
+        let old = entries.last().and_then(|last| self.tail.append(last.index, last));
+        self.memory.append(entries, commit).await?;
+        self.forget(old).await
     }
 
     async fn truncate(&mut self, from: Index) -> io::Result<()> {
@@ -134,7 +151,8 @@ impl RaftLogStorage<Types> for Log {
         if let Some(journal) = &self.journal {
             journal.write(encode(&upto)?).await?;
         }
-        self.memory.purge(upto).await
+        let old = self.tail.purge(upto.index);
+        self.forget(old).await
     }
 }
 

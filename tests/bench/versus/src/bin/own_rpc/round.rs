@@ -1,14 +1,17 @@
 //! One round: starts three processes, measures them, and verifies their state.
 
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use openconsensus_bench::{Failure, Link, Sample};
 use openconsensus_harness::{Child, free_addresses};
 use serde::de::DeserializeOwned;
+use tokio::runtime::Runtime;
 
-use crate::LogKind;
-use crate::load::{Outcome, Work};
+use crate::cases::Case;
+use crate::http::Remote;
+use crate::load::{self, Outcome, Tally};
 use crate::node::{Library, Request, Setup, Status};
 
 const NODES: usize = 3;
@@ -18,27 +21,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A case. Its rounds share the addresses, because a link lasts until the process exits.
 pub(crate) struct Row {
-    log: LogKind,
-    work: Work,
+    case: Case,
     listen: Vec<String>,
     /// Where peers reach the nodes.
     addresses: Vec<String>,
 }
 
 impl Row {
-    pub(crate) fn new(log: LogKind, work: Work) -> Result<Self, Failure> {
+    pub(crate) fn new(case: Case) -> Result<Self, Failure> {
         let listen: Vec<String> = free_addresses(NODES)?.iter().map(ToString::to_string).collect();
         let mut addresses = listen.clone();
-        if !work.round_trip.is_zero() {
-            let link = Link { delay: work.round_trip / 2, bytes_per_second: None };
+        if case.round_trip_ms != 0 {
+            let link = Link { delay: Duration::from_millis(case.round_trip_ms) / 2, bytes_per_second: None };
             for address in &mut addresses {
                 *address = link.to(address.clone())?.to_string();
             }
         }
-        Ok(Self { log, work, listen, addresses })
+        Ok(Self { case, listen, addresses })
     }
 
-    pub(crate) fn round(&self, library: Library) -> Result<Sample, Failure> {
+    pub(crate) fn round(&self, library: Library, duration: Duration) -> Result<Sample, Failure> {
         let directory = tempfile::tempdir()?;
         let mut nodes = Vec::new();
         for (id, listen) in (1_u64..).zip(&self.listen) {
@@ -47,16 +49,28 @@ impl Row {
                 library,
                 listen: listen.clone(),
                 addresses: (1_u64..).zip(self.addresses.iter().cloned()).collect(),
-                journal: (self.log == LogKind::Fsynced).then(|| directory.path().join(id.to_string())),
+                case: self.case,
+                journal: directory.path().join(id.to_string()),
             })?);
         }
-        let term: u64 = call(&mut nodes[0], Request::Initialize)?;
-        let warm_up = Work { duration: self.work.duration / 5, ..self.work };
-        call::<Outcome>(&mut nodes[0], Request::Write(warm_up))?;
-        let before = verify(&mut nodes, term)?;
-        let outcome: Outcome = call(&mut nodes[0], Request::Write(self.work))?;
-        // The costs include what a lagging follower does after the last acknowledgement.
-        let after = verify(&mut nodes, term)?;
+        let (term, mut acknowledged): (u64, Tally) = call(&mut nodes[0], Request::Initialize)?;
+        let runtime = Runtime::new()?;
+        let remote = Arc::new(Remote::new(&self.listen[0]));
+        let mut write = |duration: Duration| -> Result<(Outcome, Vec<Status>), Failure> {
+            let outcome = if self.case.is_remote {
+                load::run(&runtime, remote.clone(), self.case, duration)?
+            } else {
+                call(&mut nodes[0], Request::Write(duration))?
+            };
+            acknowledged.merge(outcome.acknowledged);
+            // The costs include what a lagging follower does after the last acknowledgement.
+            Ok((outcome, verify(&mut nodes, term, acknowledged)?))
+        };
+        let mut before = write(duration / 5)?.1;
+        while before[0].applied.count < self.case.warm_up_writes {
+            before = write(duration / 5)?.1;
+        }
+        let (outcome, after) = write(duration)?;
         // Unlike a kill, an exit lets a profiler write its output.
         nodes.iter_mut().for_each(Child::close_stdin);
         for node in &mut nodes {
@@ -77,7 +91,7 @@ fn start(setup: &Setup) -> Result<Child, Failure> {
 
 fn call<T: DeserializeOwned>(node: &mut Child, request: Request) -> Result<T, Failure> {
     let timeout = match request {
-        Request::Write(work) => work.duration + TIMEOUT,
+        Request::Write(duration) => duration + TIMEOUT,
         Request::Initialize | Request::Status => TIMEOUT,
     };
     node.write_line(&serde_json::to_string(&request)?)?;
@@ -87,7 +101,7 @@ fn call<T: DeserializeOwned>(node: &mut Child, request: Request) -> Result<T, Fa
 }
 
 /// Waits until every node has applied exactly the acknowledged writes, and returns their status then.
-fn verify(nodes: &mut [Child], term: u64) -> Result<Vec<Status>, Failure> {
+fn verify(nodes: &mut [Child], term: u64, acknowledged: Tally) -> Result<Vec<Status>, Failure> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let all = nodes.iter_mut().map(|node| call::<Status>(node, Request::Status));
@@ -95,7 +109,7 @@ fn verify(nodes: &mut [Child], term: u64) -> Result<Vec<Status>, Failure> {
         if all.iter().any(|status| term < status.term) {
             return Err(format!("an election after term {term} disturbed the round: {all:?}").into());
         }
-        if all.iter().all(|status| status.applied == all[0].acknowledged) {
+        if all.iter().all(|status| status.applied == acknowledged) {
             return Ok(all);
         }
         if deadline < Instant::now() {
@@ -106,7 +120,7 @@ fn verify(nodes: &mut [Child], term: u64) -> Result<Vec<Status>, Failure> {
 }
 
 fn sample(outcome: &Outcome, before: &[Status], after: &[Status]) -> Sample {
-    let writes = outcome.writes as f64;
+    let writes = outcome.acknowledged.count as f64;
     let per_write = |counter: fn(&Status) -> u64| {
         (after.iter().map(counter).sum::<u64>() - before.iter().map(counter).sum::<u64>()) as f64 / writes
     };

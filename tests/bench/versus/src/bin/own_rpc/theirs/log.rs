@@ -2,28 +2,35 @@
 
 use std::io;
 
-use openconsensus_versus::openraft_store::{self, Types};
+use openconsensus_versus::openraft_store;
 use openraft::OptionalSend;
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 
-use super::encode;
+use super::{Types, encode};
 use crate::journal::Journal;
+use crate::tail::Tail;
 
 /// It omits the optional `save_committed`, which would cost a write for each commit.
 pub(super) struct Log {
-    memory: openraft_store::Log,
+    memory: openraft_store::Log<Types>,
+    tail: Tail<LogIdOf<Types>>,
     journal: Option<Journal>,
 }
 
 impl Log {
-    pub(super) fn new(journal: Option<Journal>) -> Self {
-        Self { memory: openraft_store::Log::default(), journal }
+    pub(super) fn new(journal: Option<Journal>, payload_bytes: u64) -> Self {
+        Self { memory: openraft_store::Log::default(), tail: Tail::new(payload_bytes), journal }
+    }
+
+    async fn forget(&mut self, upto: Option<LogIdOf<Types>>) -> io::Result<()> {
+        let Some(upto) = upto else { return Ok(()) };
+        self.memory.purge(upto).await
     }
 }
 
 impl RaftLogStorage<Types> for Log {
-    type LogReader = openraft_store::Log;
+    type LogReader = openraft_store::Log<Types>;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         self.memory.get_log_state().await
@@ -46,8 +53,10 @@ impl RaftLogStorage<Types> for Log {
         I: IntoIterator<Item = EntryOf<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let Some(journal) = &self.journal else { return self.memory.append(entries, callback).await };
         let entries: Vec<EntryOf<Types>> = entries.into_iter().collect();
+        let old = entries.last().and_then(|last| self.tail.append(last.log_id.index, last.log_id));
+        self.forget(old).await?;
+        let Some(journal) = &self.journal else { return self.memory.append(entries, callback).await };
         let bytes = encode(&entries)?;
         self.memory.append(entries, IOFlushed::noop()).await?;
         journal.submit(bytes, move |result| callback.io_completed(result))
@@ -64,6 +73,7 @@ impl RaftLogStorage<Types> for Log {
         if let Some(journal) = &self.journal {
             journal.write(encode(&upto)?).await?;
         }
-        self.memory.purge(upto).await
+        let old = self.tail.purge(upto.index);
+        self.forget(old).await
     }
 }
