@@ -3,11 +3,11 @@
 use std::{io, path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use openconsensus::{
-    ByteNetwork, Config, Fatal, Raft, RaftStateMachine, Session, TokioRuntime, import_cluster,
-};
+use openconsensus::{ByteNetwork, Config, Fatal, Raft, Session, TokioRuntime, import_cluster};
 use sqlite_cluster::http::{Http, serve};
 use sqlite_cluster::{App, Codec, Put, log::Log, state::State};
+
+mod upgrade;
 
 const USAGE: &str = "usage: sqlite-cluster ID ADDRESS DIRECTORY [import]";
 
@@ -34,8 +34,9 @@ async fn import(id: u64, address: &str, dir: &Path) -> Result<()> {
 
 async fn run(id: u64, address: &str, dir: &Path) -> Result<()> {
     let listener = tokio::net::TcpListener::bind(address).await?;
-    let (log, mut state) = (Log::open(dir)?, State::open(dir)?);
-    upgrade(dir, &mut state).await?;
+    let log = Log::open(dir)?;
+    let mut state = State::open(dir)?;
+    upgrade::drop_snapshot_table(dir, &mut state).await?;
     let network: ByteNetwork<App, Codec> =
         ByteNetwork::new(TokioRuntime, Http::default(), "example", id, address.to_owned());
     let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state.clone()).await?;
@@ -98,24 +99,4 @@ async fn execute(raft: &Raft<App>, session: &Session<App>, state: &State, line: 
             "the commands are: put KEY VALUE, get KEY, init ADDRESS..., add ID ADDRESS, remove ID, compare, snapshot"
         ),
     })
-}
-
-/// Drops the table in which version 0.1.5 of this program kept its snapshot. A new program can omit this.
-async fn upgrade(dir: &Path, state: &mut State) -> Result<()> {
-    let table = "CREATE TABLE snapshot (last INTEGER PRIMARY KEY, meta BLOB, data BLOB)";
-    let db = rusqlite::Connection::open(dir.join("state.db"))?;
-    if !db.prepare("SELECT 1 FROM sqlite_schema WHERE sql = ?")?.exists([table])? {
-        return Ok(());
-    }
-    // A node that crashed just after an install needs a snapshot to start. Peers need one without the table.
-    let applied = state.applied_state().await?.last_applied.index;
-    let is_needed = db.prepare("SELECT 1 FROM snapshot WHERE last = ?")?.exists([applied])?;
-    if is_needed {
-        state.build_snapshot().await?;
-    }
-    db.execute_batch("DROP TABLE snapshot")?;
-    if is_needed {
-        state.build_snapshot().await?;
-    }
-    Ok(())
 }
