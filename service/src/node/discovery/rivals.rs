@@ -1,4 +1,4 @@
-//! Decides which of several clusters, or copies of one node, serves clients. `README.md` gives the reasons.
+//! Decides which of several clusters, or copies of one node, serves clients. `openconsensus/guide/discovery.md` gives the reasons.
 //!
 //! The models in `tests/it/discovery` compile this file too, so it imports only its siblings.
 

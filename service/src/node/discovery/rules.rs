@@ -1,4 +1,4 @@
-//! The decisions of discovery, as pure functions. `README.md` gives the reasons.
+//! The decisions of discovery, as pure functions. `openconsensus/guide/discovery.md` gives the reasons.
 //!
 //! The models in `tests/it/discovery` compile this file too, so it imports only its siblings.
 
