@@ -38,7 +38,7 @@ pub(super) fn serialize_alike<T: Serialize>(left: &T, right: &T) -> Result<bool,
 
 fn trace<T: Serialize, S: Sink>(value: &T, sink: S) -> Result<S, CodecError> {
     let mut trace = Trace(sink);
-    value.serialize(&mut trace).map_err(|error| *error)?;
+    value.serialize(&mut trace).map_err(|error| *error.0)?;
     Ok(trace.0)
 }
 
@@ -56,18 +56,22 @@ impl ser::Error for CodecError {
     }
 }
 
-/// A box returns in a register.
-impl ser::Error for Box<CodecError> {
+/// Boxed, so that a result fits into a register.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct Failed(Box<CodecError>);
+
+impl ser::Error for Failed {
     fn custom<T: Display>(message: T) -> Self {
-        CodecError::new(message).into()
+        Self(CodecError::new(message).into())
     }
 }
 
 /// A serializer that writes every call unambiguously: a tag, then the arguments.
 struct Trace<S>(S);
 
-type Done = Result<(), Box<CodecError>>;
-type Opened<T> = Result<T, Box<CodecError>>;
+type Done = Result<(), Failed>;
+type Opened<T> = Result<T, Failed>;
 
 impl<S: Sink> Trace<S> {
     #[inline(always)]
@@ -127,7 +131,7 @@ macro_rules! numbers {
 
 impl<S: Sink> Serializer for &mut Trace<S> {
     type Ok = ();
-    type Error = Box<CodecError>;
+    type Error = Failed;
     type SerializeSeq = Self;
     type SerializeTuple = Self;
     type SerializeTupleStruct = Self;
@@ -260,7 +264,7 @@ macro_rules! compounds {
     ($($trait:ident { $($method:ident($($key:ident)?) => $record:ident)* })*) => {$(
         impl<S: Sink> ser::$trait for &mut Trace<S> {
             type Ok = ();
-            type Error = Box<CodecError>;
+            type Error = Failed;
 
             $(#[inline]
             fn $method<T: Serialize + ?Sized>(&mut self, $($key: &'static str,)? value: &T) -> Done {
@@ -285,4 +289,46 @@ compounds! {
     SerializeTupleVariant { serialize_field() => ordered }
     SerializeStruct { serialize_field(key) => ordered }
     SerializeStructVariant { serialize_field(key) => ordered }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn alike<T: Serialize>(left: T, right: T) -> bool {
+        serialize_alike(&left, &right).unwrap()
+    }
+
+    #[test]
+    fn one_different_element_is_found_wherever_the_record_grows() {
+        for length in (250..260).chain(2300..2310) {
+            let zeroes = vec![0_u8; length];
+            let changed = [&zeroes[1..], &[1]].concat();
+            assert!(alike(&zeroes, &zeroes));
+            assert!(!alike(&changed, &zeroes) && !alike(&zeroes, &changed));
+            assert!(!alike(&zeroes[1..], &zeroes[..]) && !alike(&zeroes[..], &zeroes[1..]));
+            assert!(!alike("a".repeat(2 * length) + "a", "a".repeat(2 * length) + "b"));
+        }
+    }
+
+    #[test]
+    fn names_are_compared_by_their_text() {
+        struct Named(&'static str);
+        impl Serialize for Named {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_unit_struct(self.0)
+            }
+        }
+        let text = "abab";
+        assert!(alike(Named(&text[..2]), Named(&text[2..])));
+        assert!(!alike(Named(&text[..2]), Named(&text[1..3])));
+        assert!(!alike(Named(&text[..2]), Named(text)));
+    }
+
+    #[test]
+    fn order_matters_in_tuples_but_not_in_sequences() {
+        assert!(alike(vec![(1, vec![2, 3]), (4, vec![])], vec![(4, vec![]), (1, vec![3, 2])]));
+        assert!(!alike(vec![(1, 2)], vec![(2, 1)]));
+        assert!(!alike(vec![vec![1], vec![2]], vec![vec![1, 2], vec![]]));
+    }
 }

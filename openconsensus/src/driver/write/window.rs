@@ -198,3 +198,24 @@ fn floor(backlog: Duration) -> Load {
     let share = if backlog < HORIZON { backlog.div_duration_f64(BACKLOG) } else { 1.0 };
     FLOOR.map(|amount| ((amount as f64 * share) as u64).max(2))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_window_grows_if_all_its_parts_commit_together() {
+        let mut window = Window::new();
+        let began = Instant::now();
+        let now = began + Duration::from_millis(40);
+        let commit = CommitLatency { usual: 0.04, longest: 0.04 };
+        let situation = Situation { now, applying: None, unapplied: 0, commit, backlog: Some(HORIZON / 4) };
+        let bytes = window.limit(&situation).load.bytes;
+        for part in 1..=8 {
+            window.on_submitted(began, RequestId(part), 1, part * bytes / 8, true);
+            window.on_reply(RequestId(part), || Some(part));
+        }
+        window.on_progress(now, 1, 8, || commit);
+        assert!(2 * bytes < window.limit(&situation).load.bytes);
+    }
+}
