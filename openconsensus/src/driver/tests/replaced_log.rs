@@ -110,3 +110,18 @@ fn own_writes_and_unreadable_entries_do_not_stop_the_node() {
     node.state_machine.release();
     assert_eq!(node.runtime.run_until(install).unwrap().unwrap().installed, Some(9));
 }
+
+#[test]
+fn node_does_not_acknowledge_an_append_during_which_the_log_was_replaced() {
+    let node = Node::with_log(false);
+    let prev = node.metrics().last;
+    let _install = node.begin_install();
+    node.log.with(|state| state.hang_at_append = true);
+    node.deliver(2, TERM, Body::Append { prev, entries: entries(TERM, 3..4), commit: 0 });
+    node.replace_log(1..12);
+    node.log.release();
+    let reason = node.runtime.run_until(node.raft.stopped()).unwrap().to_string();
+    assert!(reason.contains("install_snapshot has replaced the log"), "{reason}");
+    let is_response = |(_, message): &(_, Message<U64>)| matches!(message.body, Body::AppendResponse { .. });
+    assert!(!node.network.with(|state| state.sent.iter().any(is_response)));
+}
