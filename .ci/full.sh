@@ -282,7 +282,9 @@ for crate in json.load(sys.stdin)["packages"]:
 
 gate_msrv() { # The published crates build with the oldest Rust that they promise.
   need_oldest_rust
-  published_crates | xargs -r cargo build --locked --target-dir target/msrv
+  published_crates | step xargs -r cargo build --locked --target-dir target/msrv
+  need_rocksdb
+  cargo build --manifest-path stores/rocksdb/Cargo.toml --no-default-features --locked --target-dir target/msrv
 }
 
 gate_nightly() { # The workspace and the fuzz targets compile on nightly Rust, which docs.rs and cargo-fuzz use.
@@ -346,9 +348,12 @@ gate_package() { # Each library builds from its package, which has the README, t
   rm -rf "$target"
 }
 
-gate_licences() { # Every dependency of the workspace, on every platform, has a licence that .ci/deny.toml allows.
+gate_licences() { # Every dependency of the workspace and the RocksDB crate, on every platform, has a licence that .ci/deny.toml allows.
   need_cargo_deny
-  cargo deny --workspace --locked check --config .ci/deny.toml licenses
+  local manifest
+  for manifest in Cargo.toml stores/rocksdb/Cargo.toml; do
+    step cargo deny --manifest-path "$manifest" --workspace --locked check --config "$PWD/.ci/deny.toml" licenses
+  done
 }
 
 gate_workflows() { # The GitHub workflows pass actionlint.
