@@ -3,11 +3,12 @@
 # Cargo recompiles a dependency for each set of features. These gates select the whole workspace and a test or example target,
 # which always resolves to the same set.
 
-readonly TEST_GATES=(unit own_parts listings readme power_loss runbook alerts python compat)
+# These run after `test`, beside `compat`.
+readonly TEST_GATES=(unit own_parts listings readme power_loss)
 # These run beside `build`, which leaves them little CPU time.
-readonly QUICK_GATES=(lock fmt no_tokio)
-# These run beside the tests, which often wait. They must not build in target/debug.
-readonly LINT_GATES=(clippy api)
+readonly QUICK_GATES=(lock no_tokio)
+# These run beside the tests, which often wait. `fmt` is first, so that `test` gets Cargo's lock before `build_rest`.
+readonly BACKGROUND_GATES=(fmt build_rest clippy api alerts python)
 
 # Targets that a plain `cargo test` skips, because they are slow to compile.
 readonly OPT_IN=(--test examples --test counters --test http --test smol --test sqlite)
@@ -35,15 +36,20 @@ gate_no_tokio() { # The core depends on tokio only through its feature; the snap
   fi
 }
 
+gate_build_rest() { # The builds of the gates that follow `test`, so that they use its idle time.
+  step cargo test --workspace --no-run --lib --test http --test sqlite --test power_loss --test programs
+  step build_binaries map kv lease shards
+}
+
 gate_clippy() { # Every target passes clippy.
-  use_lint_target
-  step cargo clippy --workspace --all-targets -- -D warnings
-  step cargo clippy --workspace "${OPT_IN[@]}" "${FULL_OPT_IN[@]}" --test sim -- -D warnings
+  use_clippy_target
+  step lint --all-targets
+  step lint "${OPT_IN[@]}" "${FULL_OPT_IN[@]}" --test sim
 }
 
 gate_api() { # Programs written for earlier releases still compile. Clippy, to reuse the artifacts of its gate.
-  use_lint_target
-  cargo clippy --workspace --test api --test programs -- -D warnings
+  use_clippy_target
+  lint --test api --test programs
 }
 
 gate_tidy() { # Architecture rules, size limits and links. Part of `test` and `ignored`; listed so that it can run alone.

@@ -1,6 +1,7 @@
 # Steps, tools and builds that several gates share.
 
 readonly TOOLS=$PWD/target/tools
+readonly CLIPPY_RUSTC=$PWD/.ci/clippy-rustc
 
 # Runs a command on which the rest of the gate does not depend. If it fails, the gate continues, and fails at its end.
 step() {
@@ -98,9 +99,9 @@ need_python_stubs() {
   done
 }
 
-# With an example, Cargo resolves the same features as for the tests, and reuses their build.
+# With a test target, Cargo resolves the same features as for the tests, and reuses their build.
 build_binaries() {
-  cargo build --workspace --examples "${@/#/--bin=}"
+  cargo build --workspace --test guide "${@/#/--bin=}"
 }
 
 need_programs() {
@@ -112,6 +113,40 @@ need_programs() {
 use_lint_target() {
   seed_target target/lint
   export CARGO_TARGET_DIR=$PWD/target/lint
+}
+
+builds_with_clippy() {
+  [ "${RUSTC_WORKSPACE_WRAPPER:-}" = "$CLIPPY_RUSTC" ]
+}
+
+# Selects the target directory for `lint`. A build with clippy is copied, so that only the targets that it lacks remain.
+use_clippy_target() {
+  if ! builds_with_clippy; then
+    use_lint_target
+    return
+  fi
+  local from=target/debug to=target/clippy/debug
+  rm -rf "$to" && mkdir -p "$to"
+  (
+    flock 9
+    cp -a "$from/.fingerprint" "$from/build" "$to"
+    cp -al "$from/deps" "$from/examples" "$to"
+  ) 9>>"$from/.cargo-lock"
+  export CARGO_TARGET_DIR=$PWD/target/clippy
+}
+
+# Fails if clippy warns of the workspace's targets that the arguments select.
+lint() {
+  if ! builds_with_clippy; then
+    cargo clippy --workspace "$@" -- -D warnings
+    return
+  fi
+  # Cargo repeats the warnings of the targets that are already built. `-D warnings` would have kept their tests from running.
+  LINT_ONLY=1 cargo build --workspace --keep-going "$@" --message-format json | python3 -c '
+import json, sys
+records = map(json.loads, sys.stdin)
+warnings = {record["message"]["rendered"] for record in records if record["reason"] == "compiler-message"}
+sys.exit("".join(sorted(warnings)) or 0)'
 }
 
 # Creates the target directory $1 for the linters or another source tree, with the third-party crates that are already compiled.
