@@ -7,7 +7,7 @@ use openraft::OptionalSend;
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 
-use super::{Types, encode};
+use super::{Types, encode, encode_with};
 use crate::journal::Journal;
 use crate::tail::Tail;
 
@@ -57,7 +57,7 @@ impl RaftLogStorage<Types> for Log {
         let old = entries.last().and_then(|last| self.tail.append(last.log_id.index, last.log_id));
         self.forget(old).await?;
         let Some(journal) = &self.journal else { return self.memory.append(entries, callback).await };
-        let bytes = encode(&entries)?;
+        let bytes = encode_with(&entries, &entries)?;
         self.memory.append(entries, IOFlushed::noop()).await?;
         journal.submit(bytes, move |result| callback.io_completed(result))
     }
