@@ -139,7 +139,7 @@ impl<C: TypeConfig> Raft<C> {
 
     /// Shuts down gracefully: transfers leadership if this node leads, then calls [`shutdown`](Self::shutdown). The
     /// node remains a member and may be restarted. Returns the successor, or `None` if this node was not the leader or
-    /// is the only voter.
+    /// is the only voter. Let this node's writes complete first: those in flight end as `Unknown`.
     ///
     /// # Errors
     ///

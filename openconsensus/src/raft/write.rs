@@ -73,6 +73,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// As for [`write`](Self::write). [`WriteError::Busy`] and [`WriteError::Transferring`] come at once, with nothing
     /// appended. Only at the start of a burst may the call wait, for up to half a second, in case the queue drains.
+    /// Like any write, it takes part in [group commit](crate::guide::writes#group-commit).
     pub async fn try_write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;

@@ -1,5 +1,5 @@
 //! Group commit: on a slow log, a leader holds new writes until the callers of its previous batch have written
-//! again, but at most for the time of one more fsync.
+//! again, but lets the log idle for at most the time of one fsync. Callers are only counted, not identified.
 //!
 //! Otherwise the first caller to return would begin an fsync alone, and all others would wait for two. Writes that
 //! arrive at other times, such as independent ones, only lose by a hold. If they are common, the leader backs off.
@@ -27,7 +27,7 @@ const BACKOFF_MAX: u32 = 1024;
 
 pub(super) struct GroupCommit {
     previous: Option<Batch>,
-    /// The holds that began before the commit or expired, less the others.
+    /// A hold that began before the commit, or expired, is a miss. Any other is a hit, and cancels one miss.
     misses: u32,
     /// In fsyncs.
     backoff: u32,
@@ -69,7 +69,7 @@ impl<C: TypeConfig> Replica<C> {
         if self.hosted.is_some() || fsync < FSYNC_MIN || BYTES_MAX < self.shared.writes.in_flight() {
             return;
         }
-        // A stall must not prolong the next hold.
+        // A longer call may have been a stall, which must not prolong the next hold.
         let fsync = fsync.min(Duration::from_millis(self.engine.config().heartbeat_interval_ms()) / 2);
         let new = || GroupCommit { previous: None, misses: 0, backoff: 1, paused_until: now }.into();
         let state = self.group_commit.get_or_insert_with(new);
