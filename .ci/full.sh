@@ -7,7 +7,7 @@ readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked pac
 # These run last, because they would starve a gate of low priority until it times out.
 readonly FULL_BUSY_GATES=(samples opt_in shards liveness slow_targets upgrade clusters benchmarks rocksdb single_threaded model simulation fresh demo breaks)
 
-# The size of each randomized run; openconsensus/guide/verification.md describes longer ones. A failure prints the command that reproduces it.
+# The size of each randomized run; tests/tests/README.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
 readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 IMPORT_SEEDS=200 CALL_SEEDS=20 USEFUL_WORK_SEEDS=10 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20

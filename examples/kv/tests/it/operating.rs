@@ -447,6 +447,7 @@ fn a_follower_whose_disk_gets_full_is_shown_and_goes_on_when_it_has_room() {
 fn sources(folder: &Path) -> String {
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let text = |path: PathBuf| if path.is_dir() { sources(&path) } else { fs::read_to_string(path).unwrap() };
+    let paths = paths.filter(|path| path.extension().is_none_or(|end| end != "md"));
     paths.map(text).collect::<String>().split("\\\n").map(str::trim_start).collect()
 }
 

@@ -90,12 +90,18 @@ impl Change {
         match self {
             Self::Write(offset, data) => {
                 let start = *offset as usize;
-                bytes.resize(bytes.len().max(start + data.len()), 0);
+                set_len(bytes, bytes.len().max(start + data.len()));
                 bytes[start..start + data.len()].copy_from_slice(data);
             }
-            Self::SetLen(len) => bytes.resize(*len as usize, 0),
+            Self::SetLen(len) => set_len(bytes, *len as usize),
         }
     }
+}
+
+/// Without optimization, this is much faster than `resize`.
+fn set_len(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    bytes.append(&mut vec![0; len - bytes.len()]);
 }
 
 impl Disk {

@@ -88,7 +88,8 @@ impl EntryCodec<RankedKv> for Padded {
     fn encode_command(command: &Command, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let end = out.len() + RankedKv::command_bytes(command) as usize;
         encode(command, out)?;
-        out.resize(end.max(out.len()), 0);
+        // Without optimization, this is much faster than `resize`.
+        out.append(&mut vec![0; end.saturating_sub(out.len())]);
         Ok(())
     }
 

@@ -9,7 +9,8 @@ use std::sync::{Mutex, PoisonError};
 use tokio::net::TcpSocket;
 
 /// Below the ephemeral range, so that no outgoing connection takes the port of a killed node before it restarts.
-const PORTS: Range<u16> = 10_240..32_000;
+/// Above the ports that the golden data names, whose tests run beside others.
+const PORTS: Range<u16> = 19_500..32_000;
 
 /// Ports are never returned twice, because a node that is down or not yet started does not hold its port.
 static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
