@@ -13,7 +13,7 @@ mod decision;
 mod health;
 mod interface;
 mod priority;
-mod rehearsal;
+mod trial_election;
 mod troubles;
 
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ pub(crate) use health::speed::{Period, Store};
 pub(super) use interface::{Action, NodeView, PolicySignal};
 use priority::Priorities;
 pub(super) use priority::priority_in;
-use rehearsal::Rehearsal;
+use trial_election::TrialElection;
 pub(super) use troubles::LeaderChecks;
 
 /// What a node has measured and remembers in order to decide who should lead.
@@ -53,7 +53,7 @@ pub(super) struct Policy<C: TypeConfig> {
     sent_report: SentReport,
     /// See [`Input::DiskFull`](super::Input::DiskFull).
     is_disk_full: bool,
-    rehearsal: Option<Box<Rehearsal<C>>>,
+    trial: Option<Box<TrialElection<C>>>,
     /// `None` in a group without election priorities.
     priorities: Option<Box<Priorities<C>>>,
 }
@@ -61,7 +61,7 @@ pub(super) struct Policy<C: TypeConfig> {
 fingerprint! { Policy<C> {
     value: is_disk_full;
     part: apply_delay;
-    parts: tenure, priorities, resignation, rehearsal;
+    parts: tenure, priorities, resignation, trial;
     // Only the driver times stores. Any health report may be lost, so it does not matter when the next one is due.
     // Former leaders only choose among transfers that are all safe.
     nothing: is_commit_blocked, sent_report, former_leaders, speeds
@@ -102,7 +102,7 @@ impl<C: TypeConfig> Policy<C> {
             speeds: Speeds::default(),
             sent_report: SentReport::none(now),
             is_disk_full: false,
-            rehearsal: None,
+            trial: None,
             priorities: None,
         }
     }
@@ -124,7 +124,7 @@ impl<C: TypeConfig> Policy<C> {
     pub(super) fn on_role_ended(&mut self) {
         (self.tenure, self.is_commit_blocked) = (None, false);
         self.cancel_probation();
-        self.rehearsal = None;
+        self.trial = None;
     }
 
     /// The writes that a failed transfer has held get a turn before the leader tries again by itself.

@@ -63,7 +63,7 @@ impl<C: TypeConfig> Engine<C> {
                     self.send(voter, Body::TransferRequest { transfer, target });
                 }
             }
-            Action::Rehearse(members) => {
+            Action::StartTrial(members) => {
                 let (id, last) = (self.next_id(), self.log.last());
                 // An idle node would not otherwise notice a stalled disk.
                 self.writes.stage_hard_state();
@@ -71,7 +71,7 @@ impl<C: TypeConfig> Engine<C> {
                     self.send_after(
                         self.writes.of_hard_state(),
                         member,
-                        Signal::Rehearsal { id, last }.into(),
+                        Signal::TrialVote { id, last }.into(),
                     );
                 }
             }
@@ -194,12 +194,12 @@ impl<C: TypeConfig> Engine<C> {
     /// Whether this node accepts no entries, and so must not count towards a claimant's quorum or zones. A
     /// leader never pauses appends.
     #[cold]
-    pub(super) fn ignores_rehearsals(&mut self, now: Instant) -> bool {
+    pub(super) fn ignores_trials(&mut self, now: Instant) -> bool {
         self.is_disk_stalled(now) || self.as_leader().is_none() && self.pauses_appends(now)
     }
 
-    pub(super) fn on_rehearsal_response(&mut self, now: Instant, from: C::NodeId, term: Term, id: u64) {
-        let action = self.policy.on_rehearsal_response(&node_view!(self, now), from, term, id);
+    pub(super) fn on_trial_response(&mut self, now: Instant, from: C::NodeId, term: Term, id: u64) {
+        let action = self.policy.on_trial_response(&node_view!(self, now), from, term, id);
         self.execute(now, action);
     }
 

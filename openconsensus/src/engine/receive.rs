@@ -34,9 +34,9 @@ impl<C: TypeConfig> Engine<C> {
         }
         let signal = Signal::of(&message.body);
         match signal {
-            Some(Signal::Rehearsal { .. }) if self.ignores_rehearsals(now) => return,
-            Some(Signal::RehearsalResponse { id }) => {
-                return self.on_rehearsal_response(now, from, message.term, id);
+            Some(Signal::TrialVote { .. }) if self.ignores_trials(now) => return,
+            Some(Signal::TrialVoteResponse { id }) => {
+                return self.on_trial_response(now, from, message.term, id);
             }
             Some(Signal::AdditionDiscarded { last }) => return self.on_discarded(last),
             _ => {}
@@ -107,8 +107,8 @@ impl<C: TypeConfig> Engine<C> {
             | Signal::AdditionDiscarded { .. }
             | Signal::SupportProbe { .. }
             | Signal::SupportLacking { .. }
-            | Signal::Rehearsal { .. }
-            | Signal::RehearsalResponse { .. } => {}
+            | Signal::TrialVote { .. }
+            | Signal::TrialVoteResponse { .. } => {}
         }
     }
 

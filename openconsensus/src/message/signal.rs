@@ -4,7 +4,7 @@
 //! ids. Only this module knows them. Ordinary ids count up from 63 random bits, so they lack the `TOP` bit, and are not 0.
 //!
 //! Two ordinary requests need no such id, because their direction tells them apart. From a leader to its follower, a `TransferRequest` is an
-//! invitation to rehearse, and a `ReadRequest` asks for the commit index of an earlier leader. Earlier releases ignore both.
+//! invitation to a trial election, and a `ReadRequest` asks for the commit index of an earlier leader. Earlier releases ignore both.
 //!
 //! The `index` of a health report is the applied index, and its `read` holds the remainder:
 //!
@@ -88,14 +88,14 @@ pub(crate) enum Signal<C: TypeConfig> {
         who: Introduction,
     },
     /// A follower tests its reach. The recipient handles this as a pre-vote.
-    Rehearsal {
+    TrialVote {
         id: u64,
         last: LogId,
     },
-    RehearsalResponse {
+    TrialVoteResponse {
         id: u64,
     },
-    /// A follower has passed a rehearsal, and asks for leadership: as the `preferred` voter, or because the leader invited it.
+    /// A follower has passed a trial election, and asks for leadership: as the `preferred` voter, or because the leader invited it.
     Claim {
         id: u64,
         preferred: Option<C::NodeId>,
@@ -160,8 +160,8 @@ impl<C: TypeConfig> Signal<C> {
             Body::IdentityResponse { question: id @ TOP.., who } => {
                 Self::SupportLacking { id: id - TOP, who }
             }
-            Body::VoteRequest { campaign: id @ TOP.., last, .. } => Self::Rehearsal { id: id - TOP, last },
-            Body::VoteResponse { campaign: id @ TOP.., .. } => Self::RehearsalResponse { id: id - TOP },
+            Body::VoteRequest { campaign: id @ TOP.., last, .. } => Self::TrialVote { id: id - TOP, last },
+            Body::VoteResponse { campaign: id @ TOP.., .. } => Self::TrialVoteResponse { id: id - TOP },
             Body::TransferRequest { transfer: id @ TOP.., target } => {
                 Self::Claim { id: id - TOP, preferred: target }
             }
@@ -193,8 +193,8 @@ impl<C: TypeConfig> From<Signal<C>> for Body<C> {
             Signal::AdditionDiscarded { last } => Self::Removed { campaign: u64::MAX, membership: last },
             Signal::SupportProbe { id } => Self::IdentityRequest { question: id | TOP },
             Signal::SupportLacking { id, who } => Self::IdentityResponse { question: id | TOP, who },
-            Signal::Rehearsal { id, last } => Self::VoteRequest { kind, campaign: id | TOP, last },
-            Signal::RehearsalResponse { id } => {
+            Signal::TrialVote { id, last } => Self::VoteRequest { kind, campaign: id | TOP, last },
+            Signal::TrialVoteResponse { id } => {
                 Self::VoteResponse { kind, campaign: id | TOP, granted: false }
             }
             Signal::Claim { id, preferred } => {
@@ -325,8 +325,8 @@ mod tests {
             (Signal::AdditionDiscarded { last }, Body::Removed { campaign: u64::MAX, membership: last }),
             (Signal::SupportProbe { id: 5 }, Body::IdentityRequest { question: ID }),
             (Signal::SupportLacking { id: 5, who }, Body::IdentityResponse { question: ID, who }),
-            (Signal::Rehearsal { id: 5, last }, Body::VoteRequest { kind, campaign: ID, last }),
-            (Signal::RehearsalResponse { id: 5 }, Body::VoteResponse { kind, campaign: ID, granted: false }),
+            (Signal::TrialVote { id: 5, last }, Body::VoteRequest { kind, campaign: ID, last }),
+            (Signal::TrialVoteResponse { id: 5 }, Body::VoteResponse { kind, campaign: ID, granted: false }),
             (
                 Signal::Claim { id: 5, preferred: Some(3) },
                 Body::TransferRequest { transfer: ID, target: Some(3) },

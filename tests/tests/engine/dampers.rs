@@ -35,7 +35,7 @@ fn await_leader(cluster: &mut Cluster, id: u64, ms: u64, is_lost: impl Fn(&Lette
     panic!("node {id} does not lead:\n{}", cluster.describe());
 }
 
-/// Each invitation starts the rehearsal again.
+/// Each invitation starts the trial election again.
 #[test]
 fn invited_voter_claims_although_a_round_trip_outlasts_a_heartbeat_interval() {
     let mut cluster = layout("aab", 2);

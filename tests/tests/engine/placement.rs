@@ -217,7 +217,7 @@ fn leader_that_cannot_commit_gives_way_although_it_is_alone_in_its_zone() {
     assert_eq!((cluster.leader(), cluster.commands(2)), (Some(2), vec![7]));
 }
 
-/// Node 3 responds to rehearsals, but to no leader.
+/// Node 3 responds to trial elections, but to no leader.
 #[test]
 fn invitations_back_off_if_no_claimant_does_better() {
     let mut cluster = layout("aab", 2);

@@ -2,7 +2,7 @@
 //!
 //! A leader gives up leadership only to a voter that may do better. If it sees none, it may be the one that
 //! is cut off. It then invites the voters that it does see to show their reach in a
-//! [rehearsal](super::rehearsal).
+//! [trial election](super::trial_election).
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::health::condition::{Holds, Lag, Reach};
 use crate::health::{HealthFault, PeerCondition};
 use crate::types::Index;
 
-use super::rehearsal::Purpose;
+use super::trial_election::Purpose;
 
 /// A reason to give up leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub(super) struct Situation<'a, I> {
     pub(super) predecessor: Option<I>,
     /// The voters that a witness has followed, the latest last.
     pub(super) former_leaders: &'a [I],
-    /// The voter that has just passed a rehearsal.
+    /// The voter that has just passed a trial election.
     pub(super) claimant: Option<I>,
     pub(super) attempt: Attempt,
     /// How often in a row leadership has returned to this node soon after it resigned.

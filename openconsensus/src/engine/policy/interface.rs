@@ -29,7 +29,7 @@ pub(in crate::engine) struct NodeView<'a, C: TypeConfig> {
     pub(in crate::engine) has_paused_elections: bool,
     /// A random number that differs between processes.
     pub(in crate::engine) process: u64,
-    /// The id that the engine gives to a [`Rehearse`](Action::Rehearse) action.
+    /// The id that the engine gives to a [`StartTrial`](Action::StartTrial) action.
     pub(in crate::engine) next_id: u64,
 }
 
@@ -42,10 +42,10 @@ pub(in crate::engine) enum Action<C: TypeConfig> {
     StepDown {
         successor: Option<C::NodeId>,
     },
-    /// Invite each of these voters to a rehearsal, with the target that its invitation names.
+    /// Invite each of these voters to a trial election, with the target that its invitation names.
     Invite(Vec<(C::NodeId, Option<C::NodeId>)>),
     /// Rewrite the unchanged hard state, and then ask these members for a response.
-    Rehearse(Vec<C::NodeId>),
+    StartTrial(Vec<C::NodeId>),
     Signal(C::NodeId, PolicySignal<C>),
     Broadcast(Vec<C::NodeId>, PolicySignal<C>),
     /// Wake this quiesced follower no later than then.

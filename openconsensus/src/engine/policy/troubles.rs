@@ -6,7 +6,7 @@ use crate::health::HealthFault;
 use crate::types::TypeConfig;
 
 use super::decision::{Attempt, Decision, Situation, Trouble};
-use super::rehearsal::Purpose;
+use super::trial_election::Purpose;
 use super::{Action, NodeView, Policy};
 
 /// The time between two invitations, in maximum election timeouts.

@@ -185,12 +185,12 @@ fn writes_on_every_node_wait_during_a_takeover() {
                 fleet.world.let_pass(ms(random.u64(..40))).await;
             }
         };
-        // The rehearsal is the last step before the takeover. Earlier writes would only cost time.
-        let rehearsals = || fleet.replica(1, 3).unwrap().log_faults.writes();
+        // The trial election is the last step before the takeover. Earlier writes would only cost time.
+        let trials = || fleet.replica(1, 3).unwrap().log_faults.writes();
         fleet.world.let_pass(TIMEOUT).await;
-        let (before, term) = (rehearsals(), first.metrics().latest().term);
+        let (before, term) = (trials(), first.metrics().latest().term);
         let takeover = async {
-            while rehearsals() == before {
+            while trials() == before {
                 fleet.world.let_pass(ms(10)).await;
             }
             assert!(leads(fleet, 1, 1));

@@ -1,7 +1,7 @@
 //! How a voter that outranks its leader verifies its own health before it requests leadership.
 //!
 //! It must follow the leader for a whole period, and apply each announced commit index within an election timeout. It then
-//! [rehearses](crate::engine::policy::rehearsal) an election. Any failure starts the period again.
+//! runs a [trial election](crate::engine::policy::trial_election). Any failure starts the period again.
 //!
 //! A command may take long on every node. So a leader whose own entries wait reports that delay, which extends the
 //! time that the voter may take.
@@ -12,7 +12,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::engine::policy::rehearsal::Purpose;
+use crate::engine::policy::trial_election::Purpose;
 use crate::engine::policy::{Action, NodeView, Policy, PolicySignal, Sample};
 use crate::engine::{Rng, fingerprint, millis};
 use crate::message::signal::Report;
@@ -69,7 +69,7 @@ impl<C: TypeConfig> Policy<C> {
             Some((_, true)) | None => self.new_probation(node, commit, record),
         };
         self.priorities.as_mut()?.probation = Some(probation);
-        has_passed.then(|| self.rehearse(node, Purpose::Priority))
+        has_passed.then(|| self.start_trial(node, Purpose::Priority))
     }
 
     /// Restarts the probation after a late apply, and after the first prompt one that follows. A quiesced follower cannot leave that to

@@ -1,6 +1,6 @@
 //! How a follower shows that it could lead, without disturbing the leader.
 //!
-//! It rehearses an election: an fsync, followed by a pre-vote. Voters that hear the leader reject that, which still proves a round trip.
+//! It runs a trial election: an fsync, followed by a pre-vote. Voters that hear the leader reject that, which still proves a round trip.
 //! If enough members respond in time, the follower claims leadership, and the leader decides.
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use crate::types::{Term, TypeConfig};
 
 use super::{Action, NodeView, Policy, PolicySignal};
 
-/// Why a follower rehearses.
+/// Why a follower runs a trial election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Purpose {
     /// It outranks the leader, and has passed its probation.
@@ -25,14 +25,14 @@ pub(super) enum Purpose {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Rehearsal<C: TypeConfig> {
+pub(super) struct TrialElection<C: TypeConfig> {
     id: u64,
     purpose: Purpose,
     deadline: Instant,
     responders: BTreeSet<C::NodeId>,
 }
 
-fingerprint!(Rehearsal<C> { value: id, purpose; deadline: deadline; node_set: responders });
+fingerprint!(TrialElection<C> { value: id, purpose; deadline: deadline; node_set: responders });
 
 impl<C: TypeConfig> Policy<C> {
     /// Handles a transfer request from the leader of this electable node. Earlier releases ignore one.
@@ -46,10 +46,10 @@ impl<C: TypeConfig> Policy<C> {
         let is_sick = health.fault.is_some_and(HealthFault::delays_clients)
             && !health.is_only_outpaced(node.config.tuning.write_stall_timeout_ms)
             || purpose == Purpose::Lead && (self.is_disk_full || node.clock.is_ahead());
-        (!is_sick).then(|| self.rehearse(node, purpose))
+        (!is_sick).then(|| self.start_trial(node, purpose))
     }
 
-    pub(super) fn rehearse(&mut self, node: &NodeView<'_, C>, purpose: Purpose) -> Action<C> {
+    pub(super) fn start_trial(&mut self, node: &NodeView<'_, C>, purpose: Purpose) -> Action<C> {
         let (id, membership) = (node.next_id, node.log.membership());
         // Learners count towards the zones.
         let counts =
@@ -57,13 +57,13 @@ impl<C: TypeConfig> Policy<C> {
         let members = membership.nodes().keys().copied().filter(counts).collect();
         // A real election may time out this soon, and would leave the group without a leader.
         let deadline = node.now + millis(node.config.election_timeout_ms);
-        self.rehearsal = Some(Box::new(Rehearsal { id, purpose, deadline, responders: [node.id].into() }));
-        Action::Rehearse(members)
+        self.trial = Some(Box::new(TrialElection { id, purpose, deadline, responders: [node.id].into() }));
+        Action::StartTrial(members)
     }
 
     /// Counts a response, unless its sender is in a later term and so would not elect this node. That term is not adopted either, because
     /// it would depose a working leader.
-    pub(in crate::engine) fn on_rehearsal_response(
+    pub(in crate::engine) fn on_trial_response(
         &mut self,
         node: &NodeView<'_, C>,
         from: C::NodeId,
@@ -71,17 +71,18 @@ impl<C: TypeConfig> Policy<C> {
         id: u64,
     ) -> Option<Action<C>> {
         let (leader, membership) = (node.leader(), node.log.membership());
-        let is_awaited = |it: &&mut Rehearsal<C>| it.id == id && node.now < it.deadline && term <= node.term;
-        let (rehearsal, leader) = self.rehearsal.as_deref_mut().filter(is_awaited).zip(leader)?;
-        let purpose = rehearsal.purpose;
-        rehearsal.responders.insert(from);
-        let responds = |id| rehearsal.responders.contains(&id);
+        let is_awaited =
+            |it: &&mut TrialElection<C>| it.id == id && node.now < it.deadline && term <= node.term;
+        let (trial, leader) = self.trial.as_deref_mut().filter(is_awaited).zip(leader)?;
+        let purpose = trial.purpose;
+        trial.responders.insert(from);
+        let responds = |id| trial.responders.contains(&id);
         // The leader would not vote for a shorter log, but as a follower it would still serve its zone.
         let would_vote = |id| responds(id) && (purpose != Purpose::ShowQuorum || id != leader);
         let has_state = membership.full_voters().any(would_vote);
         (membership.is_quorum(would_vote) && membership.spans_commit_zones(responds) && has_state).then(
             || {
-                self.rehearsal = None;
+                self.trial = None;
                 Action::Signal(
                     leader,
                     PolicySignal::Claim { id, preferred: (purpose == Purpose::Priority).then_some(node.id) },
