@@ -118,6 +118,8 @@ struct HubState<C: TypeConfig> {
     bandwidths: BTreeMap<LinkId<C>, u64>,
     /// When the last link has sent its queue.
     busy_until: Instant,
+    /// When each thin link has sent the current packets of its calls.
+    packets_until: BTreeMap<LinkId<C>, Instant>,
     snapshot_faults: SnapshotFaults,
     links: BTreeMap<LinkId<C>, mpsc::UnboundedSender<Vec<Message<C>>>>,
     traffic: Traffic,
@@ -146,6 +148,7 @@ impl<C: TypeConfig> MemNetwork<C> {
             link_faults: BTreeMap::new(),
             bandwidths: BTreeMap::new(),
             busy_until: runtime.now(),
+            packets_until: BTreeMap::new(),
             snapshot_faults: SnapshotFaults::default(),
             links: BTreeMap::new(),
             traffic: Traffic::default(),

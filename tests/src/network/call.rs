@@ -10,6 +10,9 @@ use openconsensus::{AsyncRuntime, BoxFuture, Message, TypeConfig};
 use super::summary::Summaries;
 use super::{MemNetworkNode, link};
 
+/// Concurrent requests take turns on a thin link, with this many bytes each.
+const PACKET_BYTES: u64 = 128;
+
 impl<C: TypeConfig> MemNetworkNode<C> {
     /// Whether the link to `peer` delays some messages more than others.
     pub(crate) fn is_rough(&self, peer: C::NodeId) -> bool {
@@ -42,7 +45,7 @@ impl<C: TypeConfig> MemNetworkNode<C> {
     /// resolves if either is lost. Once sent, the request arrives even if the future is dropped.
     ///
     /// The faults of the caller's link apply both ways, as a firewall's do. So a node whose inbound links are
-    /// cut can call, but not be called. Each call has the link's whole bandwidth.
+    /// cut can call, but not be called. Concurrent requests share the link's bandwidth.
     pub(crate) async fn call(
         &self,
         peer: C::NodeId,
@@ -50,9 +53,9 @@ impl<C: TypeConfig> MemNetworkNode<C> {
         handler: BoxFuture<'static, io::Result<Vec<u8>>>,
     ) -> io::Result<Vec<u8>> {
         let (hub, link) = (self.hub.clone(), (self.id, peer));
-        let (faults, byte_time, is_cut) = {
+        let (faults, is_cut) = {
             let state = hub.lock();
-            (state.faults_of(link), state.byte_time(link), state.is_cut(link))
+            (state.faults_of(link), state.is_cut(link))
         };
         let mut random = fastrand::Rng::with_seed(hub.runtime.seed());
         let mut latency = || {
@@ -66,7 +69,7 @@ impl<C: TypeConfig> MemNetworkNode<C> {
             hub.lock().traffic.dropped += 1;
             return pending().await;
         };
-        hub.runtime.let_pass(byte_time.mul_f64(bytes as f64)).await;
+        self.transmit(peer, bytes).await;
         let (respond, response) = oneshot::channel();
         self.hub.runtime.spawn(async move {
             hub.runtime.let_pass(there).await;
@@ -86,5 +89,47 @@ impl<C: TypeConfig> MemNetworkNode<C> {
             Ok(result) => result,
             Err(oneshot::Canceled) => pending().await,
         }
+    }
+
+    /// Waits until the link to `peer` has carried `bytes`.
+    async fn transmit(&self, peer: C::NodeId, mut bytes: u64) {
+        let link = (self.id, peer);
+        while 0 < bytes {
+            let packet = bytes.min(PACKET_BYTES);
+            let now = self.hub.runtime.now();
+            let sent = {
+                let mut state = self.hub.lock();
+                let time = state.byte_time(link) * packet as u32;
+                if time.is_zero() {
+                    return;
+                }
+                let until = state.packets_until.entry(link).or_insert(now);
+                *until = now.max(*until) + time;
+                *until
+            };
+            self.hub.runtime.let_pass(sent - now).await;
+            bytes -= packet;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use openconsensus_memstore::kv::Kv;
+
+    use crate::MemNetwork;
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_calls_share_a_thin_link() {
+        let network = MemNetwork::<Kv>::new(1);
+        network.set_link_bandwidth(1, 2, 1000);
+        let node = network.node(1);
+        let start = tokio::time::Instant::now();
+        let seconds = async |bytes| {
+            node.call(2, bytes, Box::pin(async { Ok(Vec::new()) })).await.expect_err("no node listens");
+            start.elapsed().as_secs()
+        };
+        assert_eq!(join_all([seconds(2200), seconds(2200), seconds(100)]).await, [4, 4, 0]);
     }
 }
