@@ -4,11 +4,12 @@ use std::io;
 
 use futures::FutureExt;
 use futures::executor::block_on;
-use openconsensus::{LogState, RaftLogStorage};
+use openconsensus::{LogState, RaftLogStorage, RaftStateMachine};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{KvDisk, MemLog, MemStateMachine};
 use openconsensus_tests::conformance::{
     KvSamples, LogStorageFactory, Samples, StateMachineFactory, check_log_storage, check_state_machine,
+    check_state_machine_only,
 };
 
 /// Implements `Samples<Kv>` for a factory.
@@ -149,5 +150,39 @@ fn persistent_mem_state_machine_conforms() {
     for entries in [0, 1, 17, 1000] {
         let report = block_on(check_state_machine(&MemStateMachines { lag_entries: Some(entries) }));
         report.assert_passed_except(NEED_DISK_FAULTS);
+    }
+}
+
+/// Pairs each state machine with a log of 1,000 entries, and rejects a state beyond that.
+struct ShortLogs;
+
+kv_samples!(ShortLogs);
+
+impl StateMachineFactory<Kv> for ShortLogs {
+    type Disk = KvDisk;
+    type Machine = MemStateMachine;
+
+    fn disk(&self) -> KvDisk {
+        KvDisk::new()
+    }
+
+    async fn open(&self, disk: &KvDisk) -> io::Result<MemStateMachine> {
+        if 1000 < MemStateMachine::persistent(disk).applied_state().await?.last_applied.index {
+            return Err(io::Error::other("the state is ahead of the log"));
+        }
+        Ok(MemStateMachine::persistent(disk))
+    }
+
+    async fn contents(&self, machine: &mut MemStateMachine) -> io::Result<Vec<u8>> {
+        Ok(contents(machine))
+    }
+}
+
+#[test]
+fn report_says_what_a_short_log_leaves_untested() {
+    for (check, gap) in [("a_long_batch", "a long batch"), ("stores_of_sessions", "thousands of sessions")] {
+        let report = block_on(check_state_machine_only(&ShortLogs, check));
+        assert!(report.failed().is_empty() && report.skipped().is_empty(), "{report}");
+        assert!(report.untested().iter().any(|line| line.starts_with(gap)), "{report}");
     }
 }

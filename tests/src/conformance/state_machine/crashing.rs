@@ -95,8 +95,12 @@ where
     if points == 0 {
         skip("`crashes`: crash images from within calls")
     } else {
-        crash_inside_a_large_batch(factory).await?;
-        crash_inside_each(factory, &scenario).await
+        match crash_inside_a_large_batch(factory).await {
+            result @ (Ok(()) | Err(CheckError::Incomplete { .. })) => {
+                crash_inside_each(factory, &scenario).await.and(result)
+            }
+            failure => failure,
+        }
     }
 }
 

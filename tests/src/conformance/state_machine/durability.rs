@@ -132,7 +132,8 @@ where
 {
     const COMMANDS: u64 = 1100;
     if !accepts_long_log(factory, MANY + 2).await {
-        return Ok(());
+        let untested = "a crash inside a large batch: the factory fails to apply and reopen so many entries";
+        return Err(CheckError::Incomplete { untested });
     }
     let batch = (1..=COMMANDS).map(|index| entry(index, Payload::Command(factory.command(index, 0))));
     let scenario = Scenario::of_batches(factory, |_| vec![batch.collect()]).await?;

@@ -31,7 +31,8 @@ where
     F: StateMachineFactory<C>,
 {
     if !accepts_long_log(factory, LONG_BATCH).await {
-        return Ok(());
+        let untested = "a long batch: the factory fails to apply and reopen so many entries";
+        return Err(CheckError::Incomplete { untested });
     }
     // The reference gets short batches, so it does not share a mistake that only a long one causes.
     const PARTS: u64 = 40;

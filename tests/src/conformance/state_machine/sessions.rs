@@ -65,7 +65,9 @@ where
     let what = format!("after a batch without commands, whose rows delete {count} sessions");
     one.apply_to(3).await?;
     one.check(&what).await?;
-    one.restart(&what).await
+    one.restart(&what).await?;
+    let untested = "thousands of sessions: the factory fails to apply and reopen so many entries";
+    if count == MANY { Ok(()) } else { Err(CheckError::Incomplete { untested }) }
 }
 
 /// Whether it restarts after `length` blank entries. A factory may pair its state machines with a short log, and then rejects that.
