@@ -105,6 +105,21 @@ async fn log_for_a_dead_member_is_released_at_the_size_of_the_state_or_at_a_limi
     }
 }
 
+/// A peer that responds would get these entries, because they are smaller than the snapshot.
+#[tokio::test(start_paused = true)]
+async fn limit_of_entries_applies_to_an_absent_member_whatever_their_size() {
+    let tuning = Tuning { log_hold_entries_max: 15, ..Tuning::default() };
+    let nodes =
+        Nodes::new(Config { snapshot_after_entries: Some(5), log_keep_entries: 0, tuning, ..config() }).await;
+    nodes.raft(1).snapshot().await.unwrap();
+    nodes.stop(3).await;
+    run_for_ms(1000).await;
+    nodes.write(12, 100).await;
+    assert!(0 < nodes.retained(1));
+    nodes.write(12, 100).await;
+    assert_eq!([1, 2].map(|id| nodes.retained(id)), [0, 0]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn healthy_cluster_holds_no_log() {
     for (kind, interval) in KINDS.into_iter().zip([269, 900]) {
