@@ -15,7 +15,8 @@ pub(super) enum Timer {
     Read,
     /// Expire forwarded requests, and stop waiting for the outcome of a membership change.
     Write,
-    /// Build a snapshot because the last one is old, retry a failed build or flush, or remove an unused snapshot.
+    /// Build a snapshot because the last one is old, retry a failed build or flush, remove an unused snapshot, or
+    /// review the held log.
     Snapshot,
     /// Resend or expire requests for a leadership transfer. On a leader: stop waiting for forwarded writes.
     Transfer,

@@ -1,5 +1,7 @@
 //! Snapshot policy beyond the paper: when snapshots are built, build and read failures, and log purging.
 
+use std::cell::Cell;
+
 use openconsensus::engine::{Input, Reply, SnapshotId};
 use openconsensus::{Config, Index, LogId, MembershipChange, NodeOptions, PurgeError, SnapshotError, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, nodes};
@@ -404,8 +406,33 @@ fn each_voter_keeps_its_own_limit_for_an_absent_member() {
     assert_eq!(held(&cluster, 2), 20);
     limit_held_log(&mut cluster, 1);
     cluster.build_snapshot(1);
-    cluster.settle();
-    assert_eq!([1, 2].map(|id| held(&cluster, id)), [0, 0], "node 3 needs a snapshot anyway");
+    assert_eq!(held(&cluster, 1), 0, "node 3 needs a snapshot anyway");
+    cluster.run(manual().heartbeat_interval_ms());
+    assert_eq!(held(&cluster, 2), 0);
+}
+
+#[test]
+fn lag_that_comes_and_goes_causes_at_most_one_report_per_heartbeat() {
+    const INTERVALS: u64 = 10;
+    let mut cluster = with_commands(3, Config { tuning: Tuning::default(), ..manual() }, 0, &[]);
+    cluster.sends_advisories = true;
+    let reports = Cell::new(0);
+    let count = |letter: &Letter| {
+        let is_report = letter.to == 2 && letter.body().is_some_and(|body| body.health_report().is_some());
+        reports.set(reports.get() + u64::from(is_report));
+        false
+    };
+    for command in 0..INTERVALS * manual().heartbeat_interval_ms() / 5 {
+        cluster.slow_disk(3);
+        cluster.write(1, command);
+        cluster.run_but(5, count);
+        cluster.speed_up(3);
+        cluster.settle_but(count);
+        // A read makes the leader check the lag again.
+        cluster.read(1);
+        cluster.settle_but(count);
+    }
+    assert!((2..=INTERVALS + 1).contains(&reports.get()), "{reports:?}");
 }
 
 /// As under a leader of an earlier release.

@@ -15,8 +15,11 @@ use crate::engine::{Dirty, Engine, millis};
 use crate::message::signal::{Report, Signal};
 use crate::types::{Index, TypeConfig};
 
-/// A report lasts for this many election timeouts. A quiesced leader repeats it only while it has work.
+/// A report lasts for this many election timeouts.
 const REPORT_TIMEOUTS: u64 = 32;
+
+/// A quiesced leader that holds entries checks their limit and repeats its report after this many.
+const REVIEW_TIMEOUTS: u64 = 15;
 
 /// The latest report of the needed entries, from this node or its leader.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +28,7 @@ pub(super) struct Needed {
     after: Option<Index>,
     /// When `after` expires on a node that follows a leader.
     expires: Instant,
-    /// The earliest time of a leader's next report.
+    /// The earliest time of a leader's next report or withdrawal.
     next_report: Instant,
 }
 
@@ -60,8 +63,17 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
+    /// When a node that holds entries must check them again, even without any input. A quiesced leader has no
+    /// tick, but its disk may fill meanwhile.
+    pub(super) fn next_hold_review(&self, now: Instant) -> Option<Instant> {
+        if self.as_leader().is_some() && self.is_resting() {
+            return Some(now + millis(REVIEW_TIMEOUTS * self.config.election_timeout_ms));
+        }
+        self.needed_until()
+    }
+
     /// When this follower stops holding entries, unless its leader reports again.
-    pub(super) fn needed_until(&self) -> Option<Instant> {
+    fn needed_until(&self) -> Option<Instant> {
         let is_following = self.leader().is_some_and(|leader| leader != self.id);
         self.snapshots.needed.after.filter(|_| is_following).map(|_| self.snapshots.needed.expires)
     }
@@ -123,7 +135,8 @@ impl<C: TypeConfig> Engine<C> {
         measured.saturating_add(average.saturating_mul(end)).max(self.config.log_hold_bytes_max())
     }
 
-    /// Reports `needed` once per heartbeat interval while the voters might purge beyond it, and then withdraws it.
+    /// Reports `needed` while the voters might purge beyond it, and then withdraws it. Each voter gets at most one
+    /// such message per heartbeat interval, also if a peer's lag hovers at the threshold.
     fn report_needed(&mut self, now: Instant, needed: Index) {
         let applied = self.log.applied().index;
         // Half of what they retain anyway leaves time for the report to arrive.
@@ -132,12 +145,11 @@ impl<C: TypeConfig> Engine<C> {
             && (self.config.log_keep_entries / 2 < applied - needed
                 || self.config.tuning.log_keep_bytes / 2 < self.log.sizes().between(needed, applied));
         let state = &mut self.snapshots.needed;
-        if is_at_risk && state.next_report <= now {
-            state.after = Some(needed);
-            state.next_report = now + millis(self.config.heartbeat_interval_ms());
-        } else if is_at_risk || state.after.take().is_none() {
+        if now < state.next_report || !is_at_risk && state.after.is_none() {
             return;
         }
+        state.after = is_at_risk.then_some(needed);
+        state.next_report = now + millis(self.config.heartbeat_interval_ms());
         let purged = state.after.or(Some(applied));
         let report = Report { health: self.own_health(now), purged, ..Report::default() };
         let Some((leader, mut cx)) = self.leading() else { return };

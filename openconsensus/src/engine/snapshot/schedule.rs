@@ -38,8 +38,8 @@ impl<C: TypeConfig> Engine<C> {
             self.build_snapshot(Vec::new(), false);
             self.timers.stop(Timer::Snapshot);
         } else {
-            let release = self.needed_until().filter(|_| holds_entries);
-            self.timers.set_or_stop(Timer::Snapshot, due.into_iter().chain(expires).chain(release).min());
+            let review = if holds_entries { self.next_hold_review(now) } else { None };
+            self.timers.set_or_stop(Timer::Snapshot, due.into_iter().chain(expires).chain(review).min());
         }
         let purged = self.log.purged().index;
         let is_expiring = self.snapshots.on_demand.as_ref().is_some_and(|it| it.is_expiring(purged));

@@ -3,6 +3,7 @@
 
 mod availability;
 mod catch_up;
+mod small_disks;
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
