@@ -39,7 +39,10 @@ pub(crate) fn count_warnings(text: &str) -> usize {
 }
 
 pub(crate) async fn await_warning(text: &str) {
-    poll(TIMEOUT, INTERVAL, async || LOG.lock().unwrap().contains(text).then_some(()).ok_or(text))
-        .await
-        .unwrap();
+    await_any_warning(&[text]).await;
+}
+
+pub(crate) async fn await_any_warning(texts: &[&str]) {
+    let is_logged = || texts.iter().any(|text| 0 < count_warnings(text));
+    poll(TIMEOUT, INTERVAL, async || is_logged().then_some(()).ok_or(texts)).await.unwrap();
 }

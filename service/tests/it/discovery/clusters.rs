@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use super::pods::Pods;
 use crate::common::{Counters, INTERVAL, TIMEOUT, add, options};
 use crate::repair::{run, text};
-use crate::warnings::await_warning;
+use crate::warnings::{await_any_warning, await_warning};
 
 /// Directories that no node uses.
 const BACKUP: usize = 10;
@@ -533,7 +533,8 @@ async fn volume_that_returns_to_an_empty_cluster_is_kept() {
     pods.start([2]).await;
     // The warning names the first node that knows a leader, which an election can change.
     let cluster = pods.membership(0).cluster().bits();
-    await_warning(&format!("is in cluster {cluster:032x}. Keep this node's directory")).await;
+    let warning = |address| format!("but {address} is in cluster {cluster:032x}. Keep this node's directory");
+    await_any_warning(&[&warning(&pods.addresses[0]), &warning(&pods.addresses[1])]).await;
     swap_volumes(&mut pods, 0..2).await;
     pods.start(0..2).await;
     assert_eq!(pods.add("n", 1).await, 8);
