@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
+use openconsensus_harness::{Proxy, ProxyOptions};
 use openconsensus_network_grpc::proto::raft_client::RaftClient;
 use openconsensus_network_grpc::{CONNECTION_LIMIT_KEY, GrpcConfig, GrpcNetwork, GrpcServer, Services};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
@@ -56,28 +57,21 @@ fn count_resets(sent: &[u8]) -> usize {
 async fn pending_call_survives_many_cancelled_calls() {
     const CANCELLED: usize = 60;
     let node = Node::start(2).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    // The relay delivers everything at once, as if the node had been paused.
-    let relay = tokio::spawn(async move {
-        let (mut near, _) = listener.accept().await.unwrap();
-        let mut held = Vec::new();
-        while count_resets(&held) < CANCELLED {
-            assert_ne!(near.read_buf(&mut held).await.unwrap(), 0, "the client disconnected");
-        }
-        let mut far = TcpStream::connect(&node.address).await.unwrap();
-        far.write_all(&held).await.unwrap();
-        // The test aborts the relay.
-        let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
-    });
-    let client = RaftClient::connect(format!("http://{address}")).await.unwrap();
+    // The proxy delivers everything at once, as if the node had been paused.
+    let options = ProxyOptions {
+        hold_until: Some(|sent| CANCELLED <= count_resets(sent)),
+        connections_max: Some(1),
+        ..ProxyOptions::default()
+    };
+    let proxy = Proxy::with_options(&node.address, options).await.unwrap();
+    let client = RaftClient::connect(format!("http://{}", proxy.address)).await.unwrap();
     let call = || {
         let mut client = client.clone();
         async move { client.messages(stream::iter([start(hello())]).chain(stream::pending())).await }
     };
     let mut pending = std::pin::pin!(tokio::time::timeout(DEADLINE, tokio::spawn(call())));
     let response = loop {
-        // On a busy machine a call may be cancelled before it is sent, so repeat until the relay has seen enough
+        // On a busy machine a call may be cancelled before it is sent, so repeat until the proxy has seen enough
         // resets.
         let cancelled = (0..CANCELLED).map(|_| tokio::time::timeout(Duration::from_millis(50), call()));
         tokio::select! {
@@ -86,7 +80,6 @@ async fn pending_call_survives_many_cancelled_calls() {
         }
     };
     assert!(response.unwrap().into_inner().message().await.unwrap().unwrap().welcome.is_some());
-    relay.abort();
 }
 
 /// Idle connections must not use up the file descriptors that the log needs.

@@ -7,11 +7,12 @@ use openconsensus::{
     ChangeMembershipError, Config, MembershipChange, Raft, RoleName, Standing, TokioRuntime, Tuning,
     WriteError,
 };
+use openconsensus_harness::Proxy;
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{KvDisk, KvReader, MemLog, MemStateMachine};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Serving};
 
-use crate::common::{DEADLINE, Link, eventually};
+use crate::common::{DEADLINE, eventually};
 
 /// Timeouts for debug builds on a busy machine, so that a delayed thread starts no election.
 fn config() -> Config {
@@ -266,11 +267,11 @@ async fn snapshot_resumes_after_connection_breaks() {
     first.raft.snapshot().await.unwrap();
 
     let second = Running::start(Stores::new(2), config, "127.0.0.1:0").await;
-    let link = Link::to(&second.address).await;
+    let link = Proxy::to(&second.address).await.unwrap();
     link.cut_after(&[12 * MIB, 9 * MIB]);
     first.raft.add_learner(2, link.address.clone(), Some(DEADLINE)).await.unwrap();
     eventually("the state", || second.reader.checksum() == first.reader.checksum()).await;
-    assert_eq!((link.cuts_left(), second.raft.metrics().latest().counters.snapshots_installed), (0, 1));
+    assert_eq!((link.cuts(), second.raft.metrics().latest().counters.snapshots_installed), (2, 1));
     // The margin covers the data that is in flight when a connection breaks.
     assert!(link.bytes() < 42 * MIB, "{} MiB were sent for a snapshot of 30", link.bytes() / MIB);
     assert_eq!(first.raft.metrics().latest().counters.snapshots_unsent, 0);

@@ -3,10 +3,8 @@
 #![allow(dead_code, reason = "every test file uses its own part")]
 
 pub(crate) mod probe;
-pub(crate) mod tunnel;
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,6 +14,7 @@ use openconsensus::{
     Body, BoxFuture, Entry, Fatal, InstallSnapshot, InstallSnapshotResponse, LogId, MembershipAt, Message,
     Payload, RaftNetwork, Receiver, SnapshotMeta, SnapshotStream, TypeConfig,
 };
+use openconsensus_harness::Shape;
 use openconsensus_network_grpc::proto::{Hello, Lane, MessagesRequest, MessagesStart, messages_request};
 use openconsensus_network_grpc::{
     EntryCodec, GrpcConfig, GrpcNetwork, GrpcServer, PostcardCodec, Services, Serving,
@@ -287,124 +286,8 @@ pub(crate) fn free_address() -> String {
     openconsensus_harness::free_addresses(1).unwrap()[0].to_string()
 }
 
-/// A TCP proxy to a node, which can stall its connections silently or break them.
-pub(crate) struct Link {
-    pub(crate) address: String,
-    traffic: Arc<Traffic>,
-    is_frozen: Arc<watch::Sender<bool>>,
-    /// Each open connection holds a clone, and so does the accept task.
-    open: Arc<()>,
-    task: tokio::task::JoinHandle<()>,
-}
-
-/// The traffic towards the node.
-#[derive(Default)]
-struct Traffic {
-    bytes: AtomicU64,
-    /// Byte counts. A connection that has carried the first count breaks, and consumes it.
-    cuts: Mutex<VecDeque<u64>>,
-}
-
-impl Traffic {
-    /// Counts `bytes`, and returns whether a connection that has carried `sum` in total stays open.
-    fn pass(&self, bytes: u64, sum: u64) -> bool {
-        self.bytes.fetch_add(bytes, Ordering::SeqCst);
-        let mut cuts = self.cuts.lock().unwrap();
-        let is_cut = cuts.front().is_some_and(|cut| *cut <= sum);
-        !is_cut || cuts.pop_front().is_none()
-    }
-}
-
-impl Link {
-    pub(crate) async fn to(target: &str) -> Self {
-        Self::slow_to(target, Duration::ZERO).await
-    }
-
-    /// A proxy that delays the first bytes of each connection by `start`.
-    pub(crate) async fn slow_to(target: &str, start: Duration) -> Self {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let is_frozen = Arc::new(watch::Sender::new(false));
-        let (frozen, target, open) = (is_frozen.clone(), target.to_owned(), Arc::new(()));
-        let (opened, traffic) = (open.clone(), Arc::new(Traffic::default()));
-        let shared_traffic = traffic.clone();
-        let task = tokio::spawn(async move {
-            let mut connections = tokio::task::JoinSet::new();
-            while let Ok((near, _)) = listener.accept().await {
-                let far = tokio::net::TcpStream::connect(&target).await.unwrap();
-                let ((near_read, near_write), (far_read, far_write)) = (near.into_split(), far.into_split());
-                let upstream = forward(near_read, far_write, frozen.subscribe(), shared_traffic.clone());
-                let is_open = opened.clone();
-                connections.spawn(async move {
-                    tokio::time::sleep(start).await; // paces the handshake
-                    upstream.await;
-                    drop(is_open);
-                });
-                connections.spawn(forward(far_read, near_write, frozen.subscribe(), Arc::default()));
-            }
-        });
-        Self { address, traffic, is_frozen, open, task }
-    }
-
-    /// The bytes forwarded to the node.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.traffic.bytes.load(Ordering::SeqCst)
-    }
-
-    /// Breaks one connection after the first byte count, the next one after the second, and so on.
-    pub(crate) fn cut_after(&self, bytes: &[u64]) {
-        self.traffic.cuts.lock().unwrap().extend(bytes);
-    }
-
-    pub(crate) fn cuts_left(&self) -> usize {
-        self.traffic.cuts.lock().unwrap().len()
-    }
-
-    /// The number of connections that the sender has not closed.
-    pub(crate) fn connections(&self) -> usize {
-        Arc::strong_count(&self.open) - 2
-    }
-
-    /// Stops forwarding, on open connections and on new ones.
-    pub(crate) fn freeze(&self) {
-        self.is_frozen.send_replace(true);
-    }
-
-    /// Forwards on new connections again. Frozen connections stay frozen.
-    pub(crate) fn thaw(&self) {
-        self.is_frozen.send_replace(false);
-    }
-}
-
-impl Drop for Link {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-async fn forward(
-    mut from: tokio::net::tcp::OwnedReadHalf,
-    mut to: tokio::net::tcp::OwnedWriteHalf,
-    mut frozen: watch::Receiver<bool>,
-    traffic: Arc<Traffic>,
-) {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let (mut buffer, mut sum) = (vec![0; 16 << 10], 0);
-    loop {
-        let count = tokio::select! {
-            biased;
-            is_frozen = async { frozen.wait_for(|frozen| *frozen).await.is_ok() } => {
-                if is_frozen {
-                    std::future::pending::<()>().await;
-                }
-                return;
-            }
-            count = from.read(&mut buffer) => count,
-        };
-        let Ok(count @ 1..) = count else { return };
-        sum += count as u64;
-        if to.write_all(&buffer[..count]).await.is_err() || !traffic.pass(count as u64, sum) {
-            return;
-        }
-    }
-}
+pub(crate) const TWO_MBIT: Shape =
+    Shape { per_byte: Duration::from_micros(4), delay: Duration::ZERO, backpressure: false };
+pub(crate) const TWO_MBIT_UNBUFFERED: Shape = Shape { backpressure: true, ..TWO_MBIT };
+pub(crate) const RTT_300_MS: Shape =
+    Shape { per_byte: Duration::ZERO, delay: Duration::from_millis(150), backpressure: false };

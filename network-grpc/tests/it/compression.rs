@@ -3,22 +3,22 @@
 use bytes::Bytes;
 use futures::stream;
 use openconsensus::{RaftNetwork, snapshot_stream};
+use openconsensus_harness::Proxy;
 use openconsensus_network_grpc::proto::raft_client::RaftClient;
 use openconsensus_network_grpc::proto::{
     Batch, ChangeRequest, MessagesRequest, RaftMessage, messages_request, raft_message,
 };
 use prost::Message as _;
 
-use crate::common::tunnel::{Shape, Tunnel};
 use crate::common::*;
 
 /// A sender, a receiver that does not compress itself, and the link between them.
-async fn pair(compresses: bool) -> (Node, Node, Tunnel) {
+async fn pair(compresses: bool) -> (Node, Node, Proxy) {
     let (mut a, b) = (Node::start(1).await, Node::start(2).await);
     if compresses {
         a.network = a.network.with_compression();
     }
-    let tunnel = Tunnel::to(&b.address, Shape::default()).await;
+    let tunnel = Proxy::to(&b.address).await.unwrap();
     (a, b, tunnel)
 }
 

@@ -2,9 +2,9 @@
 
 use futures::stream;
 use openconsensus::{RaftNetwork, snapshot_stream};
+use openconsensus_harness::{Proxy, ProxyOptions};
 use openconsensus_network_grpc::GrpcConfig;
 
-use crate::common::tunnel::*;
 use crate::common::*;
 
 /// Starts a node whose connection attempts do not time out on a busy machine.
@@ -16,23 +16,23 @@ async fn start_node(id: u64) -> Node {
 #[tokio::test]
 async fn each_address_of_a_peer_keeps_its_connection() {
     let (a, b) = (start_node(1).await, start_node(2).await);
-    let tunnels =
-        [Tunnel::to(&b.address, Shape::default()).await, Tunnel::to(&b.address, Shape::default()).await];
+    let tunnels = [Proxy::to(&b.address).await.unwrap(), Proxy::to(&b.address).await.unwrap()];
     for round in 1..=10 {
         a.network.send(2, Some(&tunnels[round % 2].address), vec![heartbeat(1)]);
         b.recorder
             .until("a heartbeat", |received| received.urgent.get(&1).is_some_and(|all| all.len() == round))
             .await;
     }
-    assert_eq!(tunnels.map(|tunnel| tunnel.attempts()), [1, 1]);
+    assert_eq!(tunnels.each_ref().map(Proxy::attempts), [1, 1]);
     assert_eq!(a.recorder.received().unreachable, [0; 0]);
 }
 
 #[tokio::test]
 async fn dead_address_is_isolated_and_falls_back_to_inbound_route() {
     let (a, b) = (start_node(1).await, start_node(2).await);
-    let working = Tunnel::to(&b.address, Shape::default()).await;
-    let dead = Tunnel::limited(&b.address, Shape::default(), 0).await;
+    let working = Proxy::to(&b.address).await.unwrap();
+    let options = ProxyOptions { connections_max: Some(0), ..ProxyOptions::default() };
+    let dead = Proxy::with_options(&b.address, options).await.unwrap();
     a.network.send(2, Some(&working.address), vec![heartbeat(1000)]);
     b.recorder.until("a heartbeat", |received| received.urgent.contains_key(&1)).await;
     a.heartbeat_until(2, &dead.address, "failures", || 3 <= dead.attempts()).await;
@@ -50,7 +50,7 @@ async fn keepalive_tolerates_slow_entry_and_snapshot() {
     let config = GrpcConfig { keepalive_interval_ms: 200, keepalive_timeout_ms: 2000, ..config() };
     let a = Node::start_with(1, config.clone(), Recorder::default(), "127.0.0.1:0").await;
     let b = Node::start_with(2, config, Recorder::default(), "127.0.0.1:0").await;
-    let tunnel = Tunnel::to(&b.address, TWO_MBIT).await;
+    let tunnel = Proxy::shaped(&b.address, TWO_MBIT).await.unwrap();
     a.network.send(2, Some(&tunnel.address), vec![append(1, 1_200_000)]);
     let data = snapshot_stream(stream::iter([Ok(vec![7; 1_200_000].into())]));
     a.network.send_snapshot(2, &tunnel.address, install_snapshot(1, None), data).await.unwrap();
@@ -62,7 +62,7 @@ async fn keepalive_tolerates_slow_entry_and_snapshot() {
 async fn snapshot_closes_its_connection_and_fails_on_dead_link() {
     let config = GrpcConfig { keepalive_interval_ms: 50, keepalive_timeout_ms: 400, ..config() };
     let (a, b) = (Node::start_with(1, config, Recorder::default(), "127.0.0.1:0").await, start_node(2).await);
-    let link = Link::to(&b.address).await;
+    let link = Proxy::to(&b.address).await.unwrap();
     let send = || {
         let data = snapshot_stream(stream::iter([Ok(vec![7; 100].into())]));
         tokio::time::timeout(
@@ -82,8 +82,8 @@ async fn snapshot_closes_its_connection_and_fails_on_dead_link() {
 async fn default_inflight_limit_fits_window_at_300_ms() {
     let (a, b) =
         (start_node(1).await, Node::start_with(2, config(), Recorder::stalled(), "127.0.0.1:0").await);
-    let link = Link::to(&b.address).await;
-    let tunnel = Tunnel::to(&link.address, RTT_300_MS).await;
+    let link = Proxy::to(&b.address).await.unwrap();
+    let tunnel = Proxy::shaped(&link.address, RTT_300_MS).await.unwrap();
     let limit = openconsensus::Tuning::default().inflight_bytes_max;
     a.network.send(2, Some(&tunnel.address), (1..=limit >> 20).map(|index| append(index, 1 << 20)).collect());
     eventually("all bytes to pass unacknowledged", || limit <= link.bytes()).await;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use openconsensus::{Body, Introduction, Message, RaftNetwork};
+use openconsensus_harness::{Proxy, ProxyOptions};
 use openconsensus_network_grpc::{GrpcConfig, PeerErrorKind};
 
 use crate::common::*;
@@ -176,7 +177,7 @@ async fn sender_respects_receiver_size_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn last_handle_closes_connections() {
     let (a, b) = (Node::start(1).await, Node::start(2).await);
-    let link = Link::to(&b.address).await;
+    let link = Proxy::to(&b.address).await.unwrap();
     a.network.send(2, Some(&link.address), vec![heartbeat(1), append(1, 10)]);
     b.recorder
         .until("both", |received| received.urgent.contains_key(&1) && received.bulk.contains_key(&1))
@@ -214,7 +215,8 @@ async fn connect_timeout_grows_for_slow_handshake() {
     let limits = GrpcConfig { connect_timeout_ms: 200, ..config() };
     let a = Node::start_with(1, limits, Recorder::default(), "127.0.0.1:0").await;
     let b = Node::start(2).await;
-    let slow = Link::slow_to(&b.address, Duration::from_millis(300)).await;
+    let options = ProxyOptions { connect_delay: Duration::from_millis(300), ..ProxyOptions::default() };
+    let slow = Proxy::with_options(&b.address, options).await.unwrap();
     let has_arrived = || b.recorder.received().urgent.contains_key(&1);
     a.heartbeat_until(2, &slow.address, "a heartbeat", has_arrived).await;
 }
@@ -224,7 +226,7 @@ async fn dead_connection_is_replaced() {
     let limits = GrpcConfig { keepalive_interval_ms: 50, keepalive_timeout_ms: 200, ..config() };
     let a = Node::start_with(1, limits.clone(), Recorder::default(), "127.0.0.1:0").await;
     let b = Node::start_with(2, limits, Recorder::default(), "127.0.0.1:0").await;
-    let link = Link::to(&b.address).await;
+    let link = Proxy::to(&b.address).await.unwrap();
     let rounds = || b.recorder.received().urgent.get(&1).map_or(0, Vec::len);
     a.heartbeat_until(2, &link.address, "the first heartbeats", || 3 <= rounds()).await;
     // Data in flight is lost, and neither side gets an error.
@@ -237,7 +239,7 @@ async fn dead_connection_is_replaced() {
     a.heartbeat_until(2, &link.address, "the keepalive to fail", is_broken).await;
     assert!(a.recorder.received().unreachable.contains(&2));
     let before = rounds();
-    link.thaw();
+    link.freeze_only_existing();
     a.heartbeat_until(2, &link.address, "heartbeats again", || before + 3 <= rounds()).await;
 }
 

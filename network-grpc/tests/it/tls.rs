@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream;
 use openconsensus::{RaftNetwork, snapshot_stream};
+use openconsensus_harness::Proxy;
 use openconsensus_network_grpc::{
     GrpcConfig, GrpcNetwork, GrpcServer, PeerErrorKind, Subject, Tls, TlsConfig, TlsError,
 };
@@ -28,7 +29,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use crate::common::tunnel::{Shape, Tunnel};
 use crate::common::*;
 
 /// The cluster name in valid certificates.
@@ -249,7 +249,7 @@ async fn ca_rotation_loses_no_message() {
     let (old, new) = (TestCa::new(), TestCa::new());
     let files = [1, 2].map(|id| Files::new(old.node(CLUSTER, id), &old.pem()));
     let (one, two) = (start(1, &files[0].short_lived_tls()).await, start(2, &files[1].tls(CLUSTER)).await);
-    let tunnel = Tunnel::to(&two.address, Shape::default()).await;
+    let tunnel = Proxy::to(&two.address).await.unwrap();
     let send = |round| one.network.send(2, Some(&tunnel.address), vec![heartbeat(round)]);
     let mut sent = 0;
     let mut stage = async |what: &str| {

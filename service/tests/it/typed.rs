@@ -15,7 +15,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, Ready, join_all, ready};
-use openconsensus_harness::poll;
+use openconsensus_harness::{Proxy, ProxyState, poll};
 use openconsensus_service::metrics::Scrape;
 use openconsensus_service::{
     Application, BoxError, Client, ClientError, ClientOptions, Freshness, InMemory, Node, NodeBuilder,
@@ -25,8 +25,8 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::server::{NamedService, UnaryService};
@@ -172,52 +172,23 @@ async fn call<R: Message + Default + 'static>(
     client.unary(Request::new(request), path, ProstCodec::default()).await.unwrap().into_inner()
 }
 
-/// Relays one connection at a time to `node`, and discards the responses while `is_lossy`. When that ends, it closes the connection.
-async fn relay(listener: TcpListener, node: String, mut is_lossy: watch::Receiver<bool>) {
-    loop {
-        let (mut client, _) = listener.accept().await.unwrap();
-        let mut server = TcpStream::connect(&node).await.unwrap();
-        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
-            (client.split(), server.split());
-        let responses = async {
-            tokio::select! {
-                biased;
-                _ = is_lossy.wait_for(|is_lossy| *is_lossy) => {}
-                _ = tokio::io::copy(&mut from_server, &mut to_client) => return,
-            }
-            let mut lost = Vec::new();
-            tokio::select! {
-                _ = is_lossy.wait_for(|is_lossy| !*is_lossy) => {}
-                _ = from_server.read_to_end(&mut lost) => {}
-            }
-        };
-        tokio::select! {
-            _ = tokio::io::copy(&mut from_client, &mut to_server) => {}
-            () = responses => {}
-        }
-    }
-}
-
 #[tokio::test]
 async fn write_whose_response_is_lost_is_applied_and_published_once() {
     let (_dir, node) = single::<Counters>().await;
-    let (listener, (lossy, is_lossy)) =
-        (TcpListener::bind("127.0.0.1:0").await.unwrap(), watch::channel(false));
-    let (direct, relayed) = (
-        client::<Counters>([node.address()]),
-        client::<Counters>([listener.local_addr().unwrap().to_string()]),
-    );
-    tokio::spawn(relay(listener, node.address().into(), is_lossy));
+    let proxy = Proxy::to(node.address()).await.unwrap();
+    let direct = client::<Counters>([node.address()]);
+    let relayed = client::<Counters>([&proxy.address]);
     let mut subscription = direct.subscribe(None).await.unwrap();
     assert_eq!(relayed.write(&add("a", 1)).await, Ok(1));
     assert_eq!(subscription.next().await.unwrap().response, 1);
 
-    lossy.send_replace(true);
+    proxy.set(ProxyState::LosesResponses);
     let commands = [add("a", 10), add("a", 100)];
     let (responses, last) = tokio::join!(relayed.write_many(&commands), async {
         assert_eq!(subscription.next().await.unwrap().response, 11);
         let last = subscription.next().await.unwrap();
-        lossy.send_replace(false);
+        proxy.reset();
+        proxy.set(ProxyState::Open);
         last
     });
     assert_eq!(responses, Ok(vec![11, 111]));

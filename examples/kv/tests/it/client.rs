@@ -1,43 +1,19 @@
 //! Retries, redirects and errors of the client, tested against scripted servers.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv::client::{Client, ClientError, ClientOptions, Command, Response};
 use kv::proto::failure::Kind;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use openconsensus_harness::{Proxy, ProxyOptions};
+use tokio::net::TcpListener;
 
 use crate::script::{self, Reply, server};
 
-/// Starts a server that closes each connection once it has read `needle`. Returns its address and a count of those
-/// connections.
-async fn server_that_hangs_up_after(needle: &'static str) -> (String, Arc<Mutex<u32>>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let seen = Arc::new(Mutex::new(0));
-    let (counter, (node, _)) = (seen.clone(), server(vec![]).await);
-    tokio::spawn(async move {
-        while let Ok((mut connection, _)) = listener.accept().await {
-            let mut upstream = TcpStream::connect(&node).await.unwrap();
-            let ((mut from_client, mut to_client), (mut from_node, mut to_node)) =
-                (connection.split(), upstream.split());
-            let requests = async {
-                let mut bytes = Vec::new();
-                while let Ok(count @ 1..) = from_client.read_buf(&mut bytes).await {
-                    if bytes.windows(needle.len()).any(|window| window == needle.as_bytes()) {
-                        return *counter.lock().unwrap() += 1;
-                    }
-                    to_node.write_all(&bytes[bytes.len() - count..]).await.unwrap();
-                }
-            };
-            tokio::select! {
-                () = requests => {}
-                _ = tokio::io::copy(&mut from_node, &mut to_client) => {}
-            }
-        }
-    });
-    (address, seen)
+/// Starts a server that closes each connection once it has read `needle`.
+async fn server_that_hangs_up_after(needle: &'static str) -> Proxy {
+    let (node, _) = server(vec![]).await;
+    let options = ProxyOptions { cut_at: Some(needle), ..ProxyOptions::default() };
+    Proxy::with_options(&node, options).await.unwrap()
 }
 
 /// Returns an address that refuses connections.
@@ -146,18 +122,18 @@ async fn busy_node_is_retried_until_the_deadline() {
 
 #[tokio::test]
 async fn write_fails_over_when_connection_breaks_in_flight() {
-    let (node, seen) = server_that_hangs_up_after("needle").await;
-    let (other, script) = server(vec![Reply::Fails(Kind::NotLeader, Some(node))]).await;
+    let node = server_that_hangs_up_after("needle").await;
+    let (other, script) = server(vec![Reply::Fails(Kind::NotLeader, Some(node.address.clone()))]).await;
     assert_eq!(client(&[&other]).apply(put()).await, Ok(Response::Previous(None)));
-    assert_eq!((*seen.lock().unwrap(), script.numbers()), (1, vec![1, 1]));
+    assert_eq!((node.cuts(), script.numbers()), (1, vec![1, 1]));
 }
 
 #[tokio::test]
 async fn read_is_retried_when_connection_breaks_in_flight() {
-    let (node, seen) = server_that_hangs_up_after("needle").await;
-    let (other, _) = server(vec![Reply::Fails(Kind::NotLeader, Some(node))]).await;
+    let node = server_that_hangs_up_after("needle").await;
+    let (other, _) = server(vec![Reply::Fails(Kind::NotLeader, Some(node.address.clone()))]).await;
     assert_eq!(client(&[&other]).get("needle").await, Ok(Some(b"value".to_vec())));
-    assert_eq!(*seen.lock().unwrap(), 1);
+    assert_eq!(node.cuts(), 1);
 }
 
 #[tokio::test]

@@ -1,11 +1,11 @@
 //! Nodes that are running but stalled or slow: how they are reported, and that they can still be stopped.
 
-use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use std::{fs, io, thread};
+use std::{fs, thread};
 
 use openconsensus::HealthFault;
+use openconsensus_harness::{Proxy, ProxyOptions};
 use serde_json::json;
 
 use crate::alerts::Watch;
@@ -277,26 +277,6 @@ fn stalled_node_exits_on_shutdown_timeout_or_second_sigterm() {
     assert_eq!(node.kv(&["scan", "--prefix", "before"]).ok(), "before-1\tkept\nbefore-2\tkept\n");
 }
 
-/// Forwards each connection to `target` after more than the client's connect timeout. Returns the proxy's address.
-fn slow_proxy(target: &str) -> String {
-    let (listener, target) = (TcpListener::bind("127.0.0.1:0").unwrap(), target.to_owned());
-    let address = listener.local_addr().unwrap().to_string();
-    let forward = move |client: TcpStream| -> io::Result<u64> {
-        thread::sleep(Duration::from_millis(1100)); // paces the handshake
-        let server = TcpStream::connect(&target)?;
-        let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
-        thread::spawn(move || io::copy(&mut from, &mut to));
-        io::copy(&mut &server, &mut &client)
-    };
-    thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let forward = forward.clone();
-            thread::spawn(move || forward(client));
-        }
-    });
-    address
-}
-
 /// With TLS, a slow node delays the connection as well as the response.
 #[test]
 fn commands_wait_for_a_slow_node_but_status_does_not() {
@@ -323,7 +303,11 @@ fn commands_wait_for_a_slow_node_but_status_does_not() {
         let result = run(&["member", "add", &member]);
         if result.code == Some(0) { Ok(()) } else { Err(result.err) }
     });
-    let slow_endpoint = format!("--endpoints={}", slow_proxy(&leader.address));
+    // The delay exceeds the client's connect timeout.
+    let options = ProxyOptions { connect_delay: Duration::from_millis(1100), ..ProxyOptions::default() };
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let proxy = runtime.block_on(Proxy::with_options(&leader.address, options)).unwrap();
+    let slow_endpoint = format!("--endpoints={}", proxy.address);
     let unreachable = run(&["member", "address", &format!("2={}", free_address())]);
     assert!(
         unreachable.err.contains("node 2 does not respond at") && unreachable.err.contains("refused"),

@@ -1,12 +1,11 @@
 //! Bulk transfers to and from a host process.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use openconsensus_harness::{Proxy, Shape};
 use shards::grpc::Grpc;
 
 use crate::host::{Host, SHARDS};
@@ -56,37 +55,14 @@ fn any_keys_survive_export_import_and_compaction() {
     }
 }
 
-/// Forwards connections to `host`, at most 400 KB a second in each direction. Returns its address.
-fn slow_link(host: String) -> String {
-    fn forward(mut from: TcpStream, mut to: TcpStream) {
-        let mut chunk = [0; 8000];
-        while let Ok(length @ 1..) = from.read(&mut chunk) {
-            if to.write_all(&chunk[..length]).is_err() {
-                break;
-            }
-            std::thread::sleep(Duration::from_micros(length as u64 * 5 / 2)); // paces the link
-        }
-        drop(to.shutdown(Shutdown::Both));
-    }
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    std::thread::spawn(move || {
-        for client in listener.incoming().map(Result::unwrap) {
-            let host = TcpStream::connect(&host).unwrap();
-            let (to_host, to_client) = (host.try_clone().unwrap(), client.try_clone().unwrap());
-            std::thread::spawn(move || forward(client, to_host));
-            std::thread::spawn(move || forward(host, to_client));
-        }
-    });
-    address
-}
-
 #[tokio::test]
 #[ignore = "needs a long run"]
 async fn a_value_that_takes_seconds_to_transfer_can_be_written_and_read() {
     let dir = tempfile::tempdir().unwrap();
     let (_host, address) = serve(dir.path(), "a", "127.0.0.1:0");
-    let transport = Grpc::new(None).via([(address.clone(), slow_link(address.clone()))].into());
+    let shape = Shape { per_byte: Duration::from_secs(1) / 400_000, backpressure: true, ..Shape::default() };
+    let link = Proxy::shaped(&address, shape).await.unwrap();
+    let transport = Grpc::new(None).via([(address.clone(), link.address.clone())].into());
     let client = transport.client(vec![address]).with_timeout(Duration::from_secs(60));
     let value = Some(vec![7; 900_000]);
     client.put(b"k", value.clone()).await.unwrap();

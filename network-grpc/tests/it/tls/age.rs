@@ -1,7 +1,8 @@
 //! The maximum age closes no connection while its certificates are valid.
 
+use openconsensus_harness::{ProxyOptions, Shape};
+
 use super::*;
-use crate::common::tunnel::*;
 
 async fn pair(ca: &TestCa) -> ([Files; 2], Node, Node) {
     let files = [1, 2].map(|id| Files::new(ca.node(CLUSTER, id), &ca.pem()));
@@ -14,7 +15,8 @@ async fn pair(ca: &TestCa) -> ([Files; 2], Node, Node) {
 async fn unreplaceable_connection_lasts_until_revocation() {
     let ca = TestCa::new();
     let (files, one, two) = pair(&ca).await;
-    let tunnel = Tunnel::limited(&two.address, Shape::default(), 1).await;
+    let options = ProxyOptions { connections_max: Some(1), ..ProxyOptions::default() };
+    let tunnel = Proxy::with_options(&two.address, options).await.unwrap();
     // Attempts start at half the maximum age, and are a twentieth of it apart.
     one.heartbeat_until(2, &tunnel.address, "failed replacements", || 15 < tunnel.attempts()).await;
     assert_eq!(one.network.last_error(2), None);
@@ -27,7 +29,7 @@ async fn unreplaceable_connection_lasts_until_revocation() {
 /// Sends three entries across replacements of the connection.
 async fn replace_during_appends(shape: Shape, bytes: usize) {
     let (_files, one, two) = pair(&TestCa::new()).await;
-    let tunnel = Tunnel::to(&two.address, shape).await;
+    let tunnel = Proxy::shaped(&two.address, shape).await.unwrap();
     for index in 1..=3 {
         one.network.send(2, Some(&tunnel.address), vec![append(index, bytes)]);
         eventually("a replacement", || index < tunnel.attempts() as u64).await;

@@ -5,6 +5,7 @@ use std::future::{Ready, ready};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
+use openconsensus_harness::Shape;
 use openconsensus_network_grpc::{Dialer, Services};
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
@@ -14,7 +15,6 @@ use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::*;
-use crate::common::tunnel::*;
 
 #[derive(Clone, Default)]
 struct Echo {
@@ -66,7 +66,7 @@ async fn echo(shape: Shape) {
     let config = GrpcConfig { keepalive_interval_ms: 100, keepalive_timeout_ms: 1500, ..config() };
     let echo = Echo::default();
     let serving = server.serve_clients(&config, Services::default().with(echo.clone()));
-    let tunnel = Tunnel::to(&serving.local_addr().to_string(), shape).await;
+    let tunnel = Proxy::shaped(&serving.local_addr().to_string(), shape).await.unwrap();
 
     let dialer = Dialer::default()
         .with_tls(files.short_lived_tls())

@@ -1,60 +1,10 @@
 //! What a client does with real connections when nodes hang, leave or cannot serve it.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use openconsensus_service::proto::{ADMIN_SERVICE, FORWARD_KEY, StatusResponse};
-use tokio::io::copy_bidirectional;
 use tokio::time::timeout;
 
 use super::*;
 use crate::common::builder;
-
-/// Relays each connection to the address that was the target when it was opened.
-struct Relay {
-    address: String,
-    target: watch::Sender<String>,
-    /// How many of the first connections drop all data.
-    hung: watch::Sender<usize>,
-    open: Arc<AtomicUsize>,
-    accepted: Arc<AtomicUsize>,
-}
-
-impl Relay {
-    async fn to(target: &str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let relay = Self {
-            address: listener.local_addr().unwrap().to_string(),
-            target: watch::Sender::new(target.into()),
-            hung: watch::Sender::new(0),
-            open: Arc::default(),
-            accepted: Arc::default(),
-        };
-        let (target, hung, open) = (relay.target.clone(), relay.hung.clone(), relay.open.clone());
-        let accepted = relay.accepted.clone();
-        tokio::spawn(async move {
-            while let Ok((mut client, _)) = listener.accept().await {
-                let (target, mut hung, open) = (target.borrow().clone(), hung.subscribe(), open.clone());
-                let number = accepted.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(async move {
-                    let Ok(mut node) = TcpStream::connect(target).await else { return };
-                    open.fetch_add(1, Ordering::Relaxed);
-                    tokio::select! {
-                        biased;
-                        () = async { drop(hung.wait_for(|hung| number < *hung).await) } => std::future::pending().await,
-                        _ = copy_bidirectional(&mut client, &mut node) => {}
-                    }
-                    open.fetch_sub(1, Ordering::Relaxed);
-                });
-            }
-        });
-        relay
-    }
-
-    fn hang_open_connections(&self) {
-        self.hung.send_replace(self.accepted.load(Ordering::Relaxed));
-    }
-}
 
 #[tokio::test]
 async fn client_outlives_its_only_endpoint() {
@@ -73,11 +23,12 @@ async fn client_outlives_its_only_endpoint() {
 #[tokio::test]
 async fn subscription_leaves_a_hung_connection_and_spare_connections_close() {
     let cluster = Cluster::start(2, |builder| builder).await;
-    let (first, second) = (Relay::to(&cluster.addresses[0]).await, Relay::to(&cluster.addresses[1]).await);
+    let first = Proxy::to(&cluster.addresses[0]).await.unwrap();
+    let second = Proxy::to(&cluster.addresses[1]).await.unwrap();
     let options = ClientOptions { attempt_timeout: Duration::from_millis(400), ..options() };
     let client = Client::<Counters>::with_options([&first.address, &second.address], options);
     let mut subscription = client.subscribe(None).await.unwrap();
-    let count = || [&first, &second].map(|relay| relay.open.load(Ordering::Relaxed));
+    let count = || [&first, &second].map(Proxy::connections);
     let used = async || match count() {
         [1, 0] => Ok(&first),
         [0, 1] => Ok(&second),
@@ -87,7 +38,7 @@ async fn subscription_leaves_a_hung_connection_and_spare_connections_close() {
     let direct = super::client::<Counters>(&cluster.addresses);
     direct.write(&add("a", 1)).await.unwrap();
     subscription.next().await.unwrap();
-    used.hung.send_replace(usize::MAX);
+    used.freeze();
     direct.write(&add("a", 1)).await.unwrap();
     // After 5 s without a response, a feed opens another stream whatever the node's state.
     assert_eq!(timeout(Duration::from_secs(4), subscription.next()).await.unwrap().unwrap().response, 2);
@@ -97,15 +48,15 @@ async fn subscription_leaves_a_hung_connection_and_spare_connections_close() {
 #[tokio::test]
 async fn lone_call_leaves_a_dead_connection_before_the_keepalive() {
     let (_dir, node) = single::<Counters>().await;
-    let relay = Relay::to(node.address()).await;
+    let relay = Proxy::to(node.address()).await.unwrap();
     let options = ClientOptions { attempt_timeout: Duration::from_millis(400), ..options() };
     let client = Client::<Counters>::with_options([&relay.address], options);
     client.write(&add("a", 1)).await.unwrap();
     // The keepalive takes 10 s.
     let client = client.with_timeout(Duration::from_secs(8));
-    relay.hang_open_connections();
+    relay.freeze_only_existing();
     assert_eq!(client.query(&"a".into()).await, Ok(1));
-    relay.hang_open_connections();
+    relay.freeze_only_existing();
     assert_eq!(client.write(&add("a", 1)).await, Ok(2));
     node.shutdown().await;
 }
@@ -113,7 +64,7 @@ async fn lone_call_leaves_a_dead_connection_before_the_keepalive() {
 #[tokio::test]
 async fn proxy_reconnects_to_a_name_that_led_to_another_node() {
     let (dir, addresses) = (tempfile::tempdir().unwrap(), addresses(3));
-    let name = Relay::to(&addresses[1]).await;
+    let name = Proxy::to(&addresses[1]).await.unwrap();
     // The first node's port for clients has a name that only proxies and clients use.
     let first = format!("{}/{}", addresses[0], addresses[2]);
     let advertised = format!("{}/{}", addresses[0], name.address);
@@ -136,7 +87,7 @@ async fn proxy_reconnects_to_a_name_that_led_to_another_node() {
         response.into_inner().status.unwrap().id
     };
     assert_eq!(responder().await, 2);
-    name.target.send_replace(addresses[2].clone());
+    name.retarget(&addresses[2]);
     poll(TIMEOUT, INTERVAL, async || if responder().await == 1 { Ok(()) } else { Err("not proxied") })
         .await
         .unwrap();
@@ -198,12 +149,12 @@ async fn read_at_a_witness_alone_fails_at_once() {
 #[tokio::test]
 async fn discovery_reconnects_to_a_name_that_led_to_another_node() {
     let (dir, addresses) = (tempfile::tempdir().unwrap(), addresses(2));
-    let name = Relay::to(&addresses[0]).await;
+    let name = Proxy::to(&addresses[0]).await.unwrap();
     let peers = [addresses[0].clone(), name.address.clone()];
     let first = builder(&dir.path().join("1"), &addresses[0]).peers(peers.clone()).start().await.unwrap();
-    let is_probed = async || if 0 < name.accepted.load(Ordering::Relaxed) { Ok(()) } else { Err("no probe") };
+    let is_probed = async || if 0 < name.attempts() { Ok(()) } else { Err("no probe") };
     poll(TIMEOUT, INTERVAL, is_probed).await.unwrap();
-    name.target.send_replace(addresses[1].clone());
+    name.retarget(&addresses[1]);
     let second = builder(&dir.path().join("2"), &addresses[1]).advertise(&name.address).peers(peers);
     let second = second.start().await.unwrap();
     assert_eq!(client::<Counters>([first.address()]).write(&add("a", 1)).await, Ok(1));

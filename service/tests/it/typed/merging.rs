@@ -1,7 +1,5 @@
 //! Concurrent writes share the requests of one stream.
 
-use tokio::io::AsyncWriteExt;
-
 use super::*;
 
 fn write_requests<P: Service>(node: &Node<P>) -> u64 {
@@ -48,18 +46,17 @@ async fn invalid_command_fails_alone() {
 #[tokio::test]
 async fn merged_writes_whose_responses_are_lost_are_applied_once() {
     let (_dir, node) = single::<Counters>().await;
-    let (listener, (lossy, is_lossy)) =
-        (TcpListener::bind("127.0.0.1:0").await.unwrap(), watch::channel(false));
-    let relayed = client::<Counters>([listener.local_addr().unwrap().to_string()]);
-    tokio::spawn(relay(listener, node.address().into(), is_lossy));
+    let proxy = Proxy::to(node.address()).await.unwrap();
+    let relayed = client::<Counters>([&proxy.address]);
     assert_eq!(add_concurrently(&relayed, 10).await, Vec::from_iter(1..=10));
 
-    lossy.send_replace(true);
+    proxy.set(ProxyState::LosesResponses);
     let (sums, ()) = tokio::join!(add_concurrently(&relayed, 10), async {
         let is_applied =
             async || if 11 < node.read(|state| state.0["a"]).unwrap() { Ok(()) } else { Err("not applied") };
         poll(TIMEOUT, INTERVAL, is_applied).await.unwrap();
-        lossy.send_replace(false);
+        proxy.reset();
+        proxy.set(ProxyState::Open);
     });
     assert_eq!(sums, Vec::from_iter(11..=20));
     assert_eq!(node.query("a".into()).await.unwrap(), 20);
@@ -90,15 +87,13 @@ async fn a_timeout_may_be_unlimited() {
 #[tokio::test]
 async fn merged_writes_that_were_never_sent_have_a_known_outcome() {
     let (_dir, node) = single::<Counters>().await;
-    let (listener, (lossy, is_lossy)) =
-        (TcpListener::bind("127.0.0.1:0").await.unwrap(), watch::channel(false));
+    let proxy = Proxy::to(node.address()).await.unwrap();
     let options = ClientOptions { connect_timeout: TIMEOUT, ..options() };
-    let relayed = Client::<Counters>::with_options([listener.local_addr().unwrap().to_string()], options);
-    tokio::spawn(relay(listener, node.address().into(), is_lossy));
+    let relayed = Client::<Counters>::with_options([&proxy.address], options);
     relayed.write(&add("a", 1)).await.unwrap();
 
     // Without responses the stream never opens. Only the first write is a call of its own.
-    lossy.send_replace(true);
+    proxy.set(ProxyState::LosesResponses);
     let (brief, command) = (relayed.with_timeout(Duration::from_millis(200)), add("a", 1));
     let results = join_all((0..3).map(|_| brief.write(&command))).await;
     assert!(
@@ -112,28 +107,11 @@ async fn merged_writes_that_were_never_sent_have_a_known_outcome() {
 #[tokio::test]
 async fn concurrent_callers_start_one_session() {
     let (_dir, node) = single::<Counters>().await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = Proxy::to(node.address()).await.unwrap();
     let options = ClientOptions { connect_timeout: TIMEOUT, attempt_timeout: TIMEOUT, ..options() };
-    let relayed = Client::<Counters>::with_options([listener.local_addr().unwrap().to_string()], options);
-    let (mut request_bytes, mut buffer) = (0, [0; 4096]);
-    let count_requests = async {
-        let (mut client, _) = listener.accept().await.unwrap();
-        let mut server = TcpStream::connect(node.address()).await.unwrap();
-        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
-            (client.split(), server.split());
-        let requests = async {
-            while let Ok(count @ 1..) = from_client.read(&mut buffer).await {
-                request_bytes += count;
-                to_server.write_all(&buffer[..count]).await.unwrap();
-            }
-        };
-        tokio::join!(requests, tokio::io::copy(&mut from_server, &mut to_client))
-    };
-    tokio::select! {
-        biased;
-        _ = join_all((0..1000).map(async |_| relayed.session().await.unwrap())) => {}
-        _ = count_requests => panic!("the connection was closed"),
-    }
-    assert!(request_bytes < 5000, "{request_bytes} bytes were sent");
+    let relayed = Client::<Counters>::with_options([&proxy.address], options);
+    join_all((0..1000).map(async |_| relayed.session().await.unwrap())).await;
+    assert_eq!((proxy.attempts(), proxy.connections()), (1, 1), "the connection was closed");
+    assert!(proxy.bytes() < 5000, "{} bytes were sent", proxy.bytes());
     node.shutdown().await;
 }

@@ -7,6 +7,7 @@
 //! - [`Cluster`] is a set of numbered processes, each with an address and a data directory.
 //!
 //! [`free_ports`] allocates ports, [`SmallDisk`] mounts a file system that a test can fill, and [`poll`] waits for a condition.
+//! [`Proxy`] injects faults into TCP connections.
 
 #![forbid(unsafe_code)]
 
@@ -18,6 +19,7 @@ mod disk;
 mod eventually;
 mod ports;
 mod process;
+mod proxy;
 
 pub use child::{Child, Signal, send_signal};
 pub use cluster::{Cluster, Node};
@@ -25,6 +27,7 @@ pub use disk::SmallDisk;
 pub use eventually::{eventually, eventually_blocking, eventually_within, poll, poll_blocking};
 pub use ports::{free_addresses, free_ports};
 pub use process::{Process, tail};
+pub use proxy::{Proxy, ProxyOptions, ProxyState, Shape};
 
 #[cfg(test)]
 mod tests;

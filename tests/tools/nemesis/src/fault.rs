@@ -3,8 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use openconsensus_harness::ProxyState;
+
 use crate::Error;
-use crate::link::LinkState;
 use crate::target::Target;
 
 /// A fault. One or two are active at a time, and they are healed before the next ones.
@@ -95,7 +96,7 @@ impl Fault {
         }
         let leader = others.remove(0);
         // Half of the partitions close connections, which the nodes notice. The others silently stall them.
-        let cut = if rng.bool() { LinkState::Cut } else { LinkState::Stalled };
+        let cut = if rng.bool() { ProxyState::Cut } else { ProxyState::Stalled };
         let both_ways = |one: &[u64], other: &[u64]| {
             processes.set_links(one, other, cut);
             processes.set_links(other, one, cut);
@@ -129,8 +130,8 @@ impl Fault {
                 processes.set_links(&[from], &[to], cut);
             }
             Self::ResetAll => processes.reset_links(),
-            Self::SlowAll => processes.set_links(&all, &all, LinkState::Slow(random_delay(rng))),
-            Self::SlowLeader => processes.set_links(&[leader], &all, LinkState::Slow(random_delay(rng))),
+            Self::SlowAll => processes.set_links(&all, &all, ProxyState::Slow(random_delay(rng))),
+            Self::SlowLeader => processes.set_links(&[leader], &all, ProxyState::Slow(random_delay(rng))),
             Self::Transfer => target.transfer().await,
             Self::DemoteOne => target.demote(&others[..1]).await,
             Self::DemoteTwo => target.demote(&[leader, others[0]]).await,

@@ -12,7 +12,6 @@
 //! - [`Rollout`] replaces the faults with an orchestrator that obeys the readiness route, and starts nodes with mistakes,
 //!   with stray processes that start beside the cluster, or with another cluster on machines that it lists.
 //! - [`Fault`] lists the faults that apply to all programs.
-//! - [`Link`] is the proxy that carries the messages from one node to another.
 //!
 //! Nodes of `kv` and `shards` run this same executable, with their name as the first argument. Only `lease` must be built separately.
 
@@ -21,7 +20,6 @@
 mod campaign;
 mod cluster;
 mod fault;
-mod link;
 mod load;
 mod processes;
 mod rollout;
@@ -32,7 +30,6 @@ mod target;
 
 pub use campaign::{Against, Campaign, Failed, recheck};
 pub use fault::Fault;
-pub use link::{Link, LinkState};
 pub use load::{KvHistory, Reads};
 pub use rollout::{Rollout, RolloutKind};
 pub use seen::Seen;

@@ -4,15 +4,13 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use openconsensus_harness::{Cluster, Node, SmallDisk};
+use openconsensus_harness::{Cluster, Node, Proxy, ProxyState, SmallDisk};
 
 use crate::Error;
-use crate::link::{Link, LinkState};
 
 /// How long a node may take to stop after SIGTERM.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,10 +30,11 @@ pub(crate) struct Processes {
     pub(crate) nodes: Cluster,
     /// The node that has no state.
     pub(crate) witness: Option<u64>,
-    links: BTreeMap<(u64, u64), Link>,
+    /// The connections that one node opens to another carry all Raft messages in that direction, and none back.
+    links: BTreeMap<(u64, u64), Proxy>,
     small_disk: Option<NodeDisk>,
     /// The state of the clients' links when there is no fault.
-    client_links: LinkState,
+    client_links: ProxyState,
 }
 
 /// The small disk that holds the data directory of node `id`.
@@ -56,12 +55,11 @@ impl Processes {
     pub(crate) async fn new(nodes: Cluster, witness: Option<u64>) -> Result<Self, Error> {
         let mut links = BTreeMap::new();
         for to in nodes.ids() {
-            let target = nodes[to].address.parse().expect("the harness allocates socket addresses");
             for from in nodes.ids().into_iter().chain([CLIENTS]).filter(|from| *from != to) {
-                links.insert((from, to), Link::new(target).await.map_err(message)?);
+                links.insert((from, to), Proxy::to(&nodes[to].address).await.map_err(message)?);
             }
         }
-        Ok(Self { nodes, witness, links, small_disk: None, client_links: LinkState::Open })
+        Ok(Self { nodes, witness, links, small_disk: None, client_links: ProxyState::Open })
     }
 
     /// Mounts a small disk as the data directory of the last node, before its first start. Without permission to mount, it prints a
@@ -172,13 +170,13 @@ impl Processes {
     }
 
     /// The receiver and the proxy address of each link from `sender`.
-    pub(crate) fn links_from(&self, sender: u64) -> impl Iterator<Item = (u64, SocketAddr)> {
+    pub(crate) fn links_from(&self, sender: u64) -> impl Iterator<Item = (u64, &str)> {
         let links = self.links.iter().filter(move |((from, _), _)| *from == sender);
-        links.map(|((_, to), link)| (*to, link.address()))
+        links.map(|((_, to), link)| (*to, link.address.as_str()))
     }
 
     /// Sets the state of the links from each of `from` to each of `to`. The reverse links are unaffected.
-    pub(crate) fn set_links(&self, from: &[u64], to: &[u64], state: LinkState) {
+    pub(crate) fn set_links(&self, from: &[u64], to: &[u64], state: ProxyState) {
         for ((sender, receiver), link) in &self.links {
             if from.contains(sender) && to.contains(receiver) {
                 link.set(state);
@@ -188,20 +186,20 @@ impl Processes {
 
     /// Delays all traffic on the clients' links from now on.
     pub(crate) fn delay_clients(&mut self, delay: Duration) {
-        self.client_links = if delay.is_zero() { LinkState::Open } else { LinkState::Slow(delay) };
+        self.client_links = if delay.is_zero() { ProxyState::Open } else { ProxyState::Slow(delay) };
         self.set_links(&[CLIENTS], &self.ids(), self.client_links);
     }
 
     /// Closes all connections on all links. New ones are accepted at once.
     pub(crate) fn reset_links(&self) {
-        self.links.values().for_each(Link::reset);
+        self.links.values().for_each(Proxy::reset);
     }
 
     /// Frees the disk, restores all links and resumes all nodes. Returns the nodes that need a restart.
     pub(crate) async fn heal(&mut self) -> Result<Vec<u64>, Error> {
         self.free_disk().await?;
         for ((from, _), link) in &self.links {
-            link.set(if *from == CLIENTS { self.client_links } else { LinkState::Open });
+            link.set(if *from == CLIENTS { self.client_links } else { ProxyState::Open });
         }
         self.nodes.nodes_mut().try_for_each(Node::resume).map_err(message)?;
         Ok(self.ids().into_iter().filter(|id| !self.nodes[*id].process.is_started()).collect())

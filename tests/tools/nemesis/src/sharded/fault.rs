@@ -5,12 +5,12 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use openconsensus_harness::ProxyState;
 use shards::grpc::Grpc;
 use shards::protocol::Wish;
 
 use super::{Sharded, admin_request, fetch_map};
 use crate::Error;
-use crate::link::LinkState;
 use crate::processes::CLIENTS;
 use crate::target::{POLL_INTERVAL, Target as _};
 
@@ -48,7 +48,7 @@ impl Sharded {
         let victim = hosts[0];
         match fault {
             ShardsFault::CutClients => {
-                let cut = if rng.bool() { LinkState::Cut } else { LinkState::Stalled };
+                let cut = if rng.bool() { ProxyState::Cut } else { ProxyState::Stalled };
                 self.processes.set_links(&[CLIENTS], &hosts[..2], cut);
             }
             ShardsFault::LoseDisk => {
