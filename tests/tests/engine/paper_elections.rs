@@ -179,26 +179,6 @@ fn duplicate_or_stale_vote_is_not_counted() {
     assert_eq!(cluster.role(1), RoleName::PreCandidate, "votes from an earlier campaign do not count");
 }
 
-/// Thesis 4.2.2: only the votes of voters in the candidate's membership count.
-#[test]
-fn learner_or_non_member_vote_is_not_counted() {
-    let mut cluster = Cluster::of(3);
-    cluster.add_fresh(4);
-    cluster.elect(1);
-    cluster.change(1, MembershipChange::AddLearners(nodes([4])));
-    cluster.settle();
-    cluster.isolate(&[1]);
-    cluster.skip(ELECTION_TIMEOUT_MS);
-    cluster.step(2, Input::ForceCampaign);
-    cluster.settle_but(|msg| msg.to == 3);
-    let (term, campaign) = (cluster.term(2), cluster.campaign_of(2));
-    for id in [4, 9] {
-        let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: true };
-        cluster.receive(2, id, Message::new(term, body));
-    }
-    assert_eq!(cluster.role(2), RoleName::Candidate);
-}
-
 /// 5.2: a candidate that steps down within a term keeps its vote. Otherwise it could grant a delayed request a second
 /// one.
 #[test]

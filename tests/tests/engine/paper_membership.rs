@@ -169,23 +169,6 @@ fn section_6_joint_election_needs_both_majorities() {
     }
 }
 
-/// 4.3: in a joint configuration the leader contacts and counts the voters of both sets. With one voter down, the
-/// quorum may need an outgoing one.
-#[test]
-fn outgoing_voter_counts_towards_quorum() {
-    let mut cluster = with_learners(3, [4]);
-    cluster.crash(2);
-    cluster.change(1, MembershipChange::SetVoters(ids([1, 2, 4])));
-    cluster.settle_but(|msg| msg.to == 3 && msg.is_append());
-    assert!(cluster.membership(1).is_joint(), "the old set has no majority yet");
-    let read = cluster.read(1);
-    cluster.settle_but(|msg| msg.to == 3 && msg.is_append());
-    assert!(
-        matches!(cluster.reply(read), Some(Reply::ReadReady { .. })),
-        "3 and 1 are a majority of the old set"
-    );
-}
-
 /// Thesis 4.2.2: a server may be needed until its removal is committed. Here only node 1 has the removal entry, so node
 /// 2 cannot win its vote, although node 2 is the only voter of the new configuration.
 #[test]
@@ -271,24 +254,6 @@ fn non_member_response_does_not_depose_leader() {
         Message::new(term + 100, Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0 }),
     );
     assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term));
-}
-
-/// 6: a smaller configuration may already have a quorum for an entry, so the leader recomputes the commit index without
-/// waiting for a response.
-#[test]
-fn shrinking_configuration_commits_pending_entry() {
-    let mut cluster = Cluster::of(4);
-    cluster.elect(1);
-    cluster.crash(4);
-    let first = cluster.change(1, MembershipChange::Remove(ids([4])));
-    cluster.settle();
-    assert!(is_changed(&cluster, first));
-    cluster.crash(3);
-    let request = cluster.write(1, 7);
-    let second = cluster.change(1, MembershipChange::Remove(ids([3])));
-    cluster.settle();
-    assert_eq!(cluster.outcome(request), Outcome::Applied);
-    assert!(is_changed(&cluster, second));
 }
 
 // ---- invalid requests ----

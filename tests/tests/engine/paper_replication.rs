@@ -4,7 +4,7 @@ use openconsensus::engine::Input;
 use openconsensus::{AppendResult, Body, Config, Entries, LogId, Message, ProgressName, Term, Tuning};
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, command_at, log_of};
 
-use super::known_bugs::common::{append, append_response, matched};
+use super::known_bugs::common::{append, append_response};
 
 /// 5.3: an entry is committed once a majority has it. Only then is it applied and acknowledged to the client.
 #[test]
@@ -281,45 +281,6 @@ fn figure_2_new_leader_resets_progress() {
     assert_eq!(cluster.committed(2), last, "nothing commits before a follower acknowledges it");
     cluster.run(ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.committed(2), last + 1);
-}
-
-/// 5.3: the match index never decreases, in whatever order responses arrive.
-#[test]
-fn reordered_responses_do_not_regress_progress() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    for command in 0..5 {
-        cluster.write(1, command);
-    }
-    let appends = cluster.intercept(Letter::is_append);
-    appends.into_iter().for_each(|msg| cluster.deliver(msg));
-    let mut responses = cluster.intercept(|msg| matched(msg).is_some());
-    assert!(responses.len() >= 4);
-    responses.reverse();
-    let last = cluster.metrics(1).last.index;
-    for response in responses {
-        cluster.deliver(response);
-        assert_eq!(cluster.committed(1), last, "the first response delivered has the highest index");
-    }
-    let term = cluster.term(1);
-    let reject = |cluster: &mut Cluster, rejected| {
-        let result = AppendResult::Conflict { rejected, hint: LogId::ZERO };
-        cluster.receive(1, 2, Message::new(term, Body::AppendResponse { result }));
-        let peer = &cluster.metrics(1).peers[&2];
-        (peer.matched, peer.next, peer.progress)
-    };
-    for rejected in [0, 1, 3, last] {
-        let expected = (last, last + 1, ProgressName::Replicate);
-        assert_eq!(reject(&mut cluster, rejected), expected, "stale rejection of {rejected}");
-    }
-    // A current rejection whose hint is below the match index does not move the probe below that index.
-    cluster.write(1, 5);
-    cluster.lose_all();
-    let (matched, next, _) = reject(&mut cluster, last + 1);
-    assert_eq!(matched, last);
-    assert!(last < next);
-    cluster.run(ELECTION_TIMEOUT_MS);
-    assert_eq!(cluster.commands(2), (0..6).collect::<Vec<_>>());
 }
 
 /// 5.3: a heartbeat that overtakes an append makes no claim about those entries, so it is not mistaken for data loss.

@@ -279,7 +279,7 @@ fn restarted_node_in_joint_membership_is_not_sole_voter() {
 /// Read confirmation rounds skipped an outgoing voter that the old set still needed, so reads hung if another voter was
 /// slow. Here rounds go to every member, and the voters of both sets count.
 ///
-/// `scylladb/scylladb#29226`
+/// `scylladb/scylladb#29226`; thesis 4.3.
 #[test]
 fn outgoing_voter_confirms_reads() {
     let mut cluster = with_learners(3, [4]);
@@ -462,7 +462,7 @@ fn voting_does_not_truncate_uncommitted_entries() {
 /// already acknowledged, but the commit index advanced only on a new acknowledgement. Here it is recomputed after every
 /// input.
 ///
-/// `camunda/camunda#8324`, `rabbitmq/ra#516`, `databendlabs/openraft#1246`
+/// `camunda/camunda#8324`, `rabbitmq/ra#516`, `databendlabs/openraft#1246`; Raft paper 6.
 #[test]
 fn shrinking_membership_commits_without_another_ack() {
     let mut cluster = Cluster::of(4);

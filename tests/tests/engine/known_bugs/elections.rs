@@ -321,7 +321,7 @@ fn duplicate_stale_and_pre_vote_grants_are_not_counted() {
 /// Learners' votes were counted, so one of three voters and two learners elected a leader. Here a candidate counts only
 /// the voters of the effective membership.
 ///
-/// `eBay/HomeStore#764`; thesis 4.2.1.
+/// `eBay/HomeStore#764`; thesis 4.2.1 and 4.2.2.
 #[test]
 fn votes_of_learners_and_non_members_are_not_counted() {
     let mut cluster = with_learners(3, [4, 5]);

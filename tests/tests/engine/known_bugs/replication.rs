@@ -211,9 +211,16 @@ fn stale_responses_do_not_regress_progress() {
     cluster.elect(1);
     for command in 0..6 {
         cluster.write(1, command);
-        cluster.settle();
     }
     let (term, last) = (cluster.term(1), cluster.metrics(1).last.index);
+    let appends = cluster.intercept(Letter::is_append);
+    appends.into_iter().for_each(|msg| cluster.deliver(msg));
+    let responses = cluster.intercept(|msg| matched(msg).is_some());
+    assert!(4 <= responses.len());
+    for response in responses.into_iter().rev() {
+        cluster.deliver(response);
+        assert_eq!(cluster.committed(1), last, "the first response delivered has the highest index");
+    }
     let respond = |cluster: &mut Cluster, result| {
         cluster.receive(1, 2, Message::new(term, Body::AppendResponse { result }));
         let peer = &cluster.metrics(1).peers[&2];
@@ -226,14 +233,16 @@ fn stale_responses_do_not_regress_progress() {
         for _ in 0..2 {
             let hint = LogId::new(u64::from(0 < hint), hint);
             respond(&mut cluster, AppendResult::Conflict { rejected, hint });
+            assert_eq!(cluster.metrics(1).peers[&2].progress, ProgressName::Replicate, "at {rejected}");
         }
     }
     // A fresh rejection lowers the next index, but not to the match index.
-    let request = cluster.write(1, 9);
+    let request = cluster.write(1, 6);
     cluster.lose_all();
     respond(&mut cluster, AppendResult::Conflict { rejected: last + 1, hint: LogId::ZERO });
     cluster.run(ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.outcome(request), Outcome::Applied);
+    assert_eq!(cluster.commands(2), Vec::from_iter(0..=6));
     cluster.recover();
 }
 

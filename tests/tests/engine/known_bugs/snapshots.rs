@@ -11,7 +11,7 @@ use openconsensus_tests::engines::{
     Cluster, Disk, ELECTION_TIMEOUT_MS, Image, Letter, Outcome, Test, What, command_at, log_of, nodes,
 };
 
-use super::common::{meta, purging};
+use super::common::{append_response, meta, purging};
 use super::network::{Network, in_all_delivery_modes};
 use super::standalone::Standalone;
 
@@ -672,14 +672,10 @@ fn unpurged_log_keeps_first_entry() {
         // An empty node matches an append at `LogId::ZERO`.
         cluster.add_fresh(5);
         let body = Body::Append { prev: LogId::ZERO, entries: Entries::empty(), commit: 0 };
-        cluster.receive(5, 1, Message::new(1, body));
-        let responses = cluster.intercept(|msg| msg.from == 5);
+        let append = Message::new(cluster.term(1), body);
+        assert_eq!(append_response(&mut cluster, 5, 1, append), AppendResult::Matched { matched: 0 });
         cluster.crash(5);
         cluster.restart(5);
-        assert!(responses.iter().all(|msg| !matches!(
-            msg.body(),
-            Some(Body::AppendResponse { result: AppendResult::Conflict { .. } })
-        )));
     });
 }
 

@@ -103,6 +103,7 @@ fn transfer_bypasses_leader_stickiness() {
             assert_eq!(timeout_now.len(), 1);
             timeout_now.into_iter().for_each(|msg| cluster.deliver(msg));
             let asked = cluster.intercept(Letter::is_vote_request);
+            assert_eq!(asked.len(), 4);
             assert!(
                 asked.iter().all(|msg| matches!(
                     msg.body(),
