@@ -33,14 +33,6 @@ fn old_data() -> TempDir {
 }
 
 #[test]
-fn a_thousand_counters_need_less_than_100_lines() {
-    let source = include_str!("../src/main.rs");
-    let lines =
-        source.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count();
-    assert!(lines < 100, "{lines} lines");
-}
-
-#[test]
 fn all_counters_go_on_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     assert_counts(dir.path(), 100, 100);

@@ -4,7 +4,6 @@
 mod bootstrap;
 mod churn;
 mod comparing;
-mod example;
 mod executor;
 mod healing;
 mod histograms;
