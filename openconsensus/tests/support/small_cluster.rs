@@ -1,10 +1,12 @@
 //! A minimal cluster: in-memory stores, a network of channels, and a state machine that sums its commands.
 //!
-//! With the feature `single-threaded` the stores hold an `Rc`, so that they are neither `Send` nor `Sync`.
+//! The stores hold an `Rc`, so that they are neither `Send` nor `Sync`.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures::channel::mpsc::{UnboundedSender, unbounded};
@@ -33,50 +35,21 @@ impl TypeConfig for Sum {
     }
 }
 
-#[cfg(feature = "single-threaded")]
-mod shared {
-    use std::cell::RefCell;
-    use std::rc::Rc;
+/// A value shared between clones.
+#[derive(Default)]
+struct Shared<T>(Rc<RefCell<T>>);
 
-    /// A value shared between clones.
-    #[derive(Default)]
-    pub(crate) struct Shared<T>(Rc<RefCell<T>>);
-
-    impl<T> Shared<T> {
-        pub(crate) fn with<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
-            change(&mut self.0.borrow_mut())
-        }
-    }
-
-    impl<T> Clone for Shared<T> {
-        fn clone(&self) -> Self {
-            Self(self.0.clone())
-        }
+impl<T> Shared<T> {
+    fn with<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
+        change(&mut self.0.borrow_mut())
     }
 }
 
-#[cfg(not(feature = "single-threaded"))]
-mod shared {
-    use std::sync::{Arc, Mutex};
-
-    /// A value shared between clones.
-    #[derive(Default)]
-    pub(crate) struct Shared<T>(Arc<Mutex<T>>);
-
-    impl<T> Shared<T> {
-        pub(crate) fn with<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
-            change(&mut self.0.lock().unwrap())
-        }
-    }
-
-    impl<T> Clone for Shared<T> {
-        fn clone(&self) -> Self {
-            Self(self.0.clone())
-        }
+impl<T> Clone for Shared<T> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
     }
 }
-
-pub(crate) use shared::Shared;
 
 /// An in-memory log. Clones share it, so it survives a restart of its node.
 #[derive(Clone, Default)]

@@ -337,12 +337,12 @@ async fn set_applies_any_change_to_expected_membership() {
     // One change removes a voter, demotes another, promotes the learner and adds a new learner.
     let nodes: BTreeMap<u64, String> = [leader, others[0], 4, 5].map(|id| (id, Cluster::address(id))).into();
     let set = MembershipChange::Set { voters: [leader, 4].into(), nodes: nodes.clone() };
-    raft.change_membership(set.clone(), Some(seen)).await.unwrap();
+    let actual = raft.change_membership(set.clone(), Some(seen)).await.unwrap();
     let membership = cluster.metrics(leader).membership.membership.clone();
     assert_eq!(membership.voters(), &BTreeSet::from([leader, 4]));
     assert_eq!(membership.nodes(), &nodes);
     let again = raft.change_membership(set, Some(seen)).await.unwrap_err();
-    assert!(matches!(again, ChangeMembershipError::Mismatch { expected, .. } if expected == seen), "{again}");
+    assert_eq!(again, ChangeMembershipError::Mismatch { expected: seen, actual });
     cluster.wait_equal(&[leader, others[0], 4, 5]).await;
 }
 

@@ -1,6 +1,8 @@
 //! Linearizable reads, on the leader and on followers.
 
-use openconsensus::ReadError;
+use std::time::Duration;
+
+use openconsensus::{Freshness, ReadError};
 use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, put};
 
 use crate::register_load::RegisterLoad;
@@ -23,7 +25,7 @@ async fn every_node_reads_acknowledged_writes() {
 async fn learner_serves_linearizable_reads() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     cluster.start(2).await;
-    let wait = Some(std::time::Duration::from_secs(10));
+    let wait = Some(Duration::from_secs(10));
     cluster.raft(1).add_learner(2, Cluster::address(2), wait).await.unwrap();
     let mut client = cluster.client();
     for n in 0..10 {
@@ -31,6 +33,32 @@ async fn learner_serves_linearizable_reads() {
         client.must_write(put("k", value.clone())).await;
         assert_eq!(client.read_at(2, "k").await.unwrap(), Some(value));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_wait_only_for_their_freshness() {
+    let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
+    let leader = cluster.leader().await;
+    let follower = other_than(&cluster, leader);
+    let raft = cluster.raft(follower);
+    let recent = Freshness::Within(Duration::from_secs(60));
+    cluster.raft(leader).write(put("k", "v")).await.unwrap();
+    let first = raft.read_with(recent).await.unwrap();
+    let written = cluster.raft(leader).read().await.unwrap();
+    assert!(written <= first);
+    assert_eq!(raft.read_with(Freshness::Entry(written)).await, Ok(first));
+    // Without a quorum no new read can be confirmed, but earlier confirmations stay valid.
+    cluster.stop(leader).await;
+    cluster.stop(other_than(&cluster, follower)).await;
+    for freshness in [recent, Freshness::Entry(written)] {
+        assert!(written <= raft.read_with(freshness).await.unwrap(), "{freshness:?}");
+    }
+    assert!(raft.read_with(Freshness::Local).await.is_ok());
+    cluster.reconfigure(follower, |config| config.tuning.read_timeout_ms = 50);
+    let ahead = raft.read_with(Freshness::Entry(first + 9)).await;
+    assert!(matches!(ahead, Err(ReadError::Behind { needed, .. }) if needed == first + 9), "{ahead:?}");
+    let late = raft.read_with(Freshness::Within(Duration::ZERO)).await;
+    assert!(matches!(late, Err(ReadError::NotConfirmed { .. })), "{late:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,12 +1,13 @@
 //! Election and replication without faults, and the validation of requests.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use openconsensus::{InitializeError, RoleName, StartError, WriteError};
+use openconsensus::{Condition, Freshness, InitializeError, RoleName, StartError, WriteError};
 use openconsensus_memstore::kv::{Command, Response};
 use openconsensus_tests::{Cluster, ClusterOptions, eventually, put};
 
-use crate::options;
+use crate::{options, other_than};
 
 async fn check_replication(voters: u64) {
     let cluster = Cluster::of_voters(voters, ClusterOptions::default()).await;
@@ -93,6 +94,74 @@ async fn concurrent_writes_all_complete() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn every_node_accepts_writes() {
+    let cluster = Cluster::of_voters(3, options(|config| config.forward_writes = true)).await;
+    let nodes = [1, 2, 3].map(|id| cluster.raft(id));
+    let previous = |value: &str| Response::Previous(Some(value.into()));
+    for (round, raft) in nodes.iter().cycle().take(20).enumerate() {
+        let key = round.to_string();
+        assert_eq!(raft.write(put(&key, "a")).await, Ok(Response::Previous(None)));
+        let responses = raft.write_many(vec![put(&key, "b"), put(&key, "c")]).await;
+        assert_eq!(responses, Ok(vec![previous("a"), previous("b")]));
+        let value = cluster.reader(raft.id()).get(&key);
+        assert_eq!(value, Some("c".into()), "a write is visible on the node that accepted it");
+    }
+
+    // Each response names the write before it, so the responses must form one chain through all writes.
+    let writes = (0..500).map(|n| nodes[n % 3].write(put("k", n.to_string())));
+    let responses = futures::future::try_join_all(writes).await.unwrap();
+    let mut expected = Response::Previous(None);
+    for _ in &responses {
+        let next = responses.iter().position(|response| *response == expected);
+        expected = previous(&next.expect("the chain is broken").to_string());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn conditional_write_checks_its_precondition() {
+    let cluster = Cluster::of_voters(3, options(|config| config.forward_writes = true)).await;
+    let term = cluster.metrics(cluster.leader().await).term;
+    for id in 1..=3 {
+        let raft = cluster.raft(id);
+        let write_if = |condition, value: &str| raft.write_if(condition, put(id.to_string(), value));
+        let index = raft.read().await.unwrap();
+        assert_eq!(write_if(Condition::Term(term), "first").await, Ok(Response::Previous(None)));
+        let late = write_if(Condition::NothingAfter(index), "late").await;
+        assert_eq!(late, Err(WriteError::Outdated { term, last: index + 1 }));
+        let second = write_if(Condition::NothingAfter(index + 1), "second").await;
+        assert_eq!(second, Ok(Response::Previous(Some("first".into()))));
+        let other = write_if(Condition::Term(term + 1), "other").await;
+        assert_eq!(other, Err(WriteError::Outdated { term, last: index + 2 }));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn longest_duration_means_no_limit() {
+    // Rare heartbeats make the idle minute cheap.
+    let cluster = Cluster::of_voters(3, options(|config| config.tuning.heartbeat_interval_ms = None)).await;
+    let leader = cluster.raft(cluster.leader().await);
+    let wait = leader.wait(Duration::MAX);
+    assert_eq!(wait.leader().await, Ok(leader.id()));
+    // The second read reuses the confirmation of the first.
+    for _ in 0..2 {
+        leader.read_with(Freshness::Within(Duration::MAX)).await.unwrap();
+    }
+    leader.compare_replicas(Duration::MAX).await.unwrap();
+    cluster.start(4).await;
+    leader.replace(other_than(&cluster, leader.id()), 4, Cluster::address(4), Duration::MAX).await.unwrap();
+    cluster.start(5).await;
+    // The call is idempotent.
+    for _ in 0..2 {
+        leader.add_learner(5, Cluster::address(5), Some(Duration::MAX)).await.unwrap();
+    }
+    tokio::select! {
+        result = wait.applied(u64::MAX) => panic!("the wait has ended: {result:?}"),
+        () = openconsensus::export::export(&leader, Duration::MAX) => panic!("the exporter has ended"),
+        () = crate::run_for_ms(60_000) => {}
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn oversized_command_is_rejected() {
     let cluster = Cluster::of_voters(3, options(|config| config.command_bytes_max = 1000)).await;
     let leader = cluster.raft(cluster.leader().await);
@@ -115,7 +184,7 @@ async fn oversized_command_is_rejected() {
 async fn follower_rejects_write_with_leader_hint() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
-    let follower = crate::other_than(&cluster, leader);
+    let follower = other_than(&cluster, leader);
     let error = cluster.raft(follower).write(put("k", "v")).await.unwrap_err();
     let WriteError::NotLeader { leader: Some(hint) } = &error else { panic!("{error}") };
     assert_eq!((hint.id, hint.node.clone()), (leader, Some(Cluster::address(leader))));

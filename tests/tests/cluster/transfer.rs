@@ -1,7 +1,8 @@
 //! Leadership transfer.
 
 use futures::future::join_all;
-use openconsensus::{ChangeMembershipError, Fatal, RoleName, TransferError};
+use openconsensus::{ChangeMembershipError, Fatal, RoleName, TransferError, WriteError};
+use openconsensus_memstore::kv::Response;
 use openconsensus_tests::{Cluster, ClusterOptions, Load, eventually, put};
 use tokio::task::JoinHandle;
 
@@ -58,6 +59,21 @@ async fn leave_transfers_leadership_before_stopping() {
 async fn sole_voter_leaves_without_successor() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     assert_eq!(cluster.raft(1).leave().await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_during_a_transfer_has_a_known_outcome() {
+    let cluster = Cluster::of_voters(3, options(|config| config.forward_writes = true)).await;
+    let leader = cluster.raft(cluster.leader().await);
+    let target = other_than(&cluster, leader.id());
+    let (transferred, written) =
+        futures::join!(leader.transfer_leadership(Some(target)), leader.write(put("k", "v")));
+    assert_eq!(transferred, Ok(target));
+    assert!(
+        matches!(written, Ok(Response::Previous(None)) | Err(WriteError::NotLeader { .. })),
+        "{written:?}"
+    );
+    assert_eq!(cluster.leader().await, target);
 }
 
 #[tokio::test(start_paused = true)]
