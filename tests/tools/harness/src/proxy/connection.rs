@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::{Controls, ProxyState, Shared};
 
@@ -112,7 +112,7 @@ impl Connection {
         {
             let state = self.until(is_forwarding).await;
             if let ProxyState::Slow(delay) = state {
-                sleep(delay).await; // paces the bytes
+                tokio::time::sleep(delay).await; // paces the bytes
                 self.until(is_forwarding).await;
             }
             match direction {
