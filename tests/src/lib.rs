@@ -40,6 +40,8 @@ mod register;
 mod runtime;
 #[doc(hidden)]
 pub mod scenario;
+#[doc(hidden)]
+pub mod signal;
 pub mod sim_runtime;
 #[doc(hidden)]
 pub mod simulation;

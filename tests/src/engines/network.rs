@@ -5,6 +5,7 @@ use openconsensus::{Body, InstallSnapshot, InstallSnapshotResponse, Message, Res
 
 use super::node::{Arrival, Image};
 use super::{Cluster, Test};
+use crate::signal;
 
 /// A message or snapshot in flight.
 #[doc(alias = "Envelope")]
@@ -98,7 +99,7 @@ impl Letter {
 /// Whether `body` is a health report, or a notice of a leadership transfer or its acknowledgement. These are never needed for safety or
 /// for an election, and release 0.1.2 ignores them.
 pub fn is_advisory(body: &Body<Test>) -> bool {
-    body.health_report().is_some() || matches!(body, Body::TransferResponse { transfer: 0, .. })
+    body.health_report().is_some() || signal::is_transfer_notice(body)
 }
 
 impl Cluster {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use fastrand::Rng;
 use openconsensus::engine::Input;
-use openconsensus::{Body, Membership, Message};
+use openconsensus::{Membership, Message};
 
 use super::agenda::Due;
 use super::event::EventKind;
@@ -19,6 +19,7 @@ use super::run::{advance, converge, expect_by_now, restart_all};
 use super::world::World;
 use crate::engines::placement::has_enough_zones;
 use crate::engines::{Priorities, Test};
+use crate::signal;
 
 const PRIORITY_MAX: u32 = 3;
 /// The first backoff, and how long a leader keeps a leadership that was transferred to it.
@@ -72,10 +73,10 @@ pub(super) fn priority_in(membership: &Membership<Test>, id: u64) -> u32 {
     if membership.is_witness(id) { 0 } else { Priorities::of(id) }
 }
 
-/// Whether `input` is a voter's request for leadership by priority. An invited voter names no target.
+/// Whether `input` is a voter's request for leadership by priority.
 pub(super) fn is_priority_request(input: &Input<Test>) -> bool {
     let Input::Receive { message: Message { body, .. }, .. } = input else { return false };
-    matches!(body, Body::TransferRequest { transfer, target: Some(_) } if transfer >> 63 == 1)
+    signal::is_priority_claim(body)
 }
 
 impl World {

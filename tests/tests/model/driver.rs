@@ -8,6 +8,7 @@ use openconsensus::engine::{
 };
 use openconsensus::{Body, Config, Entries, Entry, InstallSnapshot, Message, Payload, RoleName, Term};
 use openconsensus_tests::engines::Test;
+use openconsensus_tests::signal;
 
 use crate::check::Before;
 use crate::envelope::{Envelope, Packet};
@@ -57,12 +58,12 @@ impl System {
                     garble(&mut message);
                 }
                 if self.fault == Fault::LeaderIgnoresPriorities {
-                    crate::priority::unmark(&mut message);
+                    signal::unmark_claim(&mut message.body);
                 }
                 self.weaken_identity_guard(state, to, &mut message);
                 // The model drops health reports, but a witness waits for one. So each acknowledgement brings a healthy one along.
                 if self.witness == Some(to) && matches!(message.body, Body::AppendResponse { .. }) {
-                    let body = Body::ReadResponse { read: 1 << 63, index: 0 };
+                    let body = signal::healthy_report();
                     self.step(
                         state,
                         to,

@@ -1,18 +1,11 @@
 //! Election priority: the initial state of its models, and the rule for when a leader may yield.
 
 use openconsensus::{Body, Message};
-use openconsensus_tests::engines::{Priorities, Test};
+use openconsensus_tests::engines::Priorities;
 
 use crate::envelope::{Envelope, Packet};
 use crate::state::{Event, Rule, State};
 use crate::system::System;
-
-/// Makes a voter's request look like an operator's, as it does to a leader without support for priorities.
-pub(crate) fn unmark(message: &mut Message<Test>) {
-    if let Body::TransferRequest { transfer, .. } = &mut message.body {
-        *transfer &= u64::MAX >> 1;
-    }
-}
 
 impl System {
     /// Each voter that outranks the leader passes its probation. The requests are left in flight.

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use openconsensus::{Body, GroupId, HealthFault, Message, Term};
+use openconsensus::{Body, GroupId, Message, Term};
 
 use super::features::Features;
 use super::state::RankedKv;
 use crate::network::MemNetworkNode;
+use crate::signal;
 use crate::sim_runtime::hosts::lock;
 
 /// The directed links that lose entries and snapshots but carry heartbeats, as with a wrong MTU. Clones share the data.
@@ -53,23 +54,16 @@ impl Filtered {
     /// Removes what release 0.1.3 lacks: a leader's invitations, its requests for the commit index of its predecessor, a witness's report
     /// of its log, reports of a full disk, and speeds.
     fn downgrade(&self, messages: &mut Vec<Message<RankedKv>>) {
-        const RETAINED_BITS: u64 = ((1 << 22) - 1) << 40;
-        const FAULT_BITS: u64 = 0xFF << 32;
-        const SPEEDS: u64 = 0b11 << 62;
         let mut led = lock(&self.led);
         messages.retain_mut(|message| {
-            let (group, report) = (message.recipient.group, message.body.health_report());
-            match (&mut message.body, report) {
-                (Body::Append { .. } | Body::Heartbeat { .. }, _) => drop(led.insert(group, message.term)),
-                (Body::TransferRequest { .. } | Body::ReadRequest { .. }, _) => {
+            let group = message.recipient.group;
+            match &mut message.body {
+                Body::Append { .. } | Body::Heartbeat { .. } => drop(led.insert(group, message.term)),
+                Body::TransferRequest { .. } | Body::ReadRequest { .. } => {
                     return led.get(&group) != Some(&message.term);
                 }
-                (Body::ReadResponse { read, .. }, Some(health)) => {
-                    *read &= !(RETAINED_BITS
-                        | if health.fault == Some(HealthFault::DiskFull) { FAULT_BITS } else { 0 });
-                }
-                (Body::ReadResponse { read: read @ SPEEDS.., .. }, None) if *read < u64::MAX => return false,
-                _ => {}
+                body if signal::is_about_speed(body) => return false,
+                body => signal::downgrade_report(body),
             }
             true
         });
