@@ -76,7 +76,7 @@ type Opened<T> = Result<T, Failed>;
 impl<S: Sink> Trace<S> {
     #[inline(always)]
     fn fixed<const N: usize>(&mut self, tag: u8, bytes: [u8; N]) -> Done {
-        self.0.write(tag, &bytes);
+        self.0.write_scalar(tag, bytes);
         Ok(())
     }
 

@@ -10,6 +10,11 @@ pub(super) trait Sink {
 
     fn write(&mut self, tag: u8, bytes: &[u8]);
 
+    #[inline(always)]
+    fn write_scalar<const N: usize>(&mut self, tag: u8, bytes: [u8; N]) {
+        self.write(tag, &bytes);
+    }
+
     /// A sequence, map, tuple or struct begins.
     #[inline]
     fn open(&mut self) {}
@@ -22,7 +27,7 @@ pub(super) trait Sink {
     fn close(&mut self) {}
 }
 
-/// A buffer whose writes compile to plain stores. `Vec::extend_from_slice` would call `memcpy` for each scalar.
+/// A buffer that takes a scalar with plain stores. Without LTO, the copy of a slice calls `memcpy`, even for one byte.
 pub(super) struct Record {
     buffer: Vec<u8>,
     length: usize,
@@ -52,6 +57,20 @@ impl Sink for Record {
             rest.copy_from_slice(bytes);
         } else {
             self.grow(tag, bytes);
+        }
+        self.length = end;
+    }
+
+    #[inline(always)]
+    fn write_scalar<const N: usize>(&mut self, tag: u8, bytes: [u8; N]) {
+        let end = self.length + 1 + N;
+        if let Some([first, rest @ ..]) = self.buffer.get_mut(self.length..)
+            && let Some(place) = rest.first_chunk_mut()
+        {
+            *first = tag;
+            *place = bytes;
+        } else {
+            self.grow(tag, &bytes);
         }
         self.length = end;
     }
