@@ -5,6 +5,7 @@
 
 mod sinks;
 
+use std::any::type_name;
 use std::fmt::{Debug, Display};
 use std::mem::discriminant;
 
@@ -12,7 +13,7 @@ use serde::ser::{self, Serialize, Serializer};
 
 use crate::types::CodecError;
 
-use sinks::{Canonical, Comparison, Record, Sink};
+use sinks::{Byte, Canonical, Comparison, Record, Sink};
 
 /// How much of a value an error shows.
 const SHOWN_CHARS_MAX: usize = 200;
@@ -36,6 +37,7 @@ pub(super) fn serialize_alike<T: Serialize>(left: &T, right: &T) -> Result<bool,
         || trace(left, Canonical::default())? == trace(right, Canonical::default())?)
 }
 
+#[inline]
 fn trace<T: Serialize, S: Sink>(value: &T, sink: S) -> Result<S, CodecError> {
     let mut trace = Trace(sink);
     value.serialize(&mut trace).map_err(|error| *error.0)?;
@@ -255,6 +257,18 @@ impl<S: Sink> Serializer for &mut Trace<S> {
         self.open(b'(')
     }
 
+    #[inline]
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Done {
+        // serde visits each byte of a plain `Vec<u8>`, and only the name reveals that type. This compiles to a copy.
+        if !S::IS_CANONICAL && type_name::<I::Item>() == type_name::<&u8>() {
+            let byte = |element| trace(&element, Byte(0)).expect("a byte serializes").0;
+            return self.sized(b'B', &elements.into_iter().map(byte).collect::<Vec<u8>>());
+        }
+        self.open(b'[')?;
+        elements.into_iter().try_for_each(|element| self.unordered(&element))?;
+        ser::SerializeSeq::end(self)
+    }
+
     fn is_human_readable(&self) -> bool {
         false
     }
@@ -302,12 +316,13 @@ mod tests {
     #[test]
     fn one_different_element_is_found_wherever_the_record_grows() {
         for length in (250..260).chain(2300..2310) {
-            let zeroes = vec![0_u8; length];
+            let zeroes = vec![0_i8; length];
             let changed = [&zeroes[1..], &[1]].concat();
             assert!(alike(&zeroes, &zeroes));
             assert!(!alike(&changed, &zeroes) && !alike(&zeroes, &changed));
             assert!(!alike(&zeroes[1..], &zeroes[..]) && !alike(&zeroes[..], &zeroes[1..]));
             assert!(!alike("a".repeat(2 * length) + "a", "a".repeat(2 * length) + "b"));
+            assert!(!alike([vec![0_u8; length], vec![1]].concat(), vec![0; length + 1]));
         }
     }
 
@@ -328,6 +343,7 @@ mod tests {
     #[test]
     fn order_matters_in_tuples_but_not_in_sequences() {
         assert!(alike(vec![(1, vec![2, 3]), (4, vec![])], vec![(4, vec![]), (1, vec![3, 2])]));
+        assert!(alike(vec![1_u8, 2], vec![2, 1]));
         assert!(!alike(vec![(1, 2)], vec![(2, 1)]));
         assert!(!alike(vec![vec![1], vec![2]], vec![vec![1, 2], vec![]]));
     }

@@ -102,6 +102,16 @@ impl Sink for Comparison<'_> {
     }
 }
 
+/// Extracts the value of a `u8`.
+pub(super) struct Byte(pub(super) u8);
+
+impl Sink for Byte {
+    #[inline(always)]
+    fn write(&mut self, _tag: u8, bytes: &[u8]) {
+        self.0 = bytes[0];
+    }
+}
+
 /// Sorts the elements of maps and sequences.
 #[derive(Default, PartialEq)]
 pub(super) struct Canonical {
