@@ -34,7 +34,7 @@ const OVERSIZED_FAILURES: u32 = 3;
 const CALL_INTERVAL: Duration = Duration::from_micros(500);
 
 /// A batch of this size gains nothing from growing.
-const FULL_BATCH_BYTES: u64 = 512 << 10;
+const FULL_BATCH_BYTES: u64 = 256 << 10;
 
 /// A late call is spared for twice the time of the network's first call, and at most for this long.
 const CONNECT_MAX: Duration = Duration::from_millis(1500);

@@ -195,11 +195,13 @@ fn own_rpc() -> Vec<Figure> {
             .adverse(Some("writes/s over HTTP, 64 clients in another process")),
         writes("distant", "2 ms fsync, 10 ms round trip, 64 clients")
             .adverse(Some("writes/s over HTTP, 10 ms round trip")),
-        Figure { mode_metric: None, ..figure("offered", "p50_us", offered).cost() },
+        Figure { mode_metric: None, ..figure("offered", "p50_us", offered).cost() }
+            .adverse(Some("median latency over HTTP, 2 ms fsync, independent arrivals")),
         writes("vec", "a plain `Vec<u8>` of 1 KiB, 64 clients")
             .adverse(Some("writes/s over HTTP, a plain `Vec<u8>` of 1 KiB")),
         writes("struct", "a struct of 1 KiB, 64 clients")
             .adverse(Some("writes/s over HTTP, a struct of 1 KiB")),
+        writes("large", "commands of 64 KiB, 8 clients"),
         figure("large", "cpu_us", "CPU µs per write of 64 KiB, 8 clients (lower is better)")
             .cost()
             .adverse(Some("CPU time for commands of 64 KiB over HTTP")),
