@@ -77,6 +77,15 @@ gate_conformance() { # The runs of the conformance suites that `test` ignores. P
   step cargo test --workspace --no-fail-fast --test it -- --ignored conform
 }
 
+gate_unit() { # The unit tests that `test` omits: those of the service, kv and the harness. Part of `slow_targets`.
+  cargo test --workspace --no-fail-fast --lib --config "target.'cfg(all())'.runner = '.ci/opt-in-lib'"
+}
+
+gate_runbook() { # The commands of the operations manual work on kv processes. Part of `ignored`, which adds those for a full disk.
+  # Each test runs a cluster with TLS, whose connections time out after a second.
+  cargo test --workspace --test it -- --ignored operating:: --skip full --test-threads 3
+}
+
 gate_ignored() { # The tests that run long, mount a disk or need promtool.
   need_promtool
   step cargo test --workspace --no-fail-fast -- --ignored --skip=liveness:: "${ALONE[@]/#/--skip=}"
