@@ -17,6 +17,7 @@ use crate::{ClientOptions, Node, NodeBuilder, Service};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Below the ephemeral range, so that no outgoing connection takes the port of a stopped node.
+/// Above the ports that the golden data names, whose tests run beside others.
 const PORTS: Range<u16> = 19_500..32_000;
 
 /// Real nodes on the current tokio runtime, with the ids 1, 2, and so on. Dropping it stops them and deletes their data.

@@ -1,7 +1,8 @@
 //! What becomes of a value's trace: it is recorded, compared with a record, or put into a canonical order.
 
-/// The initial size of a [`Record`], and the room that it has after growing.
+/// The initial size of a [`Record`].
 const FIRST_BYTES: usize = 512;
+/// The room that it has after growing.
 const SPARE_BYTES: usize = 4096;
 
 pub(super) trait Sink {
