@@ -54,7 +54,7 @@ gate_samples() { # A few seeds of the engine and driver simulators, beyond those
   step target/debug/simulate_driver --seeds 10
 }
 
-gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program, two wrong rollouts, a wrong restore, and a drill.
+gate_nemesis() { # A few seconds of kills, pauses and partitions on the processes of each program, two wrong rollouts, a wrong restore, and a rehearsed one.
   local program
   build_binaries openconsensus-nemesis lease
   for program in kv kv-witness lease shards; do

@@ -1,5 +1,6 @@
-//! Decides which of several clusters, or copies of one node, serves clients. `openconsensus/guide/discovery.md` gives the reasons.
+//! Decides which of several clusters, or copies of one node, serves clients.
 //!
+//! `openconsensus/guide/discovery.md` and this directory's README give the reasons.
 //! The models in `tests/it/discovery` compile this file too, so it imports only its siblings.
 
 use std::cmp::Reverse;
