@@ -3,7 +3,9 @@
 use std::{io, path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use openconsensus::{ByteNetwork, Config, Fatal, Raft, Session, TokioRuntime, import_cluster};
+use openconsensus::{
+    ByteNetwork, Config, Fatal, Raft, RaftStateMachine, Session, TokioRuntime, import_cluster,
+};
 use sqlite_cluster::http::{Http, serve};
 use sqlite_cluster::{App, Codec, Put, log::Log, state::State};
 
@@ -26,17 +28,21 @@ async fn main() -> Result<()> {
 
 /// Creates a cluster of one node, whose state is the existing database in `dir`.
 async fn import(id: u64, address: &str, dir: &Path) -> Result<()> {
-    ensure!(dir.join("state.db").exists(), "there is no state.db in {}", dir.display());
+    let bytes = dir.join("state.db").metadata().map_or(0, |file| file.len());
+    ensure!(0 < bytes, "there is no state.db in {}, or it is empty", dir.display());
     import_cluster(id, address.to_owned(), TokioRuntime, Log::open(dir)?, State::open(dir)?).await?;
     println!("imported");
     Ok(())
 }
 
 async fn run(id: u64, address: &str, dir: &Path) -> Result<()> {
-    let listener = tokio::net::TcpListener::bind(address).await?;
+    let listener = tokio::net::TcpListener::bind(address).await.context(format!("cannot bind {address}"))?;
     let log = Log::open(dir)?;
     let mut state = State::open(dir)?;
     upgrade::drop_snapshot_table(dir, &mut state).await?;
+    if state.applied_state().await?.last_applied.index == 0 && has_rows(dir)? {
+        bail!("state.db has rows that are in no log: import it on one node, and start the others empty");
+    }
     let network: ByteNetwork<App, Codec> =
         ByteNetwork::new(TokioRuntime, Http::default(), "example", id, address.to_owned());
     let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state.clone()).await?;
@@ -52,8 +58,21 @@ async fn run(id: u64, address: &str, dir: &Path) -> Result<()> {
             Err(_) => println!("error: timed out; the outcome is unknown"),
         }
     }
-    raft.leave().await?;
+    if let Err(error) = raft.leave().await {
+        eprintln!("stopped without a successor: {error}");
+    }
     Ok(())
+}
+
+fn has_rows(dir: &Path) -> Result<bool> {
+    let db = rusqlite::Connection::open(dir.join("state.db"))?;
+    let tables = "SELECT quote(name) FROM sqlite_schema WHERE type = 'table' AND rootpage > 0";
+    for table in db.prepare(tables)?.query_map([], |row| row.get::<_, String>(0))? {
+        if db.prepare(&format!("SELECT 1 FROM {}", table?))?.exists([])? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// A node stops by itself if one of its stores fails.
@@ -92,7 +111,9 @@ async fn execute(raft: &Raft<App>, session: &Session<App>, state: &State, line: 
             format!("node {id} is removed")
         }
         ["compare"] => {
-            format!("equal: {}", raft.compare_replicas(Duration::from_secs(20)).await?.is_consistent())
+            let comparison = raft.compare_replicas(Duration::from_secs(20)).await?;
+            eprintln!("{comparison}");
+            format!("equal: {}", comparison.is_consistent())
         }
         ["snapshot"] => format!("snapshot at {}", raft.snapshot().await?.last),
         _ => bail!(

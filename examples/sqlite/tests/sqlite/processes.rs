@@ -58,8 +58,11 @@ fn an_imported_database_reaches_new_nodes_and_outlives_the_first() {
     let dirs = [(); 3].map(|()| TempDir::new().unwrap());
     let import = || command(1, &addresses[0], dirs[0].path()).arg("import").output().unwrap();
     assert!(String::from_utf8_lossy(&import().stderr).contains("there is no state.db"));
+    let database = dirs[0].path().join("state.db");
+    std::fs::write(&database, "").unwrap();
+    assert!(!import().status.success(), "the empty file of a failed copy was imported");
 
-    rusqlite::Connection::open(dirs[0].path().join("state.db")).unwrap().execute_batch(EXISTING).unwrap();
+    rusqlite::Connection::open(database).unwrap().execute_batch(EXISTING).unwrap();
     assert_eq!(import().stdout, b"imported\n");
     assert!(!import().status.success(), "a second import must fail");
 
@@ -76,6 +79,35 @@ fn an_imported_database_reaches_new_nodes_and_outlives_the_first() {
     assert_eq!(call(&mut nodes[2], "put key new"), "version 8");
     nodes[2].close_stdin();
     assert!(nodes[2].wait(Duration::from_secs(60)).unwrap().success());
+}
+
+/// After `init`, only this node would have the rows.
+#[test]
+fn a_node_with_existing_rows_starts_only_after_their_import() {
+    let address = free_addresses(1).unwrap()[0].to_string();
+    for existing in [EXISTING, "CREATE TABLE [user's notes] AS SELECT 1"] {
+        let dir = TempDir::new().unwrap();
+        rusqlite::Connection::open(dir.path().join("state.db")).unwrap().execute_batch(existing).unwrap();
+        let node = || command(1, &address, dir.path());
+        let refused = node().output().unwrap();
+        assert!(!refused.status.success(), "the node started");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("import it"), "{refused:?}");
+        assert_eq!(node().arg("import").output().unwrap().stdout, b"imported\n");
+        assert!(node().output().unwrap().status.success());
+    }
+}
+
+#[test]
+fn a_leader_whose_followers_have_stopped_exits_cleanly() {
+    let addresses: Vec<_> = free_addresses(2).unwrap().iter().map(ToString::to_string).collect();
+    let dirs = [(); 2].map(|()| TempDir::new().unwrap());
+    let mut nodes = [0, 1].map(|at| spawn(at + 1, &addresses[at], dirs[at].path()));
+    assert_eq!(call(&mut nodes[0], &format!("init {}", addresses[0])), "initialized");
+    assert_eq!(call(&mut nodes[0], &format!("add 2 {}", addresses[1])), "node 2 votes");
+    for node in nodes.iter_mut().rev() {
+        node.close_stdin();
+        assert!(node.wait(Duration::from_secs(60)).unwrap().success());
+    }
 }
 
 #[test]
