@@ -21,13 +21,7 @@ impl<C: TypeConfig> Leader<C> {
         cx: &Context<'_, C>,
         matched: impl Fn(&Progress) -> Index,
     ) -> Index {
-        let durable = |id| match self.peers.get(&id) {
-            _ if id == cx.id => cx.log.stable(),
-            // The store that acknowledged those entries is lost or unreachable.
-            Some(progress) if progress.wrong_store.is_some() => 0,
-            Some(progress) => matched(progress),
-            None => 0,
-        };
+        let durable = |id| self.durable_on(cx, id, &matched);
         let membership = cx.log.membership();
         let mut index = membership.quorum_value(durable);
         // Witnesses may form a quorum. They would then purge entries that no state has, or commit the removal of the only node that has them.
@@ -37,6 +31,23 @@ impl<C: TypeConfig> Leader<C> {
             index = voters().filter(|id| !membership.is_witness(*id)).map(durable).max().unwrap_or(index);
         }
         if membership.commit_zones() <= 1 { index } else { index.min(self.durable_in_zones(cx, &durable)) }
+    }
+
+    /// Whether a quorum has an entry of this term. Zones or witnesses may still keep that entry from committing.
+    pub(super) fn has_term_on_quorum(&self, cx: &Context<'_, C>) -> bool {
+        let has_term = |id| self.term_start <= self.durable_on(cx, id, Progress::matched);
+        self.term_start <= cx.log.committed() || cx.log.membership().is_quorum(has_term)
+    }
+
+    #[inline]
+    fn durable_on(&self, cx: &Context<'_, C>, id: C::NodeId, matched: impl Fn(&Progress) -> Index) -> Index {
+        match self.peers.get(&id) {
+            _ if id == cx.id => cx.log.stable(),
+            // The store that acknowledged those entries is lost or unreachable.
+            Some(progress) if progress.wrong_store.is_some() => 0,
+            Some(progress) => matched(progress),
+            None => 0,
+        }
     }
 
     /// A cheap necessary condition for a commit: with several voters, some peer must be beyond the commit index.

@@ -68,8 +68,13 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Sends each peer the entries that it lacks, as far as flow control allows.
     pub(in crate::engine) fn replicate(&mut self, cx: &mut Context<'_, C>, now: Instant) {
+        // A learner with a later term in its log than all remaining voters could block elections: it never campaigns,
+        // and would deny its vote to a candidate whose uncommitted membership promotes it.
+        let serves_learners = self.has_term_on_quorum(cx);
         for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.presence.is_absent()) {
-            while cx.send_next(now, self.round, *peer, progress) {}
+            if serves_learners || cx.log.membership().is_voter(*peer) {
+                while cx.send_next(now, self.round, *peer, progress) {}
+            }
         }
     }
 

@@ -217,6 +217,37 @@ fn new_voter_is_elected_before_learning_of_commit() {
     );
 }
 
+/// A promotion reached no node but its leader. The next leader's entry reached only the learner, which then denied the
+/// first leader a vote that it needed, and did not campaign itself. Majorities of both sets were up, yet no node could
+/// win. Here a leader sends no entries to learners until a quorum has one of its term.
+#[test]
+fn learner_does_not_block_elections_after_an_uncommitted_promotion() {
+    for change in [MembershipChange::Promote(ids([4])), MembershipChange::SetVoters(ids([1, 2, 4]))] {
+        // In a second term, the leader inherits the uncommitted entry of its first.
+        for terms in 1..=2 {
+            let mut cluster = with_learners(3, [4]);
+            cluster.change(1, change.clone());
+            cluster.settle_but(Letter::is_append);
+            assert!(cluster.membership(1).is_voter(4));
+            cluster.crash(1);
+            for _ in 0..terms {
+                cluster.crash(2);
+                cluster.restart(2);
+                campaign_but(&mut cluster, 2, |msg| msg.to == 3 && msg.is_append());
+                assert!(cluster.is_leader(2));
+            }
+            cluster.crash(2);
+            cluster.restart(1);
+
+            cluster.run(20 * ELECTION_TIMEOUT_MS);
+            let leader = cluster.leader().unwrap_or_else(|| panic!("no leader:\n{}", cluster.describe()));
+            cluster.write(leader, 7);
+            cluster.run(ELECTION_TIMEOUT_MS);
+            assert_eq!(cluster.commands(4), [7]);
+        }
+    }
+}
+
 /// The next leader overwrote an uncommitted membership whose predecessor had been purged. With nothing to revert to,
 /// the node stopped or kept the overwritten one. Here the last applied membership is always known, from the snapshot if
 /// necessary, and later ones are tracked by index.
