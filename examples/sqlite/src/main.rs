@@ -58,15 +58,19 @@ async fn run(id: u64, address: &str, dir: &Path) -> Result<()> {
             Err(_) => println!("error: timed out; the outcome is unknown"),
         }
     }
-    if let Err(error) = raft.leave().await {
-        eprintln!("stopped without a successor: {error}");
+    match raft.leave().await {
+        Ok(_) => {}
+        Err(openconsensus::TransferError::Fatal(reason)) => bail!(reason),
+        Err(error) => eprintln!("stopped without a successor: {error}"),
     }
     Ok(())
 }
 
+/// Exclude any table that your program fills on each new node.
 fn has_rows(dir: &Path) -> Result<bool> {
     let db = rusqlite::Connection::open(dir.join("state.db"))?;
-    let tables = "SELECT quote(name) FROM sqlite_schema WHERE type = 'table' AND rootpage > 0";
+    let tables = "SELECT quote(name) FROM pragma_table_list
+        WHERE type IN ('table', 'virtual') AND name NOT GLOB 'sqlite_*'";
     for table in db.prepare(tables)?.query_map([], |row| row.get::<_, String>(0))? {
         if db.prepare(&format!("SELECT 1 FROM {}", table?))?.exists([])? {
             return Ok(true);
