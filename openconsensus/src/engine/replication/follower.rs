@@ -164,6 +164,12 @@ impl<C: TypeConfig> Engine<C> {
     /// Adopts the leader's commit index if the log contains that entry, and hence its whole prefix (Log Matching).
     pub(in crate::engine) fn adopt_commit(&mut self, leader: C::NodeId, commit: LogId) {
         self.check_history(leader, commit);
+        // A demoted node may have led since that entry, and have the newest log. It must stay electable until this
+        // leader's appends show that a quorum has a newer one.
+        let last_term = self.log.last().term;
+        if commit.term < last_term && last_term < self.term && !self.log.membership().is_voter(self.id) {
+            return;
+        }
         if self.log.contains(commit) {
             self.log.commit_to(commit.index);
         }

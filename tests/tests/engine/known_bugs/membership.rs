@@ -219,7 +219,7 @@ fn new_voter_is_elected_before_learning_of_commit() {
 
 /// A promotion reached no node but its leader. The next leader's entry reached only the learner, which then denied the
 /// first leader a vote that it needed, and did not campaign itself. Majorities of both sets were up, yet no node could
-/// win. Here a leader sends no entries to learners until a quorum has one of its term.
+/// win. Here a leader sends no entries to learners until a quorum has an entry of its term.
 #[test]
 fn learner_does_not_block_elections_after_an_uncommitted_promotion() {
     for change in [MembershipChange::Promote(ids([4])), MembershipChange::SetVoters(ids([1, 2, 4]))] {
@@ -236,16 +236,36 @@ fn learner_does_not_block_elections_after_an_uncommitted_promotion() {
                 campaign_but(&mut cluster, 2, |msg| msg.to == 3 && msg.is_append());
                 assert!(cluster.is_leader(2));
             }
-            cluster.crash(2);
-            cluster.restart(1);
-
-            cluster.run(20 * ELECTION_TIMEOUT_MS);
-            let leader = cluster.leader().unwrap_or_else(|| panic!("no leader:\n{}", cluster.describe()));
-            cluster.write(leader, 7);
-            cluster.run(ELECTION_TIMEOUT_MS);
-            assert_eq!(cluster.commands(4), [7]);
+            assert_recovers_without_node_2(&mut cluster);
         }
     }
+}
+
+/// The same deadlock, but the learner has written the later entry itself, before it knew that its demotion was committed.
+#[test]
+fn demoted_leader_does_not_block_elections_after_an_uncommitted_promotion() {
+    let mut cluster = with_learners(4, []);
+    cluster.change(1, MembershipChange::Demote(ids([4])));
+    cluster.settle_but(|msg| msg.to == 4 && !msg.is_append());
+    cluster.change(1, MembershipChange::Promote(ids([4])));
+    cluster.settle_but(|_| true);
+    assert!(cluster.membership(1).is_voter(4) && !cluster.membership(4).is_voter(4));
+    cluster.crash(1);
+    for id in [4, 2] {
+        campaign_but(&mut cluster, id, Letter::is_append);
+        assert!(cluster.is_leader(id), "{}", cluster.describe());
+    }
+    assert_recovers_without_node_2(&mut cluster);
+}
+
+fn assert_recovers_without_node_2(cluster: &mut Cluster) {
+    cluster.crash(2);
+    cluster.restart(1);
+    cluster.run(20 * ELECTION_TIMEOUT_MS);
+    let leader = cluster.leader().unwrap_or_else(|| panic!("no leader:\n{}", cluster.describe()));
+    cluster.write(leader, 7);
+    cluster.run(ELECTION_TIMEOUT_MS);
+    assert_eq!(cluster.commands(4), [7]);
 }
 
 /// The next leader overwrote an uncommitted membership whose predecessor had been purged. With nothing to revert to,
