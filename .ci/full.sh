@@ -348,7 +348,7 @@ gate_package() { # Each library builds from its package, which has the README, t
   seed_target "$target"
   CARGO_TARGET_DIR=$target CARGO_PROFILE_DEV_DEBUG=0 cargo package --allow-dirty "${crates[@]/#/--package=}"
   for crate in "$target"/package/*.crate; do
-    if [ "$(tar -tzf "$crate" | grep -cE '/(README.md|LICENSE-MIT|LICENSE-APACHE)$')" != 3 ]; then
+    if [ "$(tar -tzf "$crate" | grep -cE '^[^/]+/(README.md|LICENSE-MIT|LICENSE-APACHE)$')" != 3 ]; then
       printf '%s lacks its README or a licence\n' "$crate"
       return 1
     fi
