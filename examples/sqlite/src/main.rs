@@ -66,7 +66,7 @@ async fn run(id: u64, address: &str, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Exclude any table that your program fills on each new node.
+/// Whether any table has a row. If your program fills a table on each new node, exclude that here.
 fn has_rows(dir: &Path) -> Result<bool> {
     let db = rusqlite::Connection::open(dir.join("state.db"))?;
     let tables = "SELECT quote(name) FROM pragma_table_list
