@@ -102,6 +102,18 @@ pub(crate) fn into_io(error: anyhow::Error) -> io::Error {
     error.downcast().unwrap_or_else(io::Error::other)
 }
 
+/// Whether any table has a row. If your program fills a table on each new node, exclude that here.
+pub(crate) fn has_rows(db: &Connection) -> Result<bool> {
+    let tables = "SELECT quote(name) FROM pragma_table_list
+        WHERE type IN ('table', 'virtual') AND name NOT GLOB 'sqlite_*'";
+    for table in db.prepare(tables)?.query_map([], |row| row.get::<_, String>(0))? {
+        if db.prepare(&format!("SELECT 1 FROM {}", table?))?.exists([])? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Stores one of the library's values under `name`.
 pub(crate) fn save(db: &Connection, name: &str, value: &impl ByteForm<App>) -> Result<()> {
     Ok(db.execute("REPLACE INTO records VALUES (?, ?)", (name, value.to_bytes::<Codec>()?)).map(drop)?)

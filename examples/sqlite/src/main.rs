@@ -40,7 +40,7 @@ async fn run(id: u64, address: &str, dir: &Path) -> Result<()> {
     let log = Log::open(dir)?;
     let mut state = State::open(dir)?;
     upgrade::drop_snapshot_table(dir, &mut state).await?;
-    if state.applied_state().await?.last_applied.index == 0 && has_rows(dir)? {
+    if state.applied_state().await?.last_applied.index == 0 && state.has_rows().await? {
         bail!("state.db has rows that are in no log: import it on one node, and start the others empty");
     }
     let network: ByteNetwork<App, Codec> =
@@ -64,19 +64,6 @@ async fn run(id: u64, address: &str, dir: &Path) -> Result<()> {
         Err(error) => eprintln!("stopped without a successor: {error}"),
     }
     Ok(())
-}
-
-/// Whether any table has a row. If your program fills a table on each new node, exclude that here.
-fn has_rows(dir: &Path) -> Result<bool> {
-    let db = rusqlite::Connection::open(dir.join("state.db"))?;
-    let tables = "SELECT quote(name) FROM pragma_table_list
-        WHERE type IN ('table', 'virtual') AND name NOT GLOB 'sqlite_*'";
-    for table in db.prepare(tables)?.query_map([], |row| row.get::<_, String>(0))? {
-        if db.prepare(&format!("SELECT 1 FROM {}", table?))?.exists([])? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// A node stops by itself if one of its stores fails.

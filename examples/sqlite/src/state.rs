@@ -8,7 +8,7 @@ use openconsensus::{Snapshot, SnapshotMeta, StateDigest};
 use openconsensus_store_state::FileSnapshots;
 use rusqlite::{Connection, OptionalExtension};
 
-use crate::database::{Database, into_io, load, save};
+use crate::database::{Database, has_rows, into_io, load, save};
 use crate::view::{View, prepare_restore};
 use crate::{App, Codec};
 
@@ -37,6 +37,11 @@ impl State {
     pub async fn get(&self, key: String) -> io::Result<Option<(String, u64)>> {
         let query = "SELECT value, version FROM pairs WHERE key = ?";
         self.database.run(move |db| Ok(db.query_row(query, [key], |row| row.try_into()).optional()?)).await
+    }
+
+    /// Whether any table has a row.
+    pub async fn has_rows(&self) -> io::Result<bool> {
+        self.database.run(has_rows).await
     }
 }
 

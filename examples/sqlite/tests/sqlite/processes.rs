@@ -97,6 +97,18 @@ fn a_node_with_existing_rows_starts_only_after_their_import() {
     }
 }
 
+/// A full-text index keeps its settings in rows of its own tables.
+#[test]
+fn an_empty_full_text_index_needs_no_import() {
+    let (dir, address) = (TempDir::new().unwrap(), free_addresses(1).unwrap()[0].to_string());
+    let database = rusqlite::Connection::open(dir.path().join("state.db")).unwrap();
+    let starts = || command(1, &address, dir.path()).output().unwrap().status.success();
+    database.execute_batch("CREATE VIRTUAL TABLE notes USING fts5(text)").unwrap();
+    assert!(starts());
+    database.execute_batch("INSERT INTO notes VALUES ('not in the log')").unwrap();
+    assert!(!starts());
+}
+
 #[test]
 fn a_leader_whose_followers_have_stopped_exits_cleanly() {
     let addresses: Vec<_> = free_addresses(2).unwrap().iter().map(ToString::to_string).collect();
