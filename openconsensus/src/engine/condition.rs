@@ -18,6 +18,7 @@ const REPORT_TIMEOUTS: u32 = 4;
 /// A leader's knowledge of its peers at one time.
 #[derive(Clone, Copy)]
 pub(in crate::engine) struct View<'a, C: TypeConfig> {
+    pub(in crate::engine) id: C::NodeId,
     pub(in crate::engine) leader: &'a Leader<C>,
     pub(in crate::engine) config: &'a ValidConfig,
     pub(in crate::engine) log: &'a Log<C>,

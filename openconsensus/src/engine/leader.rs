@@ -195,7 +195,7 @@ impl<C: TypeConfig> Leader<C> {
 
     #[inline]
     pub(super) fn view<'a>(&'a self, cx: &'a Context<'_, C>, now: Instant) -> View<'a, C> {
-        View { leader: self, config: cx.config, log: cx.log, now }
+        View { id: cx.id, leader: self, config: cx.config, log: cx.log, now }
     }
 
     /// Whether a read, a transfer or a step of a membership change is pending.
@@ -237,7 +237,7 @@ impl<C: TypeConfig> Engine<C> {
     /// This node's knowledge of its peers, if it leads.
     #[inline]
     pub(super) fn view(&self, now: Instant) -> Option<View<'_, C>> {
-        Some(View { leader: self.as_leader()?, config: &self.config, log: &self.log, now })
+        Some(View { id: self.id, leader: self.as_leader()?, config: &self.config, log: &self.log, now })
     }
 
     pub(super) fn become_leader(&mut self, now: Instant) {

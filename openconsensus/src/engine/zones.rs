@@ -47,10 +47,13 @@ impl<C: TypeConfig> View<'_, C> {
     }
 
     /// Whether member `id` is up and accepts entries. If it reports a delay, it must have acknowledged an entry after `matched`, the
-    /// index at which commits wait.
+    /// index at which commits wait, unless it is a learner to which this leader sends none yet.
     pub(super) fn serves_zone(self, id: C::NodeId, matched: Index) -> bool {
         let is_advanced = self.leader.peers.get(&id).is_none_or(|peer| matched < peer.matched());
-        self.condition(id).is_none_or(|peer| peer.can_acknowledge() && (is_advanced || peer.is_prompt()))
+        let gets_none =
+            !self.log.membership().is_voter(id) && !self.leader.has_term_on_quorum(self.id, self.log);
+        self.condition(id)
+            .is_none_or(|peer| peer.can_acknowledge() && (is_advanced || gets_none || peer.is_prompt()))
     }
 
     /// Whether this leader reaches too few zones, but another might reach enough. Once commits have stalled

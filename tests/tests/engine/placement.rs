@@ -202,6 +202,27 @@ fn leader_without_a_zone_gives_way_to_a_voter_that_gets_none_of_its_entries() {
     assert!(cluster.leader().is_some_and(|leader| 1 < cluster.committed(leader)), "{}", cluster.describe());
 }
 
+/// The learner is alone in its zone, and would accept entries. It gets none while no other voter has one of the new term.
+#[test]
+fn sick_learner_does_not_excuse_a_new_leader_whose_entries_are_lost() {
+    let mut cluster = layout("aaab", 2);
+    cluster.change(1, MembershipChange::Demote([4].into()));
+    cluster.run(TIMEOUT);
+    cluster.node_mut(4).is_machine_slow = true;
+    cluster.write(1, 7);
+    cluster.run(2 * STALL);
+
+    let is_lost = |letter: &Letter| letter.from == 2 && letter.to != 4 && letter.is_append();
+    cluster.transfer(1, Some(2));
+    cluster.settle_but(is_lost);
+    assert!(cluster.is_leader(2));
+    cluster.run_but(STALL + 10 * TIMEOUT, is_lost);
+    let leader = cluster.leader().unwrap();
+    cluster.write(leader, 8);
+    cluster.run_but(TIMEOUT, is_lost);
+    assert_eq!(cluster.commands(leader), [7, 8], "{}", cluster.describe());
+}
+
 /// Node 2 lacks a committed entry, and node 3 hears nothing from the leader.
 #[test]
 fn leader_that_cannot_commit_gives_way_although_it_is_alone_in_its_zone() {

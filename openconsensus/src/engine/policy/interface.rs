@@ -75,7 +75,13 @@ impl<'a, C: TypeConfig> NodeView<'a, C> {
 
     /// This node's knowledge of its peers, if it leads.
     pub(super) fn peers(&self) -> Option<View<'a, C>> {
-        Some(View { leader: self.as_leader()?, config: self.config, log: self.log, now: self.now })
+        Some(View {
+            id: self.id,
+            leader: self.as_leader()?,
+            config: self.config,
+            log: self.log,
+            now: self.now,
+        })
     }
 
     pub(super) fn is_disk_stalled(&self) -> bool {

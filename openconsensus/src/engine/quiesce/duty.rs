@@ -118,7 +118,7 @@ impl Quiescence {
         duty: Duty,
         settle_at: Option<Instant>,
     ) -> Schedule {
-        let View { leader, config, log, now } = view;
+        let View { leader, config, log, now, .. } = view;
         let checkpoint = Checkpoint { at: now, last: log.last().index, round: leader.round };
         let probes = leader.peers.values().any(|peer| peer.presence == Presence::Absent);
         let confirms_at = self.confirms_at(config);

@@ -21,7 +21,7 @@ impl<C: TypeConfig> Leader<C> {
         cx: &Context<'_, C>,
         matched: impl Fn(&Progress) -> Index,
     ) -> Index {
-        let durable = |id| self.durable_on(cx, id, &matched);
+        let durable = |id| self.durable_on(cx.id, cx.log, id, &matched);
         let membership = cx.log.membership();
         let mut index = membership.quorum_value(durable);
         // Witnesses may form a quorum. They would then purge entries that no state has, or commit the removal of the only node that has them.
@@ -34,15 +34,21 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Whether a quorum has an entry of this term. Zones or witnesses may still keep that entry from committing.
-    pub(super) fn has_term_on_quorum(&self, cx: &Context<'_, C>) -> bool {
-        let has_term = |id| self.term_start <= self.durable_on(cx, id, Progress::matched);
-        self.term_start <= cx.log.committed() || cx.log.membership().is_quorum(has_term)
+    pub(in crate::engine) fn has_term_on_quorum(&self, own: C::NodeId, log: &Log<C>) -> bool {
+        let has_term = |id| self.term_start <= self.durable_on(own, log, id, Progress::matched);
+        self.term_start <= log.committed() || log.membership().is_quorum(has_term)
     }
 
     #[inline]
-    fn durable_on(&self, cx: &Context<'_, C>, id: C::NodeId, matched: impl Fn(&Progress) -> Index) -> Index {
+    fn durable_on(
+        &self,
+        own: C::NodeId,
+        log: &Log<C>,
+        id: C::NodeId,
+        matched: impl Fn(&Progress) -> Index,
+    ) -> Index {
         match self.peers.get(&id) {
-            _ if id == cx.id => cx.log.stable(),
+            _ if id == own => log.stable(),
             // The store that acknowledged those entries is lost or unreachable.
             Some(progress) if progress.wrong_store.is_some() => 0,
             Some(progress) => matched(progress),
