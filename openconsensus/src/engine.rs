@@ -342,6 +342,7 @@ impl<C: TypeConfig> Engine<C> {
             Input::PauseElections { paused } => self.on_pause_elections(now, paused),
             Input::PauseHeartbeats { paused } => self.heartbeats_paused = paused,
             Input::DiskFull { is_full } => self.policy.on_disk_full(is_full),
+            Input::Moved { has_moved } => self.policy.on_moved(has_moved),
             Input::Reconfigure { config } => self.on_reconfigure(now, *config),
             Input::ForgetLeader { request } => self.on_forget_leader(request),
             Input::Unreachable { peer } => {

@@ -100,6 +100,7 @@ impl<C: TypeConfig> Engine<C> {
             | Input::PauseElections { .. }
             | Input::PauseHeartbeats { .. }
             | Input::DiskFull { .. }
+            | Input::Moved { .. }
             | Input::Reconfigure { .. }
             | Input::Unreachable { .. }
             | Input::Persisted { .. }

@@ -246,6 +246,9 @@ pub enum Input<C: TypeConfig> {
         /// Whether it is full.
         is_full: bool,
     },
+    /// The membership has another address for this node, or no longer has. See `Raft::set_moved`.
+    #[doc(hidden)]
+    Moved { has_moved: bool },
     /// A transfer that [`SnapshotEffect::Send`](super::SnapshotEffect::Send) asked for waits for a busy or hung state machine to open the
     /// snapshot, or no longer does. A leader that needs the transfer for a quorum does not count that wait as progress.
     SnapshotDelayed {

@@ -53,13 +53,15 @@ pub(super) struct Policy<C: TypeConfig> {
     sent_report: SentReport,
     /// See [`Input::DiskFull`](super::Input::DiskFull).
     is_disk_full: bool,
+    /// Clients cannot find this node, because the membership has another address for it.
+    has_moved: bool,
     trial: Option<Box<TrialElection<C>>>,
     /// `None` in a group without election priorities.
     priorities: Option<Box<Priorities<C>>>,
 }
 
 fingerprint! { Policy<C> {
-    value: is_disk_full;
+    value: is_disk_full, has_moved;
     part: apply_delay;
     parts: tenure, priorities, resignation, trial;
     // Only the driver times stores. Any health report may be lost, so it does not matter when the next one is due.
@@ -102,6 +104,7 @@ impl<C: TypeConfig> Policy<C> {
             speeds: Speeds::default(),
             sent_report: SentReport::none(now),
             is_disk_full: false,
+            has_moved: false,
             trial: None,
             priorities: None,
         }
@@ -138,9 +141,14 @@ impl<C: TypeConfig> Policy<C> {
         self.is_disk_full = is_full;
     }
 
+    pub(super) fn on_moved(&mut self, has_moved: bool) {
+        self.has_moved = has_moved;
+    }
+
+    /// Whether the application has reported a reason why this node should not lead.
     #[inline]
-    pub(super) fn is_disk_full(&self) -> bool {
-        self.is_disk_full
+    pub(super) fn has_reported_trouble(&self) -> bool {
+        self.is_disk_full || self.has_moved
     }
 
     #[inline]

@@ -125,7 +125,7 @@ impl<C: TypeConfig> Engine<C> {
             || self.snapshots.installing.is_some()
             || self.has_requests()
             || self.joining.is_some()
-            || (self.is_witness() || self.policy.is_disk_full()) && self.as_leader().is_some()
+            || (self.is_witness() || self.policy.has_reported_trouble()) && self.as_leader().is_some()
             || self.elections_paused
             || self.heartbeats_paused
     }

@@ -294,6 +294,13 @@ impl<C: TypeConfig> Raft<C> {
         self.push(Event::input(Input::DiskFull { is_full }))
     }
 
+    /// Reports whether the membership has another address for this node, so that clients cannot find it. As leader it then
+    /// gives way to a full voter that only a witness reaches. The service transfers leadership to any other voter itself.
+    #[doc(hidden)]
+    pub fn set_moved(&self, has_moved: bool) -> Result<(), Fatal> {
+        self.push(Event::input(Input::Moved { has_moved }))
+    }
+
     /// Pauses or resumes this node's periodic heartbeats, for tests or to end its leadership without a transfer. Not
     /// persisted; shown as [`heartbeats_paused`](crate::RaftMetrics::heartbeats_paused).
     ///

@@ -40,10 +40,15 @@ pub(super) fn watch(raft: AnyRaft, address: String, plan: &Plan) -> impl Future<
     async move {
         loop {
             let metrics = raft.latest_metrics();
-            if metrics.membership.membership.node(metrics.id).is_none_or(|known| *known == address) {
+            let differs =
+                metrics.membership.membership.node(metrics.id).is_some_and(|known| *known != address);
+            let has_moved =
+                differs && advertised(&admin, &metrics, metrics.id).await.as_ref() != Some(&address);
+            // For a successor that this node does not reach: Raft then passes leadership through a witness.
+            if raft.set_moved(has_moved).is_err() || !differs {
                 return;
             }
-            if advertised(&admin, &metrics, metrics.id).await.as_ref() != Some(&address) {
+            if has_moved {
                 hand_over(&raft, &admin).await;
             }
             tokio::time::sleep(INTERVAL).await;

@@ -66,6 +66,7 @@ pub(crate) trait UntypedRaft: Send + Sync {
     fn pause_elections(&self, paused: bool) -> Result<(), Fatal>;
     fn pause_heartbeats(&self, paused: bool) -> Result<(), Fatal>;
     fn set_disk_full(&self, is_full: bool) -> Result<(), Fatal>;
+    fn set_moved(&self, has_moved: bool) -> Result<(), Fatal>;
     fn reconfigure(&self, config: Config) -> Result<(), ConfigError>;
     fn stopped(&self) -> BoxFuture<'_, Fatal>;
     fn shutdown(&self) -> BoxFuture<'_, ()>;
@@ -204,6 +205,10 @@ impl<C: NodeTypes> UntypedRaft for Raft<C> {
 
     fn set_disk_full(&self, is_full: bool) -> Result<(), Fatal> {
         self.set_disk_full(is_full)
+    }
+
+    fn set_moved(&self, has_moved: bool) -> Result<(), Fatal> {
+        self.set_moved(has_moved)
     }
 
     fn reconfigure(&self, config: Config) -> Result<(), ConfigError> {

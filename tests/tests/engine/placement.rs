@@ -264,16 +264,29 @@ fn invited_voter_claims_only_with_a_quorum_and_a_working_disk() {
 
 #[test]
 fn witness_is_no_bridge_to_a_dead_voter() {
+    for trouble in [Input::DiskFull { is_full: true }, Input::Moved { has_moved: true }] {
+        let mut cluster = layout("abC", 0);
+        let term = cluster.term(1);
+        cluster.crash(2);
+        cluster.write(1, 7);
+        cluster.step(1, trouble);
+        cluster.run(2 * STALL);
+        assert_eq!((cluster.leader(), cluster.term(1)), (Some(1), term));
+        cluster.cut(1, 2);
+        cluster.restart(2);
+        cluster.run(4 * TIMEOUT);
+        assert_eq!((cluster.leader(), cluster.commands(2)), (Some(2), vec![7]));
+    }
+}
+
+#[test]
+fn moved_leader_stays_once_the_membership_has_its_address() {
     let mut cluster = layout("abC", 0);
     let term = cluster.term(1);
-    cluster.crash(2);
-    cluster.step(1, Input::DiskFull { is_full: true });
+    [true, false].into_iter().for_each(|has_moved| cluster.step(1, Input::Moved { has_moved }));
+    cluster.cut(1, 2);
     cluster.run(2 * STALL);
     assert_eq!((cluster.leader(), cluster.term(1)), (Some(1), term));
-    cluster.cut(1, 2);
-    cluster.restart(2);
-    cluster.run(4 * TIMEOUT);
-    assert_eq!(cluster.leader(), Some(2));
 }
 
 /// Node 2 lacks a committed entry that only the witness can send it.

@@ -39,6 +39,8 @@ pub(super) enum Trouble {
     DiskFull,
     /// A peer needs a snapshot, and builds keep failing.
     CannotBuild,
+    /// Clients cannot find this leader, because the membership has another address for it.
+    Moved,
     /// Too few zones accept entries, but enough might with the members that this leader cannot reach.
     ZonesCutOff,
     /// The claimant has a higher priority, and may take over now.
@@ -201,6 +203,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 )
                 .unwrap_or_else(|| self.make_way(trouble, is_better))
             }
+            // Only the application knows which of the voters that respond have moved too, so it transfers to them itself.
+            Trouble::Moved => self.make_way(trouble, |_| false),
             Trouble::ZonesCutOff => self.accept_claim(trouble).unwrap_or_else(|| {
                 let could_lead = |peer: &PeerCondition| !peer.is_witness && peer.is_current();
                 self.invite(|peer| Some(if could_lead(peer) { Purpose::Lead } else { Purpose::ShowQuorum }))

@@ -76,6 +76,7 @@ impl<C: TypeConfig> Policy<C> {
             self.outpaced_fault(node).map(Trouble::Outpaced),
             self.is_disk_full.then_some(Trouble::DiskFull),
             (cannot_build && view.snapshot_receivers().next().is_some()).then_some(Trouble::CannotBuild),
+            self.has_moved.then_some(Trouble::Moved),
             view.may_be_cut_off_from_zones(tenure.commit_watch.stalled_at()).then_some(Trouble::ZonesCutOff),
         ];
         troubles.into_iter().flatten().collect()
@@ -213,6 +214,10 @@ impl<C: TypeConfig> Policy<C> {
             Trouble::ApplyLate { fault, .. } | Trouble::Outpaced(fault) => unhealthy(fault),
             Trouble::DiskFull => unhealthy(HealthFault::DiskFull),
             Trouble::CannotBuild => unhealthy(HealthFault::SnapshotFailing),
+            Trouble::Moved => tracing::warn!(
+                name: "raft.moved", %node, term, target,
+                "this node has moved; giving up leadership to a witness that reaches another full voter"
+            ),
             Trouble::ZonesCutOff => tracing::warn!(
                 name: "raft.zones_cut_off", %node, term, target,
                 "transferring leadership to a voter that reaches zones which this node does not"

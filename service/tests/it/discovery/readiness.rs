@@ -118,6 +118,26 @@ async fn moved_voter_is_ready_once_the_members_know_its_address() {
 
 #[tokio::test]
 #[ignore = "needs some seconds"]
+async fn moved_leader_gives_way_to_a_voter_that_only_the_witness_reaches() {
+    let mut pods = cluster(4, |pod, builder| if pod == 1 { builder.witness() } else { builder }).await;
+    let (other, moved) = (pods.node(0).id(), pods.node(2).id());
+    pods.stop([0, 2]).await;
+    std::fs::rename(pods.dir(2), pods.dir(3)).unwrap();
+    let builder = pods.builder(3).peers([0, 1, 3].map(|pod| &pods.addresses[pod]));
+    pods.spawn(3, builder.peer_addresses([(other, addresses(1).remove(0))]));
+    // While the other full voter is down, no node could do better.
+    pods.await_status(3, "/health", 200).await;
+    assert_eq!(pods.add("visits", 1).await, 1);
+
+    pods.start([0]).await;
+    pods.await_status(0, "/health", 200).await;
+    Admin::new(pods.addresses[..1].to_vec(), options()).member_move(moved, &pods.addresses[3]).await.unwrap();
+    assert_eq!(pods.add("visits", 1).await, 2);
+    pods.stop(0..4).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
 async fn replacement_at_a_new_address_is_ready_once_its_predecessor_is_removed() {
     for has_autopilot in [false, true] {
         let configure = |_, builder: NodeBuilder<Counters>| {

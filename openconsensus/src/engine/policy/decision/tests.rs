@@ -123,6 +123,19 @@ fn leader_that_applies_late_transfers_to_a_faster_voter_or_a_witness() {
 }
 
 #[test]
+fn moved_leader_gives_way_only_to_a_voter_beyond_a_witness() {
+    check(
+        &[Trouble::Moved],
+        &[
+            ("silent, witness", "invite [(3, ShowQuorum)]"),
+            ("silent, witness claimant", "transfer to [3]"),
+            ("ok, witness", "stay"),
+            ("ok, silent", "stay"),
+        ],
+    );
+}
+
+#[test]
 fn leader_with_a_full_disk_transfers_only_to_a_voter_with_space() {
     check(
         &[Trouble::DiskFull],
