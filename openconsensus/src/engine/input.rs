@@ -246,7 +246,7 @@ pub enum Input<C: TypeConfig> {
         /// Whether it is full.
         is_full: bool,
     },
-    /// The membership has another address for this node, or no longer has. See `Raft::set_moved`.
+    /// Clients cannot reach this node at its address in the membership, or can again. See `Raft::set_moved`.
     #[doc(hidden)]
     Moved { has_moved: bool },
     /// A transfer that [`SnapshotEffect::Send`](super::SnapshotEffect::Send) asked for waits for a busy or hung state machine to open the

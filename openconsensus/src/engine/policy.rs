@@ -53,7 +53,7 @@ pub(super) struct Policy<C: TypeConfig> {
     sent_report: SentReport,
     /// See [`Input::DiskFull`](super::Input::DiskFull).
     is_disk_full: bool,
-    /// Clients cannot find this node, because the membership has another address for it.
+    /// See [`Input::Moved`](super::Input::Moved).
     has_moved: bool,
     trial: Option<Box<TrialElection<C>>>,
     /// `None` in a group without election priorities.

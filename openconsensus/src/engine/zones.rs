@@ -50,10 +50,10 @@ impl<C: TypeConfig> View<'_, C> {
     /// index at which commits wait, unless it is a learner to which this leader sends none yet.
     pub(super) fn serves_zone(self, id: C::NodeId, matched: Index) -> bool {
         let is_advanced = self.leader.peers.get(&id).is_none_or(|peer| matched < peer.matched());
-        let gets_none =
+        let is_held_back =
             !self.log.membership().is_voter(id) && !self.leader.has_term_on_quorum(self.id, self.log);
         self.condition(id)
-            .is_none_or(|peer| peer.can_acknowledge() && (is_advanced || gets_none || peer.is_prompt()))
+            .is_none_or(|peer| peer.can_acknowledge() && (is_advanced || is_held_back || peer.is_prompt()))
     }
 
     /// Whether this leader reaches too few zones, but another might reach enough. Once commits have stalled

@@ -294,8 +294,8 @@ impl<C: TypeConfig> Raft<C> {
         self.push(Event::input(Input::DiskFull { is_full }))
     }
 
-    /// Reports whether the membership has another address for this node, so that clients cannot find it. As leader it then
-    /// gives way to a full voter that only a witness reaches. The service transfers leadership to any other voter itself.
+    /// Reports whether clients cannot reach this node at its address in the membership. While a full voter is silent, such a
+    /// leader gives way to a witness that passes a trial election. The service transfers leadership to the other voters itself.
     #[doc(hidden)]
     pub fn set_moved(&self, has_moved: bool) -> Result<(), Fatal> {
         self.push(Event::input(Input::Moved { has_moved }))

@@ -39,7 +39,7 @@ pub(super) enum Trouble {
     DiskFull,
     /// A peer needs a snapshot, and builds keep failing.
     CannotBuild,
-    /// Clients cannot find this leader, because the membership has another address for it.
+    /// Clients cannot reach this leader at its address in the membership.
     Moved,
     /// Too few zones accept entries, but enough might with the members that this leader cannot reach.
     ZonesCutOff,

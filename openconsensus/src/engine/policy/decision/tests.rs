@@ -123,7 +123,7 @@ fn leader_that_applies_late_transfers_to_a_faster_voter_or_a_witness() {
 }
 
 #[test]
-fn moved_leader_gives_way_only_to_a_voter_beyond_a_witness() {
+fn moved_leader_turns_to_a_witness_only_while_a_full_voter_is_silent() {
     check(
         &[Trouble::Moved],
         &[
