@@ -145,6 +145,10 @@ impl<C: TypeConfig> Policy<C> {
         self.has_moved = has_moved;
     }
 
+    pub(super) fn has_moved(&self) -> bool {
+        self.has_moved
+    }
+
     /// Whether the application has reported a reason why this node should not lead.
     #[inline]
     pub(super) fn has_reported_trouble(&self) -> bool {

@@ -191,11 +191,16 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether this node accepts no entries, and so must not count towards a claimant's quorum or zones. A
+    /// Whether this node accepts no entries, and so must not count towards the quorum or zones of `claimant`. A
     /// leader never pauses appends.
+    ///
+    /// A witness looks for a full voter to lead, so a node that has moved ignores it too. Two such nodes would otherwise
+    /// pass leadership to each other.
     #[cold]
-    pub(super) fn ignores_trials(&mut self, now: Instant) -> bool {
-        self.is_disk_stalled(now) || self.as_leader().is_none() && self.pauses_appends(now)
+    pub(super) fn ignores_trial(&mut self, now: Instant, claimant: C::NodeId) -> bool {
+        self.is_disk_stalled(now)
+            || self.as_leader().is_none() && self.pauses_appends(now)
+            || self.policy.has_moved() && self.log.membership().is_witness(claimant)
     }
 
     pub(super) fn on_trial_response(&mut self, now: Instant, from: C::NodeId, term: Term, id: u64) {

@@ -34,7 +34,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let signal = Signal::of(&message.body);
         match signal {
-            Some(Signal::TrialVote { .. }) if self.ignores_trials(now) => return,
+            Some(Signal::TrialVote { .. }) if self.ignores_trial(now, from) => return,
             Some(Signal::TrialVoteResponse { id }) => {
                 return self.on_trial_response(now, from, message.term, id);
             }

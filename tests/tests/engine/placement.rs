@@ -280,6 +280,16 @@ fn witness_is_no_bridge_to_a_dead_voter() {
 }
 
 #[test]
+fn moved_leader_stays_if_the_other_full_voter_has_moved_too() {
+    let mut cluster = layout("abC", 0);
+    let term = cluster.term(1);
+    [1, 2].into_iter().for_each(|id| cluster.step(id, Input::Moved { has_moved: true }));
+    cluster.cut(1, 2);
+    cluster.run(2 * STALL);
+    assert_eq!((cluster.leader(), cluster.term(1)), (Some(1), term));
+}
+
+#[test]
 fn moved_leader_stays_once_the_membership_has_its_address() {
     let mut cluster = layout("abC", 0);
     let term = cluster.term(1);

@@ -216,7 +216,7 @@ impl<C: TypeConfig> Policy<C> {
             Trouble::CannotBuild => unhealthy(HealthFault::SnapshotFailing),
             Trouble::Moved => tracing::warn!(
                 name: "raft.moved", %node, term, target,
-                "this node has moved; giving up leadership to a witness that reaches another full voter"
+                "this node has moved, and gives up leadership through a witness: update its address in the membership"
             ),
             Trouble::ZonesCutOff => tracing::warn!(
                 name: "raft.zones_cut_off", %node, term, target,
