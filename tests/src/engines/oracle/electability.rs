@@ -19,7 +19,9 @@ impl Oracle {
             let at = node.engine().membership_at().log_id;
             at != LogId::ZERO && self.committed_at(at.index) != Some(at)
         };
-        if self.has_lost_disk || !alive.iter().any(is_pending) {
+        // Such a node has entries that are not in its view of the disk yet. The check runs again once they are.
+        let is_within_step = |node: &&Node| node.engine().last() != node.view.last();
+        if self.has_lost_disk || !alive.iter().any(is_pending) || alive.iter().any(is_within_step) {
             return;
         }
         let last_committed = self.committed.last_key_value().map(|(_, (id, _))| *id);
