@@ -59,7 +59,10 @@ fn wait_for_failure<S: Store>(node: &mut Node<S>, what: &str) -> io::Error {
 /// log, no vote may be saved either.
 pub(super) fn assert_losses_are_noticed<S: Store>() {
     let sample = super::temporary().unwrap();
-    drop(used::<S>(sample.path()));
+    let (node, dir) = (used::<S>(sample.path()), sample.path().join("cluster/node"));
+    // Each copy would resume an unfinished compaction, and so not be idle.
+    eventually_blocking("the end of compaction", || (!S::is_compacting(&dir)).then_some(()).ok_or(()));
+    drop(node);
     let copy = |root: &Path| {
         for path in paths(sample.path()) {
             let (from, to) = (sample.path().join(&path), root.join(&path));

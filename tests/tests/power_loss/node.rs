@@ -33,6 +33,11 @@ pub(super) trait Store {
     fn open(dir: &Path) -> io::Result<(Self::Log, Self::Machine)>;
 
     fn pairs(machine: &Self::Machine) -> io::Result<Pairs>;
+
+    /// Whether background work has yet to replace files in `dir`, after three batches.
+    fn is_compacting(_dir: &Path) -> bool {
+        false
+    }
 }
 
 pub(super) struct Node<S: Store> {

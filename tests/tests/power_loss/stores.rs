@@ -216,6 +216,11 @@ impl Store for Fjall {
         rows.map(|row| row.map(|(key, value)| (String::from_utf8_lossy(&key).into(), value.to_vec())))
             .collect()
     }
+
+    /// Three flushes make a full compaction due, which leaves one table.
+    fn is_compacting(dir: &Path) -> bool {
+        std::fs::read_dir(dir.join("state.fjall/1/keyspaces/1/tables")).unwrap().count() != 1
+    }
 }
 
 /// The values are text, which serde handles quickly without optimization.
