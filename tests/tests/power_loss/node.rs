@@ -34,7 +34,7 @@ pub(super) trait Store {
 
     fn pairs(machine: &Self::Machine) -> io::Result<Pairs>;
 
-    /// Whether background work has yet to replace files in `dir`, after three batches.
+    /// Whether compaction has yet to replace files in `dir`. Valid only for a new node that has applied three batches.
     fn is_compacting(_dir: &Path) -> bool {
         false
     }
