@@ -29,6 +29,8 @@ impl Database {
     pub(crate) fn open(path: &Path, locking_mode: &str, tables: &str) -> io::Result<Self> {
         let setup = format!("PRAGMA locking_mode = {locking_mode}; {FSYNCS} {SETUP} {tables}");
         let named = |error| io::Error::other(format!("cannot open {}: {error}", path.display()));
+        // After a failed fsync, the cached WAL has commits that the disk lacks.
+        openconsensus_store_state::sync_and_evict(wal(path))?;
         let mut connection = connect(path, &setup).map_err(named)?;
         let (jobs, queue) = mpsc::channel::<Job>();
         thread::spawn(move || queue.iter().for_each(|job| job(&mut connection)));
@@ -92,9 +94,14 @@ pub(crate) fn connect(path: &Path, setup: &str) -> Result<Connection> {
 
 /// Never open the database's own file like this: closing it would release SQLite's locks.
 fn sync_wal(database: &Path) -> io::Result<()> {
-    let mut wal = database.as_os_str().to_owned();
+    fs::File::options().write(true).open(wal(database))?.sync_all()
+}
+
+fn wal(database: &Path) -> PathBuf {
+    // SQLite keeps the WAL beside the target of a symlink.
+    let mut wal = database.canonicalize().unwrap_or_else(|_| database.into()).into_os_string();
     wal.push("-wal");
-    fs::File::options().write(true).open(wal)?.sync_all()
+    wal.into()
 }
 
 /// The node tells corrupt data from newer data by the kind of the error, so keep that.

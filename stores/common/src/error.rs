@@ -10,7 +10,7 @@ use crate::identity::Identity;
 #[non_exhaustive]
 pub enum OpenError {
     /// An I/O operation failed. Fix the permissions or free disk space, and retry.
-    #[error("{}: {error}", file.display())]
+    #[error("{}: {error}{}", file.display(), disk_remedy(error))]
     Io {
         /// The file or directory.
         file: PathBuf,
@@ -152,6 +152,16 @@ fn remedy(supported: &str) -> &'static str {
         "open it with the codec that wrote it"
     } else {
         "use the version of the program that wrote it"
+    }
+}
+
+/// The advice for `EIO`. After a failed fsync, ext4 can fail each read of the lost pages until it is mounted again.
+fn disk_remedy(error: &io::Error) -> &'static str {
+    // An error with context has its code only in its text.
+    if cfg!(unix) && error.to_string().contains("(os error 5)") {
+        "; check the disk, and if the error remains once that works, unmount and mount it, or reboot"
+    } else {
+        ""
     }
 }
 

@@ -126,25 +126,30 @@ pub fn sync_tree(path: &Path) -> io::Result<()> {
     if !cfg!(unix) {
         return Ok(());
     }
-    let sync = || {
+    walk(path, &|path| File::open(path)?.sync_all())
+}
+
+/// Calls `sync` on everything below `path`, and then on `path`.
+pub(crate) fn walk(path: &Path, sync: &dyn Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    let sync_all = || {
         if path.is_dir() {
             for entry in fs::read_dir(path)? {
                 let entry = entry?;
                 if entry.file_type().is_ok_and(|kind| kind.is_dir() || kind.is_file()) {
-                    match sync_tree(&entry.path()) {
+                    match walk(&entry.path(), sync) {
                         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                         synced => synced?,
                     }
                 }
             }
         }
-        File::open(path)?.sync_all()
+        sync(path)
     };
-    skip_foreign(path, sync())
+    skip_foreign(path, sync_all())
 }
 
 /// Ignores the errors that mean that this process cannot fsync `path` at all, and adds the path to other errors.
-fn skip_foreign(path: &Path, synced: io::Result<()>) -> io::Result<()> {
+pub(crate) fn skip_foreign(path: &Path, synced: io::Result<()>) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     synced.or_else(|error| match error.kind() {
         // File systems without an fsync, such as squashfs, return EINVAL.

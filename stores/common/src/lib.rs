@@ -9,6 +9,7 @@ mod error;
 pub mod files;
 mod identity;
 mod lock_guard;
+mod page_cache;
 pub mod reserve;
 pub mod room;
 pub mod watch;
@@ -18,5 +19,6 @@ mod writeback;
 pub use error::{About, OpenError, invalid_data};
 pub use identity::Identity;
 pub use lock_guard::LockGuard;
+pub use page_cache::{sync_and_evict, sync_and_evict_file};
 #[doc(hidden)]
 pub use writeback::Writeback;

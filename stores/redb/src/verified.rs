@@ -4,6 +4,7 @@ mod backend;
 mod background;
 mod checksums;
 mod deferred;
+mod inherited;
 mod integrity;
 
 use std::io;
@@ -18,17 +19,19 @@ use crate::error::{About, AboutRedb, OpenError, catch_corruption, io_error};
 use backend::Backend;
 pub(crate) use background::Background;
 use deferred::Deferred;
+use inherited::Inherited;
 pub use integrity::Integrity;
 
 /// A redb database that is locked and verified, and whose file is still unchanged.
 ///
-/// The stores of this crate are built on it. Use it directly for a state machine that manages its own redb file. It adds two things to
+/// The stores of this crate are built on it. Use it directly for a state machine that manages its own redb file. It adds three things to
 /// redb, and does not change the file format:
 ///
 /// - **Verified reads.** redb verifies its checksums only in a repair or an integrity check. This type runs that check when it opens
 ///   the file, keeps a CRC-32 of each page in memory (2 MiB per GiB of file), and verifies every later read from disk.
 /// - **Rejection without side effects.** redb writes to each file that it opens. Here those writes, including crash recovery, stay in
 ///   memory until [`accept`](Self::accept). To reject the database, drop it. On a read-only file system only `accept` fails.
+/// - **A safe restart after a failed fsync.** Unless the last commit had two phases, opening evicts the file from the page cache.
 ///
 /// Make durable commits with [`set_two_phase_commit`](WriteTransaction::set_two_phase_commit) or
 /// [`set_quick_repair`](WriteTransaction::set_quick_repair). Otherwise crash recovery takes corruption of the last commit for a torn
@@ -112,9 +115,11 @@ impl VerifiedDatabase {
             }
             opened => (opened, false),
         };
-        let file = FileBackend::new(file.map_err(|error| about.io(error))?);
-        let mut storage = Deferred::new(Box::new(file.map_err(|error| about.redb(error))?));
-        storage.is_read_only = is_read_only;
+        let file = file.map_err(|error| about.io(error))?;
+        let inherited =
+            Inherited { file: file.try_clone().map_err(|error| about.io(error))?, path: path.into() };
+        let file = FileBackend::new(file).map_err(|error| about.redb(error))?;
+        let storage = Deferred::of_inherited(Box::new(file), inherited, is_read_only);
         Ok(Self { is_inherited: true, is_file: true, ..Self::open_deferred(path, storage, cache_bytes)? })
     }
 

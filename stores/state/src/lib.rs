@@ -1,6 +1,7 @@
 //! Parts of durable state machines.
 //!
-//! For your own state machine, [`FileSnapshots`] makes snapshots from a database's copy of itself.
+//! For your own state machine, [`FileSnapshots`] makes snapshots from a database's copy of itself. For any
+//! store of your own, [`sync_and_evict`] makes a restart safe after a failed fsync.
 //!
 //! The rest is what the supplied stores share: the snapshot protocol, snapshot files, backups, records, and the check that a log belongs
 //! to a state. They re-export what applications need of it, and `FORMAT.md` of `openconsensus-redb` specifies its bytes.
@@ -27,4 +28,5 @@ pub use config::{SendConfig, StoredConfig};
 pub use error::{BoxError, catch_panic, misuse, unsupported};
 pub use file_snapshots::{CopySource, CopyTarget, FileSnapshots};
 pub use kind::StoreKind;
+pub use openconsensus_store_common::sync_and_evict;
 pub use opened::Opened;

@@ -5,6 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use redb::StorageBackend;
 
+use super::inherited::Inherited;
+
 /// Reads see the deferred changes. Each read scans all of them, which suits the few writes that open a database.
 #[derive(Debug)]
 pub(super) struct Deferred {
@@ -20,6 +22,8 @@ struct Journal {
     changes: Vec<Change>,
     /// The real length. It is cached from the first read on, when redb holds the file lock.
     file_len: Option<u64>,
+    /// Taken by the first read.
+    inherited: Option<Inherited>,
 }
 
 #[derive(Debug)]
@@ -39,6 +43,7 @@ impl Journal {
     }
 
     fn read(&mut self, file: &dyn StorageBackend, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.inherited.take().map_or(Ok(()), |inherited| inherited.evict_if_in_doubt(file))?;
         let file_len = self.file_len.map_or_else(|| file.len(), Ok)?;
         self.file_len = Some(file_len);
         let end = offset.saturating_add(out.len() as u64);
@@ -71,6 +76,15 @@ impl Journal {
 impl Deferred {
     pub(super) fn new(file: Box<dyn StorageBackend>) -> Self {
         Self { file, is_read_only: false, journal: Mutex::new(Some(Journal::default())) }
+    }
+
+    pub(super) fn of_inherited(
+        file: Box<dyn StorageBackend>,
+        inherited: Inherited,
+        is_read_only: bool,
+    ) -> Self {
+        let journal = Journal { inherited: Some(inherited), ..Journal::default() };
+        Self { file, is_read_only, journal: Mutex::new(Some(journal)) }
     }
 
     /// Executes the deferred changes and fsyncs in their order, which preserves redb's crash safety. Later changes go directly to the
