@@ -133,6 +133,14 @@ impl Database {
         if self.tree.current_version().id() == version.id() { manifest } else { Ok(()) }
     }
 
+    /// Names the lost file and the remedy, which an error of the tree does not.
+    pub(crate) fn explain(&self, error: io::Error) -> io::Error {
+        match error.kind() {
+            io::ErrorKind::NotFound => self.check_files().err().unwrap_or(error),
+            _ => error,
+        }
+    }
+
     /// Sets whether the files outlive this value.
     pub(crate) fn keep(&self, is_kept: bool) {
         self.files.is_kept.store(is_kept, Ordering::Release);

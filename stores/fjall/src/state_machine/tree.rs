@@ -74,9 +74,8 @@ impl Tree {
                 health.check()?;
                 thread::sleep(BACKPRESSURE_POLL);
             }
-            database.ingest(
-                buffer.scan((Bound::Unbounded, Bound::Unbounded), index, Direction::Forward).map(Ok),
-            )?;
+            let changes = buffer.scan((Bound::Unbounded, Bound::Unbounded), index, Direction::Forward);
+            database.ingest(changes.map(Ok)).map_err(|error| database.explain(error))?;
             drop(compactor.call(|compactor| {
                 compactor.is_due = true;
                 Ok(())
@@ -136,7 +135,8 @@ impl Work for Compactor {
     }
 
     fn idle(&mut self) -> io::Result<()> {
-        let compacted = self.database.compact(self.state_bytes.take());
+        let compacted =
+            self.database.compact(self.state_bytes.take()).map_err(|error| self.database.explain(error));
         self.is_due = compacted.inspect_err(|error| self.health.fail(error))?;
         Ok(())
     }

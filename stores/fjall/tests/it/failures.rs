@@ -36,6 +36,21 @@ fn a_panic_of_the_application_leaves_no_part_of_its_batch() {
 
 #[test]
 #[cfg(unix)]
+fn a_compaction_or_flush_names_the_file_that_it_misses() {
+    let removals: [fn(&std::path::Path) -> io::Result<()>; 2] =
+        [|tables| fs::remove_file(tables.join(&names(tables)[0])), |tables| fs::remove_dir_all(tables)];
+    for remove in removals {
+        let dir = directory();
+        let mut machine = open_as(dir.path(), Pairs, &options(1)).unwrap();
+        remove(&dir.path().join("state.fjall/1/keyspaces/1/tables")).unwrap();
+        wait_for("a failed batch", || apply(&mut machine, puts(0..10)).err());
+        let error = failure(&mut machine).to_string();
+        assert!(error.contains("tables/") && error.contains("was deleted or moved"), "{error}");
+    }
+}
+
+#[test]
+#[cfg(unix)]
 fn a_failed_flush_stops_the_node_and_publishes_no_snapshot() {
     let dir = directory();
     apply(&mut open(dir.path()).unwrap(), puts(0..1)).unwrap();
