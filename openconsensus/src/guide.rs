@@ -21,7 +21,7 @@ chapters! {
     choosing openraft
     getting_started own_state_machine own_log own_transport existing_data
     state_machine large_state rocksdb serialization writes reads time groups log_storage network testing
-    embedding
+    supplied_disk embedding
     first_service service clients python service_testing changing
     deploying operating membership autopilot zones tls stores disk upgrades failures recovery health observing
     comparing

@@ -3,6 +3,8 @@
 //! The conformance suites use it through [`OnDisk`](crate::conformance::OnDisk).
 
 #[cfg(target_os = "linux")]
+mod attached;
+#[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub mod calls;
 #[cfg(target_os = "linux")]
@@ -10,10 +12,17 @@ mod content;
 #[cfg(target_os = "linux")]
 mod device;
 mod faults;
+#[cfg(target_os = "linux")]
+mod image;
 mod intercept;
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub mod mounted;
+mod notes;
+#[cfg(target_os = "linux")]
+mod raw_calls;
+#[cfg(target_os = "linux")]
+mod target;
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub mod tree;
@@ -28,11 +37,12 @@ use std::{fmt, fs, io};
 use tempfile::TempDir;
 
 use crate::directory;
-pub(crate) use faults::{Failure, Faults};
+pub(crate) use faults::{Call, Failure, Faults};
+pub(crate) use notes::Notes;
 #[cfg(not(target_os = "linux"))]
 use unsupported::{Attached, Image};
 #[cfg(target_os = "linux")]
-use {calls::Attached, device::Image};
+use {attached::Attached, image::Image};
 
 const BROKEN: &str = "the simulated disk cannot read or write its own files";
 
@@ -40,8 +50,8 @@ const BROKEN: &str = "the simulated disk cannot read or write its own files";
 ///
 /// An fsync of a file makes its data durable, and an fsync of a directory its entries. The disk learns of them
 /// from [`intercept_io!`](crate::intercept_io). Without that, or on another system than Linux, every crash is a
-/// kill and no call fails. It does not see `O_SYNC`, `msync`, `syncfs`, io_uring, raw system calls or other
-/// processes.
+/// kill and no call fails. [The manual](openconsensus::guide::supplied_disk) lists its assumptions, and
+/// the calls that it sees.
 ///
 /// It is in `TMPDIR` if that is set. Otherwise it prefers `/dev/shm`, if that has a gigabyte free.
 ///
@@ -110,7 +120,8 @@ impl Disk {
         Ok(database)
     }
 
-    /// A copy as a killed process leaves it now: the unsynced data is readable, and still unsynced.
+    /// A copy as a killed process leaves it now: the unsynced data is readable, and still unsynced. So is
+    /// the data that a failed fsync has lost.
     #[must_use]
     pub fn killed(&self) -> Self {
         let Some(device) = self.device() else {
@@ -130,7 +141,7 @@ impl Disk {
     /// Copies after a kill, a power loss and torn writes: before each fsync since the previous call, and now. The
     /// first call starts the recording.
     ///
-    /// A torn file keeps some of its overwritten pages of 4 KiB, and a prefix of what was appended.
+    /// A torn file keeps some of its overwritten pages of 4 KiB, and a prefix of what writes have appended.
     pub fn crashes(&self) -> Vec<Self> {
         let Some(device) = self.device() else { return vec![self.killed()] };
         device.crashes().expect(BROKEN).into_iter().map(|image| self.after(image)).collect()
@@ -146,6 +157,33 @@ impl Disk {
     /// one.
     pub fn fail_once(&self, operations: u64) -> bool {
         self.faults(|faults| faults.fail(Failure::Write, operations)).is_some()
+    }
+
+    /// Runs `work` on a disk with the files of `tree`, and returns them as it has left them. Before each fsync,
+    /// `observe` gets the files, and the path of that fsync. For the tests of this workspace.
+    #[cfg(target_os = "linux")]
+    #[doc(hidden)]
+    pub fn record(
+        tree: tree::Tree,
+        observe: impl FnMut(&tree::Tree, std::path::PathBuf) + Send + 'static,
+        work: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<tree::Tree> {
+        let point = image::Point { tree, when: String::new() }.into();
+        let disk = Self::new().after(Image { point, ..Image::default() });
+        let device = disk.device().ok_or(io::ErrorKind::Unsupported)?;
+        device.0.with(|device| device.observer = Some(Box::new(observe)));
+        work(disk.path())?;
+        Ok(device.killed()?.point.tree.clone())
+    }
+
+    /// Another copy of this crash image, as it was before its first use.
+    pub(crate) fn unused(&self) -> Self {
+        Self(Arc::new(Inner { crashes: self.0.crashes.clone(), ..Inner::default() }))
+    }
+
+    /// If a kill has left this disk with unsynced data, a power loss at that moment which keeps any of its sectors.
+    pub(crate) fn reordered(&self, seed: u64) -> Option<Self> {
+        Some(Self::new().after(self.0.crashes.last()?.reordered(seed)?))
     }
 
     pub(crate) fn faults<T>(&self, work: impl FnOnce(&mut Faults) -> T) -> Option<T> {

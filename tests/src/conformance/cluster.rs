@@ -49,10 +49,10 @@ where
     // The name of a stage appears in reports and is passed to `assert_passed_except`, so it is public API.
     macro_rules! stages {
         ($($stage:ident: $contract:literal,)+) => {$(
-            let failed = report.failed();
+            let unfinished = report.first_unfinished;
             let checking = async {
-                if let Some(earlier) = failed.first() {
-                    return Err(CheckError::Skip { why: format!("{earlier} failed") });
+                if let Some(earlier) = unfinished {
+                    return Err(CheckError::Skip { why: format!("{earlier} did not pass") });
                 }
                 let result = cluster.$stage().await;
                 // A violation is the cause of whatever else went wrong.

@@ -10,6 +10,7 @@ mod random;
 mod reading;
 mod realistic;
 mod removal;
+mod restarting;
 mod subject;
 
 use std::future::Future;
@@ -74,8 +75,8 @@ pub trait LogStorageFactory<C: TypeConfig>: Samples<C> {
     }
 
     /// Returns a copy of `disk` that is corrupted differently for each `number`. The log is closed. The default,
-    /// `None`, skips this check.
-    #[doc(alias = "corrupted")]
+    /// `None`, skips this check. With [`OnDisk`](super::OnDisk), implement [`damage`](super::OpenLog::damage) instead.
+    #[doc(alias = "corrupted", alias = "damage")]
     fn damaged(&self, _disk: &Self::Disk, _number: u64) -> Option<Self::Disk> {
         None
     }
@@ -239,6 +240,13 @@ checks! {
 
 checks! {
     run_disk_checks where [C: TypeConfig<Command: PartialEq>, F: LogStorageFactory<C>];
+    restarting::a_restart_after_an_io_error_finds_only_what_is_durable: [
+        "A failed write returns an error, which stops the node. A short write is continued, or returns an error.",
+        "What `load` returns is durable, even if an fsync of the previous process has failed.",
+    ];
+    restarting::reordered_writes_never_become_entries: [
+        "A crash during `append` may leave a prefix, but never a gap or a changed entry.",
+    ];
     realistic::a_failed_open_loses_nothing: [
         "A store that cannot read or write its files fails to open. It never discards them, or appears empty.",
     ];

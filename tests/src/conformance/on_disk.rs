@@ -5,9 +5,9 @@ use std::{fs, io};
 
 use openconsensus::{RaftLogStorage, RaftStateMachine, TypeConfig};
 
-use super::{LogStorageFactory, Samples, StateMachineFactory, progress};
+use super::{LogStorageFactory, Samples, StateMachineFactory};
 use crate::directory;
-use crate::disk::Disk;
+use crate::disk::{Disk, Notes};
 
 /// Opens a log in a directory. [`OnDisk`] makes a [`LogStorageFactory`] of it.
 pub trait OpenLog<C: TypeConfig>: Samples<C> {
@@ -19,7 +19,9 @@ pub trait OpenLog<C: TypeConfig>: Samples<C> {
 
     /// Corrupts the closed log in `dir`, differently for each `number`. Only you know which bytes its checksums
     /// cover, so the default, `false`, skips this check.
-    #[doc(alias = "corrupt")]
+    ///
+    /// [`OnDisk`] calls it on a copy, which it returns from [`LogStorageFactory::damaged`].
+    #[doc(alias = "corrupt", alias = "damaged")]
     fn damage(&self, _dir: &Path, _number: u64) -> bool {
         false
     }
@@ -59,7 +61,8 @@ pub trait OpenStateMachine<C: TypeConfig>: Samples<C> {
 }
 
 /// Runs an [`OpenLog`] or an [`OpenStateMachine`] on a [`Disk`], which supplies the faults: kills, power loss
-/// before each fsync, lost directory entries, torn writes, failed I/O and a corrupt snapshot.
+/// before each fsync, lost directory entries, torn writes, failed and short I/O, a restart after a failed
+/// fsync, and a corrupt snapshot.
 ///
 /// The test program must contain [`intercept_io!`](crate::intercept_io). Otherwise, and on other systems than
 /// Linux, the crashes are only kills, and the report says so.
@@ -126,7 +129,8 @@ impl<C: TypeConfig, T: OpenLog<C>> LogStorageFactory<C> for OnDisk<T> {
     disk_items!();
 
     fn open(&self, disk: &Disk) -> impl Future<Output = io::Result<T::Log>> {
-        progress::note_crash(disk.origin());
+        let origin = disk.origin();
+        Notes::current().lock().last_crash = origin;
         self.0.open(disk)
     }
 
@@ -141,7 +145,8 @@ impl<C: TypeConfig, T: OpenStateMachine<C>> StateMachineFactory<C> for OnDisk<T>
     disk_items!();
 
     fn open(&self, disk: &Disk) -> impl Future<Output = io::Result<T::Machine>> {
-        progress::note_crash(disk.origin());
+        let origin = disk.origin();
+        Notes::current().lock().last_crash = origin;
         self.0.open(disk)
     }
 

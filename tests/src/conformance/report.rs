@@ -13,10 +13,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::channel::oneshot;
 
-use crate::disk::Disk;
+use crate::disk::{Disk, Notes};
 use crate::panics::text_of;
 
-use super::progress::Progress;
+use super::progress::take_step;
 use super::verdict::CheckError;
 
 /// The result of one check.
@@ -24,7 +24,7 @@ use super::verdict::CheckError;
 pub enum Verdict {
     /// The requirement is met.
     Passed,
-    /// The factory lacks a capability that the check needs.
+    /// The factory lacks a capability that the check needs, or the supplied disk cannot see what the store does.
     Skipped {
         /// The missing capability.
         why: String,
@@ -59,6 +59,9 @@ pub struct Report {
     /// What is untested although no check was skipped for it.
     gaps: Vec<&'static str>,
     has_failed: Arc<AtomicBool>,
+    notes: Notes,
+    /// The first check that has failed, or that has ended early because of what the disk cannot see.
+    pub(super) first_unfinished: Option<&'static str>,
     /// Only the checks whose names contain this are run.
     pub(super) filter: &'static str,
 }
@@ -68,7 +71,15 @@ const CHECK_LIMIT: Duration = Duration::from_secs(120);
 
 impl Report {
     pub(super) fn new(suite: &'static str) -> Self {
-        Self { suite, outcomes: Vec::new(), gaps: Vec::new(), has_failed: Arc::default(), filter: "" }
+        Self {
+            suite,
+            outcomes: Vec::new(),
+            gaps: Vec::new(),
+            has_failed: Arc::default(),
+            notes: Notes::default(),
+            first_unfinished: None,
+            filter: "",
+        }
     }
 
     /// A report on a store, whose factory may or may not simulate a power loss.
@@ -166,7 +177,24 @@ impl Report {
         }
         let mut checking = pin!(checking);
         let mut watch = Watch::new(CHECK_LIMIT);
-        let verdict = poll_fn(|cx| poll_check(checking.as_mut(), &mut watch, &mut self.gaps, cx)).await;
+        #[cfg(target_os = "linux")]
+        let _running = super::fatal::Running::new(self, check, contract, &self.notes);
+        let verdict =
+            poll_fn(|cx| self.notes.during(|| poll_check(checking.as_mut(), &mut watch, &mut self.gaps, cx)))
+                .await;
+        self.record(check, contract, verdict);
+    }
+
+    fn record(&mut self, check: &'static str, contract: &'static [&'static str], mut verdict: Verdict) {
+        let noted = std::mem::take(&mut *self.notes.lock());
+        self.gaps.extend(noted.unseen.filter(|unseen| !self.gaps.contains(unseen)));
+        if let Verdict::Failed { seen, .. } = &mut verdict {
+            self.first_unfinished.get_or_insert(check);
+            match noted.unseen.filter(|_| noted.has_faults) {
+                Some(unseen) => verdict = Verdict::Skipped { why: format!("it needs {unseen}") },
+                None => *seen += &noted.to_string(),
+            }
+        }
         self.has_failed.fetch_or(matches!(verdict, Verdict::Failed { .. }), Ordering::Relaxed);
         self.outcomes.push(Outcome { check, contract, verdict });
     }
@@ -180,8 +208,8 @@ fn poll_check(
     cx: &mut Context<'_>,
 ) -> Poll<Verdict> {
     let polled = catch_unwind(AssertUnwindSafe(|| checking.poll(cx)));
-    watch.progress.collect();
-    let mut verdict = match polled {
+    watch.has_advanced |= take_step();
+    let verdict = match polled {
         Ok(Poll::Ready(Ok(()))) => Verdict::Passed,
         Ok(Poll::Ready(Err(CheckError::Incomplete { untested }))) => {
             gaps.push(untested);
@@ -202,9 +230,6 @@ fn poll_check(
             }
         }
     };
-    if let (Verdict::Failed { seen, .. }, Some(crash)) = (&mut verdict, &watch.progress.last_crash) {
-        *seen += &format!("\n    the last crash image: {crash}");
-    }
     Poll::Ready(verdict)
 }
 
@@ -213,17 +238,17 @@ struct Watch {
     limit: Duration,
     /// A check that never waits needs no timer thread.
     timer: Option<(oneshot::Receiver<()>, mpsc::Sender<()>)>,
-    progress: Progress,
+    has_advanced: bool,
 }
 
 impl Watch {
     fn new(limit: Duration) -> Self {
-        Self { limit, timer: None, progress: Progress::default() }
+        Self { limit, timer: None, has_advanced: false }
     }
 
     fn poll_hung(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let _ = ready!(self.timer.get_or_insert_with(|| watchdog(self.limit)).0.poll_unpin(cx));
-        if !std::mem::take(&mut self.progress.has_advanced) {
+        if !std::mem::take(&mut self.has_advanced) {
             return Poll::Ready(());
         }
         // The next poll starts another timer.

@@ -10,6 +10,7 @@ mod image;
 mod installing;
 mod promises;
 mod realistic;
+mod restarting;
 mod scenario;
 mod script;
 mod sessions;
@@ -307,6 +308,10 @@ checks! {
         "`build_snapshot` writes out a consistent view of any applied entry, concurrently with `apply`.",
         "`install_snapshot` replaces the state and the current snapshot atomically, even across a crash.",
         "If `make_durable` returns a future, the entries applied before the call survive a crash once it resolves.",
+    ];
+    restarting::a_restart_after_an_io_error_finds_only_what_is_durable: [
+        "A call whose write fails returns an error. A short write is continued, or returns an error.",
+        "`make_durable` covers the state found at the start, even if an fsync of the previous process has failed.",
     ];
     realistic::a_failed_open_loses_nothing: [
         "A store that cannot read or write its files fails to open. It never discards them, or appears empty.",

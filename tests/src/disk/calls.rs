@@ -1,195 +1,47 @@
-//! Routes the calls that [`intercept_io!`](crate::intercept_io) defines to the device of their file, if it has one.
+//! Routes a system call to the device of its file, if it has one.
 
-#![expect(unsafe_code, reason = "the C library passes raw file descriptors, and reports errors in `errno`")]
+#![expect(unsafe_code, reason = "system calls take raw pointers, and report errors in `errno`")]
 
-use std::cell::Cell;
-use std::fs::{self, File};
-use std::io::{self, Seek};
-use std::mem::ManuallyDrop;
-use std::os::fd::FromRawFd;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError, RwLock};
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 pub use libc;
+use libc::{c_long, iovec};
 
-use super::device::{Device, Image};
-use super::faults::{Failure, Faults};
-use super::mounted::inode;
+use super::attached::{self, Shared};
+use super::content::{PAGE_BYTES, WHOLE_FILE};
+use super::faults::{Call, Failure};
+use super::target::{Target, mappings};
 
+/// The number of `posix_fadvise`. The crate `libc` lacks it for some architectures with the generic numbers.
+#[cfg(any(target_arch = "x86_64", target_arch = "s390x"))]
+pub const SYS_FADVISE: c_long = libc::SYS_fadvise64;
+#[cfg(not(any(target_arch = "x86_64", target_arch = "s390x")))]
+pub const SYS_FADVISE: c_long = if cfg!(target_arch = "powerpc64") { 233 } else { 223 };
+
+/// The position of an argument that the kernel ignores, and the value which shows there that a call has been routed.
+pub(super) const ROUTED: (usize, u32) = (4, 0x6f63_6473);
 /// A copy proceeds in steps of this size, so that it can pause or fail halfway.
-pub const COPY_BYTES_MAX: usize = 1 << 20;
+const COPY_BYTES_MAX: u64 = 1 << 20;
 
-static DEVICES: RwLock<Vec<(PathBuf, Shared)>> = RwLock::new(Vec::new());
-/// The number of devices with a fault that concerns reads. Without one, a read costs nothing extra.
-static WATCHING_READS: AtomicUsize = AtomicUsize::new(0);
-static HAS_SEEN_FSYNC: AtomicBool = AtomicBool::new(false);
+pub(super) static IS_INTERCEPTING: AtomicBool = AtomicBool::new(false);
 
-thread_local! {
-    /// Whether this thread is inside a device, whose own I/O is not intercepted.
-    static IS_INSIDE: Cell<bool> = const { Cell::new(false) };
+/// A count, or an `errno`.
+pub(super) type Returned = Result<u64, i32>;
+
+/// Makes a system call.
+///
+/// # Safety
+///
+/// The arguments must be valid for that call.
+pub unsafe fn call(number: c_long, given: &[i64]) -> Returned {
+    IS_INTERCEPTING.store(true, SeqCst);
+    // SAFETY: the caller's promise.
+    let call = unsafe { SystemCall::new(number, given) };
+    call.simulate().unwrap_or_else(|| call.execute())
 }
 
-/// A device that receives the calls on the files of its directory.
-pub(super) struct Attached(Shared);
-
-impl Attached {
-    pub(super) fn is_possible() -> bool {
-        static IS_POSSIBLE: LazyLock<bool> = LazyLock::new(|| {
-            let _ = File::open("/proc/self/fd").and_then(|dir| dir.sync_all());
-            HAS_SEEN_FSYNC.load(SeqCst) && Path::new("/proc/self/fd").exists()
-        });
-        *IS_POSSIBLE
-    }
-
-    pub(super) fn new(image: &Image, root: &Path) -> io::Result<Self> {
-        let device = Shared(Arc::new(Mutex::new(inside(|| Device::new(image, root))?)));
-        let entry = (root.canonicalize()?.join(""), device.clone());
-        DEVICES.write().unwrap_or_else(PoisonError::into_inner).push(entry);
-        Ok(Self(device))
-    }
-
-    pub(super) fn killed(&self) -> io::Result<Image> {
-        self.0.with(Device::killed)
-    }
-
-    pub(super) fn crashed(&self) -> io::Result<Image> {
-        self.0.with(Device::crashed)
-    }
-
-    pub(super) fn crashes(&self) -> io::Result<Vec<Image>> {
-        self.0.with(Device::crashes)
-    }
-
-    pub(super) fn faults<T>(&self, work: impl FnOnce(&mut Faults) -> T) -> T {
-        self.0.with(|device| work(&mut device.faults))
-    }
-}
-
-impl Drop for Attached {
-    fn drop(&mut self) {
-        self.faults(Faults::repair);
-        let mut devices = DEVICES.write().unwrap_or_else(PoisonError::into_inner);
-        devices.retain(|(_, device)| !Arc::ptr_eq(&device.0, &self.0.0));
-    }
-}
-
-#[derive(Clone)]
-struct Shared(Arc<Mutex<Device>>);
-
-impl Shared {
-    fn with<T>(&self, work: impl FnOnce(&mut Device) -> T) -> T {
-        let mut device = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let was_watching = device.faults.needs_reads();
-        let result = inside(|| work(&mut device));
-        WATCHING_READS.fetch_add(device.faults.needs_reads().into(), SeqCst);
-        WATCHING_READS.fetch_sub(was_watching.into(), SeqCst);
-        result
-    }
-
-    /// Runs a read or a write under the lock, so that a scan never sees half of it.
-    fn transfer(&self, work: impl FnOnce(&mut Device) -> Result<u64, i32>) -> i64 {
-        if let Some(pause) = self.with(|device| device.faults.take_pause()) {
-            pause.wait();
-        }
-        to_c(self.with(|device| work(device).inspect(|bytes| device.faults.count_bytes(*bytes))))
-    }
-}
-
-pub fn fsync(fd: i32, call: impl FnOnce() -> i64) -> i64 {
-    HAS_SEEN_FSYNC.store(true, SeqCst);
-    let Some(target) = Target::of(fd) else { return call() };
-    match target.device() {
-        Some(device) => {
-            to_c(device.with(|device| device.fsync(inode(&target.found))).map(|()| 0).map_err(errno))
-        }
-        // Stores fsync the ancestors of their directory, which would wait for the real disk.
-        None if find(|root| root.starts_with(target.path())).is_some() => 0,
-        None => call(),
-    }
-}
-
-/// Without an `offset`, the call writes at the file's position.
-pub fn write(fd: i32, offset: Option<i64>, call: impl FnOnce() -> i64) -> i64 {
-    let Some(mut target) = Target::of(fd) else { return call() };
-    let Some(device) = target.device() else { return call() };
-    device.transfer(|device| {
-        device.before_write(inode(&target.found), target.found.len() == 0).map_err(errno)?;
-        let bytes = from_c(call())?;
-        device.after_write(inode(&target.found), || {
-            let position = || target.file.stream_position().unwrap_or(0);
-            let end = offset.map_or_else(position, |offset| offset as u64 + bytes);
-            end.saturating_sub(bytes)..end
-        });
-        Ok(bytes)
-    })
-}
-
-pub fn read(fd: i32, call: impl FnOnce() -> i64) -> i64 {
-    if 0 < WATCHING_READS.load(SeqCst)
-        && let Some(device) = Target::of(fd).and_then(|target| target.device())
-    {
-        return device
-            .transfer(|device| device.faults.on_read().map_err(errno).and_then(|()| from_c(call())));
-    }
-    call()
-}
-
-/// The file or directory of a call.
-struct Target {
-    file: ManuallyDrop<File>,
-    found: fs::Metadata,
-    /// Ends with a slash, as the roots of the devices do.
-    path: PathBuf,
-}
-
-impl Target {
-    /// For a pipe or a socket, this neither allocates nor locks: signal handlers and forked children write to those.
-    fn of(fd: i32) -> Option<Self> {
-        if fd < 0 || IS_INSIDE.get() {
-            return None;
-        }
-        // SAFETY: the caller of the C function keeps the descriptor open during its call, and this never closes it.
-        let file = ManuallyDrop::new(unsafe { File::from_raw_fd(fd) });
-        let found = file.metadata().ok().filter(|found| found.is_file() || found.is_dir())?;
-        let mut path = fs::read_link(format!("/proc/self/fd/{fd}")).ok()?;
-        path.push("");
-        Some(Self { file, found, path })
-    }
-
-    fn path(&self) -> &[u8] {
-        self.path.as_os_str().as_encoded_bytes()
-    }
-
-    fn device(&self) -> Option<Shared> {
-        find(|root| self.path().starts_with(root))
-    }
-}
-
-fn find(matches: impl Fn(&[u8]) -> bool) -> Option<Shared> {
-    let devices = DEVICES.read().unwrap_or_else(PoisonError::into_inner);
-    devices.iter().find(|(root, _)| matches(root.as_os_str().as_encoded_bytes())).map(|found| found.1.clone())
-}
-
-fn inside<T>(work: impl FnOnce() -> T) -> T {
-    IS_INSIDE.set(true);
-    let result = work();
-    IS_INSIDE.set(false);
-    result
-}
-
-fn errno(failure: Failure) -> i32 {
-    match failure {
-        Failure::Full | Failure::FullOnce => libc::ENOSPC,
-        Failure::Write | Failure::Read => libc::EIO,
-    }
-}
-
-fn from_c(result: i64) -> Result<u64, i32> {
-    result.try_into().map_err(|_| io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO))
-}
-
-fn to_c(result: Result<u64, i32>) -> i64 {
+pub fn to_c(result: Returned) -> i64 {
     match result {
         Ok(value) => value as i64,
         Err(errno) => {
@@ -198,4 +50,193 @@ fn to_c(result: Result<u64, i32>) -> i64 {
             -1
         }
     }
+}
+
+/// A call with valid arguments.
+#[derive(Clone, Copy)]
+pub(crate) struct SystemCall {
+    number: c_long,
+    arguments: [i64; 6],
+}
+
+impl SystemCall {
+    /// # Safety
+    ///
+    /// The arguments must stay valid for that call while the result is used.
+    pub(crate) unsafe fn new(number: c_long, given: &[i64]) -> Self {
+        let mut arguments = [0; 6];
+        arguments[..given.len()].copy_from_slice(given);
+        Self { number, arguments }
+    }
+
+    /// Returns `None` if the kernel has yet to execute the call.
+    pub(super) fn simulate(self) -> Option<Returned> {
+        if attached::is_inside() {
+            return None;
+        }
+        let [first, second, third, fourth, ..] = self.arguments;
+        match self.number {
+            libc::SYS_read | libc::SYS_pread64 => self.read(),
+            libc::SYS_fsync | libc::SYS_fdatasync => fsync(&Target::of(first)?),
+            libc::SYS_syncfs => Some(sync_all(&Target::of(first)?.device()?)),
+            libc::SYS_sync => {
+                // `sync` reports no errors, so no fault is injected into it.
+                attached::all().iter().for_each(|device| device.with(|device| device.write_back()));
+                None
+            }
+            libc::SYS_msync if third as i32 & libc::MS_SYNC != 0 => {
+                Some(self.execute().and_then(|_| msync(first as u64, second as u64)))
+            }
+            SYS_FADVISE if fourth as i32 == libc::POSIX_FADV_DONTNEED => {
+                let target = Target::of(first)?;
+                let end = if third == 0 { u64::MAX } else { second.saturating_add(third) as u64 };
+                target.device()?.with(|device| device.evict(target.inode(), second as u64..end));
+                None
+            }
+            libc::SYS_msync | SYS_FADVISE => None,
+            libc::SYS_ftruncate => {
+                let target = Target::of(first)?;
+                Some(target.device()?.with(|device| {
+                    device.inject(Call::Resize, target.inode()).map_err(errno).and_then(|()| self.execute())
+                }))
+            }
+            libc::SYS_copy_file_range => self.write(&Target::of(third)?),
+            _ => self.write(&Target::of(first)?),
+        }
+    }
+
+    pub(crate) fn execute(mut self) -> Returned {
+        if self.number != libc::SYS_copy_file_range {
+            self.arguments[ROUTED.0] = ROUTED.1.into();
+        }
+        let [a, b, c, d, e, f] = self.arguments;
+        // SAFETY: the arguments are valid.
+        let result = unsafe { libc::syscall(self.number, a, b, c, d, e, f) };
+        result.try_into().map_err(|_| io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO))
+    }
+
+    fn read(self) -> Option<Returned> {
+        let target = attached::is_watching_reads().then(|| Target::of(self.arguments[0]))??;
+        Some(target.device()?.transfer(|device| {
+            if target.flags() & libc::O_DIRECT != 0 {
+                device.evict(target.inode(), WHOLE_FILE);
+            }
+            device.inject(Call::Read, target.inode()).map_err(errno).and_then(|()| self.execute())
+        }))
+    }
+
+    fn write(self, target: &Target) -> Option<Returned> {
+        let device = target.device()?;
+        let (inode, flags) = (target.inode(), target.flags() | self.own_flags());
+        Some(device.transfer(|device| {
+            let file_len = target.len();
+            let start = match flags & libc::O_APPEND {
+                0 => self.offset().unwrap_or_else(|| target.position()),
+                _ => file_len,
+            };
+            let may_split_page = flags & libc::O_DIRECT == 0 && file_len <= start;
+            let short = short_len(start, self.len(), may_split_page);
+            device.before_write(inode, file_len == 0);
+            let bytes = match device.inject(Call::Write { file: inode, can_be_short: short.is_some() }, inode)
+            {
+                Ok(()) => self.write_prefix(self.len())?,
+                Err(Failure::Short | Failure::ShortThenFull) => {
+                    self.write_prefix(short.unwrap_or(self.len()))?
+                }
+                Err(failure) => return Err(errno(failure)),
+            };
+            if target.has_name() {
+                device.after_write(inode, start..start + bytes, file_len);
+            }
+            // `O_SYNC` includes this bit.
+            if flags & libc::O_DSYNC != 0 {
+                device.sync(Call::SyncFile, inode, start..start + bytes).map_err(errno)?;
+            }
+            Ok(bytes)
+        }))
+    }
+
+    /// The flags of a `pwritev2`, as those of a descriptor.
+    fn own_flags(self) -> i32 {
+        use rustix::io::ReadWriteFlags as Flags;
+        let has =
+            |flags: Flags| self.number == libc::SYS_pwritev2 && self.arguments[5] as u32 & flags.bits() != 0;
+        let sync = if has(Flags::DSYNC | Flags::SYNC) { libc::O_DSYNC } else { 0 };
+        sync | if has(Flags::APPEND) { libc::O_APPEND } else { 0 }
+    }
+
+    /// `None` for a write at the file's position.
+    fn offset(self) -> Option<u64> {
+        match self.number {
+            libc::SYS_write | libc::SYS_writev => None,
+            // SAFETY: the argument is null, or points to an offset.
+            libc::SYS_copy_file_range => unsafe { (self.arguments[3] as *const u64).as_ref() }.copied(),
+            _ => self.arguments[3].try_into().ok(),
+        }
+    }
+
+    fn len(self) -> u64 {
+        match self.parts() {
+            Some(parts) => parts.iter().map(|part| part.iov_len as u64).sum(),
+            None if self.number == libc::SYS_copy_file_range => COPY_BYTES_MAX.min(self.arguments[4] as u64),
+            None => self.arguments[2] as u64,
+        }
+    }
+
+    fn parts(self) -> Option<Vec<iovec>> {
+        let parts = self.arguments[1] as *const iovec;
+        matches!(self.number, libc::SYS_writev | libc::SYS_pwritev | libc::SYS_pwritev2).then(|| {
+            // SAFETY: a vectored write points to that many parts.
+            (0..self.arguments[2] as i32).map(|at| unsafe { *parts.add(at as usize) }).collect()
+        })
+    }
+
+    fn write_prefix(mut self, mut len: u64) -> Returned {
+        let Some(mut parts) = self.parts() else {
+            self.arguments[if self.number == libc::SYS_copy_file_range { 4 } else { 2 }] = len as i64;
+            return self.execute();
+        };
+        for part in &mut parts {
+            part.iov_len = part.iov_len.min(len as usize);
+            len -= part.iov_len as u64;
+        }
+        self.arguments[1] = parts.as_ptr() as i64;
+        self.execute()
+    }
+}
+
+/// About half of a write. Linux copies whole pages, so only the limit on a file's size ends a write inside one.
+fn short_len(start: u64, len: u64, may_split_page: bool) -> Option<u64> {
+    let unit = if may_split_page { 1 } else { PAGE_BYTES as u64 };
+    let end = ((start + len / 2) / unit * unit).max((start + 1).next_multiple_of(unit));
+    Some(end - start).filter(|short| *short < len)
+}
+
+fn fsync(target: &Target) -> Option<Returned> {
+    let Some(device) = target.device() else {
+        // Stores fsync the ancestors of their directory, which would wait for the real disk.
+        return target.is_above_a_device().then_some(Ok(0));
+    };
+    let call = if target.is_directory() { Call::SyncDirectory } else { Call::SyncFile };
+    Some(device.with(|device| device.sync(call, target.inode(), WHOLE_FILE)).map(|()| 0).map_err(errno))
+}
+
+fn sync_all(device: &Shared) -> Returned {
+    device.with(|device| device.sync_all()).map(|()| 0).map_err(errno)
+}
+
+fn msync(address: u64, len: u64) -> Returned {
+    for mapping in mappings() {
+        let bytes = mapping.file_range(address..address + len);
+        if !bytes.is_empty()
+            && let Some(device) = attached::device_of(&mapping.path)
+        {
+            device.with(|device| device.sync(Call::SyncFile, mapping.inode, bytes)).map_err(errno)?;
+        }
+    }
+    Ok(0)
+}
+
+fn errno(failure: Failure) -> i32 {
+    if matches!(failure, Failure::Full | Failure::FullOnce) { libc::ENOSPC } else { libc::EIO }
 }

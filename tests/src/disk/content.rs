@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,15 +11,18 @@ use std::sync::Arc;
 use fastrand::Rng;
 use rustix::fs::{SeekFrom, seek};
 
-/// The unit that a disk writes atomically.
+pub(super) const WHOLE_FILE: Range<u64> = 0..u64::MAX;
+/// The unit of the page cache.
 pub(super) const PAGE_BYTES: usize = 4096;
+/// The unit that every disk writes atomically.
+const SECTOR_BYTES: usize = 512;
 /// The unit that versions of a file share in memory.
 const BLOCK_BYTES: usize = 8 * PAGE_BYTES;
 static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Content {
-    len: u64,
+    pub(super) len: u64,
     /// By offset, padded with zeros. Blocks of zeros are left out: databases create large sparse files.
     blocks: BTreeMap<u64, Arc<Vec<u8>>>,
 }
@@ -64,20 +68,46 @@ impl Content {
         self.revert(durable, |offset| !survives(self.page(offset) == killed.page(offset))).resize(len)
     }
 
-    /// Keeps some of the overwritten pages, and a prefix of the appended bytes.
-    pub(super) fn tear(&self, durable: &Self, random: &mut Rng) -> Self {
-        let len = match durable.len <= self.len {
-            true => random.u64(durable.len..=self.len),
-            false if random.bool() => durable.len,
-            false => self.len,
+    /// Keeps some of the overwritten pages, and a prefix of the `appended` bytes. Any other change of the length is atomic.
+    pub(super) fn tear(&self, durable: &Self, appended: &[Range<u64>], random: &mut Rng) -> Self {
+        let appended = appended.iter().map(|bytes| bytes.start.max(durable.len)..bytes.end.min(self.len));
+        let appended: Vec<_> = appended.filter(|bytes| !bytes.is_empty()).collect();
+        let len = match random.choice(&appended) {
+            Some(bytes) if *bytes == (durable.len..self.len) || random.bool() => {
+                1 + random.u64(bytes.clone())
+            }
+            _ if random.bool() => durable.len,
+            _ => self.len,
         };
         // A prefix can end between two commits in a recycled log, where random pages would spoil both.
         let cut = random.bool().then(|| random.choice(self.changed_pages(durable))).flatten();
         let is_lost = |offset| {
-            let is_appended = durable.len < len.min(offset + PAGE_BYTES as u64);
+            let is_appended =
+                appended.iter().any(|bytes| overlaps(offset, &(bytes.start..bytes.end.min(len))));
             self.len <= offset || !is_appended && cut.map_or_else(|| random.bool(), |cut| cut <= offset)
         };
         self.revert(durable, is_lost).resize(len)
+    }
+
+    /// Keeps its length, and loses one sector, one page, or random sectors. Lost appended bytes read as zeros.
+    pub(super) fn reorder(&self, durable: &Self, random: &mut Rng) -> Self {
+        let pages = self.changed_pages(durable);
+        let starts = (0..PAGE_BYTES).step_by(SECTOR_BYTES);
+        let sectors =
+            pages.iter().flat_map(|page| starts.clone().map(move |at| (*page, at..at + SECTOR_BYTES)));
+        let mut lost: Vec<_> = sectors
+            .filter(|(page, bytes)| self.page(*page)[bytes.clone()] != durable.page(*page)[bytes.clone()])
+            .collect();
+        match (random.choice(&lost).cloned(), random.u8(0..3)) {
+            (Some(sector), 0) => lost = vec![sector],
+            (Some((chosen, _)), 1) => lost.retain(|(page, _)| *page == chosen),
+            _ => lost.retain(|_| random.bool()),
+        }
+        let mut mixed = self.clone();
+        for (page, bytes) in lost {
+            mixed.rest_of_block(page)[bytes.clone()].copy_from_slice(&durable.page(page)[bytes]);
+        }
+        mixed.resize(self.len)
     }
 
     /// Takes the pages at the offsets that `is_lost` selects from `old`, and keeps its own length.
@@ -118,6 +148,11 @@ impl Content {
         let block = self.blocks.entry(block_of(offset)).or_insert_with(|| ZEROS.to_vec().into());
         &mut Arc::make_mut(block)[(offset - block_of(offset)) as usize..]
     }
+}
+
+/// Whether the page at this offset holds any of `bytes`.
+pub(super) fn overlaps(page: u64, bytes: &Range<u64>) -> bool {
+    page.max(bytes.start) < bytes.end.min(page + PAGE_BYTES as u64)
 }
 
 fn block_of(offset: u64) -> u64 {

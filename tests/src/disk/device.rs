@@ -7,65 +7,27 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 
-use super::faults::{Failure, Faults};
+use super::content::WHOLE_FILE;
+use super::faults::{Call, Failure, Faults};
+use super::image::{Image, Point};
 use super::mounted::{Inode, Mounted};
-use super::tree::{Loss, Tree};
+use super::notes::Notes;
+use super::target::mappings;
+use super::tree::{Id, Loss, Tree};
 
-/// A description lists this many files of each kind.
-const PATHS_SHOWN: usize = 8;
+const MAPPED: &str = "a restart after a failed fsync: the disk cannot see whether the store writes the lost pages \
+    again through its writable memory map";
 
-const NEVER_FSYNCED: &str = ". If the store relies on a file that was never fsynced, then either it lacks an \
-    fsync, or it syncs in a way that this disk cannot see: `O_SYNC`, `msync`, `syncfs`, io_uring, or a raw \
-    system call, as rustix makes";
-
-/// A moment at which a crash can happen.
-#[derive(Default)]
-struct Point {
-    tree: Tree,
-    when: String,
-}
-
-/// What a crash leaves. The default is an empty disk.
-#[derive(Clone, Default)]
-pub(super) struct Image {
-    point: Arc<Point>,
-    /// `None` for a kill.
-    loss: Option<Loss>,
-    seed: u64,
-}
-
-impl Image {
-    pub(super) fn describe(&self) -> String {
-        let Point { tree, when } = &*self.point;
-        let crash = match self.loss {
-            None => "a kill",
-            Some(Loss::All) => "a power loss",
-            Some(Loss::Inherited | Loss::Random(_) | Loss::Torn(_)) => "a power loss with torn writes",
-        };
-        let files = tree.unsynced_files();
-        let data = |is_new| files.iter().filter(|file| file.1 == is_new).map(|file| file.0.clone()).collect();
-        let kinds: [(_, Vec<PathBuf>); 4] = [
-            ("the latest writes to", data(false)),
-            ("the data, never fsynced, of", data(true)),
-            ("the directory entries of", tree.unsynced_names()),
-            ("the removal of", tree.unsynced_removals()),
-        ];
-        let hint = if self.loss.is_some() && !kinds[1].1.is_empty() { NEVER_FSYNCED } else { "" };
-        let lost = kinds.iter().filter(|(_, paths)| !paths.is_empty()).map(|(kind, paths)| {
-            let shown: Vec<_> =
-                paths.iter().take(PATHS_SHOWN).map(|path| path.display().to_string()).collect();
-            format!("{kind} {}{}", shown.join(", "), if PATHS_SHOWN < paths.len() { " and more" } else { "" })
-        });
-        match lost.collect::<Vec<_>>().join("; ").as_str() {
-            "" => format!("{crash}{when}. All files were durable"),
-            lost => format!("{crash}{when}. Not durable: {lost}{hint}"),
-        }
-    }
-}
+/// Gets the files before each fsync, and its path.
+type Observer = Box<dyn FnMut(&Tree, PathBuf) + Send>;
 
 pub(super) struct Device {
     mounted: Mounted,
     pub(super) faults: Faults,
+    pub(super) notes: Notes,
+    pub(super) observer: Option<Observer>,
+    /// Whether an earlier process has left pages that a failed fsync has lost.
+    has_inherited_lost_pages: bool,
     /// `None` until the first call of `crashes`.
     recording: Option<Recording>,
     random: Rng,
@@ -85,7 +47,27 @@ impl Device {
         let tree = &image.point.tree;
         let mounted = image.loss.map_or_else(|| tree.clone(), |loss| tree.after(loss)).mount(root)?;
         let random = Rng::with_seed(image.seed);
-        Ok(Self { mounted, faults: Faults::default(), recording: None, random, broken: None })
+        let notes = Notes::current();
+        notes.lock().has_faults |= image.loss.is_some();
+        Ok(Self {
+            has_inherited_lost_pages: !mounted.tree.lost_pages.is_empty(),
+            mounted,
+            faults: Faults::default(),
+            notes,
+            observer: None,
+            recording: None,
+            random,
+            broken: None,
+        })
+    }
+
+    pub(super) fn needs_reads(&self) -> bool {
+        self.faults.needs_reads() || !self.mounted.tree.lost_pages.is_empty()
+    }
+
+    pub(super) fn detach(&mut self) {
+        self.faults.repair();
+        self.mounted.tree.lost_pages.clear();
     }
 
     pub(super) fn killed(&mut self) -> io::Result<Image> {
@@ -103,26 +85,73 @@ impl Device {
         Ok(self.recording.replace(Recording::default()).unwrap_or_default().images)
     }
 
-    pub(super) fn fsync(&mut self, inode: Inode) -> Result<(), Failure> {
-        let result = self.faults.on_fsync();
+    /// Decides whether a call fails.
+    pub(super) fn inject(&mut self, call: Call, inode: Inode) -> Result<(), Failure> {
+        let is_first = !self.faults.has_failed();
+        self.faults.on_call(call).inspect_err(|failure| {
+            if is_first {
+                let id = self.mounted.find(inode).ok().flatten();
+                let path = id.map_or("a deleted file".into(), |id| self.mounted.tree.path(id));
+                self.notes.lock().last_failure = Some(format!("{call} of {} {failure}", path.display()));
+            }
+        })
+    }
+
+    /// Makes a directory durable, or the pages of a file that hold `bytes`.
+    pub(super) fn sync(&mut self, call: Call, inode: Inode, bytes: Range<u64>) -> Result<(), Failure> {
+        let result = self.inject(call, inode);
         self.simulate(|device| {
             let Some(id) = device.mounted.scan_one(inode)? else { return Ok(()) };
             if result.is_err() {
-                device.mounted.fail_fsync(id);
+                device.mounted.tree.fail_fsync(id, &bytes);
                 return Ok(());
             }
-            if device.recording.is_some() && device.mounted.tree.is_dirty(id) {
+            if let Some(observer) = &mut device.observer {
+                device.mounted.scan()?;
+                observer(&device.mounted.tree, device.mounted.tree.path(id));
+            } else if device.recording.is_some() && device.mounted.tree.is_dirty(id) {
                 let point = device
                     .point(format!(" before an fsync of {}", device.mounted.tree.path(id).display()))?;
                 device.record(&point);
             }
-            device.mounted.fsync(inode);
+            device.mounted.tree.fsync(id, &bytes);
+            if device.has_inherited_lost_pages
+                && device.mounted.tree.lost_pages.contains_key(&id)
+                && mappings().iter().any(|mapping| mapping.inode == inode && mapping.is_writable)
+            {
+                device.notes.lock().unseen = Some(MAPPED);
+            }
             Ok(())
         });
         result
     }
 
-    pub(super) fn before_write(&mut self, inode: Inode, is_empty: bool) -> Result<(), Failure> {
+    /// A `syncfs`.
+    pub(super) fn sync_all(&mut self) -> Result<(), Failure> {
+        let result = self.inject(Call::SyncFile, self.mounted.root_inode());
+        self.sync_each(if result.is_ok() { Tree::fsync } else { Tree::fail_fsync });
+        result
+    }
+
+    /// A `sync`.
+    pub(super) fn write_back(&mut self) {
+        self.sync_each(Tree::fsync);
+    }
+
+    fn sync_each(&mut self, sync: fn(&mut Tree, Id, &Range<u64>)) {
+        self.simulate(|device| {
+            let point = device.point(" before a sync of the file system".into())?;
+            device.record(&point);
+            point.tree.nodes.keys().for_each(|id| sync(&mut device.mounted.tree, *id, &WHOLE_FILE));
+            Ok(())
+        });
+    }
+
+    pub(super) fn evict(&mut self, inode: Inode, bytes: Range<u64>) {
+        self.simulate(|device| device.mounted.evict(inode, &bytes));
+    }
+
+    pub(super) fn before_write(&mut self, inode: Inode, is_empty: bool) {
         // No fsync shows the moment between the truncation of a file and its new content.
         if is_empty && self.recording.is_some() {
             self.simulate(|device| {
@@ -135,11 +164,16 @@ impl Device {
                 Ok(())
             });
         }
-        self.faults.on_write(inode)
     }
 
-    pub(super) fn after_write(&mut self, inode: Inode, bytes: impl FnOnce() -> Range<u64>) {
-        self.mounted.mark_dirty(inode, bytes);
+    /// Records a write of `bytes` to a file that had the length `file_len`.
+    pub(super) fn after_write(&mut self, inode: Inode, bytes: Range<u64>, file_len: u64) {
+        self.simulate(|device| {
+            if let Some(id) = device.mounted.find(inode)? {
+                device.mounted.tree.record_write(id, &bytes, file_len);
+            }
+            Ok(())
+        });
     }
 
     fn simulate(&mut self, work: impl FnOnce(&mut Self) -> io::Result<()>) {

@@ -2,13 +2,15 @@
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only Linux intercepts calls"))]
 
+use std::fmt;
 use std::sync::mpsc;
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use futures::channel::oneshot;
 
-/// The operations that fail.
+/// The operations that fail. For the first three, consecutive writes to one file are one operation, so that a short
+/// sweep reaches every fsync. The last three count every [`Call`] but reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// All further writes and fsyncs, with `ENOSPC`.
@@ -19,6 +21,52 @@ pub(crate) enum Failure {
     Write,
     /// One read, with `EIO`.
     Read,
+    /// One call, with `EIO`.
+    Call,
+    /// One write is short.
+    Short,
+    /// One write is short, and then the disk is [`Full`](Self::Full).
+    ShortThenFull,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Full => "fails with ENOSPC, as do all later writes",
+            Self::FullOnce => "fails with ENOSPC",
+            Self::Write | Self::Read | Self::Call => "fails with EIO",
+            Self::Short => "is short",
+            Self::ShortThenFull => "is short, and fills the disk",
+        })
+    }
+}
+
+/// A system call that can fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Call {
+    Read,
+    Write { file: (u64, u64), can_be_short: bool },
+    Resize,
+    SyncFile,
+    SyncDirectory,
+}
+
+impl Call {
+    /// Whether both are writes to one file.
+    pub(crate) fn continues(self, previous: Self) -> bool {
+        matches!((self, previous), (Self::Write { file, .. }, Self::Write { file: other, .. }) if file == other)
+    }
+}
+
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Read => "a read",
+            Self::Write { .. } => "a write",
+            Self::Resize => "an `ftruncate`",
+            Self::SyncFile | Self::SyncDirectory => "an fsync",
+        })
+    }
 }
 
 #[derive(Default)]
@@ -26,8 +74,8 @@ pub(crate) struct Faults {
     /// With the number of operations that succeed first.
     failure: Option<(Failure, u64)>,
     has_failed: bool,
-    /// The file of the last operation, if that was a write.
-    writing: Option<(u64, u64)>,
+    /// The calls of the operations that have succeeded first.
+    pub(crate) calls: Vec<Call>,
     pause: Option<Pause>,
 }
 
@@ -67,34 +115,31 @@ impl Faults {
         }
     }
 
-    pub(super) fn on_read(&mut self) -> Result<(), Failure> {
-        self.count(|failure| failure == Failure::Read)
-    }
-
-    /// Consecutive writes to one file are one operation, so that a short sweep reaches every fsync of a call.
-    pub(super) fn on_write(&mut self, file: (u64, u64)) -> Result<(), Failure> {
-        if self.writing.take() != Some(file) {
-            self.count(|failure| failure != Failure::Read)?;
-        }
-        self.writing = Some(file);
-        Ok(())
-    }
-
-    pub(super) fn on_fsync(&mut self) -> Result<(), Failure> {
-        self.writing = None;
-        self.count(|failure| failure != Failure::Read)
-    }
-
-    fn count(&mut self, applies: fn(Failure) -> bool) -> Result<(), Failure> {
-        let Some((failure, left)) = self.failure.filter(|(failure, _)| applies(*failure)) else {
-            return Ok(());
+    pub(super) fn on_call(&mut self, call: Call) -> Result<(), Failure> {
+        let Some((failure, left)) = self.failure else { return Ok(()) };
+        let is_operation = match failure {
+            Failure::Read => call == Call::Read,
+            _ if call == Call::Read => false,
+            Failure::Full | Failure::FullOnce | Failure::Write => {
+                let is_continued = self.calls.last().is_some_and(|last| call.continues(*last));
+                call != Call::Resize && (self.has_failed || !is_continued)
+            }
+            Failure::Call => true,
+            Failure::Short | Failure::ShortThenFull => {
+                0 < left || matches!(call, Call::Write { can_be_short: true, .. })
+            }
         };
+        if !is_operation {
+            return Ok(());
+        }
         if 0 < left {
             self.failure = Some((failure, left - 1));
+            self.calls.push(call);
             return Ok(());
         }
         self.has_failed = true;
-        self.failure.take_if(|_| failure != Failure::Full);
+        self.failure =
+            matches!(failure, Failure::Full | Failure::ShortThenFull).then_some((Failure::Full, 0));
         Err(failure)
     }
 }

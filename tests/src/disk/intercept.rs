@@ -3,7 +3,7 @@
 /// Lets a [`Disk`](crate::disk::Disk) simulate power loss and I/O errors. Write it once, at the top level of a
 /// test program.
 ///
-/// It defines `fsync`, `fdatasync`, `write`, `read` and their variants, so the linker binds all Rust, C and C++
+/// It defines `fsync`, `msync`, `write`, `read` and their relatives, so the linker binds all Rust, C and C++
 /// code of that program to them, also in shared libraries. Calls on other files go to the kernel. It does
 /// nothing except on 64-bit Linux with glibc.
 #[macro_export]
@@ -11,65 +11,41 @@ macro_rules! intercept_io {
     () => {
         #[cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
         const _: () = {
-            use $crate::disk::calls::{self, libc};
-            $crate::intercept_io!(@fsync fsync SYS_fsync, fdatasync SYS_fdatasync);
-            $crate::intercept_io!(@write write SYS_write, writev SYS_writev);
-            $crate::intercept_io!(@pwrite pwrite SYS_pwrite64, pwrite64 SYS_pwrite64);
-            $crate::intercept_io!(@pwrite pwritev SYS_pwritev, pwritev64 SYS_pwritev);
-            $crate::intercept_io!(@pread pread, pread64);
-
-            #[unsafe(no_mangle)]
-            unsafe extern "C" fn read(fd: i32, data: *mut libc::c_void, len: usize) -> isize {
-                calls::read(fd, || unsafe { libc::syscall(libc::SYS_read, fd, data, len) }) as isize
+            use $crate::disk::calls::{self, libc, libc::c_void, libc::iovec};
+            $crate::intercept_io! {
+                @define
+                SYS_fsync: fsync(fd: i32) -> i32;
+                SYS_fdatasync: fdatasync(fd: i32) -> i32;
+                SYS_syncfs: syncfs(fd: i32) -> i32;
+                SYS_msync: msync(address: *mut c_void, len: usize, flags: i32) -> i32;
+                SYS_ftruncate: ftruncate(fd: i32, len: i64) -> i32;
+                SYS_ftruncate: ftruncate64(fd: i32, len: i64) -> i32;
+                SYS_write: write(fd: i32, data: *const c_void, len: usize) -> isize;
+                SYS_writev: writev(fd: i32, parts: *const iovec, count: i32) -> isize;
+                SYS_pwrite64: pwrite(fd: i32, data: *const c_void, len: usize, at: i64) -> isize;
+                SYS_pwrite64: pwrite64(fd: i32, data: *const c_void, len: usize, at: i64) -> isize;
+                SYS_pwritev: pwritev(fd: i32, parts: *const iovec, count: i32, at: i64) -> isize;
+                SYS_pwritev: pwritev64(fd: i32, parts: *const iovec, count: i32, at: i64) -> isize;
+                SYS_read: read(fd: i32, data: *mut c_void, len: usize) -> isize;
+                SYS_pread64: pread(fd: i32, data: *mut c_void, len: usize, at: i64) -> isize;
+                SYS_pread64: pread64(fd: i32, data: *mut c_void, len: usize, at: i64) -> isize;
+                SYS_copy_file_range: copy_file_range(
+                    from: i32, from_at: *mut i64, to: i32, to_at: *mut i64, len: usize, flags: u32
+                ) -> isize;
             }
-
-            #[unsafe(no_mangle)]
-            unsafe extern "C" fn copy_file_range(
-                from: i32,
-                from_at: *mut i64,
-                to: i32,
-                to_at: *mut i64,
-                len: usize,
-                flags: u32,
-            ) -> isize {
-                let len = len.min(calls::COPY_BYTES_MAX);
-                calls::write(to, unsafe { to_at.as_ref() }.copied(), || unsafe {
-                    libc::syscall(libc::SYS_copy_file_range, from, from_at, to, to_at, len, flags)
-                }) as isize
-            }
+            $crate::intercept_io!(@fadvise posix_fadvise, posix_fadvise64);
         };
     };
-    (@fsync $($name:ident $number:ident),+) => {$(
+    (@define $($number:ident: $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)+) => {$(
         #[unsafe(no_mangle)]
-        unsafe extern "C" fn $name(fd: i32) -> i32 {
-            calls::fsync(fd, || unsafe { libc::syscall(libc::$number, fd) }) as i32
+        unsafe extern "C" fn $name($($argument: $type),*) -> $result {
+            calls::to_c(unsafe { calls::call(libc::$number, &[$($argument as i64),*]) }) as $result
         }
     )+};
-    (@write $($name:ident $number:ident),+) => {$(
+    (@fadvise $($name:ident),+) => {$(
         #[unsafe(no_mangle)]
-        unsafe extern "C" fn $name(fd: i32, data: *const libc::c_void, len: $crate::intercept_io!(@len $number)) -> isize {
-            calls::write(fd, None, || unsafe { libc::syscall(libc::$number, fd, data, len as usize) }) as isize
+        unsafe extern "C" fn $name(fd: i32, at: i64, len: i64, advice: i32) -> i32 {
+            unsafe { calls::call(calls::SYS_FADVISE, &[fd.into(), at, len, advice.into()]) }.err().unwrap_or(0)
         }
     )+};
-    (@pwrite $($name:ident $number:ident),+) => {$(
-        #[unsafe(no_mangle)]
-        unsafe extern "C" fn $name(
-            fd: i32,
-            data: *const libc::c_void,
-            len: $crate::intercept_io!(@len $number),
-            at: i64,
-        ) -> isize {
-            let call = || unsafe { libc::syscall(libc::$number, fd, data, len as usize, at, 0_i64) };
-            calls::write(fd, Some(at), call) as isize
-        }
-    )+};
-    (@pread $($name:ident),+) => {$(
-        #[unsafe(no_mangle)]
-        unsafe extern "C" fn $name(fd: i32, data: *mut libc::c_void, len: usize, at: i64) -> isize {
-            calls::read(fd, || unsafe { libc::syscall(libc::SYS_pread64, fd, data, len, at) }) as isize
-        }
-    )+};
-    (@len SYS_writev) => { i32 };
-    (@len SYS_pwritev) => { i32 };
-    (@len $other:ident) => { usize };
 }

@@ -5,11 +5,12 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use super::content::{Content, PAGE_BYTES};
+use super::content::{PAGE_BYTES, WHOLE_FILE, overlaps};
+use super::target::mappings;
 use super::tree::{Id, Link, Node, ROOT, Tree, Versions};
 
 /// A device and an inode number.
@@ -24,8 +25,8 @@ pub struct Mounted {
     /// The files stay open, so that the file system does not reuse their inode numbers.
     inodes: BTreeMap<Inode, (Id, File)>,
     next_id: Id,
-    /// For each file, its content at a failed fsync, and the pages which that has marked clean without writing them.
-    dropped: BTreeMap<Id, (Arc<Content>, BTreeSet<u64>)>,
+    /// They stay open, because closing a file releases the POSIX locks of the store.
+    evicted: Vec<File>,
 }
 
 impl Mounted {
@@ -36,7 +37,7 @@ impl Mounted {
             inodes.insert(inode(&file.metadata()?), (*id, file));
         }
         let next_id = tree.nodes.keys().max().unwrap_or(&ROOT) + 1;
-        Ok(Self { tree, root: paths[&ROOT].clone(), inodes, next_id, dropped: BTreeMap::new() })
+        Ok(Self { tree, root: paths[&ROOT].clone(), inodes, next_id, evicted: Vec::new() })
     }
 
     /// Reads the visible state.
@@ -45,33 +46,38 @@ impl Mounted {
         self.inodes.values().try_for_each(|(id, file)| read(&mut self.tree, *id, file))
     }
 
-    /// Makes a file or directory durable as of the last scan. Returns its path, or `None` if it is not in the tree.
-    pub fn fsync(&mut self, inode: Inode) -> Option<PathBuf> {
-        let id = self.id(inode)?;
-        match (self.tree.nodes.get_mut(&id)?, self.dropped.get(&id)) {
-            (Node::File(content), None) => content.durable = content.visible.clone(),
-            (Node::File(Versions { visible, durable, .. }), Some((then, pages))) => {
-                let is_lost = |offset| pages.contains(&offset) && visible.page(offset) == then.page(offset);
-                *durable = visible.without(durable, is_lost).into();
+    /// Drops the clean pages within `bytes` from the cache, unless they are mapped. That changes only the lost ones.
+    pub(super) fn evict(&mut self, inode: Inode, bytes: &Range<u64>) -> io::Result<()> {
+        let Some((id, file)) =
+            self.inodes.get(&inode).filter(|(id, _)| self.tree.lost_pages.contains_key(id))
+        else {
+            return Ok(());
+        };
+        read(&mut self.tree, *id, file)?;
+        let Node::File(Versions { visible, durable, .. }) = &self.tree.nodes[id] else { return Ok(()) };
+        let mapped = mappings().into_iter().filter(|mapping| mapping.inode == inode);
+        let mapped: Vec<_> = mapped.map(|mapping| mapping.file_range(WHOLE_FILE)).collect();
+        let output = File::options().write(true).open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+        for &page in self.tree.lost_pages.get(id).into_iter().flatten() {
+            let end = visible.len.min(page + PAGE_BYTES as u64);
+            if bytes.start <= page && end <= bytes.end && !mapped.iter().any(|bytes| overlaps(page, bytes)) {
+                output.write_all_at(&durable.page(page)[..(end - page) as usize], page)?;
             }
-            (Node::Directory | Node::Symlink { .. }, _) => self.tree.fsync_directory(id),
         }
-        Some(self.tree.path(id))
+        self.evicted.push(output);
+        read(&mut self.tree, *id, file)
     }
 
-    /// As on Linux, no later fsync writes the unsynced pages of this file, unless they are written again.
-    pub(super) fn fail_fsync(&mut self, id: Id) {
-        if let Node::File(Versions { visible, durable, .. }) = &self.tree.nodes[&id] {
-            self.dropped.insert(id, (visible.clone(), visible.changed_pages(durable).into_iter().collect()));
-        }
+    pub(super) fn root_inode(&self) -> Inode {
+        *self.inodes.iter().find(|(_, (id, _))| *id == ROOT).expect("the root is never forgotten").0
     }
 
-    /// Records a write, which a scan misses if it repeats the same bytes.
-    pub(super) fn mark_dirty(&mut self, inode: Inode, bytes: impl FnOnce() -> Range<u64>) {
-        if let Some((_, pages)) = self.id(inode).and_then(|id| self.dropped.get_mut(&id)) {
-            let bytes = bytes();
-            pages.retain(|page| page + PAGE_BYTES as u64 <= bytes.start || bytes.end <= *page);
+    /// The node of `inode`, which may be new.
+    pub(super) fn find(&mut self, inode: Inode) -> io::Result<Option<Id>> {
+        if self.id(inode).is_none() {
+            self.scan_names()?;
         }
+        Ok(self.id(inode))
     }
 
     /// Reads only what an fsync of `inode` covers.
@@ -111,13 +117,15 @@ impl Mounted {
 
     /// Frees what no crash can bring back.
     fn forget_removed(&mut self) {
-        let Tree { nodes, links } = &mut self.tree;
+        let Tree { nodes, links, appended, lost_pages } = &mut self.tree;
         for Link { entry, .. } in links.iter_mut() {
             entry.durable.take_if(|(dir, _)| !nodes.contains_key(dir));
         }
         links.retain(|link| link.entry.visible.is_some() || link.entry.durable.is_some());
         let linked: BTreeSet<_> = links.iter().map(|link| link.node).chain([ROOT]).collect();
         nodes.retain(|id, _| linked.contains(id));
+        appended.retain(|id, _| linked.contains(id));
+        lost_pages.retain(|id, _| linked.contains(id));
         self.inodes.retain(|_, (id, _)| linked.contains(id));
     }
 
@@ -181,11 +189,8 @@ impl Mounted {
 }
 
 fn read(tree: &mut Tree, id: Id, file: &File) -> io::Result<()> {
-    if let Some(Node::File(content)) = tree.nodes.get_mut(&id) {
-        let now = content.visible.read_again(file)?;
-        if now != *content.visible {
-            content.visible = Arc::new(now);
-        }
+    if let Some(Node::File(content)) = tree.nodes.get(&id) {
+        tree.record_content(id, content.visible.read_again(file)?);
     }
     Ok(())
 }

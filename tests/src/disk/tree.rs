@@ -4,8 +4,11 @@
 //! fsync of a directory covers its entries but not its own name. A rename is atomic, and durable once either
 //! directory is fsynced.
 
-use std::collections::BTreeMap;
+mod data;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -30,9 +33,11 @@ pub enum Loss {
     Inherited,
     /// Each with probability one half, using this seed.
     Random(u64),
-    /// Parts of the data, using this seed, as on a journalling file system: the names survive, and no file is
-    /// longer than its data. RocksDB, for one, relies on both.
+    /// Parts of the data, using this seed, as on a journalling file system: the names survive, and appended
+    /// data has no holes. RocksDB, for one, relies on both.
     Torn(u64),
+    /// Any sectors of the data, using this seed. The names and lengths survive.
+    Reordered(u64),
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -67,11 +72,20 @@ pub(super) struct Link {
 pub struct Tree {
     pub(super) nodes: BTreeMap<Id, Node>,
     pub(super) links: Vec<Link>,
+    /// For each file, the bytes that writes have added to its end since its last fsync.
+    pub(super) appended: BTreeMap<Id, Vec<Range<u64>>>,
+    /// For each file, the offsets of the pages that a failed fsync has marked clean without writing them.
+    pub(super) lost_pages: BTreeMap<Id, BTreeSet<u64>>,
 }
 
 impl Default for Tree {
     fn default() -> Self {
-        Self { nodes: [(ROOT, Node::Directory)].into(), links: Vec::new() }
+        Self {
+            nodes: [(ROOT, Node::Directory)].into(),
+            links: Vec::new(),
+            appended: BTreeMap::new(),
+            lost_pages: BTreeMap::new(),
+        }
     }
 }
 
@@ -80,7 +94,7 @@ impl Tree {
     pub fn of(root: &Path) -> io::Result<Self> {
         let mut mounted = Self::default().mount(root)?;
         mounted.scan()?;
-        Ok(mounted.tree.settle(&vec![true; mounted.tree.links.len()], |content| content.visible.clone()))
+        Ok(mounted.tree.settle(&vec![true; mounted.tree.links.len()], |_, content| content.visible.clone()))
     }
 
     /// The result of `cp -r`: the same files, none of them durable.
@@ -116,7 +130,7 @@ impl Tree {
     /// What a power loss leaves.
     pub fn after(&self, loss: Loss) -> Self {
         match loss {
-            Loss::All => self.settle(&vec![false; self.links.len()], |content| content.durable.clone()),
+            Loss::All => self.settle(&vec![false; self.links.len()], |_, content| content.durable.clone()),
             Loss::Inherited => self.mix(|is_inherited| !is_inherited),
             Loss::Random(seed) => {
                 let mut random = Rng::with_seed(seed);
@@ -124,10 +138,23 @@ impl Tree {
             }
             Loss::Torn(seed) => {
                 let mut random = Rng::with_seed(seed);
-                self.settle(&vec![true; self.links.len()], |content| match random.u8(0..6) {
+                self.settle(&vec![true; self.links.len()], |id, content| match random.u8(0..6) {
                     0 => content.durable.clone(),
                     1 => content.visible.clone(),
-                    _ => content.visible.tear(&content.durable, &mut random).into(),
+                    _ => content
+                        .visible
+                        .tear(
+                            &content.durable,
+                            self.appended.get(&id).map_or(&[], Vec::as_slice),
+                            &mut random,
+                        )
+                        .into(),
+                })
+            }
+            Loss::Reordered(seed) => {
+                let mut random = Rng::with_seed(seed);
+                self.settle(&vec![true; self.links.len()], |_, content| {
+                    content.visible.reorder(&content.durable, &mut random).into()
                 })
             }
         }
@@ -175,7 +202,7 @@ impl Tree {
             || !self.unsynced_links(id).is_empty()
     }
 
-    pub(super) fn fsync_directory(&mut self, id: Id) {
+    fn fsync_directory(&mut self, id: Id) {
         let mut unsynced = self.unsynced_links(id);
         while let Some(at) = unsynced.pop() {
             let name = self.links[at].entry.visible.clone();
@@ -217,7 +244,7 @@ impl Tree {
                 is_new[old] = is_new[new] || is_new[old] && self.links[old].entry.visible.is_some();
             }
         }
-        self.settle(&is_new, |content| {
+        self.settle(&is_new, |_, content| {
             content.visible.mix(&content.durable, &content.inherited, &mut survives).into()
         })
     }
@@ -226,7 +253,7 @@ impl Tree {
     fn settle(
         &self,
         is_new: &[bool],
-        mut choose: impl FnMut(&Versions<Arc<Content>>) -> Arc<Content>,
+        mut choose: impl FnMut(Id, &Versions<Arc<Content>>) -> Arc<Content>,
     ) -> Self {
         let mut settled = Self::default();
         for (_, at) in self.walk(|at| is_new[at]) {
@@ -237,7 +264,7 @@ impl Tree {
                 Node::File(content) if content.visible == content.durable => {
                     Node::File(Versions::settled(content.durable.clone()))
                 }
-                Node::File(content) => Node::File(Versions::settled(choose(content))),
+                Node::File(content) => Node::File(Versions::settled(choose(*node, content))),
                 other @ (Node::Directory | Node::Symlink { .. }) => other.clone(),
             });
         }

@@ -9,6 +9,10 @@ use super::faults::Faults;
 pub(super) struct Image {}
 
 impl Image {
+    pub(super) fn reordered(&self, _seed: u64) -> Option<Self> {
+        None
+    }
+
     pub(super) fn describe(&self) -> String {
         "a kill".into()
     }

@@ -2,6 +2,7 @@
 
 #![cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
 
+mod calls;
 mod files;
 mod store;
 
@@ -11,8 +12,8 @@ use futures::executor::block_on;
 use openconsensus::PostcardCodec;
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_tests::conformance::{
-    KvSamples, OnDisk, OpenLog, OpenStateMachine, Report, Samples, check_cluster, check_log_storage,
-    check_log_storage_only, check_state_machine_only,
+    KvSamples, OnDisk, OpenLog, OpenStateMachine, Report, Samples, check_cluster, check_log_storage_only,
+    check_state_machine_only,
 };
 use openconsensus_tests::disk::Disk;
 use openconsensus_wal::{Identity, WalLog, WalOptions};
@@ -32,6 +33,7 @@ enum Bug {
     ErrorBecomesResponse,
     InstallReplacesLog,
     FailedOpenStartsAnew,
+    TrustsPageCache,
 }
 
 impl Samples<Kv> for Bug {
@@ -106,13 +108,6 @@ fn an_unusual_database_passes_every_check() {
 }
 
 #[test]
-#[ignore = "needs a long run"]
-fn the_wal_passes_every_check() {
-    block_on(check_log_storage(&OnDisk(Bug::None)))
-        .assert_passed_except(&["damage_is_an_error_and_never_an_empty_log"]);
-}
-
-#[test]
 fn declined_flushes_and_an_empty_directory_pass() {
     run(Bug::None, "a_durable_state").assert_passed_except(&[]);
 }
@@ -151,6 +146,15 @@ fn catches_a_snapshot_that_copies_the_live_file() {
 #[test]
 fn catches_an_io_error_that_becomes_a_response() {
     assert_caught(Bug::ErrorBecomesResponse, "an_io_error", &["`apply` returns Ok, the responses"]);
+}
+
+#[test]
+fn catches_a_state_that_trusts_the_page_cache_after_a_failed_fsync() {
+    assert_caught(
+        Bug::TrustsPageCache,
+        "a_restart_after_an_io",
+        &["an fsync of ./state/journal fails", "sync_and_evict"],
+    );
 }
 
 #[test]

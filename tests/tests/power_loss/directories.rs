@@ -31,9 +31,7 @@ impl Scenario for Migration {
     fn prepare(root: &Path) -> io::Result<()> {
         let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../stores/migrate/golden/format-1.tar.gz");
         ensure(
-            super::process::spawn(Command::new("tar").args(["-xzf", archive, GOLDEN]).current_dir(root))?
-                .wait()?
-                .success(),
+            Command::new("tar").args(["-xzf", archive, GOLDEN]).current_dir(root).status()?.success(),
             "tar failed",
         )
     }

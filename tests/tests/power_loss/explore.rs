@@ -7,16 +7,16 @@ use std::path::Path;
 use fastrand::Rng;
 use openconsensus_tests::disk::tree::{Loss, Tree};
 
-use super::process::{self, Acknowledged, Point};
+use super::recording::{Acknowledged, Point, record};
 
-/// A program under test. Each test runs only one, because the child process re-executes that test.
+/// A program under test.
 pub(super) trait Scenario {
     /// Writes the files that are durable from the start.
     fn prepare(_root: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    /// Recovers what is in `root`, changes it, and calls [`process::acknowledge`]. The parent of `root` is scratch space that all runs share.
+    /// Recovers what is in `root`, changes it, and calls [`acknowledge`](super::acknowledge).
     fn run(root: &Path) -> io::Result<()>;
 
     /// Recovers what a power loss has left in `root`, and fails if something is missing.
@@ -54,19 +54,16 @@ pub(super) fn assert_survives<S: Scenario>(effort: Effort) {
              --test {} -- --include-ignored {}\n",
             env!("CARGO_PKG_NAME"),
             env!("CARGO_CRATE_NAME"),
-            process::test_name()
+            std::thread::current().name().unwrap_or_default()
         );
     }
 }
 
 pub(super) fn explore<S: Scenario>(effort: Effort, seed: u64) -> io::Result<()> {
-    if let Some(root) = process::child_root() {
-        S::run(&root).unwrap();
-        std::process::exit(0);
-    }
-    let (scratch, initial, mut random) = (temporary()?, temporary()?, Rng::with_seed(seed));
+    let initial = temporary()?;
+    let mut random = Rng::with_seed(seed);
     S::prepare(initial.path())?;
-    let points = process::record(Tree::of(initial.path())?, Acknowledged::default(), scratch.path())?;
+    let points = record(Tree::of(initial.path())?, Acknowledged::default(), S::run)?;
     let (exit, fsyncs) = points.split_last().expect("the exit is a point");
     ensure(!fsyncs.is_empty(), "no fsync was recorded")?;
     lose_power::<S>(exit, Loss::All)?;
@@ -78,7 +75,7 @@ pub(super) fn explore<S: Scenario>(effort: Effort, seed: u64) -> io::Result<()> 
             checks += 1;
         }
         lose_power::<S>(point, Loss::Random(random.u64(..)))?;
-        let restarted = process::record(point.disk.clone(), point.acknowledged.clone(), scratch.path());
+        let restarted = record(point.disk.clone(), point.acknowledged.clone(), S::run);
         checks += 1 + restarted
             .and_then(|later| lose_power_later::<S>(&later, &point.acknowledged, effort, &mut random))
             .map_err(|error| {
@@ -87,7 +84,7 @@ pub(super) fn explore<S: Scenario>(effort: Effort, seed: u64) -> io::Result<()> 
     }
     if S::IS_COPIED && effort != Effort::Sample {
         let nothing = Acknowledged::default();
-        let mut later = process::record(exit.disk.copied(), nothing.clone(), scratch.path())?;
+        let mut later = record(exit.disk.copied(), nothing.clone(), S::run)?;
         later.retain(|point| point.acknowledged != nothing);
         checks += lose_power_later::<S>(&later, &nothing, effort, &mut random)
             .map_err(|error| io::Error::other(format!("started on an unsynced copy:\n{error}")))?;
@@ -142,7 +139,7 @@ fn lose_power_later<S: Scenario>(
 fn lose_power<S: Scenario>(point: &Point, loss: Loss) -> io::Result<()> {
     let root = temporary()?;
     point.disk.after(loss).mount(root.path())?;
-    process::without_spawning(|| S::check(root.path(), &point.acknowledged))
+    S::check(root.path(), &point.acknowledged)
         .map_err(|error| io::Error::other(format!("power loss ({loss:?}) {}:\n{error}", describe(point))))
 }
 

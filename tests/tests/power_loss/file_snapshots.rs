@@ -9,7 +9,7 @@ use openconsensus_memstore::kv::Kv;
 use openconsensus_store_state::FileSnapshots;
 use openconsensus_tests::disk::tree::Tree;
 
-use super::{Acknowledged, Scenario, acknowledge, ensure, process, scenario_tests, temporary};
+use super::{Acknowledged, Scenario, acknowledge, ensure, recording, scenario_tests, temporary};
 
 scenario_tests!(a_file, Copies<false>);
 scenario_tests!(a_directory, Copies<true>);
@@ -94,8 +94,8 @@ impl<const IS_DIRECTORY: bool> Scenario for OtherVolume<IS_DIRECTORY> {
 #[test]
 fn a_flush_fsyncs_only_the_files_that_have_changed() -> io::Result<()> {
     const FILES: usize = 10;
-    if let Some(root) = process::child_root() {
-        let node = Node::start(&root, true)?;
+    let life = |root: &Path| {
+        let node = Node::start(root, true)?;
         let built = node.snapshots.build(|target| {
             target.flush()?;
             fs::create_dir(target.path())?;
@@ -105,10 +105,9 @@ fn a_flush_fsyncs_only_the_files_that_have_changed() -> io::Result<()> {
             }
             Ok(AppliedState::default())
         });
-        return block_on(built).map(drop);
-    }
-    let scratch = temporary()?;
-    let points = process::record(Tree::of(scratch.path())?, Acknowledged::default(), scratch.path())?;
+        block_on(built).map(drop)
+    };
+    let points = recording::record(Tree::default(), Acknowledged::default(), life)?;
     let fsyncs = points.iter().filter_map(|point| point.next_fsync.as_ref()?.extension());
     // One for each change, and one at the end.
     assert_eq!(fsyncs.filter(|extension| *extension == "sst").count(), 3 * FILES);

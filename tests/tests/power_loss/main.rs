@@ -1,25 +1,29 @@
 //! Repeated crashes on real files: a process is killed, restarts on what the page cache holds, writes, and then loses
 //! power.
 //!
-//! A [`Scenario`] runs in a child process that stops before each fsync. A `Tree` tracks what is durable at each of these crash points,
-//! and rebuilds the directory as a kill or a power loss leaves it.
+//! A [`Scenario`] runs on the supplied disk, which records a crash point before each fsync. Unlike the suites, a scenario covers a
+//! log and a state together, their creation, and directory entries that reach the disk in any order.
 //!
 //! `POWER_LOSS_SEED` changes the sample of crash points. `POWER_LOSS_EFFORT=points` kills the first process at every point, and
 //! `POWER_LOSS_EFFORT=pairs` also cuts the power of the second one at every point.
 
-#![cfg(target_os = "linux")]
+#![cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
 
+mod conformance;
 mod directories;
 mod explore;
 mod file_snapshots;
 mod lost_files;
 mod node;
-mod process;
+mod plain_file;
+mod recording;
 mod self_test;
 mod stores;
 
 use explore::{Effort, Scenario, assert_survives, ensure, explore, temporary};
-use process::{Acknowledged, acknowledge};
+use recording::{Acknowledged, acknowledge};
+
+openconsensus_tests::intercept_io!();
 
 /// Declares the tests of a scenario.
 macro_rules! scenario_tests {

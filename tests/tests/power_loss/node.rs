@@ -2,9 +2,9 @@
 //! snapshots, makes its state durable, and purges.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::{fs, io};
 
 use bytes::Bytes;
 use futures::executor::block_on;
@@ -15,7 +15,7 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Command, Kv};
 
-use super::{Acknowledged, Scenario, acknowledge, ensure};
+use super::{Acknowledged, Scenario, acknowledge, ensure, temporary};
 
 pub(super) type Pairs = BTreeMap<String, Vec<u8>>;
 
@@ -47,7 +47,7 @@ pub(super) struct Node<S: Store> {
 
 impl<S: Store> Scenario for Node<S> {
     fn run(root: &Path) -> io::Result<()> {
-        block_on(Self::open(root)?.work(root.parent().unwrap()))
+        block_on(Self::open(root)?.work())
     }
 
     fn check(root: &Path, acknowledged: &Acknowledged) -> io::Result<()> {
@@ -60,7 +60,7 @@ impl<S: Store> Node<S> {
         S::open(&root.join("cluster/node")).map(|(log, machine)| Self { log, machine })
     }
 
-    async fn work(&mut self, scratch: &Path) -> io::Result<()> {
+    async fn work(&mut self) -> io::Result<()> {
         // A node acts on its recovered state: it acknowledges its entries to the leader, and purges up to its snapshot.
         let found = self.log.load().await?;
         acknowledge("term", found.hard_state.term);
@@ -78,7 +78,7 @@ impl<S: Store> Node<S> {
         acknowledge("snapshot", built.index);
         self.purge(built).await?;
         let last = self.append_and_apply().await?;
-        let snapshot = leader_snapshot::<S>(scratch, (last + 1).next_multiple_of(SNAPSHOT_INTERVAL)).await?;
+        let snapshot = leader_snapshot::<S>((last + 1).next_multiple_of(SNAPSHOT_INTERVAL)).await?;
         let installed = snapshot.meta.last;
         self.machine.install_snapshot(snapshot).await?;
         acknowledge("snapshot", installed.index);
@@ -134,18 +134,15 @@ impl<S: Store> Node<S> {
     }
 }
 
-/// The leader's snapshot at `last`, built on first use and cached in `scratch`.
-async fn leader_snapshot<S: Store>(scratch: &Path, last: Index) -> io::Result<Snapshot<Kv>> {
+/// The leader's snapshot at `last`.
+async fn leader_snapshot<S: Store>(last: Index) -> io::Result<Snapshot<Kv>> {
     let batch = ApplyBatch::new(&AppliedState::default(), entries(1..last + 1));
-    let file = scratch.join(format!("{last}.snapshot"));
-    if !file.exists() {
-        let (_log, mut leader) = S::open(&scratch.join(format!("{last}.leader")))?;
-        leader.apply(batch.clone()).await?;
-        leader.build_snapshot().await?;
-        let chunks: Vec<_> = leader.current_snapshot().await?.unwrap().data.try_collect().await?;
-        fs::write(&file, chunks.concat())?;
-    }
-    let bytes = Bytes::from(fs::read(file)?);
+    let dir = temporary()?;
+    let (_log, mut leader) = S::open(dir.path())?;
+    leader.apply(batch.clone()).await?;
+    leader.build_snapshot().await?;
+    let chunks: Vec<_> = leader.current_snapshot().await?.unwrap().data.try_collect().await?;
+    let bytes = Bytes::from(chunks.concat());
     let meta = SnapshotMeta::of(batch.applied_state(), Some(bytes.len() as u64));
     Ok(Snapshot { meta, data: snapshot_stream(stream::iter([Ok(bytes)])) })
 }

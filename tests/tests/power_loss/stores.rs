@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use super::lost_files::{HAS_TIMERS, assert_foreign_files_stay, assert_losses_are_noticed};
 use super::node::{Node, Pairs, Store};
-use super::process::without_spawning;
 use super::{Acknowledged, Scenario, acknowledge, ensure, scenario_tests};
 
 scenario_tests!(redb_with_the_wal, Node<RedbWithWal>);
@@ -34,27 +33,25 @@ fn every_store_notices_the_loss_of_a_file_that_it_needs() {
         assert_losses_are_noticed::<Fjall>,
         assert_losses_are_noticed::<Map>,
     ];
-    without_spawning(|| std::thread::scope(|scope| drop(checks.map(|check| scope.spawn(check)))));
+    std::thread::scope(|scope| drop(checks.map(|check| scope.spawn(check))));
 }
 
 #[test]
 fn no_store_deletes_or_reads_foreign_files() {
-    without_spawning(|| {
-        assert_foreign_files_stay::<RedbWithWal>();
-        assert_foreign_files_stay::<Group>();
-        assert_foreign_files_stay::<Fjall>();
-        assert_foreign_files_stay::<Map>();
-    });
+    assert_foreign_files_stay::<RedbWithWal>();
+    assert_foreign_files_stay::<Group>();
+    assert_foreign_files_stay::<Fjall>();
+    assert_foreign_files_stay::<Map>();
 }
 
 #[test]
 fn state_in_memory_is_saved_when_its_snapshot_is_lost() {
-    without_spawning(super::lost_files::assert_restart_after_lost_snapshots::<Map>);
+    super::lost_files::assert_restart_after_lost_snapshots::<Map>();
 }
 
-type Wal = WalLog<Kv, PostcardCodec>;
+pub(super) type Wal = WalLog<Kv, PostcardCodec>;
 
-fn identity() -> Identity {
+pub(super) fn identity() -> Identity {
     Identity::new("test", 1)
 }
 

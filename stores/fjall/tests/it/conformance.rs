@@ -1,13 +1,15 @@
-//! Runs the state machine conformance suite.
+//! Runs the state machine conformance suite on the supplied disk.
 
 use std::io;
 
 use futures::executor::block_on;
 use openconsensus_memstore::kv::{Command, Kv};
-use openconsensus_tests::conformance::{KvSamples, Samples, StateMachineFactory, check_state_machine};
-use tempfile::TempDir;
+use openconsensus_tests::conformance::{KvSamples, OnDisk, OpenStateMachine, Samples, check_state_machine};
+use openconsensus_tests::disk::Disk;
 
-use crate::helpers::{Machine, Pairs, contents, copy_of, directory, flip, names, open_as, options};
+use crate::helpers::{Machine, Pairs, contents, open_as, options};
+
+openconsensus_tests::intercept_io!();
 
 struct Machines;
 
@@ -28,15 +30,10 @@ impl Samples<Kv> for Machines {
     }
 }
 
-impl StateMachineFactory<Kv> for Machines {
-    type Disk = TempDir;
+impl OpenStateMachine<Kv> for Machines {
     type Machine = Machine;
 
-    fn disk(&self) -> TempDir {
-        directory()
-    }
-
-    async fn open(&self, disk: &TempDir) -> io::Result<Machine> {
+    async fn open(&self, disk: &Disk) -> io::Result<Machine> {
         Ok(open_as(disk.path(), Pairs, &options(WRITE_BUFFER_BYTES))?)
     }
 
@@ -47,24 +44,10 @@ impl StateMachineFactory<Kv> for Machines {
             .collect::<Vec<_>>()
             .concat())
     }
-
-    fn damage_snapshot(&self, disk: &TempDir) -> bool {
-        let snapshots = disk.path().join("snapshots");
-        names(&snapshots).iter().for_each(|name| flip(&snapshots.join(name), |len| len / 2));
-        true
-    }
-
-    fn crashed(&self, disk: &TempDir) -> Option<TempDir> {
-        Some(copy_of(disk.path()))
-    }
 }
-
-/// fjall has no pluggable disk to simulate. The modules `kill` and `failures` cover these two on real files.
-const SKIPPED: [&str; 2] =
-    ["a_crash_at_any_point_leaves_the_state_of_one_moment", "a_call_that_fails_leaves_nothing_half_done"];
 
 #[test]
 #[ignore = "needs a long run"]
-fn the_state_machine_conforms() {
-    block_on(check_state_machine(&Machines)).assert_passed_except(&SKIPPED);
+fn the_state_machine_conforms_on_the_supplied_disk() {
+    block_on(check_state_machine(&OnDisk(Machines))).assert_passed_except(&[]);
 }

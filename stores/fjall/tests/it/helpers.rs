@@ -174,13 +174,6 @@ pub(crate) fn write_files(dir: &Path, files: &Image) {
     directory::write(files, dir).unwrap();
 }
 
-/// Copies `dir` as a killed process would leave it.
-pub(crate) fn copy_of(dir: &Path) -> TempDir {
-    let copy = directory();
-    directory::copy(dir, copy.path(), BLANK).unwrap();
-    copy
-}
-
 /// The sorted file names in a directory.
 pub(crate) fn names(dir: &Path) -> Vec<String> {
     let mut names: Vec<_> =

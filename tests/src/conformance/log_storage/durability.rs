@@ -16,7 +16,7 @@ use crate::conformance::verdict::{CheckError, fail, outcome};
 
 /// The kinds of write that a store may treat differently.
 #[derive(Clone, Copy)]
-enum Kind {
+pub(super) enum Kind {
     /// A new term, without a vote.
     Term,
     /// A vote in the current term.
@@ -40,7 +40,7 @@ enum Kind {
 use Kind::{Append, Campaign, Commands, Commit, Purge, Store, Term, Truncate, Vote};
 
 impl Kind {
-    fn write<C: TypeConfig>(self, samples: &impl Samples<C>, model: &Model<C>) -> Write<C> {
+    pub(super) fn write<C: TypeConfig>(self, samples: &impl Samples<C>, model: &Model<C>) -> Write<C> {
         let (state, last, purged) = (model.hard_state, model.last(), model.purged.index);
         let (term, next) = (state.term.max(last.term).max(1), last.index + 1);
         let voted_for = Some(samples.node_id(1 + term % 3));
@@ -97,7 +97,7 @@ where
     restarting.crash("a restart, then a crash").await.map(drop)
 }
 
-async fn write_and_crash<'a, C, F>(
+pub(super) async fn write_and_crash<'a, C, F>(
     subject: &mut Subject<'a, C, F>,
     kind: Kind,
     before: &str,

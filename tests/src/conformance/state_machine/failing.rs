@@ -63,7 +63,15 @@ where
             // The suite cannot tell whether it has ended a lasting outage, so a read may still fail after one.
             if is_readable && outage == Outage::Once || can_read_snapshot(&mut run).await {
                 let what = run.history();
-                peers.check(&mut run.subject, run.promises, &what).await?;
+                let checked = peers.check(&mut run.subject, run.promises, &what).await;
+                // Work in the background may have met the fault, and report it only now. The node then stops.
+                if checked.is_err()
+                    && !can_read_snapshot(&mut run).await
+                    && (&mut failed).now_or_never().is_some()
+                {
+                    continue;
+                }
+                checked?;
             }
             // Later calls may fail too, but one that succeeds must keep its promise.
             for step in [FLUSH].into_iter().chain(result.is_err().then_some(step)) {
@@ -115,7 +123,7 @@ where
     }
 }
 
-fn stops_node(step: Step, error: ErrorKind) -> bool {
+pub(super) fn stops_node(step: Step, error: ErrorKind) -> bool {
     match step {
         Step::Job(Job::Build) | Step::Remove => false,
         Step::Job(Job::Flush) => error != ErrorKind::WouldBlock,

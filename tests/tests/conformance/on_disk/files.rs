@@ -7,19 +7,19 @@ use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use openconsensus_tests::directory;
 use openconsensus_tests::disk::Disk;
 
-fn fsync(disk: &Disk, name: &str) {
+pub(super) fn fsync(disk: &Disk, name: &str) {
     File::open(disk.path().join(name)).unwrap().sync_all().unwrap();
 }
 
-fn write(disk: &Disk, name: &str, text: &str) {
+pub(super) fn write(disk: &Disk, name: &str, text: &str) {
     fs::write(disk.path().join(name), text).unwrap();
 }
 
-fn read(disk: &Disk, name: &str) -> Option<String> {
+pub(super) fn read(disk: &Disk, name: &str) -> Option<String> {
     fs::read_to_string(disk.path().join(name)).ok()
 }
 
-fn with_durable_file(text: &str) -> Disk {
+pub(super) fn with_durable_file(text: &str) -> Disk {
     let disk = Disk::new();
     write(&disk, "a", text);
     fsync(&disk, "a");
@@ -88,10 +88,9 @@ fn a_failed_fsync_loses_its_data_until_that_is_written_again() {
 }
 
 #[test]
-fn an_unseen_fsync_gets_both_explanations() {
+fn a_file_without_an_fsync_gets_both_explanations() {
     let disk = Disk::new();
     write(&disk, "a", "1");
-    rustix::fs::fsync(File::open(disk.path().join("a")).unwrap()).unwrap();
     let text = format!("{:?}", disk.crashed());
     for part in ["never fsynced, of ./a", "lacks an fsync", "cannot see"] {
         assert!(text.contains(part), "{text}");
@@ -102,7 +101,9 @@ fn an_unseen_fsync_gets_both_explanations() {
 #[test]
 #[expect(unsafe_code, reason = "it calls the dynamic linker")]
 fn shared_libraries_get_the_intercepted_functions() {
-    for name in [c"fsync", c"fdatasync", c"write", c"pwrite", c"pwrite64", c"pread"] {
+    for name in
+        [c"fsync", c"fdatasync", c"write", c"pwrite", c"pwrite64", c"pread", c"msync", c"posix_fadvise"]
+    {
         // SAFETY: the name ends with a zero, and the addresses are only compared.
         let [bound, of_libc] =
             [libc::RTLD_DEFAULT, libc::RTLD_NEXT].map(|from| unsafe { libc::dlsym(from, name.as_ptr()) });

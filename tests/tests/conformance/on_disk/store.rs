@@ -13,7 +13,7 @@ use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, ByteForm, PostcardCodec, RaftStateMachine, Snapshot, SnapshotMeta,
 };
 use openconsensus_memstore::kv::{Kv, Response};
-use openconsensus_store_state::{CopySource, CopyTarget, FileSnapshots};
+use openconsensus_store_state::{CopySource, CopyTarget, FileSnapshots, sync_and_evict};
 
 use super::Bug;
 
@@ -47,6 +47,9 @@ impl Store {
         lock.try_lock()?;
         let snapshots = FileSnapshots::open::<PostcardCodec>(root.join("snapshots"))?;
         let dir = root.join("state");
+        if bug != Bug::TrustsPageCache {
+            sync_and_evict(&dir)?;
+        }
         if !dir.exists() {
             let new = root.join("new");
             fs::create_dir_all(new.join("empty"))?;
