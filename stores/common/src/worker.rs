@@ -30,6 +30,9 @@ pub trait Work: Send + 'static {
         Ok(())
     }
 
+    /// Runs when the worker fails. No other method follows, so release the callers that wait for one.
+    fn on_failure(&mut self, _error: &io::Error) {}
+
     /// Runs before the value is dropped, unless the worker has failed.
     fn stop(&mut self) {}
 }
@@ -208,11 +211,12 @@ impl<W: Work> Handle<W> {
     }
 }
 
-impl<W> Slot<W> {
+impl<W: Work> Slot<W> {
     fn fail(&mut self, error: &io::Error) {
         if self.failure.is_none() {
             self.failure = Some(Failure { kind: error.kind(), message: error.to_string().into() });
             self.notify_watchers();
+            self.work.on_failure(error);
         }
     }
 

@@ -38,7 +38,7 @@ pub(super) struct State<C: SendConfig, A> {
     builds: Builds<Tables>,
     tree: Tree,
     /// The calls of `make_durable` that wait for a flush of their entry.
-    waiters: Vec<(Index, mpsc::Sender<()>)>,
+    waiters: Vec<(Index, mpsc::Sender<io::Result<()>>)>,
     size_check: SizeCheck,
     reader: StateReader<C>,
     directory: Arc<Directory>,
@@ -171,7 +171,9 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         }
         let (waiter, flushed) = mpsc::channel();
         self.waiters.push((self.applied.last_applied.index, waiter));
-        Ok(move |_: &dyn Fn() -> bool| flushed.recv().map_err(|_| io::Error::other("the flush has failed")))
+        Ok(move |_: &dyn Fn() -> bool| {
+            flushed.recv().map_err(|_| io::Error::other("the state machine is closed"))?
+        })
     }
 
     /// Ends and begins flushes. Only a full buffer waits for one.
@@ -188,7 +190,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         }
         if !self.waiters.is_empty() && !is_awaited {
             // A caller may have stopped waiting.
-            self.waiters.drain(..).for_each(|(_, waiter)| waiter.send(()).unwrap_or(()));
+            self.waiters.drain(..).for_each(|(_, waiter)| drop(waiter.send(Ok(()))));
             self.check_size();
         }
         Ok(())
@@ -311,7 +313,12 @@ impl<C: SendConfig, A: Application<C>> Work for State<C, A> {
     }
 
     fn after_call(&mut self) -> io::Result<()> {
-        self.advance_flush().inspect_err(|_| self.waiters.clear())
+        self.advance_flush()
+    }
+
+    fn on_failure(&mut self, error: &io::Error) {
+        let failure = || Err(io::Error::new(error.kind(), error.to_string()));
+        self.waiters.drain(..).for_each(|(_, waiter)| drop(waiter.send(failure())));
     }
 
     fn stop(&mut self) {

@@ -24,6 +24,18 @@ fn a_failed_batch_reaches_neither_readers_nor_the_disk() {
 }
 
 #[test]
+fn a_flush_in_flight_resolves_when_the_store_fails() {
+    let dir = directory();
+    let mut machine = open(dir.path()).unwrap();
+    apply(&mut machine, puts(0..5000)).unwrap();
+    let mut flush = machine.make_durable().unwrap();
+    apply(&mut machine, [put("k".repeat(KEY_BYTES_MAX + 1), "")]).unwrap_err();
+    let result = wait_for("the end of the flush", || futures::FutureExt::now_or_never(&mut flush));
+    drop(machine);
+    assert!(result.is_err() || contents_of(&open(dir.path()).unwrap()).len() == 5000);
+}
+
+#[test]
 fn a_panic_of_the_application_leaves_no_part_of_its_batch() {
     let dir = directory();
     let panicking = Script(|transaction: &mut Transaction<'_>| {
