@@ -17,7 +17,7 @@
 //! A suite runs all its checks and returns a [`Report`]. Each failure states the requirement, the observed behaviour
 //! and the expected one. Checks that need a fault the factory cannot inject are reported as skipped, and the report
 //! [says what it has not tested](Report::untested). A call that hangs fails its check. On Linux, a part that crashes the
-//! process still leaves the report so far on standard error, and the exit code is then 1.
+//! process still leaves the report so far on standard error.
 //!
 //! The samples set every field and variant that a part must carry. Terms and indexes in stores reach `i64::MAX`, and ids use all their
 //! bits. If a value comes back changed, the failure names the field and what its loss does to a cluster.

@@ -18,7 +18,7 @@ type Handler = extern "C" fn(c_int, *mut siginfo_t, *mut c_void);
 
 const SIGNALS: [(c_int, &str); 5] = [
     (libc::SIGBUS, "SIGBUS, as from reading a mapped file beyond its end"),
-    (libc::SIGSEGV, "SIGSEGV"),
+    (libc::SIGSEGV, "SIGSEGV, as from a bad pointer or a stack overflow"),
     (libc::SIGABRT, "SIGABRT"),
     (libc::SIGILL, "SIGILL"),
     (libc::SIGFPE, "SIGFPE"),
@@ -73,21 +73,27 @@ extern "C" fn on_exit() {
 
 extern "C" fn on_signal(signal: c_int, info: *mut siginfo_t, context: *mut c_void) {
     let Some(at) = SIGNALS.iter().position(|(number, _)| *number == signal) else { return };
-    let Some(previous) = PREVIOUS.get().map(|actions| &actions[at]) else { return };
+    let Some(previous) = PREVIOUS.get() else { return };
+    // First, because Rust's handler for a stack overflow aborts, and the signal stack is too small for a second signal.
+    let has_reported = print_reports(SIGNALS[at].1);
     // SAFETY: an action with `SA_SIGINFO` has a handler of this type, and the other calls are async-signal-safe.
     unsafe {
-        if previous.sa_flags & libc::SA_SIGINFO != 0 && libc::SIG_IGN < previous.sa_sigaction {
+        for ((signal, _), action) in SIGNALS.iter().zip(previous) {
+            sigaction(*signal, action, null_mut());
+        }
+        let mut action = previous[at];
+        if action.sa_flags & libc::SA_SIGINFO != 0 && libc::SIG_IGN < action.sa_sigaction {
             // A language runtime may expect this fault. If not, it restores the default action, as Rust's does.
-            transmute::<usize, Handler>(previous.sa_sigaction)(signal, info, context);
-            let mut now: sigaction = zeroed();
-            sigaction(signal, null(), &raw mut now);
-            if now.sa_sigaction != libc::SIG_DFL {
+            transmute::<usize, Handler>(action.sa_sigaction)(signal, info, context);
+            sigaction(signal, null(), &raw mut action);
+            if action.sa_sigaction != libc::SIG_DFL {
+                let _ = has_reported.then(|| {
+                    Stderr.write_str("The program has handled that signal, so the check goes on.\n")
+                });
                 return;
             }
-        } else {
-            sigaction(signal, previous, null_mut());
         }
-        if print_reports(SIGNALS[at].1) {
+        if has_reported {
             libc::_exit(1);
         }
         libc::raise(signal);
@@ -114,14 +120,13 @@ fn lock_soon<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
     (0..1000).find_map(|_| mutex.try_lock().inspect_err(|_| thread::sleep(Duration::from_millis(1))).ok())
 }
 
-/// Standard error, without a lock, the harness's capture or the supplied disk.
+/// Standard error, without a lock or the harness's capture.
 struct Stderr;
 
 impl Write for Stderr {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let arguments = [libc::STDERR_FILENO.into(), text.as_ptr() as i64, text.len() as i64];
         // SAFETY: the pointer and the length are those of `text`.
-        let call = unsafe { crate::disk::calls::SystemCall::new(libc::SYS_write, &arguments) };
-        call.execute().map(drop).map_err(|_| fmt::Error)
+        let written = unsafe { libc::write(libc::STDERR_FILENO, text.as_ptr().cast(), text.len()) };
+        if written < 0 { Err(fmt::Error) } else { Ok(()) }
     }
 }

@@ -38,6 +38,10 @@ pub unsafe fn call(number: c_long, given: &[i64]) -> Returned {
     IS_INTERCEPTING.store(true, SeqCst);
     // SAFETY: the caller's promise.
     let call = unsafe { SystemCall::new(number, given) };
+    // A signal handler that reports a crash has little stack.
+    if number == libc::SYS_write && given[0] as i32 == libc::STDERR_FILENO {
+        return call.execute();
+    }
     call.simulate().unwrap_or_else(|| call.execute())
 }
 
@@ -54,7 +58,7 @@ pub fn to_c(result: Returned) -> i64 {
 
 /// A call with valid arguments.
 #[derive(Clone, Copy)]
-pub(crate) struct SystemCall {
+pub(super) struct SystemCall {
     number: c_long,
     arguments: [i64; 6],
 }
@@ -63,7 +67,7 @@ impl SystemCall {
     /// # Safety
     ///
     /// The arguments must stay valid for that call while the result is used.
-    pub(crate) unsafe fn new(number: c_long, given: &[i64]) -> Self {
+    pub(super) unsafe fn new(number: c_long, given: &[i64]) -> Self {
         let mut arguments = [0; 6];
         arguments[..given.len()].copy_from_slice(given);
         Self { number, arguments }
@@ -105,7 +109,7 @@ impl SystemCall {
         }
     }
 
-    pub(crate) fn execute(mut self) -> Returned {
+    fn execute(mut self) -> Returned {
         if self.number != libc::SYS_copy_file_range {
             self.arguments[ROUTED.0] = ROUTED.1.into();
         }

@@ -12,7 +12,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::{fs, thread};
 
-use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, c_long, seccomp_data, seccomp_notif, sock_filter};
+use libc::{
+    BPF_ABS, BPF_JEQ, BPF_JGT, BPF_JMP, BPF_LD, BPF_RET, c_long, seccomp_data, seccomp_notif, sock_filter,
+};
 
 use super::attached::device_of;
 use super::calls::{ROUTED, Returned, SYS_FADVISE, SystemCall};
@@ -66,12 +68,22 @@ fn install() -> Option<OwnedFd> {
     let skip_if = |value, steps| step(BPF_JMP | BPF_JEQ, value, steps);
     let allow = step(BPF_RET, libc::SECCOMP_RET_ALLOW, 0);
     let low_half = if cfg!(target_endian = "big") { 4 } else { 0 };
+    let number = load(offset_of!(seccomp_data, nr));
+    let argument = |at: usize| load(offset_of!(seccomp_data, args) + 8 * at + low_half);
 
-    let mut steps = vec![load(offset_of!(seccomp_data, nr))];
+    // The output of a child process neither waits for the listener nor depends on it.
+    let mut steps = vec![
+        number,
+        sock_filter { jf: 3, ..skip_if(libc::SYS_write as u32, 0) },
+        argument(0),
+        step(BPF_JMP | BPF_JGT, libc::STDERR_FILENO as u32, 1),
+        allow,
+        number,
+    ];
     steps.extend(WATCHED.iter().enumerate().map(|(at, number)| skip_if(*number as u32, WATCHED.len() - at)));
     steps.extend([
         allow,
-        load(offset_of!(seccomp_data, args) + 8 * ROUTED.0 + low_half),
+        argument(ROUTED.0),
         skip_if(ROUTED.1, 1),
         step(BPF_RET, libc::SECCOMP_RET_USER_NOTIF, 0),
         allow,

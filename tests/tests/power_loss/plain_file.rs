@@ -33,6 +33,7 @@ enum Variant {
     // These end the process when they find a torn write.
     Aborts,
     Exits,
+    OverflowsItsStack,
     ReadsBeyondItsFile,
 }
 
@@ -101,18 +102,25 @@ fn what_the_disk_cannot_see_is_not_tested_and_not_blamed() {
 #[test]
 fn a_store_that_ends_the_process_leaves_a_report() {
     let check = "a_crash_in_the_middle_leaves_the_old_or_the_new";
-    let cases =
-        [(Variant::ReadsBeyondItsFile, "SIGBUS"), (Variant::Aborts, "SIGABRT"), (Variant::Exits, "`exit`")];
+    let cases = [
+        (Variant::ReadsBeyondItsFile, "SIGBUS"),
+        (Variant::Aborts, "SIGABRT"),
+        (Variant::Exits, "`exit`"),
+        (Variant::OverflowsItsStack, "has overflowed its stack"),
+    ];
     if let Ok(cause) = env::var("PROCESS_ENDS_BY") {
         run(cases.iter().find(|case| case.1 == cause).unwrap().0, check);
         return;
     }
-    for (_, cause) in cases {
+    for (variant, cause) in cases {
         let mut child = Command::new(env::current_exe().unwrap());
+        // The child cannot remove its disks.
+        let disks = crate::temporary().unwrap();
+        child.env("TMPDIR", disks.path());
         let output =
             child.arg("a_store_that_ends_the_process").env("PROCESS_ENDS_BY", cause).output().unwrap();
         let report = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{report}");
+        assert_eq!(output.status.code(), (variant != Variant::OverflowsItsStack).then_some(1), "{report}");
         for words in [&format!("FAILED  {check}"), cause, "a power loss with torn writes", "./journal"] {
             assert!(report.contains(words), "{report}");
         }

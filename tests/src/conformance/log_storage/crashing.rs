@@ -160,7 +160,9 @@ where
     subject.close();
     let copies: Option<Vec<_>> =
         (0..CORRUPTIONS).map(|number| factory.damaged(&subject.disk, number)).collect();
-    let Some(copies) = copies else { return skip("`damaged`: a corrupt store") };
+    let Some(copies) = copies else {
+        return skip("`damaged`: a corrupt store. With `OnDisk`, implement `OpenLog::damage`");
+    };
     // An error shows that the store has detected a corruption only if the same calls succeed without one.
     subject.reopen("the intact store").await?;
     subject.close();

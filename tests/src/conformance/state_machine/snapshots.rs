@@ -225,7 +225,9 @@ where
         let mut subject = Subject::at(factory, &scenario, 30).await?;
         subject.build().await?;
         if !factory.damage_snapshot(&subject.disk) {
-            return skip("`damage_snapshot`: a way to corrupt the stored snapshot");
+            return skip(
+                "`damage_snapshot`: a way to corrupt the stored snapshot. With `OnDisk`, no file is in `OpenStateMachine::snapshots`",
+            );
         }
         expect_read_error(subject.machine(), what).await?;
         subject.check(&format!("after an attempt to read {what}")).await?;

@@ -78,6 +78,7 @@ impl Journal {
     fn cut_torn_write(&self) -> io::Result<()> {
         match self.variant {
             Variant::Aborts => std::process::abort(),
+            Variant::OverflowsItsStack => std::hint::black_box(self.cut_torn_write()),
             Variant::Exits => std::process::exit(1),
             // SAFETY: none. It reads a mapped page beyond the end of the file, and the process dies.
             Variant::ReadsBeyondItsFile => unsafe {

@@ -40,6 +40,8 @@ pub(crate) enum Layer {
     Redb,
     /// The write-ahead log, with crashes on a simulated disk.
     Wal,
+    /// The stores on the supplied disk.
+    PowerLoss,
     /// The gRPC network.
     Grpc,
     /// The models and nodes of the service's discovery.
@@ -62,6 +64,7 @@ impl fmt::Display for Layer {
             Self::Cluster => "cluster",
             Self::Redb => "redb",
             Self::Wal => "wal",
+            Self::PowerLoss => "power loss",
             Self::Grpc => "grpc",
             Self::Discovery => "discovery",
             Self::Placement => "placement",
@@ -116,6 +119,11 @@ impl Layer {
             Self::Cluster => &[(TESTS, "--test=cluster", "")],
             Self::Redb => &[("openconsensus-redb", "--tests", "")],
             Self::Wal => &[("openconsensus-wal", "--test=it", ""), ("openconsensus-wal", "--lib", "")],
+            Self::PowerLoss => &[
+                (TESTS, "--test=power_loss", "stores::"),
+                (TESTS, "--test=power_loss", "conformance::"),
+                ("openconsensus-snapshot-store", "--test=snapshot_store", "conformance::"),
+            ],
             Self::Grpc => &[("openconsensus-network-grpc", "--tests", "")],
             Self::Discovery => &[
                 ("openconsensus-service", "--lib", "node::gate::"),
