@@ -28,7 +28,7 @@ use crate::driver::{HostState, Workers};
 use crate::error::{OpenError, StartError};
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
-use crate::runtime::AsyncRuntime;
+use crate::runtime::{AsyncRuntime, Binding};
 use crate::sync::lock;
 use crate::types::{GroupId, HostIdentity, TypeConfig};
 
@@ -53,7 +53,8 @@ const DEFAULT_WORKERS_MAX: usize = 16;
 ///
 /// A host is identified by a node id, and [`TypeConfig::host`] maps nodes to hosts.
 ///
-/// Cheap to clone. Dropping the last clone stops all nodes that have no other handle. Every call is safe to
+/// Cheap to clone and usable from [any task, thread or executor](crate::guide::network#calling-from-other-threads).
+/// Dropping the last clone stops all nodes that have no other handle. Every call is safe to
 /// [cancel and to repeat](crate::guide::errors#cancelling-and-repeating-calls).
 ///
 /// See [the guide](crate::guide::groups), including its [known limitations](crate::guide::groups#known-limitations).
@@ -81,6 +82,7 @@ struct Inner<C: TypeConfig> {
     state: Arc<HostState<C>>,
     workers: Workers<C>,
     opener: Arc<dyn Opener<C>>,
+    binding: Binding,
 }
 
 type Waiter<C> = oneshot::Sender<Result<Raft<C>, OpenError<C>>>;
@@ -137,6 +139,8 @@ impl<C: TypeConfig> Host<C> {
         G: Groups<C>,
     {
         let config = config.validate()?.with_options(options.nodes);
+        let binding = Binding::current();
+        let runtime = binding.bind(runtime);
         let failed =
             |error| StartError::LogStorage(AnyError::new(&error).add_context(|| "listing the groups"));
         let listed = groups.load().await.map_err(failed)?;
@@ -180,6 +184,7 @@ impl<C: TypeConfig> Host<C> {
             state,
             workers,
             opener: Arc::new(opener),
+            binding,
         });
         runtime.spawn(heartbeat::run(Arc::downgrade(&inner), runtime.clone(), network));
         let host = Self { inner };
@@ -253,6 +258,10 @@ impl<C: TypeConfig> Host<C> {
     /// Whether [`shutdown`](Self::shutdown) was called. Tasks that use the host should then exit.
     pub fn has_stopped(&self) -> bool {
         self.inner.is_closed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn binding(&self) -> &Binding {
+        &self.inner.binding
     }
 
     /// A handle that does not keep the nodes running.

@@ -23,7 +23,7 @@ use crate::driver::{self, Event, Shared};
 use crate::engine::Input;
 use crate::error::{Fatal, StartError};
 use crate::network::RaftNetwork;
-use crate::runtime::AsyncRuntime;
+use crate::runtime::{AsyncRuntime, Binding};
 use crate::storage::{RaftLogStorage, RaftStateMachine};
 use crate::types::TypeConfig;
 
@@ -36,7 +36,8 @@ pub use watch::MetricsWatch;
 /// The handle of a Raft node. Applications use it to write, read, administer and monitor, and networks use it to
 /// deliver messages.
 ///
-/// Cheap to clone and usable from any task. Dropping the last clone stops the node, like [`shutdown`](Self::shutdown)
+/// Cheap to clone and usable from [any task, thread or executor](crate::guide::network#calling-from-other-threads).
+/// Dropping the last clone stops the node, like [`shutdown`](Self::shutdown)
 /// but without waiting. Every call is safe to [cancel and to repeat](crate::guide::errors#cancelling-and-repeating-calls),
 /// but a cancelled one may still take effect.
 ///
@@ -49,6 +50,7 @@ pub struct Raft<C: TypeConfig> {
 /// Shared by all clones of a [`Raft`]. Dropping it stops the node.
 struct NodeHandle<C: TypeConfig> {
     shared: Arc<Shared<C>>,
+    binding: Binding,
 }
 
 impl<C: TypeConfig> Drop for NodeHandle<C> {
@@ -106,12 +108,18 @@ impl<C: TypeConfig> Raft<C> {
         S: RaftStateMachine<C>,
     {
         let config = config.validate()?.with_options(options);
-        driver::start_standalone(id, config, runtime, network, (log, state_machine)).await.map(Self::new)
+        let (binding, stores) = (Binding::current(), (log, state_machine));
+        let shared = driver::start_standalone(id, config, binding.bind(runtime), network, stores).await?;
+        Ok(Self::new(shared, binding))
     }
 
     /// Creates the first handle of a node that has just started.
-    pub(crate) fn new(shared: Arc<Shared<C>>) -> Self {
-        Self { node: Arc::new(NodeHandle { shared }) }
+    pub(crate) fn new(shared: Arc<Shared<C>>, binding: Binding) -> Self {
+        Self { node: Arc::new(NodeHandle { shared, binding }) }
+    }
+
+    pub(crate) fn binding(&self) -> &Binding {
+        &self.node.binding
     }
 
     /// Sends an input to the engine. Does nothing on a stopped node.

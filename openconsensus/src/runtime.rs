@@ -6,6 +6,8 @@
 // The items that depend on this feature exist with and without it.
 #![cfg_attr(docsrs, doc(auto_cfg(hide(feature = "single-threaded"))))]
 
+mod bound;
+
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher};
 use std::pin::Pin;
@@ -130,6 +132,45 @@ mod mode {
     }
 }
 
+/// The context in which calls such as `tokio::spawn` find their runtime.
+#[cfg(all(feature = "tokio", not(feature = "single-threaded")))]
+mod context {
+    pub(super) use tokio::runtime::Handle as Context;
+
+    pub(super) fn current() -> Option<Context> {
+        Context::try_current().ok()
+    }
+
+    pub(super) fn is_current(context: &Context) -> bool {
+        current().is_some_and(|current| current.id() == context.id())
+    }
+
+    pub(super) fn enter(context: &Context, call: impl FnOnce()) {
+        let _entered = context.enter();
+        call();
+    }
+}
+
+/// smol needs no context, and a handle without `Send` cannot leave the thread of its runtime.
+#[cfg(any(not(feature = "tokio"), feature = "single-threaded"))]
+mod context {
+    #[derive(Clone)]
+    pub(super) enum Context {}
+
+    pub(super) fn current() -> Option<Context> {
+        None
+    }
+
+    pub(super) fn is_current(context: &Context) -> bool {
+        match *context {}
+    }
+
+    pub(super) fn enter(context: &Context, _: impl FnOnce()) {
+        match *context {}
+    }
+}
+
+pub(crate) use bound::Binding;
 pub(crate) use mode::IfThreadSafe;
 pub use mode::{BoxFuture, BoxStream, MaybeSend, MaybeSync};
 
@@ -187,7 +228,8 @@ pub trait AsyncRuntime: Clone + MaybeSend + MaybeSync + 'static {
 /// Runs nodes on tokio: on the current runtime, or on the current `LocalSet` with the feature `single-threaded`.
 ///
 /// [`AsyncRuntime::spawn`] panics outside a tokio runtime, so [`Raft::start`](crate::Raft::start) must be called
-/// inside one. The runtime needs its timer enabled.
+/// inside one. The runtime needs its timer enabled. The node's tasks and timers then stay on that runtime, and its handles
+/// [work from any thread](crate::guide::network#calling-from-other-threads).
 #[cfg(feature = "tokio")]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TokioRuntime;

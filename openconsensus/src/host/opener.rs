@@ -90,7 +90,7 @@ where
             lock(&host.stored).insert(group, Stored::Node(id));
             let context = HostContext { id, group, host_state: host.state.clone() };
             let shared = host.workers.start(context, config, start, &*network, stores).await;
-            shared.map(Raft::new).map_err(OpenError::Start)
+            shared.map(|shared| Raft::new(shared, host.binding.clone())).map_err(OpenError::Start)
         };
         runtime.spawn(AssertUnwindSafe(started).catch_unwind().map(move |result| {
             opening.result = result.unwrap_or_else(|panic| {

@@ -24,7 +24,7 @@ use crate::host::Host;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::network::{NetworkError, RaftNetwork};
 use crate::raft::Raft;
-use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
+use crate::runtime::{AsyncRuntime, Binding, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::storage::owner::Owner;
 use crate::transport::receiver::Receiver;
 use crate::transport::request_network::RequestNetworkLimits;
@@ -132,7 +132,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
         id: C::NodeId,
         node: C::Node,
     ) -> Self {
-        let (executor, limits): (Arc<dyn Executor>, _) = (Arc::new(runtime), transport.limits());
+        let (binding, limits) = (Binding::default(), transport.limits());
+        let executor: Arc<dyn Executor> = Arc::new(binding.bind(runtime));
         let timeout = Duration::from_millis(limits.request_timeout_ms);
         let cluster: String = cluster.into();
         let client = Arc::new(Client {
@@ -146,7 +147,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
             node,
             codec: PhantomData,
         });
-        let lanes = Lanes::new(executor.clone(), client.clone(), limits);
+        let lanes = Lanes::new(executor.clone(), binding, client.clone(), limits);
         let replies = Replies::new(executor.clone(), client.call_bytes_max);
         let (inbound, uploads) = (Inbound::new(executor.clone(), timeout), Uploads::new(executor, timeout));
         Self { inner: Arc::new(Inner { client, lanes, inbound, replies, uploads }) }
@@ -155,23 +156,24 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
     /// Connects the node that this network was given to. Until then, peers cannot reach it. Does not keep it
     /// alive.
     pub fn attach(&self, raft: &Raft<C>) {
-        self.attach_receiver(Arc::new(raft.downgrade()));
+        self.inner.lanes.attach(Arc::new(raft.downgrade()), raft.binding());
     }
 
     /// As [`attach`](Self::attach), for a host.
     pub fn attach_host(&self, host: &Host<C>) {
-        self.attach_receiver(Arc::new(host.downgrade()));
+        self.inner.lanes.attach(Arc::new(host.downgrade()), host.binding());
     }
 
-    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive.
+    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive, and runs its tasks on
+    /// the runtime from which this is called.
     pub fn attach_receiver(&self, receiver: Arc<dyn Receiver<C>>) {
-        self.inner.lanes.attach(receiver);
+        self.inner.lanes.attach(receiver, &Binding::current());
     }
 
     /// Handles the request of a peer's [`ByteTransport::call`], and returns the response for it.
     ///
     /// Run calls concurrently, because one may wait for an earlier one that it has overtaken. It also waits up
-    /// to 5 ms for the node's replies, which the response carries. It is safe to cancel.
+    /// to 5 ms for the node's replies, which the response carries. It is safe to cancel, and works on any thread or executor.
     ///
     /// # Errors
     ///

@@ -24,7 +24,7 @@ use crate::host::Host;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::network::{NetworkError, RaftNetwork, no_schema_exchange};
 use crate::raft::Raft;
-use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
+use crate::runtime::{AsyncRuntime, Binding, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::sync::lock;
 use crate::transport::receiver::Receiver;
 use crate::types::{Schema, TypeConfig};
@@ -160,9 +160,10 @@ where
     /// A network that delivers through `transport`. Its tasks run on `runtime`, one and up to three for each peer,
     /// and end when they are idle or the last clone is dropped.
     pub fn new(runtime: R, transport: T, limits: RequestNetworkLimits) -> Self {
-        let transport = Arc::new(transport);
+        let (transport, binding) = (Arc::new(transport), Binding::default());
+        let executor = Arc::new(binding.bind(runtime));
         let lanes =
-            AssertUnwindSafe(Lanes::new(Arc::new(runtime), Arc::new(InOrder(transport.clone())), limits));
+            AssertUnwindSafe(Lanes::new(executor, binding, Arc::new(InOrder(transport.clone())), limits));
         Self {
             inner: Arc::new(Inner { transport, lanes, remembered: Mutex::default(), runtime: PhantomData }),
         }
@@ -171,17 +172,18 @@ where
     /// Reports unreachable peers to `raft`, which then sends them less, and derives the timeouts of calls
     /// from its election timeout. Does not keep the node alive.
     pub fn attach(&self, raft: &Raft<C>) {
-        self.attach_receiver(Arc::new(raft.downgrade()));
+        self.inner.lanes.attach(Arc::new(raft.downgrade()), raft.binding());
     }
 
     /// As [`attach`](Self::attach), for the host that this network was given to.
     pub fn attach_host(&self, host: &Host<C>) {
-        self.attach_receiver(Arc::new(host.downgrade()));
+        self.inner.lanes.attach(Arc::new(host.downgrade()), host.binding());
     }
 
-    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive.
+    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive, and runs its tasks on
+    /// the runtime from which this is called.
     pub fn attach_receiver(&self, receiver: Arc<dyn Receiver<C>>) {
-        self.inner.lanes.attach(receiver);
+        self.inner.lanes.attach(receiver, &Binding::current());
     }
 
     /// Reports unreachable peers to a callback instead, which must not block. Every call then has the whole

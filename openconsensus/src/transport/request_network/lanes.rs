@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::message::{Body, Message, WriteAnswer};
 use crate::network::NetworkError;
-use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync};
+use crate::runtime::{AsyncRuntime, Binding, BoxFuture, MaybeSend, MaybeSync};
 use crate::sync::clock::Clock;
 use crate::sync::lock;
 use crate::transport::receiver::Receiver;
@@ -96,6 +96,8 @@ type Table<C> = BTreeMap<(<C as TypeConfig>::NodeId, Kind), Lane<C>>;
 
 pub(super) struct Shared<C: TypeConfig> {
     pub(super) executor: Arc<dyn Executor>,
+    /// That of `executor`.
+    binding: Binding,
     pub(super) carrier: Arc<dyn Carrier<C>>,
     pub(super) contacts: Arc<Contacts<C>>,
     pub(super) limits: RequestNetworkLimits,
@@ -108,12 +110,14 @@ pub(super) struct Shared<C: TypeConfig> {
 impl<C: TypeConfig> Lanes<C> {
     pub(crate) fn new(
         executor: Arc<dyn Executor>,
+        binding: Binding,
         carrier: Arc<dyn Carrier<C>>,
         limits: RequestNetworkLimits,
     ) -> Self {
         Self(Arc::new(Shared {
             contacts: Contacts::new(executor.clone(), carrier.clone()),
             executor,
+            binding,
             carrier,
             limits,
             lanes: Mutex::default(),
@@ -130,8 +134,9 @@ impl<C: TypeConfig> Lanes<C> {
         &self.0.contacts
     }
 
-    /// Sets the local node, which gets unreachable reports and supplies the election timeout.
-    pub(crate) fn attach(&self, receiver: Arc<dyn Receiver<C>>) {
+    /// Sets the local node, which gets unreachable reports, and supplies the election timeout and the runtime context.
+    pub(crate) fn attach(&self, receiver: Arc<dyn Receiver<C>>, binding: &Binding) {
+        self.0.binding.adopt(binding);
         let _previous = lock(&self.0.receiver).replace(receiver);
         // A node sends while it starts, and those calls must not keep the whole request timeout.
         let peers: Vec<_> = lock(&self.0.lanes).keys().map(|(peer, _)| *peer).collect();
