@@ -27,7 +27,6 @@ pub(crate) use state::event::{CompareCall, Event, Reader, Recall, Request, Schem
 pub(crate) use state::leadership::{Current, Leadership};
 pub(crate) use state::published::Published;
 pub(crate) use state::shared::Shared;
-pub(crate) use state::task::panic_text;
 pub(crate) use write::queue::{EnqueueError, EnqueueMode, write_bytes};
 pub(crate) use write::responders::{BatchResponse, ResponseHandle};
 

@@ -3,6 +3,7 @@
 mod change;
 mod compare;
 mod join;
+mod panic;
 
 use std::collections::BTreeSet;
 
@@ -14,6 +15,7 @@ pub(crate) use change::check_member;
 pub use change::{ChangeMembershipError, TransferError};
 pub use compare::CompareError;
 pub use join::JoinError;
+pub(crate) use panic::panic_text;
 
 /// The node has stopped and must be restarted. Every later call returns the same value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,5 +1,7 @@
 //! The network trait.
 
+pub(crate) mod panics;
+
 use std::future::Future;
 
 use anyerror::AnyError;
@@ -20,6 +22,8 @@ use crate::types::{Schema, TypeConfig};
 /// The receiver checks the sender's cluster and the target node, then calls [`Raft::receive`](crate::Raft::receive) or
 /// [`Raft::receive_snapshot`](crate::Raft::receive_snapshot). Report unreachable peers with
 /// [`Raft::report_unreachable`](crate::Raft::report_unreachable).
+///
+/// Once the node runs, a panic in a method or future of the network fails only that call, and is logged.
 ///
 /// See [the guide](crate::guide::network).
 pub trait RaftNetwork<C: TypeConfig>: MaybeSend + MaybeSync + 'static {

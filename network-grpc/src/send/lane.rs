@@ -1,12 +1,13 @@
 //! The task of one lane: keeps a call to the peer open, and reconnects when it fails.
 
 use std::marker::PhantomData;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures::stream::BoxStream;
-use futures::{StreamExt, stream};
+use futures::{FutureExt as _, StreamExt, stream};
 use openconsensus::{EntryCodec, Schema, TypeConfig};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -63,7 +64,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
             // The value never changes, so this resolves when the network is dropped.
             _ = network.changed() => {}
             _ = retired.wait_for(|retired| *retired) => {}
-            () = self.reconnect() => {}
+            () = self.reconnect_despite_panics() => {}
         }
         self.link().closed();
         // Releases callers of `peer_schema`.
@@ -73,6 +74,21 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
 
     fn link(&self) -> &Link<C> {
         self.peer.link(self.lane)
+    }
+
+    /// A panic of the application's connector or resolver fails one connection. No other task would take over this lane.
+    async fn reconnect_despite_panics(&self) {
+        while let Err(panic) = AssertUnwindSafe(self.reconnect()).catch_unwind().await {
+            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+            let reason =
+                format!("the transport has panicked: {}", text.unwrap_or("a panic without a message"));
+            self.link().closed();
+            self.link().failed(PeerErrorKind::Unreachable, self.describe(&self.address, &reason));
+            self.reporter.report_unreachable(self.peer.id);
+            self.link().queue.clear();
+            let (config, ms) = (&self.local.config, Duration::from_millis);
+            self.link().back_off(ms(config.backoff_ms_max), ms(config.backoff_ms_min)).await;
+        }
     }
 
     /// Never returns. Dropping it closes the connection.

@@ -95,13 +95,10 @@ impl<C: TypeConfig> Round<C> {
         })
     }
 
-    /// Sends the collected messages. A host survives a panic of its network, which one group's message may have caused.
-    pub(crate) fn flush(&mut self, is_hosted: bool) {
+    /// Sends the collected messages. A panic of the network loses one batch.
+    pub(crate) fn flush(&mut self) {
         self.outbox.flush(|peer, node, messages| {
-            let send = || self.environment.send(peer, node, messages);
-            if !is_hosted {
-                send();
-            } else if let Err(reason) = guarded(send) {
+            if let Err(reason) = guarded(|| self.environment.send(peer, node, messages)) {
                 tracing::error!(name: "raft.network.panicked", host = %self.id, %peer, %reason, "dropped a batch of messages");
             }
         });

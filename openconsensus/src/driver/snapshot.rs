@@ -19,8 +19,9 @@ use crate::driver::state::throttle::Priority;
 use crate::engine::{Input, SnapshotId};
 use crate::error::Fatal;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, SnapshotPart};
+use crate::network::panics::Contained;
 use crate::network::{NetworkError, RaftNetwork};
-use crate::runtime::snapshot_stream;
+use crate::runtime::{SnapshotStream, snapshot_stream};
 use crate::storage::Snapshot;
 use crate::storage::witness::without_state;
 use crate::sync::clock::reached;
@@ -171,8 +172,7 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
 
     async fn send_part(&self) -> Result<InstallSnapshotResponse, PartError> {
         let began = self.shared.clock.now();
-        let (host, data) = (C::host(self.peer), self.outgoing.part());
-        let sending = self.network.send_snapshot(host, &self.node, self.request.clone(), data);
+        let sending = self.call(self.request.clone(), self.outgoing.part());
         let result = select_biased! {
             result = pin!(sending.fuse()) => result,
             error = pin!(self.timed_out(began).fuse()) => return Err(error),
@@ -241,7 +241,7 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
                 return None;
             }
             let empty = snapshot_stream(stream::empty());
-            let probing = self.network.send_snapshot(C::host(self.peer), &self.node, request.clone(), empty);
+            let probing = self.call(request.clone(), empty);
             select_biased! {
                 result = pin!(probing.fuse()) => match result {
                     Ok(response) => return Some(response),
@@ -252,6 +252,15 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
                 () = pin!(reached(clock, deadline.min(now + self.progress_timeout() / 4)).fuse()) => {}
             }
         }
+    }
+
+    fn call(
+        &self,
+        request: InstallSnapshot<C>,
+        data: SnapshotStream,
+    ) -> Contained<'static, C::NodeId, InstallSnapshotResponse> {
+        let host = C::host(self.peer);
+        Contained::begin(host, || Box::pin(self.network.send_snapshot(host, &self.node, request, data)))
     }
 
     fn progress_timeout(&self) -> Duration {

@@ -276,20 +276,15 @@ fn log_panic_stops_node_with_unknown_outcome() {
 }
 
 #[test]
-fn network_panic_stops_node_and_fails_all_requests() {
+fn network_panic_loses_only_its_messages() {
     let node = Node::leader_without_peers();
-    let mut read = Box::pin(node.raft.read());
-    assert!(node.runtime.run_until(read.as_mut()).is_some(), "a learner need not confirm");
     node.network.with(|state| state.panics = true);
-    let mut write = Box::pin(node.raft.write(1));
-    let mut snapshot = Box::pin(node.raft.snapshot());
-    drop((write.as_mut().now_or_never(), snapshot.as_mut().now_or_never()));
-    // The heartbeat triggers the panic, unless the write already has.
+    node.write(1).unwrap();
     node.runtime.advance(Duration::from_millis(100));
-    assert!(matches!(node.runtime.run_until(write).unwrap(), Err(WriteError::Unknown { .. })));
-    let reason = Fatal::Panicked("a bug in send".to_owned());
-    assert_eq!(node.runtime.run_until(snapshot).unwrap(), Err(SnapshotError::Fatal(reason.clone())));
-    node.check_stopped(&reason);
+    node.network.with(|state| (state.panics, state.sent) = (false, Vec::new()));
+    node.runtime.advance(Duration::from_millis(100));
+    node.write(2).unwrap();
+    assert!(node.network.with(|state| !state.sent.is_empty()));
 }
 
 #[test]

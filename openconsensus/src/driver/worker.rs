@@ -72,7 +72,6 @@ pub(crate) struct Worker<C: TypeConfig> {
     counted: Vec<Counted>,
     timer: Timer,
     pacing: Pacing,
-    is_hosted: bool,
 }
 
 impl<C: TypeConfig> Worker<C> {
@@ -97,7 +96,6 @@ impl<C: TypeConfig> Worker<C> {
             counted: Vec::new(),
             timer: Timer::new(resources.clock.clone()),
             pacing: Pacing::new(round.now, resources.host.is_none()),
-            is_hosted: resources.host.is_some(),
             round,
         };
         (Box::new(worker), WorkerHandle { resources, events: Arc::downgrade(&events) })
@@ -106,7 +104,7 @@ impl<C: TypeConfig> Worker<C> {
     pub(crate) fn run(mut self: Box<Self>) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             guarded(|| self.poll(cx)).unwrap_or_else(|panic| {
-                // Visits catch their own panics, so this one came from the runtime or a standalone node's network.
+                // Visits catch their own panics, so this one came from the runtime.
                 self.slots.remove_all(&mut self.round, &panic);
                 self.counted.clear();
                 cx.waker().wake_by_ref();
@@ -138,7 +136,7 @@ impl<C: TypeConfig> Worker<C> {
             if self.slots.due() == 0 {
                 self.counted.clear();
             }
-            self.round.flush(self.is_hosted);
+            self.round.flush();
         }
         if !self.try_park(has_worked, cx) {
             cx.waker().wake_by_ref();

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use crate::driver::monitor::{Actions, Outgoing};
 use crate::engine::Input;
 use crate::network::RaftNetwork;
+use crate::network::panics::contain;
 use crate::runtime::AsyncRuntime;
 use crate::sync::clock::reached;
 use crate::sync::lock;
@@ -33,7 +34,7 @@ where
         };
         let Actions { send, silent, wake, down, up } = lock(&host.state.monitor).tick(now);
         for Outgoing { host, address, messages } in send {
-            network.send(host, address.as_ref(), messages);
+            let _ = contain(host, || network.send(host, address.as_ref(), messages));
         }
         host.on_silent_hosts(silent);
         wake.into_iter().for_each(|group| host.send_input(group, Input::Wake));

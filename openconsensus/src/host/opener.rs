@@ -10,8 +10,8 @@ use anyerror::AnyError;
 use futures::FutureExt;
 
 use crate::config::ValidConfig;
-use crate::driver::{HostContext, panic_text};
-use crate::error::OpenError;
+use crate::driver::HostContext;
+use crate::error::{OpenError, panic_text};
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync};

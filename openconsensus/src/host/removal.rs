@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::channel::oneshot;
 
-use crate::driver::panic_text;
+use crate::error::panic_text;
 use crate::monitoring::metrics::{RaftMetrics, Standing};
 use crate::raft::Raft;
 use crate::sync::lock;

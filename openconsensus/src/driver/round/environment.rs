@@ -7,6 +7,7 @@ use crate::driver::snapshot::{self, Transfer};
 use crate::driver::state::shared::Shared;
 use crate::driver::state::task::spawn;
 use crate::message::Message;
+use crate::network::panics::{Contained, contain};
 use crate::network::{NetworkError, RaftNetwork};
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
 use crate::types::{Schema, TypeConfig};
@@ -48,7 +49,7 @@ impl<C: TypeConfig, R: AsyncRuntime, N: RaftNetwork<C>> Environment<C> for (R, A
     }
 
     fn failure(&self, host: C::NodeId) -> Option<NetworkError> {
-        self.1.failure(host)
+        contain(host, || self.1.failure(host)).unwrap_or_else(Some)
     }
 
     fn peer_schema(
@@ -56,6 +57,6 @@ impl<C: TypeConfig, R: AsyncRuntime, N: RaftNetwork<C>> Environment<C> for (R, A
         host: C::NodeId,
         node: &C::Node,
     ) -> BoxFuture<'static, Result<Schema, NetworkError>> {
-        self.1.peer_schema(host, node)
+        Box::pin(Contained::begin(host, || self.1.peer_schema(host, node)))
     }
 }

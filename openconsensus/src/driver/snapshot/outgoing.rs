@@ -15,6 +15,7 @@ use futures::stream::{empty, try_unfold};
 use crate::config::{PIECE_BYTES_MAX, RESUME_BUFFER_BYTES_MAX};
 use crate::driver::state::integrity::{Checksum, checked};
 use crate::driver::state::shared::Shared;
+use crate::driver::state::task::guarded;
 use crate::message::ReceivedSnapshot;
 use crate::runtime::{SnapshotStream, snapshot_stream};
 use crate::sync::clock::reached;
@@ -101,7 +102,7 @@ impl<C: TypeConfig> Outgoing<C> {
             source.parts
         };
         snapshot_stream(try_unfold(self.clone(), move |this| async move {
-            let piece = poll_fn(|cx| lock(&this.source).poll_piece(number, cx)).await?;
+            let piece = poll_fn(|cx| this.poll_piece(number, cx)).await?;
             let clock = &this.shared.clock;
             let mut at = clock.now();
             if let Some(piece) = &piece {
@@ -114,6 +115,14 @@ impl<C: TypeConfig> Outgoing<C> {
             }
             Ok(piece.map(|piece| (piece, this)))
         }))
+    }
+
+    /// The network polls the state machine's stream. A panic in that must stop the node, and not pass for the network's.
+    fn poll_piece(&self, number: u64, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
+        guarded(|| lock(&self.source).poll_piece(number, cx)).unwrap_or_else(|panic| {
+            self.shared.stop((*panic).clone());
+            Poll::Ready(Err(io::Error::other(panic)))
+        })
     }
 
     /// Makes the next part start at the peer's offset. Fails if those bytes are no longer retained, or if the peer's

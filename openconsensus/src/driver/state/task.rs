@@ -1,6 +1,5 @@
 //! Runs a node's background work, and turns panics into errors.
 
-use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -8,7 +7,7 @@ use std::task::{Context, Poll};
 use futures::FutureExt;
 use tracing::Instrument;
 
-use crate::error::Fatal;
+use crate::error::{Fatal, panic_text};
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
 use crate::sync::TaskGuard;
 use crate::types::TypeConfig;
@@ -76,10 +75,4 @@ pub(crate) fn poll_guarded<T>(
     cx: &mut Context<'_>,
 ) -> Poll<Result<T, Box<Fatal>>> {
     guarded(|| future.poll_unpin(cx).map(Ok)).unwrap_or_else(|panic| Poll::Ready(Err(panic)))
-}
-
-pub(crate) fn panic_text(panic: &dyn Any) -> String {
-    let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("a panic without a message").to_owned()
 }

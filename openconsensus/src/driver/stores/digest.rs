@@ -6,7 +6,7 @@ use std::panic::AssertUnwindSafe;
 use futures::channel::oneshot;
 use futures::{FutureExt, select_biased};
 
-use crate::driver::state::task::panic_text;
+use crate::error::panic_text;
 use crate::message::DigestStatus;
 use crate::runtime::BoxFuture;
 use crate::types::Index;

@@ -7,12 +7,14 @@ use std::{fmt, io};
 
 use anyerror::AnyError;
 use bytes::Bytes;
+use futures::TryFutureExt;
 use futures::future::{poll_immediate, try_join_all};
 
 use crate::codec::EntryCodec;
 use crate::codec::form::Field;
 use crate::message::Message;
 use crate::network::NetworkError;
+use crate::network::panics::{Contained, contain};
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync};
 use crate::sync::clock::within;
 use crate::sync::lock;
@@ -40,7 +42,7 @@ pub(super) trait Transport<C: TypeConfig>: MaybeSend + MaybeSync {
         peer: C::NodeId,
         node: &'a C::Node,
         request: Vec<u8>,
-    ) -> BoxFuture<'a, io::Result<Vec<u8>>>;
+    ) -> Contained<'a, C::NodeId, Vec<u8>>;
 
     fn forget(&self, peer: C::NodeId, node: &C::Node);
 }
@@ -51,12 +53,13 @@ impl<C: TypeConfig, T: ByteTransport<C>> Transport<C> for T {
         peer: C::NodeId,
         node: &'a C::Node,
         request: Vec<u8>,
-    ) -> BoxFuture<'a, io::Result<Vec<u8>>> {
-        Box::pin(self.call(peer, node, request))
+    ) -> Contained<'a, C::NodeId, Vec<u8>> {
+        let unreachable = |error: io::Error| NetworkError::Unreachable(AnyError::new(&error));
+        Contained::begin(peer, || Box::pin(self.call(peer, node, request).map_err(unreachable)))
     }
 
     fn forget(&self, peer: C::NodeId, node: &C::Node) {
-        ByteTransport::forget(self, peer, node);
+        let _ = contain(peer, || ByteTransport::forget(self, peer, node));
     }
 }
 
@@ -229,8 +232,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
     }
 
     async fn call_encoded(&self, target: &Target<C>, request: Vec<u8>) -> Result<Response, NetworkError> {
-        let response = self.transport.call_boxed(target.peer, &target.node, request).await;
-        let response = response.map_err(|error| NetworkError::Unreachable(AnyError::new(&error)))?;
+        let response = self.transport.call_boxed(target.peer, &target.node, request).await?;
         let response = Response::decode(response.into()).map_err(aborted)?;
         if let Response::Refused(_) = response {
             // The address may resolve to the right node later, but a kept connection would still reach this one.

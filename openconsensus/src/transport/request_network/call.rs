@@ -1,21 +1,19 @@
 //! `Call`: a call in flight.
 
-use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
-use anyerror::AnyError;
 use futures::FutureExt;
 use futures::future::{MaybeDone, maybe_done};
 
 use crate::network::NetworkError;
-use crate::runtime::{BoxFuture, MaybeSend};
+use crate::network::panics::Contained;
 use crate::sync::clock::Clock;
 use crate::types::TypeConfig;
 
 pub(super) struct Call<C: TypeConfig> {
-    response: MaybeDone<BoxFuture<'static, Result<(), NetworkError>>>,
+    response: MaybeDone<Contained<'static, C::NodeId, ()>>,
     pub(super) node: C::Node,
     pub(super) began: Instant,
     /// How long it took, once it has returned.
@@ -34,14 +32,10 @@ impl<C: TypeConfig> Call<C> {
         began: Instant,
         node: C::Node,
         bytes: u64,
-        carried: impl Future<Output = Result<(), NetworkError>> + MaybeSend + 'static,
+        carried: Contained<'static, C::NodeId, ()>,
     ) -> Self {
-        let panicked = |_| Err(NetworkError::Unreachable(AnyError::error("the transport has panicked")));
-        let response: BoxFuture<'static, _> =
-            Box::pin(async move { AssertUnwindSafe(carried).catch_unwind().await.unwrap_or_else(panicked) });
-        let response = maybe_done(response);
         Self {
-            response,
+            response: maybe_done(carried),
             node,
             began,
             elapsed: Duration::ZERO,

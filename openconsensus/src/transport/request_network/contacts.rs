@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
+use crate::network::panics::contain;
 use crate::sync::clock::within;
 use crate::sync::lock;
 use crate::types::TypeConfig;
@@ -103,6 +104,6 @@ impl<C: TypeConfig> Contacts<C> {
             state.sweeper = None;
         }
         drop(state);
-        unused.iter().for_each(|(peer, node)| self.carrier.forget(*peer, node));
+        unused.iter().for_each(|(peer, node)| drop(contain(peer, || self.carrier.forget(*peer, node))));
     }
 }

@@ -10,6 +10,7 @@ use anyerror::AnyError;
 
 use crate::message::Message;
 use crate::network::NetworkError;
+use crate::network::panics::{Contained, contain};
 use crate::sync::clock::Timer;
 use crate::sync::lock;
 use crate::types::TypeConfig;
@@ -197,7 +198,7 @@ impl<C: TypeConfig> Delivery<C> {
         let (receiver, progress) = (self.shared.receiver(), self.progress.clone());
         let batch = Batch { peer: self.peer, node: node.clone(), position, messages, receiver, progress };
         let carried = self.shared.contacts.during(self.peer, &node, self.shared.carrier.clone().carry(batch));
-        self.calls.push_back(Call::new(now, node, bytes, carried));
+        self.calls.push_back(Call::new(now, node, bytes, Contained::begin(self.peer, || Box::pin(carried))));
         let load_bytes = self.bytes_in_flight();
         self.calls.iter_mut().for_each(|call| call.load_bytes = call.load_bytes.max(load_bytes));
     }
@@ -308,7 +309,7 @@ impl<C: TypeConfig> Delivery<C> {
     fn report(&self) {
         if let Some(receiver) = self.shared.receiver() {
             self.update_lane(Lane::discard_appends);
-            receiver.report_unreachable(self.peer);
+            let _ = contain(self.peer, || receiver.report_unreachable(self.peer));
         }
     }
 

@@ -208,13 +208,15 @@ impl<C: TypeConfig> Lanes<C> {
         }
         let mut lanes = lock(&self.0.lanes);
         let entry = lanes.entry((peer, kind));
-        let is_new = matches!(entry, Entry::Vacant(_));
+        // This calls the transport. If that panics, no lane may be left without its task.
+        let delivery = matches!(entry, Entry::Vacant(_))
+            .then(|| Box::pin(Delivery::new(self.0.clone(), peer, kind).run()));
         let lane = entry.or_insert_with(|| Lane::new(node.clone()));
         lane.push(node, messages, self.0.limits.queue_bytes_max);
         let task = lane.task.take();
         drop(lanes);
-        if is_new {
-            self.0.executor.spawn_boxed(Box::pin(Delivery::new(self.0.clone(), peer, kind).run()));
+        if let Some(delivery) = delivery {
+            self.0.executor.spawn_boxed(delivery);
         } else if let Some(task) = task {
             task.wake();
         }
