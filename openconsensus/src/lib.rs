@@ -23,6 +23,7 @@
 //! | Create a cluster | [`Raft::initialize`], or [`import_cluster`] if there is data already |
 //! | Write | [`Session::write`], on a [`Raft::session`]. It retries, and applies the command exactly once. [The other calls](guide::writes#which-call) are for special needs |
 //! | Read | [`Raft::read`], and then query your own state |
+//! | Watch the state | [`Observed`], around the state machine |
 //! | Add a node | [`Raft::add_learner`], and then [`Raft::promote`] |
 //! | Shut down | [`Raft::leave`] |
 //!
@@ -128,6 +129,7 @@ pub use runtime::{
 };
 pub use session::{NumberedWrite, SessionNumbers, SessionRow, Sessions};
 pub use storage::first_term::RepairOptions;
+pub use storage::observed::{Observed, StateChange};
 pub use storage::owner::Owner;
 pub use storage::split::begin_split_off;
 pub use storage::witness::{OrWitness, Witness, WitnessStorage};

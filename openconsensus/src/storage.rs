@@ -3,6 +3,7 @@
 mod batch;
 pub(crate) mod first_term;
 mod free_space;
+pub(crate) mod observed;
 pub(crate) mod owner;
 mod position;
 pub(crate) mod split;
@@ -239,7 +240,7 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// Loads the stored [session rows](ApplyBatch::session_rows) with [`Sessions::load`]. Called after
     /// [`applied_state`](Self::applied_state) and after each snapshot install, so snapshots must contain all rows.
     ///
-    /// The default, `None`, disables session writes.
+    /// The default, `None`, disables session writes. A wrapper must forward it.
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
         std::future::ready(Ok(None))
     }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use openconsensus::{
     AnyError, AppliedState, ApplyBatch, BoxFuture, Config, InstallSnapshot, InstallSnapshotResponse, Message,
-    NetworkError, Raft, RaftNetwork, RaftStateMachine, RoleName, Snapshot, SnapshotMeta, SnapshotStream,
-    TokioRuntime, Tuning, TypeConfig,
+    NetworkError, Observed, Raft, RaftNetwork, RaftStateMachine, RoleName, Snapshot, SnapshotMeta,
+    SnapshotStream, StateChange, TokioRuntime, Tuning, TypeConfig,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::MemLog;
@@ -127,7 +127,8 @@ impl<C: TypeConfig<Command: Checksum, Response = u64>> RaftStateMachine<C> for C
 }
 
 /// Three voters with a leader. With `APPLY_TASKS`, their state machines apply in tasks instead of inline.
-pub struct Nodes<const APPLY_TASKS: bool = false> {
+/// With `OBSERVED`, they are wrapped in [`Observed`], with a callback that does nothing.
+pub struct Nodes<const APPLY_TASKS: bool = false, const OBSERVED: bool = false> {
     nodes: BTreeMap<u64, Raft<Types>>,
     leader: Raft<Types>,
 }
@@ -139,7 +140,7 @@ impl Nodes {
     }
 }
 
-impl<const APPLY_TASKS: bool> Cluster for Nodes<APPLY_TASKS> {
+impl<const APPLY_TASKS: bool, const OBSERVED: bool> Cluster for Nodes<APPLY_TASKS, OBSERVED> {
     type Client = Raft<Types>;
 
     async fn start(heartbeat_interval_ms: u64) -> Result<Self, Failure> {
@@ -156,7 +157,13 @@ impl<const APPLY_TASKS: bool> Cluster for Nodes<APPLY_TASKS> {
         for id in 1..=3 {
             let network = Direct { id, nodes: known.clone() };
             let counter = Counter::<Types>::default().may_block(APPLY_TASKS);
-            let raft = Raft::start(id, config.clone(), TokioRuntime, network, MemLog::new(), counter).await?;
+            let raft = if OBSERVED {
+                let observed =
+                    Observed::new(counter, |change: StateChange<'_, Types>| _ = std::hint::black_box(change));
+                Raft::start(id, config.clone(), TokioRuntime, network, MemLog::new(), observed).await?
+            } else {
+                Raft::start(id, config.clone(), TokioRuntime, network, MemLog::new(), counter).await?
+            };
             nodes.insert(id, raft);
         }
         let _ = known.set(nodes.clone());

@@ -41,6 +41,9 @@ struct Args {
     /// Only this contender
     #[arg(long, value_enum)]
     only: Option<Contender>,
+    /// Also run openconsensus with its state machines wrapped in `Observed`
+    #[arg(long)]
+    observed: bool,
 }
 
 /// How tasks are assigned to threads.
@@ -97,9 +100,17 @@ fn main() -> Result<(), Failure> {
         let is_wanted = |contender| args.only.is_none_or(|only| only == contender);
         if is_wanted(Contender::Openconsensus) {
             contenders.push(("openconsensus", Box::new(ours)));
+            if args.observed {
+                let observed = |_| round::round::<ours::Nodes<true, true>>(topology, work, options);
+                contenders.push(("openconsensus, observed", Box::new(observed)));
+            }
         }
         if is_wanted(Contender::InlineApply) {
             contenders.push(("openconsensus, inline apply", Box::new(inline)));
+            if args.observed {
+                let observed = |_| round::round::<ours::Nodes<false, true>>(topology, work, options);
+                contenders.push(("openconsensus, inline apply, observed", Box::new(observed)));
+            }
         }
         if is_wanted(Contender::Openraft) {
             contenders.push(("openraft", Box::new(theirs)));
