@@ -3,6 +3,7 @@
 mod batch;
 pub(crate) mod first_term;
 mod free_space;
+pub(crate) mod hidden;
 pub(crate) mod observed;
 pub(crate) mod owner;
 mod position;

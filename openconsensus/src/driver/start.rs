@@ -15,12 +15,12 @@ use crate::message::Message;
 use crate::network::RaftNetwork;
 use crate::runtime::AsyncRuntime;
 use crate::session::Sessions;
-use crate::storage::owner;
-use crate::storage::{LogState, RaftLogStorage, RaftStateMachine};
+use crate::storage::{LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
+use crate::storage::{hidden, owner};
 use crate::types::{GroupId, TypeConfig};
 
 use super::hosting::host_context::HostContext;
-use super::recovery::recover::{corruption, load, recover, state_machine_error};
+use super::recovery::recover::{CachingReader, corruption, load, recover, state_machine_error};
 use super::recovery::{log_sizes, lost_ids};
 use super::replica::Replica;
 use super::snapshot::first_flush::FirstFlush;
@@ -136,10 +136,7 @@ async fn start<C: TypeConfig>(
     let state = load(&mut log).await?;
     let (recovered, snapshot_bytes, mut cached) =
         recover(id, &runtime, config.tuning.append_bytes_max, state, &mut log, &mut state_machine).await?;
-    let membership = &recovered.memberships.last().unwrap_or(&recovered.applied.membership).membership;
-    owner::check_store(id, recovered.hard_state.store, membership)?;
-    owner::check_network(id, network.owner().as_ref(), membership)?;
-    lost_ids::check(&recovered)?;
+    check_ids(id, &recovered, network)?;
     // A host warns once for all its nodes.
     if context.is_none() {
         let parts =
@@ -147,15 +144,14 @@ async fn start<C: TypeConfig>(
         owner::warn_of_mismatches(id, &parts);
     }
     let sizes = log_sizes::sample(&mut cached, recovered.purged.index + 1..recovered.last.index + 1).await;
-    let reader = cached.log;
     let recovered = Recovered { is_watched: context.is_some(), ..recovered };
     let applied = recovered.applied.clone();
     let sessions = state_machine.sessions().await.map_err(state_machine_error("reading its sessions"))?;
     let flush = state_machine.make_durable();
-    tracing::info!(
-        name: "raft.started", node = %id, term = recovered.hard_state.term, purged = %recovered.purged,
-        last = %recovered.last, applied = %applied.last_applied, snapshot = %recovered.snapshot, "node started"
-    );
+    let probes_sessions = !state_machine.is_witness()
+        && check_defaults(&recovered, &cached, sessions.is_some(), flush.is_some());
+    let reader = cached.log;
+    log_start(&recovered, sessions.is_some(), flush.is_some());
     let now = runtime.now();
     let stored = log_state(&recovered);
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
@@ -184,13 +180,61 @@ async fn start<C: TypeConfig>(
     }
     let catch_up = catch_up(reader.clone());
     let first_flush = FirstFlush::begin(flush, &applied, &runtime, &shared)?;
-    let applier =
-        Applier { first_flush, state_machine, reader, applied, sessions, runtime, shared: shared.clone() };
+    let applier = Applier {
+        first_flush,
+        state_machine,
+        reader,
+        applied,
+        sessions,
+        probes_sessions,
+        runtime,
+        shared: shared.clone(),
+    };
     let machine = Machine::new(applier);
     let writer = LogWriter::new(log, stored);
     let replica = Replica::new(engine, shared.clone(), context, writer, machine, catch_up, log_hold);
     worker.push(WorkerEvent::Start(Box::new(replica)));
     Ok(shared)
+}
+
+/// Warns if the stored data shows that the state machine has had methods which it now leaves at their defaults. Returns whether
+/// only the first batch can tell that it hides sessions.
+fn check_defaults<C: TypeConfig>(
+    recovered: &Recovered<C>,
+    log: &CachingReader<C, impl RaftLogReader<C>>,
+    has_sessions: bool,
+    has_flush: bool,
+) -> bool {
+    // A split-off group begins with a purged log, and without a snapshot.
+    let is_split_off = recovered.applied.membership.membership.is_split_off();
+    if !has_flush && recovered.snapshot.index < recovered.purged.index && !is_split_off {
+        hidden::warn_of_durability(&recovered.id);
+    }
+    if !has_sessions && log.has_session_write() {
+        hidden::warn_of_sessions(&recovered.id, "the log has session writes");
+        return false;
+    }
+    !has_sessions
+}
+
+fn log_start<C: TypeConfig>(recovered: &Recovered<C>, sessions: bool, stored_once: bool) {
+    tracing::info!(
+        name: "raft.started", node = %recovered.id, term = recovered.hard_state.term, purged = %recovered.purged,
+        last = %recovered.last, applied = %recovered.applied.last_applied, snapshot = %recovered.snapshot,
+        sessions, stored_once, "node started"
+    );
+}
+
+/// Checks the recovered membership against the ids of the node, its store and its network.
+fn check_ids<C: TypeConfig>(
+    id: C::NodeId,
+    recovered: &Recovered<C>,
+    network: &impl RaftNetwork<C>,
+) -> Result<(), StartError> {
+    let membership = &recovered.memberships.last().unwrap_or(&recovered.applied.membership).membership;
+    owner::check_store(id, recovered.hard_state.store, membership)?;
+    owner::check_network(id, network.owner().as_ref(), membership)?;
+    lost_ids::check(recovered)
 }
 
 fn log_state<C: TypeConfig>(recovered: &Recovered<C>) -> LogState<C> {

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::codec::EntryCodec;
 use crate::entries::Entries;
@@ -25,6 +26,8 @@ pub struct ApplyBatch<C: TypeConfig> {
     decisions: Option<Arc<Decisions<C>>>,
     /// Set if the driver [tracks](Self::track) the commands.
     cursor: Option<Cursor>,
+    /// Set by [`session_rows`](Self::session_rows), if the batch is [probed](Self::probe_session_rows).
+    are_rows_taken: Option<Arc<AtomicBool>>,
 }
 
 impl<C: TypeConfig> ApplyBatch<C> {
@@ -110,6 +113,7 @@ impl<C: TypeConfig> ApplyBatch<C> {
             applied_state,
             decisions: None,
             cursor: None,
+            are_rows_taken: None,
         };
         (batch, in_session)
     }
@@ -166,7 +170,17 @@ impl<C: TypeConfig> ApplyBatch<C> {
     /// None at present. A response that the codec cannot read back, or that exceeds the table's
     /// [byte limit](Sessions), is marked as not stored.
     pub fn session_rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> io::Result<Vec<SessionRow>> {
+        if let Some(are_taken) = &self.are_rows_taken {
+            are_taken.store(true, Ordering::Relaxed);
+        }
         Ok(self.decisions.as_ref().map_or_else(Vec::new, |decisions| decisions.rows::<K>(responses)))
+    }
+
+    /// Returns a flag that [`session_rows`](Self::session_rows) sets. That reveals a store with sessions, even through a wrapper which
+    /// hides them. Not a stable API.
+    #[doc(hidden)]
+    pub fn probe_session_rows(&mut self) -> Arc<AtomicBool> {
+        self.are_rows_taken.get_or_insert_default().clone()
     }
 
     /// Starts recording which command the state machine is applying, on any thread. A single entry needs no cursor.

@@ -28,7 +28,7 @@ use crate::message::{DigestStatus, InstallSnapshot};
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
 use crate::schema_rules as rules;
 use crate::session::Sessions;
-use crate::storage::{AppliedState, ApplyBatch, RaftLogReader, RaftStateMachine, Snapshot};
+use crate::storage::{AppliedState, ApplyBatch, RaftLogReader, RaftStateMachine, Snapshot, hidden};
 use crate::sync::{TaskGuard, lock};
 use crate::types::{Index, LogId, TypeConfig};
 
@@ -128,6 +128,8 @@ pub(crate) struct Applier<C: TypeConfig, R, D, S> {
     pub(crate) applied: AppliedState<C>,
     /// `None` if the state machine stores no sessions.
     pub(crate) sessions: Option<Sessions<C>>,
+    /// Whether the next batch must show if a wrapper hides the sessions.
+    pub(crate) probes_sessions: bool,
     pub(crate) runtime: R,
     pub(crate) shared: Arc<Shared<C>>,
 }
@@ -270,7 +272,8 @@ where
         }
         ApplyBatch::begin(&self.applied, entries, self.sessions.as_mut()).map_err(|entry| {
             Box::new(Fatal::StateMachine(AnyError::error(format!(
-                "the command of entry {entry} belongs to a session, and the state machine of this node keeps none"
+                "the command of entry {entry} belongs to a session, and the state machine of this node keeps none; \
+                 implement `sessions`, or forward it in a wrapper"
             ))))
         })
     }
@@ -302,6 +305,7 @@ where
         // Safe to do before the call, because an error stops the node.
         batch.advance(&mut self.applied);
         let kept = (batch.has_sessions() || !responders.is_empty()).then(|| batch.clone());
+        let probe = std::mem::take(&mut self.probes_sessions).then(|| batch.probe_session_rows());
         let (position, state_machine) = (batch.track(), &mut self.state_machine);
         let loan = self.shared.applying.borrow(responders);
         let responses = AssertUnwindSafe(async move { state_machine.apply(batch).await })
@@ -315,6 +319,9 @@ where
                 Fatal::StateMachine(AnyError::new(&error).add_context(|| position.to_string()))
             })?;
         drop(loan);
+        if probe.is_some_and(|are_rows_taken| are_rows_taken.load(Ordering::Relaxed)) {
+            hidden::warn_of_sessions(&self.shared.id, "`apply` stores session rows");
+        }
         if responses.len() != commands {
             return Err(Fatal::StateMachine(AnyError::error(format!(
                 "apply returned {} responses for the {commands} commands of entries {} to {}; it must return one for \

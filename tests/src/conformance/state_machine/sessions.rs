@@ -1,17 +1,19 @@
 //! The session rows: few and many, written and deleted.
 
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::Ordering;
 
 use futures::FutureExt;
 use openconsensus::{
-    Entry, Index, LogId, Payload, SessionCommand, SessionId, SessionWrite, Sessions, TypeConfig,
+    Entry, Index, LogId, Payload, RaftStateMachine, SessionCommand, SessionId, SessionWrite, Sessions,
+    TypeConfig,
 };
 
 use super::StateMachineFactory;
 use super::scenario::{LENGTH, Scenario};
 use super::subject::Subject;
 use crate::conformance::samples::{membership, time};
-use crate::conformance::verdict::{CheckError, abbreviate, skip_without_sessions};
+use crate::conformance::verdict::{CheckError, abbreviate, ensure, ensure_ok, skip_without_sessions};
 
 /// More sessions, with a row each, than the usual page of a query or the parameters of a statement.
 pub(super) const MANY: u64 = 2100;
@@ -25,6 +27,14 @@ where
 {
     let scenario = Scenario::record(factory, 1).await?;
     if scenario.sessions[0].is_none() {
+        let (mut subject, (mut batch, _)) = (Subject::new(factory, &scenario).await?, scenario.batch(0, 10));
+        let are_rows_taken = batch.probe_session_rows();
+        ensure_ok("applying the first entries", subject.machine().apply(batch).await)?;
+        ensure(
+            !are_rows_taken.load(Ordering::Relaxed),
+            "`apply` stores session rows, but `sessions` returns `None`",
+            "the stored table, or a session write stops the node; a wrapper must forward every method that has a default",
+        )?;
         return skip_without_sessions();
     }
     let (mut one, mut other) =

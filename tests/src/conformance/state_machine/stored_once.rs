@@ -25,11 +25,15 @@ where
     // A dropped future must leave the state intact.
     if subject.machine().make_durable().is_none() {
         subject.apply_to(10).await?;
-        return ensure(
+        ensure(
             subject.machine().make_durable().is_none(),
             "`make_durable` returns `None` at start, and `Some` after an `apply`",
             "`Some` always or never; the node asks only at start, so the state is stored twice",
-        );
+        )?;
+        let is_persistent = 0 < subject.restart_from("without a snapshot").await?;
+        let untested = "`make_durable`: it returns `None` although the state survives a restart, so that state is stored twice. \
+                        If this is a wrapper, forward every method that has a default";
+        return if is_persistent { Err(CheckError::Incomplete { untested }) } else { Ok(()) };
     }
     subject.has_dropped_job = true;
     ensure_ok("removing a snapshot where there is none", subject.machine().remove_snapshot().await)?;

@@ -53,6 +53,7 @@ impl Fixture {
             machine: Arc::default(),
         };
         let applier = Applier {
+            probes_sessions: false,
             first_flush: None,
             state_machine: fixture.state_machine.clone(),
             reader: fixture.log.clone(),
