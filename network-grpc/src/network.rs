@@ -55,6 +55,9 @@ pub(crate) struct Shared<C: TypeConfig> {
 /// An inbound call adds a peer only below this count, so that a caller cannot exhaust memory by claiming many ids.
 const PEERS_MAX: usize = 4096;
 
+/// From this count on, each new peer displaces those that are no longer in use. They have probably left the cluster.
+const UNUSED_PEERS_MAX: usize = 128;
+
 /// Why a [`GrpcNetwork`] cannot be created. No task has been started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -114,7 +117,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
     ///
     /// `resolver` gets the peer's id (on a [`Host`](openconsensus::Host), the host id) and its `host:port` in the membership. It returns
     /// the `host:port` to dial instead, or `None`. It is called before every connection attempt and must not block. A changed result
-    /// closes no working connection.
+    /// closes no working connection, and an empty one fails the attempt without a warning.
     ///
     /// ```
     /// # use std::collections::BTreeMap;
@@ -176,7 +179,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
         GrpcService::new(self.shared.clone(), receiver)
     }
 
-    /// The status of every peer that this node has sent to or received from.
+    /// The status of every peer that this node has sent to or received from. Of more than 128, those that are no longer in use are dropped.
     pub fn peers(&self) -> BTreeMap<C::NodeId, PeerStatus> {
         self.shared.peers().iter().map(|(id, peer)| (*id, peer.status())).collect()
     }
@@ -193,7 +196,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
     }
 
     fn route(&self, peer: C::NodeId, address: &str) -> (Arc<Routes<C>>, Arc<Peer<C>>) {
-        let routes = self.shared.peer(&mut self.shared.peers(), peer);
+        let mut peers = self.shared.peers();
+        make_room(&mut peers, peer);
+        let routes = self.shared.peer(&mut peers, peer);
+        drop(peers);
         let peer = routes.at(address, &self.shared.local.config, Instant::now);
         (routes, peer)
     }
@@ -220,6 +226,7 @@ impl<C: TypeConfig> Shared<C> {
     /// Registers a peer that has completed the handshake. Returns `None` if there are too many peers.
     pub(crate) fn register_inbound(&self, id: C::NodeId) -> Option<Arc<Routes<C>>> {
         let mut peers = self.peers();
+        make_room(&mut peers, id);
         let has_capacity = peers.len() < PEERS_MAX || peers.contains_key(&id);
         has_capacity.then(|| self.peer(&mut peers, id))
     }
@@ -230,6 +237,12 @@ impl<C: TypeConfig> Shared<C> {
 
     fn peers(&self) -> MutexGuard<'_, BTreeMap<C::NodeId, Arc<Routes<C>>>> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn make_room<C: TypeConfig>(peers: &mut BTreeMap<C::NodeId, Arc<Routes<C>>>, id: C::NodeId) {
+    if UNUSED_PEERS_MAX <= peers.len() && !peers.contains_key(&id) {
+        peers.retain(|_, routes| !routes.close_if_unused());
     }
 }
 

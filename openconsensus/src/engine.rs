@@ -67,6 +67,7 @@ use log::clock::LogClock;
 use log::writes::{HeldReply, Writes};
 use membership::Removal;
 use membership::change::PendingChange;
+use membership::former::FormerMembers;
 use membership::join::Joining;
 use membership::lossy::CodecGate;
 use policy::Policy;
@@ -115,6 +116,7 @@ pub struct Engine<C: TypeConfig> {
     /// Leadership transfers whose outcome this node awaits while it is not the leader.
     awaited_transfers: Vec<AwaitedTransfer<C>>,
     removal: Removal,
+    former_members: FormerMembers<C>,
     /// The identity handshake with prospective members, if one is in progress.
     joining: Option<Box<Joining<C>>>,
     schemas: SchemaGate<C>,
@@ -165,9 +167,9 @@ fingerprint! { Engine<C> {
     parts: reads, promise, forwarded, changes, awaited_transfers, joining, held_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies.
-    // A revealed loss is only reported.
+    // A revealed loss is only reported. No model removes enough members for their order to matter.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, defers_applies, is_loss_revealed, forward_latency
+        schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members
 } }
 
 /// Why the driver should queue writes for now.
@@ -257,6 +259,7 @@ impl<C: TypeConfig> Engine<C> {
             changes: Vec::new(),
             awaited_transfers: Vec::new(),
             removal: Removal::default(),
+            former_members: FormerMembers::default(),
             joining: None,
             schemas: SchemaGate::default(),
             codecs: CodecGate::default(),

@@ -52,7 +52,8 @@ pub fn export<C: TypeConfig>(
 
 /// Records one node's metrics in the installed global or thread-local recorder.
 ///
-/// It tracks peers so that it can reset the series of removed ones. Call it on each scrape or once a second.
+/// Call it on each scrape or once a second. It resets the series of a removed member once, and then no longer records them. The facade
+/// cannot delete a series, so if members come and go, let your recorder expire idle ones.
 #[derive(Clone, Debug)]
 pub struct MetricsExporter {
     peers: BTreeSet<String>,
@@ -118,6 +119,20 @@ impl MetricsExporter {
         self.peers(&out, metrics, health);
         self.losses(&out, &metrics.membership.membership, health);
         self.node(&out, metrics);
+        self.forget_former_members(metrics);
+    }
+
+    /// Stops recording the nodes and zones that `metrics` no longer name. A recorder that starts each scrape empty calls it first, because it has
+    /// no series to reset. Not a stable API.
+    #[doc(hidden)]
+    pub fn forget_former_members<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>) {
+        let membership = &metrics.membership.membership;
+        let ids = membership.nodes().keys().chain(metrics.peers.keys()).chain(&metrics.leader);
+        let (ids, zones) = (BTreeSet::from_iter(ids.map(ToString::to_string)), membership.zones());
+        for known in [&mut self.peers, &mut self.leaders, &mut self.members] {
+            known.retain(|id| ids.contains(id));
+        }
+        self.zones.retain(|zone| zones.contains(zone.as_str()));
     }
 
     fn losses<C: TypeConfig>(

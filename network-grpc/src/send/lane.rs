@@ -105,7 +105,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
                 () = self.link().connect_requested.notified() => false,
                 () = self.time_to_probe() => false,
             };
-            match self.open_within(hello.clone(), &mut limit).await {
+            let target = self.local.resolve(self.peer.id, &self.address);
+            match self.open_within(&target, hello.clone(), &mut limit).await {
                 Ok(mut call) => {
                     let opened = Instant::now();
                     let text = loop {
@@ -124,7 +125,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
                     }
                 }
                 Err((kind, text)) => {
-                    if has_messages {
+                    if has_messages && !self.is_withheld(&target) {
                         self.link().failed(kind, text);
                     } else {
                         self.link().failed_while_idle(kind, text);
@@ -212,8 +213,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         sleep(age_max / 2).await;
         loop {
             let mut limit = self.local.config.connect_timeout_max();
-            match self.open_within(self.local.hello(self.peer.id), &mut limit).await {
+            let target = self.local.resolve(self.peer.id, &self.address);
+            match self.open_within(&target, self.local.hello(self.peer.id), &mut limit).await {
                 Ok(call) => return call,
+                Err(_) if self.is_withheld(&target) => {}
                 Err((_, text)) => {
                     tracing::warn!("keeping a connection, because its replacement failed: {text}")
                 }
@@ -222,19 +225,34 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         }
     }
 
+    /// Whether the resolver has asked not to dial the peer.
+    fn is_withheld(&self, target: &str) -> bool {
+        target.is_empty() && !self.address.is_empty()
+    }
+
     /// Opens a call within `limit`, then adapts `limit` to the measured time. With a fixed limit, a slow link might
     /// never complete a handshake.
-    async fn open_within(&self, hello: Hello, limit: &mut Duration) -> Result<Call<C, K>, Failure> {
+    async fn open_within(
+        &self,
+        target: &str,
+        hello: Hello,
+        limit: &mut Duration,
+    ) -> Result<Call<C, K>, Failure> {
         let (config, started) = (&self.local.config, Instant::now());
-        let target = self.local.resolve(self.peer.id, &self.address);
-        let opened = timeout(*limit, self.open(&target, hello)).await.unwrap_or_else(|_| {
+        if self.is_withheld(target) {
+            return Err((
+                PeerErrorKind::Unreachable,
+                self.describe(&self.address, "the resolver has no address for it"),
+            ));
+        }
+        let opened = timeout(*limit, self.open(target, hello)).await.unwrap_or_else(|_| {
             let (limit, configured) = (limit.as_millis(), config.connect_timeout_ms);
             let reason = format!("no response within {limit} ms (connect_timeout_ms is {configured})");
             Err((PeerErrorKind::Unreachable, reason))
         });
         let shortest = if opened.is_ok() { config.connect_timeout() } else { *limit };
         *limit = (started.elapsed().min(*limit) * 2).clamp(shortest, config.connect_timeout_max());
-        opened.map_err(|(kind, reason)| (kind, self.describe(&target, &reason)))
+        opened.map_err(|(kind, reason)| (kind, self.describe(target, &reason)))
     }
 
     async fn open(&self, target: &str, hello: Hello) -> Result<Call<C, K>, Failure> {

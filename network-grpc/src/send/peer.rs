@@ -203,6 +203,10 @@ impl<C: TypeConfig> Link<C> {
         !self.started.load(Ordering::Relaxed) && !self.started.swap(true, Ordering::Relaxed)
     }
 
+    pub(crate) fn has_started(&self) -> bool {
+        self.started.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn mark_needed(&self) {
         *self.needed.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }

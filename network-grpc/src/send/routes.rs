@@ -73,6 +73,21 @@ impl<C: TypeConfig> Routes<C> {
         peer
     }
 
+    /// Closes all routes, unless one is connected or needed, or an inbound call or a sender holds them. Returns whether it did.
+    pub(crate) fn close_if_unused(self: &Arc<Self>) -> bool {
+        let (holders, state) = (Arc::strong_count(self), self.state());
+        let links = || {
+            state.routes.iter().flat_map(|route| [Lane::Urgent, Lane::Bulk].map(|lane| route.peer.link(lane)))
+        };
+        // The network's table has one reference, and so has the task of each lane.
+        let is_unused = holders <= 1 + links().filter(|link| link.has_started()).count()
+            && links().all(|link| !link.is_needed() && link.wire_version().is_none());
+        if is_unused {
+            state.routes.iter().for_each(|route| _ = route.peer.retired.send_replace(true));
+        }
+        is_unused
+    }
+
     /// Whether a route other than that of `peer` is connected.
     pub(crate) fn is_connected_elsewhere(&self, peer: &Arc<Peer<C>>) -> bool {
         let is_connected = |route: &Route<C>| route.peer.link(Lane::Urgent).wire_version().is_some();

@@ -150,3 +150,37 @@ async fn custom_check_rejects_impersonation() {
     assert!(!recorder.received().urgent.contains_key(&3) && recorder.received().snapshots.is_empty());
     assert!(2 <= network.refused_calls().count);
 }
+
+#[tokio::test(start_paused = true)]
+async fn panic_of_the_connector_or_resolver_fails_one_connection() {
+    let pipes = Pipes::default();
+    let ((a, _), (b, _), (_c, recorder)) =
+        (pipes.start(1, "a:1"), pipes.start(2, "b:1"), pipes.start(3, "c:1"));
+    let table = pipes.0.clone();
+    let b = b.with_resolver(move |_, _| table.lock().map(|_| None).unwrap());
+    std::panic::catch_unwind(|| pipes.0.lock().map(|_held| panic!("poisons the lock")).is_ok()).unwrap_err();
+    for network in [&a, &b] {
+        network.send(3, Some(&"c:1".to_owned()), vec![heartbeat(1)]);
+        let is_reported = || network.last_error(3).is_some_and(|error| error.text.contains("PoisonError"));
+        eventually("the report of the panic", is_reported).await;
+    }
+    pipes.0.clear_poison();
+    [&a, &b].iter().for_each(|network| network.send(3, Some(&"c:1".to_owned()), vec![heartbeat(2)]));
+    recorder.until("both heartbeats", |received| received.urgent.len() == 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn peers_that_have_left_are_dropped_with_their_tasks() {
+    let pipes = Pipes::default();
+    let ((network, _), _callee, (caller, _)) =
+        (pipes.start(1, "a:1"), pipes.start(2, "b:1"), pipes.start(3, "c:1"));
+    network.send(2, Some(&"b:1".to_owned()), vec![heartbeat(1)]);
+    caller.send(1, Some(&"a:1".to_owned()), vec![heartbeat(1)]);
+    for peer in 10..400 {
+        network.send(peer, Some(&"gone:1".to_owned()), vec![heartbeat(1)]);
+        sleep(Duration::from_millis(200)).await; // paces the peers
+    }
+    let (peers, tasks) = (network.peers(), tokio::runtime::Handle::current().metrics().num_alive_tasks());
+    assert!(peers.len() <= 128 && tasks < 160, "{} peers and {tasks} tasks", peers.len());
+    assert!(peers[&2].urgent_connected && peers.contains_key(&3) && peers.contains_key(&360));
+}

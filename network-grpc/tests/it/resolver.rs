@@ -24,6 +24,8 @@ async fn resolver_redirects_traffic_and_keeps_working_connections() {
     a.heartbeat_until(2, &stored, "the stored address to fail", || fails_with(&stored)).await;
     *current.lock().unwrap() = Some("no-port".into());
     a.heartbeat_until(2, &stored, "an error", || fails_with("\"no-port\" is not a node address")).await;
+    *current.lock().unwrap() = Some(String::new());
+    a.heartbeat_until(2, &stored, "no attempt", || fails_with("the resolver has no address")).await;
 
     *current.lock().unwrap() = Some(b.address.clone());
     a.heartbeat_until(2, &stored, "a heartbeat", || b.recorder.received().urgent.contains_key(&1)).await;

@@ -9,6 +9,9 @@ use super::{Config, SNAPSHOT_AFTER_BYTES, Settings, SnapshotPolicy, ValidConfig}
 /// Without a report of the free space, a node may hold this many snapshot intervals.
 const HELD_INTERVALS: u64 = 4;
 
+/// How many former members a membership records. With 64-bit ids, they take under 4 KiB.
+const FORMER_MEMBERS_MAX: usize = 128;
+
 /// Settings of a node in addition to its [`Config`].
 ///
 /// Pass them to [`Raft::start_with`](crate::Raft::start_with), to [`HostOptions::nodes`](crate::HostOptions::nodes), or for an
@@ -29,6 +32,7 @@ pub struct NodeOptions {
     pub(super) snapshot_policy: Option<SnapshotPolicy>,
     pub(crate) lacks_load_control: bool,
     pub(crate) keeps_slow_leader: bool,
+    former_members_max: Option<usize>,
 }
 
 impl NodeOptions {
@@ -104,9 +108,21 @@ impl NodeOptions {
         self.lacks_load_control = true;
         self
     }
+
+    /// Lets a simulation forget former members within its few membership changes. All nodes need the same value. Not a stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn former_members_max(mut self, count: usize) -> Self {
+        self.former_members_max = Some(count);
+        self
+    }
 }
 
 impl ValidConfig {
+    pub(crate) fn former_members_max(&self) -> usize {
+        self.options().former_members_max.unwrap_or(FORMER_MEMBERS_MAX)
+    }
+
     /// This configuration with other options. [`change`](Self::change) keeps them.
     #[must_use]
     pub fn with_options(self, options: NodeOptions) -> Self {

@@ -157,6 +157,7 @@ impl<C: TypeConfig> Engine<C> {
         self.advance_drain();
         self.resolve_changes(now);
         self.update_was_member();
+        self.note_former_members(now);
         self.compact(now);
         self.is_steady = self.only_replicates() && !self.may_compact();
     }

@@ -1,10 +1,10 @@
 //! Forwarding of writes and membership changes from a follower to its leader, with at-most-once execution.
 
-use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 use std::time::Instant;
 
 use crate::engine::leader::Requester;
+use crate::engine::membership::former::may_have_forgotten;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, LeaderContact, Reply, RequestId, Role, fingerprint, millis};
 use crate::entries::Entries;
@@ -15,6 +15,9 @@ use crate::types::{Commands, Condition, LogId, Term, TypeConfig};
 
 /// Without a sign of loss, a session write waits `bytes in flight / BYTES_PER_TIMEOUT` further election timeouts for its response.
 const BYTES_PER_TIMEOUT: u64 = 16 << 10;
+
+/// For how many starts of one node id a leader deduplicates requests. Workers may reuse their ids for years of one term.
+const PROCESSES_MAX: usize = 1024;
 
 /// A request that was forwarded to the leader of `term`, and awaits its response.
 #[derive(Clone, Debug)]
@@ -37,7 +40,21 @@ pub(super) struct Forwarded<C: TypeConfig> {
 /// The highest request number that the leader has received from each process of one peer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ForwardedSeen {
-    latest: BTreeMap<u64, u64>,
+    /// Each process with its number, oldest first.
+    latest: Vec<(u64, u64)>,
+}
+
+impl ForwardedSeen {
+    fn latest_of(&mut self, process: u64) -> &mut u64 {
+        let position = self.latest.iter().rposition(|(known, _)| *known == process).unwrap_or_else(|| {
+            if PROCESSES_MAX <= self.latest.len() {
+                self.latest.remove(0);
+            }
+            self.latest.push((process, 0));
+            self.latest.len() - 1
+        });
+        &mut self.latest[position].1
+    }
 }
 
 fingerprint!(ForwardedSeen { value: latest });
@@ -86,7 +103,11 @@ impl<C: TypeConfig> Engine<C> {
         // A node that is not the leader must not respond with a rejection: it may have executed another copy while it
         // led.
         let Role::Leader(leader) = &mut self.role else { return false };
-        let latest = leader.forwarded_seen.entry(from).or_default().latest.entry(process).or_default();
+        // The leader may no longer know which requests of a forgotten node it has executed.
+        if may_have_forgotten(&self.config, self.log.membership(), from) {
+            return false;
+        }
+        let latest = leader.forwarded_seen.entry(from).or_default().latest_of(process);
         let is_new = *latest < number;
         *latest = number.max(*latest);
         is_new

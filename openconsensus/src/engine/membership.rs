@@ -4,6 +4,7 @@
 //! one voter goes through joint consensus.
 
 pub(super) mod change;
+pub(super) mod former;
 pub(super) mod identity;
 pub(super) mod join;
 pub(super) mod lossy;
@@ -40,7 +41,8 @@ impl<C: TypeConfig> Leader<C> {
         Ok(newcomers)
     }
 
-    /// Appends the first membership of `change`, and returns its log id. `stores` has the store ids of the new members.
+    /// Appends the first membership of `change`, and returns its log id. `stores` has the store ids of the new members,
+    /// and `expired` the former members to forget.
     pub(super) fn begin_change(
         &self,
         cx: &mut Context<'_, C>,
@@ -48,9 +50,10 @@ impl<C: TypeConfig> Leader<C> {
         change: &MembershipChange<C>,
         expected: Option<LogId>,
         stores: &BTreeMap<C::NodeId, StoreId>,
+        expired: &[C::NodeId],
     ) -> Result<LogId, ChangeMembershipError<C>> {
         self.may_change(cx, expected)?;
-        let membership = self.plan(cx, now, change)?.with_stores(stores);
+        let membership = self.plan(cx, now, change)?.with_stores(stores).without_former(expired);
         self.check_placement(cx, now, &membership)
             .and_then(|()| cx.codecs.check_change(&membership))
             .map_err(|reason| ChangeMembershipError::Placement { reason })?;
@@ -437,7 +440,8 @@ impl<C: TypeConfig> Engine<C> {
         };
         standing_in(self.log.membership()).unwrap_or_else(|| {
             let committed = &self.log.committed_membership().membership;
-            // A membership keeps the store ids of former members, also across restarts. A custom driver may have none.
+            // A membership keeps the store ids of former members, also across restarts. No leader sends this node one that
+            // has forgotten it. A custom driver may have no store ids.
             let was_member = committed
                 .store(self.id)
                 .map_or(self.store.is_none() && self.removal.was_member, |store| store == self.store);

@@ -64,9 +64,12 @@ impl<C: TypeConfig> Engine<C> {
         }
         if let Body::Append { entries, .. } = &message.body
             && entries.has_memberships()
-            && self.rejects_entries(now, from, message.recipient, message.term, entries)
         {
-            return;
+            // A steady follower skips the step that usually does this.
+            self.note_former_members(now);
+            if self.rejects_entries(now, from, message.recipient, message.term, entries) {
+                return;
+            }
         }
         match signal {
             Some(signal) => self.on_signal(now, from, signal),

@@ -1,6 +1,6 @@
 //! Exports the health of a host's groups, aggregated so that the number of series does not depend on the number of groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use metrics_facade::with_recorder;
 
@@ -13,7 +13,7 @@ use super::out::{Out, seconds};
 
 /// Records the health of a [`Host`]'s nodes and of their peers in the installed global or thread-local recorder.
 ///
-/// It records [`HOST_SERIES`], and tracks peer hosts so that it can reset the series of former ones. Call it on each scrape.
+/// It records [`HOST_SERIES`], and resets those of a former peer host once. Call it on each scrape.
 #[derive(Clone, Debug)]
 pub struct HostExporter {
     peers: BTreeMap<String, Totals>,
@@ -52,6 +52,7 @@ impl HostExporter {
             health.peers().for_each(|(id, peer)| peers.entry(C::host(id)).or_default().add(peer));
         }
         self.peers.values_mut().for_each(|totals| *totals = Totals::default());
+        let current = BTreeSet::from_iter(peers.keys().map(ToString::to_string));
         self.peers.extend(peers.into_iter().map(|(id, totals)| (id.to_string(), totals)));
 
         let out = Out { source: ("host", &host.to_string()) };
@@ -67,6 +68,7 @@ impl HostExporter {
                 seconds(totals.apply_delay_ms_max),
             );
         }
+        self.peers.retain(|id, _| current.contains(id));
     }
 }
 

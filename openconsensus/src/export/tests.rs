@@ -264,6 +264,21 @@ fn series_of_former_peers_and_leaders_are_reset() {
 }
 
 #[test]
+fn former_members_are_not_recorded_after_their_reset() {
+    let with = |id| RaftMetrics { leader: Some(id), peers: [(id, peer())].into(), ..metrics() };
+    let (mut exporter, mut host) = (MetricsExporter::default(), HostExporter::default());
+    let is_recorded = [7, 8, 8].map(|id| {
+        let recorder = TestRecorder::default();
+        recorder.record(&mut exporter, &with(id));
+        let health = Health::<U64> { peers: vec![(id, PeerCondition::of("mute"))], ..Health::default() };
+        with_local_recorder(&recorder, || host.record(1, [health].into_iter()));
+        ["peer_active node=1,peer=7", "leader node=1,leader=7", "host_peer_apply_delay_seconds host=1,peer=7"]
+            .map(|series| recorder.value(&format!("openconsensus_{series}")).is_some())
+    });
+    assert_eq!(is_recorded, [[true; 3], [true; 3], [false; 3]]);
+}
+
+#[test]
 fn buckets_of_histograms_are_cumulative_and_times_are_in_seconds() {
     let recorder = TestRecorder::default();
     let mut stable = Histogram::default();

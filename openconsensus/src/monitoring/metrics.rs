@@ -250,8 +250,9 @@ impl<C: TypeConfig> RaftMetrics<C> {
     }
 
     /// Whether this node knows that the removal of node `id`, which may be itself, is committed. Only then may the stores of `id` be
-    /// [deleted](crate::guide::membership#removing-a-node). `false` proves nothing: this node may lag. For the same
-    /// reason, `true` may concern the former member of an id that has [returned](crate::guide::membership#reusing-a-node-id).
+    /// [deleted](crate::guide::membership#removing-a-node). `false` proves nothing: this node may lag, or have
+    /// [forgotten](crate::guide::identity#former-members) an old removal. On a node that lags,
+    /// `true` may concern the former member of an id that has [returned](crate::guide::membership#reusing-a-node-id).
     pub fn is_removed(&self, id: C::NodeId) -> bool {
         if id == self.id {
             return self.standing == Standing::Removed;

@@ -1,5 +1,6 @@
 //! A network over any request/response transport, with queues, ordering, backoff and unreachable reports.
 
+mod addresses;
 mod call;
 mod contacts;
 mod delivery;
@@ -11,7 +12,6 @@ mod tests;
 mod timeout;
 mod window;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::future::{Future, ready};
 use std::marker::PhantomData;
@@ -29,6 +29,7 @@ use crate::sync::lock;
 use crate::transport::receiver::Receiver;
 use crate::types::{Schema, TypeConfig};
 
+use addresses::Addresses;
 use lanes::{Batch, Capacity, Carrier, Lanes};
 
 /// A request/response transport with its own encoding. [`RequestNetwork`] turns it into a [`RaftNetwork`].
@@ -147,7 +148,7 @@ struct Inner<C: TypeConfig, R, T> {
     /// Its trait objects are `R` and `T`, which the other fields account for.
     lanes: AssertUnwindSafe<Lanes<C>>,
     /// The addresses from [`RequestNetwork::remember`].
-    remembered: Mutex<BTreeMap<C::NodeId, C::Node>>,
+    remembered: Mutex<Addresses<C>>,
     runtime: PhantomData<R>,
 }
 
@@ -165,7 +166,12 @@ where
         let lanes =
             AssertUnwindSafe(Lanes::new(executor, binding, Arc::new(InOrder(transport.clone())), limits));
         Self {
-            inner: Arc::new(Inner { transport, lanes, remembered: Mutex::default(), runtime: PhantomData }),
+            inner: Arc::new(Inner {
+                transport,
+                lanes,
+                remembered: Mutex::new(Addresses::new()),
+                runtime: PhantomData,
+            }),
         }
     }
 
@@ -197,8 +203,10 @@ where
     ///
     /// Take it from your configuration or from the peer's request. The latter also lets a node of another cluster,
     /// which may have a member's id, learn why it is rejected.
+    ///
+    /// The network keeps at least the 4,096 addresses that were last set or used.
     pub fn remember(&self, peer: C::NodeId, node: C::Node) {
-        lock(&self.inner.remembered).insert(peer, node);
+        lock(&self.inner.remembered).set(peer, node);
     }
 }
 
@@ -212,7 +220,7 @@ where
         if let Some(node) = node {
             return self.inner.lanes.send(peer, node, messages);
         }
-        let remembered = lock(&self.inner.remembered).get(&peer).cloned();
+        let remembered = lock(&self.inner.remembered).look_up(peer);
         self.inner.lanes.respond(peer, remembered, messages);
     }
 

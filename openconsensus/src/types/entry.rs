@@ -110,7 +110,7 @@ impl<C: TypeConfig> Entry<C> {
             Payload::InSession(in_session) => {
                 size_of::<SessionCommand<C>>() as u64 + C::command_bytes(&in_session.command)
             }
-            Payload::Membership(membership) => 64 * membership.nodes().len() as u64,
+            Payload::Membership(membership) => membership.size_bytes(),
         };
         Self::OVERHEAD_BYTES + payload
     }

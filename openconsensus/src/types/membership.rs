@@ -1,6 +1,7 @@
 //! Voters, learners, joint configurations, and the one quorum function.
 
 mod fields;
+mod size;
 #[cfg(feature = "serde")]
 mod stored;
 mod zones;
@@ -39,7 +40,7 @@ struct Parts<C: TypeConfig> {
     incoming: BTreeSet<C::NodeId>,
     /// The members to remove when joint consensus ends or the goal is reached.
     retiring: BTreeSet<C::NodeId>,
-    /// The latest store of every current and former node id. A former member's keeps its data from joining again.
+    /// The latest store of every member and recent former member. A former member's keeps its data from joining again.
     stores: BTreeMap<C::NodeId, StoreId>,
     /// The target voters, which take effect once all of them have caught up. Empty unless some of them are still
     /// learners.
@@ -217,6 +218,15 @@ impl<C: TypeConfig> Membership<C> {
         parts.into()
     }
 
+    /// Forgets those of `ids` that are no members.
+    pub(crate) fn without_former(self, ids: &[C::NodeId]) -> Self {
+        let mut parts = Arc::unwrap_or_clone(self.parts);
+        for id in ids.iter().filter(|id| !parts.nodes.contains_key(id)) {
+            parts.stores.remove(id);
+        }
+        parts.into()
+    }
+
     /// Leaves joint consensus: drops the outgoing voters and the retiring members.
     pub(crate) fn left(&self) -> Self {
         let mut parts = (*self.parts).clone();
@@ -231,13 +241,13 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.cluster
     }
 
-    /// The store of a node that is or was a member; the latest one, if its id has returned.
+    /// The store of a member or of a [recent former member](crate::guide::identity#former-members); the latest one, if its id has returned.
     #[inline]
     pub fn store(&self, id: C::NodeId) -> Option<StoreId> {
         self.member(id).map_or_else(|| self.parts.stores.get(&id).copied(), |(_, store)| *store)
     }
 
-    /// Whether `id` is or was a [witness](crate::Witness).
+    /// Whether `id` is a [witness](crate::Witness), or is recorded as a former one.
     #[inline]
     pub fn is_witness(&self, id: C::NodeId) -> bool {
         self.store(id).is_some_and(StoreId::is_witness)
@@ -275,9 +285,16 @@ impl<C: TypeConfig> Membership<C> {
         self.check_zones()
     }
 
-    /// The stores of all current and former members.
-    pub(crate) fn stores(&self) -> impl Iterator<Item = StoreId> {
+    /// The stores of all members and recorded former members.
+    pub(crate) fn stores(&self) -> impl ExactSizeIterator<Item = StoreId> {
         self.parts.stores.values().copied()
+    }
+
+    /// The former members that may be forgotten: all but the first leader of a [split-off](Self::is_split_off) group.
+    pub(crate) fn former_members(&self) -> impl Iterator<Item = (C::NodeId, StoreId)> {
+        let Parts { stores, nodes, cluster, .. } = &*self.parts;
+        let stores = stores.iter().map(|(id, store)| (*id, *store));
+        stores.filter(|(id, store)| !nodes.contains_key(id) && store.bits() != cluster.bits())
     }
 
     /// Prefetches what every message consults.

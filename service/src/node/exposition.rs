@@ -75,6 +75,7 @@ impl Exposition {
         let mut exporter = self.exporter.lock().unwrap_or_else(PoisonError::into_inner);
         let mut scrape = Scrape::default();
         let (raft, metrics) = (&self.raft, self.raft.latest_metrics());
+        exporter.forget_former_members(&metrics);
         scrape.record(|| {
             exporter.record_all(&metrics, &raft.health(), raft.has_diverged(), raft.clock_skew_ms())
         });

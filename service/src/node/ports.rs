@@ -136,7 +136,7 @@ pub(super) fn skip_replaced_peers<C: NodeTypes, K: EntryCodec<C>>(
         let is_joining =
             metrics.standing == Standing::Outsider && metrics.leader.is_some_and(|leader| leader != peer);
         if is_replaced || is_joining {
-            // An invalid address fails without a connection.
+            // An empty address fails without a connection or a warning.
             return Some(String::new());
         }
         overridden(&overrides, peer)

@@ -76,6 +76,8 @@ pub(super) struct Plan {
     pub(super) defect: Option<Defect>,
     /// The limit of the held log, if it is not the default.
     pub(super) log_hold_bytes_max: Option<u64>,
+    /// How many former members a membership records, if that is not the default, which no run reaches.
+    pub(super) former_members_max: Option<usize>,
     pub(super) old_nodes: OldNodes,
 }
 
@@ -165,6 +167,7 @@ impl Plan {
             priorities,
             defect,
             log_hold_bytes_max: None,
+            former_members_max: one_of(&mut Rng::with_seed(!seed), &[None, None, Some(0), Some(1)]),
             old_nodes: OldNodes::draw(rng, features, layout.nodes),
             layout,
             config,

@@ -119,6 +119,7 @@ impl World {
     pub(super) fn new(plan: &Plan, sabotage: Option<Sabotage>) -> Self {
         let options =
             plan.log_hold_bytes_max.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max);
+        let options = plan.former_members_max.into_iter().fold(options, NodeOptions::former_members_max);
         let config = plan
             .config
             .clone()

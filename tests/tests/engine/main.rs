@@ -5,6 +5,7 @@
 mod commit_stall;
 mod dampers;
 mod driver_options;
+mod former_members;
 mod forwarded_changes;
 mod forwarded_writes;
 mod guards;

@@ -11,9 +11,9 @@ use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, What, n
 
 use crate::identity::{add, bootstrapped, initialize, join_error, place_store};
 
-const NEW_STORE: u64 = 30;
+pub(super) const NEW_STORE: u64 = 30;
 
-fn remove(cluster: &mut Cluster, id: u64, wait_ms: u64) {
+pub(super) fn remove(cluster: &mut Cluster, id: u64, wait_ms: u64) {
     let removal = cluster.change(1, MembershipChange::Remove(BTreeSet::from([id])));
     cluster.run(wait_ms);
     assert!(matches!(cluster.reply(removal), Some(Reply::MembershipChanged { .. })));
@@ -26,7 +26,7 @@ fn remove_and_wipe(cluster: &mut Cluster, id: u64) {
 }
 
 /// Delivers messages until one satisfies `is_held`, and returns that.
-fn hold(cluster: &mut Cluster, is_held: impl Fn(&Letter) -> bool) -> Letter {
+pub(super) fn hold(cluster: &mut Cluster, is_held: impl Fn(&Letter) -> bool) -> Letter {
     loop {
         let letter = cluster.take_oldest().expect("the message is sent");
         if is_held(&letter) {
@@ -37,13 +37,13 @@ fn hold(cluster: &mut Cluster, is_held: impl Fn(&Letter) -> bool) -> Letter {
 }
 
 /// Asks node 1 to add node 3, and returns the response that will end the handshake.
-fn begin_return(cluster: &mut Cluster) -> Letter {
+pub(super) fn begin_return(cluster: &mut Cluster) -> Letter {
     let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([3])));
     cluster.step(1, Input::ChangeMembership { request, change, expected: None });
     hold(cluster, |letter| matches!(letter.body(), Some(Body::IdentityResponse { question: 1.., .. })))
 }
 
-fn assert_becomes_voter(cluster: &mut Cluster, id: u64) {
+pub(super) fn assert_becomes_voter(cluster: &mut Cluster, id: u64) {
     cluster.run(2 * ELECTION_TIMEOUT_MS);
     cluster.change(1, MembershipChange::Promote(BTreeSet::from([id])));
     cluster.run(ELECTION_TIMEOUT_MS);

@@ -20,6 +20,8 @@ use peer::{Foreign, Peer};
 
 /// The most groups that one tick wakes because of one host. More could delay messages and cause further mismatches.
 const GROUPS_PER_TICK: usize = 512;
+/// Beyond this many peers, the host forgets those that share no group with it, starting with the one that has been silent longest.
+const PEERS_MAX: usize = 4096;
 /// A rejected sender that ignores this many heartbeat requests is a different process, which speaks protocol version 0,
 /// and is admitted.
 const IGNORED_REQUESTS_MAX: u32 = 20;
@@ -73,6 +75,12 @@ impl<C: TypeConfig> Monitor<C> {
     }
 
     fn peer(&mut self, host: C::NodeId) -> &mut Peer<C> {
+        if PEERS_MAX <= self.peers.len() && !self.peers.contains_key(&host) {
+            let unlinked = self.peers.iter().filter(|(_, peer)| peer.links == 0);
+            if let Some((&oldest, _)) = unlinked.min_by_key(|(_, peer)| peer.heard_at.get()) {
+                self.peers.remove(&oldest);
+            }
+        }
         self.peers.entry(host).or_insert_with(|| Peer::new(self.ticked_at))
     }
 

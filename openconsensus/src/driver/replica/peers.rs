@@ -17,7 +17,7 @@ use crate::types::{MembershipAt, TypeConfig};
 pub(super) struct Peers<C: TypeConfig> {
     /// The membership at the previous [`update`](Self::update).
     known: MembershipAt<C>,
-    /// The addresses of removed nodes, which the leader still notifies of their removal.
+    /// The addresses of recently removed nodes, which the leader still notifies of their removal.
     removed: BTreeMap<C::NodeId, C::Node>,
     /// The time until which each peer counts as unreachable.
     unreachable: BTreeMap<C::NodeId, Instant>,
@@ -52,6 +52,7 @@ impl<C: TypeConfig> Peers<C> {
     }
 
     pub(super) fn unreachable(&mut self, now: Instant, peer: C::NodeId) {
+        self.unreachable.retain(|_, until| now < *until);
         self.unreachable.insert(peer, now + UNREACHABLE_FOR);
     }
 
@@ -65,6 +66,7 @@ impl<C: TypeConfig> Peers<C> {
     pub(super) fn update(&mut self, at: &MembershipAt<C>) -> bool {
         if self.known.log_id != at.log_id {
             let before = std::mem::replace(&mut self.known, at.clone()).membership;
+            self.removed.retain(|id, _| at.membership.store(*id).is_some());
             let removed = before.nodes().iter().filter(|(id, _)| !at.membership.is_member(**id));
             self.removed.extend(removed.map(|(id, node)| (*id, node.clone())));
             return at.membership.nodes().keys().any(|id| !before.is_member(*id));

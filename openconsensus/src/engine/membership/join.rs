@@ -151,7 +151,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether `id` belongs to a former member for good. A host deletes replicas by their ids, and a split-off
+    /// Whether `id` is that of a recorded former member, and cannot return. A host deletes replicas by their ids, and a split-off
     /// group is recognized by the store of its first leader.
     fn is_spent(&self, id: C::NodeId) -> bool {
         let membership = self.log.membership();
@@ -289,7 +289,10 @@ impl<C: TypeConfig> Engine<C> {
         let ours = membership.cluster();
         // A copy of a member that is still catching up does not know yet that its store is recorded.
         let is_recorded = !who.store.is_none() && membership.stores().any(|store| store == who.store);
-        if membership.store(from).is_some() && [ours, ClusterId::NONE].contains(&who.cluster) {
+        // Another change may have forgotten the former member since this node was asked.
+        let is_returning = !ours.is_none() && who == Introduction::of_returning(who.store, ours);
+        if is_returning || membership.store(from).is_some() && [ours, ClusterId::NONE].contains(&who.cluster)
+        {
             if is_recorded || who != Introduction::of_returning(who.store, ours) {
                 return self.reject_join(JoinError::IdUsed { id: from });
             }
@@ -365,10 +368,13 @@ impl<C: TypeConfig> Engine<C> {
                 }
             }
             Purpose::Change { requester, change, expected } => {
+                let expired = self.expired_members(now);
                 let started = match self.leading() {
-                    Some((leader, mut cx)) => support
-                        .map_err(|reason| ChangeMembershipError::Placement { reason })
-                        .and_then(|()| leader.begin_change(&mut cx, now, &change, expected, &stores)),
+                    Some((leader, mut cx)) => {
+                        support.map_err(|reason| ChangeMembershipError::Placement { reason }).and_then(|()| {
+                            leader.begin_change(&mut cx, now, &change, expected, &stores, &expired)
+                        })
+                    }
                     None => Err(ChangeMembershipError::NotLeader { leader: self.leader_hint() }),
                 };
                 self.respond_to_change(requester, started);

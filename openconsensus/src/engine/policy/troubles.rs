@@ -58,6 +58,7 @@ impl<C: TypeConfig> Policy<C> {
     /// trying.
     pub(in crate::engine) fn on_transfer_declined(&mut self, node: &NodeView<'_, C>, voter: C::NodeId) {
         if let Some(tenure) = self.tenure.as_mut().filter(|_| !node.is_witness) {
+            tenure.declined.retain(|_, until| node.now < *until);
             tenure.declined.insert(voter, node.now + node.config.stall_timeout() * DECLINE_TIMEOUTS);
         }
     }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::engine::leader::{Context, Leader};
+use crate::engine::membership::former::may_have_forgotten;
 use crate::engine::membership::identity::address;
 use crate::engine::progress::{Matched, PendingLogRead, Progress, ProgressState};
 use crate::engine::{LogRead, LogReadId, SnapshotEffect, SnapshotId, millis};
@@ -13,6 +14,9 @@ use crate::types::{LogId, TypeConfig};
 /// A log read may take this many times as long as the previous one before it is repeated. On a slow disk it waits for the
 /// repeats of that one, and each further repeat would delay the next read.
 const READ_TIME_FACTOR: u32 = 4;
+
+/// Up to this many nodes, a leader also deduplicates the forwarded requests of forgotten ones, whose ids may return.
+const FORWARDERS_MAX: usize = 256;
 
 impl<C: TypeConfig> Leader<C> {
     /// Updates `peers` to the effective membership. A node that remains a member keeps its progress.
@@ -36,7 +40,9 @@ impl<C: TypeConfig> Leader<C> {
             let is_own_change = self.term_start <= at.log_id.index;
             let has_returned =
                 is_own_change && former_store.is_some_and(|store| Some(store) != at.membership.store(*id));
-            let mut progress = if has_returned {
+            let may_have_returned = is_own_change
+                && may_have_forgotten(cx.config, &cx.log.committed_membership().membership, *id);
+            let mut progress = if has_returned || may_have_returned {
                 // These were meant for the former member, but would be addressed to the new store.
                 cx.effects.messages.retain(|(peer, _)| peer != id);
                 Progress::of_returned(at.log_id.index, last, self.round)
@@ -46,6 +52,15 @@ impl<C: TypeConfig> Leader<C> {
             progress.added_at = is_own_change.then_some(now);
             self.peers.insert_if_new(*id, progress);
         }
+        // A forgotten node must not receive this membership: its own record of its store keeps it from joining again.
+        let is_forgotten = |id: &C::NodeId| may_have_forgotten(cx.config, &at.membership, *id);
+        while let Some(progress) = self.peers.take(|id, _| is_forgotten(id)) {
+            discard_snapshot(cx.effects, Some(progress));
+        }
+        if FORWARDERS_MAX < self.forwarded_seen.len() {
+            self.forwarded_seen.retain(|id, _| !is_forgotten(id));
+        }
+        self.rejected_transfers.retain(|id, _| !is_forgotten(id));
         // Keep replicating to a removed node for a while, so that it learns of its removal.
         let removal_deadline = now + 4 * millis(cx.config.election_timeout_ms_max());
         for (id, progress) in self.peers.iter_mut() {

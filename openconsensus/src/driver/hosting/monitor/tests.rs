@@ -139,3 +139,14 @@ fn leaders_wait_for_a_dead_host_until_it_sends_anything() {
         assert_eq!(pair.tick_alone().up, [(2, 1), (3, 1)]);
     }
 }
+
+#[test]
+fn only_hosts_without_a_shared_group_are_forgotten() {
+    let Pair { now, hosts: [mut host, _] } = Pair::sharing(1);
+    for peer in 2..PEERS_MAX as u64 + 10 {
+        host.link(now, 7, peer, Some(&()), Link::Member);
+        host.unlink(7, peer, Link::Member);
+    }
+    let peers = host.peers(now);
+    assert_eq!((peers.len(), peers.contains_key(&1), peers.contains_key(&2)), (PEERS_MAX, true, false));
+}
