@@ -649,6 +649,12 @@ impl RaftNetwork<U64> for FakeNetwork {
     }
 
     fn failure(&self, _peer: u64) -> Option<NetworkError> {
+        assert!(!self.with(|state| state.panics), "a bug in failure");
         self.with(|state| state.failure.clone())
+    }
+
+    fn peer_schema(&self, _peer: u64, _node: &()) -> BoxFuture<'static, Result<crate::Schema, NetworkError>> {
+        assert!(!self.with(|state| state.panics), "a bug in peer_schema");
+        Box::pin(std::future::ready(Err(crate::network::no_schema_exchange())))
     }
 }

@@ -276,11 +276,13 @@ fn log_panic_stops_node_with_unknown_outcome() {
 }
 
 #[test]
-fn network_panic_loses_only_its_messages() {
+fn network_panic_fails_only_its_call() {
     let node = Node::leader_without_peers();
     node.network.with(|state| state.panics = true);
     node.write(1).unwrap();
     node.runtime.advance(Duration::from_millis(100));
+    let schemas = node.runtime.run_until(node.raft.member_schemas()).unwrap();
+    assert!(format!("{:?}", schemas.unwrap()).contains("a bug in peer_schema"));
     node.network.with(|state| (state.panics, state.sent) = (false, Vec::new()));
     node.runtime.advance(Duration::from_millis(100));
     node.write(2).unwrap();

@@ -48,10 +48,10 @@ fn former(cluster: &Cluster, node: u64) -> BTreeSet<u64> {
     stores.into_keys().filter(|id| !nodes.contains_key(id)).collect()
 }
 
-fn forward_write(cluster: &mut Cluster, from: u64, process: u64) {
+fn forwarded_write(cluster: &Cluster, from: u64, process: u64) -> Input<Test> {
     let commands = Entries::from(Commands::from(vec![7]));
     let body = Body::WriteRequest { process, number: 1, condition: None, commands };
-    cluster.receive(1, from, Message::new(cluster.term(1), body));
+    Input::Receive { from, message: Message::new(cluster.term(1), body) }
 }
 
 #[test]
@@ -159,12 +159,12 @@ fn id_returns_although_it_is_forgotten_during_the_handshake() {
 #[test]
 fn duplicate_of_a_forwarded_write_is_not_executed_after_its_sender_has_left() {
     let (mut cluster, workers) = (bootstrapped(), 100..360);
-    add_absent(&mut cluster, 1, workers.clone());
-    workers.clone().for_each(|id| forward_write(&mut cluster, id, 1));
-    change(&mut cluster, 1, MembershipChange::Remove(workers.clone().collect()));
-    forward_write(&mut cluster, 100, 1);
+    come_and_go(&mut cluster, 1, workers.clone());
+    let requests: Vec<_> = workers.clone().map(|id| forwarded_write(&cluster, id, 1)).collect();
+    cluster.step_all(1, requests);
+    cluster.step(1, forwarded_write(&cluster, 100, 1));
     forget_all(&mut cluster);
-    forward_write(&mut cluster, 100, 1);
+    cluster.step(1, forwarded_write(&cluster, 100, 1));
     cluster.settle();
     assert_eq!(cluster.commands(1).len(), workers.count());
     assert!(
@@ -176,7 +176,7 @@ fn duplicate_of_a_forwarded_write_is_not_executed_after_its_sender_has_left() {
 #[test]
 fn duplicate_of_a_forwarded_write_is_not_executed_within_1024_starts_of_its_sender() {
     let mut cluster = bootstrapped();
-    (0..=1024).chain([1, 1024]).for_each(|process| forward_write(&mut cluster, 2, process));
+    (0..=1024).chain([1, 1024]).for_each(|process| cluster.step(1, forwarded_write(&cluster, 2, process)));
     cluster.settle();
     assert_eq!(cluster.commands(1).len(), 1025);
 }

@@ -248,6 +248,14 @@ mod tests {
     }
 
     #[test]
+    fn panic_of_the_stream_stops_the_node() {
+        let (shared, _) = shared(&FakeRuntime::new(), Config::default());
+        let data = snapshot_stream(stream::poll_fn(|_| panic!("a bug in the stream")));
+        block_on(Outgoing::new(data, None, shared.clone()).part().next()).unwrap().unwrap_err();
+        assert_eq!(shared.reason(), crate::Fatal::Panicked("a bug in the stream".into()));
+    }
+
+    #[test]
     fn large_chunk_is_split_into_pieces() {
         let bytes: Vec<u8> = (0..3 * PIECE_BYTES_MAX + 1).map(|n| n as u8).collect();
         let (outgoing, _) = outgoing(vec![Ok(bytes.clone().into()), Ok(Bytes::new())], None);

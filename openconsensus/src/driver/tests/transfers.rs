@@ -40,6 +40,8 @@ enum LinkFault {
     Unreachable,
     /// The peer is installing other snapshots, and reads none of this one.
     Busy,
+    /// The network panics.
+    Panic,
 }
 
 #[derive(Default)]
@@ -78,6 +80,7 @@ impl RaftNetwork<U64> for Network {
         let receiver = lock(&receiver).clone();
         async move {
             let aborted = || Err(NetworkError::Aborted(AnyError::error("cut")));
+            assert!(!matches!(fault, Some(LinkFault::Panic)), "a bug in send_snapshot");
             if let Some(LinkFault::Unreachable) = fault {
                 return Err(NetworkError::Unreachable(AnyError::error("no route to host")));
             }
@@ -117,9 +120,10 @@ fn transmit(
                 Some(LinkFault::Disconnect { after, lost }) => (after, lost),
                 Some(LinkFault::Stall { after }) => (after, 0),
                 Some(LinkFault::BitFlip) => (1, 0),
-                Some(LinkFault::LostResponse | LinkFault::Unreachable | LinkFault::Busy) | None => {
-                    (usize::MAX, 0)
-                }
+                Some(
+                    LinkFault::LostResponse | LinkFault::Unreachable | LinkFault::Busy | LinkFault::Panic,
+                )
+                | None => (usize::MAX, 0),
             };
             let end = after.saturating_add(lost);
             while passed < end {
@@ -353,4 +357,11 @@ fn transfer_respects_bandwidth_limit() {
     let (installed, took) = fixture.end();
     assert_eq!(installed, Some(fixture.last.index));
     assert!(Duration::from_millis(1900) < took && took < Duration::from_millis(2200), "{took:?}");
+}
+
+#[test]
+fn network_panic_fails_one_part_or_probe() {
+    let fixture = Fixture::new(&[LinkFault::Panic], None);
+    assert_eq!((fixture.end().0, fixture.sender.fatal()), (None, None));
+    Fixture::new(&[LinkFault::Disconnect { after: 1000, lost: 0 }, LinkFault::Panic], None).check_installed();
 }

@@ -3,6 +3,7 @@
 use std::io;
 
 use super::*;
+use crate::message::host::HostMessage;
 use crate::{GroupId, Groups, Host, HostOptions};
 
 const GROUPS: GroupId = 8;
@@ -197,6 +198,22 @@ fn host_survives_network_panic() {
     assert_eq!(fixture.network.with(|state| state.sent.len()), 1);
     fixture.network.with(|state| state.panics = false);
     assert!(fixture.write_all().iter().all(|response| *response == Ok(1)));
+}
+
+#[test]
+fn host_heartbeats_continue_after_a_network_panic() {
+    let fixture = Fixture::new(1, true);
+    fixture.network.with(|state| state.panics = true);
+    for responses in 1..=2 {
+        let heartbeat = HostMessage::Heartbeat {
+            identity: fixture.host.identity(),
+            digest: Some(0),
+            wants_response: true,
+        };
+        fixture.finish(fixture.host.receive(2, vec![heartbeat.encode()]));
+        fixture.advance_ms(100);
+        assert_eq!(fixture.network.with(|state| state.sent.len()), responses);
+    }
 }
 
 /// A quiesced group whose latest write was part of a stream, so that the end of its `apply` causes no visit.

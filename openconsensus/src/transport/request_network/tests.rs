@@ -281,3 +281,47 @@ fn idle_lanes_end_their_tasks_and_start_again() {
     fixture.send([heartbeat(2)]);
     assert_eq!(fixture.in_flight(), [["h2"]]);
 }
+
+#[test]
+fn panics_outside_calls_end_no_task() {
+    struct Panicking(Arc<Mutex<Vec<&'static str>>>);
+    impl Panicking {
+        fn fail(&self, method: &'static str) -> ! {
+            lock(&self.0).push(method);
+            panic!("a bug in {method}")
+        }
+    }
+    impl RequestTransport<U64> for Panicking {
+        async fn deliver(&self, _: u64, _: &(), _: Vec<Message<U64>>) -> Result<(), NetworkError> {
+            self.fail("deliver")
+        }
+        async fn deliver_snapshot(
+            &self,
+            _: u64,
+            _: &(),
+            _: InstallSnapshot<U64>,
+            _: SnapshotStream,
+        ) -> Result<InstallSnapshotResponse, NetworkError> {
+            self.fail("deliver_snapshot")
+        }
+        fn forget(&self, _: u64, _: &()) {
+            self.fail("forget")
+        }
+        fn message_bytes_max(&self) -> Option<u64> {
+            if lock(&self.0).is_empty() { self.fail("message_bytes_max") } else { None }
+        }
+    }
+    let (runtime, calls) = (FakeRuntime::new(), Arc::<Mutex<Vec<_>>>::default());
+    let network =
+        RequestNetwork::new(runtime.clone(), Panicking(calls.clone()), RequestNetworkLimits::default());
+    network.report_to(|_| panic!("a bug in the callback"));
+    for round in 0..3 {
+        // As the node does.
+        let _ = crate::network::panics::contain(2, || network.send(2, Some(&()), vec![heartbeat(round)]));
+        for _ in 0..4 {
+            runtime.run();
+            runtime.advance(Duration::from_secs(10));
+        }
+    }
+    assert_eq!(*lock(&calls), ["message_bytes_max", "deliver", "forget", "deliver", "forget"]);
+}
