@@ -148,10 +148,8 @@ async fn start<C: TypeConfig>(
     let applied = recovered.applied.clone();
     let sessions = state_machine.sessions().await.map_err(state_machine_error("reading its sessions"))?;
     let flush = state_machine.make_durable();
-    let probes_sessions = !state_machine.is_witness()
-        && check_defaults(&recovered, &cached, sessions.is_some(), flush.is_some());
+    let probes_sessions = report_start(&recovered, &cached, sessions.is_some(), flush.is_some());
     let reader = cached.log;
-    log_start(&recovered, sessions.is_some(), flush.is_some());
     let now = runtime.now();
     let stored = log_state(&recovered);
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
@@ -197,14 +195,22 @@ async fn start<C: TypeConfig>(
     Ok(shared)
 }
 
-/// Warns if the stored data shows that the state machine has had methods which it now leaves at their defaults. Returns whether
+/// Logs the start. Warns if the stored data shows that the state machine has had methods which it now leaves at their defaults. Returns whether
 /// only the first batch can tell that it hides sessions.
-fn check_defaults<C: TypeConfig>(
+fn report_start<C: TypeConfig>(
     recovered: &Recovered<C>,
     log: &CachingReader<C, impl RaftLogReader<C>>,
     has_sessions: bool,
     has_flush: bool,
 ) -> bool {
+    tracing::info!(
+        name: "raft.started", node = %recovered.id, term = recovered.hard_state.term, purged = %recovered.purged,
+        last = %recovered.last, applied = %recovered.applied.last_applied, snapshot = %recovered.snapshot,
+        sessions = has_sessions, stored_once = has_flush, "node started"
+    );
+    if recovered.hard_state.store.is_witness() {
+        return false;
+    }
     // A split-off group begins with a purged log, and without a snapshot.
     let is_split_off = recovered.applied.membership.membership.is_split_off();
     if !has_flush && recovered.snapshot.index < recovered.purged.index && !is_split_off {
@@ -215,14 +221,6 @@ fn check_defaults<C: TypeConfig>(
         return false;
     }
     !has_sessions
-}
-
-fn log_start<C: TypeConfig>(recovered: &Recovered<C>, sessions: bool, stored_once: bool) {
-    tracing::info!(
-        name: "raft.started", node = %recovered.id, term = recovered.hard_state.term, purged = %recovered.purged,
-        last = %recovered.last, applied = %recovered.applied.last_applied, snapshot = %recovered.snapshot,
-        sessions, stored_once, "node started"
-    );
 }
 
 /// Checks the recovered membership against the ids of the node, its store and its network.
