@@ -187,6 +187,13 @@ fn member_with_lost_data_appears_in_status_and_metrics() {
     assert_eq!(scrape.value(&series), 1.0);
     let scrape = Scrape::of(&metrics_address(&cluster.nodes[lost]));
     assert!(0.0 < scrape.value(&format!("openconsensus_messages_refused_total{{node=\"{lost_id}\"}}")));
+
+    cluster.kv(&["member", "remove", &lost_id.to_string()]).ok();
+    until("the series of the removed member to end", || {
+        let labels = ["peer", "member", "leader"].map(|label| format!("{label}=\"{lost_id}\""));
+        let mut series = Scrape::of(&metrics_address(&cluster.nodes[leader])).values.into_keys();
+        series.find(|series| labels.iter().any(|label| series.contains(label))).map_or(Ok(()), Err)
+    });
 }
 
 #[test]

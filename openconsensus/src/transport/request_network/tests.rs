@@ -12,6 +12,7 @@ use super::late::{LATE_CALLS_MAX, LateCalls};
 use super::*;
 use crate::driver::fakes::{FakeRuntime, entries};
 use crate::message::Body;
+use crate::network::panics::{Contained, contain};
 use crate::testing::U64;
 use crate::types::LogId;
 
@@ -198,7 +199,12 @@ fn late_calls_are_bounded_and_the_oldest_gets_the_whole_timeout() {
         (LateCalls::<U64>::default(), crate::testing::start(), Duration::from_secs(5));
     let ends = Vec::from_iter((0..40).map(|ms| {
         let (end, ended) = oneshot::channel();
-        let call = Call::new(start + Duration::from_millis(ms), (), 64, async { ended.await.unwrap() });
+        let call = Call::new(
+            start + Duration::from_millis(ms),
+            (),
+            64,
+            Contained::begin(2, || Box::pin(async { ended.await.unwrap() })),
+        );
         late.push(call.began, call, Duration::ZERO);
         end
     }));
@@ -211,7 +217,11 @@ fn late_calls_are_bounded_and_the_oldest_gets_the_whole_timeout() {
 /// The timeouts of a long outage at which a lane cancels a late call.
 fn cancellations(is_connected: bool) -> Vec<u32> {
     let (mut late, start) = (LateCalls::<U64>::default(), crate::testing::start());
-    late.push(start, Call::new(start, (), 64, std::future::pending()), Duration::ZERO);
+    late.push(
+        start,
+        Call::new(start, (), 64, Contained::begin(2, || Box::pin(std::future::pending()))),
+        Duration::ZERO,
+    );
     late.on_return(is_connected);
     (1..=1000).filter(|_| late.on_timeout(start).is_some()).collect()
 }
@@ -317,7 +327,7 @@ fn panics_outside_calls_end_no_task() {
     network.report_to(|_| panic!("a bug in the callback"));
     for round in 0..3 {
         // As the node does.
-        let _ = crate::network::panics::contain(2, || network.send(2, Some(&()), vec![heartbeat(round)]));
+        let _ = contain(2, || network.send(2, Some(&()), vec![heartbeat(round)]));
         for _ in 0..4 {
             runtime.run();
             runtime.advance(Duration::from_secs(10));

@@ -80,6 +80,7 @@ impl Layer {
                 (TESTS, "--test=engine", "snapshots::"),
                 (TESTS, "--test=engine", "identity::"),
                 (TESTS, "--test=engine", "returning_ids::"),
+                (TESTS, "--test=engine", "former_members::"),
                 (TESTS, "--test=engine", "forwarded_"),
                 (TESTS, "--test=engine", "priority::"),
                 (TESTS, "--test=engine", "impossible_messages::"),
