@@ -10,8 +10,8 @@ use anyerror::AnyError;
 use futures::FutureExt;
 
 use crate::config::ValidConfig;
-use crate::driver::{HostContext, panic_text};
-use crate::error::OpenError;
+use crate::driver::HostContext;
+use crate::error::{OpenError, panic_text};
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync};
@@ -90,7 +90,7 @@ where
             lock(&host.stored).insert(group, Stored::Node(id));
             let context = HostContext { id, group, host_state: host.state.clone() };
             let shared = host.workers.start(context, config, start, &*network, stores).await;
-            shared.map(Raft::new).map_err(OpenError::Start)
+            shared.map(|shared| Raft::new(shared, host.binding.clone())).map_err(OpenError::Start)
         };
         runtime.spawn(AssertUnwindSafe(started).catch_unwind().map(move |result| {
             opening.result = result.unwrap_or_else(|panic| {

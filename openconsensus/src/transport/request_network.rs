@@ -1,5 +1,6 @@
 //! A network over any request/response transport, with queues, ordering, backoff and unreachable reports.
 
+mod addresses;
 mod call;
 mod contacts;
 mod delivery;
@@ -11,7 +12,6 @@ mod tests;
 mod timeout;
 mod window;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::future::{Future, ready};
 use std::marker::PhantomData;
@@ -24,11 +24,12 @@ use crate::host::Host;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::network::{NetworkError, RaftNetwork, no_schema_exchange};
 use crate::raft::Raft;
-use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
+use crate::runtime::{AsyncRuntime, Binding, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::sync::lock;
 use crate::transport::receiver::Receiver;
 use crate::types::{Schema, TypeConfig};
 
+use addresses::Addresses;
 use lanes::{Batch, Capacity, Carrier, Lanes};
 
 /// A request/response transport with its own encoding. [`RequestNetwork`] turns it into a [`RaftNetwork`].
@@ -147,7 +148,7 @@ struct Inner<C: TypeConfig, R, T> {
     /// Its trait objects are `R` and `T`, which the other fields account for.
     lanes: AssertUnwindSafe<Lanes<C>>,
     /// The addresses from [`RequestNetwork::remember`].
-    remembered: Mutex<BTreeMap<C::NodeId, C::Node>>,
+    remembered: Mutex<Addresses<C>>,
     runtime: PhantomData<R>,
 }
 
@@ -160,28 +161,35 @@ where
     /// A network that delivers through `transport`. Its tasks run on `runtime`, one and up to three for each peer,
     /// and end when they are idle or the last clone is dropped.
     pub fn new(runtime: R, transport: T, limits: RequestNetworkLimits) -> Self {
-        let transport = Arc::new(transport);
+        let (transport, binding) = (Arc::new(transport), Binding::default());
+        let executor = Arc::new(binding.bind(runtime));
         let lanes =
-            AssertUnwindSafe(Lanes::new(Arc::new(runtime), Arc::new(InOrder(transport.clone())), limits));
+            AssertUnwindSafe(Lanes::new(executor, binding, Arc::new(InOrder(transport.clone())), limits));
         Self {
-            inner: Arc::new(Inner { transport, lanes, remembered: Mutex::default(), runtime: PhantomData }),
+            inner: Arc::new(Inner {
+                transport,
+                lanes,
+                remembered: Mutex::new(Addresses::new()),
+                runtime: PhantomData,
+            }),
         }
     }
 
     /// Reports unreachable peers to `raft`, which then sends them less, and derives the timeouts of calls
     /// from its election timeout. Does not keep the node alive.
     pub fn attach(&self, raft: &Raft<C>) {
-        self.attach_receiver(Arc::new(raft.downgrade()));
+        self.inner.lanes.attach(Arc::new(raft.downgrade()), raft.binding());
     }
 
     /// As [`attach`](Self::attach), for the host that this network was given to.
     pub fn attach_host(&self, host: &Host<C>) {
-        self.attach_receiver(Arc::new(host.downgrade()));
+        self.inner.lanes.attach(Arc::new(host.downgrade()), host.binding());
     }
 
-    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive.
+    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive, and runs its tasks on
+    /// the runtime from which this is called.
     pub fn attach_receiver(&self, receiver: Arc<dyn Receiver<C>>) {
-        self.inner.lanes.attach(receiver);
+        self.inner.lanes.attach(receiver, &Binding::current());
     }
 
     /// Reports unreachable peers to a callback instead, which must not block. Every call then has the whole
@@ -195,8 +203,10 @@ where
     ///
     /// Take it from your configuration or from the peer's request. The latter also lets a node of another cluster,
     /// which may have a member's id, learn why it is rejected.
+    ///
+    /// The network keeps at least the 4,096 addresses that were last set or used.
     pub fn remember(&self, peer: C::NodeId, node: C::Node) {
-        lock(&self.inner.remembered).insert(peer, node);
+        lock(&self.inner.remembered).set(peer, node);
     }
 }
 
@@ -210,7 +220,7 @@ where
         if let Some(node) = node {
             return self.inner.lanes.send(peer, node, messages);
         }
-        let remembered = lock(&self.inner.remembered).get(&peer).cloned();
+        let remembered = lock(&self.inner.remembered).look_up(peer);
         self.inner.lanes.respond(peer, remembered, messages);
     }
 

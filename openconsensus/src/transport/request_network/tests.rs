@@ -12,6 +12,7 @@ use super::late::{LATE_CALLS_MAX, LateCalls};
 use super::*;
 use crate::driver::fakes::{FakeRuntime, entries};
 use crate::message::Body;
+use crate::network::panics::{Contained, contain};
 use crate::testing::U64;
 use crate::types::LogId;
 
@@ -198,7 +199,12 @@ fn late_calls_are_bounded_and_the_oldest_gets_the_whole_timeout() {
         (LateCalls::<U64>::default(), crate::testing::start(), Duration::from_secs(5));
     let ends = Vec::from_iter((0..40).map(|ms| {
         let (end, ended) = oneshot::channel();
-        let call = Call::new(start + Duration::from_millis(ms), (), 64, async { ended.await.unwrap() });
+        let call = Call::new(
+            start + Duration::from_millis(ms),
+            (),
+            64,
+            Contained::begin(2, || Box::pin(async { ended.await.unwrap() })),
+        );
         late.push(call.began, call, Duration::ZERO);
         end
     }));
@@ -211,7 +217,11 @@ fn late_calls_are_bounded_and_the_oldest_gets_the_whole_timeout() {
 /// The timeouts of a long outage at which a lane cancels a late call.
 fn cancellations(is_connected: bool) -> Vec<u32> {
     let (mut late, start) = (LateCalls::<U64>::default(), crate::testing::start());
-    late.push(start, Call::new(start, (), 64, std::future::pending()), Duration::ZERO);
+    late.push(
+        start,
+        Call::new(start, (), 64, Contained::begin(2, || Box::pin(std::future::pending()))),
+        Duration::ZERO,
+    );
     late.on_return(is_connected);
     (1..=1000).filter(|_| late.on_timeout(start).is_some()).collect()
 }
@@ -280,4 +290,48 @@ fn idle_lanes_end_their_tasks_and_start_again() {
     assert_eq!(fixture.runtime.tasks(), 0);
     fixture.send([heartbeat(2)]);
     assert_eq!(fixture.in_flight(), [["h2"]]);
+}
+
+#[test]
+fn panics_outside_calls_end_no_task() {
+    struct Panicking(Arc<Mutex<Vec<&'static str>>>);
+    impl Panicking {
+        fn fail(&self, method: &'static str) -> ! {
+            lock(&self.0).push(method);
+            panic!("a bug in {method}")
+        }
+    }
+    impl RequestTransport<U64> for Panicking {
+        async fn deliver(&self, _: u64, _: &(), _: Vec<Message<U64>>) -> Result<(), NetworkError> {
+            self.fail("deliver")
+        }
+        async fn deliver_snapshot(
+            &self,
+            _: u64,
+            _: &(),
+            _: InstallSnapshot<U64>,
+            _: SnapshotStream,
+        ) -> Result<InstallSnapshotResponse, NetworkError> {
+            self.fail("deliver_snapshot")
+        }
+        fn forget(&self, _: u64, _: &()) {
+            self.fail("forget")
+        }
+        fn message_bytes_max(&self) -> Option<u64> {
+            if lock(&self.0).is_empty() { self.fail("message_bytes_max") } else { None }
+        }
+    }
+    let (runtime, calls) = (FakeRuntime::new(), Arc::<Mutex<Vec<_>>>::default());
+    let network =
+        RequestNetwork::new(runtime.clone(), Panicking(calls.clone()), RequestNetworkLimits::default());
+    network.report_to(|_| panic!("a bug in the callback"));
+    for round in 0..3 {
+        // As the node does.
+        let _ = contain(2, || network.send(2, Some(&()), vec![heartbeat(round)]));
+        for _ in 0..4 {
+            runtime.run();
+            runtime.advance(Duration::from_secs(10));
+        }
+    }
+    assert_eq!(*lock(&calls), ["message_bytes_max", "deliver", "forget", "deliver", "forget"]);
 }
