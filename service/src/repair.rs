@@ -11,6 +11,7 @@ mod copy;
 mod survey;
 mod witnesses;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use openconsensus::{
@@ -129,10 +130,7 @@ pub async fn restore_with<S: Store>(
     let (address, options) = (target.address.clone(), target.options.clone());
     let snapshot = backup.snapshot(target.progress.clone())?;
     let ancestor = snapshot.meta.membership.membership.cluster();
-    let mut former_members = Vec::from_iter(snapshot.meta.membership.membership.nodes().values().cloned());
-    if !former_members.contains(&address) {
-        former_members.clear();
-    }
+    let former_members = Vec::from_iter(snapshot.meta.membership.membership.nodes().values().cloned());
     let restored = restore_cluster_with(id, address, TokioRuntime, log, state, snapshot, options).await;
     let cluster_id = restored.map_err(Failure::refused)?;
     if old_nodes != OldNodes::Ignore && !ancestor.is_none() {
@@ -187,13 +185,9 @@ pub async fn recover<S: Store>(
         targets.save_in(new.path())?;
     }
     let ancestors = Vec::from_iter(memberships.iter().map(|old| old.cluster()));
-    finish(
-        new,
-        old_nodes,
-        &ancestors,
-        Vec::new(),
-        NewCluster { cluster: cluster.clone(), cluster_id, id: *id },
-    )
+    let members = BTreeSet::from_iter(memberships.iter().flat_map(|old| old.nodes().values().cloned()));
+    let created = NewCluster { cluster: cluster.clone(), cluster_id, id: *id };
+    finish(new, old_nodes, &ancestors, Vec::from_iter(members), created)
 }
 
 fn finish(

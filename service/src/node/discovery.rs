@@ -3,12 +3,13 @@
 mod calls;
 mod conflict;
 mod facts;
-mod foreign;
+mod guards;
 mod ready;
 mod restored;
 mod rivals;
 mod rules;
 mod server;
+mod startup;
 mod task;
 mod watch;
 
@@ -46,7 +47,7 @@ use crate::store::Untyped;
 
 pub(super) use conflict::check_no_conflict;
 pub(crate) use conflict::has_conflict;
-pub(super) use restored::{check_restored, check_unrecorded};
+pub(super) use restored::check_restored;
 pub(super) use task::Task;
 
 /// The schema as an encoded `FileDescriptorSet`.

@@ -93,7 +93,14 @@ pub(super) fn run(
         let mut all = Targets { path: targets.path.clone(), nodes: targets.nodes.clone() };
         let mut sources = BTreeSet::new();
         let inherit = async {
-            if !inherits || !discovery.inherit(&mut all, &mut sources).await {
+            let known = HistoryFile::load(&dir).map(|history| history.sources).unwrap_or_default();
+            for report in if inherits { discovery.member_reports().await } else { Vec::new() } {
+                sources.extend(report.sources.into_iter().filter(|id| !known.contains(id)));
+                let ancestors = report.ancestors.into_iter();
+                all.nodes
+                    .extend(ancestors.filter_map(|old| Some((parse_id(&old.cluster_id).ok()?, old.address))));
+            }
+            if all.nodes == targets.nodes && sources.is_empty() {
                 std::future::pending().await
             }
         };
@@ -123,8 +130,23 @@ fn save_inherited(dir: &Path, check: &CheckFile, sources: BTreeSet<String>, targ
     Ok(())
 }
 
+/// Creates the check of a member of `cluster` that a release before 0.1.7 has left with `targets` alone.
+pub(super) fn add_missing_check(
+    dir: &Path,
+    cluster: ClusterId,
+    address: &str,
+    targets: &Targets,
+) -> Result<()> {
+    // A node that rejoins is empty at first, and may then replay an ancestor's log.
+    let is_rejoining = cluster.is_none() || targets.nodes.iter().any(|(old, _)| *old == cluster);
+    if !targets.nodes.is_empty() && !is_rejoining && is_unrecorded(dir) {
+        CheckFile::joined(format_id(cluster), vec![address.to_owned()]).save_in(dir)?;
+    }
+    Ok(())
+}
+
 /// Whether `data_dir` records neither a check, nor that an operator has waived it.
-pub(super) fn is_unrecorded(data_dir: &Path) -> bool {
+fn is_unrecorded(data_dir: &Path) -> bool {
     [check_file::NAME, history_file::NAME].iter().all(|name| !data_dir.join(name).exists())
 }
 

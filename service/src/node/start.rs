@@ -14,6 +14,7 @@ use tonic::codegen::Service as _;
 
 use super::discovery::{self, Discovery};
 use super::exposition::Exposition;
+use super::fencing::check_file::CheckFile;
 use super::handle::{Frontend, Parts};
 use super::limits::Limits;
 use super::plan::Plan;
@@ -36,14 +37,14 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let advertise = plan.check(|dir| witness::has_stores(&*builder.store, plan.is_witness, dir))?;
     let limits = Limits::new(plan)?;
     let targets = check_markers(plan).and_then(|()| fencing::Targets::load(&plan.data_dir))?;
-    let checked = discovery::check_restored(plan, advertise.as_deref(), &targets).await?;
-    // The ports come first, so that a second start of the same node does not touch its files.
-    let ports = Ports::bind(plan, |path| access::is_exempt_from_limit(&P::PROFILE, path)).await?;
+    // The ports come first, so that a second start of the same node fails early. A restored node must not occupy
+    // them before its check, which needs the membership.
+    let bind = || Ports::bind(plan, |path| access::is_exempt_from_limit(&P::PROFILE, path));
+    let is_restored = !targets.nodes.is_empty() || CheckFile::load(&plan.data_dir)?.is_some();
+    let ports = if is_restored { None } else { Some(bind().await?) };
     let (metrics, dashboard) = bind_pages(plan).await?;
-    let address = advertise.clone().unwrap_or_else(|| ports.address().to_owned());
 
     let ((stores, reader), reserve, id, is_new) = stores::open(builder.store.clone(), plan).await?;
-    checked.map_or(Ok(()), |restored| restored.save_in(&plan.data_dir))?;
     lease_promise::keep(&plan.data_dir, &plan.config).await?;
     let abandoned = retired::abandoned(&plan.data_dir)?;
     let transport = limits.transport(&plan.cluster);
@@ -52,8 +53,12 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let raft = stores.start(id, plan, network.clone()).await.map_err(start_failure)?;
     let network = ports::skip_replaced_peers(network, plan, raft.metrics());
     let untyped: AnyRaft = Arc::new(raft.clone());
+    let ports = match ports {
+        Some(ports) => ports,
+        None => bind_after_check(plan, advertise.as_deref(), &targets, &untyped, bind()).await?,
+    };
+    let address = advertise.unwrap_or_else(|| ports.address().to_owned());
     moved::check_listed(&untyped, &address, plan).await?;
-    discovery::check_unrecorded(&untyped, plan, advertise.as_deref(), &targets).await?;
     let discovery =
         Discovery::new(untyped.clone(), Box::new(network.clone()), plan, address.clone(), abandoned, is_new);
     let discovery = Arc::new(discovery);
@@ -106,6 +111,32 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
 fn check_markers(plan: &Plan) -> Result<()> {
     fencing::check_not_fenced(&plan.data_dir)?;
     discovery::check_no_conflict(&plan.data_dir)
+}
+
+/// Checks a node of a restored or recovered cluster, and then opens its ports. Stops `raft` if either fails.
+fn bind_after_check<'a>(
+    plan: &'a Plan,
+    advertise: Option<&'a str>,
+    targets: &'a fencing::Targets,
+    raft: &'a AnyRaft,
+    bind: BoxFuture<'a, Result<Ports>>,
+) -> BoxFuture<'a, Result<Ports>> {
+    let address = advertise.unwrap_or(&plan.listen);
+    let cluster = raft.latest_metrics().membership.membership.cluster();
+    let attempt = async move {
+        fencing::add_missing_check(&plan.data_dir, cluster, address, targets)?;
+        let record = discovery::check_restored(plan, address, targets, raft).await?;
+        let ports = bind.await?;
+        record.map_or(Ok(()), |record| record.save_in(&plan.data_dir))?;
+        Ok(ports)
+    };
+    Box::pin(async move {
+        let result = attempt.await;
+        if result.is_err() {
+            raft.shutdown().await;
+        }
+        result
+    })
 }
 
 /// The ports of the metrics and of the dashboard.

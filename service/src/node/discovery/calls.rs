@@ -14,7 +14,7 @@ use super::SERVICE;
 use super::proto::{ConflictRequest, JoinRequest, JoinResponse, ProbeRequest, Report};
 use super::rules::{Probe, Probes};
 use crate::address::for_clients;
-use crate::client::{Connection, Target, describe, is_untrusted, send_unary};
+use crate::client::{Admin, Connection, Target, describe, is_untrusted, send_unary};
 use crate::grpc::raw::decode;
 use crate::node::plan::Plan;
 use crate::{ClientOptions, Profile};
@@ -72,6 +72,16 @@ impl Caller {
             Err(status) if accepts_connections(address).await => Probe::Silent(describe(&status)),
             Err(status) => Probe::Down(describe(&status)),
         }
+    }
+
+    /// Whether the membership of the node at `address` has one of these `names`, or the node fails to tell.
+    pub(super) async fn may_have_member(&self, address: &str, names: &[&String]) -> bool {
+        let admin = Admin::from(Connection::new(self.profile, Vec::new(), self.options.clone()));
+        let Ok(status) = admin.status(address).await else { return true };
+        let members = status.membership.unwrap_or_default().members;
+        members
+            .iter()
+            .any(|member| names.iter().any(|name| for_clients(name) == for_clients(&member.address)))
     }
 
     /// A member that misses the call still reports the caller as unreachable.

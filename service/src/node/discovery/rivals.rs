@@ -1,121 +1,154 @@
-//! Decides which of several clusters, or copies of one node, serves clients.
-//!
-//! `openconsensus/guide/discovery.md` and this directory's README give the reasons.
-//! The models in `tests/it/discovery` compile this file too, so it imports only its siblings.
+//! Finds the other clusters in a running node's list, and copies of the node. The models compile this file too.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::guards::{self, Finding, Support, Verdict, fences, is_member, other_members};
 use super::proto::Report;
-use super::rules::{self, Members, Probe, Probes};
+use super::rules::{self, Members, Probe, Probes, responses};
 
-/// What a node does about the other clusters that it sees.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Serve,
-    /// Reject clients, for this reason.
-    Suspend(String),
-    /// Stop for good: the cluster with this id was restored or recovered from the node's.
-    Superseded(String),
-}
-
-/// The ids of the unrelated clusters at the expected addresses, by address.
+/// What a node has seen since its start.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rivals {
-    /// Those that compete for this cluster's nodes. An address that stops responding keeps its entry, since a
-    /// partition must not let both clusters serve again.
-    competing: BTreeMap<String, String>,
-    /// The others, which only cause a warning.
-    harmless: BTreeMap<String, String>,
+    /// The other clusters, by address. An address that stops responding keeps its entry, since a partition or an
+    /// outage must not let both clusters serve.
+    pub(super) seen: BTreeMap<String, (String, Finding)>,
+    /// The entries of a foreign list, which outlast a restart.
+    pub(super) foreign: BTreeMap<String, String>,
+    pub(super) has_served: bool,
+    /// An election does not end a confirmation.
+    pub(super) is_confirmed: bool,
 }
 
 impl Rivals {
-    pub(super) fn harmless(&self) -> &BTreeMap<String, String> {
-        &self.harmless
+    /// Continues with the `foreign` entries of an earlier start that are still `listed`.
+    pub(super) fn resume(foreign: BTreeMap<String, String>, listed: &[String]) -> Self {
+        let seen = foreign.iter().filter(|(at, _)| listed.contains(at));
+        let seen = seen.map(|(at, cluster)| (at.clone(), (cluster.clone(), Finding::Separate))).collect();
+        Self { seen, foreign, ..Self::default() }
     }
 
-    /// Records a round of `probes`, and decides for the node `own`. `is_majority` is the result of [`quorums_are_majorities`].
-    pub(super) fn judge(&mut self, own: &Report, is_majority: bool, probes: &Probes) -> Verdict {
-        if own.is_suspended
-            && let Some((address, _)) = rules::responses(probes).find(|(_, other)| is_twin(own, other))
-        {
-            return Verdict::Suspend(format!(
-                "this node serves no clients until its copy at {address} has stopped"
-            ));
+    /// Records a round of `probes`, and returns why the node `own` must not serve.
+    pub(super) fn judge(&mut self, own: &Report, members: &Members, probes: &Probes) -> Option<Verdict> {
+        // A rival that has gone must not stop the last node of a cluster that shrinks later.
+        self.seen.retain(|_, (_, finding)| !self.is_confirmed || *finding != Finding::Rival);
+        let support = guards::support(own, members, probes);
+        self.is_confirmed = support == Support::Confirmed || self.is_confirmed && support != Support::Alone;
+        let support = if self.is_confirmed { Support::Confirmed } else { support };
+        let mut found = Vec::from_iter(responses(probes).filter_map(|(at, it)| find_copy(own, it, at)));
+        if is_member(own) {
+            found.extend(self.find_clusters(own, members, probes));
+            found.extend(self.find_foreign_list(own, members, probes).map(|why| (Finding::ForeignList, why)));
         }
-        if !is_member(own) {
-            return Verdict::Serve;
+        let verdict = Verdict::strictest(found.into_iter().map(|(it, why)| Verdict::new(it, support, why)));
+        if verdict.is_none() {
+            self.has_served = true;
+            self.foreign.clear();
         }
-        let (mut occupied, mut ancestor) = (usize::from(own.peers.contains(&own.address)), None);
-        for (address, probe) in probes.iter().filter(|(at, _)| **at != own.address && own.peers.contains(at))
-        {
-            let Probe::Up(other) = probe else { continue };
-            self.competing.remove(address);
-            self.harmless.remove(address);
+        verdict
+    }
+
+    fn find_clusters(&mut self, own: &Report, members: &Members, probes: &Probes) -> Vec<(Finding, String)> {
+        let (mut found, mut occupied) = (Vec::new(), usize::from(own.peers.contains(&own.address)));
+        for address in own.peers.iter().filter(|at| **at != own.address) {
+            let Some(Probe::Up(other)) = probes.get(address) else { continue };
             // A stale name can lead to any node.
-            if !is_member(other) || other.address != *address {
-                continue;
-            }
-            if other.cluster_id == own.cluster_id {
-                occupied += 1;
-            } else if supersedes(other, own) {
-                return Verdict::Superseded(other.cluster_id.clone());
-            } else if !supersedes(own, other) {
-                let seen =
-                    if competes(other, own, probes) { &mut self.competing } else { &mut self.harmless };
-                seen.insert(address.clone(), other.cluster_id.clone());
-            } else if rules::has_leader(other) {
-                ancestor = Some((address, &other.cluster_id));
+            let (cluster, is_there) = (other.cluster_id.clone(), other.address == *address);
+            self.seen.remove(address);
+            if !is_member(other) || cluster == own.cluster_id {
+                occupied += usize::from(is_member(other) && is_there);
+            } else if is_there && supersedes(other, own) {
+                found.push((Finding::Successor, cluster));
+            } else if is_there && supersedes(own, other) {
+                let reason = format!(
+                    "this node serves no clients until it has fenced {address}, which still serves the old cluster \
+                     {cluster}; if that fails, stop that node"
+                );
+                found.extend(rules::has_leader(other).then_some((Finding::Ancestor, reason)));
+            } else {
+                let finding = if is_there { classify(other, own, probes) } else { Finding::Separate };
+                self.seen.insert(address.clone(), (cluster, finding));
             }
         }
-        if let Some((address, cluster)) = ancestor {
-            return Verdict::Suspend(format!(
-                "this node serves no clients until it has fenced {address}, which still serves the old cluster {cluster}; if that \
-                 fails, stop that node"
-            ));
-        }
-        let is_minority = !is_majority && 2 * occupied <= own.peers.len();
-        match self.competing.first_key_value().filter(|_| is_minority) {
-            Some((address, cluster)) => Verdict::Suspend(format!(
+        let is_minority = !quorums_are_majorities(members, &own.peers) && 2 * occupied <= own.peers.len();
+        for (address, (cluster, finding)) in self.seen.iter().filter(|_| is_minority) {
+            let reason = format!(
                 "this node serves no clients: its cluster {} lacks a majority of the addresses in --peers, and {address} is \
                  in cluster {cluster}. Either may have writes that the other lacks, so back up both. Then choose one, and restart \
                  the nodes of the other with new, empty directories",
                 own.cluster_id
-            )),
-            None => Verdict::Serve,
+            );
+            found.push((*finding, reason));
         }
+        found
     }
+
+    /// A node that has served finds none: a new cluster on retired machines must not stop it. Nor does one that
+    /// lists a voter that may have yet to start, or an ordered start would never get past this node.
+    fn find_foreign_list(&mut self, own: &Report, members: &Members, probes: &Probes) -> Option<String> {
+        let listed = Vec::from_iter(own.peers.iter().filter(|at| **at != own.address));
+        let is_down = |at| !self.seen.contains_key(at) && !matches!(probes.get(at), Some(Probe::Up(_)));
+        let mut voters = members.nodes.iter().filter(|(id, _)| **id != own.id && members.voters.contains(id));
+        if self.has_served || voters.any(|(_, at)| listed.contains(&at) && is_down(at)) {
+            return None;
+        }
+        // Fencing stops an ancestor, whose entry would then stay for good.
+        let others = self.seen.iter().filter(|(_, (id, _))| !fences(own, id));
+        let ids = others.map(|(at, (id, _))| (at.clone(), id.clone()));
+        let addresses = |id: &str| Vec::from_iter(ids.clone().filter(|(_, it)| it == id).map(|(at, _)| at));
+        let (_, cluster) = ids.clone().find(|(_, id)| listed.len() < 2 * addresses(id).len())?;
+        let reason = format!(
+            "this node serves no clients: its directory belongs to cluster {}, but no other member responds, and \
+             its --peers leads to cluster {cluster}, at {}. To serve this directory's data, start the other members, or \
+             restart the node without those addresses in --peers. To join that cluster instead, move the directory \
+             aside, and restart the node with an empty one",
+            own.cluster_id,
+            addresses(&cluster).join(", ")
+        );
+        // At a member's address, that member may be about to return.
+        self.foreign = ids.filter(|(at, _)| members.nodes.values().all(|member| member != at)).collect();
+        Some(reason)
+    }
+}
+
+/// A cluster of several voters need not yield to an unconfirmed node, which yields itself.
+fn classify(other: &Report, own: &Report, probes: &Probes) -> Finding {
+    let has_quorum = 1 < other.voters.len() && rules::has_leader(other);
+    let is_confirmed = has_quorum || other_members(other, probes).next().is_some();
+    if other.peers == own.peers && (own.voters.len() == 1 || is_confirmed) {
+        return Finding::SharedList;
+    }
+    if competes(other, own, probes) { Finding::Rival } else { Finding::Separate }
 }
 
 /// Whether the node `other`, of another cluster, has the list of `own`, or lists a running node of that cluster.
 ///
 /// That `own` lists `other` proves nothing: a list keeps the address of a retired machine until the next restart.
-fn competes(other: &Report, own: &Report, probes: &Probes) -> bool {
-    let nodes = rules::responses(probes).map(|(_, node)| node);
-    let fellows = nodes.filter(|node| is_member(node) && node.cluster_id == own.cluster_id);
-    other.peers == own.peers || fellows.chain([own]).any(|node| other.peers.contains(&node.address))
+pub(super) fn competes(other: &Report, own: &Report, probes: &Probes) -> bool {
+    let mut nodes = other_members(own, probes).chain([own]);
+    other.peers == own.peers || nodes.any(|node| other.peers.contains(&node.address))
 }
 
-/// Fails if `probes` show that the node `own` runs on a copy of a directory, and must exit.
-pub(super) fn check_copies(own: &Report, probes: &Probes) -> Result<(), String> {
-    for (address, other) in rules::responses(probes) {
-        if is_twin(own, other) && yields(own, other, address) {
-            return Err(format!(
-                "node {} is running at {address}, and --data-dir is a copy of its directory: start this node on its own \
-                 directory, or on an empty one. Keep the copy if it has served clients",
-                own.id
-            ));
-        }
-        let is_led_by_other = other.is_leader && other.cluster_id == own.cluster_id && other.id != own.id;
+/// Whether `other`, which responds at `address`, shows that one of the two runs on a copy of a directory.
+pub(super) fn find_copy(own: &Report, other: &Report, address: &str) -> Option<(Finding, String)> {
+    let is_led_by_other = other.is_leader && other.cluster_id == own.cluster_id && other.id != own.id;
+    let reason = if is_twin(own, other) && yields(own, other, address) {
+        format!(
+            "node {} is running at {address}, and --data-dir is a copy of its directory: start this node on its own \
+             directory, or on an empty one. Keep the copy if it has served clients",
+            own.id
+        )
+    } else if is_led_by_other && (own.is_suspended || own.has_moved) && own.voters == [own.id] {
         // The first round may fall into an election. That leader's calls then reach only a node that has not moved.
-        if is_led_by_other && (own.is_suspended || own.has_moved) && own.voters == [own.id] {
-            return Err(format!(
-                "this node's directory names it as the only voter, but {address} leads its cluster, so one of the two is an \
-                 old copy: keep this directory, and start this node on its current one, or on an empty one"
-            ));
-        }
-    }
-    Ok(())
+        format!(
+            "this node's directory names it as the only voter, but {address} leads its cluster, so one of the two is an \
+             old copy: keep this directory, and start this node on its current one, or on an empty one"
+        )
+    } else {
+        let reason = || format!("this node serves no clients until its copy at {address} has stopped");
+        return (own.is_suspended && is_twin(own, other)).then(|| (Finding::Copy, reason()));
+    };
+    Some((Finding::Original, reason))
 }
 
 /// Whether `other` is another process with the identity of `own`. A member's store id changes when it loses data.
@@ -144,48 +177,6 @@ fn yields(own: &Report, twin: &Report, found_at: &str) -> bool {
     rank(own, !is_shared) <= rank(twin, !is_elsewhere)
 }
 
-/// How a restored or recovered node knows that another cluster may be serving.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Evidence {
-    /// One of its members runs, and may be in an election with others at unknown addresses.
-    Member,
-    /// One of its nodes knows a leader, which may have failed a moment ago.
-    Leader,
-    /// A majority of its voters responds, so it has a leader or will elect one.
-    Quorum,
-}
-
-/// The strongest evidence that another cluster than that of `own` serves at an expected address, or an ancestor at any. It comes
-/// with the address and the report that give it.
-///
-/// For a node that `has_served`, only the clusters count that its start could harm: it would fence an ancestor
-/// or take its clients, and be the rival of one that competes.
-pub(super) fn find_serving<'a>(
-    own: &Report,
-    has_served: bool,
-    probes: &'a Probes,
-) -> Option<(Evidence, &'a str, &'a Report)> {
-    let is_ancestor = |node: &Report| descends_from(own, node);
-    let counts = |at: &str, node: &Report| {
-        node.cluster_id != own.cluster_id && own.peers.iter().any(|peer| peer == at) || is_ancestor(node)
-    };
-    let members = || rules::responses(probes).filter(|(at, node)| is_member(node) && counts(at, node));
-    let is_at_risk = |node: &Report| !has_served || is_ancestor(node) || competes(node, own, probes);
-    let found = members().filter(|(_, node)| is_at_risk(node)).map(|(address, node)| {
-        let responds =
-            |id: &&u64| members().any(|(_, other)| other.id == **id && other.cluster_id == node.cluster_id);
-        let has_quorum = node.voters.len() < 2 * node.voters.iter().filter(responds).count();
-        let weaker = if node.leader.is_some() { Evidence::Leader } else { Evidence::Member };
-        (if has_quorum { Evidence::Quorum } else { weaker }, address, node)
-    });
-    found.max_by_key(|(evidence, ..)| *evidence)
-}
-
-/// Whether the cluster of `own` was restored or recovered from that of `other`, with or without fencing.
-pub(super) fn descends_from(own: &Report, other: &Report) -> bool {
-    own.ancestors.iter().map(|old| &old.cluster_id).chain(&own.sources).any(|id| *id == other.cluster_id)
-}
-
 /// Whether every quorum of `members` has a majority of the `expected` addresses. Such a cluster has no rival while it has a leader.
 pub(super) fn quorums_are_majorities(members: &Members, expected: &[String]) -> bool {
     let is_voter = |address: &&String| members.voters.iter().any(|id| members.nodes.get(id) == Some(address));
@@ -193,14 +184,8 @@ pub(super) fn quorums_are_majorities(members: &Members, expected: &[String]) -> 
     expected.len() < 2 * expected.iter().filter(is_voter).count().saturating_sub(outside_quorum)
 }
 
-/// The cluster id of an outsider may be that of an ancestor whose log it is replaying.
-pub(super) fn is_member(report: &Report) -> bool {
-    !report.is_empty && !report.is_outsider
-}
-
 /// Whether the node `new` descends from the cluster of `old`, and was started to take its place: on a list that has them both.
 /// Otherwise it may be a clone or a rehearsal.
 fn supersedes(new: &Report, old: &Report) -> bool {
-    new.ancestors.iter().any(|ancestor| ancestor.cluster_id == old.cluster_id)
-        && [new, old].iter().all(|node| new.peers.contains(&node.address))
+    fences(new, &old.cluster_id) && [new, old].iter().all(|node| new.peers.contains(&node.address))
 }

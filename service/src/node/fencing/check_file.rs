@@ -8,7 +8,7 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::NO_ADDRESS;
+use super::{NO_ADDRESS, Targets};
 use crate::process::outcome::{Failure, Result};
 
 pub(crate) const NAME: &str = "fence-check";
@@ -19,8 +19,8 @@ pub(crate) struct CheckFile {
     version: u32,
     /// The id of the new cluster.
     pub(crate) cluster_id: String,
-    /// The addresses of the backup's members, if this node has taken one of them. They are probed, but not
-    /// fenced. A node that has joined has only [`NO_ADDRESS`] here, which every release skips.
+    /// The addresses of the old cluster's members, which this node asks whether it has taken the address of one.
+    /// A node that has joined has only [`NO_ADDRESS`] here, which every release skips.
     pub(crate) former_members: Vec<String>,
     pub(crate) last_check: Check,
 }
@@ -46,8 +46,22 @@ impl CheckFile {
         Self { last_check: Check::Passed(addresses), ..Self::new(cluster_id, vec![NO_ADDRESS.to_owned()]) }
     }
 
-    pub(crate) fn has_joined(&self) -> bool {
-        self.former_members == [NO_ADDRESS]
+    /// The addresses of the last conclusive check, or `None` if the node has never started.
+    pub(crate) fn passed(&self) -> Option<Vec<String>> {
+        match &self.last_check {
+            Check::Passed(addresses) => Some(addresses.clone()),
+            Check::Pending | Check::Refused(_) => (self.former_members == [NO_ADDRESS]).then(Vec::new),
+        }
+    }
+
+    /// The record of a node that starts, if it differs. `checked` is `None` after an inconclusive probe.
+    pub(crate) fn pass(mut self, checked: Option<Vec<String>>, targets: &Targets) -> Option<Self> {
+        if checked.is_some() && !targets.nodes.is_empty() {
+            // This node no longer asks them. After a rollback, they could keep it from starting with another list.
+            self.former_members.retain(|at| at == NO_ADDRESS);
+        }
+        let last_check = Check::Passed(checked.or_else(|| self.passed()).unwrap_or_default());
+        (last_check != self.last_check).then_some(Self { last_check, ..self })
     }
 
     pub(crate) fn load(data_dir: &Path) -> Result<Option<Self>> {

@@ -20,7 +20,7 @@ pub(crate) struct HistoryFile {
     version: u32,
     /// The ids of the clusters from which this one was restored or recovered with `--no-fence`.
     pub(crate) sources: BTreeSet<String>,
-    /// The addresses of each check that has failed beside an ancestor or a source.
+    /// The addresses of each check that has failed, and stays refused while the other cluster is down.
     pub(crate) refused: BTreeSet<Vec<String>>,
     /// The ids of the clusters in its list that keep this node from serving, by address.
     pub(crate) foreign: BTreeMap<String, String>,
@@ -42,6 +42,14 @@ impl HistoryFile {
                 path.display()
             ))
         })
+    }
+
+    /// Without this record, a restart during an outage of those clusters would let the node serve.
+    pub(crate) fn save_foreign(data_dir: &Path, foreign: &BTreeMap<String, String>) {
+        let save = |history| Ok(Self { foreign: foreign.clone(), ..history }.save_in(data_dir)?);
+        if let Err(error) = Self::load(data_dir).and_then(save) {
+            tracing::error!("cannot record the other clusters in {}: {error}", data_dir.display());
+        }
     }
 
     pub(crate) fn save_in(&self, data_dir: &Path) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! Several clusters at one list of addresses: after restores, recoveries, and volumes that mount late or return.
 
 mod rehearsals;
+mod stale_lists;
 
 use std::fs;
 use std::time::Duration;
@@ -88,7 +89,7 @@ async fn assert_rejects_clients(pods: &Pods, pod: usize) {
     poll(TIMEOUT, INTERVAL, rejected).await.unwrap();
 }
 
-/// For a node whose peers serve. A client would send a write to them, but keeps a local query at this node.
+/// For a node without a quorum, which could serve only a local query.
 async fn assert_member_rejects_clients(pods: &Pods, pod: usize) {
     #[derive(Parser)]
     struct Cli {
@@ -332,22 +333,20 @@ async fn new_cluster_on_most_listed_machines_stops_a_single_node_only_at_its_res
 
 #[tokio::test]
 #[ignore = "needs some seconds"]
-async fn member_with_the_list_of_another_cluster_does_not_lead_and_serves_once_a_peer_lists_it_too() {
+async fn member_with_the_list_of_another_cluster_serves_once_its_own_confirms_it() {
     let mut pods = backed_up(4).await;
     rehearse(&mut pods, 3).await;
-    pods.stop([0]).await;
-    pods.spawn(0, pods.builder(0).peers([&pods.addresses[0], &pods.addresses[3]]));
+    let stale = |pods: &Pods| pods.builder(0).peers([&pods.addresses[0], &pods.addresses[3]]);
+    pods.stop(0..3).await;
+    pods.spawn(0, stale(&pods));
     assert_member_rejects_clients(&pods, 0).await;
-    let admin = Admin::new(pods.addresses[1..3].to_vec(), options());
-    poll(TIMEOUT, INTERVAL, async || admin.transfer(Some(pods.node(0).id())).await).await.unwrap();
-    let wait = pods.node(0).raft().wait(TIMEOUT);
-    wait.until("another leader", |metrics| metrics.leader.is_some_and(|id| id != metrics.id)).await.unwrap();
+    pods.start(1..3).await;
+    pods.await_status(0, "/readyz", 200).await;
 
-    pods.stop([1]).await;
-    pods.expected = 4;
-    pods.start([1]).await;
-    pods.await_status(0, "/health", 200).await;
-    pods.stop(0..4).await;
+    pods.stop([0, 3]).await;
+    pods.spawn(0, stale(&pods));
+    pods.await_status(0, "/readyz", 200).await;
+    pods.stop(0..3).await;
 }
 
 #[tokio::test]

@@ -7,8 +7,8 @@
 mod proto {
     include!("../../../proto/openconsensus.discovery.v1.rs");
 }
-#[path = "../../../src/node/discovery/foreign.rs"]
-mod foreign;
+#[path = "../../../src/node/discovery/guards.rs"]
+mod guards;
 #[path = "../../../src/node/discovery/ready.rs"]
 mod ready;
 #[path = "../../../src/node/discovery/rivals.rs"]
@@ -16,12 +16,16 @@ mod rivals;
 #[allow(dead_code)]
 #[path = "../../../src/node/discovery/rules.rs"]
 mod rules;
+#[path = "../../../src/node/discovery/startup.rs"]
+mod startup;
 
 mod clusters;
+mod histories;
 mod ordered;
 mod reuse;
 mod rollout;
 mod strays;
+mod table;
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use super::guards::Finding;
 use super::proto::{Ancestor, Report};
-use super::rivals::{Rivals, Verdict, quorums_are_majorities};
+use super::rivals::Rivals;
 use super::rules::{Members, Probe, Probes};
 
 /// Each cluster, and the one that it fences. `a` and `b` were restored from `old`, and `c` from `a`.
@@ -25,7 +26,8 @@ fn at_most_one_cluster_serves_on_four_or_five_addresses() {
 fn rival_that_stops_responding_counts_until_its_address_is_empty() {
     let world = |clusters: [_; 3]| World { clusters: clusters.into(), absent_voters: 0 };
     let (own, mut rivals) = (world([Some(1), None, None]).report(0), Rivals::default());
-    let mut serves = |probes: Probes| rivals.judge(&own, false, &probes) == Verdict::Serve;
+    let members = world([Some(1), None, None]).members(1);
+    let mut serves = |probes: Probes| rivals.judge(&own, &members, &probes).is_none();
     assert!(serves(world([Some(1), None, None]).probes()));
     assert!(!serves(world([Some(1), Some(2), None]).probes()));
     assert!(!serves(world([Some(1), None, None]).probes()));
@@ -33,18 +35,40 @@ fn rival_that_stops_responding_counts_until_its_address_is_empty() {
 }
 
 #[test]
-fn other_cluster_is_a_rival_only_if_it_lists_a_running_node() {
-    // The cluster has the addresses 0 and 1. The other one, at 2, has each possible list.
-    let world = World { clusters: vec![Some(1), Some(1), Some(2), None], absent_voters: 0 };
-    for listed in 0..16 {
+fn other_cluster_stops_only_an_unconfirmed_node_that_it_lists() {
+    // The other cluster, at 2, has each possible list.
+    for (second, listed) in [None, Some(1)].into_iter().flat_map(|it| (0..16).map(move |listed| (it, listed)))
+    {
+        let world = World { clusters: vec![Some(1), second, Some(2), None], absent_voters: 0 };
         let peers = world.addresses().filter(|at| listed & 1 << at != 0).map(|at| at.to_string()).collect();
-        let (mut rivals, mut probes, is_harmless) = (Rivals::default(), world.probes(), listed % 4 == 0);
+        let (mut rivals, mut probes) = (Rivals::default(), world.probes());
         for probe in [Probe::Up(Report { peers, ..world.report(2) }), Probe::Down(String::new())] {
             probes.insert("2".into(), probe);
-            let verdict = rivals.judge(&world.report(0), false, &probes);
-            assert_eq!(verdict == Verdict::Serve, is_harmless, "{listed:04b}: {verdict:?}");
-            assert_eq!(rivals.harmless().contains_key("2"), is_harmless, "{listed:04b}");
+            let verdict = rivals.judge(&world.report(0), &world.members(1), &probes);
+            assert_eq!(verdict.is_none(), second.is_some() || listed % 2 == 0, "{listed:04b}: {verdict:?}");
+            // The node warns of what it has seen.
+            assert!(rivals.seen.contains_key("2") || matches!(probes["2"], Probe::Down(_)), "{listed:04b}");
         }
+    }
+}
+
+#[test]
+fn two_clusters_of_two_on_one_list_both_stop_even_before_their_elections() {
+    for (at, cluster) in [(0, 1), (2, 2)] {
+        let world = World { clusters: vec![Some(1), Some(1), Some(2), Some(2)], absent_voters: 0 };
+        let electing = |at: usize| (at.to_string(), Probe::Up(Report { leader: None, ..world.report(at) }));
+        let probes = world.addresses().map(electing).collect();
+        let verdict = Rivals::default().judge(&world.report(at), &world.members(cluster), &probes);
+        assert_eq!(verdict.unwrap().finding, Finding::SharedList);
+    }
+}
+
+#[test]
+fn rival_that_is_gone_does_not_stop_a_cluster_that_shrinks_to_one_node() {
+    let mut rivals = Rivals::default();
+    for clusters in [vec![Some(1), Some(1), Some(2), None], vec![Some(1), None, None, None]] {
+        let world = World { clusters, absent_voters: 0 };
+        assert!(rivals.judge(&world.report(0), &world.members(1), &world.probes()).is_none());
     }
 }
 
@@ -52,7 +76,8 @@ fn other_cluster_is_a_rival_only_if_it_lists_a_running_node() {
 fn node_outside_its_list_yields_to_the_cluster_with_that_list() {
     let world = World { clusters: vec![Some(1); 3], absent_voters: 0 };
     let own = Report { address: "3".into(), cluster_id: "b".into(), ..world.report(0) };
-    assert_ne!(Rivals::default().judge(&own, false, &world.probes()), Verdict::Serve);
+    let mut rivals = Rivals { has_served: true, ..Rivals::default() };
+    assert!(rivals.judge(&own, &Members::default(), &world.probes()).is_some());
 }
 
 struct World {
@@ -86,6 +111,9 @@ impl World {
         let cluster = self.clusters[at].unwrap();
         let (own, ancestor) = CLUSTERS[cluster];
         Report {
+            id: at as u64,
+            voters: self.members(cluster).voters.into_iter().collect(),
+            is_leader: self.has_quorum(cluster) && !self.clusters[..at].contains(&Some(cluster)),
             address: at.to_string(),
             peers: self.addresses().map(|at| at.to_string()).collect(),
             cluster_id: own.into(),
@@ -114,12 +142,12 @@ fn check(addresses: u32) {
         let mut serving = BTreeSet::new();
         for (at, cluster) in world.addresses().filter_map(|at| Some((at, world.clusters[at]?))) {
             let own = world.report(at);
-            let is_majority = quorums_are_majorities(&world.members(cluster), &own.peers);
-            let verdict = Rivals::default().judge(&own, is_majority, &probes);
+            let mut rivals = Rivals { has_served: true, ..Rivals::default() };
+            let finding = rivals.judge(&own, &world.members(cluster), &probes).map(|verdict| verdict.finding);
             let has_descendant = present.iter().any(|other| CLUSTERS[*other].1 == own.cluster_id);
-            assert_eq!(matches!(verdict, Verdict::Superseded(_)), has_descendant, "{:?}", world.clusters);
-            assert!(verdict == Verdict::Serve || 1 < present.len(), "{:?}", world.clusters);
-            if verdict == Verdict::Serve && world.has_quorum(cluster) {
+            assert_eq!(finding == Some(Finding::Successor), has_descendant, "{:?}", world.clusters);
+            assert!(finding.is_none() || 1 < present.len(), "{:?}", world.clusters);
+            if finding.is_none() && world.has_quorum(cluster) {
                 serving.insert(cluster);
             }
         }

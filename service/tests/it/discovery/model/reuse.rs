@@ -2,8 +2,8 @@
 //!
 //! A letter stands for an address, and a word for a list.
 
-use super::foreign::ForeignClusters;
 use super::proto::{Ancestor, Report};
+use super::rivals::Rivals;
 use super::rules::{Members, Probe, Probes};
 
 #[test]
@@ -12,8 +12,6 @@ fn used_machine_that_is_added_to_a_cluster_does_not_serve() {
         let live = cluster("live", running, running);
         assert!(!serves("d", list, &live), "a single node with {list}, beside {running}");
         assert!(!serves("dxy", list, &live), "a node of a stopped cluster with {list}, beside {running}");
-        let both = [live, cluster("own", "xy", "dxy")].concat();
-        assert!(!serves("dxy", list, &both), "a node of a running cluster with {list}, beside {running}");
     }
 }
 
@@ -32,7 +30,9 @@ fn member_of_a_moved_or_shrunk_cluster_serves_whichever_nodes_run() {
 
 #[test]
 fn first_node_of_a_move_serves_with_its_first_list() {
-    assert!(serves("def", "abcd", &[cluster("new", "abc", "abc"), cluster("own", "e", "abcde")].concat()));
+    for list in ["abcde", "def"] {
+        assert!(serves("def", "abcd", &[cluster("new", "abc", "abc"), cluster("own", "e", list)].concat()));
+    }
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn restored_node_leaves_its_ancestor_to_fencing() {
 
 #[test]
 fn cluster_that_stops_responding_counts_until_its_addresses_are_empty() {
-    let mut seen = ForeignClusters::default();
+    let mut seen = Rivals::default();
     let mut live = cluster("live", "abc", "abc");
     assert!(!passes(&mut seen, "d", "abcd", &live));
     assert!(!passes(&mut seen, "d", "abcd", &[]));
@@ -62,10 +62,10 @@ fn cluster_that_stops_responding_counts_until_its_addresses_are_empty() {
 #[test]
 fn cluster_counts_after_a_restart_unless_its_addresses_are_unlisted_or_those_of_members() {
     for (voters, list, serves) in [("d", "abcd", false), ("d", "de", true), ("abcd", "abcd", true)] {
-        let mut seen = ForeignClusters::default();
+        let mut seen = Rivals::default();
         assert!(!passes(&mut seen, voters, "abcd", &cluster("live", "abc", "abc")));
         let listed = Vec::from_iter(list.chars().map(String::from));
-        let mut resumed = ForeignClusters::resume(seen.lasting(&members(voters)), &listed);
+        let mut resumed = Rivals::resume(seen.foreign, &listed);
         assert_eq!(passes(&mut resumed, voters, list, &[]), serves, "{voters} with {list}");
     }
 }
@@ -91,13 +91,14 @@ fn cluster(id: &str, running: &str, list: &str) -> Vec<Report> {
 
 /// Whether node `d` of the cluster `own`, which has these `voters`, serves if it starts beside the `others`.
 fn serves(voters: &str, list: &str, others: &[Report]) -> bool {
-    passes(&mut ForeignClusters::default(), voters, list, others)
+    passes(&mut Rivals::default(), voters, list, others)
 }
 
-fn passes(seen: &mut ForeignClusters, voters: &str, list: &str, others: &[Report]) -> bool {
+fn passes(seen: &mut Rivals, voters: &str, list: &str, others: &[Report]) -> bool {
     let mut own = cluster("own", "d", list).remove(0);
+    own.voters = members(voters).voters.into_iter().collect();
     own.ancestors.push(Ancestor { cluster_id: "ancestor".into(), address: String::new() });
     let mut probes: Probes = list.chars().map(|at| (at.into(), Probe::Down(String::new()))).collect();
     probes.extend(others.iter().chain([&own]).map(|node| (node.address.clone(), Probe::Up(node.clone()))));
-    seen.check(&own, &members(voters), &probes).is_ok()
+    seen.judge(&own, &members(voters), &probes).is_none()
 }

@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use super::foreign::ForeignClusters;
+use super::guards::Action;
 use super::joiner;
 use super::proto::{Ancestor, JoinRequest, Report};
-use super::rivals::{Evidence, Rivals, Verdict, check_copies, find_serving, quorums_are_majorities};
+use super::rivals::{Rivals, quorums_are_majorities};
 use super::rules::{self, Admission, Members, Probe, Probes, Step};
+use super::startup::Startup;
 
 const LIVE: &str = "live";
 /// Where the members run. Node 0 leads.
@@ -230,12 +231,19 @@ fn steps(world: &[Process], index: usize, guards: Guards) -> Result<Vec<Vec<Proc
     if process.stage == Stage::Unstarted {
         let is_checked = guards != Guards::NoCheck
             && if process.has_served { guards != Guards::OneCheck } else { own.cluster_id == process.at };
-        let addresses = process.peers.iter().copied().chain(targets());
-        let probes = probe(world, addresses, guards);
-        let stage = match find_serving(&own, process.has_served, &probes).filter(|_| is_checked) {
-            // It waits, and each cluster here has the quorum to elect a leader meanwhile.
-            Some((Evidence::Member, ..)) => return Ok(Vec::new()),
-            Some((Evidence::Leader | Evidence::Quorum, ..)) => Stage::Exited,
+        // One that has served did so with only itself in its list, and at the address where it runs.
+        let passed = process.has_served.then(|| vec![process.at.to_owned(); 2]);
+        let members = Process { home: process.at, ..process.clone() }.members(&own);
+        let startup = Startup { own: own.clone(), members, passed, ..Startup::default() };
+        let probes = probe(world, startup.addresses_to_probe().iter().map(String::as_str), guards);
+        // Each cluster here has the quorum to elect a leader while the process waits.
+        let has_waited = rules::responses(&probes).all(|(_, node)| node.is_empty || node.leader.is_some());
+        let claims =
+            |it: &&Process| it.members(&it.report(guards)).nodes.values().any(|at| *at == own.address);
+        let claimants = Vec::from_iter(world.iter().filter(claims).map(|claimant| claimant.at));
+        let stage = match startup.judge(&probes, &claimants, has_waited).filter(|_| is_checked) {
+            Some(verdict) if verdict.action == Action::Wait => return Ok(Vec::new()),
+            Some(_) => Stage::Exited,
             None if process.peers.is_empty() => Stage::Open,
             None => Stage::Suspended,
         };
@@ -248,15 +256,12 @@ fn steps(world: &[Process], index: usize, guards: Guards) -> Result<Vec<Vec<Proc
     let (probes, is_majority) =
         (probe(world, process.watched(), guards), quorums_are_majorities(&process.members(&own), &own.peers));
     if own.has_moved || own.is_suspended || !is_majority {
-        let has_foreign_list = own.is_suspended
-            && guards != Guards::AnyList
-            && ForeignClusters::default().check(&own, &process.members(&own), &probes).is_err();
-        let stage = match Rivals::default().judge(&own, is_majority, &probes) {
-            _ if check_copies(&own, &probes).is_err() => Stage::Exited,
-            Verdict::Serve if has_foreign_list => Stage::Suspended,
-            Verdict::Serve => Stage::Open,
-            Verdict::Suspend(_) => Stage::Suspended,
-            Verdict::Superseded(_) => Stage::Exited,
+        let mut rivals =
+            Rivals { has_served: !own.is_suspended || guards == Guards::AnyList, ..Rivals::default() };
+        let stage = match rivals.judge(&own, &process.members(&own), &probes).map(|verdict| verdict.action) {
+            None | Some(Action::Serve) => Stage::Open,
+            Some(Action::Wait) => Stage::Suspended,
+            Some(Action::Exit) => Stage::Exited,
         };
         next.push(with(index, stage, process.has_leader));
     }

@@ -1,0 +1,99 @@
+//! Finds the clusters that the start of a restored or recovered node could harm. The models compile this file too.
+
+use std::collections::BTreeSet;
+
+use super::guards::{self, Action, Finding, Verdict, fences, is_member, other_members};
+use super::proto::Report;
+use super::rivals::competes;
+use super::rules::{Members, Probes, responses};
+
+#[derive(Default)]
+pub(super) struct Startup {
+    pub(super) own: Report,
+    pub(super) members: Members,
+    /// The address and list of the last conclusive check, or `None` before the first start.
+    pub(super) passed: Option<Vec<String>>,
+    /// Whether a start with this address and list has been refused.
+    pub(super) was_refused: bool,
+    /// The old members to ask whether their cluster has a member at this node's address.
+    pub(super) former_members: Vec<String>,
+}
+
+impl Startup {
+    /// The listed addresses and targets, except those that this cluster has checked, fences or has a member at.
+    pub(super) fn new_addresses(&self, probes: &Probes) -> BTreeSet<String> {
+        let targets = |node: &Report| Vec::from_iter(node.ancestors.iter().map(|old| old.address.clone()));
+        let mut known =
+            Vec::from_iter(self.members.nodes.values().filter(|_| self.passed.is_some()).cloned());
+        if let Some([address, list @ ..]) = self.passed.as_deref() {
+            known.extend(targets(&self.own));
+            // A node that is not in its list has fenced none of it.
+            if list.contains(address) || *address == self.own.address && list == self.own.peers {
+                known.extend_from_slice(list);
+            }
+        }
+        for peer in other_members(&self.own, probes).filter(|peer| !peer.ancestors.is_empty()) {
+            known.extend(targets(peer));
+            known.extend(peer.peers.iter().filter(|_| peer.peers.contains(&peer.address)).cloned());
+        }
+        self.own.peers.iter().cloned().chain(targets(&self.own)).filter(|at| !known.contains(at)).collect()
+    }
+
+    pub(super) fn addresses_to_probe(&self) -> BTreeSet<String> {
+        let mut all = self.new_addresses(&Probes::new());
+        let others = self.members.nodes.values().filter(|_| !all.is_empty()).chain(self.former_members());
+        all.extend(Vec::from_iter(others.filter(|at| **at != self.own.address).cloned()));
+        all
+    }
+
+    /// `claimants` are the addresses of the nodes whose cluster has a member at this node's address. Until the
+    /// node `has_waited` for an election, fewer nodes than a quorum do not show whether their cluster serves.
+    pub(super) fn judge(&self, probes: &Probes, claimants: &[&str], has_waited: bool) -> Option<Verdict> {
+        let (own, new) = (&self.own, self.new_addresses(probes));
+        let support = guards::support(own, &self.members, probes);
+        let others = responses(probes).filter(|(_, it)| is_member(it) && it.cluster_id != own.cluster_id);
+        let suspects = Vec::from_iter(others.filter(|(at, _)| new.contains(*at) || claimants.contains(at)));
+        let found = suspects.iter().filter_map(|(at, node)| {
+            let cluster = &node.cluster_id;
+            let responds = |id| suspects.iter().any(|(_, it)| it.id == id && it.cluster_id == *cluster);
+            let has_quorum = node.voters.len() < 2 * node.voters.iter().filter(|id| responds(**id)).count();
+            let is_listed = new.contains(*at) && own.peers.iter().any(|peer| peer == at);
+            let finding = if is_listed && self.passed.is_none() {
+                Finding::Occupied
+            } else if new.contains(*at) && fences(own, cluster) {
+                Finding::NewAncestor
+            } else if is_listed && own.sources.contains(cluster) {
+                if has_quorum { Finding::NewSourceQuorum } else { Finding::NewSource }
+            } else if claimants.contains(at) {
+                Finding::AddressTaken
+            } else {
+                (is_listed && node.voters.len() == 1 && competes(node, own, probes))
+                    .then_some(Finding::NewRival)?
+            };
+            let mut verdict = Verdict::new(finding, support, format!("cluster {cluster} is serving at {at}"));
+            if !has_quorum && !has_waited {
+                verdict.action = verdict.action.max(Action::Wait);
+            }
+            (has_quorum || !has_waited || node.leader.is_some()).then_some(verdict)
+        });
+        // Otherwise a restart loop would start the node at the other cluster's next outage.
+        let has_doubt = self.passed.is_none() || !new.is_empty() || !self.former_members().is_empty();
+        let finding = if own.ancestors.is_empty() { Finding::NewSourceQuorum } else { Finding::NewAncestor };
+        let detail = "an earlier start has found that another cluster is serving at its addresses";
+        let earlier = (self.was_refused && has_doubt).then(|| Verdict::new(finding, support, detail.into()));
+        Verdict::strictest(earlier.into_iter().chain(found))
+    }
+
+    /// Whether a refusal for `finding` holds even while the other cluster is down.
+    pub(super) fn is_final(&self, finding: Finding) -> bool {
+        let has_served_here = self.passed.iter().any(|passed| passed.first() == Some(&self.own.address));
+        let is_unchanged = has_served_here && self.new_addresses(&Probes::new()).is_empty();
+        finding != Finding::NewRival && !is_unchanged
+    }
+
+    /// Only a sole voter can serve unconfirmed. One that fences has replaced the old cluster at its first check.
+    fn former_members(&self) -> &[String] {
+        let may_be_live = !self.own.sources.is_empty() || self.passed.as_ref().is_none_or(Vec::is_empty);
+        if may_be_live && self.own.voters == [self.own.id] { &self.former_members } else { &[] }
+    }
+}

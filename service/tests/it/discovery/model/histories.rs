@@ -1,0 +1,47 @@
+//! Checks the guards over random histories of the runbook's operations, with stale lists and any order of boots.
+//!
+//! 1. A client with one cluster's endpoints is never served by another.
+//! 2. A cluster that no operator has replaced serves on each of its members, once their machines are up.
+//!
+//! [`Limit`] lists the histories in which no rule can have both. Raft is reduced to who has a quorum, the network
+//! works, and a round of probes is one step. `SEEDS` sets the number of histories, and `SEED` selects one.
+
+mod operations;
+mod oracle;
+mod process;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use self::oracle::Limit;
+use self::world::World;
+
+const OPERATIONS: usize = 40;
+
+#[test]
+fn guards_stop_only_strays() {
+    explore(0..200);
+}
+
+#[test]
+#[ignore = "needs a minute"]
+fn guards_stop_only_strays_in_many_histories() {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    explore(number("SEED").map_or(0..number("SEEDS").unwrap_or(5000), |seed| seed..seed + 1));
+}
+
+fn explore(seeds: Range<u64>) {
+    let mut limits = BTreeMap::<Limit, usize>::new();
+    for seed in seeds {
+        let mut world = World::new(seed);
+        if let Err(violation) = world.run(OPERATIONS) {
+            panic!(
+                "{}\n{violation}\nSEED={seed} cargo test -p openconsensus-service --test it many_histories -- --ignored",
+                world.log.join("\n")
+            );
+        }
+        world.limits.into_iter().for_each(|limit| *limits.entry(limit).or_default() += 1);
+    }
+    println!("histories that have reached a limit: {limits:?}");
+}
