@@ -2,11 +2,11 @@
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --locked --release -p lease
+RUN cargo build --locked --profile fast -p lease
 
 # Backup, restore and recovery in pods need a shell, coreutils and tar.
 FROM debian:bookworm-slim
-COPY --from=build /source/target/release/lease /usr/local/bin/lease
+COPY --from=build /source/target/fast/lease /usr/local/bin/lease
 RUN install -d -o 1000 -g 1000 /var/lib/lease
 USER 1000:1000
 EXPOSE 7000 9000

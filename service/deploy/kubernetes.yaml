@@ -47,8 +47,9 @@ spec:
     spec:
       # The node ends itself at most 15 s after SIGTERM.
       terminationGracePeriodSeconds: 30
-      securityContext: { runAsUser: 1000, runAsNonRoot: true, fsGroup: 1000 }
+      securityContext: { runAsUser: 1000, runAsNonRoot: true, fsGroup: 1000, seccompProfile: { type: RuntimeDefault } }
       affinity:
+        # One machine for each pod, or the loss of one could end the quorum.
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
@@ -66,6 +67,7 @@ spec:
             - --metrics=0.0.0.0:9000
             # For the metrics port. The other port still requires TLS.
             - --insecure
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           envFrom:
             - configMapRef: { name: lease }
           env:

@@ -6,8 +6,8 @@ import ssl
 import subprocess
 import threading
 import time
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -82,6 +82,28 @@ class ControlPlane:
             "--secure-port=0",
         )
 
+    @contextmanager
+    def one_machine(self) -> Iterator[None]:
+        """Runs the real scheduler during the block, with one small machine. No volume is provisioned."""
+        metadata = {"name": "only", "labels": {"kubernetes.io/hostname": "only"}}
+        status = {"capacity": {"cpu": "1", "memory": "2Gi", "pods": "100"}}
+        self.call("POST", "/api/v1/nodes", {"metadata": metadata, "status": status})
+        self.call("PATCH", "/api/v1/nodes/only", {"spec": {"taints": None}})
+        volume_plugins = [{"name": name} for name in ("VolumeBinding", "VolumeZone")]
+        config = {
+            "apiVersion": "kubescheduler.config.k8s.io/v1",
+            "kind": "KubeSchedulerConfiguration",
+            "clientConnection": {"kubeconfig": str(self._directory / "default.kubeconfig")},
+            "leaderElection": {"leaderElect": False},
+            "profiles": [{"plugins": {"multiPoint": {"disabled": volume_plugins}}}],
+        }
+        (self._directory / "scheduler.json").write_text(json.dumps(config))
+        scheduler = self._start("kube-scheduler", "--config=scheduler.json", "--secure-port=0")
+        try:
+            yield
+        finally:
+            scheduler.kill()
+
     def kubeconfig(self, namespace: str) -> Path:
         cluster = {"server": f"https://127.0.0.1:{API_PORT}", "certificate-authority": str(self._certificate)}
         config = {
@@ -108,11 +130,12 @@ class ControlPlane:
         result: Json = json.loads(text)
         return result
 
-    def _start(self, *command: str) -> None:
+    def _start(self, *command: str) -> subprocess.Popen[bytes]:
         with (self._directory / f"{command[0]}.log").open("w") as log:
             process = subprocess.Popen(command, cwd=self._directory, stdout=log, stderr=log)
         self._cleanup.callback(process.wait)
         self._cleanup.callback(process.kill)
+        return process
 
     def _is_ready(self) -> bool:
         with suppress(OSError, ApiError):

@@ -28,6 +28,7 @@ FLAGS = [
     "--snapshot-after=10",
     "--log-keep-entries=2",
 ]
+POD_SECURITY = "pod-security.kubernetes.io/enforce"
 WRITE_INTERVAL_SECONDS = 0.5
 # Several periods of the readiness probe.
 OBSERVE_SECONDS = 8
@@ -56,7 +57,8 @@ class Deployment:
         subprocess.run([lease, "certs", self.directory / "certs"], check=True, capture_output=True)
         self.use_manifest((SERVICE / "deploy/kubernetes.yaml").read_text())
 
-        api.call("POST", "/api/v1/namespaces", {"metadata": {"name": namespace}})
+        labels = {POD_SECURITY: "restricted"}
+        api.call("POST", "/api/v1/namespaces", {"metadata": {"name": namespace, "labels": labels}})
         images = {IMAGE: lease, NEXT_IMAGE: lease, RELEASED_IMAGE: released}
         self.kubelet = Kubelet(api, namespace, directory, images)
         self._env = os.environ | {
@@ -75,6 +77,9 @@ class Deployment:
         }
         mounts = {"/certs": self.directory / "certs", "/etc/hosts": self.kubelet.hosts}
         self._client = write_launcher(directory / "client", lease, mounts, client)
+
+    def enforce_pod_security(self, level: str) -> None:
+        self.kubelet.api.call("PATCH", self.kubelet.path, {"metadata": {"labels": {POD_SECURITY: level}}})
 
     def use_manifest(self, text: str) -> None:
         (self.directory / "kubernetes.yaml").write_text(text)

@@ -39,6 +39,8 @@ class Kubelet:
         self.events: list[tuple[str, str]] = []
         # Processes that ended by themselves or uncleanly, and errors of this stand-in.
         self.failures: list[str] = []
+        # False while the real scheduler binds the pods.
+        self.is_scheduler = True
         self.is_stopping = False
         self._pods: dict[str, Pod] = {}
         self.hosts.touch()
@@ -83,6 +85,8 @@ class Kubelet:
 
     def _schedule(self, pod: Json) -> bool:
         """Binds a pod whose claims exist. Only a bound pod protects its claims, and is deleted gracefully."""
+        if not self.is_scheduler:
+            return "nodeName" in pod["spec"]
         name, volumes = pod["metadata"]["name"], pod["spec"]["volumes"]
         claims = [volume["persistentVolumeClaim"] for volume in volumes if "persistentVolumeClaim" in volume]
         try:

@@ -57,6 +57,28 @@ class Procedures(unittest.TestCase):
         self.assertEqual(result.returncode, 1)
         return [pod for event, pod in self.lease.kubelet.events if event == "deleted"]
 
+    def test_namespace_rejects_pods_that_are_not_restricted(self) -> None:
+        result = self.lease.try_shell(f"kubectl run plain --image {IMAGE} --dry-run=server")
+        self.assertIn('violates PodSecurity "restricted', result.stderr)
+
+    def test_one_machine_runs_all_pods_only_after_the_edit(self) -> None:
+        lease = self.lease
+        lease.kubelet.is_scheduler = False
+
+        def count_rejected() -> int:
+            return sum("anti-affinity" in str(pod["status"]) for pod in lease.pods().values())
+
+        with self.api.one_machine():
+            # No container starts, because only "First start" creates its Secret.
+            with lease.machines_down(range(3)):
+                lease.shell("kubectl apply -f kubernetes.yaml")
+                eventually("two pods stay pending", lambda: count_rejected() == 2)
+                lease.shell("kubectl delete -f kubernetes.yaml; kubectl delete pod -l app=lease --force")
+            eventually("the pods are deleted", lambda: not lease.pods())
+            lease.follow("On one machine", "First start")
+        lease.grant("first")
+        self.assertEqual([pod["spec"]["nodeName"] for pod in lease.pods().values()], ["only"] * 3)
+
     def test_all_pods_restart_also_with_two_zones_required(self) -> None:
         lease = self.lease
         lease.follow("First start")
@@ -219,6 +241,7 @@ class Procedures(unittest.TestCase):
         self.assertLess(last["token"], lease.grant("next")["token"])
 
     def start_ordered(self, image: str) -> None:
+        self.lease.enforce_pod_security("baseline")
         show = ["git", "show", f"{ORDERED_RELEASE}:service/deploy/kubernetes.yaml"]
         self.lease.use_manifest(subprocess.check_output(show, text=True))
         self.lease.edit_manifest(IMAGE, image)
