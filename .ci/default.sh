@@ -4,7 +4,7 @@
 # which always resolves to the same set.
 
 # These run after `test`, beside `compat`.
-readonly TEST_GATES=(own_parts listings readme power_loss)
+readonly TEST_GATES=(unit own_parts listings readme power_loss)
 # These run beside `build`, which leaves them little CPU time.
 readonly QUICK_GATES=(lock no_tokio)
 # These run beside the tests, which often wait. The gates that download are early, and `test` gets Cargo's lock first.
@@ -12,7 +12,7 @@ readonly BACKGROUND_GATES=(fmt alerts python build_rest clippy api)
 
 # Targets that a plain `cargo test` skips, because they are slow to compile.
 readonly OPT_IN=(--test examples --test counters --test http --test smol --test sqlite)
-# Those that `--full` runs with their ignored tests. This tier runs only the part in `power_loss`.
+# Those that `--full` runs with their ignored tests. This tier runs only the parts in `unit` and `power_loss`.
 readonly FULL_OPT_IN=(--lib --test nodes --test mixed_builds --test power_loss)
 
 gate_lock() { # The lock files are up to date.
@@ -37,7 +37,7 @@ gate_no_tokio() { # The core depends on tokio only through its feature; the snap
 }
 
 gate_build_rest() { # The builds of the gates that follow `test`, so that they use its idle time.
-  step cargo test --workspace --no-run --test http --test sqlite --test power_loss --test programs
+  step cargo test --workspace --no-run --lib --test http --test sqlite --test power_loss --test programs
   step build_binaries map kv lease shards
 }
 
@@ -54,6 +54,10 @@ gate_api() { # Programs written for earlier releases still compile. Clippy, to r
 
 gate_tidy() { # Architecture rules, size limits and links. Part of `test` and `ignored`; listed so that it can run alone.
   cargo test --workspace --test tidy -- --include-ignored
+}
+
+gate_unit() { # The unit tests that `test` omits: those of the service, kv and the harness.
+  cargo test --workspace --no-fail-fast --lib --config "target.'cfg(all())'.runner = '.ci/opt-in-lib'"
 }
 
 gate_own_parts() { # The SQLite and HTTP examples, which applications copy, pass their conformance suites.

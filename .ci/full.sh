@@ -1,7 +1,7 @@
 # The gates that `.ci/run --full` adds.
 
 # These leave much of the CPU idle.
-readonly FULL_WAITING_GATES=(nemesis python_clients kubernetes processes ignored)
+readonly FULL_WAITING_GATES=(nemesis python_clients systemd kubernetes processes ignored)
 # These run beside the waiting gates at a low priority, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked package licences workflows)
 # These run last, because they would starve a gate of low priority until it times out.
@@ -77,10 +77,6 @@ gate_conformance() { # The runs of the conformance suites that `test` ignores. P
   step cargo test --workspace --no-fail-fast --test it -- --ignored conform
 }
 
-gate_unit() { # The unit tests that `test` omits: those of the service, kv and the harness. Part of `slow_targets`.
-  cargo test --workspace --no-fail-fast --lib --config "target.'cfg(all())'.runner = '.ci/opt-in-lib'"
-}
-
 gate_runbook() { # The commands of the operations manual work on kv processes. Part of `ignored`, which adds those for a full disk.
   # Each test runs a cluster with TLS, whose connections time out after a second.
   cargo test --workspace --test it -- --ignored operating:: --skip full --test-threads 3
@@ -140,6 +136,14 @@ gate_upgrade() { # Rolling upgrades and rollbacks under load.
   upgrade_from "$RELEASE_WITHOUT_ZONES" rolling::
 }
 
+gate_systemd() { # The manual's steps install a valid unit, whose command forms a cluster as its user. No systemd runs it.
+  local as_root=()
+  command -v systemd-analyze || skip "systemd-analyze is not installed"
+  if [ "${GITHUB_ACTIONS:-}" ]; then as_root=(sudo); elif [ "$EUID" != 0 ]; then skip "only root can run a node as another user"; fi
+  need_programs
+  "${as_root[@]}" .ci/systemd "$LEASE"
+}
+
 gate_kubernetes() { # The manual's procedures lose no write under the real controllers of Kubernetes, with a stand-in for the kubelet.
   need_kubernetes
   need_programs
@@ -174,6 +178,7 @@ gate_processes() { # Five processes each of kv, shards and lease stay linearizab
 }
 
 gate_benchmarks() { # Every benchmark builds and runs, including the comparisons. The figures are not checked.
+  need_etcd
   need_rocksdb
   (
     # A separate workspace that shares the target directory.

@@ -39,6 +39,13 @@ need_kubernetes() {
   micromamba create -qy -p "$prefix" -c conda-forge etcd kubernetes-{server,client}="$version"
 }
 
+# Installs etcd from conda-forge, unless it is in PATH. Starts no server.
+need_etcd() {
+  export PATH=$PATH:$TOOLS/etcd/bin
+  if command -v etcd >/dev/null; then return; fi
+  micromamba create -qy -p "$TOOLS/etcd" -c conda-forge etcd
+}
+
 # Installs actionlint from conda-forge, unless it is in PATH.
 need_actionlint() {
   local version=1.7.12

@@ -23,6 +23,13 @@ jobs:
       GATE_SECONDS_MAX: ${{ inputs.gate && 5400 || 1800 }}
       # Pinned, because each release of clippy adds warnings.
       RUST: 1.95.0
+      # A checkout makes Cargo rebuild the workspace's crates, so the cache omits their programs and largest libraries.
+      CACHED: |
+        ~/.cargo/registry/cache
+        target/debug/.fingerprint
+        target/debug/build
+        target/debug/deps/lib*
+        !target/debug/deps/libopenconsensus*
     steps:
       - uses: actions/checkout@v5
         with:
@@ -48,22 +55,23 @@ jobs:
         with:
           init-shell: none
 
-      # A checkout makes Cargo rebuild the workspace's crates, so the cache omits their programs and largest libraries.
-      - name: Cache the compiled dependencies
-        uses: actions/cache@v5
+      # All jobs share one cache, because GitHub evicts a repository's caches beyond 10 GB.
+      - name: Restore the compiled dependencies
+        id: cache
+        uses: actions/cache/restore@v5
         with:
-          key: ${{ env.NAME }}-${{ env.RUST }}-${{ hashFiles('**/Cargo.lock', 'Cargo.toml') }}
-          path: |
-            ~/.cargo/registry/cache
-            target/*/.fingerprint
-            target/*/build
-            target/*/deps/lib*
-            target/*/*/.fingerprint
-            target/*/*/build
-            target/*/*/deps/lib*
-            !target/**/libopenconsensus*
+          key: debug-${{ env.RUST }}-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
+          path: ${{ env.CACHED }}
 
       - run: .ci/run ${GATE:+"$GATE"}
+
+      # The default tier builds every dependency, and every branch can read the caches of main.
+      - name: Save the compiled dependencies
+        if: inputs.gate == '' && github.ref == 'refs/heads/main' && steps.cache.outputs.cache-hit != 'true'
+        uses: actions/cache/save@v5
+        with:
+          key: ${{ steps.cache.outputs.cache-primary-key }}
+          path: ${{ env.CACHED }}
 
       - name: Keep the logs
         if: failure()
