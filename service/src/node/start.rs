@@ -1,4 +1,4 @@
-//! Starts a node: checks, ports, stores, Raft, services and background tasks, in that order.
+//! Starts a node: checks, ports, stores, Raft, services and background tasks.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -37,11 +37,8 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let advertise = plan.check(|dir| witness::has_stores(&*builder.store, plan.is_witness, dir))?;
     let limits = Limits::new(plan)?;
     let targets = check_markers(plan).and_then(|()| fencing::Targets::load(&plan.data_dir))?;
-    // The ports come first, so that a second start of the same node fails early. A restored node must not occupy
-    // them before its check, which needs the membership.
     let bind = || Ports::bind(plan, |path| access::is_exempt_from_limit(&P::PROFILE, path));
-    let is_restored = !targets.nodes.is_empty() || CheckFile::load(&plan.data_dir)?.is_some();
-    let ports = if is_restored { None } else { Some(bind().await?) };
+    let ports = if is_restored(plan, &targets)? { None } else { Some(bind().await?) };
     let (metrics, dashboard) = bind_pages(plan).await?;
 
     let ((stores, reader), reserve, id, is_new) = stores::open(builder.store.clone(), plan).await?;
@@ -111,6 +108,12 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
 fn check_markers(plan: &Plan) -> Result<()> {
     fencing::check_not_fenced(&plan.data_dir)?;
     discovery::check_no_conflict(&plan.data_dir)
+}
+
+/// A restored node must not open its ports before its check, which needs the membership. Any other node opens them
+/// first, so that a second start of it fails before it reads the stores.
+fn is_restored(plan: &Plan, targets: &fencing::Targets) -> Result<bool> {
+    Ok(!targets.nodes.is_empty() || CheckFile::load(&plan.data_dir)?.is_some())
 }
 
 /// Checks a node of a restored or recovered cluster, and then opens its ports. Stops `raft` if either fails.

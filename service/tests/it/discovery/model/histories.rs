@@ -25,7 +25,7 @@ fn guards_stop_only_strays() {
 }
 
 #[test]
-#[ignore = "needs a minute"]
+#[ignore = "needs minutes"]
 fn guards_stop_only_strays_in_many_histories() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     explore(number("SEED").map_or(0..number("SEEDS").unwrap_or(5000), |seed| seed..seed + 1));
