@@ -56,9 +56,8 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     };
     let address = advertise.unwrap_or_else(|| ports.address().to_owned());
     moved::check_listed(&untyped, &address, plan).await?;
-    let discovery =
-        Discovery::new(untyped.clone(), Box::new(network.clone()), plan, address.clone(), abandoned, is_new);
-    let discovery = Arc::new(discovery);
+    let grpc = Box::new(network.clone());
+    let discovery = Arc::new(Discovery::new(untyped.clone(), grpc, plan, address.clone(), abandoned, is_new));
     let info = node_info(plan, address, reserve);
     let status = Box::new(network.clone());
     let calls = AdminCalls::new(P::PROFILE, untyped.clone(), status, info.clone(), builder.settings());
