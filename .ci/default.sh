@@ -13,7 +13,7 @@ readonly BACKGROUND_GATES=(fmt alerts python build_rest clippy api)
 # Targets that a plain `cargo test` skips, because they are slow to compile.
 readonly OPT_IN=(--test examples --test counters --test http --test smol --test sqlite)
 # Those that `--full` runs with their ignored tests. This tier runs only the parts in `unit` and `power_loss`.
-readonly FULL_OPT_IN=(--lib --test nodes --test mixed_builds --test power_loss)
+readonly FULL_OPT_IN=(--lib --test nodes --test mixed_builds --test wrapped_stores --test power_loss)
 
 gate_lock() { # The lock files are up to date.
   local workspace
@@ -78,8 +78,11 @@ gate_readme() { # The README's program runs, and finds its write again in a seco
   done
 }
 
-gate_power_loss() { # Every store survives a kill at one point and then a power loss, and notices lost files.
-  cargo test --workspace --test power_loss
+gate_power_loss() { # Every store passes its suite on the supplied disk, survives a kill and then a power loss, and notices lost files.
+  # The suite of fjall takes the longest.
+  step cargo test --workspace --test it -- --ignored conforms_on_the_supplied_disk &
+  step cargo test --workspace --test power_loss
+  wait $!
 }
 
 gate_alerts() { # The alert rules are valid, and fire at their thresholds. `ignored` runs them on real clusters.

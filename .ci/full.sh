@@ -5,7 +5,7 @@ readonly FULL_WAITING_GATES=(nemesis python_clients systemd kubernetes processes
 # These run beside the waiting gates at a low priority, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked package licences workflows)
 # These run last, because they would starve a gate of low priority until it times out.
-readonly FULL_BUSY_GATES=(samples opt_in shards liveness slow_targets upgrade clusters benchmarks rocksdb single_threaded model simulation fresh demo breaks)
+readonly FULL_BUSY_GATES=(samples opt_in shards liveness slow_targets upgrade clusters benchmarks rocksdb lmdb single_threaded model simulation fresh demo breaks)
 
 # The size of each randomized run; tests/tests/README.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
@@ -246,6 +246,14 @@ gate_rocksdb() { # The RocksDB crate passes its lints, its tests and small bench
   step target/debug/rocksdb-replace 200 "$scratch/replace"
   step use_rocksdb_crate "$scratch"
   rm -rf "$scratch"
+}
+
+gate_lmdb() { # The suites pass a correct log and state on LMDB.
+  cd tests/tools/lmdb
+  export CARGO_TARGET_DIR=../../../target
+  step cargo fmt --check
+  step cargo clippy --locked --all-targets -- -D warnings
+  step cargo test --locked
 }
 
 gate_core() { # The core builds without features, and with each feature alone.

@@ -104,6 +104,7 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
 
     /// Loads the stored state. Called once, before any other I/O. A corrupt store must return an error that locates the
     /// corruption; it must never appear empty. What it returns must be durable, so fsync what a killed process has left.
+    /// After a failed fsync, that is [not enough](crate::guide::durability#a-restart-after-a-failed-fsync).
     fn load(&mut self) -> impl Future<Output = io::Result<LogState<C>>> + MaybeSend;
 
     /// Atomically replaces the hard state: a crash leaves the old or the new one.

@@ -90,8 +90,8 @@ pub(crate) fn check_flush_error(error: &io::Error) -> Result<(), AnyError> {
         return Ok(());
     }
     Err(AnyError::new(error).add_context(|| {
-        "calling make_durable; the page cache may hold data that the disk lacks, so repair the disk, and unmount it \
-         or reboot before you restart the node"
+        "calling make_durable; repair the disk and restart the node. The page cache may hold data that the disk lacks, \
+         so reboot first if the state machine is your own and does not call `sync_and_evict`"
     }))
 }
 
