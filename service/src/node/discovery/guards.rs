@@ -60,8 +60,8 @@ pub(super) enum Action {
 pub(super) fn decide(finding: Finding, support: Support) -> Action {
     use Action::{Exit, Serve, Wait};
     let by_support = match finding {
-        Finding::Occupied | Finding::NewAncestor | Finding::Successor | Finding::Original => [Exit; 3],
-        Finding::NewSourceQuorum => [Exit, Exit, Serve],
+        Finding::Occupied | Finding::NewAncestor | Finding::NewSourceQuorum => [Exit; 3],
+        Finding::Successor | Finding::Original => [Exit; 3],
         Finding::AddressTaken | Finding::NewSource | Finding::NewRival => [Exit, Serve, Serve],
         Finding::Copy | Finding::Ancestor | Finding::SharedList => [Wait; 3],
         Finding::Rival | Finding::ForeignList => [Wait, Wait, Serve],

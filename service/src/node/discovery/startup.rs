@@ -23,16 +23,19 @@ impl Startup {
     /// The listed addresses and targets, except those that this cluster has checked, fences or has a member at.
     pub(super) fn new_addresses(&self, probes: &Probes) -> BTreeSet<String> {
         let targets = |node: &Report| Vec::from_iter(node.ancestors.iter().map(|old| old.address.clone()));
-        let mut known =
-            Vec::from_iter(self.members.nodes.values().filter(|_| self.passed.is_some()).cloned());
+        let mut known = Vec::new();
+        known.extend(self.members.nodes.values().filter(|_| self.passed.is_some()).cloned());
         if let Some([address, list @ ..]) = self.passed.as_deref() {
             known.extend(targets(&self.own));
-            // A node that is not in its list has fenced none of it.
-            if list.contains(address) || *address == self.own.address && list == self.own.peers {
+            // A node that is not in its list has fenced none of it. A sole voter whose list grows may be a used machine.
+            let is_added = |at: &String| *at != self.own.address && !list.contains(at) && !known.contains(at);
+            let is_used = self.own.voters == [self.own.id] && self.own.peers.iter().any(is_added);
+            if list.contains(address) && !is_used || *address == self.own.address && list == self.own.peers {
                 known.extend_from_slice(list);
             }
         }
-        for peer in other_members(&self.own, probes).filter(|peer| !peer.ancestors.is_empty()) {
+        let vouches = |peer: &&Report| self.own.ancestors.is_empty() || !peer.ancestors.is_empty();
+        for peer in other_members(&self.own, probes).filter(vouches) {
             known.extend(targets(peer));
             known.extend(peer.peers.iter().filter(|_| peer.peers.contains(&peer.address)).cloned());
         }
@@ -78,9 +81,9 @@ impl Startup {
         });
         // Otherwise a restart loop would start the node at the other cluster's next outage.
         let has_doubt = self.passed.is_none() || !new.is_empty() || !self.former_members().is_empty();
-        let finding = if own.ancestors.is_empty() { Finding::NewSourceQuorum } else { Finding::NewAncestor };
         let detail = "an earlier start has found that another cluster is serving at its addresses";
-        let earlier = (self.was_refused && has_doubt).then(|| Verdict::new(finding, support, detail.into()));
+        let earlier =
+            (self.was_refused && has_doubt).then(|| Verdict::new(Finding::Occupied, support, detail.into()));
         Verdict::strictest(earlier.into_iter().chain(found))
     }
 

@@ -133,6 +133,30 @@ async fn rehearsal_that_fences_does_not_start_with_the_live_list_although_a_memb
 
 #[tokio::test]
 #[ignore = "needs some seconds"]
+async fn node_of_a_running_rehearsal_does_not_start_with_the_live_list() {
+    let mut pods = backed_up(5).await;
+    restore_with(&pods, 3, 3, &["--no-fence"]).await;
+    serve_apart(&mut pods, 3..5).await;
+    let member = pods.builder(3).peers(&pods.addresses[3..]).start().await.unwrap();
+    assert_does_not_start(pods.builder(4).peers(&pods.addresses)).await;
+    member.shutdown().await;
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn single_node_with_a_longer_list_checks_the_addresses_that_it_had_before() {
+    let mut pods = backed_up(5).await;
+    pods.stop(0..3).await;
+    restore(&pods, 3, 3).await;
+    pods.builder(3).peers(&pods.addresses[..4]).start().await.unwrap().shutdown().await;
+    pods.start(0..3).await;
+    assert_does_not_start(pods.builder(3).peers(&pods.addresses)).await;
+    pods.stop(0..3).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
 async fn live_node_starts_with_its_rehearsal_in_its_list() {
     let mut pods = backed_up(4).await;
     rehearse(&mut pods, 3).await;

@@ -188,11 +188,12 @@ impl World {
         self.start_cluster(at, [at].into())
     }
 
-    /// Leaves a used directory. The operator may also have forgotten `--no-fence`.
+    /// Leaves a used directory. The operator may also have forgotten `--no-fence`, and may list empty machines.
     fn rehearse(&mut self, source: usize) -> Outcome {
         let (Some(at), fences) = (self.spare(), self.rng.bool()) else { return Ok(()) };
         let cluster = self.restore(source, at, fences);
-        self.start_cluster(at, [at].into())?;
+        let list = if self.rng.bool() { &self.spares() - &self.machines(|_| true) } else { List::new() };
+        self.start_cluster(at, &list | &[at].into())?;
         if !fences {
             self.check_availability()?;
         }

@@ -92,7 +92,7 @@ impl World {
             members.is_disjoint(&(&node.list | &node.files.former_members)).then_some(Limit::UnknownMembers)
         } else {
             let knows_origin =
-                self.clusters[node.cluster].origin == Some(live) && !members.is_subset(&node.last_list);
+                self.clusters[node.cluster].origin == Some(live) && !members.is_disjoint(&self.gained(at));
             let is_listed_by_single =
                 members.len() == 1 && members.iter().all(|it| self.nodes[it].list.contains(&at));
             let stale = (!has_most(&members, &node.list)).then_some(Limit::MostlyStaleList);
@@ -136,17 +136,20 @@ impl World {
             })
     }
 
-    /// Whether another member runs. If the cluster fences, its running members must have the same addresses already.
+    /// Whether other members run, and have the same addresses already.
     fn is_vouched_for(&self, at: char) -> bool {
-        let (node, others) = (&self.nodes[&at], self.running(self.nodes[&at].cluster));
+        let others = self.running(self.nodes[&at].cluster);
         let is_listed = |new: &char| others.iter().any(|other| self.nodes[other].list.contains(new));
-        !others.is_empty() && (node.files.source.is_some() || self.gained(at).iter().all(is_listed))
+        !others.is_empty() && self.gained(at).iter().all(is_listed)
     }
 
-    /// The addresses that the node has not listed in its last run, other than those of members.
+    /// The addresses that the node has not listed in its last run, other than those of members. A single node with
+    /// any such address may be a used machine, so its whole list counts.
     fn gained(&self, at: char) -> List {
         let node = &self.nodes[&at];
-        &(&node.list - &node.last_list) - &self.voters(node.cluster)
+        let others = &node.list - &self.voters(node.cluster);
+        let gained = &others - &node.last_list;
+        if self.voters(node.cluster).len() == 1 && !gained.is_empty() { others } else { gained }
     }
 }
 
