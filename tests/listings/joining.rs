@@ -42,7 +42,7 @@ pub(crate) async fn admit<C: TypeConfig>(raft: &Raft<C>, request: JoinRequest<C>
     } else if !membership.is_member(id) {
         MembershipChange::AddLearners([(id, node)].into())
     } else if membership.store(id) != Some(store) {
-        return Err(io::Error::other(format!("member {id} has other stores; remove it, or use a new id")));
+        return Err(io::Error::other(format!("member {id} has other stores; join empty, under a new id")));
     } else if membership.is_voter(id) {
         return Ok(true);
     } else if membership.goal().is_empty() {

@@ -117,7 +117,8 @@ fn print_reports(cause: &str) -> bool {
 
 /// The dying thread itself may hold the lock.
 fn lock_soon<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
-    (0..1000).find_map(|_| mutex.try_lock().inspect_err(|_| thread::sleep(Duration::from_millis(1))).ok())
+    let pause = || thread::sleep(Duration::from_millis(1)); // paces the attempts
+    (0..1000).find_map(|_| mutex.try_lock().inspect_err(|_| pause()).ok())
 }
 
 /// Standard error, without a lock or the harness's capture.

@@ -13,11 +13,9 @@ pub(super) enum Finding {
     Occupied,
     /// A cluster that serves has a member at the address of this restored node.
     AddressTaken,
-    /// The cluster that this one fences serves at a new address in the list.
+    /// The new addresses have a serving node of the cluster that this one fences, or a quorum of its source.
     NewAncestor,
-    /// The new addresses have a quorum of the cluster that this one was restored from without fencing.
-    NewSourceQuorum,
-    /// They have fewer nodes of that cluster, and it serves.
+    /// They have fewer nodes of its source, the cluster that it was restored from without fencing, which serves.
     NewSource,
     /// They have a single node that would stop serving, with this one as its rival.
     NewRival,
@@ -60,8 +58,7 @@ pub(super) enum Action {
 pub(super) fn decide(finding: Finding, support: Support) -> Action {
     use Action::{Exit, Serve, Wait};
     let by_support = match finding {
-        Finding::Occupied | Finding::NewAncestor | Finding::NewSourceQuorum => [Exit; 3],
-        Finding::Successor | Finding::Original => [Exit; 3],
+        Finding::Occupied | Finding::NewAncestor | Finding::Successor | Finding::Original => [Exit; 3],
         Finding::AddressTaken | Finding::NewSource | Finding::NewRival => [Exit, Serve, Serve],
         Finding::Copy | Finding::Ancestor | Finding::SharedList => [Wait; 3],
         Finding::Rival | Finding::ForeignList => [Wait, Wait, Serve],

@@ -66,7 +66,7 @@ impl Startup {
             } else if new.contains(*at) && fences(own, cluster) {
                 Finding::NewAncestor
             } else if is_listed && own.sources.contains(cluster) {
-                if has_quorum { Finding::NewSourceQuorum } else { Finding::NewSource }
+                if has_quorum { Finding::NewAncestor } else { Finding::NewSource }
             } else if claimants.contains(at) {
                 Finding::AddressTaken
             } else {

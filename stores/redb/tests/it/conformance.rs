@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 
 use fastrand::Rng;
 use futures::executor::block_on;
-use openconsensus::{Entry, Groups, LogId, Payload, PostcardCodec, RaftLogStorage, RaftStateMachine};
+use openconsensus::{
+    Entry, Groups, LogId, Observed, Payload, PostcardCodec, RaftLogStorage, RaftStateMachine, StateChange,
+};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{GroupStateMachine, Options, RedbGroups, RedbLog};
@@ -126,8 +128,11 @@ impl Machine for KvState {
     }
 }
 
+/// The wrapper forwards every call, so one run checks both.
+type ObservedGroup = Observed<GroupStateMachine<Kv>, fn(StateChange<'_, Kv>)>;
+
 /// Tests group 1, and checks that group 11 in the same database never changes.
-impl Machine for GroupStateMachine<Kv> {
+impl Machine for ObservedGroup {
     async fn open(disk: &Disk, dir: &Path, state: Options) -> io::Result<Self> {
         let options = options().state(state).snapshot_threads(2);
         let groups =
@@ -145,7 +150,7 @@ impl Machine for GroupStateMachine<Kv> {
         }
         let neighbour = KvReader::from(groups.reader(11).unwrap()).scan(.., usize::MAX)?;
         assert_eq!(neighbour, [("neighbour".into(), b"intact".into())]);
-        Ok(machine)
+        Ok(Self::new(machine, |_| ()))
     }
 
     fn snapshots(dir: &Path) -> PathBuf {
@@ -153,7 +158,7 @@ impl Machine for GroupStateMachine<Kv> {
     }
 
     fn reader(&self) -> KvReader {
-        self.reader().into()
+        self.inner().reader().into()
     }
 }
 
@@ -264,5 +269,5 @@ fn state_machine_conforms_with_periodic_fsyncs() {
 #[test]
 #[ignore = "needs a long run"]
 fn group_state_machine_conforms() {
-    assert_conforms::<GroupStateMachine<Kv>>(20);
+    assert_conforms::<ObservedGroup>(20);
 }

@@ -1,6 +1,6 @@
 //! The suites, on a disk that loses power.
 
-use openconsensus::{Receiver, TokioRuntime};
+use openconsensus::{Observed, Receiver, StateChange, TokioRuntime};
 use openconsensus_tests::conformance::{
     NetworkFactory, NetworkLimits, OnDisk, OpenLog, OpenStateMachine, Samples, Started, check_cluster,
     check_state_machine,
@@ -45,14 +45,15 @@ impl Samples<Types> for Parts {
 }
 
 impl OpenStateMachine<Types> for Parts {
-    type Machine = Machine;
+    /// The wrapper forwards every call, so one run checks both.
+    type Machine = Observed<Machine, fn(StateChange<'_, Types>)>;
 
-    async fn open(&self, disk: &Disk) -> io::Result<Machine> {
-        small().0.open(disk.path())
+    async fn open(&self, disk: &Disk) -> io::Result<Self::Machine> {
+        Ok(Observed::new(small().0.open(disk.path())?, |_| ()))
     }
 
-    async fn contents(&self, machine: &mut Machine) -> io::Result<Vec<u8>> {
-        contents(&machine.reader()).map(Vec::from)
+    async fn contents(&self, machine: &mut Self::Machine) -> io::Result<Vec<u8>> {
+        contents(&machine.inner().reader()).map(Vec::from)
     }
 }
 

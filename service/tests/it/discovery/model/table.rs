@@ -3,11 +3,10 @@
 use super::guards::{Finding, Support, decide};
 
 /// The rows of the manual, each with words from its first cell.
-const ROWS: [(Finding, &str); 14] = [
+const ROWS: [(Finding, &str); 13] = [
     (Finding::Occupied, "first start"),
     (Finding::AddressTaken, "a member at this node's address"),
     (Finding::NewAncestor, "cluster that it fences"),
-    (Finding::NewSourceQuorum, "A quorum of its source"),
     (Finding::NewSource, "Fewer nodes of its source"),
     (Finding::NewRival, "A single node"),
     (Finding::Successor, "fences its own"),
