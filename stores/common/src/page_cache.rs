@@ -1,5 +1,6 @@
 //! Makes the page cache agree with the disk, which it may not after a failed fsync.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
@@ -27,13 +28,15 @@ pub fn sync_and_evict(path: impl AsRef<Path>) -> io::Result<()> {
     if !cfg!(unix) || !path.try_exists()? {
         return Ok(());
     }
-    let locked = locked_files();
-    walk(path, &|path| {
-        if locked.contains(&file_id(&path.metadata()?)) {
+    let descriptors = descriptors();
+    let evicted = walk(path, &|path| {
+        if has_posix_lock(&descriptors, file_id(&path.metadata()?)) {
             return Ok(());
         }
         sync_and_evict_file(&File::open(path)?, path)
-    })
+    });
+    // A database that is still closing may remove the file meanwhile.
+    evicted.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// As [`sync_and_evict`], for the open file at `path`.
@@ -46,15 +49,18 @@ pub fn sync_and_evict_file(file: &File, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The files on which this process holds a POSIX lock. Asking with `fcntl` would need a descriptor, and so release it.
-fn locked_files() -> Vec<u128> {
-    let descriptors = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let locked = descriptors.filter_map(|descriptor| {
-        let found = descriptor.path().metadata().ok().filter(fs::Metadata::is_file)?;
-        let details = fs::read_to_string(Path::new("/proc/self/fdinfo").join(descriptor.file_name())).ok()?;
-        details.contains(" POSIX ").then(|| file_id(&found))
-    });
-    locked.collect()
+/// The descriptors of this process, each with the id of its file.
+fn descriptors() -> Vec<(OsString, u128)> {
+    let entries = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some((entry.file_name(), file_id(&entry.path().metadata().ok()?)))).collect()
+}
+
+/// Asking with `fcntl` would need another descriptor, and closing that would release the lock.
+fn has_posix_lock(descriptors: &[(OsString, u128)], file: u128) -> bool {
+    descriptors.iter().filter(|(_, id)| *id == file).any(|(number, _)| {
+        let details = fs::read_to_string(Path::new("/proc/self/fdinfo").join(number));
+        details.is_ok_and(|details| details.contains(" POSIX "))
+    })
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -68,7 +74,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log.db");
         let file = File::create(&path).unwrap();
-        let is_locked = || locked_files().contains(&file_id(&file.metadata().unwrap()));
+        let is_locked = || has_posix_lock(&descriptors(), file_id(&file.metadata().unwrap()));
         fcntl_lock(&file, FlockOperation::LockExclusive).unwrap();
         sync_and_evict(&dir).unwrap();
         assert!(is_locked());
