@@ -87,9 +87,9 @@ impl Fault {
         restarts
     }
 
-    /// Whether a store that goes on after it may have overlooked it. Continuing a short write is the normal response.
-    pub(super) fn is_error(self) -> bool {
-        self.failure != Failure::Short
+    /// Only then may the page cache mislead the next start of a store that has gone on correctly.
+    pub(super) fn is_fsync(self) -> bool {
+        matches!(self.call, Call::SyncFile | Call::SyncDirectory)
     }
 }
 

@@ -11,6 +11,7 @@ use super::calls::{IS_INTERCEPTING, Returned};
 use super::device::Device;
 use super::faults::Faults;
 use super::image::Image;
+use super::mounted::Inode;
 use super::raw_calls;
 
 static DEVICES: RwLock<Vec<(PathBuf, Shared)>> = RwLock::new(Vec::new());
@@ -91,6 +92,12 @@ impl Shared {
         }
         self.with(|device| work(device).inspect(|bytes| device.faults.count_bytes(*bytes)))
     }
+}
+
+/// Cheaper than finding the file's path. It misses a new file, and one whose device is busy.
+pub(super) fn known_device(inode: Inode) -> Option<Shared> {
+    let knows = |device: &&Shared| device.0.try_lock().is_ok_and(|device| device.knows(inode));
+    devices().iter().rev().map(|(_, device)| device).find(knows).cloned()
 }
 
 pub(super) fn device_of(path: &Path) -> Option<Shared> {

@@ -32,16 +32,17 @@ impl Content {
     pub(super) fn read_again(&self, file: &File) -> io::Result<Self> {
         let mut next = Self { len: file.metadata()?.len(), blocks: BTreeMap::new() };
         let mut offset = 0;
+        let mut block = vec![0; BLOCK_BYTES];
         while offset < next.len {
-            let mut block = vec![0; BLOCK_BYTES];
             let wanted = (next.len - offset).min(BLOCK_BYTES as u64) as usize;
+            block[wanted..].copy_from_slice(&ZEROS[wanted..]);
             match file.read_exact_at(&mut block[..wanted], offset) {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return self.read_again(file),
                 result => result?,
             }
             if block != ZEROS {
                 let same = self.blocks.get(&offset).filter(|old| ***old == block).cloned();
-                next.blocks.insert(offset, same.unwrap_or_else(|| block.into()));
+                next.blocks.insert(offset, same.unwrap_or_else(|| block.clone().into()));
                 offset += BLOCK_BYTES as u64;
                 continue;
             }

@@ -61,6 +61,10 @@ impl Device {
         })
     }
 
+    pub(super) fn knows(&self, inode: Inode) -> bool {
+        self.mounted.id(inode).is_some()
+    }
+
     pub(super) fn needs_reads(&self) -> bool {
         self.faults.needs_reads() || !self.mounted.tree.lost_pages.is_empty()
     }

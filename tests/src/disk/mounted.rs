@@ -88,7 +88,7 @@ impl Mounted {
         self.inodes.get(&inode).map(|(id, file)| read(&mut self.tree, *id, file).map(|()| *id)).transpose()
     }
 
-    fn id(&self, inode: Inode) -> Option<Id> {
+    pub(super) fn id(&self, inode: Inode) -> Option<Id> {
         self.inodes.get(&inode).map(|(id, _)| *id)
     }
 

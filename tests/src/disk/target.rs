@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::Seek;
 use std::mem::ManuallyDrop;
 use std::ops::Range;
-use std::os::fd::FromRawFd;
+use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
@@ -15,7 +15,6 @@ use super::mounted::{Inode, inode};
 pub(super) struct Target {
     file: ManuallyDrop<File>,
     found: fs::Metadata,
-    path: PathBuf,
 }
 
 impl Target {
@@ -26,15 +25,19 @@ impl Target {
         // SAFETY: the caller of the C function keeps the descriptor open during its call, and this never closes it.
         let file = ManuallyDrop::new(unsafe { File::from_raw_fd(fd) });
         let found = file.metadata().ok().filter(|found| found.is_file() || found.is_dir())?;
-        Some(Self { file, found, path: fs::read_link(format!("/proc/self/fd/{fd}")).ok()? })
+        Some(Self { file, found })
     }
 
     pub(super) fn device(&self) -> Option<Shared> {
-        attached::device_of(&self.path)
+        attached::known_device(self.inode()).or_else(|| attached::device_of(&self.path()?))
     }
 
     pub(super) fn is_above_a_device(&self) -> bool {
-        attached::has_device_below(&self.path)
+        self.path().is_some_and(|path| attached::has_device_below(&path))
+    }
+
+    fn path(&self) -> Option<PathBuf> {
+        fs::read_link(format!("/proc/self/fd/{}", self.file.as_raw_fd())).ok()
     }
 
     pub(super) fn inode(&self) -> Inode {

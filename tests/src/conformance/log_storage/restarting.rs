@@ -48,7 +48,7 @@ where
                 )
                 .await?;
             }
-            if result.is_err() || fault.is_error() {
+            if result.is_err() || fault.is_fsync() {
                 for (disk, how) in fault.restarts(&disk, || subject.close()) {
                     has_refused |= !restart(factory, &disk, allowed, &format!("{what}, {how}")).await?;
                 }

@@ -40,9 +40,9 @@ where
             let (fault, result) = attempts.run(&disk, attempt(&mut run, peers, step)).await;
             let (Some(fault), result) = (fault, result?) else { continue };
             run.events.push(format!("{fault}, which returns {}", outcome(&result)));
-            if !result.as_ref().is_err_and(|error| stops_node(step, error.kind()))
-                && (&mut failed).now_or_never().is_none()
-            {
+            let stops = result.as_ref().is_err_and(|error| stops_node(step, error.kind()))
+                || (&mut failed).now_or_never().is_some();
+            if !stops {
                 // The node goes on, and purges its log if the next flush succeeds.
                 let before = run.promises;
                 if attempt(&mut run, peers, FLUSH).await?.is_err() || (&mut failed).now_or_never().is_some() {
@@ -51,7 +51,7 @@ where
                 run.crash(peers).await?;
             }
             drop(failed);
-            if result.is_err() || fault.is_error() {
+            if stops || fault.is_fsync() {
                 for (disk, how) in fault.restarts(&disk, || run.subject.close()) {
                     has_refused |=
                         !restart(peers, &disk, run.promises, format!("{}, {how}", run.history())).await?;
