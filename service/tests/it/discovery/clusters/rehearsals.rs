@@ -33,13 +33,11 @@ async fn restored_node_fences_with_its_former_list_after_another_was_refused() {
     pods.stop(0..2).await;
     pods.wipe(2).await;
     restore(&pods, 2, 2).await;
-    let former = |pods: &Pods| pods.builder(2).peers(&pods.addresses[1..3]);
-    former(&pods).start().await.unwrap().shutdown().await;
+    pods.start([2]).await;
+    pods.stop([2]).await;
     pods.start(0..2).await;
     assert_does_not_start(pods.builder(2).peers(&pods.addresses)).await;
-    pods.spawn(2, former(&pods));
-    assert!(pods.await_failure(1).await.text.contains("is fenced"));
-    pods.stop([0, 2]).await;
+    assert_fences(&mut pods, 2, 0..2).await;
 }
 
 #[tokio::test]
@@ -121,26 +119,16 @@ async fn rehearsal_of_one_node_does_not_start_with_one_live_node_in_its_list() {
 
 #[tokio::test]
 #[ignore = "needs some seconds"]
-async fn rehearsal_that_fences_does_not_start_with_the_live_list_although_a_member_confirms_it() {
-    let mut pods = backed_up(5).await;
-    restore(&pods, 3, 3).await;
-    serve_apart(&mut pods, 3..5).await;
-    let member = pods.builder(3).peers(&pods.addresses[3..]).start().await.unwrap();
-    assert_does_not_start(pods.builder(4).peers(&pods.addresses)).await;
-    member.shutdown().await;
-    pods.stop(0..3).await;
-}
-
-#[tokio::test]
-#[ignore = "needs some seconds"]
 async fn node_of_a_running_rehearsal_does_not_start_with_the_live_list() {
-    let mut pods = backed_up(5).await;
-    restore_with(&pods, 3, 3, &["--no-fence"]).await;
-    serve_apart(&mut pods, 3..5).await;
-    let member = pods.builder(3).peers(&pods.addresses[3..]).start().await.unwrap();
-    assert_does_not_start(pods.builder(4).peers(&pods.addresses)).await;
-    member.shutdown().await;
-    pods.stop(0..3).await;
+    for flags in [&[][..], &["--no-fence"]] {
+        let mut pods = backed_up(5).await;
+        restore_with(&pods, 3, 3, flags).await;
+        serve_apart(&mut pods, 3..5).await;
+        let member = pods.builder(3).peers(&pods.addresses[3..]).start().await.unwrap();
+        assert_does_not_start(pods.builder(4).peers(&pods.addresses)).await;
+        member.shutdown().await;
+        pods.stop(0..3).await;
+    }
 }
 
 #[tokio::test]
