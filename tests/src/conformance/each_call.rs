@@ -87,7 +87,7 @@ impl Fault {
         restarts
     }
 
-    /// Only then may the page cache mislead the next start of a store that has gone on correctly.
+    /// A failed fsync needs a restart even if the store has gone on, because it leaves lost pages in the cache.
     pub(super) fn is_fsync(self) -> bool {
         matches!(self.call, Call::SyncFile | Call::SyncDirectory)
     }

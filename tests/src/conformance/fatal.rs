@@ -24,6 +24,8 @@ const SIGNALS: [(c_int, &str); 5] = [
     (libc::SIGFPE, "SIGFPE"),
 ];
 
+const LOCK_WAIT_MS_MAX: u32 = 1000;
+
 /// The actions that the signals had before.
 static PREVIOUS: OnceLock<[sigaction; SIGNALS.len()]> = OnceLock::new();
 /// For each running check, the start of its report, and its notes.
@@ -118,7 +120,7 @@ fn print_reports(cause: &str) -> bool {
 /// The dying thread itself may hold the lock.
 fn lock_soon<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
     let pause = || thread::sleep(Duration::from_millis(1)); // paces the attempts
-    (0..1000).find_map(|_| mutex.try_lock().inspect_err(|_| pause()).ok())
+    (0..LOCK_WAIT_MS_MAX).find_map(|_| mutex.try_lock().inspect_err(|_| pause()).ok())
 }
 
 /// Standard error, without a lock or the harness's capture.
