@@ -350,7 +350,15 @@ impl<C: TypeConfig> Engine<C> {
         by_entries.max(self.log.sizes().start_of(self.config.tuning.log_keep_bytes, snapshot))
     }
 
+    /// Purges the log up to and including `upto`. Panics unless the snapshot and the applied state cover that entry.
     fn purge_to(&mut self, upto: LogId) {
+        let snapshot = self.snapshots.last;
+        let applied = self.log.applied();
+        assert!(
+            self.log.contains(upto) && upto.index <= snapshot.index.min(applied.index),
+            "cannot purge up to {upto}: the snapshot ends with {snapshot}, and {applied} is applied"
+        );
+        assert!(self.snapshots.installing.is_none(), "cannot purge up to {upto} during an installation");
         self.log.purge(upto);
         self.writes.stage_purge(upto);
     }
