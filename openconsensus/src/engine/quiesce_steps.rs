@@ -1,14 +1,13 @@
-//! Connects [quiescence](super::quiesce) to Raft: handles its messages, and sets the timers that it asks for.
+//! Connects [quiescence](super::quiesce) to Raft: shows it the node, and sets the timers that it asks for.
 //!
-//! A quiesce request is a heartbeat: it asserts leadership and carries a commit index. Its acceptance is a
-//! heartbeat response, which confirms reads. It promises no lease, so a quiesced leader's lease runs out.
+//! A quiesce request and its acceptance are a heartbeat and its response. They commit entries and confirm reads, so their
+//! handlers are beside those of heartbeats.
 
 mod follower;
 mod leader;
 
 use std::time::Instant;
 
-use crate::message::Rest;
 use crate::types::TypeConfig;
 
 use super::progress::Presence;
@@ -82,19 +81,6 @@ impl<C: TypeConfig> Engine<C> {
         } else {
             self.on_leader_host_heartbeat(heard_at);
             self.wake(now, true);
-        }
-    }
-
-    pub(super) fn on_quiesce_message(&mut self, now: Instant, from: C::NodeId, message: Rest) {
-        match message {
-            Rest::Offered { round, last } => self.on_quiesce_request(now, from, round, last),
-            Rest::Begun { round, last } => self.on_quiesce_ack(now, from, round, last),
-            Rest::Over => {
-                if let Some((leader, mut cx)) = self.leading() {
-                    leader.on_awake(&mut cx, from);
-                }
-            }
-            Rest::Beat { .. } => {}
         }
     }
 

@@ -252,4 +252,22 @@ impl<C: TypeConfig> Engine<C> {
             Body::Rest(message) => self.on_quiesce_message(now, from, message),
         }
     }
+
+    fn on_quiesce_message(&mut self, now: Instant, from: C::NodeId, message: Rest) {
+        match message {
+            Rest::Offered { round, last } => self.on_quiesce_request(now, from, round, last),
+            Rest::Begun { round, last } => {
+                if let Some((leader, cx)) = self.leading() {
+                    leader.on_heartbeat_response(&cx, from, round, 0, 0);
+                }
+                self.note_acceptance(now, from, round, last);
+            }
+            Rest::Over => {
+                if let Some((leader, mut cx)) = self.leading() {
+                    leader.on_awake(&mut cx, from);
+                }
+            }
+            Rest::Beat { .. } => {}
+        }
+    }
 }

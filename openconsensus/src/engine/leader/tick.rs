@@ -89,6 +89,14 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
+    /// Sends the heartbeat of the current round to the members without which this leader has quiesced.
+    pub(in crate::engine) fn probe_absent_peers(&self, cx: &mut Context<'_, C>) {
+        for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.presence == Presence::Absent) {
+            let matched = peer.proven_entry(cx, self.term_start);
+            cx.send(*id, Body::Heartbeat { round: self.round, commit: cx.commit(), matched });
+        }
+    }
+
     pub(in crate::engine) fn on_heartbeat_response(
         &mut self,
         cx: &Context<'_, C>,

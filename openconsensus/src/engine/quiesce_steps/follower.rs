@@ -15,16 +15,8 @@ impl<C: TypeConfig> Engine<C> {
         self.quiescence.awaits_leader() && matches!(self.role, Role::Follower(Some(_)))
     }
 
-    pub(super) fn on_quiesce_request(&mut self, now: Instant, from: C::NodeId, round: u64, last: LogId) {
-        self.record_leader_contact(now, from);
-        self.check_history(from, last);
-        if self.log.lacks(last) {
-            // A quiesce request names only an entry that this node has acknowledged, so it has lost data.
-            self.wake(now, false);
-            return self.disown_store(from, last);
-        }
-        self.adopt_commit(from, last);
-        self.advance_probation(now, from, last.index);
+    /// Decides on a quiesce request of a leader whose log ends with `last`. Returns whether this node is now quiesced.
+    pub(in crate::engine) fn accept_quiesce(&mut self, now: Instant, last: LogId) -> bool {
         let readiness = Readiness {
             is_idle: !self.has_local_work() && self.log.last() == last,
             is_disk_stalled: self.is_disk_stalled(now),
@@ -33,7 +25,7 @@ impl<C: TypeConfig> Engine<C> {
         let was_quiesced = self.is_resting();
         let Some(wake_at) = self.quiescence.accept(now, &self.config, &readiness, &mut self.rng) else {
             self.wake(now, false);
-            return self.respond_to_heartbeat(now, from, round);
+            return false;
         };
         if !was_quiesced {
             // Spares a timer and a later message.
@@ -43,8 +35,7 @@ impl<C: TypeConfig> Engine<C> {
             self.release_memory();
         }
         self.timers.set(Timer::Election, wake_at);
-        self.send(from, Body::Rest(Rest::Begun { round, last }));
-        self.report_health(now, from);
+        true
     }
 
     /// The periodic work of a follower that gets no heartbeats.
@@ -85,14 +76,6 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn end_waking(&mut self, now: Instant) {
         if self.quiescence.end_waking(now) {
             self.timers.stop(Timer::Tick);
-        }
-    }
-
-    pub(in crate::engine) fn on_leader_host_heartbeat(&mut self, at: Instant) {
-        if let Role::Follower(Some(contact)) = &mut self.role
-            && self.quiescence.is_quiesced()
-        {
-            contact.at = contact.at.max(at);
         }
     }
 

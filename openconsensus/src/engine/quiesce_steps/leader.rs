@@ -2,11 +2,9 @@
 
 use std::time::Instant;
 
-use crate::engine::progress::Presence;
 use crate::engine::quiesce::{Ack, Duty, QuiescedTick, Quiescence};
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role};
-use crate::message::Body;
 use crate::types::{LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
@@ -27,9 +25,14 @@ impl<C: TypeConfig> Engine<C> {
         offers
     }
 
-    pub(super) fn on_quiesce_ack(&mut self, now: Instant, from: C::NodeId, round: u64, last: LogId) {
-        let Some((leader, cx)) = self.leading() else { return };
-        leader.on_heartbeat_response(&cx, from, round, 0, 0);
+    /// Records that `from` has accepted the quiesce request of `round`.
+    pub(in crate::engine) fn note_acceptance(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        round: u64,
+        last: LogId,
+    ) {
         let Role::Leader(leader) = &mut self.role else { return };
         match self.quiescence.on_ack(&mut leader.presences(), from, round, last.index) {
             Ack::Wake => self.wake_leader(now),
@@ -144,10 +147,6 @@ impl<C: TypeConfig> Engine<C> {
         if confirms {
             return leader.send_heartbeats(&mut cx, now, true);
         }
-        for (id, peer) in leader.peers.iter().filter(|(_, peer)| peer.presence == Presence::Absent) {
-            let commit = cx.commit();
-            let matched = peer.proven_entry(&cx, leader.term_start);
-            cx.send(*id, Body::Heartbeat { round: leader.round, commit, matched });
-        }
+        leader.probe_absent_peers(&mut cx);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use crate::engine::{Engine, LeaderContact, Role};
 use crate::entries::Entries;
 use crate::error::HISTORY_CONFLICT;
-use crate::message::{AppendResult, Body};
+use crate::message::{AppendResult, Body, Rest};
 use crate::types::{Index, LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
@@ -39,6 +39,15 @@ impl<C: TypeConfig> Engine<C> {
         self.pause_yields_at = None;
         if !self.awaited_transfers.is_empty() {
             self.resolve_transfers(leader);
+        }
+    }
+
+    /// For a quiesced follower, a heartbeat of the leader's host prolongs leader stickiness. It renews no lease promise.
+    pub(in crate::engine) fn on_leader_host_heartbeat(&mut self, at: Instant) {
+        if let Role::Follower(Some(contact)) = &mut self.role
+            && self.quiescence.is_quiesced()
+        {
+            contact.at = contact.at.max(at);
         }
     }
 
@@ -88,7 +97,7 @@ impl<C: TypeConfig> Engine<C> {
     /// own log. A contradiction therefore means that one of the two nodes has lost data, or that they belong to
     /// different clusters. Following that leader would undo acknowledged writes, and ignoring it would let it continue
     /// with other followers.
-    pub(in crate::engine) fn check_history(&self, leader: C::NodeId, named: LogId) {
+    fn check_history(&self, leader: C::NodeId, named: LogId) {
         assert!(
             !self.log.contradicts_committed(named),
             "{HISTORY_CONFLICT}: node {leader} leads in term {} and says that its log has {named}, which \
@@ -147,7 +156,33 @@ impl<C: TypeConfig> Engine<C> {
         self.advance_probation(now, from, commit.index);
     }
 
-    pub(in crate::engine) fn respond_to_heartbeat(&mut self, now: Instant, from: C::NodeId, round: u64) {
+    /// A quiesce request is a heartbeat in which `last` is both `commit` and `matched`. Its acceptance is a heartbeat
+    /// response that promises no lease, so a quiesced leader's lease runs out.
+    pub(in crate::engine) fn on_quiesce_request(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        round: u64,
+        last: LogId,
+    ) {
+        self.record_leader_contact(now, from);
+        self.check_history(from, last);
+        if self.log.lacks(last) {
+            // A quiesce request names only an entry that this node has acknowledged, so it has lost data.
+            self.wake(now, false);
+            return self.disown_store(from, last);
+        }
+        self.adopt_commit(from, last);
+        self.advance_probation(now, from, last.index);
+        if self.accept_quiesce(now, last) {
+            self.send(from, Body::Rest(Rest::Begun { round, last }));
+            self.report_health(now, from);
+        } else {
+            self.respond_to_heartbeat(now, from, round);
+        }
+    }
+
+    fn respond_to_heartbeat(&mut self, now: Instant, from: C::NodeId, round: u64) {
         // A response implies that this node can write. A leader without a quorum of such nodes steps down.
         if !self.is_disk_stalled(now) {
             let promise_ms = self.promise(now, from);
@@ -163,7 +198,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Adopts the leader's commit index if the log contains that entry, and hence its whole prefix (Log Matching).
-    pub(in crate::engine) fn adopt_commit(&mut self, leader: C::NodeId, commit: LogId) {
+    fn adopt_commit(&mut self, leader: C::NodeId, commit: LogId) {
         self.check_history(leader, commit);
         // A demoted node may have led since that entry, and have the newest log. It must stay electable until this
         // leader's appends show that a quorum has a newer one.
