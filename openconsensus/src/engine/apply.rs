@@ -85,8 +85,8 @@ impl<C: TypeConfig> Engine<C> {
             self.dirty = Dirty::All;
         }
         if let Role::Leader(leader) = &self.role
-            && before < leader.term_start
-            && leader.term_start <= last.index
+            && before < leader.term_start()
+            && leader.term_start() <= last.index
         {
             self.effects.leadership.push(LeadershipEvent::Ready { term: self.term });
             self.dirty = Dirty::All;

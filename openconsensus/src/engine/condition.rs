@@ -113,7 +113,7 @@ impl<C: TypeConfig> View<'_, C> {
 
     fn reach(self, peer: &Progress) -> Reach {
         let (now, timeout) = (self.now, millis(self.config.election_timeout_ms_max()));
-        if let Some(wrong_store) = peer.wrong_store {
+        if let Some(wrong_store) = peer.wrong_store() {
             return wrong_store.cluster.map_or(Reach::DataLost, |_| Reach::WrongAddress);
         }
         // A host gives up on a peer sooner, and its quiesced leader has no later tick at which to publish that.

@@ -44,7 +44,7 @@ pub(super) struct Leader<C: TypeConfig> {
     /// The progress of every other member, and of recently removed nodes.
     pub(super) peers: Peers<C::NodeId>,
     /// The index of the first entry of this term. Earlier entries are never committed by counting replicas.
-    pub(super) term_start: Index,
+    term_start: Index,
     /// The number of the latest heartbeat round.
     pub(super) round: u64,
     /// When recent heartbeat rounds were sent.
@@ -55,7 +55,7 @@ pub(super) struct Leader<C: TypeConfig> {
     /// Reads that await confirmation, in the order of their heartbeat rounds.
     pub(super) reads: VecDeque<LeaderRead<C>>,
     /// `TimeoutNow` was sent in this term. That election overrides the voters' promises, so the lease is void.
-    pub(super) is_lease_revoked: bool,
+    is_lease_revoked: bool,
     pub(super) transfer: Option<Transfer<C>>,
     /// The latest rejected transfer request of each peer.
     pub(super) rejected_transfers: BTreeMap<C::NodeId, RejectedTransfer<C>>,
@@ -179,6 +179,19 @@ impl<C: TypeConfig> Leader<C> {
             checkpoint: None,
             deferred_changes: Vec::new(),
         }
+    }
+
+    pub(super) fn term_start(&self) -> Index {
+        self.term_start
+    }
+
+    pub(super) fn is_lease_revoked(&self) -> bool {
+        self.is_lease_revoked
+    }
+
+    /// Voids the lease for the remainder of the term.
+    pub(super) fn revoke_lease(&mut self) {
+        self.is_lease_revoked = true;
     }
 
     #[inline(always)]

@@ -106,7 +106,7 @@ impl<C: TypeConfig> Leader<C> {
     ) -> Result<(), ChangeMembershipError<C>> {
         // The leader must first commit an entry of its own term. Otherwise two leaders could make different changes to
         // the same membership, unaware of each other, and end up with disjoint quorums.
-        if cx.log.committed() < self.term_start {
+        if cx.log.committed() < self.term_start() {
             return Err(ChangeMembershipError::NotReady);
         }
         let at = cx.log.membership_at();
@@ -275,7 +275,7 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Reports a member that has lost its data or whose address is wrong, so that it is not mistaken for a slow one.
     fn check_store(&self, cx: &Context<'_, C>, id: C::NodeId) -> Result<(), ChangeMembershipError<C>> {
-        let Some(wrong_store) = self.peers.get(&id).and_then(|progress| progress.wrong_store) else {
+        let Some(wrong_store) = self.peers.get(&id).and_then(|progress| progress.wrong_store()) else {
             return Ok(());
         };
         let ours = cx.log.membership().cluster();
@@ -300,7 +300,8 @@ impl<C: TypeConfig> Leader<C> {
         // A host's heartbeats are not enough: the replica on it may have failed.
         if !progress.has_responded_within(2 * cx.config.election_timeout_ms_max(), now) {
             Err(ChangeMembershipError::NotActive { id })
-        } else if !peer.has_caught_up() {
+        } else if progress.proven() == 0 || !peer.has_caught_up() {
+            // Only the first condition is for safety: a voter's match index must not stem from a former member.
             Err(ChangeMembershipError::NotCaughtUp {
                 id,
                 behind,
@@ -325,7 +326,7 @@ impl<C: TypeConfig> Leader<C> {
     /// joint membership is committed, and promotes the voters of the goal once they have caught up.
     pub(super) fn advance_membership_change(&self, cx: &mut Context<'_, C>, now: Instant) {
         let (committed, at) = (cx.log.committed(), cx.log.membership_at());
-        if committed < at.log_id.index || committed < self.term_start {
+        if committed < at.log_id.index || committed < self.term_start() {
             return;
         }
         if at.membership.is_joint() {

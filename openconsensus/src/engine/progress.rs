@@ -32,6 +32,9 @@ const PROBE_BYTES_MAX: u64 = 64 << 10;
 /// ```
 ///
 /// Invariant: `matched < next`, and [`proven`](Self::proven) never decreases.
+///
+/// `matched`, `acked_round` and `lease_until` are the evidence for commits, reads and leases. They grow only in
+/// [`on_matched`](Self::on_matched) and [`on_heartbeat_response`](Self::on_heartbeat_response).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
     matched: Index,
@@ -40,7 +43,7 @@ pub(super) struct Progress {
     /// was sent only earlier entries, so an acknowledgement of less may be its own, and only guides flow control.
     returned_at: Index,
     /// Likewise, the last heartbeat round that the former member may have received.
-    pub(super) returned_in: u64,
+    returned_in: u64,
     state: ProgressState,
     /// Appends that await a response.
     inflight: Inflight,
@@ -59,9 +62,9 @@ pub(super) struct Progress {
     /// The last index of the oldest append that was in flight at the previous heartbeat.
     oldest: Option<Index>,
     /// The latest heartbeat round that the peer has acknowledged.
-    pub(super) acked_round: u64,
+    acked_round: u64,
     /// When the peer's lease promise expires, on the leader's clock.
-    pub(super) lease_until: Option<Instant>,
+    lease_until: Option<Instant>,
     /// The latest commit index sent to the peer.
     pub(super) commit_sent: Index,
     /// The commit index that the peer has acknowledged by quiescing.
@@ -81,7 +84,7 @@ pub(super) struct Progress {
     /// The peer's election timeout, once it has reported it.
     pub(super) election_timeout_ms: Option<u64>,
     /// Set while a store other than the member's responds under this node id.
-    pub(super) wrong_store: Option<WrongStore>,
+    wrong_store: Option<WrongStore>,
     pub(super) presence: Presence,
     /// The last time at which host heartbeats showed the peer alive. Set when the leader stops relying on them.
     pub(super) host_alive_until: Option<Instant>,
@@ -221,6 +224,49 @@ impl Progress {
         } else {
             cx.log.log_id_at(index).unwrap_or_default()
         }
+    }
+
+    pub(super) fn acked_round(&self) -> u64 {
+        self.acked_round
+    }
+
+    pub(super) fn lease_until(&self) -> Option<Instant> {
+        self.lease_until
+    }
+
+    pub(super) fn wrong_store(&self) -> Option<WrongStore> {
+        self.wrong_store
+    }
+
+    /// Records a response to the heartbeat `round`, which began no earlier than `sent`. The leader may rely on the peer's
+    /// promise for `lease` from then.
+    pub(super) fn on_heartbeat_response(
+        &mut self,
+        round: u64,
+        sent: Option<Instant>,
+        lease: Option<Duration>,
+        election_timeout_ms: u64,
+    ) {
+        if round <= self.returned_in {
+            return;
+        }
+        self.is_unreachable = false;
+        self.election_timeout_ms = (0 < election_timeout_ms).then_some(election_timeout_ms);
+        // The member's own store responds again, so its address was only wrong for a while. That takes a round after
+        // the mismatch was detected: a response to an earlier one may be the last that a lost store sent.
+        self.wrong_store = self.wrong_store.filter(|wrong_store| round <= wrong_store.round);
+        self.acked_round = self.acked_round.max(round);
+        self.contact = self.contact.max(sent);
+        self.lease_until = self.lease_until.max(sent.zip(lease).map(|(sent, lease)| sent + lease));
+    }
+
+    /// Stops counting the peer towards commits. Returns the previous mismatch, if any.
+    pub(super) fn on_wrong_store(&mut self, wrong_store: WrongStore) -> Option<WrongStore> {
+        self.wrong_store.replace(wrong_store)
+    }
+
+    pub(super) fn forget_promise(&mut self) {
+        self.lease_until = None;
     }
 
     pub(super) fn next(&self) -> Index {

@@ -98,7 +98,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Whether this node leads, and has applied all entries of earlier terms.
     pub(crate) fn is_ready(&self) -> bool {
-        self.as_leader().is_some_and(|leader| leader.term_start <= self.log.applied().index)
+        self.as_leader().is_some_and(|leader| leader.term_start() <= self.log.applied().index)
     }
 
     /// A command of this version is part of the applied state.

@@ -263,7 +263,7 @@ impl<C: TypeConfig> Leader<C> {
     /// Tells `target` to campaign. That election overrides the voters' lease promises, so this revokes the lease for
     /// the remainder of the term. A node that remains leader must send `TimeoutNow` only through this function.
     pub(in crate::engine) fn send_timeout_now(&mut self, cx: &mut Context<'_, C>, target: C::NodeId) {
-        self.is_lease_revoked = true;
+        self.revoke_lease();
         if let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.target == target) {
             transfer.is_timeout_now_sent = true;
         }

@@ -106,18 +106,7 @@ impl<C: TypeConfig> Leader<C> {
         election_timeout_ms: u64,
     ) {
         let Some(progress) = self.peers.get_mut(&from).filter(|_| round <= self.round) else { return };
-        if round <= progress.returned_in {
-            return;
-        }
-        let sent = self.rounds.sent_at(round);
-        progress.is_unreachable = false;
-        progress.election_timeout_ms = (0 < election_timeout_ms).then_some(election_timeout_ms);
-        // The member's own store responds again, so its address was only wrong for a while. That takes a round after
-        // the mismatch was detected: a response to an earlier one may be the last that a lost store sent.
-        progress.wrong_store = progress.wrong_store.filter(|wrong_store| round <= wrong_store.round);
-        progress.acked_round = progress.acked_round.max(round);
-        progress.contact = progress.contact.max(sent);
-        let lease = sent.zip(guaranteed_duration(cx.config, promise_ms));
-        progress.lease_until = progress.lease_until.max(lease.map(|(sent, guaranteed)| sent + guaranteed));
+        let lease = guaranteed_duration(cx.config, promise_ms);
+        progress.on_heartbeat_response(round, self.rounds.sent_at(round), lease, election_timeout_ms);
     }
 }

@@ -155,8 +155,9 @@ impl<C: TypeConfig> Engine<C> {
         }
         let timeout = millis(self.config.tuning.read_timeout_ms);
         // A reelected leader may be as stuck as it was in its earlier term.
-        let is_committing = self.as_leader().is_some_and(|leader| leader.term_start <= self.log.committed())
-            && !self.is_commit_blocked();
+        let is_committing =
+            self.as_leader().is_some_and(|leader| leader.term_start() <= self.log.committed())
+                && !self.is_commit_blocked();
         for mut change in std::mem::take(&mut self.changes) {
             if let Some(reply) = self.outcome_of(change.first) {
                 self.reply(change.request, reply);

@@ -183,7 +183,7 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         let cluster = Some(who.cluster).filter(|theirs| !theirs.is_none() && *theirs != membership.cluster());
-        let before = progress.wrong_store.replace(WrongStore { cluster, round: leader.round });
+        let before = progress.on_wrong_store(WrongStore { cluster, round: leader.round });
         if before.is_some_and(|before| before.cluster == cluster) {
             return;
         }

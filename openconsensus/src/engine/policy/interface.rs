@@ -97,6 +97,6 @@ impl<'a, C: TypeConfig> NodeView<'a, C> {
 
     /// Whether this node leads, and has applied the first entry of its term.
     pub(super) fn is_ready(&self) -> bool {
-        self.as_leader().is_some_and(|leader| leader.term_start <= self.log.applied().index)
+        self.as_leader().is_some_and(|leader| leader.term_start() <= self.log.applied().index)
     }
 }

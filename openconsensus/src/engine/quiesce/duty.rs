@@ -101,8 +101,8 @@ impl Duty {
             Presence::Awake | Presence::Accepted if may_quiesce_without(config, leader.since, now, peer) => {
                 Self::Probe
             }
-            Presence::Quiesced if peer.acked_round < leader.round => Self::Work,
-            _ if peer.matched() < last || peer.wrong_store.is_some() => Self::Work,
+            Presence::Quiesced if peer.acked_round() < leader.round => Self::Work,
+            _ if peer.matched() < last || peer.wrong_store().is_some() => Self::Work,
             _ if peer.commit_acked < last => Self::Commit,
             _ => Self::Nothing,
         }
@@ -147,8 +147,8 @@ impl QuiescedTick {
         let is_open = |checkpoint: &Checkpoint| {
             let lags = |peer: &Progress| {
                 peer.matched() < checkpoint.last
-                    || peer.acked_round < checkpoint.round
-                    || peer.wrong_store.is_some()
+                    || peer.acked_round() < checkpoint.round
+                    || peer.wrong_store().is_some()
             };
             leader.peers.values().any(|peer| peer.presence == Presence::Quiesced && lags(peer))
         };

@@ -52,7 +52,7 @@ impl Quiescence {
     ) -> Ack {
         // Not only the latest round counts: a round trip may take longer than the heartbeat interval.
         let is_current = leader.woken_in < round;
-        let sender = leader.peers_mut().find(|(id, peer)| *id == from && peer.acked_round == round);
+        let sender = leader.peers_mut().find(|(id, peer)| *id == from && peer.acked_round() == round);
         let Some((_, mut peer)) = sender else { return Ack::Ignore };
         peer.note_commit_acked(last);
         match peer.presence {

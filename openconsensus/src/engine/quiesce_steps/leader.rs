@@ -44,7 +44,7 @@ impl<C: TypeConfig> Engine<C> {
     /// A heartbeat response shows that its sender is awake, unless a response to a later round has overtaken it.
     pub(in crate::engine) fn note_awake(&mut self, now: Instant, from: C::NodeId, round: u64) {
         let Role::Leader(leader) = &mut self.role else { return };
-        if leader.peers.get(&from).is_some_and(|peer| peer.acked_round == round) {
+        if leader.peers.get(&from).is_some_and(|peer| peer.acked_round() == round) {
             self.quiescence.forget_acceptances(&mut leader.presences(), |id, _| id == from);
             if self.is_resting() {
                 self.wake_leader(now);

@@ -40,8 +40,8 @@ pub(in crate::engine) enum Inherited {
 impl<C: TypeConfig> Leader<C> {
     /// An index that covers all entries which earlier leaders have committed. `None` while reads must wait for one.
     pub(super) fn inherited_index(&self, log: &Log<C>) -> Option<Index> {
-        if self.inherited == Inherited::Unneeded || self.term_start <= log.committed() {
-            return Some(self.term_start);
+        if self.inherited == Inherited::Unneeded || self.term_start() <= log.committed() {
+            return Some(self.term_start());
         }
         // The quorums of an uncommitted change of voters may be disjoint from those of a later leader.
         let (effective, committed) = (log.membership(), &log.committed_membership().membership);
@@ -53,7 +53,7 @@ impl<C: TypeConfig> Leader<C> {
     /// Runs at the start of the term, and at each tick.
     pub(in crate::engine) fn ask_for_inherited(&self, cx: &mut Context<'_, C>) {
         if let Inherited::Asking(read) = self.inherited
-            && cx.log.committed() < self.term_start
+            && cx.log.committed() < self.term_start()
         {
             self.peers
                 .iter()
@@ -62,7 +62,7 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     pub(super) fn on_inherited(&mut self, cx: &mut Context<'_, C>, read: u64, index: Index) {
-        if self.inherited == Inherited::Asking(read) && index < self.term_start {
+        if self.inherited == Inherited::Asking(read) && index < self.term_start() {
             cx.log.commit_to(index);
             self.inherited = Inherited::Known;
         }
@@ -70,7 +70,7 @@ impl<C: TypeConfig> Leader<C> {
 
     /// What this leader leaves to its successors at the end of `term`.
     pub(in crate::engine) fn final_commit(&self, term: Term, log: &Log<C>) -> Option<Box<FinalCommit>> {
-        let is_known = self.inherited == Inherited::Known || self.term_start <= log.committed();
+        let is_known = self.inherited == Inherited::Known || self.term_start() <= log.committed();
         (is_known && 1 < log.membership().commit_zones())
             .then(|| Box::new(FinalCommit { term, index: log.committed() }))
     }
@@ -81,7 +81,7 @@ impl<C: TypeConfig> View<'_, C> {
     /// and no node that could vouch for its term.
     pub(in crate::engine) fn awaits_inherited(self) -> bool {
         matches!(self.leader.inherited, Inherited::Asking(_))
-            && self.log.committed() < self.leader.term_start
+            && self.log.committed() < self.leader.term_start()
             && self.now < self.leader.since + millis(self.config.election_timeout_ms)
     }
 }

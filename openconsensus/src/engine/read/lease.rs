@@ -123,7 +123,7 @@ impl<C: TypeConfig> Engine<C> {
         if let Role::Leader(leader) = &mut self.role {
             leader.rounds.forget();
             for progress in leader.peers.values_mut() {
-                progress.lease_until = None;
+                progress.forget_promise();
             }
         }
     }
@@ -139,15 +139,15 @@ impl<C: TypeConfig> Leader<C> {
         now: Instant,
     ) -> Option<Duration> {
         config.lease_clock_drift_ppm_max?;
-        let has_committed_in_term = self.term_start <= log.committed();
-        if !has_committed_in_term || self.is_lease_revoked || self.transfer.is_some() {
+        let has_committed_in_term = self.term_start() <= log.committed();
+        if !has_committed_in_term || self.is_lease_revoked() || self.transfer.is_some() {
             return None;
         }
         // The leader's own promise does not expire while it leads.
         let longest = now + millis(config.election_timeout_ms);
         let end = log.membership().quorum_value(|voter| match self.peers.get(&voter) {
             _ if voter == id => Some(longest),
-            Some(progress) => progress.lease_until,
+            Some(progress) => progress.lease_until(),
             None => None,
         })?;
         (now < end).then(|| end.min(longest) - now)

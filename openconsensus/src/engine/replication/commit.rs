@@ -35,8 +35,8 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Whether a quorum has an entry of this term. Zones or witnesses may still keep that entry from committing.
     pub(in crate::engine) fn has_term_on_quorum(&self, own: C::NodeId, log: &Log<C>) -> bool {
-        let has_term = |id| self.term_start <= self.durable_on(own, log, id, Progress::matched);
-        self.term_start <= log.committed() || log.membership().is_quorum(has_term)
+        let has_term = |id| self.term_start() <= self.durable_on(own, log, id, Progress::matched);
+        self.term_start() <= log.committed() || log.membership().is_quorum(has_term)
     }
 
     #[inline]
@@ -50,7 +50,7 @@ impl<C: TypeConfig> Leader<C> {
         match self.peers.get(&id) {
             _ if id == own => log.stable(),
             // The store that acknowledged those entries is lost or unreachable.
-            Some(progress) if progress.wrong_store.is_some() => 0,
+            Some(progress) if progress.wrong_store().is_some() => 0,
             Some(progress) => matched(progress),
             None => 0,
         }
@@ -69,7 +69,7 @@ impl<C: TypeConfig> Leader<C> {
         let index = self.quorum_matched(cx, Progress::matched);
         // Only entries of the leader's own term are committed by counting replicas. Earlier entries commit with them
         // (thesis 3.6.2).
-        if cx.log.committed() < index && self.term_start <= index {
+        if cx.log.committed() < index && self.term_start() <= index {
             cx.log.commit_to(index);
         }
     }
@@ -97,10 +97,10 @@ impl<C: TypeConfig> Engine<C> {
         let may_delay = !self.commit_delay.is_zero();
         let Some((leader, mut cx)) = self.leading() else { return };
         let (committed, mut is_delayed) = (cx.log.committed(), false);
+        let urgent_for_all = leader.term_start().max(leader.peers_membership.index);
         for (peer, progress) in leader.peers.iter_mut() {
             if progress.commit_sent < committed && committed <= progress.matched() {
-                let urgent =
-                    progress.commit_awaited.max(leader.term_start).max(leader.peers_membership.index);
+                let urgent = progress.commit_awaited.max(urgent_for_all);
                 if may_delay && urgent <= progress.commit_sent {
                     is_delayed = true;
                 } else {

@@ -35,9 +35,9 @@ impl<C: TypeConfig> Leader<C> {
             }
             // Responses to appends for the node's earlier incarnation, or from earlier leaders, may still arrive.
             let last = cx.log.last().index;
-            let sent = if is_readded { last } else { self.term_start - 1 };
+            let sent = if is_readded { last } else { self.term_start() - 1 };
             let former_store = cx.log.committed_membership().membership.store(*id);
-            let is_own_change = self.term_start <= at.log_id.index;
+            let is_own_change = self.term_start() <= at.log_id.index;
             let has_returned =
                 is_own_change && former_store.is_some_and(|store| Some(store) != at.membership.store(*id));
             let may_have_returned = is_own_change
