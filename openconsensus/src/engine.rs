@@ -24,6 +24,7 @@ mod leader;
 mod log;
 mod membership;
 mod memory;
+mod pace;
 mod policy;
 mod policy_steps;
 mod progress;

@@ -38,7 +38,7 @@ impl<C: TypeConfig> View<'_, C> {
             _ if lag_entries == 0 => Holds::Committed,
             _ if tuning.inflight_bytes_max < lag_bytes => Holds::Little,
             // At a distance, a peer that keeps pace always has many entries in flight.
-            _ if lag_entries <= tuning.promotion_lag_entries_max || peer.keeps_pace => Holds::Most,
+            _ if lag_entries <= tuning.promotion_lag_entries_max || peer.keeps_pace() => Holds::Most,
             _ => Holds::Little,
         };
         Some(PeerCondition {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::config::ValidConfig;
 use crate::engine::effects::{LogReadId, SnapshotId};
 use crate::engine::leader::Context;
+use crate::engine::pace::Pace;
 use crate::engine::policy::ReceivedReport;
 use crate::engine::{fingerprint, millis};
 use crate::monitoring::metrics::ProgressName;
@@ -91,11 +92,7 @@ pub(super) struct Progress {
     /// Set once the peer is removed: until when the leader keeps replicating to it, so that it learns of its removal.
     pub(super) removal_deadline: Option<Instant>,
     pub(super) report: Option<ReceivedReport>,
-    timed: Option<Timed>,
-    /// The last entry that was timed had few unsent ones after it, or the peer has had the whole log since.
-    pub(super) keeps_pace: bool,
-    /// For how many more timed entries the peer counts as slow.
-    slow_for: u8,
+    pace: Pace,
 }
 
 fingerprint! { Progress {
@@ -106,17 +103,8 @@ fingerprint! { Progress {
     deadline: lease_until, not_before, removal_deadline;
     parts: report, log_read;
     // These only choose among successors, and postpone membership changes or a repeated read.
-    nothing: timed, keeps_pace, slow_for, log_read_time
+    nothing: pace, log_read_time
 } }
-
-/// The entry whose acknowledgement is being timed.
-#[derive(Clone, Copy, Debug)]
-struct Timed {
-    index: Index,
-    since: Instant,
-    /// At most `promotion_lag_entries_max` entries followed it then.
-    was_recent: bool,
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct PendingLogRead {
@@ -298,25 +286,16 @@ impl Progress {
         (last + 1).saturating_sub(self.next)
     }
 
-    /// Times one entry after another, at each tick. After one has taken the maximum election timeout, the peer
-    /// counts as slow until the next takes less.
     pub(super) fn time_acknowledgements(&mut self, now: Instant, last: Index, config: &ValidConfig) {
-        match self.timed.filter(|timed| self.matched < timed.index) {
-            Some(timed) if timed.since + millis(config.election_timeout_ms_max()) <= now => self.slow_for = 2,
-            Some(_) => {}
-            None if last <= self.matched => (self.timed, self.keeps_pace, self.slow_for) = (None, true, 0),
-            None => {
-                self.keeps_pace = self.timed.map_or(self.keeps_pace, |timed| timed.was_recent);
-                let index = (self.next - 1).max(self.matched + 1);
-                let was_recent = last.saturating_sub(index) <= config.tuning.promotion_lag_entries_max;
-                self.timed = Some(Timed { index, since: now, was_recent });
-                self.slow_for = self.slow_for.saturating_sub(1);
-            }
-        }
+        self.pace.on_tick(now, config, self.matched, self.next, last);
+    }
+
+    pub(super) fn keeps_pace(&self) -> bool {
+        self.pace.keeps_pace()
     }
 
     pub(super) fn is_slow(&self, last: Index) -> bool {
-        0 < self.slow_for && self.matched < last
+        self.pace.is_slow() && self.matched < last
     }
 
     /// The time of the latest evidence that the peer is alive: its own response, or its host's heartbeat while it was
