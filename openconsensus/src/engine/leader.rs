@@ -9,6 +9,7 @@ mod rounds;
 mod tick;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Deref;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
@@ -104,7 +105,7 @@ pub(super) struct Context<'a, C: TypeConfig> {
     pub(super) id: C::NodeId,
     pub(super) term: Term,
     pub(super) config: &'a ValidConfig,
-    pub(super) log: &'a mut Log<C>,
+    pub(super) log: LeaderLog<'a, C>,
     clock: &'a LogClock,
     pub(super) apply_delay: &'a ApplyDelay,
     pub(super) snapshots: &'a Snapshots<C>,
@@ -112,6 +113,19 @@ pub(super) struct Context<'a, C: TypeConfig> {
     pub(super) effects: &'a mut Outbox<C>,
     pub(super) codecs: &'a mut CodecGate<C>,
     last_id: &'a mut u64,
+}
+
+/// The log of a leader. It changes only through [`Context::append`] and [`Context::commit_to`], so no method of [`Leader`]
+/// can overwrite or delete an entry (Leader Append-Only).
+pub(super) struct LeaderLog<'a, C: TypeConfig>(&'a mut Log<C>);
+
+impl<C: TypeConfig> Deref for LeaderLog<'_, C> {
+    type Target = Log<C>;
+
+    #[inline(always)]
+    fn deref(&self) -> &Log<C> {
+        self.0
+    }
 }
 
 impl<C: TypeConfig> Context<'_, C> {
@@ -135,6 +149,12 @@ impl<C: TypeConfig> Context<'_, C> {
         self.log.log_id_at(self.log.committed()).expect("the commit index is in the log")
     }
 
+    /// The caller must have evidence that `index` is committed: from a quorum, or from an earlier leader.
+    #[inline]
+    pub(super) fn commit_to(&mut self, index: Index) {
+        self.log.0.commit_to(index);
+    }
+
     pub(super) fn append_one(&mut self, payload: Payload<C>) -> LogId {
         self.append([payload]);
         self.log.last()
@@ -152,11 +172,11 @@ impl<C: TypeConfig> Context<'_, C> {
             if self.config.tuning.append_bytes_max < batch.bytes() + entry.size_bytes() && !batch.is_empty() {
                 let left = count.saturating_sub((index - first) as usize);
                 let full = std::mem::replace(&mut batch, NewEntries::with_capacity(left));
-                self.log.append(full.into());
+                self.log.0.append(full.into());
             }
             batch.push(entry);
         }
-        self.log.append(batch.into());
+        self.log.0.append(batch.into());
     }
 }
 
@@ -208,7 +228,7 @@ impl<C: TypeConfig> Leader<C> {
 
     #[inline]
     pub(super) fn view<'a>(&'a self, cx: &'a Context<'_, C>, now: Instant) -> View<'a, C> {
-        View { id: cx.id, leader: self, config: cx.config, log: cx.log, now }
+        View { id: cx.id, leader: self, config: cx.config, log: &cx.log, now }
     }
 
     /// Whether a read, a transfer or a step of a membership change is pending.
@@ -227,7 +247,7 @@ impl<C: TypeConfig> Engine<C> {
             id: self.id,
             term: self.term,
             config: &self.config,
-            log: &mut self.log,
+            log: LeaderLog(&mut self.log),
             clock: &self.clock,
             apply_delay: self.policy.apply_delay(),
             snapshots: &self.snapshots,

@@ -53,7 +53,7 @@ impl<C: TypeConfig> Leader<C> {
         by_lease: bool,
     ) {
         let committed = cx.log.committed();
-        if by_lease && self.lease_left(cx.id, cx.config, cx.log, now).is_some() {
+        if by_lease && self.lease_left(cx.id, cx.config, &cx.log, now).is_some() {
             cx.counters.reads_by_lease += 1;
             return respond(cx, requester, committed);
         }
@@ -96,7 +96,7 @@ impl<C: TypeConfig> Leader<C> {
             return;
         }
         // A new leader may not know the latest commit index yet.
-        let Some(inherited) = self.inherited_index(cx.log) else { return };
+        let Some(inherited) = self.inherited_index(&cx.log) else { return };
         let confirmed = self.confirmed_round(cx);
         while self.reads.front().is_some_and(|read| read.round <= confirmed)
             && let Some(read) = self.reads.pop_front()

@@ -21,7 +21,7 @@ impl<C: TypeConfig> Leader<C> {
         cx: &Context<'_, C>,
         durable: &dyn Fn(C::NodeId) -> Index,
     ) -> Index {
-        let requested = self.deferred_changes.iter().filter_map(|change| change.relaxed_zones(cx.log)).min();
+        let requested = self.deferred_changes.iter().filter_map(|change| change.relaxed_zones(&cx.log)).min();
         match requested.unwrap_or(cx.log.membership().commit_zones()) {
             0 | 1 => Index::MAX,
             zones => cx.log.membership().zone_value(zones, durable),

@@ -87,7 +87,7 @@ impl<C: TypeConfig> Engine<C> {
         // Fewer zones can unblock the log only if that many are up, and then do so soon.
         let zones_up = cx.log.membership().counted_zones(|id| leader.view(&cx, now).is_up(id)).len().max(1);
         let unblocks = |change: &DeferredChange<C>| {
-            change.relaxed_zones(cx.log).is_some_and(|zones| zones as usize <= zones_up)
+            change.relaxed_zones(&cx.log).is_some_and(|zones| zones as usize <= zones_up)
                 && now < change.since + cx.config.stall_timeout()
         };
         let due: Vec<_> =

@@ -63,7 +63,7 @@ impl<C: TypeConfig> Leader<C> {
 
     pub(super) fn on_inherited(&mut self, cx: &mut Context<'_, C>, read: u64, index: Index) {
         if self.inherited == Inherited::Asking(read) && index < self.term_start() {
-            cx.log.commit_to(index);
+            cx.commit_to(index);
             self.inherited = Inherited::Known;
         }
     }

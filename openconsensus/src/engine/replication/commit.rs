@@ -21,7 +21,7 @@ impl<C: TypeConfig> Leader<C> {
         cx: &Context<'_, C>,
         matched: impl Fn(&Progress) -> Index,
     ) -> Index {
-        let durable = |id| self.durable_on(cx.id, cx.log, id, &matched);
+        let durable = |id| self.durable_on(cx.id, &cx.log, id, &matched);
         let membership = cx.log.membership();
         let mut index = membership.quorum_value(durable);
         // Witnesses may form a quorum. They would then purge entries that no state has, or commit the removal of the only node that has them.
@@ -63,14 +63,14 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     pub(in crate::engine) fn advance_commit(&self, cx: &mut Context<'_, C>) {
-        if !self.may_commit(cx.log) {
+        if !self.may_commit(&cx.log) {
             return;
         }
         let index = self.quorum_matched(cx, Progress::matched);
         // Only entries of the leader's own term are committed by counting replicas. Earlier entries commit with them
         // (thesis 3.6.2).
         if cx.log.committed() < index && self.term_start() <= index {
-            cx.log.commit_to(index);
+            cx.commit_to(index);
         }
     }
 

@@ -89,7 +89,7 @@ impl<C: TypeConfig> Leader<C> {
     pub(in crate::engine) fn replicate(&mut self, cx: &mut Context<'_, C>, now: Instant) {
         // A learner with a later term in its log than all remaining voters could block elections: it never campaigns,
         // and would deny its vote to a candidate whose uncommitted membership promotes it.
-        let serves_learners = self.has_term_on_quorum(cx.id, cx.log);
+        let serves_learners = self.has_term_on_quorum(cx.id, &cx.log);
         for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.presence.is_absent()) {
             if serves_learners || cx.log.membership().is_voter(*peer) {
                 while cx.send_next(now, self.round, *peer, progress) {}
