@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::engine::leader::Leader;
-use crate::engine::log::Log;
 use crate::engine::millis;
 use crate::engine::policy::priority_in;
-use crate::engine::progress::{Progress, ProgressState};
+use crate::engine::protocol::leader::Leader;
+use crate::engine::protocol::log::Log;
+use crate::engine::protocol::progress::{Progress, ProgressState};
 use crate::health::condition::{Holds, Lag, Reach};
 use crate::health::{HealthFault, PeerCondition};
 use crate::types::{Index, Membership, TypeConfig};

@@ -9,7 +9,7 @@ use crate::message::{Body, InstallSnapshot, Message, SnapshotMeta, TransferAnswe
 use crate::types::{Entry, Membership, MembershipAt, Payload, TypeConfig};
 
 use super::effects::WriteId;
-use super::progress::peers::Peers;
+use super::protocol::progress::peers::Peers;
 use super::{Engine, Role};
 
 /// Hashes engines and their messages, so that a model checker recognizes states that it has visited.
@@ -155,15 +155,17 @@ impl<'a, C: TypeConfig> Fingerprint<'a, C> {
     where
         C: TypeConfig<Command: Hash, Node: Hash>,
     {
-        let Engine { id, config, log, writes, effects, .. } = engine;
+        let effects = engine.outbox();
         assert!(
             effects.messages.is_empty() && effects.snapshots.is_empty(),
-            "the effects of node {id} have not been taken: {effects:?}"
+            "the effects of node {} have not been taken: {effects:?}",
+            engine.id()
         );
-        self.writes = writes.done_and_next();
+        self.writes = engine.writes().done_and_next();
         self.part(engine);
         // Only limits on the size of the whole log depend on the sizes of applied entries.
-        let after = if config.limits_log_bytes() { log.purged() } else { log.applied() };
+        let log = engine.log();
+        let after = if engine.config().limits_log_bytes() { log.purged() } else { log.applied() };
         log.sizes().fingerprint(after.index, self);
     }
 

@@ -5,7 +5,7 @@
 //! better voter. A voter with a higher [`priority`] may also ask for leadership.
 //!
 //! [`Policy`] owns all state for this. It reads a [`NodeView`], which has only shared references, and returns
-//! [`Action`]s, which [`policy_steps`](super::policy_steps) executes. Each is safe at any time.
+//! [`Action`]s, which the [protocol](super::protocol::boundary) executes. Each is safe at any time.
 
 mod backoff;
 mod commit_watch;

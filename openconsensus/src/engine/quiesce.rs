@@ -10,9 +10,8 @@
 //! keeps telling its leader until that responds.
 //!
 //! [`Quiescence`] decides when to quiesce and wake, and which timers a node needs meanwhile. Beyond its own
-//! state it can change only the [presence](super::leader::presence) of peers, so safety does not depend on it.
-//! The quiesce messages also serve as heartbeats. That does bear on safety, and is in
-//! [`quiesce_steps`](super::quiesce_steps).
+//! state it can change only the [presence](super::protocol::leader::presence) of peers, so safety does not depend on it.
+//! The quiesce messages also serve as heartbeats. That does bear on safety, so the [protocol](super::protocol) handles them.
 
 mod duty;
 mod follower;
@@ -25,7 +24,7 @@ use crate::config::ValidConfig;
 use crate::message::{Body, Message, Rest};
 use crate::types::{Term, TypeConfig};
 
-use super::log::Log;
+use super::protocol::log::Log;
 use super::{Input, Role, fingerprint};
 
 pub(super) use duty::{Checkpoint, Duty, QuiescedTick};

@@ -8,11 +8,13 @@ mod leader;
 
 use std::time::Instant;
 
+use crate::monitoring::metrics::RoleName;
 use crate::types::TypeConfig;
 
-use super::progress::Presence;
-use super::quiesce::{Duty, NodeView, Wake};
-use super::{Engine, Input, Role};
+use super::protocol::boundary::Quiescing;
+use super::protocol::progress::Presence;
+use super::quiesce::{Duty, Wake};
+use super::{Engine, Input};
 
 impl<C: TypeConfig> Engine<C> {
     /// Whether this node is quiesced: it relies on host heartbeats instead of the group's. A quiesced leader
@@ -33,8 +35,8 @@ impl<C: TypeConfig> Engine<C> {
     /// have quiesced. So two healthy nodes agree on whether they list each other, except while a message is
     /// in flight.
     pub fn quiesced_peers(&self) -> Vec<C::NodeId> {
-        match self.role {
-            Role::Follower(Some(contact)) if self.is_resting() => vec![contact.leader],
+        match self.followed() {
+            Some(leader) if self.is_resting() => vec![leader],
             _ => self.peers_with(|presence| matches!(presence, Presence::Accepted | Presence::Quiesced)),
         }
     }
@@ -58,24 +60,24 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn note_activity(&mut self, now: Instant, input: &Input<C>) {
-        let node = NodeView { term: self.term, role: &self.role, config: &self.config, log: &self.log };
-        if let Some(Wake { is_local }) = self.quiescence.note_activity(node, now, input) {
+        let (quiescence, node) = self.lend_quiescence();
+        if let Some(Wake { is_local }) = quiescence.note_activity(node, now, input) {
             self.wake(now, is_local);
         }
     }
 
     /// Ends quiescence, or a leader's attempt to reach it.
     pub(super) fn wake(&mut self, now: Instant, is_local: bool) {
-        match self.role {
-            Role::Leader(_) => self.wake_leader(now),
-            Role::Follower(_) if self.is_resting() => self.wake_follower(now, is_local),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {}
+        match self.role() {
+            RoleName::Leader => self.wake_leader(now),
+            RoleName::Follower if self.is_resting() => self.wake_follower(now, is_local),
+            RoleName::Follower | RoleName::PreCandidate | RoleName::Candidate => {}
         }
     }
 
     pub(super) fn on_host_silent(&mut self, now: Instant, host: C::NodeId, heard_at: Instant) {
-        if let Role::Leader(leader) = &mut self.role {
-            if self.quiescence.lose_host(&mut leader.presences(), self.log.membership(), host, heard_at) {
+        if let Some(Quiescing { quiescence, mut leader, log, .. }) = self.lend_presences() {
+            if quiescence.lose_host(&mut leader, log.membership(), host, heard_at) {
                 self.wake_leader(now);
             }
         } else {
@@ -86,8 +88,8 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Whether nothing is pending here, in the state machine or, on a leader, at a responsive peer.
     pub(crate) fn is_idle(&self, now: Instant) -> bool {
-        self.log.applied() == self.log.last()
-            && self.snapshots.building.is_none()
+        self.log().applied() == self.log().last()
+            && self.snapshots().building.is_none()
             && self.duty(now) < Duty::Work
     }
 
@@ -106,11 +108,11 @@ impl<C: TypeConfig> Engine<C> {
     /// Whether the log is not entirely committed and durable, a request or installation is pending, a leader
     /// wants to transfer leadership, or an operator has paused elections or heartbeats.
     fn has_local_work(&self) -> bool {
-        self.log.committed() < self.log.last().index
-            || !self.writes.is_done(self.writes.of_all(&self.log))
-            || self.snapshots.installing.is_some()
+        self.log().committed() < self.log().last().index
+            || !self.writes().is_done(self.writes().of_all(self.log()))
+            || self.snapshots().installing.is_some()
             || self.has_requests()
-            || self.joining.is_some()
+            || self.is_joining()
             || (self.is_witness() || self.policy.has_reported_trouble()) && self.as_leader().is_some()
             || self.elections_paused
             || self.heartbeats_paused

@@ -12,8 +12,8 @@ use crate::message::WriteAnswer;
 use crate::schema_rules as rules;
 use crate::types::{Commands, Condition, LogId, TypeConfig};
 
-use super::leader::Requester;
-use super::{Engine, Input, Reply};
+use super::protocol::leader::Requester;
+use super::{Engine, Reply};
 
 /// The gate is not enforced under a custom driver, which has no way to report schemas.
 #[derive(Clone, Debug, Default)]
@@ -98,7 +98,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Whether this node leads, and has applied all entries of earlier terms.
     pub(crate) fn is_ready(&self) -> bool {
-        self.as_leader().is_some_and(|leader| leader.term_start() <= self.log.applied().index)
+        self.as_leader().is_some_and(|leader| leader.term_start() <= self.log().applied().index)
     }
 
     /// A command of this version is part of the applied state.
@@ -109,12 +109,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Appends, holds or rejects the commands of a local or forwarded write.
+    /// Appends the commands of a write, unless the members must confirm a version first.
     #[inline]
-    pub(super) fn submit_write(&mut self, now: Instant, requester: Requester<C>, commands: Commands<C>) {
-        if let Some(reason) = self.view(now).and_then(|view| view.zone_shortage()) {
-            return self.reject_for_zones(now, requester, reason);
-        }
+    pub(super) fn gate_write(&mut self, requester: Requester<C>, commands: Commands<C>) {
         // Both conditions are constant for an application with one version.
         let version = commands.version();
         let is_new = 1 < version && self.schemas.version < version;
@@ -129,11 +126,11 @@ impl<C: TypeConfig> Engine<C> {
     #[cold]
     fn hold_write(&mut self, requester: Requester<C>, commands: Commands<C>, version: u32) {
         // A leader that has removed itself is not among the members.
-        if let Err(reason) = rules::check_members(version, [(self.id, &Ok(C::SCHEMA))]) {
+        if let Err(reason) = rules::check_members(version, [(self.id(), &Ok(C::SCHEMA))]) {
             return self.reject_version(requester, version, reason);
         }
         let bytes = self.schemas.held.as_ref().map_or(0, |held| held.bytes);
-        let limit = self.config.uncommitted_bytes_max;
+        let limit = self.config().uncommitted_bytes_max;
         // The write queue bounds local writes.
         if limit <= bytes && matches!(requester, Requester::Peer { .. }) {
             return self.respond_to_write(requester, WriteAnswer::Busy { bytes, limit });
@@ -153,8 +150,9 @@ impl<C: TypeConfig> Engine<C> {
     pub(crate) fn take_member_check(&mut self) -> Option<u64> {
         self.schemas.held.as_ref().filter(|held| held.check.is_none())?;
         let check = self.next_id();
+        let membership = self.log().membership_at().log_id;
         let held = self.schemas.held.as_mut()?;
-        held.check = Some((check, self.log.membership_at().log_id));
+        held.check = Some((check, membership));
         held.writes.iter_mut().for_each(|write| write.is_covered = true);
         Some(check)
     }
@@ -163,15 +161,14 @@ impl<C: TypeConfig> Engine<C> {
     pub(crate) fn on_members_checked(&mut self, now: Instant, check: u64, verdict: &dyn Fn(u32) -> Verdict) {
         let in_flight = self.schemas.held.as_ref().and_then(|held| held.check);
         if let Some((_, membership)) = in_flight.filter(|(id, _)| *id == check) {
-            self.release_writes(now, (membership == self.log.membership_at().log_id).then_some(verdict));
+            self.release_writes(now, (membership == self.log().membership_at().log_id).then_some(verdict));
         }
     }
 
     /// Decides the held writes that can be decided, and ends the check in flight.
     fn release_writes(&mut self, now: Instant, verdict: Option<&dyn Fn(u32) -> Verdict>) {
         let Some(held) = self.schemas.held.take() else { return };
-        // Advances the clock, and marks the effects as due.
-        self.step(now, Input::Wake);
+        self.resume(now);
         for write in held.writes {
             let verdict = if self.schemas.holds_write_of(write.requester) {
                 None
@@ -193,9 +190,9 @@ impl<C: TypeConfig> Engine<C> {
 
     fn append_held(&mut self, HeldWrite { requester, commands, condition, version, .. }: HeldWrite<C>) {
         let commands = commands.into_commands().expect("the driver does not clone its engine");
-        let last = self.log.last();
+        let last = self.log().last();
         self.append_write(requester, commands.only_if(condition));
-        if self.log.last() != last {
+        if self.log().last() != last {
             self.schemas.version = self.schemas.version.max(version);
         }
     }
@@ -206,7 +203,7 @@ impl<C: TypeConfig> Engine<C> {
             Requester::Peer { peer, id } => self.reject_forwarded_write(
                 peer,
                 id,
-                ChangeMembershipError::Join(JoinError::Refused { id: self.id, reason }),
+                ChangeMembershipError::Join(JoinError::Refused { id: self.id(), reason }),
             ),
         }
     }

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::engine::progress::Progress;
+use crate::engine::protocol::progress::Progress;
 use crate::engine::{fingerprint, millis};
 use crate::types::{Index, TypeConfig};
 

@@ -13,8 +13,8 @@ pub(super) mod speed;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::engine::log::Log;
 use crate::engine::millis;
+use crate::engine::protocol::log::Log;
 use crate::health::condition::Holds;
 use crate::health::{Health, HealthFault, NodeHealth};
 use crate::types::TypeConfig;

@@ -4,12 +4,12 @@ use std::time::Instant;
 
 use crate::config::ValidConfig;
 use crate::engine::Role;
+use crate::engine::clock::LogClock;
 use crate::engine::condition::View;
-use crate::engine::leader::Leader;
-use crate::engine::log::Log;
-use crate::engine::log::clock::LogClock;
-use crate::engine::log::writes::Writes;
-use crate::engine::snapshot::Snapshots;
+use crate::engine::protocol::leader::Leader;
+use crate::engine::protocol::log::Log;
+use crate::engine::protocol::log::writes::Writes;
+use crate::engine::protocol::snapshot::Snapshots;
 use crate::message::signal::{Report, Speed};
 use crate::types::{Term, TypeConfig};
 

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use crate::config::ValidConfig;
 use crate::engine::condition::View;
 use crate::engine::policy::ApplyDelay;
-use crate::engine::progress::{Presence, Progress};
+use crate::engine::protocol::progress::{Presence, Progress};
 use crate::engine::{fingerprint, millis};
 use crate::types::{Index, TypeConfig};
 

@@ -25,13 +25,13 @@ impl Quiescence {
     pub(in crate::engine) fn accept(
         &mut self,
         now: Instant,
-        config: &ValidConfig,
+        heartbeat_ms: u64,
         readiness: &Readiness,
         rng: &mut Rng,
     ) -> Option<Instant> {
         let Readiness { is_idle, is_disk_stalled, probation_end } = *readiness;
         // The driver may still hold writes for which it woke this node.
-        let is_quiet = self.last_local + millis(config.heartbeat_interval_ms()) <= now;
+        let is_quiet = self.last_local + millis(heartbeat_ms) <= now;
         let accepts = self.is_quiesced || self.is_watched && is_quiet && is_idle;
         if !accepts || is_disk_stalled || probation_end.is_some_and(|end| end <= now) {
             return None;

@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::engine::leader::presence::Presences;
 use crate::engine::millis;
-use crate::engine::progress::{Presence, Progress};
+use crate::engine::protocol::leader::presence::Presences;
+use crate::engine::protocol::progress::{Presence, Progress};
 use crate::types::{Index, Membership, TypeConfig};
 
 use super::Quiescence;

@@ -1,10 +1,10 @@
-//! The messages and timers of a follower that quiesces, is quiesced or wakes.
+//! The steps and timers of a follower that quiesces, is quiesced or wakes.
 
 use std::time::Instant;
 
+use crate::engine::Engine;
 use crate::engine::quiesce::Readiness;
 use crate::engine::timer::Timer;
-use crate::engine::{Engine, Role};
 use crate::message::{Body, Rest};
 use crate::types::{LogId, TypeConfig};
 
@@ -12,18 +12,19 @@ impl<C: TypeConfig> Engine<C> {
     /// Whether this follower holds writes only until its leader responds to a wake-up. A write forwarded to a failed leader would have an
     /// unknown outcome. The hold lasts one round trip, or at most an election timeout, so a driver should not reject writes for it.
     pub fn is_waking(&self) -> bool {
-        self.quiescence.awaits_leader() && matches!(self.role, Role::Follower(Some(_)))
+        self.quiescence.awaits_leader() && self.followed().is_some()
     }
 
     /// Decides on a quiesce request of a leader whose log ends with `last`. Returns whether this node is now quiesced.
     pub(in crate::engine) fn accept_quiesce(&mut self, now: Instant, last: LogId) -> bool {
         let readiness = Readiness {
-            is_idle: !self.has_local_work() && self.log.last() == last,
+            is_idle: !self.has_local_work() && self.log().last() == last,
             is_disk_stalled: self.is_disk_stalled(now),
             probation_end: self.policy.probation_end(),
         };
         let was_quiesced = self.is_resting();
-        let Some(wake_at) = self.quiescence.accept(now, &self.config, &readiness, &mut self.rng) else {
+        let heartbeat_ms = self.config().heartbeat_interval_ms();
+        let Some(wake_at) = self.quiescence.accept(now, heartbeat_ms, &readiness, &mut self.rng) else {
             self.wake(now, false);
             return false;
         };
@@ -40,12 +41,12 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The periodic work of a follower that gets no heartbeats.
     pub(in crate::engine) fn tick_follower(&mut self, now: Instant) {
-        let Role::Follower(Some(contact)) = self.role else { return };
+        let Some(leader) = self.followed() else { return };
         if self.is_resting() {
-            self.report_health(now, contact.leader);
+            self.report_health(now, leader);
         } else if self.is_waking() {
             // A quiesced leader sends no heartbeats until it learns that this node expects them.
-            self.send(contact.leader, Body::Rest(Rest::Over));
+            self.send(leader, Body::Rest(Rest::Over));
             self.timers.set(Timer::Tick, now + self.retry_after());
         }
     }
@@ -53,7 +54,8 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn wake_follower(&mut self, now: Instant, is_local: bool) {
         let contact = self.leader_contact().unwrap_or(now);
         let since = self.oldest_pending_read().map_or(contact, |since| since.min(contact));
-        let since = self.quiescence.wake_follower(now, &self.config, since, is_local);
+        let (quiescence, node) = self.lend_quiescence();
+        let since = quiescence.wake_follower(now, node.config, since, is_local);
         self.restart_election_timer(since);
         if is_local {
             self.wake_others();
@@ -65,10 +67,10 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Wakes all other members. The leader responds with a heartbeat.
     pub(in crate::engine) fn wake_others(&mut self) {
-        let is_member = self.log.membership().is_member(self.id) && !self.removal.is_notified();
-        if self.is_watched && is_member {
-            let mut members: Vec<_> = self.log.membership().nodes().keys().copied().collect();
-            members.retain(|member| *member != self.id);
+        let is_member = self.log().membership().is_member(self.id()) && !self.has_removal_notice();
+        if self.is_watched() && is_member {
+            let mut members: Vec<_> = self.log().membership().nodes().keys().copied().collect();
+            members.retain(|member| *member != self.id());
             members.into_iter().for_each(|peer| self.send(peer, Body::Rest(Rest::Over)));
         }
     }

@@ -1,26 +1,25 @@
-//! The messages and timers of a leader that quiesces, is quiesced or wakes.
+//! The steps and timers of a leader that quiesces, is quiesced or wakes.
 
 use std::time::Instant;
 
+use crate::engine::Engine;
+use crate::engine::protocol::boundary::Quiescing;
 use crate::engine::quiesce::{Ack, Duty, QuiescedTick, Quiescence};
 use crate::engine::timer::Timer;
-use crate::engine::{Engine, Role};
 use crate::types::{LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
     fn may_quiesce(&self, now: Instant) -> bool {
-        self.quiescence.is_quiet(now, &self.config) && self.has_quorum_contact(now) && self.is_idle(now)
+        self.quiescence.is_quiet(now, self.config()) && self.has_quorum_contact(now) && self.is_idle(now)
     }
 
     /// Decides whether the next heartbeat round requests quiescence, and forgets acceptances that no longer hold.
     pub(in crate::engine) fn prepare_quiesce(&mut self, now: Instant) -> bool {
-        let (offers, timeout_ms) = (self.may_quiesce(now), self.config.election_timeout_ms_max());
+        let (offers, timeout_ms) = (self.may_quiesce(now), self.config().election_timeout_ms_max());
         if !offers {
             self.wake_leader(now);
-        } else if let Role::Leader(leader) = &mut self.role {
-            self.quiescence.forget_acceptances(&mut leader.presences(), |_, peer| {
-                !peer.has_responded_within(timeout_ms, now)
-            });
+        } else if let Some(Quiescing { quiescence, mut leader, .. }) = self.lend_presences() {
+            quiescence.forget_acceptances(&mut leader, |_, peer| !peer.has_responded_within(timeout_ms, now));
         }
         offers
     }
@@ -33,8 +32,8 @@ impl<C: TypeConfig> Engine<C> {
         round: u64,
         last: LogId,
     ) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        match self.quiescence.on_ack(&mut leader.presences(), from, round, last.index) {
+        let Some(Quiescing { quiescence, mut leader, .. }) = self.lend_presences() else { return };
+        match quiescence.on_ack(&mut leader, from, round, last.index) {
             Ack::Wake => self.wake_leader(now),
             Ack::TryToQuiesce if self.may_quiesce(now) => self.quiesce_if_accepted(now),
             Ack::TryToQuiesce | Ack::Ignore => {}
@@ -43,9 +42,9 @@ impl<C: TypeConfig> Engine<C> {
 
     /// A heartbeat response shows that its sender is awake, unless a response to a later round has overtaken it.
     pub(in crate::engine) fn note_awake(&mut self, now: Instant, from: C::NodeId, round: u64) {
-        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(Quiescing { quiescence, mut leader, .. }) = self.lend_presences() else { return };
         if leader.peers.get(&from).is_some_and(|peer| peer.acked_round() == round) {
-            self.quiescence.forget_acceptances(&mut leader.presences(), |id, _| id == from);
+            quiescence.forget_acceptances(&mut leader, |id, _| id == from);
             if self.is_resting() {
                 self.wake_leader(now);
             }
@@ -53,28 +52,23 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(in crate::engine) fn quiesce_if_accepted(&mut self, now: Instant) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        if self.quiescence.quiesce_if_accepted(
-            &mut leader.presences(),
-            now,
-            &self.config,
-            self.log.last().index,
-        ) {
+        let Some(Quiescing { quiescence, mut leader, config, log }) = self.lend_presences() else { return };
+        if quiescence.quiesce_if_accepted(&mut leader, now, config, log.last().index) {
             self.timers.stop(Timer::Tick);
         }
     }
 
     pub(super) fn wake_leader(&mut self, now: Instant) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        if self.quiescence.wake_leader(&mut leader.presences(), now) {
+        let Some(Quiescing { quiescence, mut leader, .. }) = self.lend_presences() else { return };
+        if quiescence.wake_leader(&mut leader, now) {
             self.timers.stop(Timer::Settle);
             self.timers.set(Timer::Tick, now);
         }
     }
 
     pub(in crate::engine) fn on_host_down(&mut self, host: C::NodeId) {
-        if let Role::Leader(leader) = &mut self.role {
-            Quiescence::on_host_down(&mut leader.presences(), host);
+        if let Some(Quiescing { mut leader, .. }) = self.lend_presences() {
+            Quiescence::on_host_down(&mut leader, host);
         }
     }
 
@@ -105,7 +99,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Whether the pending tick would find nothing to do. While a commit is delayed, more work is expected, so the tick stays.
     #[inline(always)]
     fn has_finished_work(&self, now: Instant) -> bool {
-        self.log.committed() == self.log.last().index
+        self.log().committed() == self.log().last().index
             && !self.timers.is_set(Timer::Commit)
             && self.duty(now) < Duty::Work
     }
@@ -115,8 +109,8 @@ impl<C: TypeConfig> Engine<C> {
         let duty = self.duty(now);
         let Some(view) = self.view(now) else { return };
         let schedule = self.quiescence.schedule(view, duty, self.timers.deadline(Timer::Settle));
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.checkpoint = schedule.checkpoint;
+        let Some(Quiescing { mut leader, .. }) = self.lend_presences() else { return };
+        leader.set_checkpoint(schedule.checkpoint);
         self.timers.set_or_stop(Timer::Tick, schedule.checkpoint.map(|_| now + self.tick_interval()));
         self.timers.set_or_stop(Timer::Settle, schedule.settle_at);
         if duty < Duty::Commit {
@@ -135,18 +129,15 @@ impl<C: TypeConfig> Engine<C> {
             Some(QuiescedTick::Wait) => self.timers.set(Timer::Tick, now + interval),
             Some(QuiescedTick::Proceed) | None => {}
         }
-        if let Some((leader, mut cx)) = self.leading() {
-            leader.probe_overdue_appends(&mut cx);
-        }
+        self.probe_overdue_appends();
     }
 
     /// Probes absent members and, after a pause in writes, has the followers acknowledge the commit index: the last `Commit` may be lost.
     pub(in crate::engine) fn on_settle_timeout(&mut self, now: Instant) {
-        let confirms = self.quiescence.confirms_at(&self.config) <= now && self.duty(now) == Duty::Commit;
-        let Some((leader, mut cx)) = self.leading() else { return };
-        if confirms {
-            return leader.send_heartbeats(&mut cx, now, true);
+        if self.quiescence.confirms_at(self.config()) <= now && self.duty(now) == Duty::Commit {
+            self.request_quiescence(now);
+        } else {
+            self.probe_absent_peers();
         }
-        leader.probe_absent_peers(&mut cx);
     }
 }

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::engine::log::writes::Writes;
 use crate::engine::millis;
 use crate::engine::policy::{NodeView, Policy};
+use crate::engine::protocol::log::writes::Writes;
 use crate::types::{Membership, TypeConfig};
 
 /// What the guide advises for the election timeout.

@@ -7,8 +7,8 @@
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::engine::log::Log;
 use crate::engine::policy::{Action, NodeView, Policy, PolicySignal};
+use crate::engine::protocol::log::Log;
 use crate::engine::{fingerprint, millis};
 use crate::message::signal::Report;
 use crate::types::{Term, TypeConfig};

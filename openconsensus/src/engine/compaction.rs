@@ -1,0 +1,78 @@
+//! Decides when to build a snapshot, and how much of the log to purge. [`Engine::purge_to`] checks that a purge is safe.
+
+mod hold;
+mod needed;
+mod schedule;
+
+use std::time::Instant;
+
+use crate::types::{Index, TypeConfig};
+
+use super::{Engine, fingerprint};
+pub(crate) use hold::Held;
+use hold::Hold;
+use needed::{Needed, Needs};
+use schedule::Threshold;
+
+/// While a lagging peer holds back compaction, each purge removes at least this many entries.
+const PURGE_ENTRIES_MIN: Index = 1024;
+
+#[derive(Clone, Debug)]
+pub(super) struct Compaction<C: TypeConfig> {
+    /// Seeds the jitter of the snapshot thresholds.
+    seed: u64,
+    hold: Hold,
+    needed: Needed<C>,
+    /// Until the log reaches this, writes cause no compaction.
+    next_work: Threshold,
+}
+
+// Only the built-in driver sets or reads `hold`. `needed` only delays a purge, and `next_work` follows from the log.
+fingerprint!(Compaction<C> { value: seed; nothing: hold, needed, next_work });
+
+impl<C: TypeConfig> Compaction<C> {
+    pub(super) fn new(seed: u64, now: Instant) -> Self {
+        Self { seed, hold: Hold::default(), needed: Needed::new(now), next_work: Threshold::REACHED }
+    }
+}
+
+impl<C: TypeConfig> Engine<C> {
+    /// Purges the log up to the snapshot, except for the entries retained for lagging peers.
+    ///
+    /// The limits of the held log win over a transfer in progress. The peer then needs another snapshot.
+    /// Returns whether entries remain that a later call may purge.
+    fn purge(&mut self, now: Instant) -> bool {
+        self.compaction.hold.for_peers = Held::default();
+        let Needs { of_live_peers, of_all: needed } = self.update_needed(now);
+        let (purged, wanted) = (self.log().purged().index, self.unretained());
+        if wanted <= purged || self.snapshots().installing.is_some() {
+            return false;
+        }
+        // A leader has already given up the absent members whose entries exceed the spare space.
+        let limits = self.hold_limits();
+        let bytes_max = if self.as_leader().is_some() { limits.required } else { limits.spare };
+        let bound = self.hold_bound(now, wanted, bytes_max);
+        let upto = wanted.min(needed.max(bound)).min(self.log().applied().index);
+        // Each purge costs a write, so do not purge for every entry that a lagging peer acknowledges.
+        let is_worthwhile = upto == wanted || purged < bound || purged + PURGE_ENTRIES_MIN <= upto;
+        if purged < upto
+            && is_worthwhile
+            && let Some(upto) = self.log().log_id_at(upto)
+        {
+            self.purge_to(upto);
+            self.report_purge(now);
+        }
+        let (sizes, purged) = (self.log().sizes(), self.log().purged().index);
+        let split = of_live_peers.min(wanted).max(purged);
+        self.compaction.hold.for_peers =
+            Held { required: sizes.between(split, wanted), spare: sizes.between(purged, split) };
+        purged < wanted
+    }
+
+    /// The last entry that the settings do not retain.
+    pub(super) fn unretained(&self) -> Index {
+        let snapshot = self.snapshots().last.index;
+        let by_entries = snapshot.saturating_sub(self.kept_entries());
+        by_entries.max(self.log().sizes().start_of(self.config().tuning.log_keep_bytes, snapshot))
+    }
+}

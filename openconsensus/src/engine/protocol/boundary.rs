@@ -1,0 +1,173 @@
+//! What the protocol lends to the optional features, and the steps that exist only for them.
+//!
+//! A feature can change Raft's state only through a method of [`Engine`] that takes `&mut self` and is visible in
+//! `crate::engine`. Each must be safe at any time, with any arguments. `ARCHITECTURE.md` lists them all.
+
+use std::time::Instant;
+
+use crate::config::ValidConfig;
+use crate::engine::policy::{Action, NodeView, Policy, PolicySignal, ReceivedReport};
+use crate::engine::quiesce::{self, Quiescence};
+use crate::engine::timer::Timer;
+use crate::engine::{Dirty, Engine, Input, Role};
+use crate::message::Body;
+use crate::message::signal::{Report, Signal};
+use crate::types::TypeConfig;
+
+use super::election::transfer::Origin;
+use super::leader::presence::Presences;
+use super::log::Log;
+
+/// The [`NodeView`] of an engine. Unlike a method, it leaves the policy free to be borrowed mutably.
+macro_rules! node_view {
+    ($engine:ident, $now:ident) => {
+        NodeView {
+            now: $now,
+            id: $engine.id,
+            term: $engine.term,
+            role: &$engine.role,
+            config: &$engine.config,
+            log: &$engine.log,
+            writes: &$engine.writes,
+            snapshots: &$engine.snapshots,
+            clock: &$engine.clock,
+            is_witness: $engine.is_witness(),
+            is_quiesced: $engine.is_resting(),
+            has_paused_elections: $engine.elections_paused,
+            process: $engine.process,
+            next_id: $engine.last_id + 1,
+        }
+    };
+}
+
+/// The parts of a leader with which quiescence works.
+pub(in crate::engine) struct Quiescing<'a, C: TypeConfig> {
+    pub(in crate::engine) quiescence: &'a mut Quiescence,
+    pub(in crate::engine) leader: Presences<'a, C>,
+    pub(in crate::engine) config: &'a ValidConfig,
+    pub(in crate::engine) log: &'a Log<C>,
+}
+
+impl<C: TypeConfig> Engine<C> {
+    #[inline]
+    pub(in crate::engine) fn node_view(&self, now: Instant) -> NodeView<'_, C> {
+        node_view!(self, now)
+    }
+
+    #[inline]
+    pub(in crate::engine) fn lend_policy(&mut self, now: Instant) -> (&mut Policy<C>, NodeView<'_, C>) {
+        let node = node_view!(self, now);
+        (&mut self.policy, node)
+    }
+
+    #[inline]
+    pub(in crate::engine) fn lend_quiescence(&mut self) -> (&mut Quiescence, quiesce::NodeView<'_, C>) {
+        let node =
+            quiesce::NodeView { term: self.term, role: &self.role, config: &self.config, log: &self.log };
+        (&mut self.quiescence, node)
+    }
+
+    /// `None` unless this node leads.
+    #[inline]
+    pub(in crate::engine) fn lend_presences(&mut self) -> Option<Quiescing<'_, C>> {
+        let Role::Leader(leader) = &mut self.role else { return None };
+        Some(Quiescing {
+            quiescence: &mut self.quiescence,
+            leader: leader.presences(),
+            config: &self.config,
+            log: &self.log,
+        })
+    }
+
+    /// The only place where the policy acts on Raft. Each step is safe at any time, with any arguments.
+    pub(in crate::engine) fn execute(&mut self, now: Instant, action: Option<Action<C>>) {
+        let Some(action) = action else { return };
+        match action {
+            Action::Transfer(voters) => {
+                self.wake(now, true);
+                if let (Some(&first), Some((leader, mut cx))) = (voters.first(), self.leading())
+                    && leader.transfer.is_none()
+                {
+                    leader.begin_transfer(&mut cx, now, Origin::Policy, first, voters.into_iter().collect());
+                }
+            }
+            Action::StepDown { successor } => {
+                if let (Some(successor), Some((leader, mut cx))) = (successor, self.leading()) {
+                    leader.send_timeout_now(&mut cx, successor);
+                }
+                self.step_down(now);
+                // It has the longest log, and would win again if its successor lost.
+                self.defer_campaign(now);
+            }
+            // An invitation is a transfer request in the opposite direction.
+            Action::Invite(voters) => {
+                for (voter, target) in voters {
+                    let transfer = self.next_id();
+                    self.send(voter, Body::TransferRequest { transfer, target });
+                }
+            }
+            Action::StartTrial(members) => {
+                let (id, last) = (self.next_id(), self.log.last());
+                // An idle node would not otherwise notice a stalled disk.
+                self.writes.stage_hard_state();
+                for member in members {
+                    self.send_after(
+                        self.writes.of_hard_state(),
+                        member,
+                        Signal::TrialVote { id, last }.into(),
+                    );
+                }
+            }
+            Action::Signal(peer, signal) => self.send(peer, body_of(signal)),
+            Action::Broadcast(peers, signal) => {
+                peers.into_iter().for_each(|peer| self.send(peer, body_of(signal)));
+                // The driver causes these outside of a step.
+                self.dirty = self.dirty.max(Dirty::Outbox);
+            }
+            Action::WakeBy(_) if self.as_leader().is_some() => {}
+            Action::WakeBy(deadline) => self.timers.set_earlier(Timer::Election, deadline),
+        }
+    }
+
+    /// Keeps a peer's health report, if this node leads.
+    pub(in crate::engine) fn record_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(peer) = leader.peers.get_mut(&from) else { return };
+        peer.report = Some(ReceivedReport::new(now, &self.config, peer.report, report));
+    }
+
+    /// Starts a heartbeat round in which the peers that have all committed entries get a quiesce request.
+    pub(in crate::engine) fn request_quiescence(&mut self, now: Instant) {
+        let Some((leader, mut cx)) = self.leading() else { return };
+        leader.send_heartbeats(&mut cx, now, true);
+    }
+
+    pub(in crate::engine) fn probe_absent_peers(&mut self) {
+        let Some((leader, mut cx)) = self.leading() else { return };
+        leader.probe_absent_peers(&mut cx);
+    }
+
+    pub(in crate::engine) fn probe_overdue_appends(&mut self) {
+        let Some((leader, mut cx)) = self.leading() else { return };
+        leader.probe_overdue_appends(&mut cx);
+    }
+
+    /// Makes the next collection derive all effects.
+    pub(in crate::engine) fn mark_dirty(&mut self) {
+        self.dirty = Dirty::All;
+    }
+
+    /// Prepares for work that the driver starts outside of a step: advances the clock, and marks the effects as due.
+    pub(in crate::engine) fn resume(&mut self, now: Instant) {
+        self.step(now, Input::Wake);
+    }
+}
+
+fn body_of<C: TypeConfig>(signal: PolicySignal<C>) -> Body<C> {
+    match signal {
+        PolicySignal::Report(report) => Signal::Report(report).into(),
+        PolicySignal::SpeedRequest { needs_fixed_time } => Signal::SpeedRequest { needs_fixed_time }.into(),
+        PolicySignal::Speed(speed) => Signal::Speed(speed).into(),
+        PolicySignal::Claim { id, preferred } => Signal::Claim { id, preferred }.into(),
+    }
+}

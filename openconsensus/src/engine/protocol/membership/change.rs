@@ -1,0 +1,205 @@
+//! Requests for membership changes. Any node accepts one, and learns the outcome from its own log.
+
+use std::time::Instant;
+
+use crate::engine::fingerprint::fingerprint;
+use crate::engine::protocol::leader::Requester;
+use crate::engine::protocol::log::Log;
+use crate::engine::protocol::progress::Progress;
+use crate::engine::timer::Timer;
+use crate::engine::{Engine, Reply, RequestId, Role, millis};
+use crate::error::ChangeMembershipError;
+use crate::message::Body;
+use crate::types::{LogId, MembershipChange, TypeConfig};
+
+/// A change that has started, and whose outcome a local client awaits. The change itself is only in the log, so any
+/// later leader completes it.
+#[derive(Clone, Debug)]
+pub(in crate::engine) struct PendingChange {
+    request: RequestId,
+    /// Its first entry.
+    first: LogId,
+    /// When to stop waiting. Set once this node waits without being a leader that commits.
+    deadline: Option<Instant>,
+}
+
+fingerprint!(PendingChange { value: request, first; deadline: deadline });
+
+/// A change that waits until the peers of a woken leader have responded or timed out, or until the entries that it
+/// [unblocks](Self::relaxed_zones) have committed.
+#[derive(Clone, Debug)]
+pub(in crate::engine) struct DeferredChange<C: TypeConfig> {
+    requester: Requester<C>,
+    change: MembershipChange<C>,
+    expected: Option<LogId>,
+    since: Instant,
+}
+
+// The request determines the change.
+fingerprint!(DeferredChange<C> { part: requester; past: since; nothing: change, expected });
+
+impl<C: TypeConfig> DeferredChange<C> {
+    /// The number of zones, if this is a valid request to lower it.
+    pub(in crate::engine) fn relaxed_zones(&self, log: &Log<C>) -> Option<u32> {
+        let MembershipChange::SetCommitZones(zones) = self.change else { return None };
+        let is_current = self.expected.is_none_or(|expected| expected == log.membership_at().log_id);
+        ((1..log.membership().commit_zones()).contains(&zones) && is_current).then_some(zones)
+    }
+}
+
+impl<C: TypeConfig> Engine<C> {
+    /// Begins a change once the leader knows which peers respond. A host's heartbeat is not enough: a change that counts on a failed
+    /// replica can lose the quorum for good.
+    pub(in crate::engine::protocol) fn request_change(
+        &mut self,
+        now: Instant,
+        requester: Requester<C>,
+        change: MembershipChange<C>,
+        expected: Option<LogId>,
+    ) {
+        // A request from a non-member does not wake the leader by itself.
+        self.wake(now, false);
+        let Some((leader, mut cx)) = self.leading() else {
+            return self.validate_change(now, requester, change, expected);
+        };
+        if leader.transfer.is_some()
+            && leader.check_settled(&cx, expected).is_ok()
+            && leader.newcomers(&cx, now, &change).is_ok()
+        {
+            leader.abort_transfer_for(&mut cx, &change);
+        }
+        leader.deferred_changes.push(DeferredChange { requester, change, expected, since: now });
+        self.resume_changes(now);
+    }
+
+    #[inline]
+    pub(in crate::engine::protocol) fn resume_changes(&mut self, now: Instant) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let is_unverified = |peer: &Progress| {
+            let timeout_ms = self.config.election_timeout_ms_max();
+            peer.is_alive_within(timeout_ms, now) && !peer.has_responded_within(timeout_ms, now)
+        };
+        if leader.deferred_changes.is_empty() || leader.peers.values().any(is_unverified) {
+            return;
+        }
+        let Some((leader, cx)) = self.leading() else { return };
+        let is_settled = leader.check_settled(&cx, None).is_ok();
+        // Fewer zones can unblock the log only if that many are up, and then do so soon.
+        let zones_up = cx.log.membership().counted_zones(|id| leader.view(&cx, now).is_up(id)).len().max(1);
+        let unblocks = |change: &DeferredChange<C>| {
+            change.relaxed_zones(&cx.log).is_some_and(|zones| zones as usize <= zones_up)
+                && now < change.since + cx.config.stall_timeout()
+        };
+        let due: Vec<_> =
+            leader.deferred_changes.extract_if(.., |change| is_settled || !unblocks(change)).collect();
+        for DeferredChange { requester, change, expected, .. } in due {
+            self.validate_change(now, requester, change, expected);
+        }
+    }
+
+    pub(in crate::engine::protocol) fn reject_changes(&mut self, changes: Vec<DeferredChange<C>>) {
+        for change in changes {
+            self.respond_to_change(change.requester, Err(ChangeMembershipError::NotLeader { leader: None }));
+        }
+    }
+
+    pub(in crate::engine::protocol) fn on_change_membership(
+        &mut self,
+        now: Instant,
+        request: RequestId,
+        change: MembershipChange<C>,
+        expected: Option<LogId>,
+    ) {
+        // The wire format has no changes of zones.
+        let Some(leader) = self.forwarding_target().filter(|_| !change.concerns_zones()) else {
+            return self.request_change(now, Requester::Local(request), change, expected);
+        };
+        let number = self.forward(now, request, unknown(LogId::ZERO));
+        let (process, change) = (self.process, Box::new(change));
+        self.send(leader, Body::ChangeRequest { process, number, change, expected });
+    }
+
+    pub(in crate::engine::protocol) fn on_change_response(
+        &mut self,
+        number: u64,
+        answer: Result<LogId, Box<ChangeMembershipError<C>>>,
+    ) {
+        if let Some(request) = self.take_forwarded(number) {
+            self.respond_to_change(Requester::Local(request), answer.map_err(|error| *error));
+        }
+    }
+
+    /// Reports the first entry of a change, or its rejection. A local client then waits for the change to complete.
+    pub(in crate::engine::protocol) fn respond_to_change(
+        &mut self,
+        requester: Requester<C>,
+        answer: Result<LogId, ChangeMembershipError<C>>,
+    ) {
+        match (requester, answer) {
+            (Requester::Local(request), Ok(first)) => {
+                self.changes.push(PendingChange { request, first, deadline: None });
+            }
+            (Requester::Local(request), Err(error)) => {
+                self.reply(request, Reply::ChangeMembershipFailed(error))
+            }
+            (Requester::Peer { peer, id: number }, answer) => {
+                self.send(peer, Body::ChangeResponse { number, answer: answer.map_err(Box::new) });
+            }
+        }
+    }
+
+    /// Replies to the clients whose change has ended. A leader waits for that without a deadline, as long as it commits.
+    pub(in crate::engine::protocol) fn resolve_changes(&mut self, now: Instant) {
+        if self.changes.is_empty() {
+            return;
+        }
+        let timeout = millis(self.config.tuning.read_timeout_ms);
+        // A reelected leader may be as stuck as it was in its earlier term.
+        let is_committing =
+            self.as_leader().is_some_and(|leader| leader.term_start() <= self.log.committed())
+                && !self.is_commit_blocked();
+        for mut change in std::mem::take(&mut self.changes) {
+            if let Some(reply) = self.outcome_of(change.first) {
+                self.reply(change.request, reply);
+                continue;
+            }
+            if !is_committing {
+                let deadline = *change.deadline.get_or_insert(now + timeout);
+                if deadline <= now {
+                    self.reply(change.request, unknown(change.first));
+                    continue;
+                }
+                self.timers.set_earlier(Timer::Write, deadline);
+            }
+            self.changes.push(change);
+        }
+    }
+
+    /// The outcome of the change that started with the entry `first`, or `None` while it is undecided.
+    fn outcome_of(&self, first: LogId) -> Option<Reply<C>> {
+        let at = self.log.committed_membership();
+        if self.log.committed() < first.index {
+            // Terms never decrease along a log, so it cannot follow a committed entry of a later term.
+            let is_dropped = self.log.contradicts_committed(first);
+            is_dropped.then_some(Reply::ChangeMembershipFailed(ChangeMembershipError::Dropped))
+        } else if self.log.contains(first) || at.log_id == first {
+            (!at.membership.is_joint()).then_some(Reply::MembershipChanged { log_id: at.log_id })
+        } else if self.log.lacks(first) {
+            Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Dropped))
+        } else {
+            // The entry has been purged, so it is unknown which one was committed at that index.
+            Some(unknown(first))
+        }
+    }
+
+    /// Fails all pending changes with an unknown outcome.
+    pub(in crate::engine::protocol) fn fail_changes(&mut self) {
+        for change in std::mem::take(&mut self.changes) {
+            self.reply(change.request, unknown(change.first));
+        }
+    }
+}
+
+fn unknown<C: TypeConfig>(log_id: LogId) -> Reply<C> {
+    Reply::ChangeMembershipFailed(ChangeMembershipError::Unknown { log_id })
+}

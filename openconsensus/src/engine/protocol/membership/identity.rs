@@ -1,0 +1,226 @@
+//! Store and cluster ids in messages. Each message names the store that it is for, and any other store rejects it. That
+//! keeps a wiped or misaddressed node from acting as a member.
+
+use std::fmt::Debug;
+use std::time::{Duration, Instant};
+
+use crate::engine::protocol::membership::Removal;
+use crate::engine::protocol::progress::WrongStore;
+use crate::engine::{Engine, millis};
+use crate::health::HealthFault;
+use crate::message::{Body, Message};
+use crate::monitoring::metrics::Stranger;
+use crate::types::{ClusterId, Introduction, LogId, Membership, Recipient, TypeConfig};
+
+/// Log filters rely on this name.
+const TARGET: &str = "openconsensus::engine::membership::identity";
+
+/// The minimum interval between log events about rejected senders.
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long the metrics show a rejected sender after its last message.
+const REJECTION_SHOWN_FOR: Duration = Duration::from_secs(60);
+
+/// For how many maximum election timeouts after its last message a cluster counts as calling this node.
+const CALLING_TIMEOUTS: u64 = 10;
+
+impl<C: TypeConfig> Engine<C> {
+    /// Whether a message is addressed to this store. `is_from_leader` is also true of a candidate's messages.
+    ///
+    /// Suppose that node 2 loses its disk and restarts with an empty one. The leader still addresses the store that the
+    /// membership names. If the new store took part, node 2 could vote for a candidate that lacks entries which the old
+    /// store had acknowledged.
+    #[inline]
+    pub(in crate::engine) fn is_recipient(&self, recipient: Recipient, is_from_leader: bool) -> bool {
+        let membership = self.log.membership();
+        let (own, Recipient { cluster, store, .. }) = (membership.cluster(), recipient);
+        if is_from_leader {
+            // A node that its own log does not name yet follows any leader that addresses its store.
+            return store == self.store && (cluster == own || !membership.names(self.id, self.store));
+        }
+        // The sender of a response may not know its cluster yet, or this node's store.
+        if (cluster == own || cluster.is_none()) && (store == self.store || store.is_none()) {
+            return true;
+        }
+        // A lagging member may still record a former member under this node's id, and its vote may be needed.
+        // Responses to the former member match no campaign, request or leadership of this one.
+        cluster == own && membership.store(self.id) == Some(self.store)
+    }
+
+    /// Fills in the recipient of each outgoing message.
+    ///
+    /// A node that its own log does not name yet does not know its cluster. It may have only a prefix of a log that was
+    /// restored from an earlier cluster, with that cluster's ids. So its responses name neither cluster nor store.
+    pub(in crate::engine::protocol) fn address_messages(&mut self) {
+        if self.effects.messages.is_empty() {
+            return;
+        }
+        let membership = self.log.membership();
+        let knows_cluster = membership.names(self.id, self.store);
+        for (peer, message) in &mut self.effects.messages {
+            if knows_cluster || message.body.is_from_leader_or_candidate() {
+                message.recipient = address(membership, *peer);
+            }
+            // The bytes of entries were counted when the append was built.
+            self.counters.sent.count(message, Message::<C>::OVERHEAD_BYTES);
+        }
+    }
+
+    /// Drops a message that is addressed to another store, and reports that to the operators of both nodes.
+    pub(in crate::engine::protocol) fn reject_misaddressed(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        message: &Message<C>,
+    ) {
+        // A new member can get a message before the entry that names it, while its log has no cluster or that of an ancestor.
+        if message.recipient.store == self.store
+            && self.log.membership().store(self.id) != Some(self.store)
+            && !self.store.is_none()
+        {
+            return;
+        }
+        self.is_loss_revealed |= self.reveals_loss(message);
+        let sender = Stranger { id: from, recipient: message.recipient, is_impossible: false };
+        if self.record_rejected_sender(now, sender) {
+            let Introduction { store, cluster, .. } = self.introduction();
+            // All digits, because the ids before and after a data loss differ only in the last ones.
+            let (store, meant) = (format!("{:032x}", store.bits()), message.recipient);
+            let meant = format!(
+                "store {:032x} of cluster {}, group {}",
+                meant.store.bits(),
+                meant.cluster,
+                meant.group
+            );
+            tracing::warn!(
+                name: "raft.stranger", target: TARGET, node = %self.id, %from, %store, %cluster, meant,
+                "rejecting messages addressed to this node id in another store or cluster"
+            );
+        }
+        if message.body.is_from_leader_or_candidate() {
+            self.announce_identity(from);
+        }
+    }
+
+    /// Whether a misaddressed message shows that this node has lost data. One for the former store of a
+    /// node that has rejoined does not: it was delayed, or its sender lags.
+    fn reveals_loss(&self, message: &Message<C>) -> bool {
+        let Recipient { cluster, store, .. } = message.recipient;
+        if store.is_none() || store == self.store || self.leader().is_some() {
+            return false;
+        }
+        let at = self.log.membership_at();
+        if !at.membership.names(self.id, self.store) {
+            // It was wiped, or the entry that added it is among those that it has lost.
+            return self.term == 0 || store.next() == self.store;
+        }
+        // The leader's membership is the later one, so this is an old copy from before the node rejoined.
+        cluster == at.membership.cluster()
+            && !self.has_never_joined()
+            && matches!(message.body, Body::Heartbeat { commit, .. } if at.log_id < commit)
+    }
+
+    /// This node's own fault, if it has lost data. A [disowned](Self::disown_store) store knows that from its
+    /// log, and so also after a restart.
+    pub(in crate::engine) fn loss_fault(&self) -> Option<HealthFault> {
+        let is_disowned =
+            self.log.membership().store(self.id).is_some_and(|store| store.next() == self.store);
+        let is_lost = is_disowned || self.is_loss_revealed && self.leader().is_none();
+        is_lost.then_some(HealthFault::DataLost)
+    }
+
+    /// Drops a message that no correct member of this cluster could have sent, and reports that to the operator.
+    pub(in crate::engine::protocol) fn reject_impossible(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        recipient: Recipient,
+        message: &dyn Debug,
+    ) {
+        if self.record_rejected_sender(now, Stranger { id: from, recipient, is_impossible: true }) {
+            tracing::error!(
+                name: "raft.message.impossible", target: TARGET, node = %self.id, %from, ?message,
+                "dropping messages that no correct peer could have sent"
+            );
+        }
+    }
+
+    /// Counts a dropped message, and returns whether to log it. It does so only if the previous event is old enough,
+    /// and differs in more than the sender's id. All nodes of a cluster may share one wrong address, and a sender can
+    /// claim any number of ids.
+    pub(super) fn record_rejected_sender(&mut self, now: Instant, sender: Stranger<C>) -> bool {
+        self.counters.messages_refused += 1;
+        self.rejected_sender = Some(Box::new((sender, now)));
+        let is_due = self.logged_rejected_sender.as_deref().is_none_or(|&(named, at)| {
+            named != Stranger { id: named.id, ..sender } && at + REJECTION_LOG_INTERVAL <= now
+        });
+        if is_due {
+            self.logged_rejected_sender = Some(Box::new((sender, now)));
+        }
+        is_due
+    }
+
+    /// The latest rejected sender, if it was rejected recently.
+    pub(in crate::engine) fn recent_rejected_sender(&self, now: Instant) -> Option<Stranger<C>> {
+        self.rejected_sender
+            .as_deref()
+            .copied()
+            .filter(|(_, at)| now < *at + REJECTION_SHOWN_FOR)
+            .map(|(sender, _)| sender)
+    }
+
+    /// A node that has just addressed this node id in another store, and its cluster.
+    pub(super) fn calling_cluster(&self, now: Instant) -> Option<(C::NodeId, ClusterId)> {
+        let &(Stranger { id, recipient, .. }, at) = self.rejected_sender.as_deref()?;
+        let is_recent = now < at + millis(CALLING_TIMEOUTS * self.config.election_timeout_ms_max());
+        (is_recent && !recipient.cluster.is_none()).then_some((id, recipient.cluster))
+    }
+
+    /// Handles an unsolicited identity on the leader. A peer whose store is not the member's stops counting towards
+    /// commits.
+    pub(super) fn check_peer_identity(&mut self, from: C::NodeId, who: Introduction) {
+        let Some((leader, cx)) = self.leading() else { return };
+        let membership = cx.log.membership();
+        let Some(progress) = leader.peers.get_mut(&from) else { return };
+        if membership.store(from).unwrap_or_default() == who.store {
+            return;
+        }
+        let cluster = Some(who.cluster).filter(|theirs| !theirs.is_none() && *theirs != membership.cluster());
+        let before = progress.on_wrong_store(WrongStore { cluster, round: leader.round });
+        if before.is_some_and(|before| before.cluster == cluster) {
+            return;
+        }
+        match cluster {
+            Some(cluster) => tracing::error!(
+                name: "raft.peer_misplaced", target: TARGET, node = %cx.id, peer = %from, %cluster,
+                "a node of another cluster responds at the address of a member: correct the address"
+            ),
+            None => tracing::error!(
+                name: "raft.peer_replaced", target: TARGET, node = %cx.id, peer = %from, store = %format_args!("{:032x}", who.store.bits()),
+                "a member has lost data and no longer counts towards a quorum: replace it, under a new id, or \
+                 remove it and add it again with empty stores"
+            ),
+        }
+    }
+
+    /// Called when this store lacks the entry `lost`, which it had acknowledged to `leader`. It may have been restored
+    /// from an old copy, and have forgotten votes too. So it takes a store id that no membership names, and from then
+    /// on counts as little as the empty store of a node that has lost its disk.
+    pub(in crate::engine::protocol) fn disown_store(&mut self, leader: C::NodeId, lost: LogId) {
+        tracing::error!(
+            name: "raft.data_lost", target: TARGET, node = %self.id, %leader, %lost, has = %self.log.last(),
+            "this node has lost entries that it had acknowledged, and no longer takes part: replace it, under a new id, \
+             or remove it and add it again with empty stores"
+        );
+        self.store = self.store.next();
+        self.removal = Removal::default();
+        self.writes.stage_hard_state();
+        self.announce_identity(leader);
+    }
+}
+
+/// The recipient of a message to `peer`.
+pub(in crate::engine) fn address<C: TypeConfig>(membership: &Membership<C>, peer: C::NodeId) -> Recipient {
+    let (cluster, store) = (membership.cluster(), membership.store(peer).unwrap_or_default());
+    Recipient { cluster, store, ..Recipient::default() }
+}

@@ -1,0 +1,455 @@
+//! The handshake before a node becomes a member, at bootstrap or in a membership change.
+//!
+//! Each new node is asked for its store id, and must belong to no cluster. In a membership change the driver may then
+//! check its schema. Only after that is the membership appended, with the store ids in it.
+//!
+//! A leader change can discard that entry after the new node has received entries. The addition can then be repeated:
+//! `join.md`, beside this file, explains why that is safe, and how a removed id can return with another store.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::engine::protocol::leader::Requester;
+use crate::engine::timer::Timer;
+use crate::engine::{Engine, Fingerprint, Fingerprinted, Reply, RequestId, millis};
+use crate::error::{ChangeMembershipError, Fatal, InitializeError, JoinError};
+use crate::message::Body;
+use crate::message::signal::Signal;
+use crate::types::{
+    ClusterId, Entry, Introduction, LogId, Membership, MembershipChange, Payload, Recipient, StoreId,
+    TypeConfig,
+};
+
+use super::support::{self, Support};
+
+/// Log filters rely on this name.
+const TARGET: &str = "openconsensus::engine::membership::join";
+
+/// An identity handshake with the nodes that are about to become members.
+#[derive(Clone, Debug)]
+pub(in crate::engine) struct Joining<C: TypeConfig> {
+    purpose: Purpose<C>,
+    id: u64,
+    /// The nodes that have not responded yet, with their addresses.
+    pending: BTreeMap<C::NodeId, C::Node>,
+    /// The store ids of the nodes that have responded.
+    stores: BTreeMap<C::NodeId, StoreId>,
+    support: Support<C>,
+    deadline: Instant,
+}
+
+/// What to do once all nodes have responded.
+#[derive(Clone, Debug)]
+enum Purpose<C: TypeConfig> {
+    Bootstrap { request: RequestId, cluster: ClusterId, nodes: BTreeMap<C::NodeId, C::Node> },
+    Change { requester: Requester<C>, change: MembershipChange<C>, expected: Option<LogId> },
+}
+
+impl<C: TypeConfig> Joining<C> {
+    /// Whether the result has a witness or a zone, as far as the responses show.
+    fn needs_support(&self, current: &Membership<C>) -> bool {
+        let concerns_zones =
+            matches!(&self.purpose, Purpose::Change { change, .. } if change.concerns_zones());
+        concerns_zones || current.has_placement() || self.stores.values().any(|store| store.is_witness())
+    }
+
+    /// Continues with the other members that stay, if the change brings the first witness or zone.
+    fn ask_members(&mut self, leader: C::NodeId, current: &Membership<C>) {
+        let Purpose::Change { change, .. } = &self.purpose else { return };
+        if self.support.asks_members || current.has_confirmed_support(change) || !self.needs_support(current)
+        {
+            return;
+        }
+        let stays = |id: &C::NodeId| match change {
+            MembershipChange::Set { nodes, .. } => nodes.contains_key(id),
+            _ => true,
+        };
+        self.pending = current.nodes().clone();
+        self.pending.retain(|id, _| *id != leader && stays(id));
+        self.support.asks_members = true;
+    }
+}
+
+/// New members whose schemas the leader needs.
+pub(crate) struct NewcomerCheck<C: TypeConfig> {
+    pub(crate) id: u64,
+    pub(crate) nodes: BTreeMap<C::NodeId, C::Node>,
+}
+
+impl<C: TypeConfig> Fingerprinted<C> for Joining<C> {
+    fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
+        // The id determines the purpose.
+        let Self { purpose: _, id, pending, stores, support, deadline } = self;
+        to.part(support);
+        to.value(id);
+        to.node_set(pending.keys());
+        to.value(to.by_name(stores));
+        to.deadline(deadline);
+    }
+}
+
+impl<C: TypeConfig> Engine<C> {
+    /// Bootstraps a cluster. This node asks `nodes` for their identities, and appends the first entry if none of them
+    /// belongs to a cluster. It is the only voter in that membership, because an empty store never votes. The others
+    /// are promoted once they have the entry.
+    pub(in crate::engine::protocol) fn on_initialize(
+        &mut self,
+        now: Instant,
+        request: RequestId,
+        cluster: ClusterId,
+        nodes: BTreeMap<C::NodeId, C::Node>,
+    ) {
+        let last = self.log.last();
+        // A node that follows a leader belongs to a cluster, even while its log is empty.
+        let rejection = if last != LogId::ZERO || !self.log.membership().is_empty() || self.leader().is_some()
+        {
+            Some(InitializeError::AlreadyInitialized { last })
+        } else if nodes.is_empty() {
+            Some(InitializeError::Empty)
+        } else if !nodes.contains_key(&self.id) {
+            Some(InitializeError::NotAMember { id: self.id })
+        } else if self.joining.is_some() {
+            Some(InitializeError::Join(JoinError::Founding { id: self.id }))
+        } else {
+            None
+        };
+        if let Some(error) = rejection {
+            return self.reply(request, Reply::InitializeFailed(error));
+        }
+        let mut others = nodes.clone();
+        others.remove(&self.id);
+        self.start_handshake(now, Purpose::Bootstrap { request, cluster, nodes }, others);
+    }
+
+    /// Validates a change on the leader, and starts it once all new members have identified themselves.
+    pub(in crate::engine::protocol) fn validate_change(
+        &mut self,
+        now: Instant,
+        requester: Requester<C>,
+        change: MembershipChange<C>,
+        expected: Option<LogId>,
+    ) {
+        let is_joining = self.joining.is_some();
+        let planned = match self.leading() {
+            Some((leader, cx)) => leader.may_change(&cx, expected).and_then(|()| {
+                let newcomers = leader.newcomers(&cx, now, &change)?;
+                let is_first_zone =
+                    change.concerns_zones() && !cx.log.membership().has_confirmed_support(&change);
+                if is_joining && (!newcomers.is_empty() || is_first_zone) {
+                    return Err(ChangeMembershipError::InProgress { pending: cx.log.membership_at().log_id });
+                }
+                Ok(newcomers)
+            }),
+            None => Err(ChangeMembershipError::NotLeader { leader: self.leader_hint() }),
+        };
+        let planned = planned.and_then(|newcomers| match newcomers.keys().find(|id| self.is_spent(**id)) {
+            Some(id) => Err(ChangeMembershipError::Join(JoinError::IdUsed { id: *id })),
+            None => Ok(newcomers),
+        });
+        match planned {
+            Ok(newcomers) => {
+                self.start_handshake(now, Purpose::Change { requester, change, expected }, newcomers);
+            }
+            Err(error) => self.respond_to_change(requester, Err(error)),
+        }
+    }
+
+    /// Whether `id` is that of a recorded former member, and cannot return. A host deletes replicas by their ids, and a split-off
+    /// group is recognized by the store of its first leader.
+    fn is_spent(&self, id: C::NodeId) -> bool {
+        let membership = self.log.membership();
+        let is_first_leader = |store: StoreId| store.bits() == membership.cluster().bits();
+        membership.store(id).is_some_and(|store| self.is_watched || is_first_leader(store))
+    }
+
+    /// The address of a member, or of a node that is about to join.
+    #[inline(always)]
+    pub fn address(&self, id: C::NodeId) -> Option<&C::Node> {
+        let joining_node = || self.joining.as_ref().and_then(|joining| joining.pending.get(&id));
+        self.log.membership().node(id).or_else(joining_node)
+    }
+
+    /// Starts the handshake with `nodes`. It lasts until all have responded, or for two maximum election timeouts.
+    fn start_handshake(&mut self, now: Instant, purpose: Purpose<C>, nodes: BTreeMap<C::NodeId, C::Node>) {
+        let deadline = now + self.handshake_timeout();
+        let (id, stores) = (self.next_id(), BTreeMap::new());
+        let mut joining = Joining { purpose, id, pending: nodes, stores, support: Support::new(), deadline };
+        if joining.pending.is_empty() {
+            joining.ask_members(self.id, self.log.membership());
+        }
+        if joining.pending.is_empty() {
+            return self.join(now, joining);
+        }
+        self.joining = Some(Box::new(joining));
+        self.on_join_timeout(now);
+    }
+
+    /// Sends the identity requests that have no response yet, or aborts the handshake at its deadline.
+    pub(in crate::engine::protocol) fn on_join_timeout(&mut self, now: Instant) {
+        let Some(joining) = &self.joining else { return };
+        if joining.deadline <= now {
+            let nodes = joining.pending.keys().copied().collect();
+            if joining.support.asks_members {
+                return self.end_joining(
+                    InitializeError::Empty,
+                    ChangeMembershipError::Placement { reason: support::unknown(&nodes) },
+                );
+            }
+            return self.reject_join(JoinError::Silent { nodes, reason: None });
+        }
+        let (question, deadline) = (joining.id, joining.deadline);
+        for id in joining.pending.keys().copied().collect::<Vec<_>>() {
+            self.send(id, Signal::SupportProbe { id: question }.into());
+        }
+        let next = now + millis(self.config.heartbeat_interval_ms());
+        self.timers.set(Timer::Join, next.min(deadline));
+    }
+
+    /// Responds to a node of the cluster that `recipient` names. If this node's entries stem from an unfinished
+    /// addition to that same cluster, it reports no cluster, so that a leader of any version can repeat the addition.
+    pub(in crate::engine::protocol) fn on_identity_request(
+        &mut self,
+        from: C::NodeId,
+        question: u64,
+        recipient: Recipient,
+        has_support: bool,
+    ) {
+        let inviter = recipient.cluster;
+        if self.is_witness() && !has_support {
+            return tracing::warn!(name: "raft.witness.unsupported", target: TARGET, node = %self.id, %from, "a release without witnesses cannot add this node");
+        }
+        // Of several nodes that bootstrap at once, the lowest id continues. This one gives up before it
+        // responds, so to the sender it is like any other empty node.
+        if let Some(Joining { purpose: Purpose::Bootstrap { nodes, .. }, .. }) = self.joining.as_deref()
+            && inviter.is_none()
+            && from < self.id
+            && nodes.contains_key(&from)
+        {
+            self.reject_join(JoinError::Founding { id: from });
+        }
+        let mut who = self.introduction();
+        if who.cluster == inviter && self.has_never_joined() {
+            who.cluster = ClusterId::NONE;
+            // The stores are needed again, so the application must not delete them.
+            self.removal.revoke();
+        }
+        let replaces_store = [recipient.store, self.store].iter().all(|store| !store.is_none())
+            && recipient.store != self.store;
+        // The invitation of a host names its deployment instead of a store.
+        if replaces_store && !self.is_watched && who.cluster.is_none() && !who.is_founding {
+            who = Introduction::of_returning(self.store, inviter);
+        }
+        // The store id may go into a membership, so it must survive a crash.
+        self.send_after(self.writes.of_hard_state(), from, Body::IdentityResponse { question, who });
+    }
+
+    /// Sends this node's identity unsolicited, which only makes the leader stop counting it.
+    pub(super) fn announce_identity(&mut self, leader: C::NodeId) {
+        self.send(leader, Body::IdentityResponse { question: 0, who: self.introduction() });
+    }
+
+    /// Whether the committed membership, as far as this node knows it, records its store under no node id. A store that has
+    /// [lost data](Self::disown_store) is recognized by its former id. Without a store id there is no evidence.
+    pub(super) fn has_never_joined(&self) -> bool {
+        let mut recorded = self.log.committed_membership().membership.stores();
+        !self.store.is_none() && recorded.all(|store| ![store, store.next()].contains(&self.store))
+    }
+
+    /// This node's identity.
+    pub(in crate::engine) fn introduction(&self) -> Introduction {
+        let is_founding =
+            matches!(self.joining.as_deref(), Some(Joining { purpose: Purpose::Bootstrap { .. }, .. }));
+        Introduction { store: self.store, cluster: self.log.membership().cluster(), is_founding }
+    }
+
+    pub(in crate::engine::protocol) fn on_identity_response(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        question: u64,
+        who: Introduction,
+        recipient: Recipient,
+        has_support: bool,
+    ) {
+        let is_match = |joining: &&mut Joining<C>| joining.id == question;
+        let Some(joining) = self.joining.as_deref_mut().filter(is_match) else {
+            return self.check_peer_identity(from, who);
+        };
+        if joining.pending.remove(&from).is_none() {
+            return;
+        }
+        joining.support.record(from, has_support);
+        if joining.support.asks_members {
+            return self.advance_handshake(now);
+        }
+        // Another node has finished its handshake first, and the first entry is on its way here, or has arrived.
+        let is_listed = !who.cluster.is_none() && !self.store.is_none() && recipient.store == self.store;
+        let has_joined = !self.log.membership().is_empty();
+        if (is_listed || has_joined) && matches!(joining.purpose, Purpose::Bootstrap { .. }) {
+            return self.reject_join(JoinError::Founding { id: from });
+        }
+        let membership = self.log.membership();
+        let ours = membership.cluster();
+        // A copy of a member that is still catching up does not know yet that its store is recorded.
+        let is_recorded = !who.store.is_none() && membership.stores().any(|store| store == who.store);
+        // Another change may have forgotten the former member since this node was asked.
+        let is_returning = !ours.is_none() && who == Introduction::of_returning(who.store, ours);
+        if is_returning || membership.store(from).is_some() && [ours, ClusterId::NONE].contains(&who.cluster)
+        {
+            if is_recorded || who != Introduction::of_returning(who.store, ours) {
+                return self.reject_join(JoinError::IdUsed { id: from });
+            }
+            joining.stores.insert(from, who.store);
+            self.advance_handshake(now);
+        } else if !who.cluster.is_none() {
+            self.reject_join(JoinError::NotEmpty { id: from, cluster: who.cluster, ours });
+        } else if is_recorded {
+            self.reject_join(JoinError::NotEmpty { id: from, cluster: ours, ours });
+        } else if who.is_founding {
+            self.reject_join(JoinError::Founding { id: from });
+        } else {
+            joining.stores.insert(from, who.store);
+            self.advance_handshake(now);
+        }
+    }
+
+    /// Once all nodes have responded, asks the members if that is needed, and otherwise ends the handshake.
+    fn advance_handshake(&mut self, now: Instant) {
+        let Some(mut joining) = self.joining.take_if(|joining| joining.pending.is_empty()) else { return };
+        joining.ask_members(self.id, self.log.membership());
+        if joining.pending.is_empty() {
+            return self.on_identified(now, joining);
+        }
+        joining.deadline = now + self.handshake_timeout();
+        self.joining = Some(joining);
+        self.on_join_timeout(now);
+    }
+
+    fn handshake_timeout(&self) -> Duration {
+        millis(2 * self.config.election_timeout_ms_max())
+    }
+
+    /// Aborts the handshake, because this node has stopped leading or its storage has failed.
+    pub(in crate::engine::protocol) fn abort_join(&mut self) {
+        let not_leader = ChangeMembershipError::NotLeader { leader: None };
+        self.end_joining(InitializeError::Fatal(Fatal::Stopped), not_leader);
+    }
+
+    /// Aborts the handshake with `error`. The membership is unchanged.
+    fn reject_join(&mut self, error: JoinError<C>) {
+        self.end_joining(InitializeError::Join(error.clone()), ChangeMembershipError::Join(error));
+    }
+
+    fn end_joining(&mut self, initialize_error: InitializeError<C>, change_error: ChangeMembershipError<C>) {
+        let Some(purpose) = self.joining.take().map(|joining| joining.purpose) else { return };
+        self.timers.stop(Timer::Join);
+        match purpose {
+            Purpose::Bootstrap { request, .. } => {
+                self.reply(request, Reply::InitializeFailed(initialize_error))
+            }
+            Purpose::Change { requester, .. } => self.respond_to_change(requester, Err(change_error)),
+        }
+    }
+
+    /// Bootstraps the cluster or starts the change, after a successful handshake. The handshake of another request may
+    /// still be in progress.
+    fn join(&mut self, now: Instant, joining: Joining<C>) {
+        let needs_support = self.is_witness() || joining.needs_support(self.log.membership());
+        let support = if needs_support { joining.support.check() } else { Ok(()) };
+        let Joining { purpose, mut stores, .. } = joining;
+        match purpose {
+            Purpose::Bootstrap { request, cluster, nodes } => {
+                stores.insert(self.id, self.store);
+                let membership = Membership::founded(cluster, self.id, nodes, stores);
+                let placement = support.and_then(|()| membership.check_placement());
+                match placement.and_then(|()| self.codecs.check_change(&membership)) {
+                    Ok(()) => self.bootstrap(now, request, membership),
+                    Err(reason) => {
+                        let error = InitializeError::Join(JoinError::Refused { id: self.id, reason });
+                        self.reply(request, Reply::InitializeFailed(error));
+                    }
+                }
+            }
+            Purpose::Change { requester, change, expected } => {
+                let expired = self.expired_members(now);
+                let started = match self.leading() {
+                    Some((leader, mut cx)) => {
+                        support.map_err(|reason| ChangeMembershipError::Placement { reason }).and_then(|()| {
+                            leader.begin_change(&mut cx, now, &change, expected, &stores, &expired)
+                        })
+                    }
+                    None => Err(ChangeMembershipError::NotLeader { leader: self.leader_hint() }),
+                };
+                self.respond_to_change(requester, started);
+            }
+        }
+    }
+
+    fn bootstrap(&mut self, now: Instant, request: RequestId, membership: Membership<C>) {
+        // Another cluster may have added this node during the handshake.
+        let last = self.log.last();
+        if !self.log.membership().is_empty() || self.leader().is_some() {
+            let error = InitializeError::AlreadyInitialized { last };
+            return self.reply(request, Reply::InitializeFailed(error));
+        }
+        // A member that has lost its disk, and lists none of the others, would create a second cluster.
+        if let Some((id, cluster)) = self.calling_cluster(now) {
+            let error = JoinError::NotEmpty { id, cluster, ours: ClusterId::NONE };
+            return self.reply(request, Reply::InitializeFailed(InitializeError::Join(error)));
+        }
+        self.is_loss_revealed = false;
+        // No leader is ever elected in term 1, because this node campaigns in a later one. So no other entry has this
+        // log id.
+        if self.term == 0 {
+            self.become_follower(now, 1);
+        }
+        let log_id = LogId { term: 1, index: 1 };
+        let payload = Payload::Membership(membership);
+        self.clock.lead(log_id.term);
+        self.log.append(vec![Entry { log_id, time: self.clock.time(), payload }].into());
+        let until = self.writes.of_entry(log_id.index, &self.log);
+        let failure = Reply::InitializeFailed(InitializeError::Fatal(Fatal::Stopped));
+        self.reply_after(until, request, Reply::Initialized, failure);
+        // This node is the only voter, so it can campaign at once.
+        self.timers.set(Timer::Election, now);
+    }
+
+    /// Continues after all nodes have identified themselves. The driver may have to check their schemas first.
+    fn on_identified(&mut self, now: Instant, joining: Box<Joining<C>>) {
+        self.timers.stop(Timer::Join);
+        let has_newcomers = matches!(joining.purpose, Purpose::Change { .. }) && !joining.stores.is_empty();
+        if self.schemas.checks_newcomers() && has_newcomers {
+            (self.joining, self.schemas.has_newcomers) = (Some(joining), true);
+        } else {
+            self.join(now, *joining);
+        }
+    }
+
+    /// A new check, if a join needs one. The driver asks its nodes for their schemas, and passes its id to
+    /// [`on_newcomers_checked`](Self::on_newcomers_checked).
+    pub(crate) fn take_newcomer_check(&mut self) -> Option<NewcomerCheck<C>> {
+        if !std::mem::take(&mut self.schemas.has_newcomers) {
+            return None;
+        }
+        let joining = self.joining.as_ref().filter(|joining| joining.pending.is_empty())?;
+        let Purpose::Change { change, .. } = &joining.purpose else { return None };
+        let mut nodes = change.nodes()?.clone();
+        nodes.retain(|id, _| joining.stores.contains_key(id));
+        Some(NewcomerCheck { id: joining.id, nodes })
+    }
+
+    /// Begins or rejects the membership change, unless the leadership has ended meanwhile.
+    pub(crate) fn on_newcomers_checked(
+        &mut self,
+        now: Instant,
+        check: u64,
+        verdict: Result<(), ChangeMembershipError<C>>,
+    ) {
+        let Some(joining) = self.joining.take_if(|joining| joining.id == check) else { return };
+        self.resume(now);
+        match (verdict, &joining.purpose) {
+            (Err(error), Purpose::Change { requester, .. }) => self.respond_to_change(*requester, Err(error)),
+            (Ok(()), _) | (_, Purpose::Bootstrap { .. }) => self.join(now, *joining),
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! The leader's side of replication: sending entries and snapshots to peers, and handling their responses.
+
+use std::time::{Duration, Instant};
+
+use crate::engine::protocol::leader::{Context, Leader};
+use crate::engine::protocol::membership::former::may_have_forgotten;
+use crate::engine::protocol::membership::identity::address;
+use crate::engine::protocol::progress::{Matched, PendingLogRead, Progress, ProgressState};
+use crate::engine::{LogRead, LogReadId, SnapshotEffect, SnapshotId, millis};
+use crate::entries::Entries;
+use crate::message::{AppendResult, Body};
+use crate::types::{LogId, TypeConfig};
+
+/// Log filters rely on this name.
+const TARGET: &str = "openconsensus::engine::replication::send";
+
+/// A log read may take this many times as long as the previous one before it is repeated. On a slow disk it waits for the
+/// repeats of that one, and each further repeat would delay the next read.
+const READ_TIME_FACTOR: u32 = 4;
+
+/// Up to this many nodes, a leader also deduplicates the forwarded requests of forgotten ones, whose ids may return.
+const FORWARDERS_MAX: usize = 256;
+
+impl<C: TypeConfig> Leader<C> {
+    /// Updates `peers` to the effective membership. A node that remains a member keeps its progress.
+    pub(in crate::engine) fn sync_peers(&mut self, cx: &mut Context<'_, C>, now: Instant) {
+        let at = cx.log.membership_at();
+        if self.peers_membership == at.log_id && !self.peers.is_empty() {
+            return;
+        }
+        self.peers_membership = at.log_id;
+        for id in at.membership.nodes().keys().filter(|id| **id != cx.id) {
+            // A node that was removed and added again may be another machine, or have lost its log. Its earlier
+            // acknowledgements are void.
+            let is_readded = self.peers.get(id).is_some_and(|progress| progress.removal_deadline.is_some());
+            if is_readded {
+                discard_snapshot(cx.effects, self.peers.take(|peer, _| peer == id));
+            }
+            // Responses to appends for the node's earlier incarnation, or from earlier leaders, may still arrive.
+            let last = cx.log.last().index;
+            let sent = if is_readded { last } else { self.term_start() - 1 };
+            let former_store = cx.log.committed_membership().membership.store(*id);
+            let is_own_change = self.term_start() <= at.log_id.index;
+            let has_returned =
+                is_own_change && former_store.is_some_and(|store| Some(store) != at.membership.store(*id));
+            let may_have_returned = is_own_change
+                && may_have_forgotten(cx.config, &cx.log.committed_membership().membership, *id);
+            let mut progress = if has_returned || may_have_returned {
+                // These were meant for the former member, but would be addressed to the new store.
+                cx.effects.messages.retain(|(peer, _)| peer != id);
+                Progress::of_returned(at.log_id.index, last, self.round)
+            } else {
+                Progress::new(last, sent)
+            };
+            progress.added_at = is_own_change.then_some(now);
+            self.peers.insert_if_new(*id, progress);
+        }
+        // A forgotten node must not receive this membership: its own record of its store keeps it from joining again.
+        let is_forgotten = |id: &C::NodeId| may_have_forgotten(cx.config, &at.membership, *id);
+        while let Some(progress) = self.peers.take(|id, _| is_forgotten(id)) {
+            discard_snapshot(cx.effects, Some(progress));
+        }
+        if FORWARDERS_MAX < self.forwarded_seen.len() {
+            self.forwarded_seen.retain(|id, _| !is_forgotten(id));
+        }
+        self.rejected_transfers.retain(|id, _| !is_forgotten(id));
+        // Keep replicating to a removed node for a while, so that it learns of its removal.
+        let removal_deadline = now + 4 * millis(cx.config.election_timeout_ms_max());
+        for (id, progress) in self.peers.iter_mut() {
+            if !at.membership.is_member(*id) {
+                progress.removal_deadline.get_or_insert(removal_deadline);
+            }
+        }
+    }
+
+    /// Stops tracking removed nodes that have been sent their committed removal, or whose grace period has expired.
+    pub(in crate::engine) fn drop_removed_peers(&mut self, cx: &mut Context<'_, C>, now: Instant) {
+        let (committed, removed_at) = (cx.log.committed(), cx.log.membership_at().log_id.index);
+        if committed < removed_at {
+            return;
+        }
+        let is_expired = |progress: &Progress| {
+            let is_informed = removed_at <= progress.commit_sent.min(progress.matched());
+            progress.removal_deadline.is_some_and(|removal_deadline| is_informed || removal_deadline <= now)
+        };
+        while let Some(progress) = self.peers.take(|_, progress| is_expired(progress)) {
+            discard_snapshot(cx.effects, Some(progress));
+        }
+    }
+
+    /// Sends each peer the entries that it lacks, as far as flow control allows.
+    pub(in crate::engine) fn replicate(&mut self, cx: &mut Context<'_, C>, now: Instant) {
+        // A learner with a later term in its log than all remaining voters could block elections: it never campaigns,
+        // and would deny its vote to a candidate whose uncommitted membership promotes it.
+        let serves_learners = self.has_term_on_quorum(cx.id, &cx.log);
+        for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.presence.is_absent()) {
+            if serves_learners || cx.log.membership().is_voter(*peer) {
+                while cx.send_next(now, self.round, *peer, progress) {}
+            }
+        }
+    }
+
+    /// Sends an empty append to each peer with an overdue append. The response shows whether the entries must be
+    /// resent.
+    pub(in crate::engine) fn probe_overdue_appends(&mut self, cx: &mut Context<'_, C>) {
+        for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.presence.is_absent()) {
+            if progress.is_overdue() {
+                match cx.log.log_id_at(progress.next() - 1) {
+                    Some(prev) => cx.append_to(self.round, *peer, progress, prev, Entries::empty()),
+                    // The entries have been purged, so they cannot be resent.
+                    None => progress.probe(),
+                }
+            }
+        }
+    }
+
+    pub(in crate::engine) fn on_append_response(
+        &mut self,
+        cx: &mut Context<'_, C>,
+        now: Instant,
+        from: C::NodeId,
+        result: AppendResult,
+    ) {
+        let purged = cx.log.purged().index;
+        let Some(progress) = self.peers.get_mut(&from) else { return };
+        match result {
+            AppendResult::Matched { matched } => {
+                // `contradicts_role` has dropped acknowledgements beyond the end of the log.
+                let Matched { obsolete, acked_in_round } = progress.on_matched(matched, purged);
+                progress.contact =
+                    progress.contact.max(acked_in_round.and_then(|round| self.rounds.sent_at(round)));
+                cx.effects.snapshots.extend(obsolete.map(|id| SnapshotEffect::Discard { id }));
+            }
+            AppendResult::Conflict { rejected, hint } => {
+                if progress.on_conflict(now, rejected, cx.config.heartbeat_interval_ms()) {
+                    let at = hint.index.min(rejected.saturating_sub(1));
+                    // If the logs match only before the purged entry, setting `next` to that entry triggers a snapshot.
+                    let matching = cx.log.last_not_above(at, hint.term);
+                    progress.probe_from(matching.map_or(purged, |id| id.index + 1));
+                }
+            }
+            // `on_message` has already handled the term.
+            AppendResult::StaleTerm => {}
+        }
+    }
+
+    /// Handles a peer that has just started or woken. Appends in flight to it may be lost, so the leader probes now
+    /// instead of at the next heartbeat.
+    pub(in crate::engine) fn on_awake(&mut self, cx: &mut Context<'_, C>, peer: C::NodeId) {
+        let Some(progress) = self.peers.get_mut(&peer).filter(|it| 0 < it.inflight_appends()) else { return };
+        match (progress.state(), cx.log.log_id_at(progress.next() - 1)) {
+            // It keeps pipelining. Otherwise the first acknowledgement would have all later appends sent again.
+            (ProgressState::Replicate, Some(prev)) => {
+                cx.append_to(self.round, peer, progress, prev, Entries::empty());
+            }
+            _ => progress.probe_from(progress.next()),
+        }
+    }
+
+    pub(in crate::engine) fn on_unreachable(&mut self, peer: C::NodeId) {
+        let Some(progress) = self.peers.get_mut(&peer) else { return };
+        progress.is_unreachable = true;
+        match progress.state() {
+            // The appends in flight are probably lost. Stop pipelining until the peer responds.
+            ProgressState::Replicate => progress.probe(),
+            ProgressState::Probe | ProgressState::Snapshot { .. } => {}
+        }
+    }
+
+    pub(in crate::engine) fn on_log_read(
+        &mut self,
+        cx: &mut Context<'_, C>,
+        now: Instant,
+        read: LogReadId,
+        entries: &Entries<C>,
+    ) {
+        let is_waiting = |progress: &Progress| progress.log_read.as_ref().is_some_and(|it| it.id == read);
+        let waiting = self.peers.iter_mut().find(|(_, progress)| is_waiting(progress));
+        let Some((peer, progress)) = waiting else { return };
+        progress.log_read_time = progress.log_read.take().map_or(Duration::ZERO, |read| now - read.since);
+        let next = progress.next();
+        // If the entries have been purged meanwhile, the peer gets a snapshot instead.
+        let Some(prev) = cx.log.log_id_at(next - 1) else { return };
+        if entries.is_empty() {
+            // The entries are unreadable, and no snapshot covers them yet. An immediate retry would fail too.
+            return progress.back_off(now, cx.config.election_timeout_ms);
+        }
+        let Some(window_bytes) = progress.window_bytes(now, cx.config) else { return };
+        // The peer may have advanced and the log may have been truncated since the read began. Send only entries that
+        // are still current.
+        let entries = entries.slice(next..cx.log.last().index + 1).limit_bytes(window_bytes);
+        let is_current = entries.first().is_some_and(|first| first.index == next)
+            && entries.iter().all(|entry| cx.log.contains(entry.log_id));
+        if is_current {
+            cx.append_to(self.round, *peer, progress, prev, entries);
+        }
+    }
+}
+
+impl<C: TypeConfig> Context<'_, C> {
+    /// Sends one append, if there is one to send and flow control allows it. Returns whether another may follow.
+    fn send_next(&mut self, now: Instant, round: u64, peer: C::NodeId, progress: &mut Progress) -> bool {
+        let next = progress.next();
+        let is_probe = *progress.state() == ProgressState::Probe;
+        if self.log.last().index < next && !is_probe {
+            return false;
+        }
+        let Some(window_bytes) = progress.window_bytes(now, self.config) else { return false };
+        let Some(prev) = self.log.log_id_at(next - 1) else {
+            self.send_snapshot(now, peer, progress);
+            return false;
+        };
+        let entries = match self.log.recent(next, window_bytes) {
+            Some(entries) => entries,
+            // A probe needs no entries to find out whether `prev` matches.
+            None if is_probe => Entries::empty(),
+            None => {
+                self.read_for_peer(now, peer, progress, window_bytes);
+                return false;
+            }
+        };
+        self.append_to(round, peer, progress, prev, entries);
+        true
+    }
+
+    /// Sends an append and records it in `progress`. All appends go through here.
+    fn append_to(
+        &mut self,
+        round: u64,
+        peer: C::NodeId,
+        progress: &mut Progress,
+        prev: LogId,
+        entries: Entries<C>,
+    ) {
+        let (commit, bytes) = (self.log.committed(), entries.size_bytes());
+        progress.on_sent(prev.index + entries.len() as u64, bytes, round);
+        progress.commit_sent = progress.commit_sent.max(commit);
+        self.counters.sent.bytes += bytes;
+        self.send(peer, Body::Append { prev, entries, commit });
+    }
+
+    /// Requests entries that are no longer in memory. `on_log_read` validates the result, which may be stale.
+    ///
+    /// A read may hang, so the leader repeats it after the stall timeout, and whenever the wait has doubled. It may also
+    /// be only slow, so all attempts share an id, and the first result counts.
+    fn read_for_peer(&mut self, now: Instant, peer: C::NodeId, progress: &mut Progress, bytes_max: u64) {
+        let id = match &mut progress.log_read {
+            Some(read) if now < read.repeat_at => return,
+            Some(read) => {
+                let waited = now - read.since;
+                tracing::warn!(
+                    name: "raft.log.read_stalled", target: TARGET, node = %self.id, %peer, waited_ms = waited.as_millis() as u64,
+                    "a read of the log for a lagging peer has not returned; repeating it"
+                );
+                read.repeat_at = now + waited;
+                read.id
+            }
+            None => {
+                let id = LogReadId(self.next_id());
+                let repeat_at =
+                    now + self.config.stall_timeout().max(progress.log_read_time * READ_TIME_FACTOR);
+                progress.log_read = Some(Box::new(PendingLogRead { id, since: now, repeat_at }));
+                id
+            }
+        };
+        self.counters.catch_up_reads += 1;
+        let range = progress.next()..self.log.last().index + 1;
+        self.effects.reads.push(LogRead { id, range, bytes_max });
+    }
+
+    /// Sends a snapshot to a peer that needs purged entries, unless the peer is unresponsive. A witness has no state for a full peer.
+    fn send_snapshot(&mut self, now: Instant, peer: C::NodeId, progress: &mut Progress) {
+        // If there is no readable snapshot, a new one is being built.
+        let (membership, purged) = (self.log.membership(), self.log.purged().index);
+        let Some(pending) = self.snapshots.sendable(purged, membership.is_witness(peer), now) else { return };
+        let is_available = membership.is_witness(peer) || !membership.is_witness(self.id);
+        if is_available && progress.is_alive_within(2 * self.config.election_timeout_ms_max(), now) {
+            let id = SnapshotId(self.next_id());
+            progress.snapshot(id, pending);
+            let recipient = address(self.log.membership(), peer);
+            self.effects.snapshots.push(SnapshotEffect::Send { id, peer, term: self.term, recipient });
+        }
+    }
+}
+
+/// Cancels the snapshot transfer to a peer that is no longer tracked.
+fn discard_snapshot<C: TypeConfig>(effects: &mut crate::engine::Outbox<C>, progress: Option<Progress>) {
+    if let Some(ProgressState::Snapshot { id, .. }) = progress.as_ref().map(Progress::state) {
+        effects.snapshots.push(SnapshotEffect::Discard { id: *id });
+    }
+}
