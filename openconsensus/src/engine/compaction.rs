@@ -76,3 +76,28 @@ impl<C: TypeConfig> Engine<C> {
         by_entries.max(self.log().sizes().start_of(self.config().tuning.log_keep_bytes, snapshot))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use super::*;
+    use crate::engine::{Input, Recovered, ValidConfig};
+    use crate::testing::{U64, start};
+    use crate::types::{Entry, HardState, LogId, Membership, Payload};
+
+    #[test]
+    fn protocol_rejects_the_purge_of_an_applied_entry_that_no_snapshot_covers() {
+        let now = start();
+        let last = LogId::new(1, 1);
+        let log = vec![Entry::new(last, Payload::Membership(Membership::of_voters([(1, ())].into())))].into();
+        let hard_state = HardState { term: 1, commit: 1, ..HardState::default() };
+        let recovered = Recovered { hard_state, ..Recovered::empty(1, 1) }.with_log(LogId::ZERO, &log);
+        let mut engine = Engine::<U64>::new(ValidConfig::default(), recovered, now).unwrap();
+        assert!(engine.take_effects(now).apply.is_some());
+        engine.step(now, Input::Applied { last });
+        let panic = catch_unwind(AssertUnwindSafe(|| engine.purge_to(last))).unwrap_err();
+        assert!(panic.downcast_ref::<String>().is_some_and(|text| text.starts_with("cannot purge up to")));
+        assert_eq!(engine.purged(), LogId::ZERO);
+    }
+}

@@ -34,6 +34,11 @@ pub(crate) fn route(source: &Source, mention: &Mention) -> Vec<String> {
     route
 }
 
+/// The absolute path of the item that `path` names at this line.
+pub(crate) fn definition(source: &Source, line: usize, path: &[String]) -> String {
+    resolve(source, line, path, &mut Vec::new())
+}
+
 /// `#[macro_export]` puts a macro at the crate's root. This returns its path in the module that defines it.
 fn exported_macro(source: &Source, name: &str) -> Option<String> {
     let directory = format!("{}/src", source.path.split_once("/src/")?.0);

@@ -13,6 +13,7 @@ mod tokens;
 
 mod rules {
     mod architecture;
+    mod boundary;
     mod driver;
     mod engine;
     mod form;

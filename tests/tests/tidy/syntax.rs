@@ -8,7 +8,7 @@ use syn::parse::{ParseStream, Parser};
 use syn::punctuated::Punctuated;
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
-use syn::{Attribute, BinOp, Expr, Meta, Token, Type, UseTree};
+use syn::{Attribute, BinOp, Expr, Meta, Token, Type, UseTree, Visibility};
 
 /// Each pair begins with a line.
 #[derive(Default)]
@@ -25,6 +25,18 @@ pub(crate) struct Syntax {
     pub(crate) mutable: Vec<(usize, Vec<String>)>,
     /// The names in the operands of each `<`, `max` or other test of order.
     pub(crate) orderings: Vec<(usize, Vec<String>)>,
+    /// Each path that is an expression, or begins a struct literal. Patterns have none.
+    pub(crate) values: Vec<(usize, Vec<String>)>,
+    pub(crate) mutators: Vec<Mutator>,
+}
+
+/// A way to change a value of the type `owner`: a named field, or a method that takes `&mut self`.
+pub(crate) struct Mutator {
+    pub(crate) line: usize,
+    pub(crate) owner: String,
+    pub(crate) name: String,
+    /// The module in which it is visible, as written: `self` if it is private, and `crate` for `pub`.
+    pub(crate) scope: Vec<String>,
 }
 
 pub(crate) struct Module {
@@ -46,7 +58,6 @@ pub(crate) struct Impl {
     pub(crate) line: usize,
     pub(crate) generics: Vec<String>,
     pub(crate) of_trait: Vec<String>,
-    pub(crate) for_type: Vec<String>,
     pub(crate) denied_lints: Vec<String>,
 }
 
@@ -81,6 +92,20 @@ impl Syntax {
             let span = node.span();
             self.tests.push(line(span)..=span.end().line);
         }
+    }
+
+    fn note_mutator(&mut self, owner: &Ident, name: &Ident, visibility: &Visibility) {
+        let scope = match visibility {
+            Visibility::Public(_) => vec!["crate".to_owned()],
+            Visibility::Restricted(restricted) => segments(&restricted.path),
+            Visibility::Inherited => vec!["self".to_owned()],
+        };
+        self.mutators.push(Mutator {
+            line: line(name.span()),
+            owner: owner.to_string(),
+            name: name.to_string(),
+            scope,
+        });
     }
 
     fn note_imports(&mut self, mut path: Vec<String>, tree: &UseTree) {
@@ -136,7 +161,7 @@ macro_rules! note_tests {
 
 impl Visit<'_> for Syntax {
     note_tests! {
-        visit_item_fn: ItemFn, visit_item_struct: ItemStruct, visit_item_enum: ItemEnum,
+        visit_item_fn: ItemFn, visit_item_enum: ItemEnum,
         visit_item_const: ItemConst, visit_item_static: ItemStatic, visit_item_type: ItemType,
         visit_item_trait: ItemTrait, visit_item_macro: ItemMacro, visit_impl_item_fn: ImplItemFn,
         visit_field: Field, visit_field_value: FieldValue, visit_local: Local
@@ -159,6 +184,14 @@ impl Visit<'_> for Syntax {
         self.note_imports(Vec::new(), &item.tree);
     }
 
+    fn visit_item_struct(&mut self, item: &syn::ItemStruct) {
+        self.note_test(&item.attrs, item);
+        for field in &item.fields {
+            field.ident.iter().for_each(|name| self.note_mutator(&item.ident, name, &field.vis));
+        }
+        visit::visit_item_struct(self, item);
+    }
+
     fn visit_item_impl(&mut self, item: &syn::ItemImpl) {
         self.note_test(&item.attrs, item);
         let denials = item.attrs.iter().filter(|attribute| attribute.path().is_ident("deny"));
@@ -167,9 +200,17 @@ impl Visit<'_> for Syntax {
             line: line(item.impl_token.span),
             generics: names(|names| names.visit_generics(&item.generics)),
             of_trait: names(|names| item.trait_.iter().for_each(|(path, _)| names.visit_path(path))),
-            for_type: names(|names| names.visit_type(&item.self_ty)),
             denied_lints: names(|names| lints.for_each(|lint| names.visit_meta(&lint))),
         });
+        for member in &item.items {
+            if let (Type::Path(owner), syn::ImplItem::Fn(method)) = (&*item.self_ty, member)
+                && let Some(owner) = owner.path.segments.last()
+                && let Some(receiver) = method.sig.receiver()
+                && let syn::ReceiverKind::Reference(_, _, Some(_)) = receiver.kind
+            {
+                self.note_mutator(&owner.ident, &method.sig.ident, &method.vis);
+            }
+        }
         visit::visit_item_impl(self, item);
     }
 
@@ -189,16 +230,30 @@ impl Visit<'_> for Syntax {
         if let Some(span) = ordering(node) {
             self.orderings.push((line(span), names(|names| names.visit_expr(node))));
         }
+        if let Expr::Path(syn::ExprPath { path, .. }) | Expr::Struct(syn::ExprStruct { path, .. }) = node
+            && let Some(first) = path.segments.first()
+        {
+            self.values.push((line(first.ident.span()), segments(path)));
+        }
         visit::visit_expr(self, node);
     }
 
     fn visit_macro(&mut self, node: &syn::Macro) {
+        let values = self.values.len();
         _ = node.parse_body_with(|input: ParseStream<'_>| self.visit_fragments(input));
+        // Its pattern parses as an expression.
+        if node.path.is_ident("matches") {
+            self.values.truncate(values);
+        }
     }
 }
 
 fn line(span: Span) -> usize {
     span.start().line
+}
+
+fn segments(path: &syn::Path) -> Vec<String> {
+    path.segments.iter().map(|segment| segment.ident.to_string()).collect()
 }
 
 /// The operator or function with which `expression` tests an order.

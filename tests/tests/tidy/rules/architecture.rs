@@ -1,6 +1,8 @@
-//! Plants violations of each rule of ARCHITECTURE.md in copies of the real files, and looks for the tests that it names.
+//! Plants violations of each rule of ARCHITECTURE.md in copies of the real files, and checks its claims about the source.
 
-use super::{driver, engine, layers, manifests, runtime};
+use std::collections::BTreeSet;
+
+use super::{boundary, driver, engine, layers, manifests, runtime};
 use crate::check::{Rule, violations};
 use crate::source::{Source, file, sources};
 
@@ -8,6 +10,7 @@ const CONFIG: &str = "openconsensus/src/config.rs";
 const HOST: &str = "openconsensus/src/host.rs";
 const MANIFEST: &str = "openconsensus/Cargo.toml";
 const POLICY: &str = "openconsensus/src/engine/policy.rs";
+const PROTOCOL: &str = "openconsensus/src/engine/protocol.rs";
 const QUIESCE: &str = "openconsensus/src/engine/quiesce.rs";
 const REPLICA: &str = "openconsensus/src/driver/replica.rs";
 const TIMER: &str = "openconsensus/src/engine/timer.rs";
@@ -30,16 +33,35 @@ const PLANTED: &[(&str, Rule, &str, &[&str])] = &[
         ],
     ),
     (
-        "get no Engine",
-        engine::heuristics_only_read,
-        POLICY,
-        &["fn f(engine: &Engine<C>) {}", "fn f(role: &mut Role<C>) {}"],
+        "only in the listed ways",
+        boundary::is_as_listed,
+        PROTOCOL,
+        &[
+            "struct Engine { pub(super) term: Term }",
+            "impl<C> Engine<C> { pub(super) fn log_mut(&mut self) {} }",
+            "struct Log { committed: std::cell::Cell<Index> }",
+        ],
     ),
     (
-        "get no Engine",
-        engine::heuristics_only_read,
+        "only in the listed ways",
+        boundary::is_as_listed,
+        POLICY,
+        &["fn f() { engine.step(now, input) }", "fn f() { Engine::take_effects(engine, now) }"],
+    ),
+    (
+        "builds votes",
+        boundary::features_build_no_evidence,
         QUIESCE,
-        &["fn f(both: &mut (u8, Log<C>)) {}", "impl<C> A\nfor Log<C> {}"],
+        &[
+            "fn f() { Body::Heartbeat { round, commit, matched } }",
+            "fn f() { Body::<C>::TimeoutNow }",
+            "fn f() { vec![Body::AppendResponse { result }] }",
+            "fn f() { Body::Rest(Rest::Begun { round, last }) }",
+            "fn f() { super::Reply::ReadReady { index } }",
+            "use crate::message::Body as B; fn f() { B::Commit { commit } }",
+            "use crate::message::Body::TimeoutNow; fn f() { TimeoutNow }",
+            "use crate::message::Body::*;",
+        ],
     ),
     (
         "lower layers",
@@ -163,4 +185,27 @@ fn every_optional_rule_names_a_test_that_exists() {
             "there is no test {name}"
         );
     }
+}
+
+#[test]
+fn the_safety_review_names_code_that_exists() {
+    let (_, rest) =
+        file("ARCHITECTURE.md").text.split_once("## Reviewing safety").expect("the section exists");
+    let (review, _) = rest.split_once("## Optional rules").expect("another follows");
+    let names: BTreeSet<_> =
+        sources().values().flat_map(|it| &it.tokens.mentions).map(|it| it.name()).collect();
+    for name in review.split('`').skip(1).step_by(2).flat_map(|code| code.split("::")) {
+        let is_identifier = name.contains('_') && name.chars().all(|it| it == '_' || it.is_alphanumeric());
+        assert!(!is_identifier || names.contains(name), "there is no `{name}`");
+    }
+}
+
+#[test]
+fn the_safety_review_states_the_size_of_the_protocol() {
+    let (_, rest) =
+        file("ARCHITECTURE.md").text.split_once("The protocol has about ").expect("it has a size");
+    let stated: usize = rest.split(' ').next().unwrap().replace(',', "").parse().unwrap();
+    let files = sources().values().filter(|it| it.is_rust() && it.is_under(PROTOCOL.trim_end_matches(".rs")));
+    let lines: usize = files.map(|it| it.lines().filter(|(line, _)| !it.is_test(*line)).count()).sum();
+    assert!(lines.abs_diff(stated) < stated / 20, "the protocol has {lines} lines; update ARCHITECTURE.md");
 }

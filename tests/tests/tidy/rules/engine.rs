@@ -1,4 +1,4 @@
-//! The engine is sans-I/O, and its heuristics cannot change Raft's state.
+//! The engine is sans-I/O.
 
 use crate::check::{Findings, check};
 use crate::imports::{is_within, route};
@@ -61,91 +61,19 @@ pub(super) fn is_sans_io(source: &Source, found: &mut Findings) {
     }
 }
 
-/// A module can reach the private fields of its ancestors. So a heuristic is kept from Raft's state only as
-/// long as it gets no engine, and no mutable reference to a part of one.
-pub(super) fn heuristics_only_read(source: &Source, found: &mut Findings) {
-    const UNNAMED: &[&str] =
-        &["Engine", "Context", "Outbox", "Timers", "Cell", "RefCell", "Mutex", "RwLock", "type"];
-    const READ_ONLY: &[&str] = &[
-        "Role",
-        "Leader",
-        "Campaign",
-        "Transfer",
-        "Log",
-        "LogClock",
-        "Writes",
-        "Snapshots",
-        "Peers",
-        "Progress",
-        "Term",
-        "Index",
-        "Option",
-        "Box",
-    ];
-    if !source.is_under("openconsensus/src/engine/policy")
-        && !source.is_under("openconsensus/src/engine/quiesce")
-    {
-        return;
-    }
-    for mention in &source.tokens.mentions {
-        if let Some(word) = mention.find(UNNAMED) {
-            found.add(mention.line, format!("`{word}` in a heuristic, which gets only a view"));
-        }
-    }
-    let mut forbid = |line: usize, names: &[String]| {
-        for name in names.iter().filter(|name| READ_ONLY.contains(&name.as_str())) {
-            found.add(line, format!("a heuristic may only read `{name}`"));
-        }
-    };
-    for (line, names) in &source.syntax.mutable {
-        forbid(*line, names);
-    }
-    for header in &source.syntax.impls {
-        for names in [&header.generics, &header.of_trait, &header.for_type] {
-            forbid(header.line, names);
-        }
-    }
-    // Another name would hide the type from this rule.
-    for import in source.syntax.imports.iter().filter(|import| import.path.last() != Some(&import.name)) {
-        forbid(import.line, &import.path);
-    }
-}
-
 #[test]
 fn the_engine_imports_nothing_of_the_driver_and_no_runtime() {
     check(
         is_sans_io,
         &[
-            ("openconsensus/src/engine/log.rs", "//! Log.\nuse crate::driver::limit::Limit;\n"),
-            ("openconsensus/src/engine/log.rs", "//! Log.\nuse futures::Stream;\n"),
+            ("openconsensus/src/engine/timer.rs", "//! Log.\nuse crate::driver::limit::Limit;\n"),
+            ("openconsensus/src/engine/timer.rs", "//! Log.\nuse futures::Stream;\n"),
             ("openconsensus/src/engine.rs", "//! Engine.\nuse crate::{entry::Index, raft::Raft};\n"),
             ("openconsensus/src/engine.rs", "//! Engine.\nasync fn step() {}\n"),
         ],
         &[
-            ("openconsensus/src/engine/log.rs", "//! The driver of tokio.\nuse crate::entry::Index;\n"),
+            ("openconsensus/src/engine/timer.rs", "//! The driver of tokio.\nuse crate::entry::Index;\n"),
             ("openconsensus/src/driver.rs", "//! Driver.\nuse futures::Stream;\n"),
-        ],
-    );
-}
-
-#[test]
-fn heuristics_cannot_change_the_state_of_raft() {
-    let path = "openconsensus/src/engine/policy/backoff.rs";
-    check(
-        heuristics_only_read,
-        &[
-            (path, "//! A.\nimpl<C: TypeConfig> Engine<C> {}\n"),
-            (path, "//! A.\nimpl<C: TypeConfig> Leader<C> {}\n"),
-            (path, "//! A.\nfn f(&mut self, log: &mut Log<C>) {}\n"),
-            (path, "//! A.\nfn f(peers: &mut [Progress]) {}\n"),
-            (path, "//! A.\nuse crate::engine::leader::Leader as L;\n"),
-            (path, "//! A.\nstruct View<'a> { leader: &'a mut leader::Leader<C> }\n"),
-            (path, "//! A.\nfn f(voted_for: &mut Option<C::NodeId>) {}\n"),
-            ("openconsensus/src/engine/policy.rs", "//! A.\nfn f(cx: Context<'_, C>) {}\n"),
-        ],
-        &[
-            (path, "//! The Engine.\nfn f(&mut self, log: &Log<C>) {}\n"),
-            ("openconsensus/src/engine/policy_steps.rs", "//! A.\nimpl<C: TypeConfig> Engine<C> {}\n"),
         ],
     );
 }
