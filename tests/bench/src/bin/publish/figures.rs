@@ -61,22 +61,10 @@ impl Figure {
 
 /// All figures, in the order in which they are shown.
 pub(crate) fn all() -> Vec<Figure> {
-    [
-        end_to_end(),
-        at_size(),
-        overload(),
-        own_rpc(),
-        one_group(),
-        logs(),
-        state_machines(),
-        multi_raft(),
-        shared_host(),
-        codecs(),
-        compression(),
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
+    [end_to_end(), own_rpc(), one_group(), logs(), state_machines(), multi_raft()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn with_clients(what: &str, clients: u64) -> String {
@@ -114,53 +102,9 @@ fn end_to_end() -> Vec<Figure> {
         kv("etcd_loads", "put", 4, "keys_per_s", "puts/s of 256 KiB"),
         offered("p50_us", "median"),
         offered("p99_us", "p99"),
-        kv(
-            "etcd_distant",
-            "put",
-            1,
-            "p50_us",
-            "median put latency in µs with a 2 ms round trip (lower is better)",
-        )
-        .cost(),
         failover("without_writes_ms", "ms from the kill to the next acknowledged write"),
         failover("restart_to_caught_up_ms", "ms from the restart until the node has caught up"),
     ]
-}
-
-fn at_size() -> Vec<Figure> {
-    let figure = |megabytes: u64, metric, what| {
-        let (case, label) = (parameters! { state_mb: megabytes }, format!("{megabytes} MB: {what}"));
-        Figure::new("etcd_at_size", case, metric, label).against("etcd").in_all_modes()
-    };
-    let slowest = |megabytes| figure(megabytes, "slowest_put_ms", "slowest put in ms (lower is better)");
-    vec![
-        slowest(150),
-        slowest(1500),
-        figure(1500, "mb_per_s", "MB/s sustained, of 6 offered"),
-        figure(1500, "unpaused_percent", "% of the time outside waits over 250 ms"),
-        figure(1500, "peak_disk_mb", "peak MB on a node's disk (lower is better)"),
-        figure(1500, "written_per_byte", "bytes written for each byte put (lower is better)").cost(),
-        figure(1500, "replace_s", "seconds to replace a node (lower is better)"),
-        figure(1500, "restart_s", "seconds to restart after a kill (lower is better)"),
-    ]
-}
-
-fn overload() -> Vec<Figure> {
-    let mut figures = Vec::new();
-    for calls in ["unary", "merged"] {
-        for (metric, what) in [
-            ("capacity_per_s", "capacity in puts/s"),
-            ("useful_percent", "successful puts, in % of the capacity"),
-            ("successful_reads_percent", "successful reads in %"),
-            ("recovery_s", "seconds until latency is normal"),
-            ("own_cpu_percent", "CPU time of the clients and proxies, in % of a core"),
-        ] {
-            let (case, label) =
-                (parameters! { offered_factor: 10, calls: calls }, format!("{calls} calls: {what}"));
-            figures.push(Figure::new("overload", case, metric, label));
-        }
-    }
-    figures
 }
 
 fn own_rpc() -> Vec<Figure> {
@@ -234,35 +178,12 @@ fn state_machines() -> Vec<Figure> {
         ("restart_ms", "ms to open and read (lower is better)"),
         ("peak_mib", "peak resident MiB (lower is better)"),
     ] {
-        for (benchmark, megabytes, size) in
-            [("state_stores", 2000, "2 GB"), ("small_rows", 32, "2 million small rows")]
-        {
-            let label = format!("fjall, {size}: {what}");
-            figures.push(
-                Figure::new(benchmark, parameters! { megabytes: megabytes }, metric, label).against("redb"),
-            );
-        }
-        let label = format!("RocksDB, 1 GB: {what}");
-        figures.push(Figure::new("rocksdb", parameters! { megabytes: 1000 }, metric, label).against("fjall"));
+        let label = format!("fjall, 2 GB: {what}");
+        figures.push(
+            Figure::new("state_stores", parameters! { megabytes: 2000 }, metric, label).against("redb"),
+        );
     }
     figures
-}
-
-fn compression() -> Vec<Figure> {
-    let figure = |(data, source): (&str, &str)| {
-        let label = format!("rows/s from the {source}, {data} values");
-        Figure::new("compression", parameters! { data: data, source: source }, "rows_per_s", label)
-            .against("plain")
-    };
-    [("json", "snapshot"), ("json", "log"), ("random", "snapshot"), ("random", "log")].map(figure).into()
-}
-
-fn codecs() -> Vec<Figure> {
-    let put =
-        |metric, label: &str| Figure::new("codecs", parameters! { value_bytes: 100 }, metric, label.into());
-    let time = |peer| put("round_trip_ns", "ns to encode and decode").against(peer);
-    let size = put("encoded_bytes", "encoded bytes").against("postcard");
-    vec![time("postcard"), time("ciborium"), time("minicbor-serde"), time("serde_json"), size]
 }
 
 fn multi_raft() -> Vec<Figure> {
@@ -289,16 +210,4 @@ fn multi_raft() -> Vec<Figure> {
         figures.push(Figure::new("many_groups", parameters! { groups: 10_000 }, metric, what.into()));
     }
     figures
-}
-
-fn shared_host() -> Vec<Figure> {
-    let host = |groups: u64, metric, label: &str| {
-        Figure::new("shared_host", parameters! { groups: groups }, metric, label.into())
-    };
-    vec![
-        host(1000, "fresh_replica_kib", "heap KiB per new, idle replica"),
-        host(60, "used_by_fresh", "idle heap after 5000 batched writes, over new"),
-        host(1000, "used_by_fresh", "idle heap after 100 unbatched writes, over new"),
-        host(2, "ops_per_s", "durable writes/s with a hung neighbour").against("an idle neighbour"),
-    ]
 }

@@ -6,8 +6,6 @@ use openconsensus_bench::{Failure, Report, Run};
 
 /// With fewer rounds, one outlier moves the median.
 const ROUNDS_MIN: usize = 5;
-/// The same for `etcd_at_size`, whose rounds take many minutes each.
-const LONG_ROUNDS_MIN: usize = 3;
 
 /// Reads all reports in `directory`, which need not exist.
 pub(crate) fn read(directory: &Path) -> Result<Vec<Report>, Failure> {
@@ -22,20 +20,19 @@ pub(crate) fn read(directory: &Path) -> Result<Vec<Report>, Failure> {
     }
     reports.sort_by(|one, other| one.benchmark.cmp(&other.benchmark));
     for report in &reports {
-        if let Some(flaw) = flaw(report, &reports[0].run) {
+        if let Some(flaw) = flaw(&report.run, &reports[0].run) {
             return Err(format!("{}.json {flaw}; run `tests/bench/run --publish`", report.benchmark).into());
         }
     }
     Ok(reports)
 }
 
-fn flaw(Report { benchmark, run, .. }: &Report, first: &Run) -> Option<&'static str> {
-    let rounds_min = if benchmark == "etcd_at_size" { LONG_ROUNDS_MIN } else { ROUNDS_MIN };
+fn flaw(run: &Run, first: &Run) -> Option<&'static str> {
     if run.smoke || run.debug_build {
         Some("comes from a smoke run or a debug build")
     } else if !run.commit.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         Some("was not measured on a clean checkout")
-    } else if run.rounds < rounds_min {
+    } else if run.rounds < ROUNDS_MIN {
         Some("has too few rounds")
     } else if (run.machine.cores, &run.rustc) != (first.machine.cores, &first.rustc) {
         Some("differs from the other results in the machine's cores or in the compiler")
