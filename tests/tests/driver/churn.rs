@@ -47,3 +47,9 @@ fn writes_that_wait_for_any_hung_call_get_a_response() {
 fn lagging_peer_and_slow_state_machine_share_the_held_log() {
     check_seed(97_538_788);
 }
+
+/// The leader's build for a peer takes seconds: with the default limit, and then with a limit of one second.
+#[test]
+fn leader_stays_until_its_build_counts_as_hung() {
+    [144, 180].into_iter().for_each(check_seed);
+}
