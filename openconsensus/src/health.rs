@@ -47,8 +47,9 @@ pub enum HealthFault {
     DiskFull,
     /// It leads, and a [read of its log](crate::RaftLogReader::read) for a lagging peer has not returned for the stall timeout.
     LogReadStalled,
-    /// A snapshot build or a flush has not ended for [`snapshot_install_timeout_ms`](crate::Tuning::snapshot_install_timeout_ms),
-    /// so its log cannot be purged, or it cannot catch a peer up. Its leader sees this as [`SnapshotFailing`](Self::SnapshotFailing).
+    /// A snapshot build, a flush or the opening of a snapshot has not ended for
+    /// [`snapshot_install_timeout_ms`](crate::Tuning::snapshot_install_timeout_ms),
+    /// so its log cannot be purged, or it cannot catch a peer up. Its leader sees the first two as [`SnapshotFailing`](Self::SnapshotFailing).
     SnapshotStalled,
     /// The install of a snapshot has read no data for that time. Its leader sees this as [`LogLagging`](Self::LogLagging).
     InstallStalled,
@@ -147,7 +148,9 @@ impl fmt::Display for HealthFault {
             Self::SnapshotFailing => "it fails to build snapshots",
             Self::DiskFull => "its disk is nearly full",
             Self::LogReadStalled => "a call of `read` on its log has not returned",
-            Self::SnapshotStalled => "a call of `build_snapshot` or `make_durable` has not returned",
+            Self::SnapshotStalled => {
+                "a call of `build_snapshot`, `make_durable` or `current_snapshot` has not returned"
+            }
             Self::InstallStalled => "a call of `install_snapshot` has not returned",
         })
     }

@@ -68,7 +68,7 @@ impl<C: TypeConfig> Replica<C> {
     }
 
     pub(super) fn publish(&mut self, round: &mut Round<C>, is_last: bool) {
-        let Self { engine, shared, publisher, .. } = self;
+        let Self { engine, shared, publisher, machine, .. } = self;
         // On a host, a reader's demand causes a visit, which may change the metrics again. Without a pause the two would spin.
         let interval_ms = engine.config().tuning.metrics_interval_ms.max(shared.is_hosted().into());
         let interval = Duration::from_millis(interval_ms);
@@ -95,6 +95,10 @@ impl<C: TypeConfig> Replica<C> {
         let install_timeout = Duration::from_millis(engine.config().tuning.snapshot_install_timeout_ms);
         if lock(&shared.incoming).as_ref().is_some_and(|it| it.is_stalled(round.now, install_timeout)) {
             health.own.fault.get_or_insert(HealthFault::InstallStalled);
+        }
+        // If a quorum needs that snapshot, nothing commits, so no late `apply` reveals the call.
+        if machine.opening_since().is_some_and(|since| since + install_timeout <= round.now) {
+            health.own.fault.get_or_insert(HealthFault::SnapshotStalled);
         }
         publisher.faults.log_changes(round.now, &health, &metrics, shared.is_hosted());
         let clocks =

@@ -35,6 +35,8 @@ pub(crate) struct Machine<C: TypeConfig> {
     in_flight: Option<Instant>,
     /// How many entries it applies at most.
     entries: u64,
+    /// It opens the snapshot.
+    is_opening: bool,
     /// The end of the call in flight wakes no task.
     is_unawaited: bool,
     /// The call in flight, if the worker polls it directly.
@@ -58,6 +60,7 @@ impl<C: TypeConfig> Machine<C> {
             applier: Some(Box::new(applier)),
             in_flight: None,
             entries: 0,
+            is_opening: false,
             is_unawaited: false,
             inline: None,
             offload: None,
@@ -84,6 +87,11 @@ impl<C: TypeConfig> Machine<C> {
     /// When the call in flight began.
     pub(crate) fn busy_since(&self) -> Option<Instant> {
         self.in_flight
+    }
+
+    /// When the call in flight began, if it opens the snapshot.
+    pub(crate) fn opening_since(&self) -> Option<Instant> {
+        self.in_flight.filter(|_| self.is_opening)
     }
 
     /// The size and the start of the call in flight, if that is an `apply`.
@@ -151,6 +159,7 @@ impl<C: TypeConfig> Machine<C> {
         }
         let mut is_last = false;
         self.entries = 0;
+        self.is_opening = matches!(&call, Queued::Work(work) if matches!(**work, Work::OpenSnapshot(_)));
         if let Queued::Entries(committed) = &mut call {
             if !self.queued.is_empty() {
                 self.merge_next(committed, entries_max);
