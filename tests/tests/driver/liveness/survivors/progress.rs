@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use openconsensus::{GroupId, Index, LogId, RoleName, Standing};
+use openconsensus::{GroupId, Index, LogId, Raft, RoleName, Standing};
 
 use super::callers::{self, CALL_TIMEOUT};
 use super::cluster::{Cluster, Stage, TICK};
 use super::plan::TRIGGER_BYTES;
-use crate::liveness::fleet::ms;
+use crate::liveness::fleet::{Counter, ms};
+
+const CUT_OFF: &str = "a leader that is no survivor commits, but does not reach every survivor";
 
 pub(super) type Verdict = Result<(), Stop>;
 
@@ -56,11 +58,25 @@ pub(super) async fn require(cluster: &Cluster) -> Verdict {
 async fn serve(cluster: &Cluster, group: GroupId) -> Result<Index, Stop> {
     let mut index = 0;
     let write = async || cluster.within(CALL_TIMEOUT, cluster.serving(group)?.write(8)).await?.ok();
-    owed(cluster, group, "no write commits", ms(0), async || write().await.is_some()).await?;
+    let verdict = owed(cluster, group, "no write commits", ms(0), async || write().await.is_some()).await;
+    if let (Err(Stop::Failed(_)), Some(leader)) = (&verdict, leader_beyond_clients(cluster, group)) {
+        let write = async || cluster.within(CALL_TIMEOUT, leader.write(8)).await.is_some_and(|it| it.is_ok());
+        owed(cluster, group, "no write commits on the leader either", ms(0), write).await?;
+        return Err(Stop::Excused(CUT_OFF));
+    }
+    verdict?;
     let read = async || cluster.within(CALL_TIMEOUT, cluster.serving(group)?.read()).await?.ok();
     owed(cluster, group, "no read returns", ms(0), async || read().await.map(|read| index = read).is_some())
         .await?;
     Ok(index)
+}
+
+/// The leader, if the only surviving voter that it reaches is the witness, which forwards no writes.
+fn leader_beyond_clients(cluster: &Cluster, group: GroupId) -> Option<Raft<Counter>> {
+    let leader = cluster.fleet.leading(group)?;
+    let mut reached = &cluster.plan.first_voters() & &cluster.survivors.borrow();
+    reached.retain(|id| !cluster.faults.borrow().is_cut(leader.id(), *id));
+    (reached == [cluster.plan.witness?].into()).then_some(leader)
 }
 
 async fn catch_up(cluster: &Cluster) -> Verdict {
@@ -128,7 +144,7 @@ async fn owed_to_members(
     match owed(cluster, group, what, extra, &mut is_met).await {
         Err(Stop::Failed(_)) if cluster.fleet.leader(group).is_some_and(|leader| is_cut_off(leader.id)) => {
             serve(cluster, group).await?;
-            Err(Stop::Excused("a leader that is no survivor commits, but does not reach every survivor"))
+            Err(Stop::Excused(CUT_OFF))
         }
         verdict => verdict,
     }
