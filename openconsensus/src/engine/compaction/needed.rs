@@ -15,6 +15,7 @@ use std::time::Instant;
 
 use crate::engine::protocol::progress::{Progress, ProgressState};
 use crate::engine::{Engine, millis};
+use crate::health::HealthFault;
 use crate::message::signal::{Report, Signal};
 use crate::types::{Index, TypeConfig};
 
@@ -60,7 +61,7 @@ impl<C: TypeConfig> Needed<C> {
 
 /// The indexes after which other members need entries, or `Index::MAX`.
 pub(super) struct Needs {
-    /// Of the peers that respond to this leader.
+    /// Of the peers that this leader is catching up.
     pub(super) of_live_peers: Index,
     pub(super) of_all: Index,
 }
@@ -135,7 +136,7 @@ impl<C: TypeConfig> Engine<C> {
         for (id, peer) in leader.peers.iter() {
             if let ProgressState::Snapshot { pending, .. } = peer.state() {
                 of_live_peers = of_live_peers.min(*pending);
-            } else if peer.is_alive_within(2 * self.config().election_timeout_ms_max(), now) {
+            } else if self.is_live(now, peer) {
                 // A probed peer's match index may still be 0. That retains the whole log, of which the peer may need any
                 // entry.
                 of_live_peers = of_live_peers.min(peer.matched());
@@ -149,6 +150,14 @@ impl<C: TypeConfig> Engine<C> {
         let of_all = of_live_peers.min(of_absent).max(self.log().purged().index);
         self.report_needed(now, of_all, has_given_up && 0 < self.hold_limits().spare);
         Needs { of_live_peers, of_all }
+    }
+
+    /// Whether `peer` may use more than spare space. On a host, one whose state machine hangs counts as absent: its
+    /// groups would hold the shared allowance for good, and starve the snapshots that replace it.
+    fn is_live(&self, now: Instant, peer: &Progress) -> bool {
+        let hangs = peer.report.is_some_and(|it| it.report.health.fault == Some(HealthFault::ApplyStalled));
+        peer.is_alive_within(2 * self.config().election_timeout_ms_max(), now)
+            && !(hangs && self.is_watched())
     }
 
     /// Whether this node may hold entries beyond those that it always retains.

@@ -22,7 +22,7 @@ use progress::{Stop, Verdict};
 const REPEAT: &str = "cargo test -p openconsensus-tests --test driver any_quorum_makes_progress";
 
 /// Seeds that have found bugs. A change of the draws needs new ones.
-const KNOWN: [(u64, &str); 11] = [
+const KNOWN: [(u64, &str); 13] = [
     (18, "leadership moves while a member is down"),
     (109, "one large call times out beside patient callers"),
     (118, "an install hangs"),
@@ -33,6 +33,11 @@ const KNOWN: [(u64, &str); 11] = [
     (2509, "a distant learner joins under load"),
     (3221, "a slow snapshot competes with the log that other groups hold for a lost host"),
     (3840, "a read of a learner's log hangs"),
+    (
+        5_550_140,
+        "a snapshot competes with the log that other groups hold for a host whose state machines hang",
+    ),
+    (5_552_450, "the leader's `current_snapshot` hangs, and the quorum needs that snapshot"),
     (48_151_760, "the leader's build hangs, and a new node needs a snapshot"),
 ];
 
