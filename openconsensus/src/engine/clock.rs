@@ -10,7 +10,7 @@ use crate::engine::{Engine, fingerprint};
 use crate::types::{LogTime, Term, TypeConfig};
 
 /// Log filters rely on this name.
-const TARGET: &str = "openconsensus::engine::clock";
+const TARGET: &str = "openconsensus::engine::log::clock";
 
 /// How far a leader's wall clock may be ahead of log time. It covers the drift of hours, and the steps of routine synchronization.
 const AHEAD_MAX: Duration = Duration::from_millis(500);

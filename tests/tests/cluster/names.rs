@@ -16,6 +16,8 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use crate::{other_than, write_bulk};
 
 const TABLE: &str = include_str!("../../../openconsensus/guide/names.md");
+/// A target, and the name of a span or event, on each line.
+const RELEASED_TARGETS: &str = include_str!("../../compat/golden/d9c9af3/tracing-targets.txt");
 
 /// One row of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,7 +61,8 @@ fn names_in(text: &str, suffix: &str) -> Vec<(String, Name)> {
     for level in ["error", "warn", "info", "debug", "trace"] {
         let opening = format!("tracing::{level}{suffix}!(");
         for (at, _) in text.match_indices(&opening) {
-            let arguments = arguments(&text[at + opening.len()..]);
+            let mut arguments = arguments(&text[at + opening.len()..]);
+            arguments.retain(|argument| !argument.starts_with("target:"));
             let mut name = arguments.first().map_or("", String::as_str).to_owned();
             let mut fields = BTreeSet::new();
             for (index, argument) in arguments.iter().enumerate() {
@@ -109,16 +112,45 @@ fn without_tests(text: &str) -> &str {
     text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()
 }
 
-fn source_texts(dir: &Path, texts: &mut Vec<String>) {
+/// The source of each module of the core, by its path.
+fn core_modules() -> BTreeMap<String, String> {
+    let mut modules = BTreeMap::new();
+    add_modules(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("../openconsensus/src"),
+        "openconsensus",
+        &mut modules,
+    );
+    modules
+}
+
+fn add_modules(dir: &Path, parent: &str, modules: &mut BTreeMap<String, String>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        if path.is_dir() && name != "tests" {
-            source_texts(&path, texts);
-        } else if name.ends_with(".rs") && name != "tests.rs" {
-            texts.push(without_tests(&fs::read_to_string(&path).unwrap()).to_owned());
+        let name = path.file_stem().unwrap().to_string_lossy();
+        if name == "tests" {
+            continue;
+        }
+        let module = format!("{parent}::{name}");
+        if path.is_dir() {
+            add_modules(&path, &module, modules);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            modules.insert(module, without_tests(&fs::read_to_string(&path).unwrap()).to_owned());
         }
     }
+}
+
+/// The target and name of each span and event in `text`, in the form of [`RELEASED_TARGETS`].
+fn targets_in(module: &str, text: &str) -> Vec<String> {
+    let constant = text.split_once("const TARGET: &str = \"").and_then(|(_, rest)| rest.split('"').next());
+    let calls = text.split("tracing::").skip(1).filter_map(|call| call.split_once('('));
+    let calls = calls.filter(|(name, _)| name.ends_with('!')).map(|(_, rest)| arguments(rest));
+    calls
+        .filter_map(|arguments| {
+            let target = constant.filter(|_| arguments.iter().any(|it| it == "target: TARGET"));
+            let name = arguments.iter().find_map(|it| it.split('"').nth(1))?;
+            Some(format!("{} {name}", target.unwrap_or(module)))
+        })
+        .collect()
 }
 
 /// Merges the calls that share a name. A field that some call omits is optional.
@@ -139,14 +171,13 @@ fn merged(found: Vec<(String, Name)>) -> BTreeMap<String, Name> {
 
 #[test]
 fn guide_matches_spans_and_events_in_source() {
-    let mut texts = Vec::new();
-    source_texts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../openconsensus/src"), &mut texts);
-    let events = merged(texts.iter().flat_map(|text| names_in(text, "")).collect());
+    let modules = core_modules();
+    let events = merged(modules.values().flat_map(|text| names_in(text, "")).collect());
     let listed = table("event");
     for name in events.keys().chain(listed.keys()) {
         assert_eq!(events.get(name), listed.get(name), "event {name}: in the source, and in guide/names.md");
     }
-    let spans = merged(texts.iter().flat_map(|text| names_in(text, "_span")).collect());
+    let spans = merged(modules.values().flat_map(|text| names_in(text, "_span")).collect());
     let listed = table("span");
     for name in spans.keys().chain(listed.keys()) {
         let (Some(span), Some(listed)) = (spans.get(name), listed.get(name)) else {
@@ -158,12 +189,21 @@ fn guide_matches_spans_and_events_in_source() {
     }
 }
 
+/// A target is the module's path by default, so moving a module would break log filters.
+#[test]
+fn spans_and_events_keep_their_released_targets() {
+    let found: BTreeSet<_> =
+        core_modules().iter().flat_map(|(module, text)| targets_in(module, text)).collect();
+    let moved: Vec<_> = RELEASED_TARGETS.lines().filter(|line| !found.contains(*line)).collect();
+    assert!(moved.is_empty(), "keep these targets with `target: TARGET`: {moved:#?}");
+}
+
 #[test]
 fn parses_tracing_macro_calls() {
     let text = r#"
-        tracing::warn!(name: "a.b", %node, from = %x.f(1, "c, d"), ?entries, "said");
+        tracing::warn!(name: "a.b", target: TARGET, %node, from = %x.f(1, "c, d"), ?entries, "said");
         tracing::info!("unnamed");
-        let span = tracing::info_span!("c.d", node = %id, outcome = Empty);
+        let span = tracing::info_span!(target: TARGET, "c.d", node = %id, outcome = Empty);
     "#;
     let row = |level: &str, fields: &[&str]| Name {
         levels: BTreeSet::from([level.to_owned()]),
