@@ -6,12 +6,13 @@
 use std::time::Instant;
 
 use crate::engine::fingerprint::fingerprint;
+use crate::engine::protocol::boundary::Notice;
 use crate::engine::protocol::election::transfer::{Origin, Transfer};
 use crate::engine::protocol::leader::Requester;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Reply, RequestId, millis};
 use crate::error::{LeaderHint, TransferError};
-use crate::message::{Body, TransferAnswer};
+use crate::message::TransferAnswer;
 use crate::types::{Term, TypeConfig};
 
 /// A transfer whose outcome a node awaits while it is not the leader. The next leader's identity decides the outcome.
@@ -112,7 +113,7 @@ impl<C: TypeConfig> Engine<C> {
         for awaited in transfers.iter_mut().filter(|awaited| awaited.sent.is_none()) {
             let id = self.next_id();
             awaited.sent = Some(SentRequest { id: Some(id), term, leader });
-            self.send(leader, Body::TransferRequest { transfer: id, target: awaited.target });
+            self.send_notice(leader, Notice::TransferRequest { transfer: id, target: awaited.target });
         }
         self.awaited_transfers = transfers;
         self.timers.set_earlier(Timer::Transfer, now + self.retry_after());
@@ -127,7 +128,8 @@ impl<C: TypeConfig> Engine<C> {
             self.awaited_transfers.iter().filter_map(|awaited| awaited.sent.zip(Some(awaited.target)));
         let retries = pending.filter(|(sent, _)| sent.term == term && Some(sent.leader) == leader);
         for (SentRequest { id, leader, .. }, target) in retries.collect::<Vec<_>>() {
-            id.into_iter().for_each(|transfer| self.send(leader, Body::TransferRequest { transfer, target }));
+            id.into_iter()
+                .for_each(|transfer| self.send_notice(leader, Notice::TransferRequest { transfer, target }));
         }
         if let Some(deadline) = self.awaited_transfers.iter().map(|awaited| awaited.deadline).min() {
             self.timers.set_earlier(Timer::Transfer, deadline.min(now + self.retry_after()));

@@ -426,7 +426,7 @@ impl<C: TypeConfig> Engine<C> {
         self.mark_persisted();
     }
 
-    pub(super) fn send(&mut self, to: C::NodeId, body: Body<C>) {
+    fn send(&mut self, to: C::NodeId, body: Body<C>) {
         self.effects.messages.push((to, Message::new(self.term, body)));
     }
 

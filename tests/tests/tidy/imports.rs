@@ -11,7 +11,7 @@ pub(crate) fn is_within(path: &str, module: &str) -> bool {
     path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
-/// The path of a library file's module, such as `crate::engine::log`.
+/// The path of a library file's module, such as `crate::engine::timer`.
 pub(crate) fn module_of(source: &Source) -> String {
     match source.path.split_once("/src/") {
         None | Some((_, "lib.rs")) => "crate".to_owned(),

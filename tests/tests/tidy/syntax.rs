@@ -35,6 +35,7 @@ pub(crate) struct Mutator {
     pub(crate) line: usize,
     pub(crate) owner: String,
     pub(crate) name: String,
+    pub(crate) is_field: bool,
     /// The module in which it is visible, as written: `self` if it is private, and `crate` for `pub`.
     pub(crate) scope: Vec<String>,
 }
@@ -94,7 +95,7 @@ impl Syntax {
         }
     }
 
-    fn note_mutator(&mut self, owner: &Ident, name: &Ident, visibility: &Visibility) {
+    fn note_mutator(&mut self, owner: &Ident, name: &Ident, visibility: &Visibility, is_field: bool) {
         let scope = match visibility {
             Visibility::Public(_) => vec!["crate".to_owned()],
             Visibility::Restricted(restricted) => segments(&restricted.path),
@@ -104,6 +105,7 @@ impl Syntax {
             line: line(name.span()),
             owner: owner.to_string(),
             name: name.to_string(),
+            is_field,
             scope,
         });
     }
@@ -187,7 +189,7 @@ impl Visit<'_> for Syntax {
     fn visit_item_struct(&mut self, item: &syn::ItemStruct) {
         self.note_test(&item.attrs, item);
         for field in &item.fields {
-            field.ident.iter().for_each(|name| self.note_mutator(&item.ident, name, &field.vis));
+            field.ident.iter().for_each(|name| self.note_mutator(&item.ident, name, &field.vis, true));
         }
         visit::visit_item_struct(self, item);
     }
@@ -208,7 +210,7 @@ impl Visit<'_> for Syntax {
                 && let Some(receiver) = method.sig.receiver()
                 && let syn::ReceiverKind::Reference(_, _, Some(_)) = receiver.kind
             {
-                self.note_mutator(&owner.ident, &method.sig.ident, &method.vis);
+                self.note_mutator(&owner.ident, &method.sig.ident, &method.vis, false);
             }
         }
         visit::visit_item_impl(self, item);

@@ -13,10 +13,11 @@
 
 use std::time::Instant;
 
+use crate::engine::protocol::boundary::Notice;
 use crate::engine::protocol::progress::{Progress, ProgressState};
 use crate::engine::{Engine, millis};
 use crate::health::HealthFault;
-use crate::message::signal::{Report, Signal};
+use crate::message::signal::Report;
 use crate::types::{Index, TypeConfig};
 
 /// A report lasts for this many election timeouts.
@@ -226,7 +227,7 @@ impl<C: TypeConfig> Engine<C> {
         let voters: Vec<_> =
             present.filter(|id| membership.is_voter(*id) && !membership.is_witness(*id)).collect();
         for voter in voters {
-            self.send(voter, Signal::Report(report).into());
+            self.send_notice(voter, Notice::Report(report));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What the protocol lends to the optional features, and the steps that exist only for them.
 //!
-//! A feature can change Raft's state only through a method of [`Engine`] that takes `&mut self` and is visible in
+//! A feature can change Raft's state only through a method that takes `&mut self` and is visible in
 //! `crate::engine`. Each must be safe at any time, with any arguments. `ARCHITECTURE.md` lists them all.
 
 use std::time::Instant;
@@ -10,8 +10,8 @@ use crate::engine::policy::{Action, NodeView, Policy, PolicySignal, ReceivedRepo
 use crate::engine::quiesce::{self, Quiescence};
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, Input, Role};
-use crate::message::Body;
 use crate::message::signal::{Report, Signal};
+use crate::message::{Body, Rest};
 use crate::types::TypeConfig;
 
 use super::election::transfer::Origin;
@@ -46,6 +46,13 @@ pub(in crate::engine) struct Quiescing<'a, C: TypeConfig> {
     pub(in crate::engine) leader: Presences<'a, C>,
     pub(in crate::engine) config: &'a ValidConfig,
     pub(in crate::engine) log: &'a Log<C>,
+}
+
+/// A message that a feature may send. None counts towards an election, a commit, a read or a lease.
+pub(in crate::engine) enum Notice<C: TypeConfig> {
+    Awake,
+    Report(Report),
+    TransferRequest { transfer: u64, target: Option<C::NodeId> },
 }
 
 impl<C: TypeConfig> Engine<C> {
@@ -136,15 +143,13 @@ impl<C: TypeConfig> Engine<C> {
         peer.report = Some(ReceivedReport::new(now, &self.config, peer.report, report));
     }
 
-    /// Starts a heartbeat round in which the peers that have all committed entries get a quiesce request.
-    pub(in crate::engine) fn request_quiescence(&mut self, now: Instant) {
-        let Some((leader, mut cx)) = self.leading() else { return };
-        leader.send_heartbeats(&mut cx, now, true);
-    }
-
-    pub(in crate::engine) fn probe_absent_peers(&mut self) {
-        let Some((leader, mut cx)) = self.leading() else { return };
-        leader.probe_absent_peers(&mut cx);
+    pub(in crate::engine) fn send_notice(&mut self, to: C::NodeId, notice: Notice<C>) {
+        let body = match notice {
+            Notice::Awake => Body::Rest(Rest::Over),
+            Notice::Report(report) => Signal::Report(report).into(),
+            Notice::TransferRequest { transfer, target } => Body::TransferRequest { transfer, target },
+        };
+        self.send(to, body);
     }
 
     pub(in crate::engine) fn probe_overdue_appends(&mut self) {

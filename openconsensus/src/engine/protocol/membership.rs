@@ -298,7 +298,7 @@ impl<C: TypeConfig> Leader<C> {
         let Some(progress) = self.peers.get(&id) else { return Ok(()) };
         self.check_store(cx, id)?;
         let view = self.view(cx, now);
-        let Some(peer) = view.condition(id) else { return Ok(()) };
+        let peer = view.condition(id).expect("a peer has a condition");
         let behind = cx.log.last().index - progress.matched();
         // A host's heartbeats are not enough: the replica on it may have failed.
         if !progress.has_responded_within(2 * cx.config.election_timeout_ms_max(), now) {

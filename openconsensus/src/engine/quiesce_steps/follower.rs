@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use crate::engine::Engine;
+use crate::engine::protocol::boundary::Notice;
 use crate::engine::quiesce::Readiness;
 use crate::engine::timer::Timer;
-use crate::message::{Body, Rest};
 use crate::types::{LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
@@ -46,7 +46,7 @@ impl<C: TypeConfig> Engine<C> {
             self.report_health(now, leader);
         } else if self.is_waking() {
             // A quiesced leader sends no heartbeats until it learns that this node expects them.
-            self.send(leader, Body::Rest(Rest::Over));
+            self.send_notice(leader, Notice::Awake);
             self.timers.set(Timer::Tick, now + self.retry_after());
         }
     }
@@ -71,7 +71,7 @@ impl<C: TypeConfig> Engine<C> {
         if self.is_watched() && is_member {
             let mut members: Vec<_> = self.log().membership().nodes().keys().copied().collect();
             members.retain(|member| *member != self.id());
-            members.into_iter().for_each(|peer| self.send(peer, Body::Rest(Rest::Over)));
+            members.into_iter().for_each(|peer| self.send_notice(peer, Notice::Awake));
         }
     }
 

@@ -132,12 +132,8 @@ impl<C: TypeConfig> Engine<C> {
         self.probe_overdue_appends();
     }
 
-    /// Probes absent members and, after a pause in writes, has the followers acknowledge the commit index: the last `Commit` may be lost.
-    pub(in crate::engine) fn on_settle_timeout(&mut self, now: Instant) {
-        if self.quiescence.confirms_at(self.config()) <= now && self.duty(now) == Duty::Commit {
-            self.request_quiescence(now);
-        } else {
-            self.probe_absent_peers();
-        }
+    /// Whether writes have paused, and the followers have yet to acknowledge the commit index: the last `Commit` may be lost.
+    pub(in crate::engine) fn must_confirm_commit(&self, now: Instant) -> bool {
+        self.quiescence.confirms_at(self.config()) <= now && self.duty(now) == Duty::Commit
     }
 }

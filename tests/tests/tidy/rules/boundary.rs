@@ -21,10 +21,13 @@ fn is_feature(source: &Source) -> bool {
     source.is_under(ENGINE) && !source.is_under(PROTOCOL)
 }
 
-/// The fields and mutating methods of `Engine` that a file of the protocol makes visible in exactly `scope`.
+/// The fields of `Engine`, and the mutating methods of any type, that a file of the protocol makes visible in exactly `scope`.
+/// Only such a method could lend another type mutably, so their fields need no list.
 fn mutators<'a>(source: &'a Source, scope: &'a str) -> impl Iterator<Item = &'a Mutator> {
     source.syntax.mutators.iter().filter(move |it| {
-        it.owner == "Engine" && source.is_under(PROTOCOL) && definition(source, it.line, &it.scope) == scope
+        (it.owner == "Engine" || !it.is_field)
+            && source.is_under(PROTOCOL)
+            && definition(source, it.line, &it.scope) == scope
     })
 }
 
@@ -60,17 +63,13 @@ pub(super) fn is_as_listed(source: &Source, found: &mut Findings) {
     }
 }
 
-/// Messages and replies are public, so any code can build them.
+/// Messages and replies are public, so any code can build them. A feature can send only a `Notice`, but any reply.
 pub(super) fn features_build_no_evidence(source: &Source, found: &mut Findings) {
     const MESSAGES: &[&str] = &["Body", "Rest", "Signal", "Reply", "WriteAnswer"];
     const HARMLESS: &[&str] = &[
-        "Body::Rest",
-        "Body::TransferRequest",
         "Reply::SchemaUnsupported",
         "Reply::TransferFailed",
         "Reply::Transferred",
-        "Rest::Over",
-        "Signal::Report",
         "WriteAnswer::Busy",
         "WriteAnswer::NotLeader",
     ];
@@ -94,7 +93,10 @@ fn features_change_the_engine_only_in_the_listed_ways() {
     let path = "openconsensus/src/engine/protocol/read/lease.rs";
     check(
         is_as_listed,
-        &[(path, "impl Engine { pub(in crate::engine) fn renew(&mut self) {} }")],
+        &[
+            (path, "impl Engine { pub(in crate::engine) fn renew(&mut self) {} }"),
+            (path, "impl PeerPresence { pub(in crate::engine) fn renew(&mut self) {} }"),
+        ],
         &[
             (path, "impl Engine { pub(in crate::engine) fn is_valid(&self) {} }"),
             (path, "impl Engine { pub(in crate::engine::protocol) fn renew(&mut self) {} }"),
@@ -113,7 +115,7 @@ fn only_the_protocol_builds_votes_acknowledgements_and_heartbeats() {
         &[(path, vote)],
         &[
             ("openconsensus/src/engine/protocol/election.rs", vote),
-            (path, "fn f() { send(Body::Rest(Rest::Over)) }"),
+            (path, "fn f() { reply(Reply::Transferred(id)) }"),
             (path, "fn f() { if let Body::TimeoutNow = body { matches!(a, Body::Commit { .. }) } }"),
         ],
     );

@@ -111,7 +111,7 @@ fn the_driver_compares_no_terms() {
                 "openconsensus/src/driver/responders.rs",
                 "//! Pending.\nfn f(x: Vec<Term>) -> bool { terminal < 3 }\n",
             ),
-            ("openconsensus/src/engine/log.rs", "//! Log.\nfn f() { if a.term < b.term {} }\n"),
+            ("openconsensus/src/engine/protocol/log.rs", "//! Log.\nfn f() { if a.term < b.term {} }\n"),
         ],
     );
 }

@@ -72,7 +72,7 @@ fingerprint!(RejectedTransfer<C> { value: transfer; part: rejection });
 
 impl<C: TypeConfig> Leader<C> {
     /// Handles a forwarded request. The peer retransmits it until the outcome is known, so this is idempotent.
-    pub(in crate::engine) fn on_transfer_request(
+    pub(in crate::engine::protocol) fn on_transfer_request(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
@@ -98,7 +98,7 @@ impl<C: TypeConfig> Leader<C> {
     ///
     /// A request for another target replaces the transfer in progress, and a request that names the leader itself cancels it. That is
     /// safe after `TimeoutNow` too: the first target holds an ordinary election, and the lease stays revoked.
-    pub(in crate::engine) fn request_transfer(
+    pub(in crate::engine::protocol) fn request_transfer(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
@@ -185,7 +185,7 @@ impl<C: TypeConfig> Leader<C> {
         ranked(&self.view(cx, now).voters(), |_, peer| !peer.is_witness).first().copied()
     }
 
-    pub(in crate::engine) fn begin_transfer(
+    pub(in crate::engine::protocol) fn begin_transfer(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
@@ -241,7 +241,7 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Sends `TimeoutNow` once forwarded writes have drained, and the target has the whole log.
-    pub(in crate::engine) fn drive_transfer(&mut self, cx: &mut Context<'_, C>) {
+    pub(in crate::engine::protocol) fn drive_transfer(&mut self, cx: &mut Context<'_, C>) {
         let Some(Transfer { target, is_timeout_now_sent: false, drain: None, .. }) = self.transfer else {
             return;
         };
@@ -252,7 +252,7 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Resends a `TimeoutNow` that may have been lost. It checks the target's log again, because the leader may since
     /// have appended the entry that ends joint consensus.
-    pub(in crate::engine) fn resend_timeout_now(&mut self, cx: &mut Context<'_, C>) {
+    pub(in crate::engine::protocol) fn resend_timeout_now(&mut self, cx: &mut Context<'_, C>) {
         if let Some(Transfer { target, is_timeout_now_sent: true, .. }) = self.transfer
             && self.peers.get(&target).is_some_and(|peer| peer.matched() == cx.log.last().index)
         {
@@ -262,7 +262,11 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Tells `target` to campaign. That election overrides the voters' lease promises, so this revokes the lease for
     /// the remainder of the term. A node that remains leader must send `TimeoutNow` only through this function.
-    pub(in crate::engine) fn send_timeout_now(&mut self, cx: &mut Context<'_, C>, target: C::NodeId) {
+    pub(in crate::engine::protocol) fn send_timeout_now(
+        &mut self,
+        cx: &mut Context<'_, C>,
+        target: C::NodeId,
+    ) {
         self.revoke_lease();
         if let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.target == target) {
             transfer.is_timeout_now_sent = true;
@@ -300,7 +304,7 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Aborts the transfer in progress if `change` takes the target's vote away, so that an operator can remove a failed target.
-    pub(in crate::engine) fn abort_transfer_for(
+    pub(in crate::engine::protocol) fn abort_transfer_for(
         &mut self,
         cx: &mut Context<'_, C>,
         change: &MembershipChange<C>,

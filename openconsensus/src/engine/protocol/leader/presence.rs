@@ -19,7 +19,7 @@ pub(in crate::engine) struct Presences<'a, C: TypeConfig>(&'a mut Leader<C>);
 pub(in crate::engine) struct PeerPresence<'a>(&'a mut Progress);
 
 impl<C: TypeConfig> Leader<C> {
-    pub(in crate::engine) fn presences(&mut self) -> Presences<'_, C> {
+    pub(in crate::engine::protocol) fn presences(&mut self) -> Presences<'_, C> {
         Presences(self)
     }
 }

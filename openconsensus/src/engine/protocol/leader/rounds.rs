@@ -57,13 +57,13 @@ impl RoundTimes {
         self.sent.back().into_iter().for_each(prefetch);
     }
 
-    pub(in crate::engine) fn keep_latest(&mut self) {
+    pub(in crate::engine::protocol) fn keep_latest(&mut self) {
         self.sent.drain(..self.sent.len().saturating_sub(1));
         self.sent.shrink_to_fit();
     }
 
     /// Forgets all times, after a clock jump has made them unreliable.
-    pub(in crate::engine) fn forget(&mut self) {
+    pub(in crate::engine::protocol) fn forget(&mut self) {
         self.sent.clear();
     }
 }

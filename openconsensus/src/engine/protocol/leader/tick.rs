@@ -46,6 +46,17 @@ impl<C: TypeConfig> Engine<C> {
         self.schedule_tick(now);
     }
 
+    /// A quiesced leader has its followers acknowledge the commit index, or else probes the absent members.
+    pub(in crate::engine::protocol) fn on_settle_timeout(&mut self, now: Instant) {
+        let must_confirm = self.must_confirm_commit(now);
+        let Some((leader, mut cx)) = self.leading() else { return };
+        if must_confirm {
+            leader.send_heartbeats(&mut cx, now, true);
+        } else {
+            leader.probe_absent_peers(&mut cx);
+        }
+    }
+
     pub(in crate::engine::protocol) fn schedule_tick(&mut self, now: Instant) {
         if let Role::Leader(_) = self.role
             && !self.is_resting()
@@ -67,7 +78,7 @@ impl<C: TypeConfig> Engine<C> {
 impl<C: TypeConfig> Leader<C> {
     /// Starts a heartbeat round. Heartbeats assert leadership, confirm reads and carry the commit index. With
     /// `may_quiesce`, peers that have all committed entries get a quiesce request instead.
-    pub(in crate::engine) fn send_heartbeats(
+    pub(in crate::engine::protocol) fn send_heartbeats(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
@@ -92,14 +103,14 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Sends the heartbeat of the current round to the members without which this leader has quiesced.
-    pub(in crate::engine) fn probe_absent_peers(&self, cx: &mut Context<'_, C>) {
+    fn probe_absent_peers(&self, cx: &mut Context<'_, C>) {
         for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.presence == Presence::Absent) {
             let matched = peer.proven_entry(cx, self.term_start);
             cx.send(*id, Body::Heartbeat { round: self.round, commit: cx.commit(), matched });
         }
     }
 
-    pub(in crate::engine) fn on_heartbeat_response(
+    pub(in crate::engine::protocol) fn on_heartbeat_response(
         &mut self,
         cx: &Context<'_, C>,
         from: C::NodeId,

@@ -79,7 +79,7 @@ impl<C: TypeConfig> Tail<C> {
 
     /// Appends `entries`, whose size is `bytes`.
     #[inline]
-    pub(in crate::engine) fn push(&mut self, entries: Entries<C>, bytes: u64) {
+    pub(in crate::engine::protocol) fn push(&mut self, entries: Entries<C>, bytes: u64) {
         let chunk = SizedChunk::new(entries, bytes);
         assert_eq!(chunk.start, self.end, "entries must follow the tail");
         self.end = chunk.end;
@@ -88,7 +88,7 @@ impl<C: TypeConfig> Tail<C> {
     }
 
     /// Removes the entries at and after `from`.
-    pub(in crate::engine) fn truncate(&mut self, from: Index) {
+    pub(in crate::engine::protocol) fn truncate(&mut self, from: Index) {
         while self.chunks.back().is_some_and(|chunk| from < chunk.end) {
             let Some(chunk) = self.chunks.pop_back() else { break };
             self.bytes -= chunk.bytes;
@@ -103,7 +103,7 @@ impl<C: TypeConfig> Tail<C> {
     }
 
     /// Evicts the entries up to and including `upto`.
-    pub(in crate::engine) fn evict_to(&mut self, upto: Index) {
+    pub(in crate::engine::protocol) fn evict_to(&mut self, upto: Index) {
         while let Some(chunk) = self.chunks.front_mut() {
             if upto < chunk.start {
                 break;
@@ -123,7 +123,7 @@ impl<C: TypeConfig> Tail<C> {
 
     /// Evicts whole chunks from the front until at most `bytes_max` remain, but no entry after `stable`.
     #[inline]
-    pub(in crate::engine) fn shrink(&mut self, bytes_max: u64, stable: Index) {
+    pub(in crate::engine::protocol) fn shrink(&mut self, bytes_max: u64, stable: Index) {
         while bytes_max < self.bytes {
             let Some(chunk) = self.chunks.front() else { break };
             if stable + 1 < chunk.end {
@@ -134,7 +134,7 @@ impl<C: TypeConfig> Tail<C> {
         }
     }
 
-    pub(in crate::engine) fn shrink_to_fit(&mut self) {
+    pub(in crate::engine::protocol) fn shrink_to_fit(&mut self) {
         self.chunks.shrink_to_fit();
     }
 

@@ -99,26 +99,26 @@ impl<C: TypeConfig> Writes<C> {
         prefetch_ends(&self.in_flight);
     }
 
-    pub(in crate::engine) fn shrink_to_fit(&mut self) {
+    pub(in crate::engine::protocol) fn shrink_to_fit(&mut self) {
         self.in_flight.shrink_to_fit();
         self.held.shrink_to_fit();
     }
 
     /// Records that the term or vote has changed.
-    pub(in crate::engine) fn stage_hard_state(&mut self) {
+    pub(in crate::engine::protocol) fn stage_hard_state(&mut self) {
         self.staged.hard_state = true;
         self.hard_state_in = self.next;
     }
 
     /// Records that the submitted entries at and after `from` have been truncated.
-    pub(in crate::engine) fn stage_truncate(&mut self, from: Index) {
+    pub(in crate::engine::protocol) fn stage_truncate(&mut self, from: Index) {
         self.staged.truncate = Some(self.staged.truncate.map_or(from, |staged| staged.min(from)));
         for write in &mut self.in_flight {
             write.stable_to = write.stable_to.min(from - 1);
         }
     }
 
-    pub(in crate::engine) fn stage_purge(&mut self, upto: LogId) {
+    pub(in crate::engine::protocol) fn stage_purge(&mut self, upto: LogId) {
         self.staged.purge = Some(upto);
     }
 
@@ -182,7 +182,7 @@ impl<C: TypeConfig> Writes<C> {
     /// Adjusts the [stall timeout](Self::stall_timeout) to the oldest write, which is about to complete. An election
     /// lasts until an entry of the node's `term` is committed.
     #[inline]
-    pub(in crate::engine) fn time_write(
+    pub(in crate::engine::protocol) fn time_write(
         &mut self,
         now: Instant,
         config: &ValidConfig,
@@ -203,7 +203,7 @@ impl<C: TypeConfig> Writes<C> {
 
     /// Holds `message` until the write `until` is durable, or returns it if that is already so.
     #[inline(always)]
-    pub(in crate::engine) fn hold(
+    pub(in crate::engine::protocol) fn hold(
         &mut self,
         until: WriteId,
         peer: C::NodeId,
@@ -234,7 +234,7 @@ impl<C: TypeConfig> Writes<C> {
 
     /// Takes the staged write, if it has any content.
     #[inline]
-    pub(in crate::engine) fn take(
+    pub(in crate::engine::protocol) fn take(
         &mut self,
         now: Instant,
         hard_state: HardState<C>,
@@ -265,7 +265,7 @@ impl<C: TypeConfig> Writes<C> {
 
     /// Records that `write` and all earlier writes are durable, and passes the messages that waited for them to
     /// `release`.
-    pub(in crate::engine) fn complete(
+    pub(in crate::engine::protocol) fn complete(
         &mut self,
         now: Instant,
         write: WriteId,

@@ -21,11 +21,11 @@ impl<I: Ord> Peers<I> {
     }
 
     #[inline]
-    pub(in crate::engine) fn get_mut(&mut self, id: &I) -> Option<&mut Progress> {
+    pub(in crate::engine::protocol) fn get_mut(&mut self, id: &I) -> Option<&mut Progress> {
         self.iter_mut().find_map(|(peer, progress)| (peer == id).then_some(progress))
     }
 
-    pub(in crate::engine) fn insert_if_new(&mut self, id: I, progress: Progress) {
+    pub(in crate::engine::protocol) fn insert_if_new(&mut self, id: I, progress: Progress) {
         if let Err(position) = self.0.binary_search_by(|(peer, _)| peer.cmp(&id)) {
             self.0.reserve_exact(1);
             self.0.insert(position, (id, progress));
@@ -33,7 +33,10 @@ impl<I: Ord> Peers<I> {
     }
 
     /// Removes the first record that matches.
-    pub(in crate::engine) fn take(&mut self, predicate: impl Fn(&I, &Progress) -> bool) -> Option<Progress> {
+    pub(in crate::engine::protocol) fn take(
+        &mut self,
+        predicate: impl Fn(&I, &Progress) -> bool,
+    ) -> Option<Progress> {
         let position = self.iter().position(|(id, progress)| predicate(id, progress))?;
         Some(self.0.remove(position).1)
     }
@@ -42,7 +45,7 @@ impl<I: Ord> Peers<I> {
         self.0.iter().map(|(id, progress)| (id, progress))
     }
 
-    pub(in crate::engine) fn iter_mut(&mut self) -> impl Iterator<Item = (&I, &mut Progress)> {
+    pub(in crate::engine::protocol) fn iter_mut(&mut self) -> impl Iterator<Item = (&I, &mut Progress)> {
         self.0.iter_mut().map(|(id, progress)| (&*id, progress))
     }
 
@@ -50,7 +53,7 @@ impl<I: Ord> Peers<I> {
         self.0.iter().map(|(_, progress)| progress)
     }
 
-    pub(in crate::engine) fn values_mut(&mut self) -> impl Iterator<Item = &mut Progress> {
+    pub(in crate::engine::protocol) fn values_mut(&mut self) -> impl Iterator<Item = &mut Progress> {
         self.0.iter_mut().map(|(_, progress)| progress)
     }
 }

@@ -75,7 +75,7 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Announces the commit of `index` to `peer` without delay, because a client there is waiting for it.
-    pub(in crate::engine) fn expedite_commit(&mut self, peer: C::NodeId, index: Index) {
+    pub(in crate::engine::protocol) fn expedite_commit(&mut self, peer: C::NodeId, index: Index) {
         if let Some(progress) = self.peers.get_mut(&peer) {
             progress.commit_awaited = progress.commit_awaited.max(index);
         }

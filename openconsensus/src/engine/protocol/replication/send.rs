@@ -23,7 +23,7 @@ const FORWARDERS_MAX: usize = 256;
 
 impl<C: TypeConfig> Leader<C> {
     /// Updates `peers` to the effective membership. A node that remains a member keeps its progress.
-    pub(in crate::engine) fn sync_peers(&mut self, cx: &mut Context<'_, C>, now: Instant) {
+    pub(in crate::engine::protocol) fn sync_peers(&mut self, cx: &mut Context<'_, C>, now: Instant) {
         let at = cx.log.membership_at();
         if self.peers_membership == at.log_id && !self.peers.is_empty() {
             return;
@@ -74,7 +74,7 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Stops tracking removed nodes that have been sent their committed removal, or whose grace period has expired.
-    pub(in crate::engine) fn drop_removed_peers(&mut self, cx: &mut Context<'_, C>, now: Instant) {
+    pub(in crate::engine::protocol) fn drop_removed_peers(&mut self, cx: &mut Context<'_, C>, now: Instant) {
         let (committed, removed_at) = (cx.log.committed(), cx.log.membership_at().log_id.index);
         if committed < removed_at {
             return;
@@ -89,7 +89,7 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Sends each peer the entries that it lacks, as far as flow control allows.
-    pub(in crate::engine) fn replicate(&mut self, cx: &mut Context<'_, C>, now: Instant) {
+    pub(in crate::engine::protocol) fn replicate(&mut self, cx: &mut Context<'_, C>, now: Instant) {
         // A learner with a later term in its log than all remaining voters could block elections: it never campaigns,
         // and would deny its vote to a candidate whose uncommitted membership promotes it.
         let serves_learners = self.has_term_on_quorum(cx.id, &cx.log);
@@ -102,7 +102,7 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Sends an empty append to each peer with an overdue append. The response shows whether the entries must be
     /// resent.
-    pub(in crate::engine) fn probe_overdue_appends(&mut self, cx: &mut Context<'_, C>) {
+    pub(in crate::engine::protocol) fn probe_overdue_appends(&mut self, cx: &mut Context<'_, C>) {
         for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.presence.is_absent()) {
             if progress.is_overdue() {
                 match cx.log.log_id_at(progress.next() - 1) {
@@ -114,7 +114,7 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    pub(in crate::engine) fn on_append_response(
+    pub(in crate::engine::protocol) fn on_append_response(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
@@ -146,7 +146,7 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Handles a peer that has just started or woken. Appends in flight to it may be lost, so the leader probes now
     /// instead of at the next heartbeat.
-    pub(in crate::engine) fn on_awake(&mut self, cx: &mut Context<'_, C>, peer: C::NodeId) {
+    pub(in crate::engine::protocol) fn on_awake(&mut self, cx: &mut Context<'_, C>, peer: C::NodeId) {
         let Some(progress) = self.peers.get_mut(&peer).filter(|it| 0 < it.inflight_appends()) else { return };
         match (progress.state(), cx.log.log_id_at(progress.next() - 1)) {
             // It keeps pipelining. Otherwise the first acknowledgement would have all later appends sent again.
@@ -157,7 +157,7 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    pub(in crate::engine) fn on_unreachable(&mut self, peer: C::NodeId) {
+    pub(in crate::engine::protocol) fn on_unreachable(&mut self, peer: C::NodeId) {
         let Some(progress) = self.peers.get_mut(&peer) else { return };
         progress.is_unreachable = true;
         match progress.state() {
@@ -167,7 +167,7 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    pub(in crate::engine) fn on_log_read(
+    pub(in crate::engine::protocol) fn on_log_read(
         &mut self,
         cx: &mut Context<'_, C>,
         now: Instant,
