@@ -248,6 +248,7 @@ impl<C: TypeConfig> Replica<C> {
                 self.shared.is_quiesced.store(self.is_quiesced, Ordering::Relaxed);
             }
         }
+        let opening_deadline = self.time_snapshot_opening(round.now);
         self.publish_if_due(round);
         self.requests.release_replies();
         let clients = earliest(self.pending.next_deadline(), self.requests.next_deadline());
@@ -255,7 +256,7 @@ impl<C: TypeConfig> Replica<C> {
         let apply_deadline = earliest(self.schedule_apply(round.now), window_deadline);
         Ok(earliest(
             earliest(self.timeout, apply_deadline),
-            earliest(self.publisher.next_deadline(), comparison_deadline),
+            earliest(self.publisher.next_deadline(), earliest(comparison_deadline, opening_deadline)),
         ))
     }
 

@@ -7,6 +7,7 @@ mod cancellation;
 mod differential;
 mod fleet;
 mod group_commit;
+mod hung_calls;
 mod identity;
 mod isolation;
 mod lifecycle;

@@ -33,6 +33,8 @@ pub(super) struct Publisher<C: TypeConfig> {
     pub(super) is_stale: bool,
     /// A reader wants newer metrics.
     pub(super) is_wanted: bool,
+    /// A call of `current_snapshot` is in flight, and overdue.
+    is_opening_stalled: bool,
     /// Open while this node campaigns.
     election: Option<Box<Span>>,
     faults: FaultLog<C>,
@@ -50,6 +52,18 @@ struct Summary<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Replica<C> {
+    /// Times a call of `current_snapshot`, which the engine does not see. Returns when it will be overdue.
+    /// If a quorum needs that snapshot, nothing commits, so no late `apply` reveals the call.
+    #[inline]
+    pub(super) fn time_snapshot_opening(&mut self, now: Instant) -> Option<Instant> {
+        let timeout = || Duration::from_millis(self.engine.config().tuning.snapshot_install_timeout_ms);
+        let deadline = self.machine.opening_since().map(|since| since + timeout());
+        let is_stalled = deadline.is_some_and(|deadline| deadline <= now);
+        self.publisher.is_stale |= is_stalled != self.publisher.is_opening_stalled;
+        self.publisher.is_opening_stalled = is_stalled;
+        deadline.filter(|_| !is_stalled)
+    }
+
     /// Publishes changed metrics if they are due, or if the summary has changed.
     #[inline]
     pub(super) fn publish_if_due(&mut self, round: &mut Round<C>) {
@@ -68,7 +82,7 @@ impl<C: TypeConfig> Replica<C> {
     }
 
     pub(super) fn publish(&mut self, round: &mut Round<C>, is_last: bool) {
-        let Self { engine, shared, publisher, machine, .. } = self;
+        let Self { engine, shared, publisher, .. } = self;
         // On a host, a reader's demand causes a visit, which may change the metrics again. Without a pause the two would spin.
         let interval_ms = engine.config().tuning.metrics_interval_ms.max(shared.is_hosted().into());
         let interval = Duration::from_millis(interval_ms);
@@ -96,8 +110,7 @@ impl<C: TypeConfig> Replica<C> {
         if lock(&shared.incoming).as_ref().is_some_and(|it| it.is_stalled(round.now, install_timeout)) {
             health.own.fault.get_or_insert(HealthFault::InstallStalled);
         }
-        // If a quorum needs that snapshot, nothing commits, so no late `apply` reveals the call.
-        if machine.opening_since().is_some_and(|since| since + install_timeout <= round.now) {
+        if publisher.is_opening_stalled {
             health.own.fault.get_or_insert(HealthFault::SnapshotStalled);
         }
         publisher.faults.log_changes(round.now, &health, &metrics, shared.is_hosted());
@@ -132,6 +145,7 @@ impl<C: TypeConfig> Publisher<C> {
             not_after: now,
             is_stale: false,
             is_wanted,
+            is_opening_stalled: false,
             election: None,
             faults: FaultLog::new(now),
         }

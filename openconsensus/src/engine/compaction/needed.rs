@@ -154,9 +154,13 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Whether `peer` may use more than spare space. On a host, one whose state machine hangs counts as absent: its
-    /// groups would hold the shared allowance for good, and starve the snapshots that replace it.
+    /// groups would hold the shared allowance for good, and starve the snapshots that replace it. A shorter stall must not
+    /// count: if one follows each install, as with a cold cache, the peer would never catch up.
     fn is_live(&self, now: Instant, peer: &Progress) -> bool {
-        let hangs = peer.report.is_some_and(|it| it.report.health.fault == Some(HealthFault::ApplyStalled));
+        let hangs = peer.report.map(|it| it.report.health).is_some_and(|health| {
+            health.fault == Some(HealthFault::ApplyStalled)
+                && self.config().tuning.snapshot_install_timeout_ms <= health.apply_delay_ms
+        });
         peer.is_alive_within(2 * self.config().election_timeout_ms_max(), now)
             && !(hangs && self.is_watched())
     }

@@ -176,6 +176,8 @@ pub struct Count<W: App> {
     on_apply: Option<OnApply<W>>,
     /// Whether `current_snapshot` hangs.
     pub hangs_on_open: Arc<AtomicBool>,
+    /// How long `current_snapshot` takes, and the clock for that.
+    pub open_time: Arc<Mutex<Option<(Duration, AnyRuntime)>>>,
     pub panics_at_start: bool,
     /// The seconds that `apply` takes for each byte of its commands, and the clock for that.
     pub byte_seconds: Arc<Mutex<Option<(f64, AnyRuntime)>>>,
@@ -262,6 +264,10 @@ impl<W: App, C: App<Command = W::Command>> RaftStateMachine<C> for Count<W> {
         self.device.enter(StoreCall::OpenSnapshot).await;
         if self.hangs_on_open.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
+        }
+        let open_time = lock(&self.open_time).clone();
+        if let Some((time, world)) = open_time {
+            world.let_pass(time).await;
         }
         Ok(lock(&self.snapshot).as_ref().map(|state| Snapshot {
             meta: state.meta(),

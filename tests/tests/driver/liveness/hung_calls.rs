@@ -1,0 +1,67 @@
+//! A host tells a state machine that pauses from one that hangs.
+
+use std::time::Duration;
+
+use openconsensus::{Config, HealthFault, Raft};
+
+use super::fleet::{BOTH_MODES, Counter, Fleet, Mode, TIMEOUT, ms, simulate};
+
+const HUNG_AFTER_MS: u64 = 20_000;
+
+fn config() -> Config {
+    let mut config =
+        Config { snapshot_after_bytes: Some(30 << 20), log_keep_entries: 0, ..Config::default() };
+    config.tuning.snapshot_install_timeout_ms = HUNG_AFTER_MS;
+    config
+}
+
+/// Stalls the `apply` of node 2 for `stall`, and returns how many snapshots it then needs. No log reports its free space,
+/// so the node accepts 256 MiB meanwhile, and its leader may hold as much again.
+async fn snapshots_after_stall(fleet: &Fleet, stall: Duration) -> u64 {
+    async fn write_mib(leader: &Raft<Counter>, count: u64) {
+        for _ in 0..count {
+            leader.write(1 << 20).await.unwrap();
+        }
+    }
+    let (leader, replica) = (fleet.bootstrap(1, &[1, 2, 3]).await, fleet.replica(1, 2).unwrap());
+    replica.apply_faults.stall();
+    write_mib(&leader, 300).await;
+    fleet.world.let_pass(stall).await;
+    write_mib(&leader, 100).await;
+    replica.apply_faults.release();
+    fleet.until(ms(60_000), ms(100), "node 2 to catch up", &|| replica.count.get() == 400).await;
+    fleet.world.let_pass(TIMEOUT).await;
+    fleet.metrics(1).find(|metrics| metrics.id == 2).unwrap().counters.snapshots_installed
+}
+
+#[test]
+fn host_holds_the_log_for_a_peer_whose_apply_pauses() {
+    simulate(&[Mode::Hosted], config(), async |fleet| {
+        assert_eq!(snapshots_after_stall(fleet, ms(HUNG_AFTER_MS / 2)).await, 0);
+    });
+}
+
+#[test]
+fn host_holds_only_spare_log_for_a_peer_whose_apply_hangs() {
+    simulate(&[Mode::Hosted], config(), async |fleet| {
+        assert_eq!(snapshots_after_stall(fleet, ms(HUNG_AFTER_MS)).await, 1);
+    });
+}
+
+/// On a host the group is quiesced, so nothing else makes the leader publish its health.
+#[test]
+fn idle_leader_reports_a_late_current_snapshot_until_it_returns() {
+    simulate(BOTH_MODES, config(), async |fleet| {
+        let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
+        leader.write(1).await.unwrap();
+        let last = leader.snapshot().await.unwrap().last.index;
+        let open_time = (ms(2 * HUNG_AFTER_MS), fleet.world.any());
+        *fleet.replica(1, 1).unwrap().count.open_time.lock().unwrap() = Some(open_time);
+        let watch = leader.metrics();
+        fleet.spawn(async move { leader.open_snapshot(last).await.is_ok() });
+        for (time, fault) in [(0.9, None), (0.2, Some(HealthFault::SnapshotStalled)), (1.0, None)] {
+            fleet.world.let_pass(ms(HUNG_AFTER_MS).mul_f64(time)).await;
+            assert_eq!(watch.health().own().fault, fault);
+        }
+    });
+}
