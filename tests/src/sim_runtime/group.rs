@@ -186,6 +186,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     pub async fn converge(&self) -> Vec<u64> {
         self.until(RECOVERY_MAX, "every request to complete", || (self.open_requests() == 0).then_some(()))
             .await;
+        let deadline = self.world().elapsed() + RECOVERY_MAX;
         let (members, term, last) = loop {
             let found = self.until(RECOVERY_MAX, "all members to be equal", || self.members_if_equal()).await;
             // Metrics may be stale, so require the same result twice.
@@ -194,7 +195,13 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
                 continue;
             }
             let before = self.leader_priority();
+            let forwarded = |id: &u64| self.metrics(*id).counters.received.write_requests;
+            let forwarded_before = Vec::from_iter(found.0.iter().map(forwarded));
             self.world().let_pass(STABLE_FOR).await;
+            // A forwarded write may still be in the transport after it has ended as `Unknown`.
+            if found.0.iter().map(forwarded).ne(forwarded_before) && self.world().elapsed() < deadline {
+                continue;
+            }
             if found.0.iter().all(|id| self.metrics(*id).term == found.1) {
                 break found;
             }

@@ -53,3 +53,15 @@ fn lagging_peer_and_slow_state_machine_share_the_held_log() {
 fn leader_stays_until_its_build_counts_as_hung() {
     [144, 180].into_iter().for_each(check_seed);
 }
+
+/// A leader with a full disk hears only the witness, and the other voter has lost an election in a later term.
+#[test]
+fn full_leader_gives_way_although_a_voter_is_in_a_later_term() {
+    check_seed(42_885_880);
+}
+
+/// The transport delivers a forwarded write long after it has ended as `Unknown`, when the members are equal already.
+#[test]
+fn group_converges_after_a_late_forwarded_write() {
+    check_seed(42_886_366);
+}

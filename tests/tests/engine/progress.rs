@@ -119,6 +119,20 @@ fn voter_on_a_slow_disk_replaces_a_leader_that_is_cut_off_from_a_zone() {
     }
 }
 
+/// Node 2 hears its leader, so it ignores the term of node 3's campaign.
+#[test]
+fn member_in_a_later_term_does_not_keep_a_stuck_leader_in_place() {
+    let mut cluster = Cluster::with_layout("aab", 2, Config::default());
+    cluster.sends_advisories = true;
+    cluster.elect(1);
+    cluster.cut(1, 3);
+    cluster.step(3, Input::ForceCampaign);
+    cluster.settle();
+    assert!(cluster.is_leader(1) && cluster.term(2) < cluster.term(3));
+    cluster.write(1, 7);
+    cluster.run_until(30_000, "a commit", |cluster| cluster.commands(3) == [7]);
+}
+
 #[test]
 fn new_learner_is_not_promoted_while_its_backlog_is_in_flight() {
     let mut cluster = voters(3);

@@ -73,8 +73,9 @@ impl<C: TypeConfig> Policy<C> {
         }
     }
 
-    /// Counts a response, unless its sender is in a later term and so would not elect this node. That term is not adopted either, because
-    /// it would depose a working leader.
+    /// Counts a response, without adopting a later term, which would depose a working leader. A sender in a later term would
+    /// spoil the first election. That is too high a price for a priority, but not for replacing a stuck leader: it would
+    /// never follow that leader again.
     pub(in crate::engine) fn on_trial_response(
         &mut self,
         node: &NodeView<'_, C>,
@@ -83,8 +84,9 @@ impl<C: TypeConfig> Policy<C> {
         id: u64,
     ) -> Option<Action<C>> {
         let (leader, membership) = (node.leader(), node.log.membership());
-        let is_awaited =
-            |it: &&mut TrialElection<C>| it.id == id && node.now < it.deadline && term <= node.term;
+        let is_awaited = |it: &&mut TrialElection<C>| {
+            it.id == id && node.now < it.deadline && (term <= node.term || it.purpose != Purpose::Priority)
+        };
         let (trial, leader) = self.trial.as_deref_mut().filter(is_awaited).zip(leader)?;
         let purpose = trial.purpose;
         trial.responders.insert(from);
