@@ -61,10 +61,7 @@ impl Figure {
 
 /// All figures, in the order in which they are shown.
 pub(crate) fn all() -> Vec<Figure> {
-    [end_to_end(), own_rpc(), one_group(), logs(), state_machines(), multi_raft()]
-        .into_iter()
-        .flatten()
-        .collect()
+    [end_to_end(), own_rpc(), one_group(), logs(), multi_raft()].into_iter().flatten().collect()
 }
 
 fn with_clients(what: &str, clients: u64) -> String {
@@ -163,25 +160,6 @@ fn logs() -> Vec<Figure> {
                 Figure::new("log_stores", parameters! { batch: batch }, "entries_per_s", label).against(peer),
             );
         }
-    }
-    figures
-}
-
-fn state_machines() -> Vec<Figure> {
-    let mut figures = Vec::new();
-    for (metric, what) in [
-        ("loads_per_s", "puts/s in key order"),
-        ("writes_per_s", "random puts/s"),
-        ("slowest_batch_ms", "ms for the slowest batch of random puts (lower is better)"),
-        ("reads_per_s", "random gets/s"),
-        ("snapshot_ms", "ms to build a snapshot (lower is better)"),
-        ("restart_ms", "ms to open and read (lower is better)"),
-        ("peak_mib", "peak resident MiB (lower is better)"),
-    ] {
-        let label = format!("fjall, 2 GB: {what}");
-        figures.push(
-            Figure::new("state_stores", parameters! { megabytes: 2000 }, metric, label).against("redb"),
-        );
     }
     figures
 }
