@@ -198,11 +198,11 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             let forwarded = |id: &u64| self.metrics(*id).counters.received.write_requests;
             let forwarded_before = Vec::from_iter(found.0.iter().map(forwarded));
             self.world().let_pass(STABLE_FOR).await;
-            // A forwarded write may still be in the transport after it has ended as `Unknown`.
-            if found.0.iter().map(forwarded).ne(forwarded_before) && self.world().elapsed() < deadline {
-                continue;
-            }
             if found.0.iter().all(|id| self.metrics(*id).term == found.1) {
+                // A forwarded write may still be in the transport after it has ended as `Unknown`.
+                if found.0.iter().map(forwarded).ne(forwarded_before) && self.world().elapsed() < deadline {
+                    continue;
+                }
                 break found;
             }
             // A voter with a higher priority may take over at any time.
