@@ -74,8 +74,8 @@ impl<C: TypeConfig> Policy<C> {
     }
 
     /// Counts a response, without adopting a later term, which would depose a working leader. A sender in a later term would
-    /// spoil the first election. That is too high a price for a priority, but not for replacing a stuck leader: it would
-    /// never follow that leader again.
+    /// reject the first vote request, so a trial for priority ignores it. An invited trial counts it, or a stuck leader
+    /// that cannot hear that sender would stay for good.
     pub(in crate::engine) fn on_trial_response(
         &mut self,
         node: &NodeView<'_, C>,
