@@ -124,12 +124,14 @@ fn a_released_snapshot_in_the_options_is_not_used() {
     assert_eq!(apply(&mut machine, [Command::Run(0)]).unwrap(), ["a=1 "]);
 }
 
-/// Counts the comparisons of keys, which each step in the batch or in the database makes.
+/// Counts the comparisons of keys, which each step in the batch or in the database makes. RocksDB's skip lists have random
+/// shapes, with which a count varies by a quarter, so the test compares the means of many runs.
 #[test]
 fn a_batch_of_ten_times_the_size_takes_about_ten_times_the_work() {
     fn take(db: &Transaction<'_>, mode: IteratorMode<'_>) -> Result<(), BoxError> {
         Ok(db.delete(db.iterator(mode).next().ok_or("no row")??.0)?)
     }
+    const RUNS: u64 = 20;
     type Work = fn(&Transaction<'_>, u64) -> Result<(), BoxError>;
     let works: [(&str, Work); 5] = [
         ("taking the head", |db, _| take(db, IteratorMode::Start)),
@@ -149,7 +151,9 @@ fn a_batch_of_ten_times_the_size_takes_about_ten_times_the_work() {
         }),
     ];
     for (name, work) in works {
-        let [small, large] = [100, 1000].map(|commands| {
+        // A thread's id seeds its skip lists, and is reused once the thread has ended.
+        let mut kept_open = Vec::new();
+        let mut comparisons = |commands| {
             let count = Arc::new(AtomicU64::new(0));
             let counter = count.clone();
             let compare = move |left: &[u8], right: &[u8]| {
@@ -158,11 +162,14 @@ fn a_batch_of_ten_times_the_size_takes_about_ten_times_the_work() {
             };
             let app = App::with(|options| options.set_comparator("counting", Box::new(compare)));
             let app = app.running(move |db, number| work(db, number).map(|()| String::new()));
-            let (_dir, mut machine) = app.filled(rows(1000, 1));
+            let (dir, mut machine) = app.filled(rows(1000, 1));
             count.store(0, Ordering::Relaxed);
             apply(&mut machine, (0..commands).map(Command::Run)).unwrap();
+            kept_open.push((machine, dir));
             count.load(Ordering::Relaxed)
-        });
+        };
+        let mut mean = |commands| (0..RUNS).map(|_| comparisons(commands)).sum::<u64>() / RUNS;
+        let (small, large) = (mean(100), mean(1000));
         println!("{name}: {small} and {large} comparisons");
         // Each lookup is logarithmic.
         assert!(large < 18 * small, "{name}");
