@@ -31,6 +31,8 @@ pub use receive::listener::{BindError, GrpcServer, Serving};
 pub use receive::raft_service::GrpcService;
 pub use receive::rejections::RefusedCalls;
 pub use receive::router::{Next, Services};
+#[doc(hidden)]
+pub use receive::socket::Listener;
 pub use runtime::with_tokio;
 pub use send::peer::{PeerError, PeerErrorKind, PeerStatus};
 #[cfg(feature = "tls")]

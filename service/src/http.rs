@@ -13,7 +13,8 @@ use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use tokio::net::{TcpListener, TcpStream};
+use openconsensus_network_grpc::Listener;
+use tokio::net::TcpStream;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::JoinHandle;
 
@@ -46,7 +47,7 @@ type AnyPages = Arc<dyn Fn(String) -> BoxFuture<'static, Reply> + Send + Sync>;
 /// A bound port that accepts no connections yet.
 #[derive(Debug)]
 pub struct Port {
-    listener: TcpListener,
+    listener: Listener,
 }
 
 /// A running HTTP server. Dropping it closes the port.
@@ -66,7 +67,7 @@ impl Port {
     /// Binding fails, or the address is not loopback.
     pub async fn bind(address: Option<&str>, what: &str, insecure: bool) -> Result<Option<Self>> {
         let Some(address) = address else { return Ok(None) };
-        let listener = TcpListener::bind(address).await.map_err(|error| Failure {
+        let listener = Listener::bind(address).await.map_err(|error| Failure {
             exit: Exit::of_listening(&error),
             text: format!("cannot listen on {address} for {what}: {error}"),
         })?;
@@ -119,7 +120,7 @@ impl Drop for Telling {
     }
 }
 
-async fn accept(listener: TcpListener, pages: AnyPages) {
+async fn accept(listener: Listener, pages: AnyPages) {
     let (connections, is_crowded) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), watch::Sender::new(false));
     loop {
         match listener.accept().await {

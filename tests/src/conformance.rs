@@ -84,7 +84,7 @@ mod state_machine;
 mod verdict;
 mod witness;
 
-pub use address::unused_address;
+pub use address::{address_to_bind, unused_address};
 pub use cluster::check_cluster;
 pub use codec::check_codec;
 pub use groups::{GroupsFactory, check_groups};

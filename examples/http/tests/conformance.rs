@@ -9,7 +9,7 @@ use openconsensus::{ByteNetwork, ByteTransport, Config, PostcardCodec, Raft, Rec
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{MemLog, MemStateMachine};
 use openconsensus_tests::conformance::{
-    KvSamples, NetworkFactory, NetworkLimits, Samples, Started, check_network, unused_address,
+    KvSamples, NetworkFactory, NetworkLimits, Samples, Started, address_to_bind, check_network,
 };
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 type Network = ByteNetwork<Kv, PostcardCodec>;
 
 async fn listen(id: u64, address: Option<&String>) -> Started<Kv, Network, JoinHandle<()>> {
-    let listener = TcpListener::bind(address.cloned().unwrap_or_else(unused_address)).await.unwrap();
+    let listener = TcpListener::bind(address_to_bind(address)).await.unwrap();
     let node = listener.local_addr().unwrap().to_string();
     let network = Network::new(TokioRuntime, Http::default(), "test", id, node.clone());
     Started { endpoint: tokio::spawn(serve(listener, network.clone())), network, node }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use openconsensus::{Receiver, RequestNetwork, RequestNetworkLimits, SmolRuntime};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_tests::conformance::{
-    KvSamples, NetworkFactory, Samples, Started, check_network, unused_address,
+    KvSamples, NetworkFactory, Samples, Started, address_to_bind, check_network,
 };
 use smol::Task;
 use smol::net::TcpListener;
@@ -56,7 +56,7 @@ impl NetworkFactory<Kv> for Endpoints {
         receiver: Arc<dyn Receiver<Kv>>,
     ) -> Started<Kv, Self::Network, Task<()>> {
         let tcp = Tcp { cluster: "test".into(), id };
-        let listener = TcpListener::bind(place.cloned().unwrap_or_else(unused_address)).await.unwrap();
+        let listener = TcpListener::bind(address_to_bind(place)).await.unwrap();
         let node = listener.local_addr().unwrap().to_string();
         let endpoint = smol::spawn(tcp.clone().serve(listener, receiver.clone()));
         let network = RequestNetwork::new(SmolRuntime, tcp, RequestNetworkLimits::default());

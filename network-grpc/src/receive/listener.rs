@@ -10,7 +10,6 @@ use std::time::Duration;
 use async_compat::CompatExt as _;
 use futures::{Stream, stream};
 use openconsensus::{EntryCodec, TypeConfig};
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -24,13 +23,14 @@ use crate::receive::admission::{Admission, Connection};
 use crate::receive::raft_service::{AnyService, GrpcService};
 use crate::receive::rejections::Rejections;
 use crate::receive::router::{Router, Services};
+use crate::receive::socket::Listener;
 use crate::runtime::with_tokio;
 use crate::tls::Tls;
 
 /// A bound listener. Connections wait in its backlog until it is served. Outside tokio, it uses the private runtime of [`with_tokio`].
 #[derive(Debug)]
 pub struct GrpcServer {
-    listener: TcpListener,
+    listener: Listener,
     local_addr: SocketAddr,
     tls: Option<Tls>,
     calls_max: NonZeroU32,
@@ -87,7 +87,7 @@ impl GrpcServer {
             io::ErrorKind::AddrInUse => BindError::Occupied { address: address.to_owned() },
             _ => BindError::Refused { address: address.to_owned(), error },
         };
-        let listener = TcpListener::bind(address).compat().await.map_err(failed)?;
+        let listener = Listener::bind(address).compat().await.map_err(failed)?;
         let local_addr = listener.local_addr().map_err(failed)?;
         Ok(Self { listener, local_addr, tls: None, calls_max: CALLS_MAX, is_exempt: |_| false })
     }
@@ -211,10 +211,7 @@ impl GrpcServer {
 }
 
 /// The stream of accepted and admitted connections.
-fn incoming(
-    listener: TcpListener,
-    admission: Admission,
-) -> impl Stream<Item = io::Result<Connection>> + Send {
+fn incoming(listener: Listener, admission: Admission) -> impl Stream<Item = io::Result<Connection>> + Send {
     stream::unfold((listener, admission), |(listener, mut admission)| async move {
         loop {
             let admitted = match listener.accept().await {

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::future::try_join_all;
+use openconsensus_network_grpc::Listener;
 use tempfile::TempDir;
 
 use crate::client::Connection;
@@ -60,8 +62,8 @@ impl<P: Service> Cluster<P> {
             return Err(Failure::usage("a cluster needs at least one node"));
         }
         let directory = tempfile::tempdir()?;
-        let (listeners, addresses): (Vec<_>, Vec<_>) =
-            (0..count).map(|_| free_port()).collect::<Result<_>>()?;
+        let ports = try_join_all((0..count).map(|_| free_port())).await?;
+        let (listeners, addresses): (Vec<_>, Vec<_>) = ports.into_iter().unzip();
         let mut members = Vec::new();
         for ((id, address), listener) in (1_u64..).zip(&addresses).zip(listeners) {
             let builder =
@@ -154,14 +156,15 @@ impl<P: Service> fmt::Debug for Cluster<P> {
 }
 
 /// Binds a port that this process has not handed out before, because a stopped node does not hold its own.
-fn free_port() -> Result<(TcpListener, String)> {
+async fn free_port() -> Result<(Listener, String)> {
     static USED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut used = USED.lock().unwrap_or_else(PoisonError::into_inner);
     let first = fastrand::u16(PORTS);
-    let mut unused = (first..PORTS.end).chain(PORTS.start..first).filter(|port| used.insert(*port));
-    let listener = unused.find_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok());
-    let listener =
-        listener.ok_or_else(|| Failure::fatal(format!("no loopback port in {PORTS:?} is free")))?;
-    let address = listener.local_addr()?.to_string();
-    Ok((listener, address))
+    for port in (first..PORTS.end).chain(PORTS.start..first) {
+        let is_unused = USED.lock().unwrap_or_else(PoisonError::into_inner).insert(port);
+        if is_unused && let Ok(listener) = Listener::bind((Ipv4Addr::LOCALHOST, port)).await {
+            let address = listener.local_addr()?.to_string();
+            return Ok((listener, address));
+        }
+    }
+    Err(Failure::fatal(format!("no loopback port in {PORTS:?} is free")))
 }

@@ -1,14 +1,18 @@
 //! Loopback addresses that stay free while their node is stopped.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use tokio::net::TcpSocket;
 
 /// Below the ports that operating systems assign by themselves.
 const PORTS: Range<u16> = 10_000..19_000;
+
+/// How long a stopped node's port may stay in use.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
@@ -26,6 +30,25 @@ pub fn unused_address() -> String {
     let mut addresses = ports.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     let free = addresses.find(|address| is_free(*address) && returned.insert(address.port()));
     free.unwrap_or_else(|| panic!("found no free port in {PORTS:?}")).to_string()
+}
+
+/// Returns the address at which [`NetworkFactory::start`](super::NetworkFactory::start) listens: `place`, or else an [`unused_address`].
+///
+/// It blocks until the port of `place` is free, for at most five seconds. If another test spawns a process, that process
+/// keeps a closed listener open until it executes its program.
+///
+/// # Panics
+///
+/// As `unused_address`.
+pub fn address_to_bind(place: Option<&String>) -> String {
+    let Some(place) = place else { return unused_address() };
+    if let Ok(address) = place.parse::<SocketAddrV4>() {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        while !is_free(address.into()) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(1)); // paces the polling
+        }
+    }
+    place.clone()
 }
 
 /// Binds without listening, because a child process that another thread is spawning would keep a listener open.

@@ -48,7 +48,7 @@ pub trait NetworkFactory<C: TypeConfig>: Samples<C> {
     fn runtime(&self) -> Self::Runtime;
 
     /// Starts node `id`, which passes messages, snapshots and unreachable reports to `receiver`. It listens at `place`
-    /// if given, and otherwise at an address that no node has used, such as an [`unused_address`](super::unused_address).
+    /// if given, and otherwise at an address that no node has used, as [`address_to_bind`](super::address_to_bind) chooses.
     fn start(
         &self,
         id: C::NodeId,

@@ -1,12 +1,14 @@
 //! The gRPC network and the in-memory network.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use openconsensus::{AsyncRuntime, Receiver, TokioRuntime};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Serving};
 use openconsensus_tests::conformance::{
-    KvSamples, NetworkFactory, NetworkLimits, Samples, Started, check_network, unused_address,
+    KvSamples, NetworkFactory, NetworkLimits, Samples, Started, address_to_bind, check_network,
+    unused_address,
 };
 use openconsensus_tests::sim_runtime::Sim;
 use openconsensus_tests::{MemNetwork, MemNetworkNode};
@@ -51,6 +53,18 @@ impl NetworkFactory<Kv> for Grpc {
 #[tokio::test(flavor = "multi_thread")]
 async fn grpc_network_conforms() {
     check_network(&Grpc).await.assert_passed_except(&[]);
+}
+
+#[test]
+fn a_restart_waits_until_the_last_copy_of_its_listener_is_closed() {
+    let address = address_to_bind(None);
+    let inherited = std::net::TcpListener::bind(&address).unwrap();
+    std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_millis(50)); // paces the child's start
+        drop(inherited);
+    });
+    assert_eq!(address_to_bind(Some(&address)), address);
+    std::net::TcpListener::bind(&address).unwrap();
 }
 
 /// One in-memory network for all nodes, on tokio or in the simulator.

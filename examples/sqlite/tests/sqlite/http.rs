@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use openconsensus::{ByteNetwork, Receiver, TokioRuntime};
 use openconsensus_tests::conformance::{
-    NetworkFactory, OnDisk, Started, check_cluster, check_network, unused_address,
+    NetworkFactory, OnDisk, Started, address_to_bind, check_cluster, check_network,
 };
 use sqlite_cluster::http::{Http, serve};
 use sqlite_cluster::{App, Codec};
@@ -27,7 +27,7 @@ impl NetworkFactory<App> for Parts {
         address: Option<&String>,
         receiver: Arc<dyn Receiver<App>>,
     ) -> Started<App, Self::Network, JoinHandle<()>> {
-        let listener = TcpListener::bind(address.cloned().unwrap_or_else(unused_address)).await.unwrap();
+        let listener = TcpListener::bind(address_to_bind(address)).await.unwrap();
         let node = listener.local_addr().unwrap().to_string();
         let network = ByteNetwork::new(TokioRuntime, Http::default(), "test", id, node.clone());
         network.attach_receiver(receiver);

@@ -9,10 +9,10 @@ use std::time::Duration;
 use clap::Parser;
 use openconsensus::MembershipChange::Remove;
 use openconsensus_harness::poll;
+use openconsensus_network_grpc::Listener;
 use openconsensus_service::cli::{QueryArgs, query};
 use openconsensus_service::client::status::cluster_status;
 use openconsensus_service::{Admin, Client, ClientOptions, Exit, NodeBuilder};
-use tokio::net::TcpListener;
 
 use super::pods::Pods;
 use crate::common::{Counters, INTERVAL, TIMEOUT, add, options};
@@ -356,11 +356,8 @@ async fn restored_node_that_has_served_restarts_beside_a_rehearsal() {
     for first_expected in [1, 3] {
         let mut pods = backed_up(3).await;
         swap_volumes(&mut pods, 0..3).await;
-        let other_program = if first_expected == 3 {
-            Some(TcpListener::bind(&pods.addresses[2]).await.unwrap())
-        } else {
-            None
-        };
+        let other_program =
+            if first_expected == 3 { Some(Listener::bind(&pods.addresses[2]).await.unwrap()) } else { None };
         restore(&pods, 0, 0).await;
         pods.expected = first_expected;
         pods.start([0]).await;
@@ -383,7 +380,7 @@ async fn inconclusive_check_is_repeated_and_its_refusal_is_final() {
     pods.stop(0..2).await;
     pods.wipe(2).await;
     restore(&pods, 2, 2).await;
-    let never_responds = TcpListener::bind(&pods.addresses[0]).await.unwrap();
+    let never_responds = Listener::bind(&pods.addresses[0]).await.unwrap();
     pods.start([2]).await;
     pods.stop([2]).await;
     drop(never_responds);
