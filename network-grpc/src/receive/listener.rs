@@ -232,7 +232,8 @@ fn incoming(listener: Listener, admission: Admission) -> impl Stream<Item = io::
 
 /// A running server. It holds the node's handle, which keeps the node alive.
 ///
-/// Dropping it stops the server without waiting for calls in flight.
+/// Dropping it stops the server without waiting for calls in flight, or for the port to close. To bind the port again,
+/// await [`shutdown`](Self::shutdown).
 #[must_use = "the server stops when this is dropped"]
 pub struct Serving {
     local_addr: SocketAddr,

@@ -32,10 +32,11 @@ pub fn unused_address() -> String {
     free.unwrap_or_else(|| panic!("found no free port in {PORTS:?}")).to_string()
 }
 
-/// Returns the address at which [`NetworkFactory::start`](super::NetworkFactory::start) listens: `place`, or else an [`unused_address`].
+/// Returns the address at which [`NetworkFactory::start`](super::NetworkFactory::start) listens: for a new node an [`unused_address`],
+/// and for a restarting node `place`, its previous address.
 ///
-/// It blocks until the port of `place` is free, for at most five seconds. If another test spawns a process, that process
-/// keeps a closed listener open until it executes its program.
+/// A child process that another test spawns holds a copy of the previous listener until it executes its program. So if
+/// `place` is an IPv4 address, this function blocks the thread until the port is free. After five seconds, it returns anyway.
 ///
 /// # Panics
 ///
