@@ -13,7 +13,8 @@ use rocksdb::{CStrLike, ColumnFamily, FlushOptions, ReadOptions, ReadTier, Write
 use crate::application::Db;
 use crate::compaction::Compactions;
 use crate::error::{SPACE_REMEDY, into_io};
-use crate::ffi::max_open_files;
+use crate::ffi::{max_open_files, set_max_open_files};
+use crate::options::OPEN_FILES_MIN;
 use crate::scan::full_scan;
 use crate::schema::{APPLIED, FAMILY_PREFIX, FORMAT, RECORDS, Schema, decode_applied};
 
@@ -58,6 +59,17 @@ impl Database {
             self.db.raw_iterator_cf_opt(family, options).seek(table.start_key.unwrap_or_default());
         }
         Ok(())
+    }
+
+    /// Keeps a quarter of the bound on open files, for the remaining readers. The database that replaces this one needs the descriptors.
+    pub(crate) fn release_descriptors(&self) {
+        let bound = max_open_files(&self.schema.options);
+        if bound > OPEN_FILES_MIN
+            && let Err(error) = set_max_open_files(&self.db, (bound / 4).max(OPEN_FILES_MIN))
+        {
+            // RocksDB applies the bound before it writes its options file, which is the step that can fail.
+            tracing::debug!(%error, "cannot record the options of a replaced database");
+        }
     }
 
     pub(crate) fn records(&self) -> &ColumnFamily {

@@ -24,6 +24,18 @@ pub(crate) fn max_open_files(options: &Options) -> i32 {
     unsafe { sys::rocksdb_options_get_max_open_files(options.as_raw_ptr()) }
 }
 
+/// Changes the bound of an open database, which closes the unused tables above it. `count` must exceed 10.
+pub(crate) fn set_max_open_files(db: &DB, count: i32) -> Result<(), String> {
+    let digits = format!("{count}\0");
+    let (key, value) = (c"max_open_files".as_ptr(), digits.as_ptr().cast());
+    let mut error = ptr::null_mut();
+    // SAFETY: `db` and both C strings outlive the call, which leaves `error` null or sets it to a C string for us to free.
+    unsafe {
+        sys::rocksdb_set_db_options(db.as_raw_ptr(), 1, &raw const key, &raw const value, &raw mut error);
+        take_status(error)
+    }
+}
+
 /// The number by which a write batch names the family.
 pub(crate) fn family_id(family: &ColumnFamily) -> u32 {
     // SAFETY: the handle is valid while it is borrowed.

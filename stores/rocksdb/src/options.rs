@@ -20,6 +20,8 @@ const TOMBSTONE_TRIGGER: usize = 5000;
 const TOMBSTONE_WINDOW: usize = 5500;
 /// After a seek over that many tombstones in a memtable, the family's next write flushes.
 const SCAN_FLUSH_TRIGGER: u32 = 10_000;
+/// The lowest `max_open_files` that RocksDB accepts.
+pub(crate) const OPEN_FILES_MIN: i32 = 20;
 /// From this limit on open files, a database of full tables would need a terabyte to reach it.
 const AMPLE_OPEN_FILES: i32 = 16_384;
 /// Under a lower limit, tables get one in that many descriptors.

@@ -65,6 +65,7 @@ impl<C: SendConfig> State<C> {
     /// Makes the database at `path` current. Readers of the old one continue.
     pub(crate) fn switch_to(&mut self, path: &Path) -> io::Result<()> {
         let old = self.reader.database()?;
+        old.release_descriptors();
         self.reader.replace(Some(Database::open(path, old.schema.clone(), &format_of(self.reader.codec))?));
         self.removals.retain(|removal| !removal.is_finished());
         self.removals.push(thread::Builder::new().name("rocksdb removal".into()).spawn(|| {

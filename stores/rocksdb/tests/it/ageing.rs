@@ -205,6 +205,27 @@ fn a_database_may_have_more_tables_than_descriptors() {
 
 #[test]
 #[cfg(unix)]
+fn a_replaced_database_leaves_descriptors_to_the_new_one_though_a_reader_keeps_it_open() {
+    if !has_few_descriptors() {
+        return;
+    }
+    let mut app = running(|db, number| db.put(key(number), "job"));
+    app.options.set_target_file_size_base(1);
+    let (_dir, mut machine) = app.filled([]);
+    flush_each(&mut machine, 0..200);
+    let built = snapshot(&mut machine).unwrap();
+    let old_rows = machine.reader().read(|old| {
+        let count_old_rows = || old.iterator(IteratorMode::Start).map(Result::unwrap).count();
+        assert_eq!(count_old_rows(), 200);
+        block_on(machine.install_snapshot(built))?;
+        assert_eq!(count_rows(&machine), 200);
+        Ok(count_old_rows())
+    });
+    assert_eq!(old_rows.unwrap(), 200);
+}
+
+#[test]
+#[cfg(unix)]
 fn a_read_needs_no_descriptor_if_the_tables_are_within_the_bound() {
     if !has_few_descriptors() {
         return;
