@@ -163,6 +163,7 @@ impl<C: TypeConfig> Engine<C> {
             return false;
         };
         let needs_full_voter = !membership.is_quorum(|id| id == self.id() || membership.is_witness(id));
-        view.voters().iter().any(|(_, peer)| !peer.is_witness && (needs_full_voter || peer.can_take_over()))
+        let successors = view.successors();
+        successors.iter().any(|(_, peer)| !peer.is_witness && (needs_full_voter || peer.can_take_over()))
     }
 }

@@ -1,7 +1,7 @@
 //! Log time: the timestamps that leaders put on entries when clocks differ, jump or stop.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{Config, LogTime, TransferError};
+use openconsensus::{Config, LogTime, MembershipChange, TransferError};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS};
 
 use super::known_bugs::common::purging;
@@ -158,6 +158,26 @@ fn correction_of_slow_clocks_reaches_log_time_before_the_next_command() {
         let leader = cluster.leader().unwrap();
         assert_eq!(write(&mut cluster, leader), before + ms);
     }
+}
+
+/// The outgoing voters still commit the leader's commands, and can still succeed it. Found by simulator seed 23134852.
+#[test]
+fn leader_whose_clock_is_ahead_appends_no_command_while_all_other_voters_are_leaving() {
+    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
+    let before = write(&mut cluster, 1);
+    cluster.change(1, MembershipChange::SetVoters([1].into()));
+    cluster.settle_but(|message| message.is_append());
+    assert!(cluster.membership(1).is_joint());
+    let corrected = LogTime::from_millis(NOON.as_millis().saturating_add_signed(before + HOUR_MS));
+    (1..=3).for_each(|id| set_clock(&mut cluster, id, corrected));
+    let request = cluster.write(1, 2);
+    cluster.run(10 * ELECTION_TIMEOUT_MS);
+    let reply = cluster.reply(request);
+    assert!(matches!(reply, Some(Reply::NotLeader { .. })), "{reply:?}");
+
+    // The change ends before the transfer does, and a sole voter keeps its log time.
+    assert!(!cluster.membership(1).is_joint() && cluster.membership(1).voters().iter().eq(&[1]));
+    assert_eq!(write(&mut cluster, 1), before + ELECTION_MS);
 }
 
 #[test]
