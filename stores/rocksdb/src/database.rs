@@ -14,7 +14,7 @@ use crate::application::Db;
 use crate::compaction::Compactions;
 use crate::error::{SPACE_REMEDY, into_io};
 use crate::ffi::{max_open_files, set_max_open_files};
-use crate::options::OPEN_FILES_MIN;
+use crate::options::{OPEN_FILES_MIN, REPLACED_OPEN_FILES_DIVISOR};
 use crate::scan::full_scan;
 use crate::schema::{APPLIED, FAMILY_PREFIX, FORMAT, RECORDS, Schema, decode_applied};
 
@@ -61,11 +61,12 @@ impl Database {
         Ok(())
     }
 
-    /// Keeps a quarter of the bound on open files, for the remaining readers. The database that replaces this one needs the descriptors.
+    /// Lowers the bound on open files, because the database that replaces this one needs the descriptors.
     pub(crate) fn release_descriptors(&self) {
         let bound = max_open_files(&self.schema.options);
-        if bound > OPEN_FILES_MIN
-            && let Err(error) = set_max_open_files(&self.db, (bound / 4).max(OPEN_FILES_MIN))
+        let kept = (bound / REPLACED_OPEN_FILES_DIVISOR).max(OPEN_FILES_MIN);
+        if kept < bound
+            && let Err(error) = set_max_open_files(&self.db, kept)
         {
             // RocksDB applies the bound before it writes its options file, which is the step that can fail.
             tracing::debug!(%error, "cannot record the options of a replaced database");

@@ -26,6 +26,8 @@ pub(crate) const OPEN_FILES_MIN: i32 = 20;
 const AMPLE_OPEN_FILES: i32 = 16_384;
 /// Under a lower limit, tables get one in that many descriptors.
 const DESCRIPTORS_PER_TABLE: i32 = 2;
+/// A database that an install has replaced keeps its bound on open files divided by this.
+pub(crate) const REPLACED_OPEN_FILES_DIVISOR: i32 = 4;
 /// Each shard rounds its share of the open files up, so many shards would exceed the bound.
 const TABLE_CACHE_SHARD_BITS: i32 = 4;
 
