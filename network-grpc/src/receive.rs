@@ -1,6 +1,6 @@
 //! The receiving side. A call passes through these modules in order:
 //!
-//! 1. `listener` owns the port, which `socket` frees when it stops, and runs the HTTP/2 server.
+//! 1. `listener` runs the HTTP/2 server. `socket` holds its port.
 //! 2. `admission` limits the connections.
 //! 3. `router` dispatches the call to the Raft service or to a service of the application.
 //! 4. `raft_service` checks the handshake, decodes messages and delivers them to the node. `calls` keeps each lane in

@@ -1,4 +1,4 @@
-//! `Listener`: a listening socket whose port is free once it is dropped.
+//! `Listener`: a listening socket. On Linux, its port is free as soon as it is dropped.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};

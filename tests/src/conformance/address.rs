@@ -32,8 +32,8 @@ pub fn unused_address() -> String {
     free.unwrap_or_else(|| panic!("found no free port in {PORTS:?}")).to_string()
 }
 
-/// Returns the address at which [`NetworkFactory::start`](super::NetworkFactory::start) listens: for a new node an [`unused_address`],
-/// and for a restarting node `place`, its previous address.
+/// Returns the address at which [`NetworkFactory::start`](super::NetworkFactory::start) listens. A new node gets an [`unused_address`].
+/// A restarting node gets `place`, which is its previous address.
 ///
 /// A child process that another test spawns holds a copy of the previous listener until it executes its program. So if
 /// `place` is an IPv4 address, this function blocks the thread until the port is free. After five seconds, it returns anyway.
