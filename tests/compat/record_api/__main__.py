@@ -27,7 +27,9 @@ def document() -> dict[str, Json]:
     flags = {"RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": options} | directories
     packages = [f"--package={name.replace('_', '-')}" for name in CRATES]
     unified = ["-Z", "feature-unification", "--config", "resolver.feature-unification='workspace'"]
-    command = ["cargo", "doc", "--no-deps", "--lib", *packages, *unified]
+    # Unification omits a feature that only dev-dependencies enable.
+    features = "--features=openconsensus-service/fjall"
+    command = ["cargo", "doc", "--no-deps", "--lib", *packages, features, *unified]
     subprocess.run(command, cwd=ROOT, env=os.environ | flags, check=True)
     crates = {name: json.loads((ROOT / f"target/api/doc/{name}.json").read_text()) for name in CRATES}
     found = crates["openconsensus"]["format_version"]
