@@ -20,7 +20,7 @@ readonly REUSES=4
 # Every nth mutant of tests/tools/mutation/breaks is applied.
 readonly EVERY_BREAK=24
 # The release from which a rolling upgrade must work. For an older one: PREVIOUS_RELEASE=ab677ea .ci/run upgrade
-readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-d9c9af3}
+readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-207718a}
 readonly RELEASE_WITHOUT_ZONES=6790a9c RELEASE_WITHOUT_READYZ=df0c0f0
 # The gates that need speed share one optimized build.
 readonly OPTIMIZED=(--release -p openconsensus-tests -p kv -p shards --test model)
@@ -123,12 +123,15 @@ mix_sqlite_with() {
   RELEASED_SQLITE=$PWD/target/released/$1/target/debug/sqlite-cluster step cargo test --workspace --test sqlite "$2" -- --ignored
 }
 
-gate_upgrade() { # Rolling upgrades and rollbacks under load.
+gate_upgrade() { # Rolling upgrades and rollbacks under load, and the released data that `compat` omits.
   need_programs
+  SUPERSEDED_DATA=1 step cargo test --workspace --test programs data:: -- --test-threads 1
   upgrade_from "$PREVIOUS_RELEASE" rolling::a_rolling_upgrade
+  mix_sqlite_with 207718a _a_release
   mix_sqlite_with d9c9af3 _a_release
   mix_sqlite_with 5a74f3f _a_release
   mix_sqlite_with 4aa9991 mixed_with_a_release # 0.1.5, whose snapshots differ, and whose responses carry no replies
+  upgrade_from d9c9af3 rolling::a_rolling_upgrade
   upgrade_from 5a74f3f rolling::a_rolling_upgrade
   upgrade_from 4aa9991 rolling::a_rolling_upgrade
   upgrade_from c7a456d rolling::a_rolling_upgrade # 0.1.4, the last release that needs a snapshot file

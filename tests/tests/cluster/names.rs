@@ -16,8 +16,11 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use crate::{other_than, write_bulk};
 
 const TABLE: &str = include_str!("../../../openconsensus/guide/names.md");
-/// A target, and the name of a span or event, on each line.
-const RELEASED_TARGETS: &str = include_str!("../../compat/golden/d9c9af3/tracing-targets.txt");
+/// What each release added: a target, and the name of a span or event, on each line.
+const RELEASED_TARGETS: [&str; 2] = [
+    include_str!("../../compat/golden/d9c9af3/tracing-targets.txt"),
+    include_str!("../../compat/golden/207718a/tracing-targets.txt"),
+];
 
 /// One row of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -194,7 +197,8 @@ fn guide_matches_spans_and_events_in_source() {
 fn spans_and_events_keep_their_released_targets() {
     let found: BTreeSet<_> =
         core_modules().iter().flat_map(|(module, text)| targets_in(module, text)).collect();
-    let moved: Vec<_> = RELEASED_TARGETS.lines().filter(|line| !found.contains(*line)).collect();
+    let released = RELEASED_TARGETS.into_iter().flat_map(str::lines);
+    let moved: Vec<_> = released.filter(|line| !found.contains(*line)).collect();
     assert!(moved.is_empty(), "keep these targets with `target: TARGET`: {moved:#?}");
 }
 

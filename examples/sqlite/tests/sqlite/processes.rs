@@ -250,6 +250,9 @@ fn data_of_each_release_opens_and_reaches_a_new_node() {
         ("d9c9af3", "stopped"),
         ("d9c9af3", "killed"),
         ("d9c9af3", "installing"),
+        ("207718a", "stopped"),
+        ("207718a", "killed"),
+        ("207718a", "installing"),
     ] {
         let root = released(commit);
         let (dir, empty) = (root.path().join(name), TempDir::new().unwrap());

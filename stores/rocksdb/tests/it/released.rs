@@ -1,14 +1,15 @@
-//! What 0.1.7 has written opens, and programs for it compile.
+//! What 0.1.7 has written opens, and programs for it and for 0.1.8 compile.
 
 use std::collections::BTreeMap;
+use std::iter::FusedIterator;
 use std::time::Duration;
 
 use openconsensus::{Config, Raft, TokioRuntime};
-use openconsensus_rocksdb::{Db, StateView, open};
+use openconsensus_rocksdb::{Cursor, Db, Rows, StateView, open};
 use openconsensus_tests::MemNetwork;
 use rocksdb::{
-    ColumnFamily, DBIteratorWithThreadMode, DBPinnableSlice, DBRawIteratorWithThreadMode, Error, ReadOptions,
-    SnapshotWithThreadMode, WriteBatchWithTransaction,
+    ColumnFamily, DBIteratorWithThreadMode, DBPinnableSlice, DBRawIteratorWithThreadMode, DBWithThreadMode,
+    Error, ReadOptions, SingleThreaded, SnapshotWithThreadMode, WriteBatchWithTransaction,
 };
 
 use crate::*;
@@ -195,4 +196,55 @@ fn the_methods_of_rocksdbs_transaction_and_snapshot_work() {
         App::default().running(|db, _| Ok(use_transaction(db, db.cf("marks")?).map(|()| String::new())?));
     let (_dir, machine) = app.filled([Command::Run(0)]);
     assert_eq!(machine.reader().read(use_view).unwrap(), "a=1 a=2 ");
+}
+
+type Row = Result<(Box<[u8]>, Box<[u8]>), Error>;
+
+/// Names the iterators of 0.1.8, and calls their methods with their types.
+fn use_iterators<'b, 'a>(db: &'b Transaction<'a>, cf: &ColumnFamily) -> Result<(), Error> {
+    fn is_fused(_: &(impl FusedIterator<Item = Row> + Debug)) {}
+    fn is_debug(_: &impl Debug) {}
+
+    db.put("a", "1")?;
+    let mut rows: Rows<'b, 'a> = db.iterator(IteratorMode::Start);
+    is_fused(&rows);
+    db.put("b", "2")?;
+    rows.refresh(IteratorMode::End)?;
+    let cursors: [Cursor<'b, 'a>; 5] = [
+        rows.into(),
+        db.raw_iterator(),
+        db.raw_iterator_cf(cf),
+        db.raw_iterator_opt(ReadOptions::default()),
+        db.raw_iterator_cf_opt(cf, ReadOptions::default()),
+    ];
+    is_shared(&cursors);
+    is_debug(&cursors);
+    let [mut cursor, ..] = cursors;
+    cursor.refresh()?;
+    cursor.seek_to_first();
+    cursor.next();
+    assert_eq!(cursor.key(), Some(&b"b"[..]));
+    cursor.seek_to_last();
+    cursor.prev();
+    assert_eq!(cursor.value(), Some(&b"1"[..]));
+    cursor.seek("b");
+    assert!(cursor.valid() && cursor.timestamp().is_some_and(<[u8]>::is_empty));
+    cursor.seek_for_prev("aa");
+    assert_eq!(cursor.item(), Some((&b"a"[..], &b"1"[..])));
+    cursor.status()
+}
+
+#[test]
+fn the_additions_of_0_1_8_work() {
+    let _: fn(&Db) -> &DBWithThreadMode<SingleThreaded> = |db| db;
+    // `Golden` relies on the default.
+    let _: fn(&Golden, &StateView<'_, Golden>) -> Result<(), BoxError> = Application::on_load;
+
+    let app = App::default().running(|db, _| Ok(use_iterators(db, db.cf("marks")?).map(|()| String::new())?));
+    let (_dir, machine) = app.filled([Command::Run(0)]);
+    let reader = machine.reader();
+    let compacted: io::Result<()> = reader.compact_range("default", Some(b"a"), None);
+    compacted.unwrap();
+    assert_eq!(reader.read(|db| list(db.prefix_iterator("b"))).unwrap(), "b=2 ");
+    assert_eq!(reader.read(|db| list(db.prefix_iterator_cf(db.cf("default")?, "a"))).unwrap(), "a=1 ");
 }

@@ -103,3 +103,10 @@ include!("d9c9af3/harness.rs");
 include!("d9c9af3/raft.rs");
 include!("d9c9af3/service.rs");
 include!("d9c9af3/state.rs");
+
+// Only the lines that the releases above lack.
+include!("207718a/common.rs");
+include!("207718a/harness.rs");
+include!("207718a/raft.rs");
+include!("207718a/service.rs");
+include!("207718a/state.rs");

@@ -24,13 +24,13 @@ use crate::bank::{
 };
 use crate::msgpack::Shape;
 
-const RELEASES: [&str; 6] = ["6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3"];
+const RELEASES: [&str; 7] = ["6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a"];
 /// The last term in the data. One node of each kind shut down after every term, and one crashed at the end of its only run.
 const TERMS: u64 = 6;
 /// The snapshot covers this term, and the log is purged up to the one before.
 const SNAPSHOT_TERM: u64 = 3;
 /// These have a third node of each kind that stores its state once. It has no snapshot, and crashed too.
-const RELEASES_THAT_FLUSH: [&str; 3] = ["4aa9991", "5a74f3f", "d9c9af3"];
+const RELEASES_THAT_FLUSH: [&str; 4] = ["4aa9991", "5a74f3f", "d9c9af3", "207718a"];
 /// After this term, that node flushed its state, purged its log and removed its snapshot.
 const FLUSH_TERM: u64 = 4;
 

@@ -12,8 +12,18 @@ use crate::program::{ACQUIRE, DEADLINE, Program, SMALL, golden, until};
 /// The addresses that `record-data` stored in the memberships.
 const ADDRESSES: [&str; 3] = ["127.0.0.1:19471", "127.0.0.1:19472", "127.0.0.1:19473"];
 const ADDRESS: &str = ADDRESSES[0];
-const SINCE_0_1_5: [&str; 3] = ["4aa9991", "5a74f3f", "d9c9af3"];
-const SINCE_0_1_7: [&str; 1] = ["d9c9af3"];
+/// Oldest first.
+const RELEASES: [&str; 8] =
+    ["ab677ea", "6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a"];
+/// The next release has the same formats and kinds of directories, so the default tier omits these.
+const SUPERSEDED: [&str; 1] = ["d9c9af3"];
+
+/// The releases from `first` on: the superseded ones if `SUPERSEDED_DATA` is set, and otherwise the rest.
+fn since(first: &str) -> impl Iterator<Item = &'static str> {
+    let start = RELEASES.iter().position(|release| *release == first).expect("a release");
+    let wants_superseded = std::env::var_os("SUPERSEDED_DATA").is_some();
+    RELEASES.into_iter().skip(start).filter(move |release| SUPERSEDED.contains(release) == wants_superseded)
+}
 
 async fn check(program: &Program, name: &str, serve: &str, client: &str, expected: &str) {
     let serve = format!("{serve} --listen {ADDRESS}");
@@ -39,7 +49,7 @@ fn unpack(release: &str) -> (TempDir, String) {
 
 #[tokio::test]
 async fn released_data_opens_intact() {
-    for release in ["ab677ea", "6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3"] {
+    for release in since("ab677ea") {
         let (directory, expected) = unpack(release);
         let kv = Program::from_env("KV", directory.path());
         kv.run("log verify kv-wal-sigterm").await;
@@ -57,7 +67,7 @@ async fn released_data_opens_intact() {
 
 #[tokio::test]
 async fn a_released_state_without_a_snapshot_file_opens_intact() {
-    for release in SINCE_0_1_5 {
+    for release in since("4aa9991") {
         let (directory, expected) = unpack(release);
         let kv = Program::from_env("KV", directory.path());
         check(&kv, "kv-flushed", &format!("--id 1 {SMALL}"), "--endpoints", &expected).await;
@@ -73,7 +83,7 @@ async fn assert_does_not_start(program: &Program, name: &str, args: &str, reason
 
 #[tokio::test]
 async fn released_fence_checks_keep_their_outcomes() {
-    for release in SINCE_0_1_5 {
+    for release in since("4aa9991") {
         let (directory, expected) = unpack(release);
         let kv = Program::from_env("KV", directory.path());
         let beside = format!("--listen {0} --peers {ADDRESS},{0}", ADDRESSES[1]);
@@ -89,7 +99,7 @@ async fn released_fence_checks_keep_their_outcomes() {
 /// Each directory is named after the field of `fence-history` that keeps its node from serving.
 #[tokio::test]
 async fn released_fence_histories_keep_their_nodes_from_serving() {
-    for release in SINCE_0_1_7 {
+    for release in since("d9c9af3") {
         let (directory, expected) = unpack(release);
         let kv = Program::from_env("KV", directory.path());
         let beside = |own| format!("--listen {own} --peers {ADDRESS},{own}");
@@ -124,7 +134,7 @@ async fn released_fence_histories_keep_their_nodes_from_serving() {
 
 #[tokio::test]
 async fn a_released_history_conflict_keeps_its_node_stopped_and_recoverable() {
-    for release in SINCE_0_1_5 {
+    for release in since("4aa9991") {
         let (directory, expected) = unpack(release);
         let kv = Program::from_env("KV", directory.path());
         let serve = format!("--id 3 --listen {}", ADDRESSES[2]);
@@ -136,7 +146,7 @@ async fn a_released_history_conflict_keeps_its_node_stopped_and_recoverable() {
 
 #[tokio::test]
 async fn a_released_deployment_of_shards_restarts_recovers_and_restores() {
-    for release in ["6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3"] {
+    for release in since("6790a9c") {
         check_deployment(release).await;
     }
 }
@@ -225,7 +235,7 @@ fn placement(members: &str, zones: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn released_witnesses_zones_and_generated_ids_open_intact() {
-    for release in ["df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3"] {
+    for release in since("df0c0f0") {
         check_witnesses(release).await;
     }
 }

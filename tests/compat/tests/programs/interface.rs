@@ -246,7 +246,7 @@ async fn kv_keeps_its_interface() {
     seen.json("demo", &kv.run("demo --json --lines 3000 --clients 16 --kills 1").await);
     seen.assert_includes(
         "kv.txt",
-        &["d9c9af3", "5a74f3f", "4aa9991", "c7a456d", "df0c0f0", "6790a9c", "ab677ea", "e46b31e"],
+        &["207718a", "d9c9af3", "5a74f3f", "4aa9991", "c7a456d", "df0c0f0", "6790a9c", "ab677ea", "e46b31e"],
     );
 }
 
@@ -299,7 +299,7 @@ async fn lease_keeps_its_interface() {
     }
     leader.stop().await;
     seen.offline_commands(&lease, &first).await;
-    seen.assert_includes("lease.txt", &["d9c9af3", "5a74f3f", "4aa9991", "c7a456d", "df0c0f0"]);
+    seen.assert_includes("lease.txt", &["207718a", "d9c9af3", "5a74f3f", "4aa9991", "c7a456d", "df0c0f0"]);
 }
 
 #[tokio::test]
@@ -324,5 +324,5 @@ async fn shards_keeps_its_interface() {
     seen.await_route(&metrics, "/health").await;
     seen.route("metrics", &metrics, "/");
     seen.route("metrics", &metrics, "/metrics");
-    seen.assert_includes("shards.txt", &["c7a456d", "df0c0f0", "6790a9c", "ab677ea"]);
+    seen.assert_includes("shards.txt", &["207718a", "c7a456d", "df0c0f0", "6790a9c", "ab677ea"]);
 }
