@@ -5,7 +5,7 @@ readonly FULL_WAITING_GATES=(nemesis python_clients systemd kubernetes processes
 # These run beside the waiting gates at a low priority, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked package licences workflows)
 # These run last, because they would starve a gate of low priority until it times out.
-readonly FULL_BUSY_GATES=(samples opt_in shards liveness slow_targets upgrade clusters benchmarks rocksdb lmdb single_threaded model simulation fresh demo breaks)
+readonly FULL_BUSY_GATES=(samples opt_in shards liveness scorecard_full slow_targets upgrade clusters benchmarks rocksdb lmdb single_threaded model simulation fresh demo breaks)
 
 # The size of each randomized run; tests/tests/README.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
@@ -92,6 +92,10 @@ gate_ignored() { # The tests that run long, mount a disk or need promtool.
 
 gate_liveness() { # The long simulations of survivors, bursts, overload and slow nodes. With `ignored`, they could exceed a gate's time.
   cargo test --workspace --no-fail-fast -- --ignored liveness::
+}
+
+gate_scorecard_full() { # The scorecard's further cells, and all cells with all seeds.
+  cargo run --release -p openconsensus-scorecard -- check --full
 }
 
 gate_slow_targets() { # Mixed builds, nodes on the snapshot store, and all unit and power loss tests.

@@ -24,7 +24,7 @@ chapters! {
     supplied_disk embedding
     first_service service clients python service_testing changing
     deploying operating membership autopilot zones tls stores disk upgrades failures recovery health observing
-    comparing
+    comparing costs
     commands settings limits errors names faq glossary
     engine driver durability identity sessions multi_raft discovery compatibility verification benchmarks
 }

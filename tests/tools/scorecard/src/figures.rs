@@ -1,0 +1,74 @@
+//! What is measured in a cell.
+
+use std::collections::BTreeSet;
+use std::ops::{Index, IndexMut};
+
+use clap::ValueEnum;
+
+/// One number of a cell. Less is better, except for the throughput.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Figure {
+    /// The longest time for which a group had open writes and acknowledged none.
+    Gap,
+    /// The 90th percentile of the time that a write took, with its retries.
+    Wait,
+    /// Acknowledged writes per second.
+    Throughput,
+    /// Writes that were rejected for good, timed out, or have an unknown outcome.
+    Failed,
+    /// Changes of leader.
+    Leaders,
+    /// Calls of `build_snapshot`.
+    Builds,
+    /// Calls of `install_snapshot`.
+    Snapshots,
+    /// The most entries in one log.
+    Log,
+    /// The kinds of health fault that were raised on healthy nodes.
+    Faults,
+    /// The operation's duration, without the time for which it keeps a node away or a fault going.
+    Time,
+}
+
+impl Figure {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        Self::value_variants().iter().copied()
+    }
+
+    pub(crate) fn is_worse(self, value: u64, than: u64) -> bool {
+        if self == Self::Throughput { value < than } else { than < value }
+    }
+}
+
+/// A value for each figure.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Figures<T = u64>([T; Figure::Time as usize + 1]);
+
+impl<T> Index<Figure> for Figures<T> {
+    type Output = T;
+
+    fn index(&self, figure: Figure) -> &T {
+        &self.0[figure as usize]
+    }
+}
+
+impl<T> IndexMut<Figure> for Figures<T> {
+    fn index_mut(&mut self, figure: Figure) -> &mut T {
+        &mut self.0[figure as usize]
+    }
+}
+
+/// The result of one cell with one seed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outcome {
+    pub figures: Figures,
+    /// The names of the faults and errors.
+    pub notes: BTreeSet<String>,
+}
+
+/// The values of a figure in these outcomes, in ascending order.
+pub(crate) fn sorted(outcomes: &[Outcome], figure: Figure) -> Vec<u64> {
+    let mut values = Vec::from_iter(outcomes.iter().map(|outcome| outcome.figures[figure]));
+    values.sort_unstable();
+    values
+}

@@ -1,0 +1,120 @@
+//! The operations, and what each presupposes of its surroundings.
+
+use clap::ValueEnum;
+
+use crate::surroundings::{KIB, Load, MINUTE, SECOND, Sickness, Surroundings};
+
+/// How long a restarted node is down.
+pub(crate) const DOWNTIME: u64 = SECOND;
+/// How long a follower is partitioned.
+pub(crate) const PARTITION: u64 = 20 * SECOND;
+/// How long a follower is down for maintenance.
+pub(crate) const MAINTENANCE: u64 = 20 * MINUTE;
+/// How long, and how many of the calls fail in [`Operation::FailingCalls`].
+pub(crate) const FAILING_CALLS: u64 = 40 * SECOND;
+pub(crate) const FAILING_CALLS_PERCENT: u64 = 5;
+
+/// What happens in a cell. Node 1 leads before, unless it is the one that returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "snake_case")]
+pub(crate) enum Operation {
+    Nothing,
+    RestartFollower,
+    RestartLeader,
+    RollingRestart,
+    CrashLeader,
+    AddVoter,
+    ReplaceFollower,
+    ReplaceLeader,
+    NewMachines,
+    Transfer,
+    Partition,
+    Backup,
+    /// A follower is down for [`MAINTENANCE`].
+    Maintenance,
+    /// A follower returns after it has missed so many small commands that the others have compacted their logs.
+    MissEntries,
+    /// A follower returns after it has missed a few large commands.
+    MissBytes,
+    /// The same over 100 Mbit/s, and the operator at once tries to transfer leadership to it.
+    TransferToLagging,
+    /// Some calls fail for a while. It ends when the throughput is back.
+    FailingCalls,
+    /// The leader falls sick. It ends when a healthy voter leads, if there is one.
+    FallSick,
+    /// The same, in an idle group that started on very slow disks a minute ago. The leader also loses one link,
+    /// so that commits need its disk.
+    FallSickAfterSlowStart,
+    /// The leader crashes, and only a paused voter can win. It ends when another voter leads.
+    StandIn,
+    /// The preferred voter returns. It ends when that voter leads, unless it is sick.
+    PreferredReturns,
+    /// The same, in a group that is idle at first.
+    PreferredReturnsIdle,
+    /// It returns, but reaches only the leader, out of five voters.
+    PreferredReachesLeader,
+    /// It returns, and crashes two seconds after each start.
+    PreferredCrashesEarly,
+    /// It returns, and crashes six seconds after each start.
+    PreferredCrashesLate,
+    /// The voters of the two highest of three ranks return together.
+    RanksReturn,
+}
+
+/// Commands that a follower misses.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Missed {
+    pub commands: u64,
+    pub command_bytes: u64,
+}
+
+impl Operation {
+    /// The surroundings to which a cell adds its causes.
+    pub(crate) fn surroundings(self) -> Surroundings {
+        let mut it = Surroundings::default();
+        let watched = Surroundings { load: Load::Paced { period: 100 }, watch: 100 * SECOND, ..it };
+        let preferred = Surroundings { priorities: &[1], ..watched };
+        match self {
+            Self::Nothing
+            | Self::RestartFollower
+            | Self::RestartLeader
+            | Self::RollingRestart
+            | Self::CrashLeader
+            | Self::AddVoter
+            | Self::ReplaceFollower
+            | Self::ReplaceLeader
+            | Self::NewMachines
+            | Self::Transfer
+            | Self::Partition
+            | Self::Backup
+            | Self::MissBytes
+            | Self::FailingCalls => {}
+            // A snapshot must not be the cheaper way.
+            Self::MissEntries => (it.costs.build, it.costs.stream) = (10 * SECOND, 5 * SECOND),
+            Self::Maintenance => it.load = Load::Paced { period: SECOND },
+            Self::TransferToLagging => it.costs.uplink_bytes_per_ms = 12_500,
+            Self::FallSick => it = watched,
+            Self::FallSickAfterSlowStart => it.warm_up = 0,
+            Self::StandIn => {
+                it.paused = Some(2);
+                it.sickness = Some((Sickness::SlowDisk, &[3]));
+            }
+            Self::PreferredReturns | Self::PreferredCrashesEarly | Self::PreferredCrashesLate => {
+                it = preferred
+            }
+            Self::PreferredReturnsIdle => it = Surroundings { warm_up: 0, ..preferred },
+            Self::PreferredReachesLeader => it = Surroundings { voters: 5, watch: 45 * SECOND, ..preferred },
+            Self::RanksReturn => {
+                it = Surroundings { voters: 5, priorities: &[2, 1], watch: 45 * SECOND, ..preferred };
+            }
+        }
+        it
+    }
+
+    /// What node 3 has missed when the operation begins.
+    pub(crate) fn missed(self) -> Option<Missed> {
+        let entries = (self == Self::MissEntries).then_some(Missed { commands: 120_000, command_bytes: 100 });
+        let has_bytes = matches!(self, Self::MissBytes | Self::TransferToLagging);
+        entries.or(has_bytes.then_some(Missed { commands: 810, command_bytes: 64 * KIB }))
+    }
+}

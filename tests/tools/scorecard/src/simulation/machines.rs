@@ -1,0 +1,128 @@
+//! Starts, finds and stops the nodes of the machines.
+
+use std::ops::RangeInclusive;
+
+use anyhow::{Context, ensure};
+use futures::future::join_all;
+use openconsensus::{ByteNetwork, Config, GroupId, Groups, Host, PostcardCodec, Raft, RoleName};
+
+use super::stores::{App, Disk};
+use super::transport::Transport;
+use super::world::{POLL, Runtime, machine, now, sleep, surroundings, world};
+
+/// The group of a machine that runs no host.
+const SOLE_GROUP: GroupId = 1;
+const TRANSFERS_AT_ONCE: usize = 16;
+
+pub(super) type Network = ByteNetwork<App, PostcardCodec>;
+
+/// What runs on a machine.
+#[derive(Clone)]
+pub(super) struct Process {
+    pub network: Network,
+    nodes: Nodes,
+}
+
+#[derive(Clone)]
+enum Nodes {
+    One(Raft<App>),
+    Many(Host<App>),
+}
+
+impl Process {
+    fn node(&self, group: GroupId) -> Option<Raft<App>> {
+        match &self.nodes {
+            Nodes::One(raft) => Some(raft.clone()),
+            Nodes::Many(host) => host.get(group),
+        }
+    }
+}
+
+pub(super) fn groups() -> RangeInclusive<GroupId> {
+    SOLE_GROUP..=surroundings().groups
+}
+
+pub(super) fn node(id: u64, group: GroupId) -> anyhow::Result<Raft<App>> {
+    let node = machine(id, |machine| machine.process.as_ref()?.node(group));
+    node.with_context(|| format!("machine {id} runs no node of group {group}"))
+}
+
+/// The running nodes of a group.
+pub(super) fn nodes(group: GroupId) -> Vec<Raft<App>> {
+    world(|world| {
+        world.machines.values().filter_map(|machine| machine.process.as_ref()?.node(group)).collect()
+    })
+}
+
+/// The node that leads in the latest term.
+pub(super) fn leader(group: GroupId) -> Option<Raft<App>> {
+    let leaders = nodes(group).into_iter().filter(|node| node.metrics().latest().role == RoleName::Leader);
+    leaders.max_by_key(|node| node.metrics().latest().term)
+}
+
+/// Whether each group has a leader that satisfies `condition`.
+pub(super) fn all_leaders(condition: impl Fn(&Raft<App>) -> bool) -> bool {
+    groups().all(|group| leader(group).is_some_and(|leader| condition(&leader)))
+}
+
+/// Whether each group has a leader that no voter outranks.
+pub(super) fn preferred_voter_leads() -> bool {
+    all_leaders(|leader| {
+        let metrics = leader.metrics().latest();
+        let priority = |id| metrics.membership.membership.node(id).copied();
+        world(|world| world.machines.keys().all(|id| priority(*id) <= priority(leader.id())))
+    })
+}
+
+pub(super) async fn start(id: u64) -> anyhow::Result<()> {
+    let it = surroundings();
+    let network = Network::new(Runtime, Transport(id), "scorecard", id, it.priority(id));
+    let nodes = if it.groups == 1 {
+        let (log, state) = Disk(id).open(SOLE_GROUP, id).await?;
+        let raft = Raft::start(id, Config::default(), Runtime, network.clone(), log, state).await?;
+        raft.pause_elections(it.paused == Some(id))?;
+        network.attach(&raft);
+        Nodes::One(raft)
+    } else {
+        let host = Host::start(id, Config::default(), Runtime, network.clone(), Disk(id)).await?;
+        network.attach_host(&host);
+        Nodes::Many(host)
+    };
+    machine(id, |machine| {
+        machine.process = Some(Process { network, nodes });
+        machine.back_at = machine.back_at.max(now());
+    });
+    Ok(())
+}
+
+/// Stops a machine's nodes without notice to their peers, as a crash does.
+pub(super) async fn stop(id: u64) {
+    match machine(id, |machine| machine.process.take()).map(|process| process.nodes) {
+        Some(Nodes::One(raft)) => raft.shutdown().await,
+        Some(Nodes::Many(host)) => host.shutdown().await,
+        None => {}
+    }
+}
+
+/// Transfers a machine's leaderships, and stops it.
+pub(super) async fn stop_gracefully(id: u64) -> anyhow::Result<()> {
+    match machine(id, |machine| machine.process.clone()).context("the machine is down")?.nodes {
+        Nodes::One(raft) => drop(raft.leave().await?),
+        Nodes::Many(host) => {
+            let failures = host.hand_over(TRANSFERS_AT_ONCE).await;
+            ensure!(failures.is_empty(), "transfers have failed: {failures:?}");
+        }
+    }
+    stop(id).await;
+    Ok(())
+}
+
+/// Waits until each running node has served a linearizable read, and so has applied all that was committed.
+pub(super) async fn until_all_serve() {
+    let serves = async |node: Raft<App>| {
+        while node.read().await.is_err() {
+            sleep(POLL).await;
+        }
+    };
+    join_all(groups().flat_map(nodes).map(serves)).await;
+}

@@ -1,0 +1,245 @@
+//! The application and its stores, which take the time that the surroundings say, and keep no data but the log.
+
+use std::io;
+use std::ops::Range;
+
+use futures::{StreamExt, TryStreamExt, future, stream};
+use openconsensus::{
+    AppliedState, ApplyBatch, BoxFuture, Entries, FreeSpace, GroupId, Groups, HardState, Index, LogId,
+    LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta, TypeConfig,
+    snapshot_stream,
+};
+use openconsensus_memstore::MemLog;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::world::{costs, machine, sleep, surroundings, world};
+use crate::figures::Figure;
+use crate::surroundings::{SLOW_CALL, Sickness};
+
+const FREE_BYTES: u64 = 500 << 30;
+/// A snapshot's stream has a chunk of this size in each period.
+const CHUNK_BYTES: usize = 64 << 10;
+const CHUNK_PERIOD: u64 = 250;
+
+/// A node's address is its election priority.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct App;
+
+impl TypeConfig for App {
+    type Command = Put;
+    type Response = ();
+    type NodeId = u64;
+    type Node = u32;
+
+    fn command_bytes(put: &Put) -> u64 {
+        put.0
+    }
+
+    fn election_priority(_id: u64, priority: &u32) -> u32 {
+        *priority
+    }
+}
+
+/// A command of this many bytes, which exist only in its encoding.
+#[derive(Clone, Debug)]
+pub(super) struct Put(pub u64);
+
+impl Serialize for Put {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&vec![0; self.0 as usize])
+    }
+}
+
+impl<'de> Deserialize<'de> for Put {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(|bytes| Self(bytes.len() as u64))
+    }
+}
+
+/// What a machine stores for one group.
+#[derive(Default)]
+pub(super) struct Replica {
+    pub log: MemLog<App>,
+    pub state: AppliedState<App>,
+    pub snapshot: Option<SnapshotMeta<App>>,
+}
+
+/// The stores of the machine with this id.
+pub(super) struct Disk(pub u64);
+
+impl Groups<App> for Disk {
+    type Log = Log;
+    type StateMachine = State;
+
+    async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
+        Ok(machine(self.0, |machine| machine.replicas.keys().map(|group| (*group, self.0)).collect()))
+    }
+
+    async fn open(&self, group: GroupId, id: u64) -> io::Result<(Log, State)> {
+        let state = State { id, group };
+        if surroundings().is_in_memory {
+            state.replica(|it| {
+                it.state = it.snapshot.as_ref().map(SnapshotMeta::applied_state).unwrap_or_default()
+            });
+        }
+        Ok((Log { id, group, inner: state.replica(|replica| replica.log.clone()) }, state))
+    }
+
+    async fn remove(&self, group: GroupId) -> io::Result<()> {
+        machine(self.0, |machine| machine.replicas.remove(&group));
+        Ok(())
+    }
+}
+
+pub(super) struct Log {
+    id: u64,
+    group: GroupId,
+    inner: MemLog<App>,
+}
+
+impl Log {
+    async fn fsync(&self) {
+        suffer(self.id, Sickness::SlowDisk, Sickness::HungDisk).await;
+        sleep(costs().fsync).await;
+    }
+}
+
+impl RaftLogStorage<App> for Log {
+    type Reader = Reader;
+
+    fn reader(&self) -> Reader {
+        Reader { inner: self.inner.reader(), is_connected: false }
+    }
+
+    async fn load(&mut self) -> io::Result<LogState<App>> {
+        self.inner.load().await
+    }
+
+    async fn save_hard_state(&mut self, state: HardState<App>) -> io::Result<()> {
+        self.fsync().await;
+        self.inner.save_hard_state(state).await
+    }
+
+    async fn append(&mut self, entries: Entries<App>, commit: Index) -> io::Result<()> {
+        self.fsync().await;
+        self.inner.append(entries, commit).await?;
+        world(|world| world.meter.on_append(self.group, &self.inner.state()));
+        Ok(())
+    }
+
+    async fn truncate(&mut self, from: Index) -> io::Result<()> {
+        self.fsync().await;
+        self.inner.truncate(from).await
+    }
+
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        self.fsync().await;
+        self.inner.purge(upto).await
+    }
+
+    fn free_space(&self) -> Option<FreeSpace> {
+        surroundings().has_gauge.then(|| FreeSpace::new(FREE_BYTES))
+    }
+}
+
+/// Each clone needs a connection of its own.
+pub(super) struct Reader {
+    inner: <MemLog<App> as RaftLogStorage<App>>::Reader,
+    is_connected: bool,
+}
+
+impl Clone for Reader {
+    fn clone(&self) -> Self {
+        Self { inner: self.inner.clone(), is_connected: false }
+    }
+}
+
+impl RaftLogReader<App> for Reader {
+    async fn read(&mut self, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<App>> {
+        if !self.is_connected {
+            sleep(costs().connect).await;
+            self.is_connected = true;
+        }
+        self.inner.read(range, bytes_max).await
+    }
+}
+
+/// A database, unless the surroundings keep the state in memory.
+#[derive(Clone, Copy)]
+pub(super) struct State {
+    pub id: u64,
+    pub group: GroupId,
+}
+
+impl State {
+    pub(super) fn replica<T>(self, access: impl FnOnce(&mut Replica) -> T) -> T {
+        machine(self.id, |machine| access(machine.replicas.entry(self.group).or_default()))
+    }
+}
+
+impl RaftStateMachine<App> for State {
+    async fn applied_state(&mut self) -> io::Result<AppliedState<App>> {
+        Ok(self.replica(|replica| replica.state.clone()))
+    }
+
+    async fn apply(&mut self, batch: ApplyBatch<App>) -> io::Result<Vec<()>> {
+        let commands = batch.commands().count();
+        suffer(self.id, Sickness::SlowApply, Sickness::HungApply).await;
+        sleep(costs().apply * commands as u64).await;
+        self.replica(|replica| replica.state = batch.applied_state().clone());
+        Ok(vec![(); commands])
+    }
+
+    fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<App>>> {
+        let (this, meta) = (*self, self.replica(|replica| SnapshotMeta::of(&replica.state, None)));
+        world(|world| world.meter.count(Figure::Builds));
+        Box::pin(async move {
+            if machine(this.id, |machine| machine.sickness) == Some(Sickness::FailingBuild) {
+                return Err(io::Error::other("the build has failed"));
+            }
+            sleep(costs().build).await;
+            if this.replica(|replica| replica.snapshot.as_ref().is_none_or(|newest| newest.last <= meta.last))
+            {
+                this.replica(|replica| replica.snapshot = Some(meta.clone()));
+            }
+            Ok(meta)
+        })
+    }
+
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        if surroundings().is_in_memory { None } else { Some(Box::pin(future::ok(()))) }
+    }
+
+    async fn remove_snapshot(&mut self) -> io::Result<()> {
+        self.replica(|replica| replica.snapshot = None);
+        Ok(())
+    }
+
+    async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<App>>> {
+        let Some(meta) = self.replica(|replica| replica.snapshot.clone()) else { return Ok(None) };
+        sleep(costs().open).await;
+        let chunks = stream::iter(0..costs().stream / CHUNK_PERIOD).then(async |_| {
+            sleep(CHUNK_PERIOD).await;
+            Ok(vec![0; CHUNK_BYTES].into())
+        });
+        Ok(Some(Snapshot { meta, data: snapshot_stream(chunks) }))
+    }
+
+    async fn install_snapshot(&mut self, Snapshot { meta, mut data }: Snapshot<App>) -> io::Result<()> {
+        world(|world| world.meter.count(Figure::Snapshots));
+        while data.try_next().await?.is_some() {}
+        sleep(costs().stream).await;
+        self.replica(|replica| (replica.state, replica.snapshot) = (meta.applied_state(), Some(meta)));
+        Ok(())
+    }
+}
+
+/// Delays a call on the machine `id`, if that has one of these sicknesses.
+async fn suffer(id: u64, slow: Sickness, hung: Sickness) {
+    let sickness = machine(id, |machine| machine.sickness);
+    if sickness == Some(slow) {
+        sleep(SLOW_CALL).await;
+    } else if sickness == Some(hung) {
+        future::pending::<()>().await;
+    }
+}

@@ -1,0 +1,64 @@
+//! A transport with latency, bandwidth, partitions and failing calls.
+
+use std::io;
+
+use openconsensus::ByteTransport;
+
+use super::machines::Network;
+use super::stores::App;
+use super::world::{costs, machine, now, sleep, world};
+
+/// The time for which one call has the uplink, before the others get their turn.
+const TURN: u64 = 4;
+const US_PER_MS: u64 = 1000;
+
+/// The transport of the machine with this id.
+pub(super) struct Transport(pub u64);
+
+impl ByteTransport<App> for Transport {
+    async fn call(&self, to: u64, _priority: &u32, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        let (from, bytes) = (self.0, request.len() as u64);
+        // A stopped process sends nothing more.
+        server(from)?;
+        carry(from, to, if server(to).is_ok() { bytes } else { 0 }).await;
+        let is_rejected = costs().call_bytes_max.is_some_and(|limit| limit < bytes)
+            || fastrand::u64(..100) < costs().failing_calls_percent;
+        world(|world| world.has_failed_calls |= is_rejected);
+        let response = match server(to) {
+            Ok(_) if is_rejected => Err(io::Error::other("a proxy has rejected the call")),
+            Ok(server) => server.handle(request).await,
+            Err(error) => Err(error),
+        };
+        carry(to, from, response.as_ref().map_or(0, |response| response.len() as u64)).await;
+        response
+    }
+}
+
+/// Takes the links between `id` and `peers` down for `time`.
+pub(super) fn partition(id: u64, peers: impl IntoIterator<Item = u64>, time: u64) {
+    let end = now() + time;
+    machine(id, |machine| machine.back_at = end);
+    for peer in peers {
+        world(|world| world.partitions.extend([((id, peer), end), ((peer, id), end)]));
+    }
+}
+
+fn server(id: u64) -> io::Result<Network> {
+    let network = machine(id, |machine| Some(machine.process.as_ref()?.network.clone()));
+    network.ok_or(io::ErrorKind::ConnectionRefused.into())
+}
+
+/// Carries `bytes` one way. A partition delays them until it ends, as TCP does.
+async fn carry(from: u64, to: u64, bytes: u64) {
+    let rate = costs().uplink_bytes_per_ms;
+    for sent in (0..bytes).step_by((TURN * rate) as usize) {
+        let time_us = US_PER_MS * (bytes - sent).min(TURN * rate) / rate;
+        let end_us = machine(from, |machine| {
+            machine.uplink_free_at_us = machine.uplink_free_at_us.max(US_PER_MS * now()) + time_us;
+            machine.uplink_free_at_us
+        });
+        sleep((end_us / US_PER_MS).saturating_sub(now())).await;
+    }
+    let partition_end = world(|world| world.partitions.get(&(from, to)).copied());
+    sleep(partition_end.map_or(0, |end| end.saturating_sub(now())) + costs().round_trip / 2).await;
+}

@@ -1,0 +1,206 @@
+//! The machines, network and load in which an operation runs. All times in this crate are virtual milliseconds.
+
+use clap::ValueEnum;
+
+pub(crate) const KIB: u64 = 1 << 10;
+pub(crate) const SECOND: u64 = 1000;
+pub(crate) const MINUTE: u64 = 60 * SECOND;
+/// How long a client waits for a write.
+pub(crate) const PATIENCE: u64 = 30 * SECOND;
+/// The clients of a saturating load.
+pub(crate) const CLIENTS: u64 = 16;
+/// What a call takes on a store that has become slow.
+pub(crate) const SLOW_CALL: u64 = 700;
+
+/// One way in which the surroundings differ from the plain ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "snake_case")]
+pub(crate) enum Cause {
+    Plain,
+    Far,
+    SlowFsync,
+    SlowApply,
+    BigCommands,
+    LargeState,
+    InMemory,
+    NoGauge,
+    CallErrors,
+    ThinLink,
+    LazyReader,
+    PausedVoter,
+    Preferred,
+    Forwarded,
+    Saturating,
+    Excessive,
+    ManyGroups,
+    CallLimit,
+    LongLog,
+    SlowOpen,
+    SlowBuild,
+    HugeState,
+    ItsDiskSlow,
+    ItsApplySlow,
+    ItsDiskHung,
+    ItsApplyHung,
+    ItsBuildFails,
+    AllDisksSlow,
+}
+
+/// How the clients write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Load {
+    /// A write begins once per period, whatever became of the earlier ones.
+    Paced { period: u64 },
+    /// Each of [`CLIENTS`] begins a write when its last one ends.
+    Saturating,
+    /// Writes begin twice as fast as `apply` completes them.
+    Excessive,
+}
+
+/// What is wrong with a machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sickness {
+    SlowDisk,
+    SlowApply,
+    HungDisk,
+    HungApply,
+    FailingBuild,
+}
+
+/// What the calls into the stores and the transport cost.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Costs {
+    pub round_trip: u64,
+    pub fsync: u64,
+    /// For each command.
+    pub apply: u64,
+    /// The calls of a machine share its uplink fairly.
+    pub uplink_bytes_per_ms: u64,
+    pub build: u64,
+    /// A call of `current_snapshot`.
+    pub open: u64,
+    /// Streaming a snapshot. Installing it then takes as long again.
+    pub stream: u64,
+    /// The first read of each clone of a log reader.
+    pub connect: u64,
+    pub failing_calls_percent: u64,
+    /// The transport rejects larger requests, without saying why.
+    pub call_bytes_max: Option<u64>,
+}
+
+impl Costs {
+    /// The costs while a cell is being set up.
+    pub(crate) fn negligible() -> Self {
+        Self { round_trip: 2, uplink_bytes_per_ms: 1 << 30, ..Self::default() }
+    }
+}
+
+/// Everything about a cell but its operation's steps.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Surroundings {
+    pub costs: Costs,
+    pub load: Load,
+    pub command_bytes: u64,
+    /// The commands that each group has committed before.
+    pub history: u64,
+    /// Those commands are in no log, so a new node needs a snapshot.
+    pub is_purged: bool,
+    /// The state has no `make_durable`, so a restart replays the log.
+    pub is_in_memory: bool,
+    pub has_gauge: bool,
+    /// The clients write through a follower.
+    pub is_forwarded: bool,
+    pub voters: u64,
+    /// With more than one, each machine runs a `Host`.
+    pub groups: u64,
+    /// The voter that has paused its elections.
+    pub paused: Option<u64>,
+    /// The election priorities of the first nodes. The others have 0.
+    pub priorities: &'static [u32],
+    /// What befalls which nodes when the operation begins.
+    pub sickness: Option<(Sickness, &'static [u64])>,
+    /// How long the load runs before the measurement.
+    pub warm_up: u64,
+    /// The shortest measurement.
+    pub watch: u64,
+}
+
+impl Default for Surroundings {
+    fn default() -> Self {
+        Self {
+            costs: Costs { round_trip: 2, fsync: 1, uplink_bytes_per_ms: 125_000, ..Costs::default() },
+            load: Load::Paced { period: 50 },
+            command_bytes: KIB,
+            history: 2000,
+            is_purged: false,
+            is_in_memory: false,
+            has_gauge: true,
+            is_forwarded: false,
+            voters: 3,
+            groups: 1,
+            paused: None,
+            priorities: &[],
+            sickness: None,
+            warm_up: SECOND,
+            watch: 3 * SECOND,
+        }
+    }
+}
+
+impl Surroundings {
+    pub(crate) fn add(&mut self, cause: Cause) {
+        match cause {
+            Cause::Plain => {}
+            Cause::Far => self.costs.round_trip = 20,
+            Cause::SlowFsync => self.costs.fsync = 10,
+            Cause::SlowApply => (self.costs.apply, self.history) = (25, 400),
+            Cause::BigCommands => (self.command_bytes, self.history) = (256 * KIB, 200),
+            Cause::LargeState => self.need_snapshots(10 * SECOND, 5 * SECOND),
+            Cause::InMemory => (self.is_in_memory, self.costs.apply) = (true, self.costs.apply.max(2)),
+            Cause::NoGauge => self.has_gauge = false,
+            Cause::CallErrors => self.costs.failing_calls_percent = 2,
+            Cause::ThinLink => self.costs.uplink_bytes_per_ms = 500,
+            Cause::LazyReader => self.costs.connect = 50,
+            Cause::PausedVoter => self.paused = Some(2),
+            Cause::Preferred => self.priorities = &[1],
+            Cause::Forwarded => self.is_forwarded = true,
+            Cause::Saturating => (self.load, self.command_bytes) = (Load::Saturating, 4 * KIB),
+            Cause::Excessive => {
+                (self.load, self.costs.apply) = (Load::Excessive, 40);
+                // A node learns of an overload from its callers' timeouts.
+                (self.warm_up, self.watch) = (3 * PATIENCE, 3 * MINUTE);
+            }
+            Cause::ManyGroups => (self.groups, self.history) = (40, 50),
+            Cause::CallLimit => self.costs.call_bytes_max = Some(100 * KIB),
+            Cause::LongLog => (self.history, self.command_bytes, self.costs.apply) = (15_000, 100, 1),
+            Cause::SlowOpen => (self.is_purged, self.costs.open) = (true, 8 * SECOND),
+            Cause::SlowBuild => self.need_snapshots(7 * MINUTE, SECOND),
+            Cause::HugeState => self.need_snapshots(20 * MINUTE, 2 * MINUTE),
+            Cause::ItsDiskSlow => self.sickness = Some((Sickness::SlowDisk, &[1])),
+            Cause::ItsApplySlow => self.sickness = Some((Sickness::SlowApply, &[1])),
+            Cause::ItsDiskHung => self.sickness = Some((Sickness::HungDisk, &[1])),
+            Cause::ItsApplyHung => self.sickness = Some((Sickness::HungApply, &[1])),
+            Cause::ItsBuildFails => {
+                self.sickness = Some((Sickness::FailingBuild, &[1]));
+                self.is_purged = true;
+            }
+            Cause::AllDisksSlow => self.sickness = Some((Sickness::SlowDisk, &[1, 2, 3])),
+        }
+    }
+
+    pub(crate) fn priority(&self, id: u64) -> u32 {
+        self.priorities.get(id as usize - 1).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn is_sick(&self, id: u64) -> bool {
+        self.sickness.is_some_and(|(_, nodes)| nodes.contains(&id))
+    }
+
+    fn need_snapshots(&mut self, build: u64, stream: u64) {
+        (self.is_purged, self.costs.build, self.costs.stream) = (true, build, stream);
+        if MINUTE < build {
+            // Fewer writes save CPU time.
+            self.load = Load::Paced { period: SECOND };
+        }
+    }
+}
