@@ -192,13 +192,18 @@ fn snapshot_time(it: &Surroundings) -> u64 {
 fn work(operation: Operation, it: &Surroundings, needs: Needs) -> u64 {
     let commands = backlog(operation, it, needs);
     let command_bytes = operation.missed().map_or(it.command_bytes, |missed| missed.command_bytes);
-    let replayed = if it.is_in_memory { needs.restarts * (it.history + written(it, 10 * SECOND)) } else { 0 };
-    let catch_up =
-        (commands + replayed) * it.costs.apply + wire_time(it, needs.joins.max(1) * commands * command_bytes);
+    let catch_up = commands * it.costs.apply + wire_time(it, needs.joins.max(1) * commands * command_bytes);
     let snapshots = u64::from(operation == Operation::Backup || it.is_purged && 0 < needs.joins);
     // Catching up gets only what the load leaves of the state machine and of the uplink.
     let load = written(it, SECOND);
     let busy = (load * it.costs.apply).max(wire_time(it, (2 + needs.joins) * load * it.command_bytes));
     let spare = SECOND.saturating_sub(busy).max(SECOND / 10);
-    3 * (snapshots * snapshot_time(it) + catch_up * SECOND / spare) / 2
+    let mut time = snapshots * snapshot_time(it) + catch_up * SECOND / spare;
+    if it.is_in_memory {
+        // Each restart also replays what was written during the earlier ones.
+        for _ in 0..needs.restarts {
+            time += (it.history + written(it, it.warm_up + time)) * it.costs.apply * SECOND / spare;
+        }
+    }
+    3 * time / 2
 }
