@@ -4,11 +4,11 @@
 # which always resolves to the same set.
 
 # These run after `test`, beside `compat`.
-readonly TEST_GATES=(unit own_parts listings readme power_loss scorecard)
+readonly TEST_GATES=(unit own_parts listings readme power_loss)
 # These run beside `build`, which leaves them little CPU time.
 readonly QUICK_GATES=(lock no_tokio)
 # These run beside the tests, which often wait. The gates that download are early, and `test` gets Cargo's lock first.
-readonly BACKGROUND_GATES=(fmt alerts python build_rest clippy api)
+readonly BACKGROUND_GATES=(fmt alerts python build_rest clippy api scorecard)
 
 # Targets that a plain `cargo test` skips, because they are slow to compile.
 readonly OPT_IN=(--test examples --test counters --test http --test smol --test sqlite)
@@ -38,7 +38,7 @@ gate_no_tokio() { # The core depends on tokio only through its feature; the snap
 
 gate_build_rest() { # The builds of the gates that follow `test`, so that they use its idle time.
   step cargo test --workspace --no-run --lib --test http --test sqlite --test power_loss --test programs
-  step build_binaries map kv lease shards scorecard
+  step build_binaries map kv lease shards
 }
 
 gate_clippy() { # Every target passes clippy.
@@ -86,8 +86,8 @@ gate_power_loss() { # Every store passes its suite on the supplied disk, survive
 }
 
 gate_scorecard() { # Routine operations cost no more than their ideals or than in the last release, and the tables are up to date.
-  build_binaries scorecard
-  target/debug/scorecard check
+  # An optimized build and its run take about half the CPU time of the run of a debug build.
+  cargo run --release -p openconsensus-scorecard -- check
 }
 
 gate_alerts() { # The alert rules are valid, and fire at their thresholds. `ignored` runs them on real clusters.
