@@ -23,10 +23,6 @@ const PATIENCE_MIN: Duration = RESOLUTION.saturating_mul(2 * BACKLOGS_PER_PATIEN
 /// Added for each horizon in which few callers give up, so that a wave of timeouts has no lasting effect.
 const PATIENCE_GROWTH: Duration = HORIZON.checked_div(8).unwrap();
 
-/// Rejections end this long after many callers last gave up, because those that remain may all be patient. Finding out
-/// costs about a horizon of timeouts.
-const REJECTION_MAX: Duration = HORIZON.saturating_mul(120);
-
 /// A queue whose backlog is below the horizon runs empty by chance, so it must be idle this long after it was busy.
 const IDLE_MIN: Duration = HORIZON.checked_div(4).unwrap();
 
@@ -75,21 +71,12 @@ pub struct Overload {
     start: Option<(Instant, Calls)>,
     is_lasting: bool,
     patience: Option<Duration>,
-    /// When many callers last gave up.
-    lost_at: Instant,
 }
 
 impl Overload {
     /// The state that follows `previous`.
     pub fn next(previous: Option<Self>, now: Instant, usage: Usage, calls: Calls) -> Option<Self> {
-        let new = Self {
-            busy_at: now,
-            full_since: None,
-            start: None,
-            is_lasting: false,
-            patience: None,
-            lost_at: now,
-        };
+        let new = Self { busy_at: now, full_since: None, start: None, is_lasting: false, patience: None };
         let calm_for = |time| {
             previous.filter(|it| now < it.busy_at + time).map(|it| Self {
                 full_since: None,
@@ -122,12 +109,12 @@ impl Overload {
                 _ => completed <= abandoned * COMPLETED_PER_ABANDONED,
             };
             if abandoned == 0 || !is_common {
-                let patience = self.patience.filter(|_| now < self.lost_at + REJECTION_MAX);
-                self.patience = patience.map(|time| time.saturating_add(PATIENCE_GROWTH));
+                // Rejections prevent timeouts, so their absence does not show that callers have become patient.
+                self.patience = self.patience.map(|time| time.saturating_add(PATIENCE_GROWTH));
                 self.start = Some((now, calls));
             } else if 1 < abandoned {
                 let mean = (calls.abandoned_after - before.abandoned_after).div_f64(abandoned as f64);
-                (self.patience, self.lost_at) = (self.patience_after(mean), now);
+                self.patience = self.patience_after(mean);
                 self.start = Some((now, calls));
             }
         }
@@ -166,22 +153,5 @@ impl Overload {
     /// How long the writes in flight may then queue.
     pub(crate) fn backlog(self) -> Option<Duration> {
         self.patience.map(|time| HORIZON.min(time / BACKLOGS_PER_PATIENCE))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rejections_end_a_minute_after_the_timeouts_although_the_queue_stays_full() {
-        let (start, mut calls, mut overload) = (crate::testing::start(), Calls::default(), None);
-        let rejects = Vec::from_iter((0..130).map(|horizon| {
-            calls.completed += 100;
-            calls.abandon(if horizon == 1 { 100 } else { 0 }, 2 * HORIZON);
-            overload = Overload::next(overload, start + HORIZON * horizon, Usage::Full, calls);
-            overload.unwrap().loses_callers()
-        }));
-        assert_eq!(rejects, Vec::from_iter((0..130).map(|horizon| (1..=120).contains(&horizon))));
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::FutureExt;
+use futures::future::{Either, join, join_all, select};
 use openconsensus::{Config, HealthFault, NodeOptions, Term, WriteError};
 use openconsensus_tests::sim_runtime::for_seeds;
 
@@ -50,6 +51,26 @@ async fn overload(
         leaders
     };
     join(join_all((0..clients).map(client)), observer).await.1
+}
+
+/// Callers with a timeout of 10 s offer twice the capacity for three minutes.
+#[test]
+fn rejections_last_as_long_as_the_overload() {
+    in_both_modes(async |fleet| {
+        let leader = fleet.bootstrap(1, &[1]).await;
+        fleet.replica(1, 1).unwrap().apply_faults.slow_down_entries(ms(100));
+        let times_out = async |number: u64| {
+            fleet.world.let_pass(ms(50 * number)).await;
+            let (write, timeout) = (leader.write(1), fleet.world.let_pass(ms(10_000)));
+            matches!(select(write.boxed_local(), timeout.boxed_local()).await, Either::Right(_))
+        };
+        let timeouts = join_all((0..3600).map(times_out)).await;
+        let per_minute = Vec::from_iter(timeouts.chunks(1200).map(|it| it.iter().filter(|it| **it).count()));
+        assert!(0 < per_minute[0] && per_minute[1..] == [0, 0], "{:?}: {per_minute:?}", fleet.mode);
+
+        fleet.world.let_pass(ms(1000)).await;
+        assert!(join_all((0..100).map(|_| leader.write(1))).await.iter().all(Result::is_ok));
+    });
 }
 
 #[test]

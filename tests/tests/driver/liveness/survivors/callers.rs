@@ -24,8 +24,9 @@ const RETRY_PAUSE: Duration = ms(100);
 /// How soon patient callers must be served again, once the work of one impatient caller is done.
 const SOON: Duration = ms(3000);
 
-/// The same after several callers have timed out together. That is a sign of overload, which may last for a minute.
-const AFTER_OVERLOAD: Duration = ms(70_000);
+/// Several callers that time out together are a sign of overload. While that lasts, patient callers may be rejected, but
+/// one of their writes must succeed within this time.
+const DURING_OVERLOAD: Duration = ms(60_000);
 
 /// Never returns.
 pub(super) async fn write_steadily(cluster: &Cluster) {
@@ -104,7 +105,7 @@ pub(super) async fn require_patient_callers_are_served(cluster: &Cluster) -> Ver
     let (timeout, commands) = (ms(random.u64(300..700)), (work_ms / callers / entry_ms) as usize);
     let disturbed_at = cluster.now() + ms(4000);
     let done_at = disturbed_at + timeout + ms(work_ms);
-    let owed_at = done_at + if callers == 1 { SOON } else { AFTER_OVERLOAD };
+    let owed_at = done_at + if callers == 1 { SOON } else { DURING_OVERLOAD };
     let (rejected_at, served_at, fits) = (Cell::new(ms(0)), Cell::new(ms(0)), Cell::new(false));
     let patient = async |_| loop {
         match node.write(8).await {
@@ -122,7 +123,8 @@ pub(super) async fn require_patient_callers_are_served(cluster: &Cluster) -> Ver
         fits.set(rejected_at.get().is_zero() && !served_at.get().is_zero());
         join_all((0..callers).map(|_| cluster.within(timeout, node.write_many(vec![8; commands])))).await;
         cluster.let_pass((done_at + SOON).saturating_sub(cluster.now())).await;
-        while fits.get() && served_at.get() < rejected_at.get().max(done_at) + SOON {
+        let calm_from = || if callers == 1 { rejected_at.get().max(done_at) } else { done_at };
+        while fits.get() && served_at.get() < calm_from() + SOON {
             cluster.let_pass(TICK).await;
         }
     };
@@ -134,7 +136,7 @@ pub(super) async fn require_patient_callers_are_served(cluster: &Cluster) -> Ver
     let is_undisturbed = cluster.fleet.leadership(1) == leadership
         && leadership.is_some_and(|(leader, _)| leader == node.id())
         && cluster.healthy(1) == *cluster.survivors.borrow();
-    if fits.get() && is_undisturbed && (owed_at < rejected_at.get() || !is_served) {
+    if fits.get() && is_undisturbed && (callers == 1 && owed_at < rejected_at.get() || !is_served) {
         let late = rejected_at.get().saturating_sub(disturbed_at + timeout);
         let what = format!(
             "{patients} patient callers are not served again: one is rejected {late:?} after {callers} calls of \
