@@ -141,7 +141,7 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
     }
 }
 
-/// Reads a log concurrently with its writer.
+/// Reads a log concurrently with its writer. A node [reuses its clones](crate::guide::log_storage#readers), so each may keep a connection.
 pub trait RaftLogReader<C: TypeConfig>: Clone + MaybeSend + 'static {
     /// Returns the longest stored prefix of `range` that fits in `bytes_max` (by
     /// [`Entry::size_bytes`](crate::Entry::size_bytes)), but at least one entry if `range.start` is stored. The result

@@ -227,9 +227,15 @@ fn metrics() -> RaftMetrics<U64> {
     }
 }
 
-/// An in-memory log that records its calls. Clones share the log.
-#[derive(Clone, Default)]
-pub(crate) struct FakeLog(Arc<Mutex<FakeLogState>>);
+/// An in-memory log that records its calls. Clones share the log. The flag tells whether this one has read.
+#[derive(Default)]
+pub(crate) struct FakeLog(Arc<Mutex<FakeLogState>>, bool);
+
+impl Clone for FakeLog {
+    fn clone(&self) -> Self {
+        Self(self.0.clone(), false)
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct FakeLogState {
@@ -252,6 +258,8 @@ pub(crate) struct FakeLogState {
     pub(crate) hung_reads: std::collections::VecDeque<bool>,
     /// The number of reads so far.
     pub(crate) reads: usize,
+    /// The number of clones that have read, each of which might have had to connect.
+    pub(crate) readers: usize,
     /// The result of `RaftLogReader::memberships`.
     pub(crate) known_memberships: Option<Vec<MembershipAt<U64>>>,
 }
@@ -367,8 +375,10 @@ impl RaftLogReader<U64> for FakeLog {
         if self.with(|state| state.hung_reads.pop_front()) == Some(true) {
             std::future::pending::<()>().await;
         }
+        let is_first = !std::mem::replace(&mut self.1, true);
         self.with(|state| {
             state.reads += 1;
+            state.readers += usize::from(is_first);
             if let Some((unreadable, kind)) = state.unreadable
                 && range.contains(&unreadable)
             {

@@ -27,22 +27,27 @@ pub(crate) trait CatchUp<C: TypeConfig>: MaybeSend + MaybeSync {
 }
 
 struct State<D> {
-    /// Each read uses a clone, so that no lock makes it wait for one that hangs.
-    reader: D,
+    /// Never reads, so that it can be cloned while a read hangs.
+    original: D,
+    /// The clones whose reads have succeeded. Each may have a connection or a cursor, so a new one is made only if all are busy.
+    idle: Vec<D>,
     failures: u32,
     /// A snapshot is being built to replace unreadable entries.
     is_replacing: bool,
 }
 
 pub(crate) fn catch_up<C: TypeConfig>(reader: impl RaftLogReader<C>) -> Arc<dyn CatchUp<C>> {
-    Arc::new(Mutex::new(State { reader, failures: 0, is_replacing: false }))
+    Arc::new(Mutex::new(State { original: reader, idle: Vec::new(), failures: 0, is_replacing: false }))
 }
 
 impl<C: TypeConfig, D: RaftLogReader<C>> CatchUp<C> for Mutex<State<D>> {
     fn task(self: Arc<Self>, request: LogRead, shared: Arc<Shared<C>>) -> BoxFuture<'static, ()> {
         Box::pin(supervised(shared.clone(), async move {
-            let mut reader = lock(&self).reader.clone();
+            let mut reader = lock(&self).take_reader();
             let result = read(&mut reader, request.range, request.bytes_max).await;
+            if result.is_ok() {
+                lock(&self).idle.push(reader);
+            }
             let needs_snapshot = result.as_ref().is_err_and(|error| lock(&self).note_failure(error, &shared));
             let entries = result.unwrap_or_else(|_| Entries::empty());
             // A closed inbox means that the node is stopping.
@@ -56,12 +61,17 @@ impl<C: TypeConfig, D: RaftLogReader<C>> CatchUp<C> for Mutex<State<D>> {
     }
 
     fn log_id_at(&self, index: Index) -> BoxFuture<'_, io::Result<Option<LogId>>> {
-        let mut reader = lock(self).reader.clone();
+        // A reader that is already connected might not see that an install has replaced the log.
+        let mut reader = lock(self).original.clone();
         Box::pin(async move { Ok(read(&mut reader, index..index + 1, 0).await?.first()) })
     }
 }
 
-impl<D> State<D> {
+impl<D: Clone> State<D> {
+    fn take_reader(&mut self) -> D {
+        self.idle.pop().unwrap_or_else(|| self.original.clone())
+    }
+
     /// Returns whether the caller must replace the unreadable entries with a snapshot.
     fn note_failure<C: TypeConfig>(&mut self, error: &io::Error, shared: &Shared<C>) -> bool {
         if self.is_replacing {

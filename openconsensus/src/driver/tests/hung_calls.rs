@@ -27,6 +27,16 @@ fn hung_log_read_is_reported_and_repeated() {
     assert_eq!(node.metrics().purged, LogId::ZERO);
 }
 
+#[test]
+fn one_reader_serves_a_catch_up_also_after_another_has_hung() {
+    for hangs in [false, true] {
+        let node = leader_without_cache();
+        node.log.with(|state| (state.reads, state.readers, state.hung_reads) = (0, 0, [hangs].into()));
+        lag_until(&node, || 3 <= node.log.with(|state| state.reads));
+        assert_eq!(node.log.with(|state| state.readers), 1);
+    }
+}
+
 /// On a disk that serves one read at a time, each repeat would delay the next read beyond the stall timeout too.
 #[test]
 fn read_after_a_slow_one_is_repeated_later() {
