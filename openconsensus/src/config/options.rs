@@ -46,7 +46,7 @@ impl NodeOptions {
     ///
     /// The default is a quarter of the sum of the held bytes and the [free space](crate::RaftLogStorage::free_space). If the log does
     /// not report that, it is four times the larger of [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) and
-    /// `log_keep_bytes`, which makes 1 GiB, and nothing is held for absent peers.
+    /// `log_keep_bytes`, which makes 1 GiB. Of that, absent peers get at most `log_keep_bytes`.
     #[must_use]
     pub fn log_hold_bytes_max(mut self, bytes: u64) -> Self {
         self.log_hold_bytes_max = Some(bytes);

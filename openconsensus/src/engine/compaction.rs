@@ -11,7 +11,7 @@ use crate::types::{Index, TypeConfig};
 use super::{Engine, fingerprint};
 pub(crate) use hold::Held;
 use hold::Hold;
-use needed::{Needed, Needs};
+use needed::Needed;
 use schedule::Threshold;
 
 /// While a lagging peer holds back compaction, each purge removes at least this many entries.
@@ -43,7 +43,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Returns whether entries remain that a later call may purge.
     fn purge(&mut self, now: Instant) -> bool {
         self.compaction.hold.for_peers = Held::default();
-        let Needs { of_live_peers, of_all: needed } = self.update_needed(now);
+        let (of_live_peers, needed) = self.update_needed(now);
         let (purged, wanted) = (self.log().purged().index, self.unretained());
         if wanted <= purged || self.snapshots().installing.is_some() {
             return false;

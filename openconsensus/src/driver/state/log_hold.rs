@@ -77,7 +77,7 @@ impl Drop for LogHold {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::NodeOptions;
+    use crate::config::{Config, NodeOptions, Tuning};
 
     fn required(required: u64) -> Held {
         Held { required, spare: 0 }
@@ -108,9 +108,13 @@ mod tests {
     }
 
     #[test]
-    fn unknown_space_is_not_spare() {
-        let config = ValidConfig::default();
-        assert_eq!(LogHold::new(None, None).limits(&config), required(config.log_hold_bytes_max()));
+    fn unknown_space_spares_as_much_as_the_retained_log() {
+        let required = ValidConfig::default().log_hold_bytes_max();
+        for (log_keep_bytes, spare) in [(128 << 20, 128 << 20), (u64::MAX, required)] {
+            let tuning = Tuning { log_keep_bytes, ..Tuning::default() };
+            let config = Config { tuning, ..Config::default() }.validate().unwrap();
+            assert_eq!(LogHold::new(None, None).limits(&config), Held { required, spare });
+        }
     }
 
     #[test]

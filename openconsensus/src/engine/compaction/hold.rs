@@ -34,12 +34,11 @@ pub(super) struct Hold {
 }
 
 impl Held {
-    /// The limits if the free space is unknown. Then only the application can say that some of it is spare.
+    /// The limits if the free space is unknown. Any disk must fit the retained log, so as much again counts as spare.
     pub(crate) fn configured(config: &ValidConfig) -> Self {
-        Self {
-            required: config.log_hold_bytes_max(),
-            spare: config.options().log_hold_bytes_max.unwrap_or(0),
-        }
+        let required = config.log_hold_bytes_max();
+        let spare = config.options().log_hold_bytes_max.unwrap_or(config.tuning.log_keep_bytes.min(required));
+        Self { required, spare }
     }
 }
 
@@ -125,12 +124,8 @@ impl<C: TypeConfig> Engine<C> {
     /// no further entry to work off those that are committed.
     #[inline]
     pub(in crate::engine) fn pauses_appends(&mut self, now: Instant) -> bool {
-        let bytes = self.overdue_bytes(now);
-        if bytes == 0 {
-            self.compaction.hold.has_logged_pause = false;
-            return false;
-        }
-        let (node, limit) = (self.id(), self.hold_limits().required);
+        let (node, bytes, limit) = (self.id(), self.overdue_bytes(now), self.hold_limits().required);
+        self.compaction.hold.has_logged_pause &= 0 < bytes;
         if limit < bytes && !std::mem::replace(&mut self.compaction.hold.has_logged_pause, true) {
             tracing::warn!(
                 name: "raft.log.paused", target: TARGET, %node, bytes, limit,

@@ -60,13 +60,6 @@ impl<C: TypeConfig> Needed<C> {
     }
 }
 
-/// The indexes after which other members need entries, or `Index::MAX`.
-pub(super) struct Needs {
-    /// Of the peers that this leader is catching up.
-    pub(super) of_live_peers: Index,
-    pub(super) of_all: Index,
-}
-
 impl<C: TypeConfig> Engine<C> {
     /// Keeps the recovered log until a leader could report, because it may have been held before the restart.
     pub(in crate::engine) fn hold_recovered_log(&mut self) {
@@ -122,16 +115,14 @@ impl<C: TypeConfig> Engine<C> {
         self.compaction.needed.after.filter(|_| is_following).map(|_| self.compaction.needed.expires)
     }
 
-    /// Returns what other members need. A leader also reports it, if that is due.
-    pub(super) fn update_needed(&mut self, now: Instant) -> Needs {
+    /// Returns the index after which the peers that this leader is catching up need entries, and that for all other
+    /// members, or `Index::MAX`. A leader also reports the latter, if that is due.
+    pub(super) fn update_needed(&mut self, now: Instant) -> (Index, Index) {
+        if self.needed_until().is_some_and(|until| until <= now) {
+            self.compaction.needed.after = None;
+        }
         let Some(leader) = self.as_leader() else {
-            if self.needed_until().is_some_and(|until| until <= now) {
-                self.compaction.needed.after = None;
-            }
-            return Needs {
-                of_live_peers: Index::MAX,
-                of_all: self.compaction.needed.after.unwrap_or(Index::MAX),
-            };
+            return (Index::MAX, self.compaction.needed.after.unwrap_or(Index::MAX));
         };
         let (mut of_live_peers, mut of_absent, mut has_given_up) = (Index::MAX, Index::MAX, false);
         for (id, peer) in leader.peers.iter() {
@@ -150,7 +141,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let of_all = of_live_peers.min(of_absent).max(self.log().purged().index);
         self.report_needed(now, of_all, has_given_up && 0 < self.hold_limits().spare);
-        Needs { of_live_peers, of_all }
+        (of_live_peers, of_all)
     }
 
     /// Whether `peer` may use more than spare space. On a host, one whose state machine hangs counts as absent: its
@@ -181,9 +172,8 @@ impl<C: TypeConfig> Engine<C> {
         let by_size = self.log().sizes().start_of(self.state_bytes(end), snapshot);
         let by_entries = snapshot.saturating_sub(self.config().tuning.log_hold_entries_max);
         let wanted = self.unretained();
-        let limit =
-            by_size.max(by_entries).max(self.hold_bound(now, wanted, self.hold_limits().spare)).min(wanted);
-        let oldest = limit.max(self.log().purged().index);
+        let by_space = self.hold_bound(now, wanted, self.hold_limits().spare);
+        let oldest = by_size.max(by_entries).max(by_space).min(wanted).max(self.log().purged().index);
         // No entry is of use to a peer that will need a snapshot.
         (oldest <= end).then_some(end)
     }

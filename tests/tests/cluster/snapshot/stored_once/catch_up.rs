@@ -106,13 +106,30 @@ async fn log_for_a_dead_member_is_released_at_the_size_of_the_state_or_at_a_limi
 }
 
 #[tokio::test(start_paused = true)]
-async fn log_without_a_gauge_holds_nothing_for_an_absent_member() {
+async fn brief_absence_costs_no_snapshot_without_a_gauge() {
+    for kind in KINDS {
+        let config = Config { log_keep_entries: 0, ..config() };
+        let mut nodes = Nodes::with_free_space(config, kind, None).await;
+        nodes.stop(3).await;
+        run_for_ms(1000).await;
+        nodes.load(100).await;
+        for id in [1, 2] {
+            nodes.raft(id).snapshot().await.unwrap();
+        }
+        nodes.restart(3).await;
+        nodes.check_caught_up_by_log().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_without_a_gauge_holds_at_most_the_retained_size_for_an_absent_member() {
     for (kind, interval) in KINDS.into_iter().zip([269, 900]) {
         let nodes = Nodes::with_free_space(config(), kind, None).await;
         nodes.stop(3).await;
         run_for_ms(1000).await;
         let peak = nodes.load(2000).await;
-        assert!(peak <= (KEPT + interval) * 11 / 10, "{peak} MB with {kind:?}");
+        assert!(peak <= (2 * KEPT + interval) * 11 / 10, "{peak} MB with {kind:?}");
+        assert!(nodes.retained(1) <= KEPT && nodes.retained(2) <= KEPT);
     }
 }
 
