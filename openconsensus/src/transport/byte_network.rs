@@ -59,7 +59,7 @@ pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     ///
     /// Calls run concurrently, and must not wait for each other: use a connection pool or a multiplexing
     /// protocol. They may arrive in any order. Set no timeout and do not retry: the network drops the future
-    /// of an unanswered call, and Raft retransmits after an error.
+    /// of an unanswered call, and it or Raft retransmits after an error.
     fn call(
         &self,
         peer: C::NodeId,

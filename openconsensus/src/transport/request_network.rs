@@ -102,7 +102,7 @@ pub struct RequestNetworkLimits {
     /// [earlier](crate::guide::network#sizes-and-timeouts).
     /// Default 5000.
     pub request_timeout_ms: u64,
-    /// The maximum backoff after the first failure. Default 20.
+    /// The maximum backoff after the first failure that is not [stray](crate::guide::network#sizes-and-timeouts). Default 20.
     pub backoff_ms_min: u64,
     /// The backoff doubles with each failure, up to this. Keep it below the election timeout, so that a returning peer
     /// hears from the leader in time. Default 200.

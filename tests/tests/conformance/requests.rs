@@ -4,6 +4,7 @@ mod connections;
 mod cost;
 mod delays;
 mod ends;
+mod errors;
 mod snapshots;
 mod wire;
 

@@ -35,6 +35,9 @@ pub(super) const PIECES_MAX: usize = 32;
 /// The number of pieces in flight grows only while this many rounds of them fit into the request timeout.
 const ROUNDS_PER_TIMEOUT: u32 = 4;
 
+/// The attempts for one piece of a batch or snapshot. Its failure wastes the others, and among many pieces one often fails.
+const ATTEMPTS_MAX: u32 = 3;
+
 /// A [`ByteTransport`] as a trait object.
 pub(super) trait Transport<C: TypeConfig>: MaybeSend + MaybeSync {
     fn call_boxed<'a>(
@@ -177,15 +180,16 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
         let start = request.len() - batch_bytes;
         let batch = Bytes::from(request).slice(start..);
         let last = batch.len().saturating_sub(1) / size;
-        let call = |number: usize| {
+        let request = |number: usize| {
             let data = batch.slice(number * size..batch.len().min((number + 1) * size));
             let piece = Piece { offset: (number * size) as u64, is_last: number == last, data };
-            self.call(target, Request::Messages(on_wire, piece))
+            Request::Messages(on_wire, piece)
         };
         let (mut next, mut width, mut fastest) = (0, 1, self.timeout / ROUNDS_PER_TIMEOUT / 2);
         while next < last {
             let (began, end) = (self.executor.now(), last.min(next + width));
-            let responses = try_join_all((next..end).map(call)).await?;
+            let responses =
+                try_join_all((next..end).map(|number| self.call(target, request(number)))).await?;
             let now = self.executor.now();
             fastest = fastest.min(now - began);
             // Once the pieces fill the link, more of them would only risk the timeout.
@@ -204,7 +208,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
             lock(progress).at = now;
         }
         lock(progress).on_last_call(position);
-        call(last).await
+        self.call_encoded(target, request(last).encode(&target.header)).await
     }
 
     /// Checks the sender of replies as that of a call, and that it is `peer`. Returns its id.
@@ -227,7 +231,15 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
         }
     }
 
+    /// Repeats the call if the transport fails. The last call of a batch must not be repeated: later batches wait for it at
+    /// the peer, and may hold all connections.
     async fn call(&self, target: &Target<C>, request: Request) -> Result<Response, NetworkError> {
+        for _ in 1..ATTEMPTS_MAX {
+            match self.call_encoded(target, request.encode(&target.header)).await {
+                Err(NetworkError::Unreachable(_)) => {}
+                result => return result,
+            }
+        }
         self.call_encoded(target, request.encode(&target.header)).await
     }
 

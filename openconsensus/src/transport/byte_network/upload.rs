@@ -1,4 +1,4 @@
-//! Sends a snapshot in chunks, several at a time. After a failure, the driver resumes it in a new upload.
+//! Sends a snapshot in chunks, several at a time. If a chunk keeps failing, the driver resumes it in a new upload.
 
 use std::collections::VecDeque;
 use std::io;

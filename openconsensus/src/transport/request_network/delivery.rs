@@ -53,7 +53,7 @@ pub(super) struct Delivery<C: TypeConfig> {
     progress: Arc<Mutex<Progress>>,
     timeout: Timeout,
     window: Window,
-    /// The number of consecutive failures.
+    /// The number of consecutive failures, without a stray error (see [`Window`]).
     failures: u32,
     /// The size of a message that exceeds the window, and how often it has failed.
     oversized: (u64, u32),
@@ -213,28 +213,33 @@ impl<C: TypeConfig> Delivery<C> {
         self.update_lane(|lane| lane.on_response(now, &call.node, call.elapsed));
         self.shared.connect_time.get_or_init(|| call.elapsed);
         self.late.on_return(true);
-        self.window.on_response(call.load_bytes, call.elapsed, self.request_timeout());
+        // Batches of small messages differ in size only by chance.
+        let bytes = if self.kind == Kind::Bulk { call.bytes } else { call.bytes.max(BYTES_MIN) };
+        self.window.on_response(bytes, call.load_bytes, call.elapsed, self.request_timeout());
         if (1..=call.bytes).contains(&self.oversized.0) {
             self.oversized = (0, 0);
             self.update_lane(|lane| lane.oversized = None);
         }
-        if 0 < std::mem::take(&mut self.failures) {
-            self.update_lane(|lane| lane.failure = None);
-            // Bulk data also fails for its size.
-            if self.kind != Kind::Bulk {
-                self.shared.end_outage(self.peer, now);
-            }
+        // Bulk data also fails for its size.
+        if 0 < std::mem::take(&mut self.failures) && self.kind != Kind::Bulk {
+            self.shared.end_outage(self.peer, now);
         }
     }
 
     fn on_error(&mut self, now: Instant, error: NetworkError) {
-        self.note_failure(now, error);
+        let is_stray = self.note_failure(now, error, self.calls[0].bytes);
         // The later calls wait for this one at the peer.
         self.calls.clear();
         self.late.on_return(false);
-        self.report();
-        let random = self.shared.executor.random_bits() as u64;
-        self.backoff_until = Some(now + backoff(&self.shared.limits, self.failures, random));
+        // A report makes the leader send its entries again, which it must if they were in this lane.
+        if !is_stray || self.kind == Kind::Bulk {
+            self.report();
+        }
+        if !is_stray {
+            self.failures = self.failures.saturating_add(1);
+            let random = self.shared.executor.random_bits() as u64;
+            self.backoff_until = Some(now + backoff(&self.shared.limits, self.failures, random));
+        }
     }
 
     /// Stops waiting for all calls. The wait has served as the backoff.
@@ -243,7 +248,9 @@ impl<C: TypeConfig> Delivery<C> {
         let (waited, timeout) = (now - began, self.timeout_of(&self.calls[0]));
         self.timeout.on_expiry(load_bytes);
         let reason = format!("no response within {} ms", waited.as_millis());
-        self.note_failure(now, NetworkError::Unreachable(AnyError::error(reason)));
+        self.note_failure(now, NetworkError::Unreachable(AnyError::error(reason)), load_bytes);
+        // Even one late call may mean an outage, in which the other lanes have lost calls too.
+        self.failures = self.failures.saturating_add(1);
         self.free_connections(now, timeout);
         self.calls.drain(..).for_each(|call| self.late.push(now, call, timeout));
         // One late call has often arrived, and a report would make the leader send everything again.
@@ -276,8 +283,8 @@ impl<C: TypeConfig> Delivery<C> {
         }
     }
 
-    /// Notes that the oldest call has failed or is late.
-    fn note_failure(&mut self, now: Instant, error: NetworkError) {
+    /// Notes that the oldest call has failed or is late, perhaps because of `suspect_bytes`. Returns whether that is stray.
+    fn note_failure(&mut self, now: Instant, error: NetworkError, suspect_bytes: u64) -> bool {
         let (peer, &Call { bytes, load_bytes, .. }) = (self.peer, &self.calls[0]);
         if self.failures == 0 {
             tracing::info!(name: "raft.network.failed", %peer, %error, "peer not reached");
@@ -285,9 +292,8 @@ impl<C: TypeConfig> Delivery<C> {
                 self.on_oversized(now, bytes, &error);
             }
         }
-        self.window.on_failure(load_bytes);
-        self.failures = self.failures.saturating_add(1);
         self.update_lane(|lane| lane.failure = Some((now, error)));
+        self.window.on_failure(suspect_bytes, load_bytes)
     }
 
     /// Notes the failure of a message that cannot be split, just after a successful call.

@@ -82,6 +82,7 @@ impl<C: TypeConfig> Lane<C> {
 
     /// The estimate rises slowly, because a busy CPU also delays calls, and more calls would make that worse.
     pub(super) fn on_response(&mut self, now: Instant, node: &C::Node, elapsed: Duration) {
+        self.failure = None;
         if self.node == *node {
             self.reached = Some(now);
         }

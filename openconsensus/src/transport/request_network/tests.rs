@@ -182,6 +182,25 @@ fn failures_are_reported_and_back_off_exponentially() {
 }
 
 #[test]
+fn a_failure_after_a_success_causes_no_backoff_and_is_reported_only_if_it_loses_entries() {
+    for (message, reports) in [(heartbeat as fn(u64) -> _, 0), (append, 1)] {
+        let fixture = Fixture::new(RequestNetworkLimits::default());
+        for result in [Ok(()), unreachable()] {
+            fixture.send([message(1)]);
+            fixture.complete_first(result);
+        }
+        assert_eq!(
+            (lock(&fixture.reports).len(), fixture.network.failure(2)),
+            (reports, unreachable().err())
+        );
+        fixture.send([message(1)]);
+        fixture.complete_first(unreachable());
+        fixture.send([message(1)]);
+        assert_eq!((lock(&fixture.reports).len(), fixture.in_flight().len()), (reports + 1, 0));
+    }
+}
+
+#[test]
 fn hung_request_times_out() {
     let fixture =
         Fixture::new(RequestNetworkLimits { request_timeout_ms: 50, ..RequestNetworkLimits::default() });

@@ -2,6 +2,9 @@
 //!
 //! An error does not say whether a call was too large for a proxy or a thin link. So a failure halves the
 //! window, and successes double it again, more reluctantly each time that fails.
+//!
+//! Calls also fail for no lasting reason, as when a proxy sheds load. A failure is *stray* if a call at least as large has
+//! succeeded since the previous failure. A size limit or an outage causes at most one of those.
 
 use std::time::Duration;
 
@@ -19,18 +22,28 @@ pub(super) struct Window {
     streak_needed: u32,
     /// Whether the latest change was a doubling.
     has_grown: bool,
+    /// The largest call that has succeeded since the latest failure.
+    proven_bytes: u64,
 }
 
 impl Window {
     pub(super) fn new() -> Self {
-        Self { bytes: u64::MAX, streak: 0, streak_needed: STREAK_MIN, has_grown: false }
+        Self { bytes: u64::MAX, streak: 0, streak_needed: STREAK_MIN, has_grown: false, proven_bytes: 0 }
     }
 
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub(super) fn on_response(&mut self, bytes: u64, elapsed: Duration, request_timeout: Duration) {
+    /// Notes the success of a call of `call_bytes`, during which `bytes` were in flight.
+    pub(super) fn on_response(
+        &mut self,
+        call_bytes: u64,
+        bytes: u64,
+        elapsed: Duration,
+        request_timeout: Duration,
+    ) {
+        self.proven_bytes = self.proven_bytes.max(call_bytes);
         if request_timeout / 4 < elapsed && BYTES_MIN < bytes {
             // A larger call would risk the timeout.
             (self.bytes, self.streak) = (self.bytes.min(bytes), 0);
@@ -45,12 +58,18 @@ impl Window {
         }
     }
 
-    pub(super) fn on_failure(&mut self, bytes: u64) {
-        if BYTES_MIN < bytes {
+    /// Notes a failure that `suspect_bytes` may have caused, while `bytes` were in flight. Returns whether it is stray.
+    pub(super) fn on_failure(&mut self, suspect_bytes: u64, bytes: u64) -> bool {
+        let is_stray = suspect_bytes <= std::mem::take(&mut self.proven_bytes);
+        if is_stray {
+            // The earlier failures may have had the same cause.
+            self.streak_needed = STREAK_MIN;
+        } else if BYTES_MIN < bytes {
             if std::mem::take(&mut self.has_grown) && self.bytes / 2 < bytes {
                 self.streak_needed = (4 * self.streak_needed).min(STREAK_MAX);
             }
             (self.bytes, self.streak) = ((bytes / 2).clamp(BYTES_MIN, self.bytes), 0);
         }
+        is_stray
     }
 }

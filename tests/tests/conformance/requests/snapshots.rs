@@ -29,6 +29,17 @@ fn a_snapshot_fills_much_of_a_distant_link() {
 }
 
 #[test]
+fn a_snapshot_keeps_its_rate_while_one_call_in_twenty_fails() {
+    let [clean, failing] = [0, 5].map(|percent| {
+        send(200, Duration::ZERO, |link| {
+            (link.bytes_max, link.is_declared) = (Some(64 << 10), true);
+            (link.bytes_per_second, link.errors_percent) = (Some(5_000_000), percent);
+        })
+    });
+    assert!(0.7 * clean < failing, "{failing:.0} of {clean:.0} B/s");
+}
+
+#[test]
 fn chunks_leave_a_connection_for_heartbeats() {
     for (rate, pause, blocks) in [(None, ms(0), 400), (None, ms(400), 250), (Some(2_000_000), ms(0), 100)] {
         send(blocks, pause, |link| {

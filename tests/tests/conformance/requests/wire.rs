@@ -19,6 +19,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use crate::memstore::kv_samples;
 
+/// A call is large if it exceeds one packet.
+const LARGE_BYTES: u64 = 1500;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Api {
     Requests,
@@ -51,6 +54,12 @@ pub(super) struct Link {
     pub(super) is_declared: bool,
     /// Whether new calls go unanswered.
     pub(super) is_down: bool,
+    /// This share of the calls fails after its upload, whatever its size, as when a proxy sheds load.
+    pub(super) errors_percent: u64,
+    /// This many of the next calls that are not large fail likewise.
+    pub(super) small_errors: u64,
+    /// Whether calls beyond `bytes_max` go unanswered, instead of failing.
+    pub(super) drops_oversized: bool,
     /// The value of `calls` at which one goes unanswered.
     pub(super) lost_call: Option<u64>,
     /// Requests and responses are held until this time.
@@ -180,9 +189,10 @@ impl Wire {
         let (is_lost, is_oversized, rate) = {
             let mut link = self.link();
             link.calls += 1;
-            let is_lost = link.is_down || link.lost_call == Some(link.calls);
             let is_oversized = link.bytes_max.is_some_and(|max| max < bytes);
-            let is_large = 1500 < bytes;
+            let is_lost =
+                link.is_down || link.lost_call == Some(link.calls) || is_oversized && link.drops_oversized;
+            let is_large = LARGE_BYTES < bytes;
             link.lost += u64::from(is_lost);
             link.oversized += u64::from(is_oversized);
             link.large_calls += u64::from(is_large && !is_lost);
@@ -199,6 +209,12 @@ impl Wire {
             }
         }
         self.travel().await;
+        let mut link = self.link();
+        let is_chosen = bytes <= LARGE_BYTES && 0 < link.small_errors;
+        link.small_errors -= u64::from(is_chosen);
+        if is_chosen || 0 < link.errors_percent && self.world.random() % 100 < link.errors_percent {
+            return Err(io::Error::other("503 Service Unavailable"));
+        }
         if is_oversized { Err(io::Error::other("413 Payload Too Large")) } else { Ok(()) }
     }
 
