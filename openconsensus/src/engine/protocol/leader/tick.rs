@@ -20,6 +20,11 @@ impl<C: TypeConfig> Engine<C> {
         let Some((leader, cx)) = self.leading() else { return };
         let last = cx.log.last().index;
         leader.peers.values_mut().for_each(|peer| peer.time_acknowledgements(now, last, cx.config));
+        let stable = cx.log.stable();
+        if leader.peers.iter().any(|(id, peer)| stable < peer.matched() && cx.log.membership().is_voter(*id))
+        {
+            self.writes.on_outpaced(now, &self.config);
+        }
         self.reconsider(now, None);
         if self.as_leader().is_none() {
             return;

@@ -14,6 +14,9 @@ use crate::types::{HardState, Index, LogId, Term, TypeConfig};
 /// A slow election raises the stall timeout by at most this factor: by default to 320 seconds.
 const STALL_FACTOR_MAX: u32 = 64;
 
+/// After this many stall timeouts without a write, a raised timeout is out of date.
+const RAISE_VALID_TIMEOUTS: u32 = 4;
+
 /// The staged write, the writes in flight, and the messages that wait for them.
 ///
 /// Each message waits for exactly the writes that it depends on. Writes are numbered and complete in order. After a
@@ -33,6 +36,8 @@ pub(in crate::engine) struct Writes<C: TypeConfig> {
     busy_since: Option<Instant>,
     /// Replaces the configured [stall timeout](Self::stall_timeout), if it is longer.
     raised_timeout: Option<Duration>,
+    /// When it becomes out of date.
+    raised_until: Option<Instant>,
     held: Vec<Held<C>>,
 }
 
@@ -42,7 +47,7 @@ fingerprint! { Writes<C> {
     past: busy_since;
     parts: in_flight, held;
     // The other ids are hashed relative to `next`. The timeout only delays a step-down.
-    nothing: next, raised_timeout
+    nothing: next, raised_timeout, raised_until
 } }
 
 /// The parts of the staged write other than entries.
@@ -199,6 +204,18 @@ impl<C: TypeConfig> Writes<C> {
         let lowest = if log.stable() < write.stable_to { config.stall_timeout() } else { current };
         let highest = if is_electing { config.stall_timeout() * STALL_FACTOR_MAX } else { current };
         self.raised_timeout = Some(wanted.max(lowest).min(highest)).filter(|it| config.stall_timeout() < *it);
+        self.raised_until = self.raised_timeout.map(|_| now + config.stall_timeout() * RAISE_VALID_TIMEOUTS);
+    }
+
+    /// Call it while another voter has the entries of a write in flight. An idle node cannot notice that the disks have recovered,
+    /// but a voter that took less than the configured stall timeout shows it.
+    pub(in crate::engine::protocol) fn on_outpaced(&mut self, now: Instant, config: &ValidConfig) {
+        if let Some((until, since)) = self.raised_until.zip(self.busy_since)
+            && until <= since
+            && now < since + config.stall_timeout()
+        {
+            (self.raised_timeout, self.raised_until) = (None, None);
+        }
     }
 
     /// Holds `message` until the write `until` is durable, or returns it if that is already so.
