@@ -66,7 +66,7 @@ impl<C: TypeConfig> Policy<C> {
     fn troubles(&self, node: &NodeView<'_, C>, checks: LeaderChecks) -> Vec<Trouble> {
         let (Some(view), Some(tenure)) = (node.peers(), &self.tenure) else { return Vec::new() };
         let (delay, applied) = (self.apply_delay.current(node.now), node.log.applied().index);
-        let cannot_build = node.snapshots.cannot_build(node.log.purged().index, node.now, node.config);
+        let cannot_build = node.snapshots.cannot_build(node.log.purged().index, node.now);
         let troubles = [
             (node.config.tuning.check_quorum && !checks.has_quorum_contact).then_some(Trouble::NoQuorum),
             node.is_disk_stalled().then_some(Trouble::DiskStalled),
@@ -158,8 +158,10 @@ impl<C: TypeConfig> Policy<C> {
             Decision::Stay => None,
             Decision::Invite(voters) => self.invite(node, voters),
             Decision::Transfer(trouble, voters) => {
-                // A transfer holds writes, so a pause is worth one attempt.
-                self.tenure.as_mut()?.is_stand_in = false;
+                if trouble == Trouble::Paused {
+                    // Each attempt holds writes, and this leader works.
+                    voters.iter().for_each(|voter| self.on_transfer_declined(node, *voter));
+                }
                 self.record_resignation(node, trouble, claimant, voters.first().copied());
                 Some(Action::Transfer(voters))
             }

@@ -68,7 +68,7 @@ pub(in crate::engine) struct Building {
     is_kept: bool,
 }
 
-// Its age only causes a fault, and perhaps a transfer.
+// Its age only causes a fault.
 fingerprint!(Building { value: id, requests, is_flush, is_kept; nothing: since });
 
 impl<C: TypeConfig> Snapshots<C> {
@@ -92,8 +92,8 @@ impl<C: TypeConfig> Snapshots<C> {
         self.backoff.not_before.is_some() || self.fails_on_demand(now)
     }
 
-    /// Whether a build or flush has been running for so long that it may never end. A leader then gives way, so the
-    /// limit follows builds that are only slow, or no leader would ever finish one.
+    /// Whether a build or flush has been running for so long that it may never end. The limit follows
+    /// builds that are only slow.
     pub(in crate::engine) fn is_stalled(&self, now: Instant, config: &ValidConfig) -> bool {
         let timeout = millis(config.tuning.snapshot_install_timeout_ms).max(2 * self.longest_build);
         self.building.as_ref().is_some_and(|building| building.since + timeout <= now)

@@ -1,11 +1,9 @@
 //! A member needs a snapshot on demand, while builds fail, take long or block `apply`. It must catch up if one voter
-//! that may lead can build. A leader that can build must stay until its build counts as hung, and one that cannot must
+//! that may lead can build. A leader that can build must stay, however long that takes, and one that cannot must
 //! not keep asking a voter that declines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-use openconsensus::Tuning;
 
 use super::faults::Faults;
 use super::probes::Probes;
@@ -53,7 +51,6 @@ pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
         faults.insert(*id, fault);
     }
     let before = group.metrics(group.leader().await);
-    let hung_after = limit_builds(group, before.id, random.bool());
     let what = format!("n{lagging} returns, n{} leads {membership}, builds: {faults:?}", before.id);
     world.note(format_args!("{what}"));
     let can_build = |id: &&u64| faults.get(id).is_none_or(|fault| !fault.fails);
@@ -65,9 +62,7 @@ pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
     group.start(lagging).await;
     let began = world.elapsed();
     let check_leader_stays = || {
-        let is_sound =
-            |build: &BuildFault| !build.fails && build.time.min(world.elapsed() - began) < hung_after;
-        if !site.features.has_priorities() && faults.get(&before.id).is_some_and(is_sound) {
+        if !site.features.has_priorities() && faults.get(&before.id).is_some_and(|build| !build.fails) {
             assert_eq!(
                 group.metrics(before.id).term,
                 before.term,
@@ -98,17 +93,6 @@ pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
     check_leader_stays();
     faults.keys().for_each(|id| group.machine_faults(*id).set_build_fault(BuildFault::default()));
     true
-}
-
-/// Returns after how long `leader` takes a build as hung. Most builds exceed the simulator's limit, and none the default.
-fn limit_builds(group: &Group, leader: u64, uses_default: bool) -> Duration {
-    let raft = group.raft(leader);
-    if uses_default {
-        let mut config = raft.config();
-        config.tuning.snapshot_install_timeout_ms = Tuning::default().snapshot_install_timeout_ms;
-        raft.reconfigure(config).expect("the default is valid");
-    }
-    Duration::from_millis(raft.config().tuning.snapshot_install_timeout_ms)
 }
 
 /// A former leader declines transfers while its wall clock is half a second ahead of log time.

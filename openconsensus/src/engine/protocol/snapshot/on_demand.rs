@@ -5,7 +5,6 @@
 
 use std::time::Instant;
 
-use crate::config::ValidConfig;
 use crate::engine::protocol::progress::{DOUBLINGS_MAX, Progress, ProgressState};
 use crate::engine::{Engine, SnapshotEffect, SnapshotId, WriteId, millis};
 use crate::message::SnapshotMeta;
@@ -83,11 +82,11 @@ impl<C: TypeConfig> Snapshots<C> {
             .find(|last| purged <= *last)
     }
 
-    /// Whether no snapshot continues the log, and builds keep failing or one is stalled.
-    pub(in crate::engine) fn cannot_build(&self, purged: Index, now: Instant, config: &ValidConfig) -> bool {
+    /// Whether no snapshot continues the log, and builds keep failing. A long build does not count: a successor's would
+    /// take as long.
+    pub(in crate::engine) fn cannot_build(&self, purged: Index, now: Instant) -> bool {
         let backoff = self.on_demand.as_ref().map_or(&self.backoff, |on_demand| &on_demand.backoff);
-        let keeps_failing = 1 < backoff.failures && !backoff.has_ended(now);
-        self.stored().index < purged && (keeps_failing || self.is_stalled(now, config))
+        self.stored().index < purged && 1 < backoff.failures && !backoff.has_ended(now)
     }
 
     /// Whether a build is running, for which a peer that needs a snapshot would wait.

@@ -56,16 +56,17 @@ async fn preferred_voter_waits_until_a_peer_has_its_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn peer_gets_its_snapshot_if_the_leaders_build_hangs_and_if_all_builds_are_slow() {
-    for (build_ms, limit_ms) in [([3_600_000, 0], 15_000), ([25_000; 2], 80_000)] {
-        let mut config = Config::default();
-        config.tuning.snapshot_install_timeout_ms = 10_000;
-        let mut nodes = Nodes::with_lagging_node(config).await;
-        (1..).zip(build_ms).for_each(|(id, ms)| nodes.disk(id).build_ms = ms);
-        nodes.restart(3).await;
-        run_for_ms(limit_ms).await;
-        assert!(nodes.has_caught_up(3), "{build_ms:?}");
-    }
+async fn leader_whose_build_is_overdue_stays_and_reports_it() {
+    let mut config = Config::default();
+    config.tuning.snapshot_install_timeout_ms = 10_000;
+    let mut nodes = Nodes::with_lagging_node(config).await;
+    let term = nodes.term();
+    (1..=2).for_each(|id| nodes.disk(id).build_ms = 25_000);
+    nodes.restart(3).await;
+    run_for_ms(15_000).await;
+    assert_eq!(nodes.fault(1), Some(HealthFault::SnapshotStalled));
+    run_for_ms(12_000).await;
+    assert_eq!((nodes.has_caught_up(3), nodes.term(), nodes.disk(2).builds), (true, term, 0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use openconsensus::{GroupId, Index, LogId, Raft, RoleName, Standing};
+use openconsensus::{GroupId, HealthFault, Index, LogId, Raft, RoleName, Standing};
 
 use super::callers::{self, CALL_TIMEOUT};
 use super::cluster::{Cluster, Stage, TICK};
@@ -192,10 +192,25 @@ fn exception(cluster: &Cluster, group: GroupId) -> Option<&'static str> {
     if !survivors.iter().any(wants_leader) {
         return Some("each survivor has paused its elections, or has not learned that it is a voter");
     }
+    if waits_for_hung_snapshot_call(cluster, group) {
+        return Some(
+            "a peer or a write waits for a snapshot call that hangs on the leader, which reports it",
+        );
+    }
     let suffice = cluster.plan.suffice(group, &healthy, &|id| !cluster.faults.borrow().paused.contains(&id))
         && !lack_what_the_witness_has_purged(cluster, group, &healthy);
     let is_reported = survivors.iter().any(|id| reports_hang(cluster, group, *id));
     (!suffice && is_reported).then_some("a call hangs on a node that is needed, which reports a fault")
+}
+
+fn waits_for_hung_snapshot_call(cluster: &Cluster, group: GroupId) -> bool {
+    cluster.fleet.leading(group).filter(|leader| cluster.hangs(group, leader.id())).is_some_and(|leader| {
+        let (metrics, health) = (leader.metrics().latest(), leader.metrics().health());
+        let mut peers = metrics.peers.keys().filter_map(|id| health.condition(*id));
+        let is_awaited = peers.any(|peer| peer.is_reachable() && peer.needs_snapshot())
+            || leader.config().tuning.write_stall_timeout_ms <= health.own().apply_delay_ms;
+        is_awaited && health.own().fault == Some(HealthFault::SnapshotStalled)
+    })
 }
 
 fn lack_what_the_witness_has_purged(cluster: &Cluster, group: GroupId, machines: &BTreeSet<u64>) -> bool {
