@@ -7,6 +7,7 @@
 //! raft-rs, read [`driving`]. [`etcd`] maps the names of etcd/raft to this API.
 
 mod awaited_transfer;
+mod catch_up;
 mod clock;
 mod compaction;
 mod condition;

@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
+use crate::engine::catch_up::FEW_ENTRIES;
 use crate::engine::millis;
 use crate::engine::policy::priority_in;
 use crate::engine::protocol::leader::Leader;
 use crate::engine::protocol::log::Log;
 use crate::engine::protocol::progress::{Progress, ProgressState};
-use crate::health::condition::{Holds, Lag, Reach};
+use crate::health::condition::{Applies, Holds, Lag, Reach};
 use crate::health::{HealthFault, PeerCondition};
 use crate::types::{Index, Membership, TypeConfig};
 
@@ -45,6 +46,7 @@ impl<C: TypeConfig> View<'_, C> {
             reach: self.reach(peer),
             lag: self.lag(peer),
             holds,
+            applies: self.applies(peer),
             matched: peer.matched(),
             lag_bytes,
             retention_percent: self.retention_percent(peer.matched()),
@@ -144,6 +146,17 @@ impl<C: TypeConfig> View<'_, C> {
             Lag::Overdue
         } else {
             Lag::None
+        }
+    }
+
+    fn applies(self, peer: &Progress) -> Applies {
+        // A new member may acknowledge the whole log before its first heartbeat. A node of release 0.1.2 never reports.
+        let awaits_report = peer.added_at.is_some() && peer.acked_round() == 0 && peer.report.is_none();
+        match peer.catch_up {
+            Some(catch_up) if catch_up.is_gaining() => Applies::CatchingUp,
+            Some(_) => Applies::Trailing,
+            None if awaits_report && FEW_ENTRIES < self.log.applied().index => Applies::CatchingUp,
+            None => Applies::Promptly,
         }
     }
 

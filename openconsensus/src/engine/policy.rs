@@ -27,7 +27,8 @@ use super::{fingerprint, millis};
 use backoff::{Backoff, Resignation};
 use commit_watch::CommitWatch;
 pub(super) use decision::{immediate_successor, ranked};
-pub(super) use health::apply_delay::{ApplyDelay, Sample};
+use health::Recovery;
+pub(super) use health::apply_delay::ApplyDelay;
 pub(super) use health::report::ReceivedReport;
 use health::report::SentReport;
 use health::speed::Speeds;
@@ -49,6 +50,9 @@ pub(super) struct Policy<C: TypeConfig> {
     /// On a witness: the voters that it has followed, the latest last.
     former_leaders: Vec<C::NodeId>,
     apply_delay: ApplyDelay,
+    recovery: Recovery,
+    /// When the call of `current_snapshot` in flight began.
+    opening_since: Option<Instant>,
     speeds: Speeds<C>,
     sent_report: SentReport,
     /// See [`Input::DiskFull`](super::Input::DiskFull).
@@ -65,8 +69,8 @@ fingerprint! { Policy<C> {
     part: apply_delay;
     parts: tenure, priorities, resignation, trial;
     // Only the driver times stores. Any health report may be lost, so it does not matter when the next one is due.
-    // Former leaders only choose among transfers that are all safe.
-    nothing: is_commit_blocked, sent_report, former_leaders, speeds
+    // Former leaders only choose among transfers that are all safe, and the recovery only delays a fault.
+    nothing: is_commit_blocked, sent_report, former_leaders, speeds, opening_since, recovery
 } }
 
 /// The policy's state for one term as leader.
@@ -74,14 +78,14 @@ fingerprint! { Policy<C> {
 struct Tenure<C: TypeConfig> {
     /// The leader that transferred leadership to this one.
     predecessor: Option<C::NodeId>,
-    /// It has campaigned despite its pause, and has not tried to hand over yet.
+    /// It has campaigned despite its pause, so it hands over once another voter is fit.
     is_stand_in: bool,
     backoff: Backoff,
     commit_watch: CommitWatch,
     /// The earliest time for another transfer of the leader's own accord.
     transfer_not_before: Option<Instant>,
     invite_not_before: Option<Instant>,
-    /// The voters that have declined a transfer, and until when a sick leader passes them over.
+    /// The voters that have declined or failed a transfer, and until when this leader passes them over.
     declined: BTreeMap<C::NodeId, Instant>,
     /// The latest tick at which it was building a snapshot for a peer.
     built_for_peer_at: Option<Instant>,
@@ -104,6 +108,8 @@ impl<C: TypeConfig> Policy<C> {
             resignation: None,
             former_leaders: Vec::new(),
             apply_delay: ApplyDelay::default(),
+            recovery: Recovery::Expected,
+            opening_since: None,
             speeds: Speeds::default(),
             sent_report: SentReport::none(now),
             is_disk_full: false,
@@ -176,6 +182,10 @@ impl<C: TypeConfig> Policy<C> {
     /// Records that this node has begun to follow `leader`.
     #[cold]
     pub(super) fn note_leader(&mut self, node: &NodeView<'_, C>, leader: C::NodeId) {
+        // A state machine that is already late gets no more time from a change of leader.
+        if self.apply_delay.current(node.now) < millis(node.config.election_timeout_ms) {
+            self.recovery = Recovery::Expected;
+        }
         if node.is_witness {
             let membership = node.log.membership();
             self.former_leaders.retain(|id| *id != leader && membership.is_voter(*id));

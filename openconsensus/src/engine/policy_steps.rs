@@ -5,9 +5,9 @@ use std::time::Instant;
 use crate::health::{Health, HealthFault, NodeHealth};
 use crate::message::signal::Report;
 use crate::monitoring::metrics::RoleName;
-use crate::types::{Index, Term, TypeConfig};
+use crate::types::{Index, LogId, Term, TypeConfig};
 
-use super::policy::{Action, LeaderChecks, Period, Sample, Store};
+use super::policy::{Action, LeaderChecks, Period, Store};
 use super::timer::Timer;
 use super::{Engine, millis};
 
@@ -54,13 +54,22 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The policy's measurements at each tick of a leader. Entries up to `matched` have enough replicas to commit.
     pub(super) fn tick_policy(&mut self, now: Instant, matched: Index) {
+        self.note_commit(now, self.known_commit());
         let (policy, node) = self.lend_policy(now);
         if !node.is_quiesced {
             policy.note_own_leadership(&node);
         }
         policy.watch_commits(&node, matched);
-        let action = policy.report_leader_delay(&node);
-        self.execute(now, action);
+    }
+
+    /// Tells the policy of the leader's commit index, with which it compares its applied index.
+    pub(super) fn note_commit(&mut self, now: Instant, commit: LogId) {
+        let (policy, node) = self.lend_policy(now);
+        policy.note_commit(&node, commit);
+    }
+
+    pub(super) fn known_commit(&self) -> LogId {
+        self.log().log_id_at(self.log().committed()).unwrap_or_default()
     }
 
     /// Asks the policy whether this node should go on leading. `claimant` has just accepted an invitation.
@@ -77,13 +86,6 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn note_declined_transfer(&mut self, now: Instant, voter: C::NodeId) {
         let (policy, node) = self.lend_policy(now);
         policy.on_transfer_declined(&node, voter);
-    }
-
-    #[inline(never)]
-    pub(super) fn check_probation_sample(&mut self, now: Instant, sample: Sample) {
-        let (policy, node) = self.lend_policy(now);
-        let action = policy.check_probation_sample(&node, sample);
-        self.execute(now, action);
     }
 
     /// Handles a heartbeat or quiesce request from `leader` that carries this commit index.
@@ -148,9 +150,7 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(super) fn on_health_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
         if self.leader() == Some(from) {
-            self.on_needed_entries(now, report);
-            let (policy, node) = self.lend_policy(now);
-            return policy.on_leader_report(&node, report);
+            return self.on_needed_entries(now, report);
         }
         self.record_report(now, from, report);
     }

@@ -87,9 +87,9 @@ pub enum ChangeMembershipError<C: TypeConfig> {
     NotCaughtUp {
         /// The learner.
         id: C::NodeId,
-        /// How many entries it lacks or, if its state machine is stalled, has not applied.
+        /// How many entries it lacks or, if only its state machine lags, has not applied.
         behind: u64,
-        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 for a stalled state machine.
+        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 if only its state machine lags.
         limit: u64,
     },
     /// Rejected: the learner is unreachable, and could stall commits as a voter. Start it first.
@@ -226,9 +226,9 @@ pub enum TransferError<C: TypeConfig> {
     TooFarBehind {
         /// The target.
         target: C::NodeId,
-        /// The unsent entries, excluding those in a snapshot. For a stalled or slow target, the unapplied ones.
+        /// The entries that it lacks, excluding those in a snapshot. For a target that is stalled, slow or still applying them, the unapplied ones.
         behind: u64,
-        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 for a stalled or slow target.
+        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 for such a target.
         limit: u64,
     },
     /// `transfer_timeout_ms` passed, the target stopped responding, or another call changed the target. A target that the leader has
@@ -272,7 +272,7 @@ pub enum TransferError<C: TypeConfig> {
 /// A limit of 0 also marks a sick node, because the wire format has no other way to say so.
 fn learner_lag(behind: u64, limit: u64) -> String {
     if limit == 0 {
-        format!("is stalled or lagging, and has not applied {behind} entries; {SICK_NODE_REMEDY}")
+        format!("has not applied {behind} entries; {LATE_APPLY_REMEDY}")
     } else if behind <= limit {
         format!(
             "lacks {behind} entries, which are large, purged or slow to arrive; wait until it has caught up"
@@ -284,16 +284,21 @@ fn learner_lag(behind: u64, limit: u64) -> String {
 
 fn target_lag(behind: u64, limit: u64) -> String {
     if limit == 0 {
-        format!("is stalled, slow or lagging; {SICK_NODE_REMEDY}")
+        format!("is stalled, slow or still applying its log; {LATE_APPLY_REMEDY}")
+    } else if behind <= limit {
+        format!(
+            "is too far behind: it needs a snapshot, or its {behind} missing entries are large or slow to arrive; wait until it has caught up"
+        )
     } else {
         format!(
-            "is too far behind: it needs a snapshot or lags by {behind} unsent entries, at most {limit} are allowed; wait until it \
+            "is too far behind: it needs a snapshot or lags by {behind} entries, at most {limit} are allowed; wait until it \
              has caught up"
         )
     }
 }
 
-const SICK_NODE_REMEDY: &str = "the leader's health metrics name its fault and the remedy; repair it";
+const LATE_APPLY_REMEDY: &str =
+    "if the leader's health metrics name a fault, repair it; otherwise wait until it has caught up";
 
 #[cfg(test)]
 mod tests {

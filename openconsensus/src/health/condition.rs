@@ -13,6 +13,7 @@ pub struct PeerCondition {
     pub(crate) reach: Reach,
     pub(crate) lag: Lag,
     pub(crate) holds: Holds,
+    pub(crate) applies: Applies,
     pub(crate) matched: Index,
     pub(crate) lag_bytes: u64,
     /// Its lag in percent of the log that a witness retains.
@@ -76,16 +77,24 @@ pub(crate) enum Holds {
     All,
 }
 
+/// How a peer's state machine keeps up with the leader's, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Applies {
+    /// It has a backlog that is new or shrinks.
+    CatchingUp,
+    /// It has a backlog that does not shrink, so waiting for it would be a veto.
+    Trailing,
+    Promptly,
+}
+
 impl PeerCondition {
     /// Whether it responds to the leader, with the store that the membership names.
     pub fn is_reachable(&self) -> bool {
         Reach::Presumed <= self.reach
     }
 
-    /// Whether it responds, and has the committed entries or is about to: it acknowledges entries within the maximum election timeout,
-    /// lacks at most [`inflight_bytes_max`](crate::Tuning::inflight_bytes_max) of them, and at most
-    /// [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) are unsent. Those in flight
-    /// count too, until it has shown that it keeps pace. A learner must be current to be promoted.
+    /// Whether it responds, and has [caught up](crate::guide::membership#when-a-node-has-caught-up): it has the committed entries
+    /// and has applied them, or is about to. It may then be promoted, or named as the target of a leadership transfer.
     pub fn is_current(&self) -> bool {
         self.is_reachable() && self.has_caught_up()
     }
@@ -146,6 +155,16 @@ impl PeerCondition {
     }
 
     pub(crate) fn has_caught_up(&self) -> bool {
+        self.has_log() && Applies::CatchingUp < self.applies
+    }
+
+    /// Like [`is_current`](Self::is_current), for a rule that needs only its log.
+    pub(crate) fn is_log_current(&self) -> bool {
+        self.is_reachable() && self.has_log()
+    }
+
+    /// Whether it has the committed entries, or is about to.
+    pub(crate) fn has_log(&self) -> bool {
         !self.needs_snapshot()
             && (Holds::Committed <= self.holds || self.holds == Holds::Most && self.lag == Lag::None)
     }
@@ -192,7 +211,8 @@ impl PeerCondition {
 
     /// Whether it is a full node that could lead at once, and without delaying clients.
     pub(crate) fn is_fit(&self) -> bool {
-        !self.is_witness && self.is_reachable() && self.is_prompt() && self.lag == Lag::None
+        let keeps_up = self.lag == Lag::None && self.applies == Applies::Promptly;
+        !self.is_witness && self.is_reachable() && self.is_prompt() && keeps_up
     }
 
     /// How well it could lead. Greater is better, and earlier parts weigh more.
@@ -201,7 +221,7 @@ impl PeerCondition {
         let is_healthy = (self.is_prompt(), self.is_healthy(), !self.is_clock_ahead);
         // A report has no room for both a fault and a pause, so a voter with any fault may be paused too.
         let is_wanted = (!self.has_paused_elections, !self.is_outpaced, self.reported_fault().is_none());
-        let keeps_up = (is_healthy, self.lag == Lag::None, is_wanted);
+        let keeps_up = (is_healthy, self.applies == Applies::Promptly, self.lag == Lag::None, is_wanted);
         (is_ready, keeps_up, Reverse(self.apply_timeouts), self.priority, self.report.is_some(), self.matched)
     }
 }
@@ -218,6 +238,7 @@ impl PeerCondition {
             reach,
             lag,
             holds,
+            applies: Applies::Promptly,
             matched: 100,
             lag_bytes,
             retention_percent,
@@ -250,6 +271,8 @@ impl PeerCondition {
                 "far" => (peer.lag, peer.holds, peer.matched) = (Lag::Far, Holds::Little, 10),
                 "snapshot" => (peer.lag, peer.holds, peer.matched) = (Lag::Snapshot, Holds::Little, 10),
                 "retrying" => peer.lag = Lag::SnapshotFailing,
+                "replaying" => peer.applies = Applies::CatchingUp,
+                "saturated" => peer.applies = Applies::Trailing,
                 "sluggish" => (peer.report, peer.apply_timeouts) = (reporting(None, 4000), 26),
                 "outpaced" => {
                     (peer.report, peer.is_outpaced) = (reporting(Some(HealthFault::DiskSlow), 0), true)
@@ -291,6 +314,8 @@ mod tests {
             ("far", "acks", "log_lagging"),
             ("snapshot", "", "log_lagging"),
             ("snapshot retrying", "cut", "log_lagging"),
+            ("replaying", "acks target wins", ""),
+            ("saturated", "acks current target wins", ""),
             ("outpaced", "acks current target wins fit", "disk_slow"),
             ("stalled", "acks current target wins", "apply_stalled"),
             ("stalled far", "acks", "apply_stalled"),
@@ -322,6 +347,7 @@ mod tests {
             "outpaced preferred",
             "paused preferred",
             "overdue",
+            "replaying preferred",
             "full",
             "stalled",
             "failing",

@@ -70,7 +70,7 @@ impl<C: TypeConfig> Health<C> {
             return false;
         };
         let Some(peer) = self.condition(id) else { return true };
-        let has_log = |peer: &PeerCondition| peer.is_current() || Holds::Committed <= peer.holds;
+        let has_log = |peer: &PeerCondition| peer.is_log_current() || Holds::Committed <= peer.holds;
         let covers = |(id, witness): &(C::NodeId, PeerCondition)| {
             let is_usable = is_present(*id) && membership.is_voter(*id) && witness.reach != Reach::DataLost;
             is_usable && has_log(witness) && witness.has_entries_for(&peer)

@@ -17,6 +17,7 @@ use crate::message::SnapshotMeta;
 use crate::monitoring::metrics::RaftMetrics;
 use crate::runtime::SnapshotStream;
 use crate::storage::Snapshot;
+use crate::sync::clock::reached;
 use crate::types::{ClusterId, Index, LogId, TypeConfig};
 
 use super::Raft;
@@ -111,7 +112,7 @@ impl<C: TypeConfig> Raft<C> {
     /// the voters [from best to worst](crate::guide::health#choosing-a-successor).
     ///
     /// Works on any node: a follower waits for a leader and forwards the request. Does nothing if `target` already
-    /// leads.
+    /// leads. The leader rejects a `target` that has not [caught up](crate::guide::membership#when-a-node-has-caught-up).
     ///
     /// Writes wait while the target catches up and takes over, usually for about a round trip. The leader resumes if
     /// the target stops responding or [`transfer_timeout_ms`](crate::Tuning::transfer_timeout_ms) passes. Another call
@@ -124,16 +125,38 @@ impl<C: TypeConfig> Raft<C> {
     /// The leader is unchanged, except possibly after [`TransferError::TimedOut`], [`TransferError::Failed`],
     /// [`TransferError::NotAnswered`] and [`Fatal`].
     ///
-    /// The call returns within `2 * (transfer_timeout_ms + election_timeout_ms_max)`, plus `transfer_timeout_ms` for
+    /// The call returns within `2 * transfer_timeout_ms + 3 * election_timeout_ms_max`, plus `transfer_timeout_ms` for
     /// each further voter that is tried.
     pub async fn transfer_leadership(
         &self,
         target: Option<C::NodeId>,
     ) -> Result<C::NodeId, TransferError<C>> {
-        match self.call_engine(Input::TransferLeadership { request: UNASSIGNED_ID, target }).await? {
+        let input = || Input::TransferLeadership { request: UNASSIGNED_ID, target };
+        let lags =
+            |reply: &Reply<C>| matches!(reply, Reply::TransferFailed(TransferError::TooFarBehind { .. }));
+        match self.call_engine_while(input, |reply| target.is_some() && lags(reply)).await? {
             Reply::Transferred { leader } => Ok(leader),
             Reply::TransferFailed(error) => Err(error),
             reply => unexpected(&reply),
+        }
+    }
+
+    /// Repeats a request that is rejected because a peer `lags`, for a maximum election timeout. The caller may have seen that
+    /// peer catch up before the leader has its next report.
+    pub(super) async fn call_engine_while(
+        &self,
+        input: impl Fn() -> Input<C>,
+        lags: impl Fn(&Reply<C>) -> bool,
+    ) -> Result<Reply<C>, Fatal> {
+        let clock = &*self.shared().clock;
+        let pause = Duration::from_millis(self.shared().config().heartbeat_interval_ms());
+        let deadline = clock.now() + Duration::from_millis(self.shared().config().election_timeout_ms_max());
+        loop {
+            let reply = self.call_engine(input()).await?;
+            if !lags(&reply) || deadline <= clock.now() {
+                return Ok(reply);
+            }
+            reached(clock, deadline.min(clock.now() + pause)).await;
         }
     }
 

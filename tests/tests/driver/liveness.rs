@@ -4,6 +4,7 @@
 mod addition;
 mod bursts;
 mod cancellation;
+mod catch_up;
 mod differential;
 mod fleet;
 mod group_commit;

@@ -220,6 +220,7 @@ fn late_apply_starts_a_backoff_that_a_prompt_apply_ends() {
     let _priorities = Priorities::set(&[0, 0, 0, 5]);
     for is_idle in [true, false] {
         for mut cluster in [Cluster::with_config(3, config()), Cluster::of_hosts(3, config())] {
+            cluster.sends_advisories = true;
             cluster.elect(1);
             cluster.run(TIMEOUT);
             apply_late(&mut cluster, TIMEOUT * 3 / 4);
@@ -227,8 +228,10 @@ fn late_apply_starts_a_backoff_that_a_prompt_apply_ends() {
                 takes_over_after(&mut cluster, 3, BACKOFF);
             } else {
                 cluster.run(2 * PROBATION);
+                assert_eq!(cluster.leader(), Some(1));
                 cluster.write(1, 8);
-                takes_over_after(&mut cluster, 3, PERIOD);
+                cluster.run(PROBATION);
+                assert_eq!(cluster.leader(), Some(3));
             }
         }
     }
@@ -238,6 +241,7 @@ fn late_apply_starts_a_backoff_that_a_prompt_apply_ends() {
 fn slow_catch_up_starts_no_backoff() {
     let _priorities = Priorities::set(&[0, 0, 0, 5]);
     let mut cluster = led_by_1(config());
+    cluster.sends_advisories = true;
     cluster.isolate(&[3]);
     cluster.write(1, 7);
     cluster.run(2 * TIMEOUT);
@@ -245,7 +249,7 @@ fn slow_catch_up_starts_no_backoff() {
     cluster.heal();
     cluster.run(3 * TIMEOUT);
     cluster.speed_up(3);
-    takes_over_after(&mut cluster, 3, PERIOD);
+    takes_over_after(&mut cluster, 3, PERIOD - 3 * TIMEOUT);
 }
 
 /// Commands take `leader_ms` on node 1, and `voter_ms` on node 3. Returns whether node 3 takes over between them.
@@ -284,6 +288,20 @@ fn long_commands_keep_a_voter_from_leading_only_if_the_leader_is_much_faster() {
             assert_eq!(takes_over, expected, "{leader_ms} ms on the leader, {voter_ms} ms on the voter");
         }
     }
+}
+
+#[test]
+fn slow_disk_of_the_leader_excuses_no_slow_state_machine() {
+    let _priorities = Priorities::set(&[0, 0, 0, 1]);
+    let mut cluster = led_by_1(config());
+    cluster.sends_advisories = true;
+    for _ in 0..10 {
+        cluster.slow_disk(1);
+        apply_late(&mut cluster, TIMEOUT);
+        cluster.run(4 * TIMEOUT);
+        cluster.speed_up(1);
+    }
+    assert_eq!((cluster.leader(), cluster.metrics(1).counters.transfers_begun), (Some(1), 0));
 }
 
 #[test]

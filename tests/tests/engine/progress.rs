@@ -1,7 +1,7 @@
 //! Preferences and timeouts delay a connected quorum, but do not stop it. The model checker covers this in every state.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{Config, HealthFault, MembershipChange, Tuning};
+use openconsensus::{Body, Config, HealthFault, MembershipChange, TransferError, Tuning};
 use openconsensus_tests::engines::{
     Cluster, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Outcome, nodes, sized_command,
 };
@@ -63,6 +63,18 @@ fn paused_leader_backs_off_from_a_successor_that_cannot_win() {
     assert!(50_000 < led_ms, "it led for {led_ms} ms of a minute");
 }
 
+#[test]
+fn paused_leader_hands_over_to_a_returning_voter_after_a_failed_attempt() {
+    let mut cluster = paused_voter_with_newest_log(3);
+    let is_lost = |letter: &Letter| letter.to == 3 && matches!(letter.body(), Some(Body::TimeoutNow));
+    cluster.run_but(4 * STALL, is_lost);
+    let counters = cluster.metrics(2).counters;
+    assert_eq!((cluster.leader(), counters.transfers_begun, counters.transfers_failed), (Some(2), 1, 1));
+    cluster.restart(1);
+    cluster.run_but(2 * TIMEOUT, is_lost);
+    assert_eq!(cluster.leader(), Some(1));
+}
+
 /// Runs for `ms`, while each write of the `slow` nodes takes `append_ms`, or `vote_ms` if it has no entries.
 fn run_on_slow_disks(cluster: &mut Cluster, slow: &[u64], [vote_ms, append_ms]: [u64; 2], ms: u64) {
     let mut busy_ms = vec![0; slow.len()];
@@ -104,6 +116,23 @@ fn elect_and_commit_on_slow_disks(times: [u64; 2]) {
     cluster.run(STALL + TIMEOUT);
     assert!(!cluster.is_leader(leader));
     assert_eq!(cluster.node(leader).engine().health(cluster.now).own().fault, Some(HealthFault::DiskStalled));
+}
+
+#[test]
+fn node_that_has_idled_since_a_slow_election_reports_a_hung_disk_in_time() {
+    for hangs_on_leader in [true, false] {
+        let mut cluster = voters(3);
+        run_on_slow_disks(&mut cluster, &[1, 2, 3], [3 * STALL; 2], 60 * STALL);
+        let leader = cluster.leader().expect("a leader");
+        let hung = if hangs_on_leader { leader } else { leader % 3 + 1 };
+        (1..=3).filter(|id| *id != hung).for_each(|id| cluster.speed_up(id));
+        cluster.write(leader, 7);
+        cluster.run(STALL + TIMEOUT);
+        assert_eq!(
+            cluster.node(hung).engine().health(cluster.now).own().fault,
+            Some(HealthFault::DiskStalled)
+        );
+    }
 }
 
 #[test]
@@ -165,4 +194,17 @@ fn entries_in_flight_do_not_count_against_a_promotion() {
     cluster.run(TIMEOUT);
     assert!(!matches!(cluster.reply(promotion), Some(Reply::ChangeMembershipFailed(_))));
     assert!(cluster.membership(4).is_voter(4));
+}
+
+#[test]
+fn transfer_to_a_voter_that_lacks_few_but_large_entries_is_rejected() {
+    let mut cluster = voters(3);
+    cluster.elect(1);
+    cluster.write_many(1, &[sized_command(7, 60_000); 400]);
+    cluster.settle_but(|letter| letter.to == 3 && letter.is_append());
+    let request = cluster.transfer(1, Some(3));
+    let (reply, expected) =
+        (cluster.reply(request), TransferError::TooFarBehind { target: 3, behind: 400, limit: 1000 });
+    assert!(matches!(reply, Some(Reply::TransferFailed(error)) if *error == expected), "{reply:?}");
+    assert!(!cluster.node(1).engine().holds_writes());
 }

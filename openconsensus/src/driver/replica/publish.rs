@@ -33,7 +33,8 @@ pub(super) struct Publisher<C: TypeConfig> {
     pub(super) is_stale: bool,
     /// A reader wants newer metrics.
     pub(super) is_wanted: bool,
-    /// A call of `current_snapshot` is in flight, and overdue.
+    /// When the call of `current_snapshot` in flight began, and whether it is overdue.
+    opening_since: Option<Instant>,
     is_opening_stalled: bool,
     /// Open while this node campaigns.
     election: Option<Box<Span>>,
@@ -52,12 +53,16 @@ struct Summary<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Replica<C> {
-    /// Times a call of `current_snapshot`, which the engine does not see. Returns when it will be overdue.
+    /// Times a call of `current_snapshot`, and tells the engine of it. Returns when it will be overdue.
     /// If a quorum needs that snapshot, nothing commits, so no late `apply` reveals the call.
     #[inline]
     pub(super) fn time_snapshot_opening(&mut self, now: Instant) -> Option<Instant> {
+        let since = self.machine.opening_since();
+        if std::mem::replace(&mut self.publisher.opening_since, since) != since {
+            self.engine.on_snapshot_opening(now, since.is_some());
+        }
         let timeout = || Duration::from_millis(self.engine.config().tuning.snapshot_install_timeout_ms);
-        let deadline = self.machine.opening_since().map(|since| since + timeout());
+        let deadline = since.map(|since| since + timeout());
         let is_stalled = deadline.is_some_and(|deadline| deadline <= now);
         self.publisher.is_stale |= is_stalled != self.publisher.is_opening_stalled;
         self.publisher.is_opening_stalled = is_stalled;
@@ -145,6 +150,7 @@ impl<C: TypeConfig> Publisher<C> {
             not_after: now,
             is_stale: false,
             is_wanted,
+            opening_since: None,
             is_opening_stalled: false,
             election: None,
             faults: FaultLog::new(now),

@@ -37,7 +37,7 @@ pub(super) enum Trouble {
     /// A store is slow, and another voter would serve writes much faster.
     Outpaced(HealthFault),
     DiskFull,
-    /// A peer needs a snapshot, and builds keep failing or one is stalled.
+    /// A peer needs a snapshot, and builds keep failing.
     CannotBuild,
     /// Clients cannot reach this leader at its address in the membership.
     Moved,
@@ -208,7 +208,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
             // Only the application knows which of the voters that respond have moved too, so it transfers to them itself.
             Trouble::Moved => self.make_way(trouble, |_| false),
             Trouble::ZonesCutOff => self.accept_claim(trouble).unwrap_or_else(|| {
-                let could_lead = |peer: &PeerCondition| !peer.is_witness && peer.is_current();
+                let could_lead = |peer: &PeerCondition| !peer.is_witness && peer.is_log_current();
                 self.invite(|peer| Some(if could_lead(peer) { Purpose::Lead } else { Purpose::ShowQuorum }))
             }),
             Trouble::Paused => self

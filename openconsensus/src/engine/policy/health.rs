@@ -13,13 +13,26 @@ pub(super) mod speed;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
+use crate::engine::catch_up::CatchUp;
 use crate::engine::millis;
 use crate::engine::protocol::log::Log;
 use crate::health::condition::Holds;
 use crate::health::{Health, HealthFault, NodeHealth};
-use crate::types::TypeConfig;
+use crate::types::{LogId, TypeConfig};
 
-use super::{NodeView, Policy, Sample};
+use super::{ApplyDelay, NodeView, Policy};
+
+/// During a catch-up, a call of `apply` may take one stall timeout for this many entries. Load control sizes all other calls.
+const ENTRIES_PER_STALL_TIMEOUT: u64 = 32;
+
+/// Whether the node's state machine works off entries that it has missed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Recovery {
+    /// The node has started, found a leader or installed a snapshot, and has yet to learn the commit index.
+    Expected,
+    Running(CatchUp),
+    Ended,
+}
 
 impl<C: TypeConfig> Policy<C> {
     /// The health of this node and, if it leads, of its peers.
@@ -42,7 +55,7 @@ impl<C: TypeConfig> Policy<C> {
         let fault = if node.is_disk_stalled() {
             Some(HealthFault::DiskStalled)
         } else {
-            self.delay_fault(node)
+            self.reported_delay_fault(node)
                 .or(self.has_failed_to_commit(node.now).then_some(HealthFault::CommitSlow))
                 .or(self.is_disk_full.then_some(HealthFault::DiskFull))
                 .or(node.snapshots.is_stalled(node.now, node.config).then_some(HealthFault::SnapshotStalled))
@@ -54,12 +67,31 @@ impl<C: TypeConfig> Policy<C> {
         NodeHealth { applied: Some(node.log.applied().index), apply_delay_ms, fault }
     }
 
-    /// The cause, if committed entries have waited for the stall timeout.
+    /// Like [`delay_fault`](Self::delay_fault), but a catch-up that makes progress is no fault.
+    fn reported_delay_fault(&self, node: &NodeView<'_, C>) -> Option<HealthFault> {
+        let (timeout, backlog) = (node.config.stall_timeout(), self.apply_delay.backlog()?);
+        if self.opening_since.is_some() {
+            return backlog.has_waited(node.now, timeout).then_some(HealthFault::SnapshotStalled);
+        }
+        let fault = self.delay_fault(node)?;
+        let timeouts =
+            backlog.entries.min(node.config.tuning.apply_entries_max).div_ceil(ENTRIES_PER_STALL_TIMEOUT);
+        let is_hung =
+            fault == HealthFault::ApplyStalled && backlog.progress_at + timeout * timeouts as u32 <= node.now;
+        match self.recovery {
+            Recovery::Ended => Some(fault),
+            _ if is_hung || fault == HealthFault::DiskSlow => Some(fault),
+            Recovery::Expected => None,
+            Recovery::Running(catch_up) => (!catch_up.is_gaining()).then_some(HealthFault::ApplySlow),
+        }
+    }
+
+    /// The cause, if committed entries have waited for the stall timeout, and not for a snapshot call.
     pub(in crate::engine) fn delay_fault(&self, node: &NodeView<'_, C>) -> Option<HealthFault> {
         let timeout = node.config.stall_timeout();
         let backlog = self.apply_delay.backlog().filter(|backlog| timeout <= backlog.delay(node.now))?;
         let is_applying = node.log.applied().index < node.log.dispatched();
-        if node.snapshots.installing.is_some() && !is_applying {
+        if self.opening_since.is_some() || node.snapshots.installing.is_some() && !is_applying {
             None
         } else if is_applying && backlog.progress_at + timeout <= node.now {
             Some(HealthFault::ApplyStalled)
@@ -70,8 +102,38 @@ impl<C: TypeConfig> Policy<C> {
         }
     }
 
-    /// Measures the apply delay. Returns a new sample, if a probation may need it. Each write passes through
-    /// here, so it takes no whole view.
+    /// Advances the [`Recovery`], given the leader's `commit`. That is current only if it has the leader's term.
+    pub(in crate::engine) fn note_commit(&mut self, node: &NodeView<'_, C>, commit: LogId) {
+        let (now, applied) = (node.now, node.log.applied().index);
+        let is_prompt = || self.apply_delay.current(now) < node.config.stall_timeout() / 2;
+        self.recovery = match self.recovery {
+            _ if node.snapshots.installing.is_some() => Recovery::Expected,
+            unchanged if commit.term != node.term => unchanged,
+            Recovery::Expected if applied < commit.index => {
+                Recovery::Running(CatchUp::new(now, applied, commit.index))
+            }
+            Recovery::Running(it) if !it.has_reached_end(applied) || !is_prompt() => {
+                Recovery::Running(it.measured(now, node.config, applied, commit.index))
+            }
+            Recovery::Running(_) => {
+                // The delay of a backlog is no estimate for the next entry.
+                self.apply_delay.forget_sample();
+                Recovery::Ended
+            }
+            Recovery::Expected | Recovery::Ended => Recovery::Ended,
+        };
+    }
+
+    /// Records whether a call of `current_snapshot` occupies the state machine. A successor would make the same call, so a delay
+    /// that is mostly due to it does not count against this node.
+    pub(in crate::engine) fn on_snapshot_opening(&mut self, now: Instant, is_opening: bool) {
+        let ended = std::mem::replace(&mut self.opening_since, is_opening.then_some(now));
+        if ended.is_some_and(|since| self.apply_delay.current(now) < 2 * (now - since)) {
+            self.apply_delay = ApplyDelay::default();
+        }
+    }
+
+    /// Measures the apply delay. Each write passes through here, so it takes no whole view.
     #[inline(always)]
     pub(in crate::engine) fn observe_apply(
         &mut self,
@@ -79,14 +141,13 @@ impl<C: TypeConfig> Policy<C> {
         config: &ValidConfig,
         log: &Log<C>,
         withholds_entries: bool,
-    ) -> Option<Sample> {
+    ) {
         let (applied, committed) = (log.applied().index, log.committed());
         if committed <= applied && self.apply_delay.backlog().is_none() {
-            return None;
+            return;
         }
         // An installation or an unsaved term keeps entries from the state machine, which is no stall of its own.
         let stable = if withholds_entries { log.dispatched() } else { log.stable() };
-        let sample = self.apply_delay.observe(now, config.stall_timeout(), applied, committed, stable);
-        sample.filter(|_| self.priorities.is_some())
+        self.apply_delay.observe(now, config.stall_timeout(), applied, committed, stable);
     }
 }

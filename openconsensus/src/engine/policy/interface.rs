@@ -48,8 +48,6 @@ pub(in crate::engine) enum Action<C: TypeConfig> {
     StartTrial(Vec<C::NodeId>),
     Signal(C::NodeId, PolicySignal<C>),
     Broadcast(Vec<C::NodeId>, PolicySignal<C>),
-    /// Wake this quiesced follower no later than then.
-    WakeBy(Instant),
 }
 
 /// The [signals](crate::message::signal::Signal) that the policy may send. Their recipient is its peer's

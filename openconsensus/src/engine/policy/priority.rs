@@ -1,8 +1,8 @@
 //! Election priority: when a leader transfers leadership to a voter with a higher
 //! [`TypeConfig::election_priority`].
 //!
-//! Elections ignore priorities. Afterwards, a voter that outranks the leader checks its own health in a [`probation`] and requests a
-//! leadership transfer. A voter can pass that check and still fail as leader, and it forgets its failures when it crashes. So every node
+//! Elections ignore priorities. Afterwards, a voter that outranks the leader waits through a [`probation`] and requests a
+//! leadership transfer. A voter can look healthy and still fail as leader, and it forgets its failures when it crashes. So every node
 //! records which voters have lost leadership, and as leader ignores their requests for a back-off period.
 //!
 //! A granted request is an ordinary transfer, so safety does not depend on priorities.
@@ -176,8 +176,15 @@ impl<C: TypeConfig> Policy<C> {
             !view.leader.deferred_changes.is_empty() || !node.log.membership().goal().is_empty();
         // The claimant may have left because it could not build that snapshot.
         let is_sending = view.snapshot_receivers().any(|peer| !peer.is_stranded());
+        // An idle voter cannot show that it has recovered from a late apply, so that counts for one back-off.
+        let applies_late = view.leader.peers.get(&voter)?.report.is_some_and(|it| {
+            self.apply_delay.limit_for_peers(node.now, node.config) <= millis(it.report.health.apply_delay_ms)
+                && node.now < it.applied_since + backoff_period(node.config, 0)
+        });
         if is_backing_off {
             Some(PriorityWait::Backoff)
+        } else if applies_late {
+            Some(PriorityWait::Probation)
         } else if is_recent {
             Some(PriorityWait::RecentTransfer)
         } else {

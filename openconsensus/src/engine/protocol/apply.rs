@@ -79,11 +79,13 @@ impl<C: TypeConfig> Engine<C> {
     /// Call it whenever the commit, durable or applied index may have advanced.
     #[inline]
     pub(super) fn observe_apply(&mut self, now: Instant) {
-        if let Some(sample) =
-            self.policy.observe_apply(now, &self.config, &self.log, self.withholds_entries())
-        {
-            self.check_probation_sample(now, sample);
-        }
+        self.policy.observe_apply(now, &self.config, &self.log, self.withholds_entries());
+    }
+
+    /// Records whether a call of `current_snapshot` occupies the state machine. Call it at each change.
+    pub(crate) fn on_snapshot_opening(&mut self, now: Instant, is_opening: bool) {
+        self.policy.on_snapshot_opening(now, is_opening);
+        self.observe_apply(now);
     }
 
     pub(super) fn on_applied(&mut self, now: Instant, last: LogId) {

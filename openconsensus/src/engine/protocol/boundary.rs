@@ -6,10 +6,10 @@
 use std::time::Instant;
 
 use crate::config::ValidConfig;
+use crate::engine::catch_up::{Baseline, CatchUp};
 use crate::engine::policy::{Action, NodeView, Policy, PolicySignal, ReceivedReport};
 use crate::engine::quiesce::{self, Quiescence};
-use crate::engine::timer::Timer;
-use crate::engine::{Dirty, Engine, Input, Role};
+use crate::engine::{Dirty, Engine, Input, Role, millis};
 use crate::message::signal::{Report, Signal};
 use crate::message::{Body, Rest};
 use crate::types::TypeConfig;
@@ -17,6 +17,7 @@ use crate::types::TypeConfig;
 use super::election::transfer::Origin;
 use super::leader::presence::Presences;
 use super::log::Log;
+use super::progress::ProgressState;
 
 /// The [`NodeView`] of an engine. Unlike a method, it leaves the policy free to be borrowed mutably.
 macro_rules! node_view {
@@ -131,8 +132,6 @@ impl<C: TypeConfig> Engine<C> {
                 // The driver causes these outside of a step.
                 self.dirty = self.dirty.max(Dirty::Outbox);
             }
-            Action::WakeBy(_) if self.as_leader().is_some() => {}
-            Action::WakeBy(deadline) => self.timers.set_earlier(Timer::Election, deadline),
         }
     }
 
@@ -140,6 +139,18 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn record_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
+        // A quiesced peer reports rarely, and any other at least once per maximum election timeout.
+        let gap = millis(self.config.election_timeout_ms_max() + self.config.election_timeout_ms);
+        let has_returned = peer.report.is_none_or(|previous| {
+            report.health.applied < previous.report.health.applied
+                || !peer.is_quiesced() && previous.at + gap <= now
+        });
+        let baseline = Baseline {
+            applied: self.log.applied().index,
+            delay_max: self.policy.apply_delay().limit_for_peers(now, &self.config),
+            may_be_new: has_returned || matches!(peer.state(), ProgressState::Snapshot { .. }),
+        };
+        peer.catch_up = CatchUp::of_peer(peer.catch_up, now, &self.config, report.health, &baseline);
         peer.report = Some(ReceivedReport::new(now, &self.config, peer.report, report));
     }
 

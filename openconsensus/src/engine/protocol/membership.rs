@@ -77,8 +77,8 @@ impl<C: TypeConfig> Leader<C> {
         // If a witness wins an election before the change commits, only its log can catch that voter up.
         let view = self.view(cx, now);
         let is_current = |id| {
-            view.condition(id).is_none_or(|peer| peer.is_current())
-                && self.check_caught_up(cx, now, id).is_ok()
+            view.condition(id).is_none_or(|peer| peer.is_log_current())
+                && self.check_can_vote(cx, now, id).is_ok()
                 && view.is_covered_by_witnesses(next, id)
         };
         next.voters().iter().all(|id| !next.is_witness(*id)) || next.full_voters().any(is_current)
@@ -157,7 +157,7 @@ impl<C: TypeConfig> Leader<C> {
             | MembershipChange::Set { .. } => {
                 for id in voters.difference(current.voters()) {
                     check_member(cx.log.membership(), *id)?;
-                    self.check_caught_up(cx, now, *id)?;
+                    self.check_caught_up(cx, now, *id, &voters)?;
                 }
             }
         }
@@ -234,7 +234,7 @@ impl<C: TypeConfig> Leader<C> {
         voters: &BTreeSet<C::NodeId>,
     ) -> Result<(), ChangeMembershipError<C>> {
         let current = cx.log.membership().voters();
-        // A learner is promoted only while it responds (`check_caught_up`), so only current voters can be unreachable then.
+        // A learner is promoted only while it responds (`check_can_vote`), so only current voters can be unreachable then.
         let silent = |voters: &BTreeSet<C::NodeId>| -> BTreeSet<C::NodeId> {
             voters
                 .intersection(current)
@@ -288,8 +288,27 @@ impl<C: TypeConfig> Leader<C> {
         }))
     }
 
-    /// A new voter that lags far behind or is unresponsive could keep the cluster from committing (thesis 4.2.1).
+    /// Checks that `id` may become one of `voters`. With a backlog to apply, it would stop writes if it had to lead.
     fn check_caught_up(
+        &self,
+        cx: &Context<'_, C>,
+        now: Instant,
+        id: C::NodeId,
+        voters: &BTreeSet<C::NodeId>,
+    ) -> Result<(), ChangeMembershipError<C>> {
+        self.check_can_vote(cx, now, id)?;
+        let view = self.view(cx, now);
+        let Some(peer) = view.condition(id).filter(|peer| !peer.has_caught_up()) else { return Ok(()) };
+        // While a voter is down, the next failure may cost the quorum, which is worse than a pause.
+        let is_down = |voter: &C::NodeId| self.is_unresponsive(cx.config, now, *voter);
+        if voters.contains(&cx.id) && cx.log.membership().voters().iter().any(is_down) {
+            return Ok(());
+        }
+        Err(ChangeMembershipError::NotCaughtUp { id, behind: view.unapplied(peer), limit: 0 })
+    }
+
+    /// A new voter that lags far behind or is unresponsive could keep the cluster from committing (thesis 4.2.1).
+    fn check_can_vote(
         &self,
         cx: &Context<'_, C>,
         now: Instant,
@@ -303,7 +322,7 @@ impl<C: TypeConfig> Leader<C> {
         // A host's heartbeats are not enough: the replica on it may have failed.
         if !progress.has_responded_within(2 * cx.config.election_timeout_ms_max(), now) {
             Err(ChangeMembershipError::NotActive { id })
-        } else if progress.proven() == 0 || !peer.has_caught_up() {
+        } else if progress.proven() == 0 || !peer.has_log() {
             // Only the first condition is for safety: a voter's match index must not stem from a former member.
             Err(ChangeMembershipError::NotCaughtUp {
                 id,
@@ -321,7 +340,7 @@ impl<C: TypeConfig> Leader<C> {
     /// Whether each of `voters` is already a voter, or may be promoted.
     fn have_caught_up(&self, cx: &Context<'_, C>, now: Instant, voters: &BTreeSet<C::NodeId>) -> bool {
         let current = cx.log.membership();
-        let is_ready = |id| current.is_member(id) && self.check_caught_up(cx, now, id).is_ok();
+        let is_ready = |id| current.is_member(id) && self.check_caught_up(cx, now, id, voters).is_ok();
         voters.difference(current.voters()).all(|id| is_ready(*id))
     }
 

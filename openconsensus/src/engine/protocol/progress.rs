@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
+use crate::engine::catch_up::CatchUp;
 use crate::engine::effects::{LogReadId, SnapshotId};
 use crate::engine::pace::Pace;
 use crate::engine::policy::ReceivedReport;
@@ -52,7 +53,7 @@ pub(in crate::engine) struct Progress {
     /// old, so it does not prove that the peer is alive.
     sent: Index,
     /// When this leader added the peer to the membership, if it did.
-    pub(super) added_at: Option<Instant>,
+    pub(in crate::engine) added_at: Option<Instant>,
     /// The latest time at which the peer was certainly alive: the send time of a message to which it has responded.
     pub(in crate::engine) contact: Option<Instant>,
     /// The network has reported the peer as unreachable, and it has not responded to a heartbeat since.
@@ -92,6 +93,8 @@ pub(in crate::engine) struct Progress {
     /// Set once the peer is removed: until when the leader keeps replicating to it, so that it learns of its removal.
     pub(in crate::engine) removal_deadline: Option<Instant>,
     pub(in crate::engine) report: Option<ReceivedReport>,
+    /// Set while its reports show a backlog of its state machine.
+    pub(in crate::engine) catch_up: Option<CatchUp>,
     pace: Pace,
 }
 
@@ -103,7 +106,7 @@ fingerprint! { Progress {
     deadline: lease_until, not_before, removal_deadline;
     parts: report, log_read;
     // These only choose among successors, and postpone membership changes or a repeated read.
-    nothing: pace, log_read_time
+    nothing: catch_up, pace, log_read_time
 } }
 
 #[derive(Clone, Debug)]

@@ -69,7 +69,7 @@ impl<C: TypeConfig> View<'_, C> {
     pub(super) fn check_zones_are_current(self, next: &Membership<C>) -> Result<(), String> {
         // Fewer zones are the way out of an outage, so a lagging member does not hold that up.
         let is_relaxed = next.commit_zones() < self.log.membership().commit_zones();
-        let is_current = |id| self.condition(id).is_none_or(|peer| peer.is_current());
+        let is_current = |id| self.condition(id).is_none_or(|peer| peer.is_log_current());
         let counts =
             |id| !next.retiring().contains(&id) && if is_relaxed { self.is_up(id) } else { is_current(id) };
         self.check_zones(next, &counts, "are down or lagging; wait until they have caught up")

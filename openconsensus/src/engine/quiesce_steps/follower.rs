@@ -43,6 +43,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn tick_follower(&mut self, now: Instant) {
         let Some(leader) = self.followed() else { return };
         if self.is_resting() {
+            self.note_commit(now, self.known_commit());
             self.report_health(now, leader);
         } else if self.is_waking() {
             // A quiesced leader sends no heartbeats until it learns that this node expects them.

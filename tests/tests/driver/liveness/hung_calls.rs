@@ -1,4 +1,4 @@
-//! A host tells a state machine that pauses from one that hangs.
+//! Calls of a state machine that take long or hang.
 
 use std::time::Duration;
 
@@ -63,5 +63,26 @@ fn idle_leader_reports_a_late_current_snapshot_until_it_returns() {
             fleet.world.let_pass(ms(HUNG_AFTER_MS).mul_f64(time)).await;
             assert_eq!(watch.health().own().fault, fault);
         }
+    });
+}
+
+#[test]
+fn leader_stays_while_writes_wait_for_current_snapshot_and_names_that_call() {
+    simulate(BOTH_MODES, config(), async |fleet| {
+        let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
+        leader.write(1).await.unwrap();
+        let (last, before) = (leader.snapshot().await.unwrap().last.index, fleet.leadership(1));
+        *fleet.replica(1, 1).unwrap().count.open_time.lock().unwrap() = Some((ms(60_000), fleet.world.any()));
+        let (opener, watch) = (leader.clone(), leader.metrics());
+        fleet.spawn(async move { opener.open_snapshot(last).await.is_ok() });
+        fleet.world.let_pass(TIMEOUT).await;
+        // The backlog outlasts several heartbeats after the call has returned.
+        fleet.replica(1, 1).unwrap().apply_faults.slow_down(TIMEOUT * 2);
+        let fault = async {
+            fleet.world.let_pass(ms(HUNG_AFTER_MS / 2)).await;
+            watch.health().own().fault
+        };
+        assert_eq!(futures::join!(leader.write(1), fault), (Ok(2), Some(HealthFault::SnapshotStalled)));
+        assert_eq!(fleet.leadership(1), before);
     });
 }

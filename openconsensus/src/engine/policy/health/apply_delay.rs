@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use crate::engine::fingerprint;
+use crate::config::ValidConfig;
+use crate::engine::{fingerprint, millis};
 use crate::types::Index;
 
 /// The measured delay is too short by at most the time between two marks.
@@ -19,8 +20,9 @@ const MARKS_MAX: usize = 2 * MARKS_PER_STALL_TIMEOUT as usize;
 pub(in crate::engine) struct ApplyDelay {
     /// `None` while all committed entries are applied.
     backlog: Option<Backlog>,
-    /// The latest complete sample.
+    /// The latest complete sample, and the part of it that was no wait for the log.
     sample: Duration,
+    machine_sample: Duration,
 }
 
 /// The committed entries that are not applied.
@@ -33,6 +35,8 @@ pub(in crate::engine) struct Backlog {
     applied: Index,
     /// When `applied` last advanced, or the state machine was last idle.
     pub(in crate::engine::policy) progress_at: Instant,
+    /// The unapplied entries at that time. The call of `apply` in flight has no more.
+    pub(in crate::engine::policy) entries: u64,
     /// The state machine has applied all durable entries, and has waited for the log since `progress_at`.
     awaits_disk: bool,
     /// The total of such waits that have ended.
@@ -49,19 +53,12 @@ struct Mark {
     disk_wait: Duration,
 }
 
-/// How long the entry at `index` took from commit to apply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::engine) struct Sample {
-    pub(in crate::engine) index: Index,
-    pub(in crate::engine) delay: Duration,
-}
-
 // A sample only orders the candidates for a transfer, any of which is safe.
-fingerprint!(ApplyDelay { parts: backlog; nothing: sample });
+fingerprint!(ApplyDelay { parts: backlog; nothing: sample, machine_sample });
 fingerprint! { Backlog {
     part: oldest;
     past: progress_at;
-    nothing: later, carried, applied, awaits_disk, disk_wait, was_disk_bound
+    nothing: later, carried, applied, entries, awaits_disk, disk_wait, was_disk_bound
 } }
 fingerprint!(Mark { past: at; nothing: index, disk_wait });
 
@@ -73,6 +70,7 @@ impl Backlog {
             carried: Duration::ZERO,
             applied,
             progress_at: now,
+            entries: committed - applied,
             awaits_disk,
             disk_wait: Duration::ZERO,
             was_disk_bound: false,
@@ -100,7 +98,12 @@ impl Backlog {
     }
 
     fn is_oldest_disk_bound(&self, now: Instant) -> bool {
-        self.oldest_age(now) < 2 * self.disk_wait(now).saturating_sub(self.oldest.disk_wait)
+        2 * self.machine_time(now) < self.oldest_age(now)
+    }
+
+    /// The part of the oldest mark's age that was no wait for the log.
+    fn machine_time(&self, now: Instant) -> Duration {
+        self.oldest_age(now).saturating_sub(self.disk_wait(now).saturating_sub(self.oldest.disk_wait))
     }
 
     fn disk_wait(&self, now: Instant) -> Duration {
@@ -146,7 +149,16 @@ impl ApplyDelay {
         self.current(now).max(self.sample)
     }
 
-    /// Returns the sample, if this completes one.
+    pub(super) fn forget_sample(&mut self) {
+        (self.sample, self.machine_sample) = Default::default();
+    }
+
+    /// From which delay a peer of this leader applies late. A command or a load that takes long here takes long on every node.
+    pub(in crate::engine) fn limit_for_peers(&self, now: Instant, config: &ValidConfig) -> Duration {
+        let own = self.backlog().map_or(Duration::ZERO, |it| it.machine_time(now)).max(self.machine_sample);
+        millis(config.election_timeout_ms) + own * 3 / 2
+    }
+
     #[inline]
     pub(super) fn observe(
         &mut self,
@@ -155,31 +167,29 @@ impl ApplyDelay {
         applied: Index,
         committed: Index,
         stable: Index,
-    ) -> Option<Sample> {
+    ) {
         let awaits_disk = stable <= applied;
         let Some(backlog) = &mut self.backlog else {
             if applied < committed {
                 self.backlog = Some(Backlog::new(now, applied, committed, awaits_disk));
             }
-            return None;
+            return;
         };
         if backlog.applied < applied || backlog.awaits_disk != awaits_disk {
             backlog.disk_wait = backlog.disk_wait(now);
             (backlog.applied, backlog.progress_at, backlog.awaits_disk) = (applied, now, awaits_disk);
+            backlog.entries = committed.saturating_sub(applied);
         }
         if applied < backlog.oldest.index {
-            backlog.mark_if_due(now, committed, stall_timeout);
-            return None;
+            return backlog.mark_if_due(now, committed, stall_timeout);
         }
-        let sample = Sample { index: backlog.oldest.index, delay: backlog.oldest_age(now) };
-        self.sample = sample.delay;
+        (self.sample, self.machine_sample) = (backlog.oldest_age(now), backlog.machine_time(now));
         if applied < committed {
             backlog.advance(now, committed);
             backlog.mark_if_due(now, committed, stall_timeout);
         } else {
             self.backlog = None;
         }
-        Some(sample)
     }
 }
 
@@ -226,10 +236,7 @@ mod tests {
         let (start, mut delay) = (start(), ApplyDelay::default());
         let at = |second| start + Duration::from_secs(second);
         delay.observe(at(0), STALL_TIMEOUT, 0, 1, 1);
-        assert_eq!(
-            delay.observe(at(30), STALL_TIMEOUT, 1, 1, 1),
-            Some(Sample { index: 1, delay: Duration::from_secs(30) })
-        );
+        delay.observe(at(30), STALL_TIMEOUT, 1, 1, 1);
         delay.observe(at(100), STALL_TIMEOUT, 1, 2, 2);
         assert_eq!((delay.current(at(101)).as_secs(), delay.latest(at(101)).as_secs()), (1, 30));
         delay.observe(at(102), STALL_TIMEOUT, 2, 2, 2);

@@ -13,6 +13,8 @@ use crate::engine::{fingerprint, millis};
 use crate::message::signal::Report;
 use crate::types::{Term, TypeConfig};
 
+use super::Recovery;
+
 /// How many times a quiesced follower reports its recovery, since reports are not acknowledged.
 const RECOVERY_REPORTS: u8 = 3;
 
@@ -45,9 +47,11 @@ pub(in crate::engine) struct ReceivedReport {
     pub(in crate::engine) at: Instant,
     /// Each reported apply delay fades until then, in as much time as it took.
     pub(in crate::engine) delayed_until: Instant,
+    /// Since when its reports have had this applied index.
+    pub(in crate::engine) applied_since: Instant,
 }
 
-fingerprint!(ReceivedReport { value: report; past: at; nothing: delayed_until });
+fingerprint!(ReceivedReport { value: report; past: at; nothing: delayed_until, applied_since });
 
 impl ReceivedReport {
     pub(in crate::engine) fn new(
@@ -57,13 +61,15 @@ impl ReceivedReport {
         report: Report,
     ) -> Self {
         let until = now + millis(report.health.apply_delay_ms).min(EXCUSE_TIMEOUTS * config.stall_timeout());
-        Self { report, at: now, delayed_until: previous.map_or(until, |it| it.delayed_until.max(until)) }
+        let delayed_until = previous.map_or(until, |it| it.delayed_until.max(until));
+        let unchanged = previous.filter(|it| it.report.health.applied == report.health.applied);
+        Self { report, at: now, delayed_until, applied_since: unchanged.map_or(now, |it| it.applied_since) }
     }
 }
 
 impl<C: TypeConfig> Policy<C> {
     /// Reports to `leader` at once if more than the progress of `apply` has changed, and otherwise at most once per
-    /// election timeout.
+    /// election timeout. While it lags it has no such limit, because the leader may be waiting for it to catch up.
     pub(in crate::engine) fn report_health(
         &mut self,
         node: &NodeView<'_, C>,
@@ -75,7 +81,9 @@ impl<C: TypeConfig> Policy<C> {
         let report =
             Report { health, purged, is_clock_ahead, has_paused_elections: node.has_paused_elections };
         let timeout = millis(node.config.election_timeout_ms);
-        let is_unwell = health.fault.is_some() || timeout <= self.apply_delay.current(node.now);
+        let lags =
+            matches!(self.recovery, Recovery::Running(_)) || timeout <= self.apply_delay.current(node.now);
+        let is_unwell = health.fault.is_some() || lags;
         let has_news = !node.is_quiesced || report != sent.report || 0 < sent.repeats;
         let is_urgent = health.fault != sent.report.health.fault
             || report.purged != sent.report.purged
@@ -85,7 +93,7 @@ impl<C: TypeConfig> Policy<C> {
         self.sent_report.refresh_at = node.now + node.config.stall_timeout();
         if is_urgent || has_news && sent.not_before <= node.now {
             let repeats = if is_unwell { RECOVERY_REPORTS } else { sent.repeats.saturating_sub(1) };
-            let (term, not_before) = (node.term, node.now + timeout);
+            let (term, not_before) = (node.term, if lags { node.now } else { node.now + timeout });
             self.sent_report = SentReport { report, term, not_before, repeats, ..self.sent_report };
             return Some(Action::Signal(leader, PolicySignal::Report(report)));
         }

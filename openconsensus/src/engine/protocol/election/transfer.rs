@@ -16,6 +16,7 @@ use crate::engine::policy::ranked;
 use crate::engine::protocol::leader::{Context, Leader, Requester};
 use crate::engine::{Engine, Reply, RequestId, millis};
 use crate::error::TransferError;
+use crate::health::condition::{Applies, Holds};
 use crate::message::{Body, TransferAnswer, TransferRefusal};
 use crate::types::{MembershipChange, TypeConfig};
 
@@ -146,13 +147,19 @@ impl<C: TypeConfig> Leader<C> {
         }
         self.check_target(cx, now, target)?;
         let view = self.view(cx, now);
-        match view.condition(target).filter(|peer| !peer.is_prompt()) {
-            // It would keep clients waiting, and then return leadership. A leader that chooses has no better voter to offer.
-            Some(peer) if named.is_some() && cx.apply_delay.current(now) < cx.config.stall_timeout() => {
-                Err(TransferRefusal::TooFarBehind { target, behind: view.unapplied(peer), limit: 0 })
-            }
-            Some(_) | None => Ok(target),
+        // A leader that chooses has no better voter to offer.
+        let Some(peer) = view.condition(target).filter(|_| named.is_some()) else { return Ok(target) };
+        if Holds::Unknown < peer.holds && !peer.has_log() {
+            let (behind, limit) =
+                (cx.log.last().index - peer.matched, cx.config.tuning.promotion_lag_entries_max);
+            return Err(TransferRefusal::TooFarBehind { target, behind, limit });
         }
+        // It would keep clients waiting. So does a leader whose own entries wait.
+        let is_late = !peer.is_prompt() || peer.applies == Applies::CatchingUp;
+        if is_late && cx.apply_delay.current(now) < cx.config.stall_timeout() {
+            return Err(TransferRefusal::TooFarBehind { target, behind: view.unapplied(peer), limit: 0 });
+        }
+        Ok(target)
     }
 
     /// Checks that `target` could take over soon, as far as the leader knows.

@@ -160,6 +160,7 @@ impl<C: TypeConfig> Engine<C> {
             return self.disown_store(from, matched);
         }
         self.adopt_commit(from, commit);
+        self.note_commit(now, commit);
         self.respond_to_heartbeat(now, from, round);
         self.advance_probation(now, from, commit.index);
     }
@@ -181,23 +182,28 @@ impl<C: TypeConfig> Engine<C> {
             return self.disown_store(from, last);
         }
         self.adopt_commit(from, last);
+        self.note_commit(now, last);
         self.advance_probation(now, from, last.index);
         if self.accept_quiesce(now, last) {
-            self.send(from, Body::Rest(Rest::Begun { round, last }));
             self.report_health(now, from);
+            self.send(from, Body::Rest(Rest::Begun { round, last }));
         } else {
             self.respond_to_heartbeat(now, from, round);
         }
     }
 
     fn respond_to_heartbeat(&mut self, now: Instant, from: C::NodeId, round: u64) {
+        if self.log.stable() < self.log.committed() {
+            self.writes.on_outpaced(now, &self.config);
+        }
+        // The report goes first, so that a leader which has only the response can conclude that this node sends none.
+        self.report_health(now, from);
         // A response implies that this node can write. A leader without a quorum of such nodes steps down.
         if !self.is_disk_stalled(now) {
             let promise_ms = self.promise(now, from);
             let election_timeout_ms = self.config.election_timeout_ms;
             self.send(from, Body::HeartbeatResponse { round, promise_ms, election_timeout_ms });
         }
-        self.report_health(now, from);
     }
 
     pub(in crate::engine::protocol) fn on_commit(&mut self, now: Instant, from: C::NodeId, commit: LogId) {

@@ -1,0 +1,87 @@
+//! Tracks a state machine that works off a backlog, as after a join, a restart or a partition.
+//!
+//! Such a node has the log long before it could serve. Its leader should neither promote it nor transfer leadership to it yet, and
+//! the node should not report the backlog as a fault. Both wait only while the backlog shrinks: under a load that keeps every state
+//! machine busy, it never does.
+
+use std::time::{Duration, Instant};
+
+use crate::config::ValidConfig;
+use crate::health::NodeHealth;
+use crate::types::Index;
+
+/// A backlog shrinks if the state machine gains a tenth of what it applies. So a wait for it takes at most ten times as long as
+/// the backlog alone would.
+const GAIN_DIVISOR: u64 = 10;
+
+/// So few unapplied entries count as a backlog only once they are late. A bootstrap then waits for no health report.
+pub(super) const FEW_ENTRIES: u64 = 8;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CatchUp {
+    /// The last entry of the backlog at its start.
+    end: Index,
+    /// The start of the current measurement, and the applied index and its goal at that time.
+    since: Instant,
+    applied: Index,
+    goal: Index,
+    is_gaining: bool,
+}
+
+/// What a leader compares a peer's health report with.
+pub(super) struct Baseline {
+    /// The leader's own applied index.
+    pub(super) applied: Index,
+    /// See [`ApplyDelay::limit_for_peers`](super::policy::ApplyDelay::limit_for_peers).
+    pub(super) delay_max: Duration,
+    /// The peer may have just received many entries at once. Their delay is then still short, however long they will take.
+    pub(super) may_be_new: bool,
+}
+
+impl CatchUp {
+    pub(super) fn new(now: Instant, applied: Index, goal: Index) -> Self {
+        Self { end: goal, since: now, applied, goal, is_gaining: true }
+    }
+
+    /// The catch-up of a peer after it has reported `health`. `None` if its state is current.
+    pub(super) fn of_peer(
+        current: Option<Self>,
+        now: Instant,
+        config: &ValidConfig,
+        health: NodeHealth,
+        leader: &Baseline,
+    ) -> Option<Self> {
+        let (applied, delay) = (health.applied.unwrap_or(0), super::millis(health.apply_delay_ms));
+        if leader.applied <= applied {
+            return None;
+        }
+        if leader.may_be_new && applied + FEW_ENTRIES < leader.applied {
+            return Some(Self::new(now, applied, leader.applied));
+        }
+        match current {
+            // Twice the limit, so that a peer near it does not lose its status between a wait and the promotion.
+            None => (2 * leader.delay_max <= delay).then(|| Self::new(now, applied, leader.applied)),
+            Some(it) if it.has_reached_end(applied) && delay < leader.delay_max => None,
+            Some(it) => Some(it.measured(now, config, applied, leader.applied)),
+        }
+    }
+
+    pub(super) fn has_reached_end(&self, applied: Index) -> bool {
+        self.end <= applied
+    }
+
+    /// Whether the backlog shrank in the latest measurement, or none has ended yet.
+    pub(super) fn is_gaining(&self) -> bool {
+        self.is_gaining
+    }
+
+    /// A measurement ends with the first progress after a stall timeout, because a call of `apply` counts only when it returns.
+    #[must_use]
+    pub(super) fn measured(self, now: Instant, config: &ValidConfig, applied: Index, goal: Index) -> Self {
+        if applied <= self.applied || now < self.since + config.stall_timeout() {
+            return self;
+        }
+        let (done, added) = (applied - self.applied, goal.saturating_sub(self.goal));
+        Self { since: now, applied, goal, is_gaining: added < done - done / GAIN_DIVISOR, ..self }
+    }
+}
