@@ -30,9 +30,10 @@ pub enum HealthFault {
     /// Its log writes complete, but delay committed entries for the stall timeout, or are
     /// [clearly slower](crate::guide::health#a-slow-node) than a peer's.
     DiskSlow,
-    /// Its state machine has applied nothing for the stall timeout, although entries are committed.
+    /// Its state machine has applied nothing for the stall timeout, although entries are committed. A large call
+    /// [during a catch-up](crate::guide::health#a-node-that-catches-up) gets more time.
     ApplyStalled,
-    /// Its state machine makes progress, but committed entries wait for the stall timeout, or it is
+    /// Its state machine makes progress, but committed entries wait for the stall timeout outside a catch-up, or it is
     /// [clearly slower](crate::guide::health#a-slow-node) than a peer's.
     ApplySlow,
     /// It has just given up leadership, because its entries did not reach a quorum. This lasts for ten maximum
@@ -49,7 +50,8 @@ pub enum HealthFault {
     LogReadStalled,
     /// A snapshot build, a flush or the opening of a snapshot has not ended for
     /// [`snapshot_install_timeout_ms`](crate::Tuning::snapshot_install_timeout_ms),
-    /// so its log cannot be purged, or it cannot catch a peer up. Its leader sees the first two as [`SnapshotFailing`](Self::SnapshotFailing).
+    /// so its log cannot be purged, or it cannot catch a peer up. Or committed entries have waited for the opening for the stall
+    /// timeout. Its leader sees this as [`SnapshotFailing`](Self::SnapshotFailing), except for an opening for which no entry waits.
     SnapshotStalled,
     /// The install of a snapshot has read no data for that time. Its leader sees this as [`LogLagging`](Self::LogLagging).
     InstallStalled,

@@ -7,7 +7,7 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum PriorityWait {
-    /// It has a [fault](super::PeerCondition::fault) that would delay clients.
+    /// It has not caught up, or has a [fault](super::PeerCondition::fault) that would delay clients.
     Unhealthy,
     /// Its elections are paused.
     Paused,
@@ -17,7 +17,7 @@ pub enum PriorityWait {
     RecentTransfer,
     /// A membership change, a snapshot for a peer or a zone outage must end first.
     LeaderBusy,
-    /// It has not asked for leadership, which it does once it has passed its probation.
+    /// It has yet to pass its probation and ask for leadership, or its latest apply was late.
     Probation,
 }
 

@@ -54,8 +54,8 @@ const FAULTS: [HealthFault; 7] = [
 
 #[derive(Clone, Debug)]
 pub(crate) enum Signal<C: TypeConfig> {
-    /// A follower's health. A leader sends its own to the voters that outrank it, for its apply delay, and to all
-    /// voters while it keeps entries for a lagging member. Earlier releases ignore what they do not know of that.
+    /// A follower's health. A leader sends its own to all voters while it keeps entries for a lagging member.
+    /// Earlier releases ignore what they do not know of that.
     Report(Report),
     /// A node whose store calls are long asks a peer for its `Speed`. It may need the fixed time of a call of
     /// `apply`, which the peer then measures.
