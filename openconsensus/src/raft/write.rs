@@ -23,7 +23,7 @@ impl<C: TypeConfig> Raft<C> {
     /// returns [`Unknown`](crate::WriteError::Unknown) if that exceeds
     /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms).
     ///
-    /// A node keeps as many writes in flight as it completes in its fixed latency plus a second or two, and at most
+    /// A node keeps as many writes in flight as it completes in its fixed latency plus a second, and at most
     /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) bytes. Further writes queue, as all do during a leadership
     /// transfer. Dropping the future cancels a write only while it is queued.
     ///
