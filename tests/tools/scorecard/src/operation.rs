@@ -94,9 +94,9 @@ impl Operation {
             Self::Maintenance => it.load = Load::Paced { period: SECOND },
             Self::TransferToLagging => it.costs.uplink_bytes_per_ms = 12_500,
             Self::FallSick => it = watched,
-            Self::FallSickAfterSlowStart => it.warm_up = 0,
+            Self::FallSickAfterSlowStart => it = Surroundings { warm_up: 0, ..watched },
             Self::StandIn => {
-                it.paused = Some(2);
+                (it.paused, it.watch) = (Some(2), MINUTE);
                 it.sickness = Some((Sickness::SlowDisk, &[3]));
             }
             Self::PreferredReturns | Self::PreferredCrashesEarly | Self::PreferredCrashesLate => {

@@ -13,6 +13,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fmt, thread};
 
+use anyhow::Context;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::Writer;
 
@@ -22,6 +23,7 @@ use crate::ideal::ideal;
 use crate::surroundings::{MINUTE, SECOND};
 use world::{World, now, sleep, until, within, world};
 
+const SETUP_MAX: u64 = 10 * MINUTE;
 /// How long the measurement goes on after the operation.
 const AFTERMATH: u64 = SECOND;
 /// Varies when the operation begins, relative to the writes and heartbeats.
@@ -79,8 +81,13 @@ fn run_on_new_thread(cell: &Cell, seed: u64) -> Outcome {
 async fn measure(cell: &Cell) -> Outcome {
     let it = cell.surroundings();
     World::begin(it);
-    let is_set_up = within(30 * MINUTE, setup::set_up(cell.operation)).await;
-    is_set_up.expect("the setup ends").expect("the setup succeeds");
+    // Far enough beyond the ideal to show by how much a cell misses it.
+    let limit = 3 * ideal(cell)[Figure::Time] + 10 * SECOND;
+    let setup = within(SETUP_MAX, setup::set_up(cell.operation)).await;
+    if let Err(error) = setup.context("it has not ended").flatten() {
+        eprintln!("the setup of {cell} has failed: {error}");
+        return meter::end(Err(error), limit);
+    }
     world(|world| world.costs = it.costs);
     if 0 < it.warm_up {
         clients::start();
@@ -92,7 +99,6 @@ async fn measure(cell: &Cell) -> Outcome {
     if let Some((sickness, nodes)) = it.sickness {
         nodes.iter().for_each(|id| world::machine(*id, |machine| machine.sickness = Some(sickness)));
     }
-    let limit = 3 * ideal(cell)[Figure::Time] + 10 * SECOND;
     let result = steps::perform_within(cell.operation, limit).await;
     tracing::info!(?result, "the operation ends");
     if it.sickness.is_none() && steps::ends_with_preferred_leader(cell.operation) {

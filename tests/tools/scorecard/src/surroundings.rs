@@ -121,7 +121,7 @@ pub(crate) struct Surroundings {
     pub sickness: Option<(Sickness, &'static [u64])>,
     /// How long the load runs before the measurement.
     pub warm_up: u64,
-    /// The shortest measurement.
+    /// The shortest measurement. It is long if a pause is, or a quicker operation would raise the percentile of the waits.
     pub watch: u64,
 }
 
@@ -173,7 +173,7 @@ impl Surroundings {
             Cause::ManyGroups => (self.groups, self.history) = (40, 50),
             Cause::CallLimit => self.costs.call_bytes_max = Some(100 * KIB),
             Cause::LongLog => (self.history, self.command_bytes, self.costs.apply) = (15_000, 100, 1),
-            Cause::SlowOpen => (self.is_purged, self.costs.open) = (true, 8 * SECOND),
+            Cause::SlowOpen => (self.is_purged, self.costs.open, self.watch) = (true, 8 * SECOND, MINUTE),
             Cause::SlowBuild => self.need_snapshots(7 * MINUTE, SECOND),
             Cause::HugeState => self.need_snapshots(20 * MINUTE, 2 * MINUTE),
             Cause::ItsDiskSlow => self.sickness = Some((Sickness::SlowDisk, &[1])),
