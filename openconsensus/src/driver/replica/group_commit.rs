@@ -25,6 +25,10 @@ const BACKOFF_FACTOR: u32 = 16;
 /// In fsyncs. It keeps the writes that are held in vain below one in a hundred.
 const BACKOFF_MAX: u32 = 1024;
 
+/// Failed calls delay commits, which puts callers out of step for no lasting reason. So a pause that begins within this time
+/// of one lasts no longer.
+const DISTURBANCE: Duration = Duration::from_secs(1);
+
 pub(super) struct GroupCommit {
     previous: Option<Batch>,
     /// A hold that began before the commit, or expired, is a miss. Any other is a hit, and cancels one miss.
@@ -32,9 +36,14 @@ pub(super) struct GroupCommit {
     /// In fsyncs.
     backoff: u32,
     paused_until: Instant,
+    disturbed_until: Instant,
 }
 
 impl GroupCommit {
+    pub(super) fn on_failed_call(&mut self, now: Instant) {
+        self.disturbed_until = now + DISTURBANCE;
+    }
+
     fn on_hit(&mut self) {
         self.misses = self.misses.saturating_sub(1);
         self.backoff = self.backoff.div_ceil(2);
@@ -44,7 +53,8 @@ impl GroupCommit {
         self.misses = (self.misses + 1) % MISSES_MAX;
         if self.misses == 0 {
             self.backoff = BACKOFF_MAX.min(BACKOFF_FACTOR * self.backoff);
-            self.paused_until = now + self.backoff * fsync;
+            let pause = self.backoff * fsync;
+            self.paused_until = now + if now < self.disturbed_until { pause.min(DISTURBANCE) } else { pause };
         }
     }
 }
@@ -71,7 +81,10 @@ impl<C: TypeConfig> Replica<C> {
         }
         // A longer call may have been a stall, which must not prolong the next hold.
         let fsync = fsync.min(Duration::from_millis(self.engine.config().heartbeat_interval_ms()) / 2);
-        let new = || GroupCommit { previous: None, misses: 0, backoff: 1, paused_until: now }.into();
+        let new = || {
+            GroupCommit { previous: None, misses: 0, backoff: 1, paused_until: now, disturbed_until: now }
+                .into()
+        };
         let state = self.group_commit.get_or_insert_with(new);
         state.previous = (state.paused_until <= now).then(|| Batch {
             callers,

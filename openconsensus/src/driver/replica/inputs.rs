@@ -222,6 +222,7 @@ impl<C: TypeConfig> Replica<C> {
             // The leader may still be notifying a removed node.
             peers.push(host);
         }
+        self.group_commit.iter_mut().for_each(|it| it.on_failed_call(now));
         for peer in peers {
             self.peers.unreachable(now, peer);
             self.engine.step(now, Input::Unreachable { peer });
