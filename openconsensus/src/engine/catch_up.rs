@@ -25,6 +25,8 @@ pub(super) struct CatchUp {
     since: Instant,
     applied: Index,
     goal: Index,
+    /// The applied index at the latest check.
+    latest: Index,
     is_gaining: bool,
 }
 
@@ -40,7 +42,7 @@ pub(super) struct Baseline {
 
 impl CatchUp {
     pub(super) fn new(now: Instant, applied: Index, goal: Index) -> Self {
-        Self { end: goal, since: now, applied, goal, is_gaining: true }
+        Self { end: goal, since: now, applied, goal, latest: applied, is_gaining: true }
     }
 
     /// The catch-up of a peer after it has reported `health`. `None` if its state is current.
@@ -78,10 +80,45 @@ impl CatchUp {
     /// A measurement ends with the first progress after a stall timeout, because a call of `apply` counts only when it returns.
     #[must_use]
     pub(super) fn measured(self, now: Instant, config: &ValidConfig, applied: Index, goal: Index) -> Self {
-        if applied <= self.applied || now < self.since + config.stall_timeout() {
-            return self;
+        if applied <= self.latest || now < self.since + config.stall_timeout() {
+            return Self { latest: self.latest.max(applied), ..self };
         }
         let (done, added) = (applied - self.applied, goal.saturating_sub(self.goal));
-        Self { since: now, applied, goal, is_gaining: added < done - done / GAIN_DIVISOR, ..self }
+        Self {
+            since: now,
+            applied,
+            goal,
+            latest: applied,
+            is_gaining: added < done - done / GAIN_DIVISOR,
+            ..self
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::testing::start;
+
+    /// Ten entries are committed per second.
+    fn is_gaining_after(applied_by_second: &[Index]) -> bool {
+        let (start, config) = (start(), Config::default().validate().unwrap());
+        let check = |catch_up: CatchUp, (second, applied): (u64, &Index)| {
+            catch_up.measured(start + Duration::from_secs(second), &config, *applied, 1000 + 10 * second)
+        };
+        (1..).zip(applied_by_second).fold(CatchUp::new(start, 0, 1000), check).is_gaining()
+    }
+
+    #[test]
+    fn backlog_shrinks_only_if_the_state_machine_is_clearly_faster_than_the_load() {
+        assert!(is_gaining_after(&[12, 24, 36, 48, 60]));
+        assert!(!is_gaining_after(&[10, 21, 31, 42, 52]));
+    }
+
+    #[test]
+    fn long_call_is_judged_only_when_it_returns() {
+        assert!(is_gaining_after(&[5, 5, 5, 5, 5, 5, 5]));
+        assert!(!is_gaining_after(&[5, 5, 5, 5, 5, 5, 5, 70]));
     }
 }

@@ -22,12 +22,13 @@ use std::time::Instant;
 use crate::config::ValidConfig;
 use crate::types::TypeConfig;
 
+use super::catch_up::CatchUp;
+use super::protocol::log::Log;
 use super::{fingerprint, millis};
 
 use backoff::{Backoff, Resignation};
 use commit_watch::CommitWatch;
 pub(super) use decision::{immediate_successor, ranked};
-use health::Recovery;
 pub(super) use health::apply_delay::ApplyDelay;
 pub(super) use health::report::ReceivedReport;
 use health::report::SentReport;
@@ -50,7 +51,9 @@ pub(super) struct Policy<C: TypeConfig> {
     /// On a witness: the voters that it has followed, the latest last.
     former_leaders: Vec<C::NodeId>,
     apply_delay: ApplyDelay,
-    recovery: Recovery,
+    /// Set while its state machine works off entries that it has missed: after a start, a new leader or a snapshot.
+    catch_up: Option<CatchUp>,
+    expects_backlog_until: Instant,
     /// When the call of `current_snapshot` in flight began.
     opening_since: Option<Instant>,
     speeds: Speeds<C>,
@@ -69,8 +72,8 @@ fingerprint! { Policy<C> {
     part: apply_delay;
     parts: tenure, priorities, resignation, trial;
     // Only the driver times stores. Any health report may be lost, so it does not matter when the next one is due.
-    // Former leaders only choose among transfers that are all safe, and the recovery only delays a fault.
-    nothing: is_commit_blocked, sent_report, former_leaders, speeds, opening_since, recovery
+    // Former leaders only choose among transfers that are all safe, and a catch-up only delays a fault.
+    nothing: is_commit_blocked, sent_report, former_leaders, speeds, opening_since, catch_up, expects_backlog_until
 } }
 
 /// The policy's state for one term as leader.
@@ -101,14 +104,15 @@ fingerprint! { Tenure<C> {
 } }
 
 impl<C: TypeConfig> Policy<C> {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(now: Instant, log: &Log<C>) -> Self {
         Self {
             tenure: None,
             is_commit_blocked: false,
             resignation: None,
             former_leaders: Vec::new(),
             apply_delay: ApplyDelay::default(),
-            recovery: Recovery::Expected,
+            catch_up: Some(CatchUp::new(now, log.applied().index, log.last().index)),
+            expects_backlog_until: now,
             opening_since: None,
             speeds: Speeds::default(),
             sent_report: SentReport::none(now),
@@ -184,7 +188,7 @@ impl<C: TypeConfig> Policy<C> {
     pub(super) fn note_leader(&mut self, node: &NodeView<'_, C>, leader: C::NodeId) {
         // A state machine that is already late gets no more time from a change of leader.
         if self.apply_delay.current(node.now) < millis(node.config.election_timeout_ms) {
-            self.recovery = Recovery::Expected;
+            self.expect_backlog(node);
         }
         if node.is_witness {
             let membership = node.log.membership();

@@ -25,15 +25,6 @@ use super::{ApplyDelay, NodeView, Policy};
 /// During a catch-up, a call of `apply` may take one stall timeout for this many entries. Load control sizes all other calls.
 const ENTRIES_PER_STALL_TIMEOUT: u64 = 32;
 
-/// Whether the node's state machine works off entries that it has missed.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Recovery {
-    /// The node has started, found a leader or installed a snapshot, and has yet to learn the commit index.
-    Expected,
-    Running(CatchUp),
-    Ended,
-}
-
 impl<C: TypeConfig> Policy<C> {
     /// The health of this node and, if it leads, of its peers.
     pub(in crate::engine) fn health(&self, node: &NodeView<'_, C>) -> Health<C> {
@@ -78,11 +69,9 @@ impl<C: TypeConfig> Policy<C> {
             backlog.entries.min(node.config.tuning.apply_entries_max).div_ceil(ENTRIES_PER_STALL_TIMEOUT);
         let is_hung =
             fault == HealthFault::ApplyStalled && backlog.progress_at + timeout * timeouts as u32 <= node.now;
-        match self.recovery {
-            Recovery::Ended => Some(fault),
-            _ if is_hung || fault == HealthFault::DiskSlow => Some(fault),
-            Recovery::Expected => None,
-            Recovery::Running(catch_up) => (!catch_up.is_gaining()).then_some(HealthFault::ApplySlow),
+        match self.catch_up.filter(|_| !is_hung && fault != HealthFault::DiskSlow) {
+            Some(catch_up) => (!catch_up.is_gaining()).then_some(HealthFault::ApplySlow),
+            None => Some(fault),
         }
     }
 
@@ -102,26 +91,28 @@ impl<C: TypeConfig> Policy<C> {
         }
     }
 
-    /// Advances the [`Recovery`], given the leader's `commit`. That is current only if it has the leader's term.
+    /// Begins or ends this node's catch-up, given the leader's `commit`. That is current only if it has the leader's term.
     pub(in crate::engine) fn note_commit(&mut self, node: &NodeView<'_, C>, commit: LogId) {
         let (now, applied) = (node.now, node.log.applied().index);
-        let is_prompt = || self.apply_delay.current(now) < node.config.stall_timeout() / 2;
-        self.recovery = match self.recovery {
-            _ if node.snapshots.installing.is_some() => Recovery::Expected,
-            unchanged if commit.term != node.term => unchanged,
-            Recovery::Expected if applied < commit.index => {
-                Recovery::Running(CatchUp::new(now, applied, commit.index))
-            }
-            Recovery::Running(it) if !it.has_reached_end(applied) || !is_prompt() => {
-                Recovery::Running(it.measured(now, node.config, applied, commit.index))
-            }
-            Recovery::Running(_) => {
-                // The delay of a backlog is no estimate for the next entry.
-                self.apply_delay.forget_sample();
-                Recovery::Ended
-            }
-            Recovery::Expected | Recovery::Ended => Recovery::Ended,
-        };
+        if node.snapshots.installing.is_some() {
+            self.expect_backlog(node);
+        }
+        if now < self.expects_backlog_until && applied < commit.index {
+            self.catch_up = Some(CatchUp::new(now, applied, commit.index));
+        }
+        let Some(catch_up) = self.catch_up.take_if(|_| commit.term == node.term) else { return };
+        let is_prompt = self.apply_delay.current(now) < node.config.stall_timeout() / 2;
+        if commit.index <= applied || catch_up.has_reached_end(applied) && is_prompt {
+            // The delay of a backlog is no estimate for the next entry.
+            self.apply_delay.sample = Default::default();
+        } else {
+            self.catch_up = Some(catch_up.measured(now, node.config, applied, commit.index));
+        }
+    }
+
+    /// It lasts for several heartbeats, because the first ones after a partition may be as old as the partition.
+    pub(super) fn expect_backlog(&mut self, node: &NodeView<'_, C>) {
+        self.expects_backlog_until = node.now + millis(node.config.election_timeout_ms_max());
     }
 
     /// Records whether a call of `current_snapshot` occupies the state machine. A successor would make the same call, so a delay

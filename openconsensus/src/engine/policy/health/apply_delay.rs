@@ -20,9 +20,8 @@ const MARKS_MAX: usize = 2 * MARKS_PER_STALL_TIMEOUT as usize;
 pub(in crate::engine) struct ApplyDelay {
     /// `None` while all committed entries are applied.
     backlog: Option<Backlog>,
-    /// The latest complete sample, and the part of it that was no wait for the log.
-    sample: Duration,
-    machine_sample: Duration,
+    /// The latest complete one.
+    pub(super) sample: Sample,
 }
 
 /// The committed entries that are not applied.
@@ -31,7 +30,7 @@ pub(in crate::engine) struct Backlog {
     oldest: Mark,
     later: VecDeque<Mark>,
     /// The previous sample. Without it the delay would drop whenever the state machine reaches a mark.
-    carried: Duration,
+    carried: Sample,
     applied: Index,
     /// When `applied` last advanced, or the state machine was last idle.
     pub(in crate::engine::policy) progress_at: Instant,
@@ -41,8 +40,6 @@ pub(in crate::engine) struct Backlog {
     awaits_disk: bool,
     /// The total of such waits that have ended.
     disk_wait: Duration,
-    /// Whether they made up most of the `carried` sample.
-    was_disk_bound: bool,
 }
 
 /// The commit index and the total wait for the log at one time.
@@ -53,12 +50,19 @@ struct Mark {
     disk_wait: Duration,
 }
 
+/// How long a mark has waited, and the part of that which was no wait for the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Sample {
+    delay: Duration,
+    in_machine: Duration,
+}
+
 // A sample only orders the candidates for a transfer, any of which is safe.
-fingerprint!(ApplyDelay { parts: backlog; nothing: sample, machine_sample });
+fingerprint!(ApplyDelay { parts: backlog; nothing: sample });
 fingerprint! { Backlog {
     part: oldest;
     past: progress_at;
-    nothing: later, carried, applied, entries, awaits_disk, disk_wait, was_disk_bound
+    nothing: later, carried, applied, entries, awaits_disk, disk_wait
 } }
 fingerprint!(Mark { past: at; nothing: index, disk_wait });
 
@@ -67,43 +71,37 @@ impl Backlog {
         Self {
             oldest: Mark { index: committed, at: now, disk_wait: Duration::ZERO },
             later: VecDeque::new(),
-            carried: Duration::ZERO,
+            carried: Sample::default(),
             applied,
             progress_at: now,
             entries: committed - applied,
             awaits_disk,
             disk_wait: Duration::ZERO,
-            was_disk_bound: false,
         }
     }
 
     /// How long committed entries wait at present.
     pub(in crate::engine) fn delay(&self, now: Instant) -> Duration {
-        self.oldest_age(now).max(self.carried)
+        self.sample(now).max(self.carried).delay
     }
 
     /// Whether that delay is at least `time`. It is cheaper than a subtraction of instants.
     #[inline]
     pub(in crate::engine) fn has_waited(&self, now: Instant, time: Duration) -> bool {
-        time <= self.carried || now != self.oldest.at && self.oldest.at + time <= now
+        time <= self.carried.delay || now != self.oldest.at && self.oldest.at + time <= now
     }
 
     /// Whether the entries have spent most of that delay waiting for the log, and not for the state machine.
     pub(super) fn is_disk_bound(&self, now: Instant) -> bool {
-        if self.oldest_age(now) < self.carried { self.was_disk_bound } else { self.is_oldest_disk_bound(now) }
+        let longest = self.sample(now).max(self.carried);
+        2 * longest.in_machine < longest.delay
     }
 
-    fn oldest_age(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.oldest.at)
-    }
-
-    fn is_oldest_disk_bound(&self, now: Instant) -> bool {
-        2 * self.machine_time(now) < self.oldest_age(now)
-    }
-
-    /// The part of the oldest mark's age that was no wait for the log.
-    fn machine_time(&self, now: Instant) -> Duration {
-        self.oldest_age(now).saturating_sub(self.disk_wait(now).saturating_sub(self.oldest.disk_wait))
+    /// That of the oldest mark, so far.
+    fn sample(&self, now: Instant) -> Sample {
+        let delay = now.saturating_duration_since(self.oldest.at);
+        let in_log = self.disk_wait(now).saturating_sub(self.oldest.disk_wait);
+        Sample { delay, in_machine: delay.saturating_sub(in_log) }
     }
 
     fn disk_wait(&self, now: Instant) -> Duration {
@@ -128,7 +126,7 @@ impl Backlog {
 
     /// Drops the marks that the state machine has reached.
     fn advance(&mut self, now: Instant, committed: Index) {
-        (self.carried, self.was_disk_bound) = (self.oldest_age(now), self.is_oldest_disk_bound(now));
+        self.carried = self.sample(now);
         self.later.retain(|mark| self.applied < mark.index);
         self.oldest = self.later.pop_front().unwrap_or_else(|| self.mark(now, committed));
     }
@@ -146,17 +144,13 @@ impl ApplyDelay {
 
     /// The current delay, or the latest sample if that is longer. It is the best estimate for the next entry.
     pub(in crate::engine) fn latest(&self, now: Instant) -> Duration {
-        self.current(now).max(self.sample)
-    }
-
-    pub(super) fn forget_sample(&mut self) {
-        (self.sample, self.machine_sample) = Default::default();
+        self.current(now).max(self.sample.delay)
     }
 
     /// From which delay a peer of this leader applies late. A command or a load that takes long here takes long on every node.
     pub(in crate::engine) fn limit_for_peers(&self, now: Instant, config: &ValidConfig) -> Duration {
-        let own = self.backlog().map_or(Duration::ZERO, |it| it.machine_time(now)).max(self.machine_sample);
-        millis(config.election_timeout_ms) + own * 3 / 2
+        let current = self.backlog().map(|backlog| backlog.sample(now)).unwrap_or_default();
+        millis(config.election_timeout_ms) + current.in_machine.max(self.sample.in_machine) * 3 / 2
     }
 
     #[inline]
@@ -183,7 +177,7 @@ impl ApplyDelay {
         if applied < backlog.oldest.index {
             return backlog.mark_if_due(now, committed, stall_timeout);
         }
-        (self.sample, self.machine_sample) = (backlog.oldest_age(now), backlog.machine_time(now));
+        self.sample = backlog.sample(now);
         if applied < committed {
             backlog.advance(now, committed);
             backlog.mark_if_due(now, committed, stall_timeout);

@@ -13,8 +13,6 @@ use crate::engine::{fingerprint, millis};
 use crate::message::signal::Report;
 use crate::types::{Term, TypeConfig};
 
-use super::Recovery;
-
 /// How many times a quiesced follower reports its recovery, since reports are not acknowledged.
 const RECOVERY_REPORTS: u8 = 3;
 
@@ -81,8 +79,7 @@ impl<C: TypeConfig> Policy<C> {
         let report =
             Report { health, purged, is_clock_ahead, has_paused_elections: node.has_paused_elections };
         let timeout = millis(node.config.election_timeout_ms);
-        let lags =
-            matches!(self.recovery, Recovery::Running(_)) || timeout <= self.apply_delay.current(node.now);
+        let lags = self.catch_up.is_some() || timeout <= self.apply_delay.current(node.now);
         let is_unwell = health.fault.is_some() || lags;
         let has_news = !node.is_quiesced || report != sent.report || 0 < sent.repeats;
         let is_urgent = health.fault != sent.report.health.fault

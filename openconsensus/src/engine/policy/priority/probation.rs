@@ -51,9 +51,7 @@ impl<C: TypeConfig> Policy<C> {
 
     /// Called when this node loses its leader.
     pub(in crate::engine::policy) fn cancel_probation(&mut self) {
-        if let Some(state) = &mut self.priorities {
-            state.probation = None;
-        }
+        self.priorities.iter_mut().for_each(|state| state.probation = None);
     }
 
     /// When this follower needs heartbeats again. It does not quiesce after that time.
