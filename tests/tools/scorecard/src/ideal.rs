@@ -3,7 +3,7 @@
 use crate::cell::Cell;
 use crate::figures::{Figure, Figures};
 use crate::operation::{DOWNTIME, MAINTENANCE, Operation, PARTITION};
-use crate::surroundings::{CLIENTS, Load, PATIENCE, SECOND, SLOW_CALL, Sickness, Surroundings};
+use crate::surroundings::{CLIENTS, Load, MIGRATION, PATIENCE, SECOND, SLOW_CALL, Sickness, Surroundings};
 
 /// The default minimum and maximum election timeouts. A planned operation waits for no timer, so it gets the minimum.
 const ELECTION: u64 = 150;
@@ -59,8 +59,9 @@ pub(crate) fn ideal(cell: &Cell) -> Figures {
         Load::Excessive => PATIENCE / 10,
     };
     // `current_snapshot` borrows the state machine, so `apply` waits for it.
-    let gap =
-        2 * ELECTION + needs.outage + retries + FEW * write + 2 * it.costs.connect + queue + it.costs.open;
+    let blocked =
+        it.costs.open + if matches!(it.sickness, Some((Sickness::Migrating, _))) { MIGRATION } else { 0 };
+    let gap = 2 * ELECTION + needs.outage + retries + FEW * write + 2 * it.costs.connect + queue + blocked;
     let snapshots = if it.is_purged { needs.joins } else { 0 };
     let failed_builds = if matches!(it.sickness, Some((Sickness::FailingBuild, _))) { 2 } else { 0 };
     let failed = match it.load {
@@ -72,7 +73,7 @@ pub(crate) fn ideal(cell: &Cell) -> Figures {
     let mut ideal = Figures::default();
     ideal[Figure::Gap] = gap;
     ideal[Figure::Wait] =
-        if 0 < needs.leader_changes + it.costs.open { gap } else { FEW * write + retries + queue };
+        if 0 < needs.leader_changes + blocked { gap } else { FEW * write + retries + queue };
     // Under a paced load, the gap and the failed writes say all.
     if !matches!(it.load, Load::Paced { .. }) {
         ideal[Figure::Throughput] = throughput(&it) * it.watch.saturating_sub(needs.outage) / it.watch;
@@ -135,9 +136,9 @@ fn needs(operation: Operation, it: &Surroundings) -> Needs {
 fn sickness_needs(it: &Surroundings) -> Needs {
     let moves = Needs { leader_changes: 1, ..Needs::default() };
     match it.sickness.filter(|_| !it.is_sick(2)) {
-        None => Needs::default(),
+        None | Some((Sickness::Migrating, _)) => Needs::default(),
         Some((Sickness::SlowDisk | Sickness::SlowApply, _)) => Needs { decision: SLOWNESS_RECOVERY, ..moves },
-        Some((Sickness::HungDisk | Sickness::HungApply, _)) => {
+        Some((Sickness::HungDisk | Sickness::HungApply | Sickness::LosesEntries, _)) => {
             Needs { leader_losses: 1, outage: STALL_RECOVERY, ..moves }
         }
         Some((Sickness::FailingBuild, _)) => Needs { decision: RETRY, ..moves },

@@ -11,6 +11,8 @@ pub(crate) const PATIENCE: u64 = 30 * SECOND;
 pub(crate) const CLIENTS: u64 = 16;
 /// What a call takes on a store that has become slow.
 pub(crate) const SLOW_CALL: u64 = 700;
+/// What one command takes on node 1 in a migration. The others are a little faster.
+pub(crate) const MIGRATION: u64 = 8 * SECOND;
 
 /// One way in which the surroundings differ from the plain ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -43,7 +45,10 @@ pub(crate) enum Cause {
     ItsDiskHung,
     ItsApplyHung,
     ItsBuildFails,
+    ItsLinksLoseEntries,
     AllDisksSlow,
+    AllAppliesSlow,
+    Migration,
 }
 
 /// How the clients write.
@@ -65,6 +70,10 @@ pub(crate) enum Sickness {
     HungDisk,
     HungApply,
     FailingBuild,
+    /// Its calls fail unless they are as small as a heartbeat.
+    LosesEntries,
+    /// Its next call of `apply` is long.
+    Migrating,
 }
 
 /// What the calls into the stores and the transport cost.
@@ -184,7 +193,10 @@ impl Surroundings {
                 self.sickness = Some((Sickness::FailingBuild, &[1]));
                 self.is_purged = true;
             }
+            Cause::ItsLinksLoseEntries => self.sickness = Some((Sickness::LosesEntries, &[1])),
             Cause::AllDisksSlow => self.sickness = Some((Sickness::SlowDisk, &[1, 2, 3])),
+            Cause::AllAppliesSlow => self.sickness = Some((Sickness::SlowApply, &[1, 2, 3])),
+            Cause::Migration => self.sickness = Some((Sickness::Migrating, &[1, 2, 3])),
         }
     }
 

@@ -22,6 +22,8 @@ use crate::surroundings::SECOND;
 const NO_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The time in which a leader hears from a restarted follower.
 const RECONNECTION: u64 = 300;
+/// The time in which the writes through a removed node end.
+const DRAIN: u64 = 100;
 /// How long a group stays idle after its preferred voter has returned.
 const IDLENESS: u64 = 20 * SECOND;
 /// The throughput is back once it reaches this share of its earlier value, for one period.
@@ -169,6 +171,7 @@ async fn retire(ids: &[u64]) {
         })
     })
     .await;
+    wait(DRAIN).await;
     join_all(ids.iter().copied().map(stop)).await;
 }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::world::{costs, machine, sleep, surroundings, world};
 use crate::figures::Figure;
-use crate::surroundings::{SLOW_CALL, Sickness};
+use crate::surroundings::{MIGRATION, SLOW_CALL, Sickness};
 
 const FREE_BYTES: u64 = 500 << 30;
 /// A snapshot's stream has a chunk of this size in each period.
@@ -185,6 +185,9 @@ impl RaftStateMachine<App> for State {
     async fn apply(&mut self, batch: ApplyBatch<App>) -> io::Result<Vec<()>> {
         let commands = batch.commands().count();
         suffer(self.id, Sickness::SlowApply, Sickness::HungApply).await;
+        if machine(self.id, |machine| machine.sickness.take_if(|it| *it == Sickness::Migrating)).is_some() {
+            sleep(MIGRATION - (self.id - 1) * MIGRATION / 20).await;
+        }
         sleep(costs().apply * commands as u64).await;
         self.replica(|replica| replica.state = batch.applied_state().clone());
         Ok(vec![(); commands])

@@ -7,6 +7,7 @@ use openconsensus::ByteTransport;
 use super::machines::Network;
 use super::stores::App;
 use super::world::{costs, machine, now, sleep, world};
+use crate::surroundings::{KIB, Sickness};
 
 /// The time for which one call has the uplink, before the others get their turn.
 const TURN: u64 = 4;
@@ -21,7 +22,9 @@ impl ByteTransport<App> for Transport {
         // A stopped process sends nothing more.
         server(from)?;
         carry(from, to, if server(to).is_ok() { bytes } else { 0 }).await;
-        let is_rejected = costs().call_bytes_max.is_some_and(|limit| limit < bytes)
+        let loses_entries = machine(from, |machine| machine.sickness) == Some(Sickness::LosesEntries);
+        let is_rejected = loses_entries && KIB <= bytes
+            || costs().call_bytes_max.is_some_and(|limit| limit < bytes)
             || fastrand::u64(..100) < costs().failing_calls_percent;
         world(|world| world.has_failed_calls |= is_rejected);
         let response = match server(to) {
