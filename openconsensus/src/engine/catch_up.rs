@@ -14,8 +14,9 @@ use crate::types::Index;
 /// the backlog alone would.
 const GAIN_DIVISOR: u64 = 10;
 
-/// So few unapplied entries count as a backlog only once they are late. A bootstrap then waits for no health report.
-pub(super) const FEW_ENTRIES: u64 = 8;
+/// So few unapplied entries are no backlog: a peer that is merely slow has them after each write. A bootstrap then waits for no
+/// health report either.
+pub(super) const FEW_ENTRIES: u64 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CatchUp {
@@ -54,17 +55,23 @@ impl CatchUp {
         leader: &Baseline,
     ) -> Option<Self> {
         let (applied, delay) = (health.applied.unwrap_or(0), super::millis(health.apply_delay_ms));
-        if leader.applied <= applied {
+        if leader.applied <= applied + FEW_ENTRIES {
             return None;
         }
-        if leader.may_be_new && applied + FEW_ENTRIES < leader.applied {
+        if leader.may_be_new {
             return Some(Self::new(now, applied, leader.applied));
         }
         match current {
             // Twice the limit, so that a peer near it does not lose its status between a wait and the promotion.
             None => (2 * leader.delay_max <= delay).then(|| Self::new(now, applied, leader.applied)),
             Some(it) if it.has_reached_end(applied) && delay < leader.delay_max => None,
-            Some(it) => Some(it.measured(now, config, applied, leader.applied)),
+            Some(it) => {
+                // It has applied what it had missed, so a short measurement shows whether the remaining delay is its usual one.
+                let is_settling = it.is_gaining && it.has_reached_end(applied);
+                let period =
+                    if is_settling { config.stall_timeout().min(2 * delay) } else { config.stall_timeout() };
+                Some(it.measured(now, period, applied, leader.applied))
+            }
         }
     }
 
@@ -77,10 +84,10 @@ impl CatchUp {
         self.is_gaining
     }
 
-    /// A measurement ends with the first progress after a stall timeout, because a call of `apply` counts only when it returns.
+    /// A measurement ends with the first progress after its `period`, because a call of `apply` counts only when it returns.
     #[must_use]
-    pub(super) fn measured(self, now: Instant, config: &ValidConfig, applied: Index, goal: Index) -> Self {
-        if applied <= self.latest || now < self.since + config.stall_timeout() {
+    pub(super) fn measured(self, now: Instant, period: Duration, applied: Index, goal: Index) -> Self {
+        if applied <= self.latest || now < self.since + period {
             return Self { latest: self.latest.max(applied), ..self };
         }
         let (done, added) = (applied - self.applied, goal.saturating_sub(self.goal));
@@ -98,14 +105,13 @@ impl CatchUp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
     use crate::testing::start;
 
     /// Ten entries are committed per second.
     fn is_gaining_after(applied_by_second: &[Index]) -> bool {
-        let (start, config) = (start(), Config::default().validate().unwrap());
+        let (start, period) = (start(), Duration::from_secs(5));
         let check = |catch_up: CatchUp, (second, applied): (u64, &Index)| {
-            catch_up.measured(start + Duration::from_secs(second), &config, *applied, 1000 + 10 * second)
+            catch_up.measured(start + Duration::from_secs(second), period, *applied, 1000 + 10 * second)
         };
         (1..).zip(applied_by_second).fold(CatchUp::new(start, 0, 1000), check).is_gaining()
     }

@@ -22,6 +22,9 @@ use crate::types::{ClusterId, Index, LogId, TypeConfig};
 
 use super::Raft;
 
+/// For how many maximum election timeouts a request waits for a peer to catch up.
+const CATCH_UP_TIMEOUTS: u64 = 3;
+
 /// How long `initialize` waits for all nodes to become voters. They have already responded once by then.
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -125,7 +128,7 @@ impl<C: TypeConfig> Raft<C> {
     /// The leader is unchanged, except possibly after [`TransferError::TimedOut`], [`TransferError::Failed`],
     /// [`TransferError::NotAnswered`] and [`Fatal`].
     ///
-    /// The call returns within `2 * transfer_timeout_ms + 3 * election_timeout_ms_max`, plus `transfer_timeout_ms` for
+    /// The call returns within `2 * transfer_timeout_ms + 5 * election_timeout_ms_max`, plus `transfer_timeout_ms` for
     /// each further voter that is tried.
     pub async fn transfer_leadership(
         &self,
@@ -141,8 +144,8 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Repeats a request that is rejected because a peer `lags`, for a maximum election timeout. The caller may have seen that
-    /// peer catch up before the leader has its next report.
+    /// Repeats a request that is rejected because a peer `lags`, for a short time. The caller may have seen that peer serve a
+    /// read, while it has yet to apply the later writes and report that.
     pub(super) async fn call_engine_while(
         &self,
         input: impl Fn() -> Input<C>,
@@ -150,7 +153,8 @@ impl<C: TypeConfig> Raft<C> {
     ) -> Result<Reply<C>, Fatal> {
         let clock = &*self.shared().clock;
         let pause = Duration::from_millis(self.shared().config().heartbeat_interval_ms());
-        let deadline = clock.now() + Duration::from_millis(self.shared().config().election_timeout_ms_max());
+        let deadline = clock.now()
+            + Duration::from_millis(CATCH_UP_TIMEOUTS * self.shared().config().election_timeout_ms_max());
         loop {
             let reply = self.call_engine(input()).await?;
             if !lags(&reply) || deadline <= clock.now() {

@@ -106,7 +106,7 @@ impl<C: TypeConfig> Policy<C> {
             // The delay of a backlog is no estimate for the next entry.
             self.apply_delay.sample = Default::default();
         } else {
-            self.catch_up = Some(catch_up.measured(now, node.config, applied, commit.index));
+            self.catch_up = Some(catch_up.measured(now, node.config.stall_timeout(), applied, commit.index));
         }
     }
 

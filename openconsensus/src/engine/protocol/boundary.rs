@@ -141,10 +141,11 @@ impl<C: TypeConfig> Engine<C> {
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         // A quiesced peer reports rarely, and any other at least once per maximum election timeout.
         let gap = millis(self.config.election_timeout_ms_max() + self.config.election_timeout_ms);
-        let has_returned = peer.report.is_none_or(|previous| {
-            report.health.applied < previous.report.health.applied
-                || !peer.is_quiesced() && previous.at + gap <= now
-        });
+        let has_returned = match peer.report {
+            Some(previous) if report.health.applied < previous.report.health.applied => true,
+            Some(previous) => !peer.is_quiesced() && previous.at + gap <= now,
+            None => peer.added_at.is_some() || leader.since + gap <= now,
+        };
         let baseline = Baseline {
             applied: self.log.applied().index,
             delay_max: self.policy.apply_delay().limit_for_peers(now, &self.config),

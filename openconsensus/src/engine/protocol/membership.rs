@@ -301,7 +301,10 @@ impl<C: TypeConfig> Leader<C> {
         let Some(peer) = view.condition(id).filter(|peer| !peer.has_caught_up()) else { return Ok(()) };
         // While a voter is down, the next failure may cost the quorum, which is worse than a pause.
         let is_down = |voter: &C::NodeId| self.is_unresponsive(cx.config, now, *voter);
-        if voters.contains(&cx.id) && cx.log.membership().voters().iter().any(is_down) {
+        // A hang during a catch-up is reported late, so the node must have shown progress.
+        let report = self.peers.get(&id).and_then(|progress| progress.report);
+        let progresses = report.is_none_or(|it| now < it.applied_since + cx.config.stall_timeout());
+        if voters.contains(&cx.id) && cx.log.membership().voters().iter().any(is_down) && progresses {
             return Ok(());
         }
         Err(ChangeMembershipError::NotCaughtUp { id, behind: view.unapplied(peer), limit: 0 })

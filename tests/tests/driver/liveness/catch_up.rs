@@ -108,6 +108,39 @@ fn replacement_waits_for_the_state_unless_a_voter_is_down() {
 }
 
 #[test]
+fn learner_that_hangs_in_its_catch_up_is_not_promoted_for_a_voter_that_is_down() {
+    with_defaults(async |fleet| {
+        let leader = with_newcomer(fleet).await;
+        fleet.kill(3);
+        fleet.replica(1, 4).unwrap().apply_faults.stall();
+        leader.add_learner(4, 0, None).await.unwrap();
+        fleet.world.let_pass(REPLAY).await;
+        let error = leader.promote([4]).await.unwrap_err();
+        assert!(matches!(error, ChangeMembershipError::NotCaughtUp { id: 4, limit: 0, .. }), "{error}");
+    });
+}
+
+#[test]
+fn learner_whose_calls_are_merely_slow_is_soon_current_and_stays_so() {
+    for period in [ms(500), ms(50)] {
+        with_defaults(async |fleet| {
+            let leader = with_newcomer(fleet).await;
+            let faults = fleet.replica(1, 4).unwrap().apply_faults;
+            faults.slow_down_entries(Duration::ZERO);
+            faults.slow_down(ms(400));
+            let join = async {
+                leader.add_learner(4, 0, Some(ms(4000))).await.unwrap();
+                for _ in 0..60 {
+                    assert!(leader.metrics().health().condition(4).unwrap().is_current(), "{period:?}");
+                    fleet.world.let_pass(ms(70)).await;
+                }
+            };
+            fault_during(fleet, 4, period, join).await;
+        });
+    }
+}
+
+#[test]
 fn learner_whose_backlog_cannot_shrink_is_promoted() {
     with_defaults(async |fleet| {
         let leader = with_newcomer(fleet).await;
