@@ -69,15 +69,7 @@ impl<C: TypeConfig> Raft<C> {
         expected: Option<LogId>,
     ) -> Result<LogId, ChangeMembershipError<C>> {
         self.admit_change(&change).await?;
-        let input =
-            move || Input::ChangeMembership { request: UNASSIGNED_ID, change: change.clone(), expected };
-        let lags = |reply: &Reply<C>| {
-            matches!(
-                reply,
-                Reply::ChangeMembershipFailed(ChangeMembershipError::NotCaughtUp { limit: 0, .. })
-            )
-        };
-        match self.call_engine_while(input, lags).await? {
+        match self.call_engine(Input::ChangeMembership { request: UNASSIGNED_ID, change, expected }).await? {
             Reply::MembershipChanged { log_id } => Ok(log_id),
             Reply::ChangeMembershipFailed(error) => Err(error),
             reply => unexpected(&reply),
