@@ -40,6 +40,7 @@ pub use quiesce::host_heartbeats::{Beats, Silent, Tick};
 
 pub use crate::config::ValidConfig;
 
+pub(crate) use catch_up::patience as catch_up_patience;
 pub(crate) use compaction::Held;
 use fingerprint::fingerprint;
 pub(crate) use policy::{Period, Store};

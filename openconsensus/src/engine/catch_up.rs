@@ -14,9 +14,19 @@ use crate::types::Index;
 /// the backlog alone would.
 const GAIN_DIVISOR: u64 = 10;
 
-/// So few unapplied entries are no backlog: a peer that is merely slow has them after each write. A bootstrap then waits for no
-/// health report either.
+/// In maximum election timeouts.
+const PATIENCE_TIMEOUTS: u64 = 3;
+
+/// So few unapplied entries are no backlog: a peer that is merely slow has them after each write.
 pub(super) const FEW_ENTRIES: u64 = 4;
+
+/// For how long a promotion or a transfer waits for a node to catch up, before it is rejected. The caller may have seen that node
+/// serve a read, while it has yet to apply the later writes and to report that. A forwarded request must not time out meanwhile.
+pub(crate) fn patience(config: &ValidConfig) -> Duration {
+    super::millis(
+        (PATIENCE_TIMEOUTS * config.election_timeout_ms_max()).min(config.tuning.read_timeout_ms / 2),
+    )
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CatchUp {

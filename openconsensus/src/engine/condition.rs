@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::engine::catch_up::FEW_ENTRIES;
 use crate::engine::millis;
 use crate::engine::policy::priority_in;
 use crate::engine::protocol::leader::Leader;
@@ -15,6 +14,9 @@ use crate::types::{Index, Membership, TypeConfig};
 
 /// For how many maximum election timeouts a report explains why its sender does not respond.
 const REPORT_TIMEOUTS: u32 = 4;
+
+/// A log this short has little but the memberships of a new cluster, so a node joins it without waiting for a heartbeat.
+const NEW_LOG_ENTRIES: u64 = 8;
 
 /// A leader's knowledge of its peers at one time.
 #[derive(Clone, Copy)]
@@ -155,7 +157,7 @@ impl<C: TypeConfig> View<'_, C> {
         match peer.catch_up {
             Some(catch_up) if catch_up.is_gaining() => Applies::CatchingUp,
             Some(_) => Applies::Trailing,
-            None if awaits_report && FEW_ENTRIES < self.log.applied().index => Applies::CatchingUp,
+            None if awaits_report && NEW_LOG_ENTRIES < self.log.applied().index => Applies::CatchingUp,
             None => Applies::Promptly,
         }
     }

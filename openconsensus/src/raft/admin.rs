@@ -8,7 +8,7 @@ use futures::channel::oneshot;
 
 use crate::config::Config;
 use crate::driver::{Event, Request};
-use crate::engine::{Input, Reply, RequestId, SnapshotId};
+use crate::engine::{Input, Reply, RequestId, SnapshotId, catch_up_patience};
 use crate::error::{
     ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError, PurgeError, SnapshotError,
     TransferError, WaitError,
@@ -21,9 +21,6 @@ use crate::sync::clock::reached;
 use crate::types::{ClusterId, Index, LogId, TypeConfig};
 
 use super::Raft;
-
-/// For how many maximum election timeouts a request waits for a peer to catch up.
-const CATCH_UP_TIMEOUTS: u64 = 3;
 
 /// How long `initialize` waits for all nodes to become voters. They have already responded once by then.
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -134,33 +131,21 @@ impl<C: TypeConfig> Raft<C> {
         &self,
         target: Option<C::NodeId>,
     ) -> Result<C::NodeId, TransferError<C>> {
-        let input = || Input::TransferLeadership { request: UNASSIGNED_ID, target };
-        let lags =
-            |reply: &Reply<C>| matches!(reply, Reply::TransferFailed(TransferError::TooFarBehind { .. }));
-        match self.call_engine_while(input, |reply| target.is_some() && lags(reply)).await? {
-            Reply::Transferred { leader } => Ok(leader),
-            Reply::TransferFailed(error) => Err(error),
-            reply => unexpected(&reply),
-        }
-    }
-
-    /// Repeats a request that is rejected because a peer `lags`, for a short time. The caller may have seen that peer serve a
-    /// read, while it has yet to apply the later writes and report that.
-    pub(super) async fn call_engine_while(
-        &self,
-        input: impl Fn() -> Input<C>,
-        lags: impl Fn(&Reply<C>) -> bool,
-    ) -> Result<Reply<C>, Fatal> {
         let clock = &*self.shared().clock;
         let pause = Duration::from_millis(self.shared().config().heartbeat_interval_ms());
-        let deadline = clock.now()
-            + Duration::from_millis(CATCH_UP_TIMEOUTS * self.shared().config().election_timeout_ms_max());
+        let deadline = clock.now() + catch_up_patience(&self.shared().config());
         loop {
-            let reply = self.call_engine(input()).await?;
-            if !lags(&reply) || deadline <= clock.now() {
-                return Ok(reply);
+            match self.call_engine(Input::TransferLeadership { request: UNASSIGNED_ID, target }).await? {
+                Reply::Transferred { leader } => return Ok(leader),
+                // Waiting here holds no writes.
+                Reply::TransferFailed(TransferError::TooFarBehind { .. })
+                    if target.is_some() && clock.now() < deadline =>
+                {
+                    reached(clock, deadline.min(clock.now() + pause)).await;
+                }
+                Reply::TransferFailed(error) => return Err(error),
+                reply => unexpected(&reply),
             }
-            reached(clock, deadline.min(clock.now() + pause)).await;
         }
     }
 

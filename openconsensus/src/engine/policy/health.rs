@@ -13,7 +13,7 @@ pub(super) mod speed;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::engine::catch_up::CatchUp;
+use crate::engine::catch_up::{CatchUp, FEW_ENTRIES};
 use crate::engine::millis;
 use crate::engine::protocol::log::Log;
 use crate::health::condition::Holds;
@@ -97,7 +97,8 @@ impl<C: TypeConfig> Policy<C> {
         if node.snapshots.installing.is_some() {
             self.expect_backlog(node);
         }
-        if now < self.expects_backlog_until && applied < commit.index {
+        let has_missed = || node.log.last().index < commit.index || applied + FEW_ENTRIES < commit.index;
+        if now < self.expects_backlog_until && has_missed() {
             self.catch_up = Some(CatchUp::new(now, applied, commit.index));
         }
         let Some(catch_up) = self.catch_up.take_if(|_| commit.term == node.term) else { return };
@@ -117,7 +118,7 @@ impl<C: TypeConfig> Policy<C> {
 
     /// Records whether a call of `current_snapshot` occupies the state machine. A successor would make the same call, so a delay
     /// that is mostly due to it does not count against this node.
-    pub(in crate::engine) fn on_snapshot_opening(&mut self, now: Instant, is_opening: bool) {
+    pub(in crate::engine) fn note_opening(&mut self, now: Instant, is_opening: bool) {
         let ended = std::mem::replace(&mut self.opening_since, is_opening.then_some(now));
         if ended.is_some_and(|since| self.apply_delay.current(now) < 2 * (now - since)) {
             self.apply_delay = ApplyDelay::default();

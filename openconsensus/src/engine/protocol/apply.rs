@@ -84,7 +84,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Records whether a call of `current_snapshot` occupies the state machine. Call it at each change.
     pub(crate) fn on_snapshot_opening(&mut self, now: Instant, is_opening: bool) {
-        self.policy.on_snapshot_opening(now, is_opening);
+        self.policy.note_opening(now, is_opening);
         self.observe_apply(now);
     }
 

@@ -7,6 +7,7 @@
 use std::time::Instant;
 
 use crate::config::ValidConfig;
+use crate::engine::catch_up::FEW_ENTRIES;
 use crate::engine::policy::{Action, NodeView, Policy, PolicySignal};
 use crate::engine::protocol::log::Log;
 use crate::engine::{fingerprint, millis};
@@ -79,7 +80,9 @@ impl<C: TypeConfig> Policy<C> {
         let report =
             Report { health, purged, is_clock_ahead, has_paused_elections: node.has_paused_elections };
         let timeout = millis(node.config.election_timeout_ms);
-        let lags = self.catch_up.is_some() || timeout <= self.apply_delay.current(node.now);
+        let has_backlog =
+            self.catch_up.is_some_and(|it| !it.has_reached_end(node.log.applied().index + FEW_ENTRIES));
+        let lags = has_backlog || timeout <= self.apply_delay.current(node.now);
         let is_unwell = health.fault.is_some() || lags;
         let has_news = !node.is_quiesced || report != sent.report || 0 < sent.repeats;
         let is_urgent = health.fault != sent.report.health.fault

@@ -7,7 +7,7 @@ use crate::engine::protocol::leader::Requester;
 use crate::engine::protocol::log::Log;
 use crate::engine::protocol::progress::Progress;
 use crate::engine::timer::Timer;
-use crate::engine::{Engine, Reply, RequestId, Role, millis};
+use crate::engine::{Engine, Reply, RequestId, Role, catch_up_patience, millis};
 use crate::error::ChangeMembershipError;
 use crate::message::Body;
 use crate::types::{LogId, MembershipChange, TypeConfig};
@@ -25,8 +25,8 @@ pub(in crate::engine) struct PendingChange {
 
 fingerprint!(PendingChange { value: request, first; deadline: deadline });
 
-/// A change that waits until the peers of a woken leader have responded or timed out, or until the entries that it
-/// [unblocks](Self::relaxed_zones) have committed.
+/// A change that waits until the peers of a woken leader have responded or timed out, until the entries that it
+/// [unblocks](Self::relaxed_zones) have committed, or briefly for the state of a learner that it promotes.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct DeferredChange<C: TypeConfig> {
     requester: Requester<C>,
@@ -90,8 +90,19 @@ impl<C: TypeConfig> Engine<C> {
             change.relaxed_zones(&cx.log).is_some_and(|zones| zones as usize <= zones_up)
                 && now < change.since + cx.config.stall_timeout()
         };
-        let due: Vec<_> =
-            leader.deferred_changes.extract_if(.., |change| is_settled || !unblocks(change)).collect();
+        let awaits_state = |change: &DeferredChange<C>| match leader.newcomers(&cx, now, &change.change) {
+            Err(ChangeMembershipError::NotCaughtUp { id, limit: 0, .. }) => {
+                now < change.since + catch_up_patience(cx.config)
+                    && leader
+                        .view(&cx, now)
+                        .condition(id)
+                        .is_some_and(|peer| peer.has_log() && !peer.is_stalled())
+            }
+            Ok(_) | Err(_) => false,
+        };
+        let waits = |change| if is_settled { awaits_state(change) } else { unblocks(change) };
+        let mut waiting = Vec::from_iter(leader.deferred_changes.iter().map(waits)).into_iter();
+        let due: Vec<_> = leader.deferred_changes.extract_if(.., |_| waiting.next() == Some(false)).collect();
         for DeferredChange { requester, change, expected, .. } in due {
             self.validate_change(now, requester, change, expected);
         }
