@@ -149,7 +149,7 @@ pub struct Tuning {
     /// `None` means no limit. Default `None`.
     pub snapshot_bytes_per_second_max: Option<u64>,
     /// The maximum unsent entries for a learner that is promoted, and for the target of a leadership transfer. Those in
-    /// flight count too, until the learner has shown that it keeps pace. Any number; default 1000.
+    /// flight count too, until that node has shown that it keeps pace. Any number; default 1000.
     pub promotion_lag_entries_max: u64,
     /// The timeout of a leadership transfer, during which writes wait. 10 to 600,000; default 500.
     pub transfer_timeout_ms: u64,

@@ -65,7 +65,7 @@ impl CatchUp {
         leader: &Baseline,
     ) -> Option<Self> {
         let (applied, delay) = (health.applied.unwrap_or(0), super::millis(health.apply_delay_ms));
-        if leader.applied <= applied + FEW_ENTRIES {
+        if leader.applied.saturating_sub(applied) <= FEW_ENTRIES {
             return None;
         }
         if leader.may_be_new {
@@ -130,6 +130,14 @@ mod tests {
     fn backlog_shrinks_only_if_the_state_machine_is_clearly_faster_than_the_load() {
         assert!(is_gaining_after(&[12, 24, 36, 48, 60]));
         assert!(!is_gaining_after(&[10, 21, 31, 42, 52]));
+    }
+
+    #[test]
+    fn report_of_an_impossible_index_begins_no_catch_up() {
+        let config = crate::Config::default().validate().unwrap();
+        let health = NodeHealth { applied: Some(Index::MAX), ..NodeHealth::default() };
+        let leader = Baseline { applied: 100, delay_max: Duration::ZERO, may_be_new: true };
+        assert!(CatchUp::of_peer(None, start(), &config, health, &leader).is_none());
     }
 
     #[test]
