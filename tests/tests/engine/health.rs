@@ -292,3 +292,18 @@ fn paused_voter_succeeds_if_the_other_is_sick() {
     cluster.run(STALL + TIMEOUT);
     assert_eq!(leave(&mut cluster, |_| false), Some(2));
 }
+
+#[test]
+fn state_machine_that_hangs_after_a_wait_for_the_log_is_never_called_slow() {
+    let mut cluster = plain();
+    cluster.slow_disk(3);
+    stall(&mut cluster, &[3]);
+    cluster.run(STALL / 3);
+    cluster.complete_write(3);
+    for _ in 0..STALL / 10 {
+        cluster.run(10);
+        assert_ne!(health(&cluster, 3).fault, Some(HealthFault::ApplySlow));
+    }
+    cluster.run(TIMEOUT);
+    assert_eq!(health(&cluster, 3).fault, Some(HealthFault::ApplyStalled));
+}

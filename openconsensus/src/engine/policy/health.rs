@@ -64,7 +64,9 @@ impl<C: TypeConfig> Policy<C> {
         if self.opening_since.is_some() {
             return backlog.has_waited(node.now, timeout).then_some(HealthFault::SnapshotStalled);
         }
-        let fault = self.delay_fault(node)?;
+        // After a wait for the log, a first call that has yet to return may be slow or hung.
+        let fault =
+            self.delay_fault(node).filter(|it| *it != HealthFault::ApplySlow || backlog.has_progressed)?;
         let timeouts =
             backlog.entries.min(node.config.tuning.apply_entries_max).div_ceil(ENTRIES_PER_STALL_TIMEOUT);
         let is_hung =

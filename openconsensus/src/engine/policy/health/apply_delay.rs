@@ -34,7 +34,8 @@ pub(in crate::engine) struct Backlog {
     applied: Index,
     /// When `applied` last advanced, or the state machine was last idle.
     pub(in crate::engine::policy) progress_at: Instant,
-    /// The unapplied entries at that time. The call of `apply` in flight has no more.
+    pub(in crate::engine::policy) has_progressed: bool,
+    /// The unapplied entries at `progress_at`. The call of `apply` in flight has no more.
     pub(in crate::engine::policy) entries: u64,
     /// The state machine has applied all durable entries, and has waited for the log since `progress_at`.
     awaits_disk: bool,
@@ -62,7 +63,7 @@ fingerprint!(ApplyDelay { parts: backlog; nothing: sample });
 fingerprint! { Backlog {
     part: oldest;
     past: progress_at;
-    nothing: later, carried, applied, entries, awaits_disk, disk_wait
+    nothing: later, carried, applied, has_progressed, entries, awaits_disk, disk_wait
 } }
 fingerprint!(Mark { past: at; nothing: index, disk_wait });
 
@@ -74,6 +75,7 @@ impl Backlog {
             carried: Sample::default(),
             applied,
             progress_at: now,
+            has_progressed: false,
             entries: committed - applied,
             awaits_disk,
             disk_wait: Duration::ZERO,
@@ -171,6 +173,7 @@ impl ApplyDelay {
         };
         if backlog.applied < applied || backlog.awaits_disk != awaits_disk {
             backlog.disk_wait = backlog.disk_wait(now);
+            backlog.has_progressed |= backlog.applied < applied;
             (backlog.applied, backlog.progress_at, backlog.awaits_disk) = (applied, now, awaits_disk);
             backlog.entries = committed.saturating_sub(applied);
         }
