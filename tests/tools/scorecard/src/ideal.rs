@@ -3,7 +3,9 @@
 use crate::cell::Cell;
 use crate::figures::{Figure, Figures};
 use crate::operation::{DOWNTIME, MAINTENANCE, Operation, PARTITION};
-use crate::surroundings::{CLIENTS, Load, MIGRATION, PATIENCE, SECOND, SLOW_CALL, Sickness, Surroundings};
+use crate::surroundings::{
+    CLIENTS, COSTLY_PERIOD, Load, MIGRATION, PATIENCE, SECOND, SLOW_CALL, Sickness, Surroundings,
+};
 
 /// The default minimum and maximum election timeouts. A planned operation waits for no timer, so it gets the minimum.
 const ELECTION: u64 = 150;
@@ -59,8 +61,12 @@ pub(crate) fn ideal(cell: &Cell) -> Figures {
         Load::Excessive => PATIENCE / 10,
     };
     // `current_snapshot` borrows the state machine, so `apply` waits for it.
-    let blocked =
-        it.costs.open + if matches!(it.sickness, Some((Sickness::Migrating, _))) { MIGRATION } else { 0 };
+    let blocked = it.costs.open
+        + match it.sickness {
+            Some((Sickness::Migrating, _)) => MIGRATION,
+            Some((Sickness::CostlyCommands, _)) => 3 * MIGRATION / 2,
+            _ => 0,
+        };
     let gap = 2 * ELECTION + needs.outage + retries + FEW * write + 2 * it.costs.connect + queue + blocked;
     let snapshots = if it.is_purged { needs.joins } else { 0 };
     let failed_builds = if matches!(it.sickness, Some((Sickness::FailingBuild, _))) { 2 } else { 0 };
@@ -124,6 +130,7 @@ fn needs(operation: Operation, it: &Surroundings) -> Needs {
         Operation::StandIn => Needs { leader_changes: 2, outage: 6 * ELECTION_MAX, decision: RETRY, ..crash },
         Operation::PreferredReturns if it.sickness.is_some() => restart,
         Operation::PreferredReturns | Operation::RanksReturn => take_over,
+        Operation::TransferDuringProbation => Needs { leader_changes: 2, ..take_over },
         // Without writes, its sickness may not show until it leads.
         Operation::PreferredReturnsIdle => Needs { leader_changes: 2, ..take_over },
         Operation::PreferredCrashesEarly | Operation::PreferredCrashesLate => {
@@ -135,8 +142,23 @@ fn needs(operation: Operation, it: &Surroundings) -> Needs {
 /// What it takes to get rid of a sick leader.
 fn sickness_needs(it: &Surroundings) -> Needs {
     let moves = Needs { leader_changes: 1, ..Needs::default() };
+    if matches!(it.sickness, Some((Sickness::LosesEntries, _))) && it.is_sick(2) {
+        // No leader can know that its successor is as sick. Each voter may try, and waits twice as long each time.
+        let outage = it.watch + PATIENCE;
+        let tries = it.voters * u64::from((1 + outage / (it.voters * STALL)).ilog2());
+        return Needs { leader_changes: tries, leader_losses: 1, outage, ..moves };
+    }
+    if matches!(it.sickness, Some((Sickness::CostlyCommands, _))) {
+        // A voter that has applied such a command in half the leader's time may take over.
+        let commands = written(it, it.watch) / COSTLY_PERIOD;
+        return Needs { leader_changes: commands, leader_losses: commands, outage: STALL, ..moves };
+    }
     match it.sickness.filter(|_| !it.is_sick(2)) {
-        None | Some((Sickness::Migrating, _)) => Needs::default(),
+        None | Some((Sickness::Migrating | Sickness::CostlyCommands, _)) => Needs::default(),
+        // The manual also gives an append a second for each MiB, and lets a leader that commits slowly stay for a while.
+        Some((Sickness::CongestedUplink, _)) => {
+            Needs { leader_losses: 1, outage: SLOWNESS_RECOVERY, ..moves }
+        }
         Some((Sickness::SlowDisk | Sickness::SlowApply, _)) => Needs { decision: SLOWNESS_RECOVERY, ..moves },
         Some((Sickness::HungDisk | Sickness::HungApply | Sickness::LosesEntries, _)) => {
             Needs { leader_losses: 1, outage: STALL_RECOVERY, ..moves }

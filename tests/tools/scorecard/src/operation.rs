@@ -59,6 +59,8 @@ pub(crate) enum Operation {
     PreferredCrashesLate,
     /// The voters of the two highest of three ranks return together.
     RanksReturn,
+    /// The preferred voter returns, and the operator at once transfers leadership to a third voter. It ends when the preferred one leads.
+    TransferDuringProbation,
 }
 
 /// Commands that a follower misses.
@@ -99,9 +101,10 @@ impl Operation {
                 (it.paused, it.watch) = (Some(2), MINUTE);
                 it.sickness = Some((Sickness::SlowDisk, &[3]));
             }
-            Self::PreferredReturns | Self::PreferredCrashesEarly | Self::PreferredCrashesLate => {
-                it = preferred
-            }
+            Self::PreferredReturns
+            | Self::TransferDuringProbation
+            | Self::PreferredCrashesEarly
+            | Self::PreferredCrashesLate => it = preferred,
             Self::PreferredReturnsIdle => it = Surroundings { warm_up: 0, ..preferred },
             Self::PreferredReachesLeader => it = Surroundings { voters: 5, watch: 45 * SECOND, ..preferred },
             Self::RanksReturn => {

@@ -13,6 +13,8 @@ pub(crate) const CLIENTS: u64 = 16;
 pub(crate) const SLOW_CALL: u64 = 700;
 /// What one command takes on node 1 in a migration. The others are a little faster.
 pub(crate) const MIGRATION: u64 = 8 * SECOND;
+pub(crate) const CONGESTED_BYTES_PER_MS: u64 = 4;
+pub(crate) const COSTLY_PERIOD: u64 = 200;
 
 /// One way in which the surroundings differ from the plain ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -49,6 +51,10 @@ pub(crate) enum Cause {
     AllDisksSlow,
     AllAppliesSlow,
     Migration,
+    ItsUplinkCongested,
+    AllLinksLoseEntries,
+    CostlyCommands,
+    Sparse,
 }
 
 /// How the clients write.
@@ -74,6 +80,10 @@ pub(crate) enum Sickness {
     LosesEntries,
     /// Its next call of `apply` is long.
     Migrating,
+    /// Its uplink carries [`CONGESTED_BYTES_PER_MS`], which is less than the load needs.
+    CongestedUplink,
+    /// One entry in [`COSTLY_PERIOD`] takes between a half and one and a half times as long as a migration.
+    CostlyCommands,
 }
 
 /// What the calls into the stores and the transport cost.
@@ -197,6 +207,10 @@ impl Surroundings {
             Cause::AllDisksSlow => self.sickness = Some((Sickness::SlowDisk, &[1, 2, 3])),
             Cause::AllAppliesSlow => self.sickness = Some((Sickness::SlowApply, &[1, 2, 3])),
             Cause::Migration => self.sickness = Some((Sickness::Migrating, &[1, 2, 3])),
+            Cause::ItsUplinkCongested => self.sickness = Some((Sickness::CongestedUplink, &[1])),
+            Cause::AllLinksLoseEntries => self.sickness = Some((Sickness::LosesEntries, &[1, 2, 3])),
+            Cause::CostlyCommands => self.sickness = Some((Sickness::CostlyCommands, &[1, 2, 3])),
+            Cause::Sparse => self.load = Load::Paced { period: 5 * SECOND },
         }
     }
 

@@ -89,6 +89,13 @@ async fn perform(operation: Operation) -> anyhow::Result<()> {
         }
         Operation::StandIn => return stand_in().await,
         Operation::PreferredReturns | Operation::RanksReturn => return return_preferred(operation).await,
+        Operation::TransferDuringProbation => {
+            start(1).await?;
+            for leader in groups().filter_map(leader) {
+                leader.transfer_leadership(Some(if leader.id() == 2 { 3 } else { 2 })).await?;
+            }
+            until(preferred_voter_leads).await;
+        }
         Operation::PreferredReturnsIdle => {
             start(1).await?;
             wait(IDLENESS).await;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::world::{costs, machine, sleep, surroundings, world};
 use crate::figures::Figure;
-use crate::surroundings::{MIGRATION, SLOW_CALL, Sickness};
+use crate::surroundings::{COSTLY_PERIOD, MIGRATION, SLOW_CALL, Sickness};
 
 const FREE_BYTES: u64 = 500 << 30;
 /// A snapshot's stream has a chunk of this size in each period.
@@ -187,6 +187,11 @@ impl RaftStateMachine<App> for State {
         suffer(self.id, Sickness::SlowApply, Sickness::HungApply).await;
         if machine(self.id, |machine| machine.sickness.take_if(|it| *it == Sickness::Migrating)).is_some() {
             sleep(MIGRATION - (self.id - 1) * MIGRATION / 20).await;
+        }
+        if machine(self.id, |machine| machine.sickness) == Some(Sickness::CostlyCommands) {
+            for _ in batch.entries().range().filter(|index| index % COSTLY_PERIOD == 0) {
+                sleep(MIGRATION / 2 + fastrand::u64(..MIGRATION)).await;
+            }
         }
         sleep(costs().apply * commands as u64).await;
         self.replica(|replica| replica.state = batch.applied_state().clone());

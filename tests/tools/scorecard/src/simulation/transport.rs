@@ -7,7 +7,7 @@ use openconsensus::ByteTransport;
 use super::machines::Network;
 use super::stores::App;
 use super::world::{costs, machine, now, sleep, world};
-use crate::surroundings::{KIB, Sickness};
+use crate::surroundings::{CONGESTED_BYTES_PER_MS, KIB, Sickness};
 
 /// The time for which one call has the uplink, before the others get their turn.
 const TURN: u64 = 4;
@@ -53,7 +53,8 @@ fn server(id: u64) -> io::Result<Network> {
 
 /// Carries `bytes` one way. A partition delays them until it ends, as TCP does.
 async fn carry(from: u64, to: u64, bytes: u64) {
-    let rate = costs().uplink_bytes_per_ms;
+    let is_congested = machine(from, |machine| machine.sickness) == Some(Sickness::CongestedUplink);
+    let rate = if is_congested { CONGESTED_BYTES_PER_MS } else { costs().uplink_bytes_per_ms };
     for sent in (0..bytes).step_by((TURN * rate) as usize) {
         let time_us = US_PER_MS * (bytes - sent).min(TURN * rate) / rate;
         let end_us = machine(from, |machine| {
