@@ -72,7 +72,7 @@ fingerprint! { Policy<C> {
     part: apply_delay;
     parts: tenure, priorities, resignation, trial;
     // Only the driver times stores. Any health report may be lost, so it does not matter when the next one is due.
-    // Former leaders only choose among transfers that are all safe, and a catch-up only delays a fault.
+    // Former leaders only choose among transfers that are all safe, and a catch-up only delays a fault or a probation.
     nothing: is_commit_blocked, sent_report, former_leaders, speeds, opening_since, catch_up, expects_backlog_until
 } }
 

@@ -13,7 +13,7 @@ pub enum PriorityWait {
     Paused,
     /// It has recently lost leadership, or failed to take it.
     Backoff,
-    /// The leader has recently got leadership by a transfer.
+    /// Never reported: a transfer between other voters does not delay it.
     RecentTransfer,
     /// A membership change, a snapshot for a peer or a zone outage must end first.
     LeaderBusy,
@@ -22,7 +22,7 @@ pub enum PriorityWait {
 }
 
 impl PriorityWait {
-    /// A stable name for JSON, such as `recent_transfer`.
+    /// A stable name for JSON, such as `leader_busy`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Unhealthy => "unhealthy",

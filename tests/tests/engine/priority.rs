@@ -113,6 +113,8 @@ fn operator_transfer_starts_backoff_and_ignores_it() {
     let _priorities = Priorities::set(&[0, 0, 0, 1]);
     let mut cluster = led_by_1(config());
     transfer(&mut cluster, 1, 2);
+    takes_over_after(&mut cluster, 3, PERIOD);
+    transfer(&mut cluster, 3, 2);
     takes_over_after(&mut cluster, 3, BACKOFF);
     transfer(&mut cluster, 3, 1);
     cluster.run(TIMEOUT);
@@ -249,7 +251,7 @@ fn slow_catch_up_starts_no_backoff() {
     cluster.heal();
     cluster.run(3 * TIMEOUT);
     cluster.speed_up(3);
-    takes_over_after(&mut cluster, 3, PERIOD - 3 * TIMEOUT);
+    takes_over_after(&mut cluster, 3, PERIOD);
 }
 
 /// Commands take `leader_ms` on node 1, and `voter_ms` on node 3. Returns whether node 3 takes over between them.
@@ -318,7 +320,7 @@ fn leader_says_what_a_preferred_voter_waits_for() {
     transfer(&mut cluster, 1, 3);
     assert_eq!(waits(&mut cluster), [None; 2]);
     transfer(&mut cluster, 3, 1);
-    assert_eq!(waits(&mut cluster), [PriorityWait::RecentTransfer, PriorityWait::Backoff].map(Some));
+    assert_eq!(waits(&mut cluster), [PriorityWait::Probation, PriorityWait::Backoff].map(Some));
     cluster.step(2, Input::PauseElections { paused: true });
     cluster.crash(3);
     assert_eq!(waits(&mut cluster), [PriorityWait::Paused, PriorityWait::Unhealthy].map(Some));

@@ -21,8 +21,7 @@ use super::{Action, NodeView, Policy};
 
 use probation::Probation;
 
-/// The first back-off, in maximum election timeouts. A leader that was elected by a transfer grants no
-/// request for the same period.
+/// The first back-off, in maximum election timeouts.
 const BACKOFF_TIMEOUTS: u64 = 100;
 
 /// The back-off doubles at most this many times: by default from 30 seconds to 16 minutes.
@@ -165,13 +164,11 @@ impl<C: TypeConfig> Policy<C> {
         }
     }
 
-    /// Why this leader would reject a request from `voter`. It must not undo a recent transfer, or disturb a
+    /// Why this leader would reject a request from `voter`. It must not disturb a
     /// membership change, a snapshot for a peer, or reads in a zone outage.
     fn reason_to_reject(&self, node: &NodeView<'_, C>, voter: C::NodeId) -> Option<PriorityWait> {
         let view = node.peers()?;
         let is_backing_off = self.backoff_end(voter).is_some_and(|end| node.now < end);
-        let is_recent =
-            self.predecessor().is_some() && node.now < view.leader.since + backoff_period(node.config, 0);
         let is_changing =
             !view.leader.deferred_changes.is_empty() || !node.log.membership().goal().is_empty();
         // The claimant may have left because it could not build that snapshot.
@@ -185,8 +182,6 @@ impl<C: TypeConfig> Policy<C> {
             Some(PriorityWait::Backoff)
         } else if applies_late {
             Some(PriorityWait::Probation)
-        } else if is_recent {
-            Some(PriorityWait::RecentTransfer)
         } else {
             (is_changing || is_sending || view.zone_shortage().is_some()).then_some(PriorityWait::LeaderBusy)
         }
