@@ -68,7 +68,7 @@ gate_listings() { # The doc tests that `test` omits, among them the listings of 
   RUSTDOC=$PWD/.ci/opt-in-doc cargo test --workspace --no-fail-fast --doc
 }
 
-gate_readme() { # The README's program runs, and finds its write again in a second run.
+gate_readme() { # The README's program runs, finds its write again in a second run, and names the cause of a mistake.
   local program=$PWD/target/debug/map directory=target/ci/readme previous
   build_binaries map
   rm -rf "$directory" && mkdir -p "$directory"
@@ -76,6 +76,12 @@ gate_readme() { # The README's program runs, and finds its write again in a seco
     (cd "$directory" && "$program") >"$directory/output"
     diff "$directory/output" <(echo "replaced $previous" && printf 'node %s reads Some("world")\n' 1 2 3)
   done
+  # With other ports, and then without the data of the node that writes, it must fail and name the cause.
+  (cd "$directory" && ! "$program" 7430) >"$directory/output" 2>&1
+  grep 'a write has waited.*127.0.0.1:7421' "$directory/output"
+  rm -r "$directory/map-data/2"
+  (cd "$directory" && ! "$program") >"$directory/output" 2>&1
+  grep '^Error: this node has lost its data' "$directory/output"
 }
 
 gate_power_loss() { # Every store passes its suite on the supplied disk, survives a kill and then a power loss, and notices lost files.

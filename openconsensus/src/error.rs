@@ -74,7 +74,9 @@ pub struct LeaderHint<C: TypeConfig> {
 fn hint<C: TypeConfig>(leader: &Option<LeaderHint<C>>) -> String {
     match leader {
         Some(leader) => format!("the leader is node {}", leader.id),
-        None => "no leader is known".into(),
+        None => "no leader is known (an election is in progress, or this node is not initialized, is cut off, was removed or has \
+                 lost its data)"
+            .into(),
     }
 }
 
@@ -297,6 +299,50 @@ pub enum WriteError<C: TypeConfig> {
         /// The zones that are down, and the remedy.
         reason: String,
     },
+    /// Never applied: a [`Session`](crate::Session) cannot write through this node, which is a witness, was removed or has lost its data.
+    /// Write at another node.
+    #[error("{reason}; write at the leader{} or another member", node_in_brackets(leader))]
+    WrongNode {
+        /// Which of those applies.
+        reason: String,
+        /// Where to write.
+        leader: Option<LeaderHint<C>>,
+    },
+}
+
+impl<C: TypeConfig> WriteError<C> {
+    /// Whether the write may have been applied, or may be applied later. A repetition outside a [session](crate::Sessions) could then
+    /// apply it twice. Otherwise this call has no effect.
+    pub fn may_be_applied(&self) -> bool {
+        matches!(self, Self::Unknown { .. })
+    }
+
+    /// Whether the write was not applied, and the same call is worth [repeating](crate::guide::errors#retrying-without-a-session) after a
+    /// pause: the cause is in the cluster's present state, not in the call.
+    ///
+    /// That includes [`NotLeader`](Self::NotLeader), which lasts on a node that cannot forward writes. So follow its hint, or limit the retries.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::NotLeader { .. }
+            | Self::Busy { .. }
+            | Self::Transferring
+            | Self::Dropped
+            | Self::SchemaUnsupported { .. }
+            | Self::ZonesUnavailable { .. } => true,
+            Self::TooLarge { .. }
+            | Self::Outdated { .. }
+            | Self::SessionOver
+            | Self::NoSessions
+            | Self::Unknown { .. }
+            | Self::Fatal(_)
+            | Self::Unencodable { .. }
+            | Self::WrongNode { .. } => false,
+        }
+    }
+}
+
+fn node_in_brackets<C: TypeConfig>(leader: &Option<LeaderHint<C>>) -> String {
+    leader.as_ref().map(|leader| format!(" (node {})", leader.id)).unwrap_or_default()
 }
 
 /// A failed read. Always safe to retry.

@@ -14,20 +14,23 @@ mod requests;
 mod schemas;
 mod snapshots;
 mod stages;
+mod waits;
 
+use std::collections::VecDeque;
 use std::ops::Deref;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::join;
 
 use crate::driver::hosting::host_context::HostContext;
 use crate::driver::hosting::presence::Presence;
 use crate::driver::round::Round;
+use crate::driver::state::event::{Awaited, Call};
 use crate::driver::state::log_hold::LogHold;
 use crate::driver::state::shared::Shared;
 use crate::driver::state::task::{guarded, supervised};
@@ -40,6 +43,7 @@ use crate::engine::{Effects, Engine, Input, Period, SnapshotId};
 use crate::error::Fatal;
 use crate::load::Overload;
 use crate::message::Message;
+use crate::sync::clock::within;
 use crate::sync::{Reasons, TaskGuard};
 use crate::types::prefetch::{Depth, prefetch, prefetch_shared};
 use crate::types::{GroupId, TypeConfig};
@@ -66,6 +70,8 @@ pub(crate) struct Replica<C: TypeConfig> {
     catch_up: Arc<dyn CatchUp<C>>,
     log_hold: LogHold,
     requests: Requests<C>,
+    /// Recent administrative calls, oldest first, each with the time at which to explain it.
+    calls: VecDeque<(Instant, Call<C>)>,
     pending: Pending<C>,
     /// Dropping a sender cancels the work on that snapshot.
     cancels: Vec<(SnapshotId, oneshot::Sender<()>)>,
@@ -134,6 +140,7 @@ impl<C: TypeConfig> Replica<C> {
             catch_up,
             log_hold,
             requests: Requests::new(shared.id, engine.applied().index),
+            calls: VecDeque::new(),
             pending: Pending::new(),
             cancels: Vec::new(),
             stages: Stages::default(),
@@ -212,6 +219,10 @@ impl<C: TypeConfig> Replica<C> {
         }
         let is_due =
             self.timeout.is_some_and(|timeout| timeout <= round.started) && !self.defers_timeout(round);
+        if is_due {
+            // First, because the timeout may end a call with an error that cannot name the cause.
+            self.explain_waits(round.now);
+        }
         self.take_inputs(round, reasons, is_due, messages)?;
         round.upcoming.step();
         self.start_schema_checks(round);
@@ -252,7 +263,8 @@ impl<C: TypeConfig> Replica<C> {
         self.publish_if_due(round);
         self.requests.release_replies();
         let clients = earliest(self.pending.next_deadline(), self.requests.next_deadline());
-        self.timeout = earliest(self.engine.next_deadline(), clients);
+        let explanation = self.calls.front().map(|(due, _)| *due);
+        self.timeout = earliest(self.engine.next_deadline(), earliest(clients, explanation));
         let apply_deadline = earliest(self.schedule_apply(round.now), window_deadline);
         Ok(earliest(
             earliest(self.timeout, apply_deadline),
@@ -291,6 +303,7 @@ impl<C: TypeConfig> Replica<C> {
         self.log.shrink();
         self.machine.shrink();
         self.requests.shrink();
+        self.calls.shrink_to_fit();
         self.pending.shrink();
         self.stages.shrink();
         self.shared.inbox.shrink();
@@ -318,10 +331,16 @@ impl<C: TypeConfig> Replica<C> {
         (round.effects, round.events) = (Effects::default(), Vec::new());
         self.requests.end();
         let Self { log, machine, catch_up, shared, .. } = self;
-        let closing = join(log.close(round.now), machine.close()).map(|_| {
+        let (stores, node) = (join(log.close(round.now), machine.close()), shared.clone());
+        let closing = async move {
+            let (mut stores, timeout) = (pin!(stores), node.config().stall_timeout());
+            if within(&*node.clock, timeout, stores.as_mut()).await.is_none() {
+                node.log_wait("the shutdown", Awaited::Stores);
+                stores.await;
+            }
             drop(catch_up);
             Ok(())
-        });
+        };
         round.environment.spawn(Box::pin(supervised(shared.clone(), closing)));
     }
 }

@@ -10,3 +10,4 @@ pub(super) mod published;
 pub(super) mod shared;
 pub(super) mod task;
 pub(super) mod throttle;
+mod waiting;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::error::Fatal;
+use crate::error::{Fatal, LeaderHint};
 use crate::types::{ClusterId, Index, LogId, MembershipAt, Recipient, StoreId, Term, TypeConfig};
 
 pub use counters::{Counters, MessageCounters};
@@ -243,6 +243,14 @@ pub struct RaftMetrics<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> RaftMetrics<C> {
+    pub(crate) fn is_initialized(&self) -> bool {
+        self.last != LogId::ZERO || !self.membership.membership.is_empty() || self.leader.is_some()
+    }
+
+    pub(crate) fn leader_hint(&self) -> Option<LeaderHint<C>> {
+        self.leader.map(|id| LeaderHint { id, node: self.membership.membership.node(id).cloned() })
+    }
+
     /// Whether this node is a voter in the effective membership.
     pub fn is_voter(&self) -> bool {
         // An outsider may be replaying a membership in which a former member had its id.

@@ -7,7 +7,7 @@ use anyerror::AnyError;
 use futures::channel::oneshot;
 
 use crate::config::Config;
-use crate::driver::{Event, Request};
+use crate::driver::{Awaited, Event, Request};
 use crate::engine::{Input, Reply, RequestId, SnapshotId, catch_up_patience};
 use crate::error::{
     ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError, PurgeError, SnapshotError,
@@ -71,7 +71,9 @@ impl<C: TypeConfig> Raft<C> {
             let is_settled = at.log_id.index <= metrics.committed && !at.membership.is_joint();
             is_settled && voters.is_subset(at.membership.voters())
         };
-        match self.wait(INITIALIZE_TIMEOUT).until("all nodes of the new cluster to vote", all_vote).await {
+        let wait = self.wait(INITIALIZE_TIMEOUT);
+        let voting = wait.until("all nodes of the new cluster to vote", all_vote);
+        match self.shared().explaining("the bootstrap", Awaited::Cluster, voting).await {
             Ok(_) => Ok(()),
             Err(WaitError::TimedOut { .. }) => {
                 let metrics = self.metrics().latest();
@@ -104,8 +106,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// `false` does not prove that there is no cluster: this node may have lost its disk.
     pub fn is_initialized(&self) -> bool {
-        let metrics = self.metrics().latest();
-        metrics.last != LogId::ZERO || !metrics.membership.membership.is_empty() || metrics.leader.is_some()
+        self.metrics().latest().is_initialized()
     }
 
     /// Transfers leadership to `target` and returns the new leader (Raft thesis, 3.10). With `None`, the leader tries
@@ -225,7 +226,8 @@ impl<C: TypeConfig> Raft<C> {
         }
         let (reader, opened) = oneshot::channel();
         self.push(Event::OpenSnapshot(reader))?;
-        let opened = opened.await.map_err(|_stopped| self.shared().reason())?;
+        let opened = self.shared().explaining("the opening of a snapshot", Awaited::Stores, opened).await;
+        let opened = opened.map_err(|_stopped| self.shared().reason())?;
         opened.map_err(|error| {
             // Otherwise an idle node would offer this snapshot again.
             let input = Input::SnapshotUnreadable { id: NO_TRANSFER, last: Some(last) };
@@ -366,7 +368,14 @@ impl<C: TypeConfig> Raft<C> {
 
     /// Sends a request to the engine and awaits its reply.
     pub(super) async fn call_engine(&self, input: Input<C>) -> Result<Reply<C>, Fatal> {
-        self.call_engine_with(input, None).await
+        let (name, awaited) = match input {
+            Input::Initialize { .. } => ("the bootstrap", Awaited::Cluster),
+            Input::ChangeMembership { .. } => ("a membership change", Awaited::Cluster),
+            Input::BuildSnapshot { .. } => ("a snapshot", Awaited::Stores),
+            Input::PurgeLog { .. } => ("a purge", Awaited::Stores),
+            _ => ("a change of leader", Awaited::Cluster),
+        };
+        self.shared().explaining(name, awaited, self.call_engine_with(input, None)).await
     }
 
     pub(super) async fn call_engine_with(

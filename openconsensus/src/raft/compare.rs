@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-use crate::driver::{CompareCall, Event};
+use crate::driver::{Awaited, CompareCall, Event};
 use crate::error::CompareError;
 use crate::sync::clock::deadline_after;
 use crate::types::TypeConfig;
@@ -30,6 +30,7 @@ impl<C: TypeConfig> Raft<C> {
         let (reply, comparison) = oneshot::channel();
         let deadline = deadline_after(&*self.shared().clock, timeout);
         self.push(Event::Compare(Box::new(CompareCall { deadline, reply })))?;
-        comparison.await.unwrap_or_else(|_| Err(self.shared().reason().into()))
+        let comparison = self.shared().explaining("a comparison", Awaited::Digests, comparison).await;
+        comparison.unwrap_or_else(|_| Err(self.shared().reason().into()))
     }
 }

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::driver::Awaited;
 use crate::engine::{Input, Reply};
-use crate::error::{ChangeMembershipError, LeaderHint, ReadError, WaitError, check_member};
+use crate::error::{ChangeMembershipError, ReadError, WaitError, check_member};
 use crate::health::PeerCondition;
 use crate::monitoring::metrics::{PeerMetrics, RaftMetrics, RoleName};
 use crate::runtime::MaybeSend;
@@ -156,8 +157,9 @@ impl<C: TypeConfig> Raft<C> {
             // A promotion also needs a response that proves contact, which that to a probe does not.
             peer.contact_ms.is_some() && self.metrics().health().condition(id).is_some_and(is_ready)
         };
-        let waited = self.wait(timeout).until(&format!("learner {id} to catch up"), is_finished).await;
-        let metrics = match waited {
+        let (wait, condition) = (self.wait(timeout), format!("learner {id} to catch up"));
+        let catch_up = wait.until(&condition, is_finished);
+        let metrics = match self.shared().explaining("an addition", Awaited::Learner(id), catch_up).await {
             Ok(metrics) if peer_of(&metrics).is_some() => return Ok(()),
             Ok(metrics) => metrics,
             Err(WaitError::TimedOut { .. }) => self.metrics().latest(),
@@ -206,7 +208,9 @@ impl<C: TypeConfig> Raft<C> {
             // Until the change is committed, it may be truncated, and a new leader may need `old` again.
             started <= *log_id && log_id.index <= metrics.committed && !is_in_progress
         };
-        match self.wait(timeout).until(&format!("node {new} to replace node {old}"), is_finished).await {
+        let (wait, condition) = (self.wait(timeout), format!("node {new} to replace node {old}"));
+        let replacement = wait.until(&condition, is_finished);
+        match self.shared().explaining("a replacement", Awaited::Learner(new), replacement).await {
             Ok(metrics) => {
                 // A concurrent call may have replaced `new` in turn.
                 check_member(&metrics.membership.membership, new)?;
@@ -302,9 +306,7 @@ fn check_leads<C: TypeConfig>(metrics: &RaftMetrics<C>) -> Result<(), ChangeMemb
 }
 
 fn not_leader<C: TypeConfig>(metrics: &RaftMetrics<C>) -> ChangeMembershipError<C> {
-    let node = |id| metrics.membership.membership.node(id).cloned();
-    let leader = metrics.leader.map(|id| LeaderHint { id, node: node(id) });
-    ChangeMembershipError::NotLeader { leader }
+    ChangeMembershipError::NotLeader { leader: metrics.leader_hint() }
 }
 
 /// Returns the node that is already replacing `old`. If it fails before it has caught up, it is replaced in turn.

@@ -86,14 +86,16 @@ impl<C: TypeConfig> Raft<C> {
 impl<C: TypeConfig> Session<C> {
     /// Replicates a command exactly once and returns its response. Each attempt clones the command.
     ///
-    /// It retries until the outcome is known, even while there is no leader. If you drop the future, the command is
-    /// applied at most once.
+    /// It retries until the outcome is known, even while there is no leader, so give it a timeout. After the
+    /// [stall timeout](crate::Tuning::write_stall_timeout_ms), the node logs a warning with the cause. If you drop the future, the
+    /// command is applied at most once.
     ///
     /// # Errors
     ///
-    /// As for [`write`](Raft::write), except `Busy`, `Transferring` and `Dropped`. [`WriteError::Unknown`] means that
-    /// an attempt may have committed and no retry can tell: this node stopped, the session expired, or its stored
-    /// response is discarded or unreadable. With [`forward_writes`](crate::Config::forward_writes) off,
+    /// As for [`write`](Raft::write), except `Busy`, `Transferring` and `Dropped`. [`WriteError::WrongNode`] on a
+    /// witness, and on a node that was removed or has lost its data. [`WriteError::Unknown`] means that
+    /// an attempt may have committed and no retry can tell: this node has stopped or is no longer a member, the session expired, or its
+    /// stored response is discarded or unreadable. With [`forward_writes`](crate::Config::forward_writes) off,
     /// another node taking over also causes `Unknown` or `NotLeader`.
     pub async fn write(&self, command: &C::Command) -> Result<C::Response, WriteError<C>>
     where
@@ -116,30 +118,44 @@ impl<C: TypeConfig> Session<C> {
         C::Command: Clone,
     {
         let (mut unknown, mut busy_pause) = (None, Duration::ZERO);
+        let shared = self.raft.shared();
+        let began = shared.clock.now();
         loop {
-            let mut pause = Duration::from_millis(self.raft.shared().config().heartbeat_interval_ms());
-            let forwards = self.raft.shared().config().forward_writes;
-            match self.raft.write_in_session(write.name(), command.clone()).await {
+            let error = match self.raft.write_in_session(write.name(), command.clone()).await {
                 Ok(response) => return Ok(response),
-                Err(error @ WriteError::Unknown { .. }) => drop(unknown.get_or_insert(error)),
-                Err(
-                    WriteError::Dropped | WriteError::NotLeader { leader: None } | WriteError::Transferring,
-                ) => {}
-                Err(WriteError::Busy { .. }) => {
+                Err(error) => error,
+            };
+            let mut pause = Duration::from_millis(shared.config().heartbeat_interval_ms());
+            match error {
+                WriteError::Unknown { .. } => drop(unknown.get_or_insert(error)),
+                WriteError::Dropped | WriteError::NotLeader { leader: None } | WriteError::Transferring => {}
+                WriteError::Busy { .. } => {
                     busy_pause = (2 * busy_pause).min(BUSY_PAUSE_MAX).max(pause);
                     // Without jitter, retries wake in step with new calls, and the oldest take every free place.
-                    let random =
-                        f64::from(self.raft.shared().clock.random_bits() as u32) / f64::from(u32::MAX);
+                    let random = f64::from(shared.clock.random_bits() as u32) / f64::from(u32::MAX);
                     pause = busy_pause.mul_f64(1.0 - random / 2.0);
                 }
                 // Leadership is being transferred.
-                Err(WriteError::NotLeader { .. }) if forwards => {}
+                WriteError::NotLeader { .. } if shared.config().forward_writes => {}
                 // This error does not rule out that an earlier attempt was applied.
-                Err(error) => return Err(unknown.unwrap_or(error)),
+                error => return Err(unknown.unwrap_or(error)),
             }
-            let shared = self.raft.shared();
+            if let Some(error) = self.wrong_node() {
+                return Err(unknown.unwrap_or(error));
+            }
+            shared.explain_wait("a write", began, shared.clock.now());
             reached(&*shared.clock, shared.clock.now() + pause).await;
         }
+    }
+
+    /// Why no retry on this node can succeed.
+    #[cold]
+    fn wrong_node(&self) -> Option<WriteError<C>> {
+        let published = self.raft.shared().watch.latest();
+        let witness = self.raft.is_witness().then_some("this node is a witness, which has no state");
+        let reason = published.exclusion().or(witness)?.to_owned();
+        let leader = published.metrics.leader_hint().filter(|leader| leader.id != self.raft.id());
+        Some(WriteError::WrongNode { reason, leader })
     }
 
     /// The current session, or a new one if the current one has too many open writes.

@@ -47,7 +47,7 @@ pub trait IntoFailure {
 impl<C: NodeTypes> IntoFailure for WriteError<C> {
     fn into_failure(self) -> Failure {
         let (kind, leader) = match &self {
-            Self::NotLeader { leader } => (Kind::NotLeader, leader.as_ref()),
+            Self::NotLeader { leader } | Self::WrongNode { leader, .. } => (Kind::NotLeader, leader.as_ref()),
             Self::TooLarge { .. } => (Kind::TooLarge, None),
             Self::Dropped => (Kind::Dropped, None),
             Self::Busy { .. } | Self::Transferring => (Kind::Busy, None),

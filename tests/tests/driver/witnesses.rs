@@ -57,7 +57,7 @@ impl SimApplication for App {
     }
 }
 
-fn app(witnesses: &[u64]) -> App {
+pub(crate) fn app(witnesses: &[u64]) -> App {
     let witnesses = witnesses.iter().map(|id| (*id, MemWitnessStorage::default())).collect();
     App { kv: KvApplication::new(StateKind::Volatile), witnesses: Mutex::new(witnesses) }
 }

@@ -1,10 +1,12 @@
 //! A durable map on three nodes, over gRPC. Run `cargo run -p counter --bin map` twice.
 
 use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
 use openconsensus::{Config, InitializeError, MessagePackCodec, Raft, Stamp, TokioRuntime};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_snapshot_store::{Identity, State, open};
+use tracing_subscriber::filter::LevelFilter;
 
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Map(HashMap<String, String>);
@@ -20,6 +22,7 @@ impl State for Map {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).init(); // a call that waits logs the cause
     let port: u64 = std::env::args().nth(1).map_or(Ok(7420), |port| port.parse())?;
     let nodes: BTreeMap<u64, _> = [1, 2, 3].map(|id| (id, format!("127.0.0.1:{}", port + id))).into();
     let mut running = Vec::new();
@@ -36,7 +39,8 @@ async fn main() -> anyhow::Result<()> {
         result => result?,
     }
     let session = running[1].0.session(); // on any node; retries a write, and applies it exactly once
-    println!("replaced {:?}", session.write(&("hello".into(), "world".into())).await?);
+    let command = ("hello".into(), "world".into());
+    println!("replaced {:?}", tokio::time::timeout(Duration::from_secs(10), session.write(&command)).await??);
     for (raft, reader, _serving) in &running {
         raft.read().await?; // makes the next read linearizable
         println!("node {} reads {:?}", raft.id(), reader.read(|map| map.0.get("hello").cloned())?);

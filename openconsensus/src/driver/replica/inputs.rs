@@ -175,6 +175,7 @@ impl<C: TypeConfig> Replica<C> {
                     }
                     self.engine.step(now, input);
                 }
+                Event::Call(call) => self.on_call(now, *call),
                 Event::Schemas(query) => self.query_schemas(round, *query),
                 Event::SchemaReport(report) => self.on_schema_report(now, *report),
                 Event::Compare(call) => self.on_compare_call(*call),

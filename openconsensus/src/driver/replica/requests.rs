@@ -101,6 +101,19 @@ impl<C: TypeConfig> Requests<C> {
         self.requesters.iter().map(commands).sum()
     }
 
+    /// When the oldest write and the oldest read began.
+    pub(super) fn oldest(&self, read_timeout: Duration) -> (Option<Instant>, Option<Instant>) {
+        let requesters = || self.requesters.iter().map(|(_, requester)| requester);
+        let write =
+            requesters().find_map(|it| if let Requester::Write(_, since) = it { Some(*since) } else { None });
+        let read = requesters()
+            .find_map(|it| if let Requester::Read(batch) = it { Some(batch.since) } else { None });
+        let confirmed = self.readers.front().map(|(.., batch)| batch.since);
+        let entry =
+            self.entry_readers.first().and_then(|(_, deadline, _)| deadline.checked_sub(read_timeout));
+        (write, [read, confirmed, entry].into_iter().flatten().min())
+    }
+
     /// Registers a request and returns its id.
     pub(super) fn add(&mut self, requester: Requester<C>) -> RequestId {
         self.last.0 += 1;

@@ -37,6 +37,11 @@ impl Stages {
         self.batches.shrink_to_fit();
     }
 
+    /// When the oldest command was queued.
+    pub(super) fn oldest(&self) -> Option<Instant> {
+        self.batches.front().map(|batch| batch.queued)
+    }
+
     /// Records a batch that ends at `last`, whose first command was queued at `queued`.
     pub(super) fn appended(
         &mut self,

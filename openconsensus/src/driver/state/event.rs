@@ -33,6 +33,8 @@ pub(crate) enum Event<C: TypeConfig> {
     Receive { from: C::NodeId, messages: Vec<Message<C>>, counted: Counted },
     /// A request that expects a reply from the engine. Rare variants are boxed to keep the enum small.
     Request(Box<Request<C>>),
+    /// A call that is to be explained if it takes long.
+    Call(Box<Call<C>>),
     /// A client was waiting for `entry`, but a different entry was applied at its index.
     Superseded { entry: LogId },
     /// Opens the current snapshot, for a transfer or a backup.
@@ -112,4 +114,25 @@ pub(crate) type Recalled<C> = Result<Option<<C as TypeConfig>::Response>, WriteE
 pub(crate) struct Recall<C: TypeConfig> {
     pub(crate) writes: Vec<Option<SessionWrite>>,
     pub(crate) reply: oneshot::Sender<Vec<Recalled<C>>>,
+}
+
+/// What a call needs in order to end.
+#[derive(Clone, Copy)]
+pub(crate) enum Awaited<C: TypeConfig> {
+    /// A leader and its quorum.
+    Cluster,
+    /// The catch-up of this new member.
+    Learner(C::NodeId),
+    /// The state digests of the members.
+    Digests,
+    /// A call of this node's own stores.
+    Stores,
+}
+
+/// An administrative call that has begun.
+pub(crate) struct Call<C: TypeConfig> {
+    pub(crate) name: &'static str,
+    pub(crate) awaited: Awaited<C>,
+    /// Cancelled once the call has ended.
+    pub(crate) running: oneshot::Sender<()>,
 }

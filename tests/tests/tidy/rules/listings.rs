@@ -51,7 +51,7 @@ fn the_readme_program_is_the_map_example() {
         "the program in README.md differs from examples/counter/src/bin/map.rs: copy it again"
     );
     let lines = example.text.lines().count();
-    assert!(lines <= 45, "the README's program has {lines} lines, at most 45");
+    assert!(lines <= 50, "the README's program has {lines} lines, at most 50");
 }
 
 /// No doc test compiles a block that is marked `<!-- listing: PATH -->`, so it must equal that file.

@@ -68,6 +68,11 @@ impl<C: TypeConfig> WriteQueue<C> {
         }
     }
 
+    /// When the oldest command was queued.
+    pub(crate) fn oldest(&self) -> Option<Instant> {
+        lock(&self.state).chunks.front().map(|first| first.since)
+    }
+
     #[inline]
     pub(super) fn check_shedding(&self, state: &State<C>, mode: EnqueueMode) -> Result<(), EnqueueError> {
         let sheds = state.overload.is_some_and(Overload::loses_callers) && mode.may_shed();
