@@ -9,7 +9,7 @@ mod node;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use node::{Disk, Node, Sum, What};
+use node::{Disk, Node, Sum, What, random_bits};
 use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::{ClusterId, MembershipChange, RoleName};
 
@@ -117,9 +117,7 @@ impl Application {
     }
 
     fn start(&mut self, id: u64, disk: Disk) {
-        self.requests += 1;
-        // The seed of its election timeouts must differ from node to node and from start to start.
-        self.nodes.insert(id, Node::start(id, self.requests, disk, self.now));
+        self.nodes.insert(id, Node::start(id, disk, self.now));
     }
 }
 
@@ -129,7 +127,7 @@ fn play() -> Vec<String> {
     let (nodes, letters) = (BTreeMap::new(), VecDeque::new());
     let mut app = Application { now: Instant::now(), nodes, letters, requests: 0 };
     (1..=3).for_each(|id| app.start(id, Disk::default()));
-    let (cluster, nodes) = (ClusterId::new(0x00c0_ffee), (1..=3).map(|id| (id, ())).collect());
+    let (cluster, nodes) = (ClusterId::new(random_bits()), (1..=3).map(|id| (id, ())).collect());
     let begun = app.ask(1, |request| Input::Initialize { request, cluster, nodes });
     assert!(matches!(begun, Reply::Initialized), "{begun:?}");
     let leader = app.leader();

@@ -1,6 +1,7 @@
 //! One node: an engine and the code that executes its effects.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use openconsensus::engine::{Apply, Effects, Engine, Input, LogWrite, Recovered, Reply, RequestId};
@@ -48,6 +49,12 @@ pub(crate) struct Disk {
     snapshot: State,
 }
 
+/// The standard library keys `RandomState` from the operating system's randomness.
+pub(crate) fn random_bits() -> u128 {
+    let [high, low] = [0, 1].map(|half| u128::from(RandomState::new().hash_one(half)));
+    high << 64 | low
+}
+
 /// The disk needs so long for a write.
 const WRITING: Duration = Duration::from_millis(3);
 
@@ -70,7 +77,7 @@ pub(crate) struct Node {
 impl Node {
     /// Tells a new engine what was found. The state begins with its snapshot; the engine will hand out every committed
     /// entry behind it once more.
-    pub(crate) fn start(id: u64, seed: u64, mut disk: Disk, now: Instant) -> Self {
+    pub(crate) fn start(id: u64, mut disk: Disk, now: Instant) -> Self {
         let state = disk.snapshot.clone();
         let snapshot = state.applied.last_applied;
         if disk.entries.last().unwrap_or(disk.purged).index < snapshot.index {
@@ -78,9 +85,11 @@ impl Node {
             (disk.entries, disk.purged) = (Entries::empty(), snapshot);
         }
         if disk.hard_state == HardState::default() {
-            // A new store gets an id before anybody hears of it. Draw it at random, and save it before you go on.
-            disk.hard_state.store = StoreId::new(seed.into());
+            // Without a new id, a wiped node would vote as the member that it was. Fsync it before the engine starts.
+            disk.hard_state.store = StoreId::new(random_bits());
         }
+        // With the seed of an earlier start, a late response could complete a new request.
+        let seed = random_bits() as u64;
         let (hard_state, applied) = (disk.hard_state, state.applied.clone());
         let found = Recovered { hard_state, applied, snapshot, ..Recovered::empty(id, seed) };
         let config = Config {

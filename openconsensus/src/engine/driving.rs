@@ -75,6 +75,17 @@
 //! [`Input::SnapshotBuildFailed`], [`Input::SnapshotUnreadable`] and [`Input::SnapshotInstalled`]. A failed installation must leave
 //! the state unchanged.
 //!
+//! # Store id and seed
+//!
+//! The engine has no source of randomness, and **safety depends on two random values** from the driver:
+//!
+//! | value | duty | otherwise |
+//! | --- | --- | --- |
+//! | [store id](crate::HardState::store) | If the log storage is empty, draw one, and fsync it in the hard state before [`Engine::new`]. Never derive it from the node id | A node that has lost its disk passes for the member that it was. It votes without the entries that it had acknowledged, so a leader can be elected that lacks committed entries. Two clusters can also add the same node |
+//! | [seed](Recovered::seed) | Draw a new one at every start | Request ids repeat, so a response from before a restart completes a new request. A write that was never appended can count as applied, and a read can be stale |
+//!
+//! Draw the cluster id of [`Input::Initialize`] at random too. A simulation may take all three from a seeded generator.
+//!
 //! # Recovery
 //!
 //! Pass the stored state to [`Engine::new`] ([`Recovered`], [`Recovered::with_log`]), which rejects an inconsistent one. The driver
@@ -100,10 +111,11 @@
 //! A single voter with synchronous storage. A cluster would also handle `messages`, `reads` and `snapshots`.
 //!
 //! ```
+//! use std::hash::{BuildHasher, RandomState};
 //! use std::time::Instant;
 //!
 //! use openconsensus::engine::{Effects, Engine, Input, Recovered, Reply, RequestId};
-//! use openconsensus::{ClusterId, Config, Payload, TypeConfig};
+//! use openconsensus::{ClusterId, Config, HardState, Payload, StoreId, TypeConfig};
 //!
 //! #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 //! struct App;
@@ -151,11 +163,21 @@
 //!     }
 //! }
 //!
+//! /// The standard library keys `RandomState` from the operating system's randomness.
+//! fn random_bits() -> u128 {
+//!     let [high, low] = [0, 1].map(|half| u128::from(RandomState::new().hash_one(half)));
+//!     high << 64 | low
+//! }
+//!
 //! let mut now = Instant::now();
-//! let engine = Engine::new(Config::default().validate()?, Recovered::empty(1, 42), now)?;
+//! // Only an empty store gets an id. Real storage would fsync it here, and load it at every later start.
+//! let hard_state = HardState { store: StoreId::new(random_bits()), ..HardState::default() };
+//! let seed = random_bits() as u64;
+//! let recovered = Recovered { hard_state, ..Recovered::empty(1, seed) };
+//! let engine = Engine::new(Config::default().validate()?, recovered, now)?;
 //! let mut node = Node { engine, log: vec![], state: vec![], replies: vec![] };
 //!
-//! let (request, cluster) = (RequestId(1), ClusterId::new(0x00c0_ffee));
+//! let (request, cluster) = (RequestId(1), ClusterId::new(random_bits()));
 //! node.engine.step(now, Input::Initialize { request, cluster, nodes: [(1, ())].into() });
 //! node.settle(now);
 //! while node.engine.leader() != Some(1) {

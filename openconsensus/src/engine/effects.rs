@@ -29,6 +29,9 @@ pub struct SnapshotId(pub u64);
 ///
 /// No field waits for `write` to complete. The engine withholds whatever depends on it until
 /// [`Input::Persisted`](super::Input::Persisted).
+///
+/// No effect creates the store id. The driver must [draw and save it, and draw a seed](super::driving#store-id-and-seed), before it
+/// starts the engine. Without them, a lost disk or a restart can lose acknowledged writes.
 #[doc(alias = "Ready")]
 #[derive(Clone, Debug)]
 pub struct Effects<C: TypeConfig> {

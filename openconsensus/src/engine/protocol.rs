@@ -202,7 +202,9 @@ fingerprint!(LeaderContact<C> { node: leader; past: at });
 
 impl<C: TypeConfig> Engine<C> {
     /// Starts a follower from the recovered state. The first leader of a [split-off](crate::AppliedState::split_off) group
-    /// instead leads as soon as its first write is durable.
+    /// instead leads as soon as its first write is durable. A sole voter campaigns at its first [`Input::Timeout`], which is due at once.
+    ///
+    /// Safety requires [a store id and a new seed](super::driving#store-id-and-seed) in `recovered`.
     ///
     /// # Errors
     ///

@@ -13,10 +13,12 @@ use super::tail::Tail;
 pub struct Recovered<C: TypeConfig> {
     /// This node's id.
     pub id: C::NodeId,
-    /// Seeds the election timeouts. It should differ between nodes, and between restarts.
+    /// Seeds the request ids and election timeouts. It [must be random](crate::engine::driving#store-id-and-seed), and new at every
+    /// start, or a response to the previous process can complete a request of this one.
     pub seed: u64,
-    /// The hard state, or the default if none was saved, as in a newly [split-off](AppliedState::split_off) group. Its commit index is
-    /// a hint, and may be beyond the log or lower than the applied index.
+    /// The stored hard state. An empty store [must first save a random store id](crate::engine::driving#store-id-and-seed); only a newly
+    /// [split-off](AppliedState::split_off) group passes the default. The commit index is a hint, and may be beyond the log or lower
+    /// than the applied index.
     pub hard_state: HardState<C>,
     /// The last purged entry.
     pub purged: LogId,
@@ -37,7 +39,7 @@ pub struct Recovered<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Recovered<C> {
-    /// The state of a node that has never run.
+    /// The state of a node that has never run, except for its store id: set that in [`hard_state`](Self::hard_state).
     pub fn empty(id: C::NodeId, seed: u64) -> Self {
         Self {
             id,
@@ -65,7 +67,7 @@ impl<C: TypeConfig> Recovered<C> {
     ///
     /// ```
     /// use openconsensus::engine::{Engine, Recovered};
-    /// # use openconsensus::{Entries, Entry, HardState, LogId, Payload, TypeConfig, ValidConfig};
+    /// # use openconsensus::{Entries, Entry, HardState, LogId, Payload, StoreId, TypeConfig, ValidConfig};
     /// # #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     /// # struct App;
     /// # impl TypeConfig for App {
@@ -77,8 +79,10 @@ impl<C: TypeConfig> Recovered<C> {
     /// # }
     /// let entry = |term, index| Entry::new(LogId::new(term, index), Payload::Command(7));
     /// let log: Entries<App> = vec![entry(1, 1), entry(2, 2), entry(2, 3)].into();
-    /// let hard_state = HardState { term: 2, voted_for: Some(1), commit: 1, ..HardState::default() };
-    /// let found = Recovered { hard_state, ..Recovered::empty(1, 42) }.with_log(LogId::ZERO, &log);
+    /// # let store = StoreId::new(fastrand::u128(..));
+    /// let hard_state = HardState { term: 2, voted_for: Some(1), commit: 1, store };
+    /// let seed = fastrand::u64(..);
+    /// let found = Recovered { hard_state, ..Recovered::empty(1, seed) }.with_log(LogId::ZERO, &log);
     /// let engine = Engine::new(ValidConfig::default(), found, std::time::Instant::now()).unwrap();
     /// assert_eq!(engine.last(), LogId::new(2, 3));
     /// ```
