@@ -157,6 +157,29 @@ fn leader_evaluates_condition_of_forwarded_write() {
     assert_eq!(write(Condition::Term(term)), Outcome::Applied);
 }
 
+/// After `Outdated`, the caller would look for its first attempt in the deposed leader's log, and conclude that there was none.
+#[test]
+fn deposed_leader_does_not_judge_a_session_write_of_a_later_term() {
+    let mut cluster = Cluster::of(5);
+    cluster.elect(1);
+    cluster.isolate(&[1, 2]);
+    cluster.elect(3);
+    // The harness cannot apply session writes.
+    (3..=5).for_each(|id| cluster.node_mut(id).is_machine_slow = true);
+    let term = cluster.term(3);
+    let mut write = |id, term| {
+        let (request, mut commands) = (cluster.request(), Commands::default().only_if(Condition::Term(term)));
+        let session = SessionId { after: 0, random: 1 };
+        commands.push(7, Some(SessionWrite { session, number: 1, oldest_open: 1 }));
+        cluster.step(id, Input::Write { request, commands });
+        cluster.settle();
+        cluster.outcome(request)
+    };
+    assert_eq!(write(3, term), Outcome::Applied);
+    assert_eq!([write(1, term), write(2, term)], [Outcome::NotLeader; 2]);
+    assert_eq!(write(3, term - 1), Outcome::Outdated);
+}
+
 #[test]
 fn forwarded_write_waits_for_bootstrap() {
     let mut cluster = Cluster::empty(Config::default());

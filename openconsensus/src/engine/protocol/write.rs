@@ -82,6 +82,12 @@ impl<C: TypeConfig> Engine<C> {
     /// Appends commands that have passed the schema gate, if this node is the leader and accepts writes, and responds.
     #[inline]
     pub(in crate::engine) fn append_write(&mut self, requester: Requester<C>, commands: Commands<C>) {
+        if self.may_miss_first_attempt(&commands) {
+            return match requester {
+                Requester::Local(request) => self.reply(request, Reply::NotLeader { leader: None }),
+                Requester::Peer { .. } => self.respond_to_write(requester, WriteAnswer::NotLeader),
+            };
+        }
         let is_forwarded = matches!(requester, Requester::Peer { .. });
         let hold =
             if is_forwarded && self.is_draining() && !self.is_witness() && !self.must_resign_for_clock() {
@@ -100,6 +106,14 @@ impl<C: TypeConfig> Engine<C> {
             leader.expedite_commit(peer, cx.log.last().index);
         }
         self.respond_to_write(requester, answer);
+    }
+
+    /// Whether a session write requires a later term than this node's. `Outdated` would have the caller search this log for an
+    /// earlier attempt, but that can only be in the log of that term's leader.
+    #[inline]
+    fn may_miss_first_attempt(&self, commands: &Commands<C>) -> bool {
+        matches!(commands.condition(), Some(Condition::Term(wanted)) if self.term < wanted)
+            && commands.has_sessions()
     }
 
     /// Appends client commands, if this node is the leader, accepts writes, and their precondition holds.
