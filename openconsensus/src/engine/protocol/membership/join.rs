@@ -371,6 +371,12 @@ impl<C: TypeConfig> Engine<C> {
                 }
             }
             Purpose::Change { requester, change, expected } => {
+                // Another change may have removed a member meanwhile, which this one would add again.
+                let newcomers =
+                    self.leading().and_then(|(leader, cx)| leader.newcomers(&cx, now, &change).ok());
+                if newcomers.is_some_and(|nodes| nodes.keys().any(|id| !stores.contains_key(id))) {
+                    return self.validate_change(now, requester, change, expected);
+                }
                 let expired = self.expired_members(now);
                 let started = match self.leading() {
                     Some((leader, mut cx)) => {
