@@ -21,6 +21,7 @@ mod priorities;
 mod proxy;
 mod readiness;
 pub(crate) mod retired;
+mod sole_voter;
 mod start;
 mod stores;
 mod usage;

@@ -217,7 +217,7 @@ impl<C: TypeConfig> Engine<C> {
         let mut rng = Rng::new(recovered.seed);
         // Ids start at random, so that a response to a request from before a restart matches no new request.
         let last_id = rng.next_u64() >> 1;
-        let promise = Promise::after_start(&config, &recovered, now).map(Box::new);
+        let promise = Promise::after_start(&config, &recovered, &log, now).map(Box::new);
 
         let snapshots = Snapshots::new(recovered.snapshot, now);
         let mut engine = Self {
@@ -269,6 +269,8 @@ impl<C: TypeConfig> Engine<C> {
         engine.restart_election_timer(now);
         if first_hard_state.is_some() {
             engine.start_first_term(now);
+        } else {
+            engine.hasten_sole_election(now);
         }
         engine.hold_recovered_log();
         engine.wake_others();

@@ -269,7 +269,7 @@ impl<C: TypeConfig> Raft<C> {
     /// [`transfer_leadership`](Self::transfer_leadership). Does nothing on a leader or non-voter.
     ///
     /// With leases, it also does nothing for [`election_timeout_ms`](crate::Config::election_timeout_ms) after a
-    /// heartbeat or a restart. [`campaigns_refused`](crate::Counters::campaigns_refused) counts those calls.
+    /// heartbeat or, unless it is [the only voter](crate::guide::reads#lease-reads), a restart. [`campaigns_refused`](crate::Counters::campaigns_refused) counts those calls.
     ///
     /// # Errors
     ///

@@ -54,6 +54,13 @@ impl Gate {
         }
     }
 
+    /// Like [`check`](Self::check), after the first round of probes.
+    pub(super) async fn decided(&self) -> Result<(), String> {
+        // The gate owns the sender, so the wait cannot fail.
+        let _ = self.0.subscribe().wait_for(|state| *state != State::Undecided).await;
+        self.check()
+    }
+
     /// Why the gate is closed, once that is decided.
     pub(super) fn reason(&self) -> Option<String> {
         self.0.borrow().reason()
@@ -71,9 +78,7 @@ impl Gate {
         }
         let gate = self.clone();
         async move {
-            // The gate owns the sender, so the wait cannot fail.
-            let _ = gate.0.subscribe().wait_for(|state| *state != State::Undecided).await;
-            match gate.check() {
+            match gate.decided().await {
                 Ok(()) => next.call(request).await,
                 Err(reason) => Ok(Status::failed_precondition(reason).into_http()),
             }

@@ -37,7 +37,7 @@ impl<S: Store> Stores<S> {
         plan: &Plan,
         network: GrpcNetwork<S::Types, S::Codec>,
     ) -> Result<Raft<S::Types>, StartError> {
-        let (config, options) = (plan.config.clone(), plan.raft_options());
+        let (config, options) = (plan.config.clone(), plan.raft_options().without_immediate_election());
         match self {
             Self::Full(log, state) => {
                 Raft::start_with(id, config, TokioRuntime, network, log, state, options).await

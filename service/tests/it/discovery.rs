@@ -241,6 +241,23 @@ async fn old_copy_of_a_volume_rejoins_under_a_new_id() {
     pods.stop(0..3).await;
 }
 
+#[tokio::test]
+async fn single_node_serves_before_its_election_timeout() {
+    let mut pods = Pods::new(1);
+    pods.expected = 1;
+    pods.start([0]).await;
+    pods.add("n", 1).await;
+    pods.stop([0]).await;
+    let config = openconsensus::Config {
+        election_timeout_ms: 60_000,
+        lease_clock_drift_ppm_max: Some(1000),
+        ..Default::default()
+    };
+    pods.spawn(0, pods.builder(0).config(config));
+    pods.await_status(0, "/readyz", 200).await;
+    pods.stop([0]).await;
+}
+
 fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {

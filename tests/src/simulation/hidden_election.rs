@@ -7,7 +7,7 @@ use openconsensus::RoleName;
 use super::agenda::Due;
 use super::clock::EXACT_PPM;
 use super::coverage::Count;
-use super::event::{EventKind, Ids};
+use super::event::{Change, EventKind, Ids};
 use super::messages::Sent;
 use super::planner::Planner;
 use super::world::World;
@@ -73,7 +73,7 @@ impl Planner {
         let election_us = self.plan.election_us;
         let again = self.rng.u64(3 * election_us..5 * election_us);
         self.push(again, Due::HiddenElection);
-        let roles = self.roles(world)?;
+        let Some(roles) = self.roles(world) else { return self.leave_sole_voter(world) };
         world.coverage.add(Count::Ambushes);
         self.skew(&roles);
         let duration_us = self.rng.u64(2 * election_us..3 * election_us);
@@ -117,6 +117,27 @@ impl Planner {
             self.push(later, Due::Planned(EventKind::Read { node: roles.leader, by_lease: true }));
         }
         self.immediate.pop_front()
+    }
+
+    /// The leader of two voters demotes itself, and gets no acknowledgement. The other restarts as the only voter, while clients send
+    /// lease reads to the leader.
+    fn leave_sole_voter(&mut self, world: &mut World) -> Option<EventKind> {
+        let (leader, election_us) = (world.leader()?, self.plan.election_us);
+        let voters = world.nodes[&leader].engine().membership().voters();
+        let node = *voters.iter().find(|id| **id != leader).filter(|_| voters.contains(&leader))?;
+        world.coverage.add(Count::Ambushes);
+        let at = self.rng.u64(election_us / 16..election_us / 4);
+        let crash = EventKind::Crash { node, writes: 1_000, parts: 0, loses_state: false };
+        self.push(at, Due::Planned(crash));
+        self.push(at + 1, Due::Restart(node));
+        self.partition(at, election_us, leader, node);
+        for _ in 0..10 {
+            let later = self.rng.u64(at..election_us);
+            self.push(later, Due::Planned(EventKind::Read { node: leader, by_lease: true }));
+        }
+        let ids = [leader].into_iter().collect();
+        self.immediate.push_back(EventKind::Change { node: leader, change: Change::Demote, ids });
+        Some(EventKind::Cut { from: node, to: leader })
     }
 
     pub(super) fn roles(&mut self, world: &World) -> Option<Roles> {

@@ -67,6 +67,28 @@ async fn survivor_recovers_cluster_with_its_data() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn sole_voter_with_leases_serves_at_once_after_a_restart_or_recovery() {
+    let leases = options(|config| config.lease_clock_drift_ppm_max = Some(1000));
+    let cluster = Cluster::of_voters(1, leases).await;
+    for (is_recovered, has_lost_log) in [(false, false), (true, false), (true, true), (false, false)] {
+        cluster.raft(1).write(put("key", "v")).await.unwrap();
+        cluster.raft(1).snapshot().await.unwrap();
+        cluster.stop(1).await;
+        if has_lost_log {
+            cluster.wipe_log(1);
+        }
+        if is_recovered {
+            recover(&cluster, 1).await;
+        }
+        let start = tokio::time::Instant::now();
+        let raft = cluster.start(1).await;
+        raft.read().await.unwrap();
+        raft.write(put("key", "w")).await.unwrap();
+        assert!(start.elapsed() < Duration::from_millis(20), "served after {:?}", start.elapsed());
+    }
+}
+
 /// An intact state machine is enough to recover, even if the log is lost.
 #[tokio::test(start_paused = true)]
 async fn recovers_from_state_without_log() {

@@ -34,6 +34,7 @@ mod returning_ids;
 mod scenarios;
 mod simulation;
 mod snapshots;
+mod sole_voter;
 mod split;
 mod transfer_control;
 mod two_clusters;

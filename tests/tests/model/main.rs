@@ -109,6 +109,8 @@ explore! {
     pre_votes_and_leases_are_safe: pre_votes;
     reads_are_never_stale: reads;
     lease_reads_are_never_stale: lease_reads;
+    sole_voter_keeps_its_promise: lease_of_a_sole_voter;
+    sole_voter_that_has_lost_an_election_keeps_its_promise: lease_of_a_defeated_voter;
     leases_are_granted_only_in_durable_terms: leases_on_slow_disks;
     quiesced_group_responds_in_time: quiesce;
     a_quiesced_leader_completes_its_work_after_any_loss: quiesced_work;
@@ -218,6 +220,13 @@ fn finds_promise_forgotten_on_restart() {
         "reads are fresh",
         with_fault(Fault::RestartForgetsPromise, &[], systems::lease_reads(Bound::Small)),
     );
+}
+
+#[test]
+fn finds_promise_forgotten_by_a_sole_voter() {
+    for system in [systems::lease_of_a_sole_voter, systems::lease_of_a_defeated_voter] {
+        find("reads are fresh", with_fault(Fault::RestartForgetsPromise, &[], system(Bound::Small)));
+    }
 }
 
 #[test]

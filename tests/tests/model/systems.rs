@@ -175,6 +175,34 @@ pub(crate) fn lease_reads(bound: Bound) -> System {
     }
 }
 
+/// The leader removes itself, and serves lease reads until it learns that this is committed. Meanwhile node 2, the only voter, restarts.
+pub(crate) fn lease_of_a_sole_voter(bound: Bound) -> System {
+    let small = Budget { reads: 1, crashes: 1, changes: 1, ..of(1, 0) };
+    let medium = Budget { crashes: 2, timeouts: 2, ..small };
+    System {
+        name: "lease of a sole voter",
+        voters: BTreeSet::from([1, 2]),
+        size: 2,
+        change: Some(MembershipChange::Remove(BTreeSet::from([1]))),
+        slow_disks: bound == Bound::Large,
+        budget: bound.pick([small, medium, Budget { heartbeats: 1, ..medium }]),
+        ..lease_reads(bound)
+    }
+}
+
+/// The same by joint consensus, after node 2 has voted for itself in the leader's term. So its vote does not show that it has led.
+pub(crate) fn lease_of_a_defeated_voter(bound: Bound) -> System {
+    System {
+        name: "lease of a sole voter that has lost an election",
+        logs: vec![(&[1], 1, None), (&[1], 2, Some(2)), (&[1], 1, None)],
+        voters: BTreeSet::from([1, 2, 3]),
+        size: 3,
+        change: Some(MembershipChange::SetVoters(BTreeSet::from([2]))),
+        cut: &[(1, 3), (2, 3)],
+        ..lease_of_a_sole_voter(bound)
+    }
+}
+
 /// A new leader's heartbeat reaches a voter whose term is not durable yet.
 pub(crate) fn leases_on_slow_disks(bound: Bound) -> System {
     let config = Config { lease_clock_drift_ppm_max: Some(1), ..config() };

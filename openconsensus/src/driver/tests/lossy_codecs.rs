@@ -252,8 +252,8 @@ fn received_membership_without_ids_is_rejected_unless_it_may_precede_a_recovery(
             node.runtime.run();
             let restarted = Node::start_with(Config::default(), &node.log, &node.state_machine);
             assert_eq!(
-                restarted.metrics().last.index,
-                u64::from(is_accepted),
+                0 < restarted.metrics().last.index,
+                is_accepted,
                 "term {term}, snapshot {is_snapshot}"
             );
         }

@@ -46,10 +46,11 @@ fn snapshot_from_before_the_purged_entry_does_not_replace_a_lost_one() {
     let node = Node::start_with(Config::default(), &node.log, &node.state_machine);
     let error = node.runtime.run_until(node.raft.snapshot()).unwrap().unwrap_err();
     assert!(error.to_string().contains("flush the state"), "{error}");
-    flush(&node);
+    let flushed = flush(&node);
     node.runtime.advance(Duration::from_secs(10));
     node.runtime.run();
-    assert_eq!(node.metrics().snapshot, last);
+    assert!(last <= flushed);
+    assert_eq!(node.metrics().snapshot, flushed);
 }
 
 #[test]

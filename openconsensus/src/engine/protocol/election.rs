@@ -80,6 +80,19 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.set(Timer::Election, now + (timeout + self.election_handicap()));
     }
 
+    /// Whether this node is a quorum by itself.
+    pub(super) fn is_sole_voter(&self) -> bool {
+        let membership = self.log.membership();
+        membership.names(self.id, self.store) && membership.is_quorum(|id| id == self.id)
+    }
+
+    /// A sole voter has no leader to wait for and no vote to split, so at its start it waits only for a lease promise.
+    pub(super) fn hasten_sole_election(&mut self, now: Instant) {
+        if self.is_sole_voter() && !self.config.options().lacks_immediate_election {
+            self.timers.set(Timer::Election, self.promise.as_ref().map_or(now, |promise| promise.until()));
+        }
+    }
+
     pub(super) fn on_election_timeout(&mut self, now: Instant) {
         if self.is_resting() {
             return self.wake(now, true);

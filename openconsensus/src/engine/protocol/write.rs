@@ -55,11 +55,9 @@ impl<C: TypeConfig> Engine<C> {
     /// Whether this is the only voter, and has not led since its start. No other node could take its writes.
     #[cold]
     fn awaits_own_election(&self) -> bool {
-        let membership = self.log.membership();
         self.counters.elections_won == 0
             && !(self.elections_paused || self.failed || self.is_witness())
-            && membership.names(self.id, self.store)
-            && membership.is_quorum(|id| id == self.id)
+            && self.is_sole_voter()
     }
 
     pub(super) fn on_write(&mut self, now: Instant, request: RequestId, commands: Commands<C>) {

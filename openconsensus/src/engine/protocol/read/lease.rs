@@ -12,6 +12,9 @@
 //!   made one to an unknown leader, and helps elect no node at all for one timeout. Heartbeats do not narrow this
 //!   start-up promise. It binds every node that has run before, and all nodes of a split-off group, whose first leader
 //!   takes office without an election. A node in term 0 has an empty log, and never votes.
+//! * **Sole voter.** The only voter may have made a promise too: to a leader that has removed or demoted itself, and serves
+//!   lease reads until it learns that this is committed. So it skips the start-up promise only if its stored state rules
+//!   that out ([`owes_no_promise`]).
 //! * **Durability.** A response reports the promise only once the node's term is durable. Otherwise the node could
 //!   restart in an older term, accept a delayed heartbeat of a deposed leader, and make a conflicting promise to it.
 //! * **Lease.** The leader records when it *sent* each heartbeat round, which is before any heartbeat of that round
@@ -58,7 +61,7 @@ use crate::config::ValidConfig;
 use crate::engine::protocol::leader::Leader;
 use crate::engine::protocol::log::Log;
 use crate::engine::{Engine, Recovered, Role, fingerprint, millis};
-use crate::types::TypeConfig;
+use crate::types::{MembershipAt, TypeConfig};
 
 /// This node's promise not to help elect any node but `to` before `until`.
 #[derive(Clone, Debug)]
@@ -77,13 +80,34 @@ impl<C: TypeConfig> Promise<C> {
     pub(in crate::engine) fn after_start(
         config: &ValidConfig,
         recovered: &Recovered<C>,
+        log: &Log<C>,
         now: Instant,
     ) -> Option<Self> {
         config.lease_clock_drift_ppm_max?;
         let has_run = 0 < recovered.hard_state.term;
         let until = now + millis(config.election_timeout_ms);
-        has_run.then_some(Self { to: None, until, start_up_until: Some(until) })
+        let may_owe = has_run && !owes_no_promise(recovered, log);
+        may_owe.then_some(Self { to: None, until, start_up_until: Some(until) })
     }
+
+    pub(in crate::engine::protocol) fn until(&self) -> Instant {
+        self.until
+    }
+}
+
+/// Whether the node is the only voter, and no leader can hold a lease on a promise of its previous process.
+fn owes_no_promise<C: TypeConfig>(recovered: &Recovered<C>, log: &Log<C>) -> bool {
+    let (hard_state, MembershipAt { log_id, membership }) = (recovered.hard_state, log.membership_at());
+    // A node campaigns only once its promises have ended, and reports none in a term that is not durable. So it can owe one only
+    // to a rival that has won this term.
+    let has_campaigned = hard_state.voted_for == Some(recovered.id);
+    // That rival would have removed itself in this term, and has had no lease since it committed that.
+    let has_no_rival = log_id.term < hard_state.term || log_id.index <= log.committed();
+    // A leader begins its term with a no-op. So a term that begins with a membership is that of a bootstrap or recovery, and has no leader.
+    let previous_term = log_id.index.checked_sub(1).and_then(|index| log.term_at(index));
+    let is_new_cluster =
+        log_id.term == hard_state.term && previous_term.is_some_and(|term| term < log_id.term);
+    membership.is_quorum(|id| id == recovered.id) && (has_campaigned && has_no_rival || is_new_cluster)
 }
 
 impl<C: TypeConfig> Engine<C> {
@@ -141,6 +165,10 @@ impl<C: TypeConfig> Leader<C> {
         config.lease_clock_drift_ppm_max?;
         let has_committed_in_term = self.term_start() <= log.committed();
         if !has_committed_in_term || self.is_lease_revoked() || self.transfer.is_some() {
+            return None;
+        }
+        // A sole voter that learns of this commit may forget its promise.
+        if !log.membership().is_voter(id) && log.membership_at().log_id.index <= log.committed() {
             return None;
         }
         // The leader's own promise does not expire while it leads.
