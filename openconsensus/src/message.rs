@@ -378,7 +378,10 @@ impl<C: TypeConfig> Message<C> {
         match self.body {
             Body::IdentityResponse { .. } => true,
             Body::IdentityRequest { .. } => false,
-            _ => self.recipient.cluster.is_none() && !self.body.is_from_leader_or_candidate(),
+            _ => {
+                let Recipient { cluster, store, .. } = self.recipient;
+                (cluster.is_none() || store.is_none()) && !self.body.is_from_leader_or_candidate()
+            }
         }
     }
 

@@ -50,6 +50,7 @@ use log::Log;
 use log::writes::{HeldReply, Writes};
 use membership::Removal;
 use membership::change::PendingChange;
+use membership::claim::Claim;
 use membership::former::FormerMembers;
 use membership::join::Joining;
 use membership::lossy::CodecGate;
@@ -90,6 +91,7 @@ pub struct Engine<C: TypeConfig> {
     former_members: FormerMembers<C>,
     /// The identity handshake with prospective members, if one is in progress.
     joining: Option<Box<Joining<C>>>,
+    claim: Option<Box<Claim>>,
     codecs: CodecGate<C>,
     /// The latest sender whose message was rejected as misaddressed or invalid, and when.
     rejected_sender: Option<Box<(Stranger<C>, Instant)>>,
@@ -142,7 +144,7 @@ fingerprint! { Engine<C> {
     node: id, voted_for;
     deadline: pause_yields_at;
     part: role, log, clock, writes, snapshots, compaction, timers, quiescence, policy;
-    parts: reads, promise, forwarded, changes, awaited_transfers, joining, held_replies, final_commit;
+    parts: reads, promise, forwarded, changes, awaited_transfers, joining, claim, held_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies.
     // A revealed loss is only reported. No model removes enough members for their order to matter.
@@ -243,6 +245,7 @@ impl<C: TypeConfig> Engine<C> {
             removal: Removal::default(),
             former_members: FormerMembers::default(),
             joining: None,
+            claim: None,
             schemas: SchemaGate::default(),
             codecs: CodecGate::default(),
             rejected_sender: None,
@@ -272,6 +275,7 @@ impl<C: TypeConfig> Engine<C> {
         } else {
             engine.hasten_sole_election(now);
         }
+        engine.recover_claim(now);
         engine.hold_recovered_log();
         engine.wake_others();
         engine.check_now();

@@ -408,6 +408,46 @@ fn removal_does_not_cancel_pending_identity_check() {
     assert_eq!(join_error(&cluster, request), JoinError::Silent { nodes: BTreeSet::from([4]), reason: None });
 }
 
+/// The removed node's application may already have deleted its stores.
+#[test]
+fn set_does_not_revive_a_member_that_is_removed_during_its_handshake() {
+    for is_deleted in [false, true] {
+        let mut cluster = bootstrapped();
+        let change = MembershipChange::Set { voters: (1..=4).collect(), nodes: nodes(1..=4) };
+        let request = cluster.request();
+        cluster.step(1, Input::ChangeMembership { request, change, expected: None });
+        cluster.lose_all();
+        cluster.change(1, MembershipChange::Remove(BTreeSet::from([3])));
+        cluster.run(ELECTION_TIMEOUT_MS);
+        if is_deleted {
+            cluster.crash(3);
+        }
+        place_store(&mut cluster, 4, 40);
+        cluster.run(3 * ELECTION_TIMEOUT_MS);
+        let silent = JoinError::Silent { nodes: BTreeSet::from([3]), reason: None };
+        assert_eq!(
+            join_error(&cluster, request),
+            if is_deleted { silent } else { JoinError::IdUsed { id: 3 } }
+        );
+        assert_eq!(cluster.membership(1).nodes(), &nodes(1..=2));
+    }
+}
+
+/// Node 3 has heard from the founder, but lacks the entry that lists node 2. It must not look like a node of another cluster.
+#[test]
+fn late_bootstrap_is_told_of_the_founder() {
+    let mut cluster = with_empty_stores(1..=3);
+    let (first, late) = (cluster.request(), cluster.request());
+    cluster.step(1, Input::Initialize { request: first, cluster: ClusterId::new(71), nodes: nodes(1..=3) });
+    cluster.settle();
+    cluster.cut(1, 2);
+    cluster.run_but(0, Letter::is_append);
+    assert_eq!(cluster.metrics(3).leader, Some(1));
+    cluster.step(2, Input::Initialize { request: late, cluster: ClusterId::new(72), nodes: nodes(1..=3) });
+    cluster.run(ELECTION_TIMEOUT_MS);
+    assert_eq!(join_error(&cluster, late), JoinError::Founding { id: 3 });
+}
+
 /// Delivers the in-flight messages for node `id` of cluster `from` to the node with that id in cluster `to`.
 fn misroute(from: &mut Cluster, to: &mut Cluster, id: u64) {
     for msg in from.intercept(|msg| msg.to == id) {

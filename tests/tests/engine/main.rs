@@ -38,3 +38,4 @@ mod sole_voter;
 mod split;
 mod transfer_control;
 mod two_clusters;
+mod wrong_address;

@@ -4,6 +4,7 @@
 //! one voter goes through joint consensus.
 
 pub(super) mod change;
+pub(super) mod claim;
 pub(super) mod former;
 pub(super) mod identity;
 pub(super) mod join;

@@ -24,7 +24,7 @@ impl<C: TypeConfig> Engine<C> {
             Body::IdentityRequest { .. } | Body::IdentityResponse { .. } => {
                 return self.on_identity_message(now, from, &message);
             }
-            ref body if !self.is_recipient(message.recipient, body.is_from_leader_or_candidate()) => {
+            ref body if !self.accepts(now, message.recipient, body.is_from_leader_or_candidate()) => {
                 return self.reject_misaddressed(now, from, &message);
             }
             _ if self.contradicts_role(from, &message) => {
@@ -81,12 +81,14 @@ impl<C: TypeConfig> Engine<C> {
     fn on_identity_message(&mut self, now: Instant, from: C::NodeId, message: &Message<C>) {
         let recipient = message.recipient;
         match (Signal::of(&message.body), &message.body) {
-            (Some(Signal::SupportProbe { id }), _) => self.on_identity_request(from, id, recipient, true),
+            (Some(Signal::SupportProbe { id }), _) => {
+                self.on_identity_request(now, from, id, recipient, true)
+            }
             (Some(Signal::SupportLacking { id, who }), _) => {
                 self.on_identity_response(now, from, id, who, recipient, false)
             }
             (_, Body::IdentityRequest { question }) => {
-                self.on_identity_request(from, *question, recipient, false)
+                self.on_identity_request(now, from, *question, recipient, false)
             }
             (_, Body::IdentityResponse { question, who }) => {
                 self.on_identity_response(now, from, *question, *who, recipient, true)

@@ -88,6 +88,8 @@ impl Layer {
                 (TESTS, "--test=engine", "priority::"),
                 (TESTS, "--test=engine", "impossible_messages::"),
                 (TESTS, "--test=engine", "two_clusters::"),
+                (TESTS, "--test=engine", "wrong_address::"),
+                (TESTS, "--test=engine", "sole_voter::"),
                 (TESTS, "--test=engine", "links::"),
                 (TESTS, "--test=engine", "commit_stall::"),
                 (TESTS, "--test=engine", "dampers::"),

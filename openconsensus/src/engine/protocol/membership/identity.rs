@@ -22,7 +22,7 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 const REJECTION_SHOWN_FOR: Duration = Duration::from_secs(60);
 
 /// For how many maximum election timeouts after its last message a cluster counts as calling this node.
-const CALLING_TIMEOUTS: u64 = 10;
+pub(super) const CALLING_TIMEOUTS: u64 = 10;
 
 impl<C: TypeConfig> Engine<C> {
     /// Whether a message is addressed to this store. `is_from_leader` is also true of a candidate's messages.
@@ -35,8 +35,7 @@ impl<C: TypeConfig> Engine<C> {
         let membership = self.log.membership();
         let (own, Recipient { cluster, store, .. }) = (membership.cluster(), recipient);
         if is_from_leader {
-            // A node that its own log does not name yet follows any leader that addresses its store.
-            return store == self.store && (cluster == own || !membership.names(self.id, self.store));
+            return store == self.store && (cluster == own || self.may_precede_cluster());
         }
         // The sender of a response may not know its cluster yet, or this node's store.
         if (cluster == own || cluster.is_none()) && (store == self.store || store.is_none()) {
@@ -47,19 +46,39 @@ impl<C: TypeConfig> Engine<C> {
         cluster == own && membership.store(self.id) == Some(self.store)
     }
 
+    /// Whether the log may not have reached the node's cluster yet, so that only its [claim](super::claim) knows that.
+    fn may_precede_cluster(&self) -> bool {
+        !self.log.membership().names(self.id, self.store) && (self.store.is_none() || self.has_never_joined())
+    }
+
+    /// Like [`is_recipient`](Self::is_recipient), and the cluster of a leader or candidate must be able to claim this node.
+    #[inline]
+    pub(in crate::engine::protocol) fn accepts(
+        &mut self,
+        now: Instant,
+        recipient: Recipient,
+        is_from_leader: bool,
+    ) -> bool {
+        self.is_recipient(recipient, is_from_leader)
+            && (!is_from_leader || self.try_claim(now, recipient.cluster))
+    }
+
     /// Fills in the recipient of each outgoing message.
     ///
-    /// A node that its own log does not name yet does not know its cluster. It may have only a prefix of a log that was
-    /// restored from an earlier cluster, with that cluster's ids. So its responses name neither cluster nor store.
+    /// A node that its own log does not name yet may have only a prefix of a log that was restored from an earlier cluster,
+    /// with that cluster's ids. So its responses name no store, and only the cluster that has claimed it.
     pub(in crate::engine::protocol) fn address_messages(&mut self) {
         if self.effects.messages.is_empty() {
             return;
         }
         let membership = self.log.membership();
         let knows_cluster = membership.names(self.id, self.store);
+        let claimant = self.certain_claimant().unwrap_or_default();
         for (peer, message) in &mut self.effects.messages {
             if knows_cluster || message.body.is_from_leader_or_candidate() {
                 message.recipient = address(membership, *peer);
+            } else {
+                message.recipient.cluster = claimant;
             }
             // The bytes of entries were counted when the append was built.
             self.counters.sent.count(message, Message::<C>::OVERHEAD_BYTES);
@@ -74,7 +93,9 @@ impl<C: TypeConfig> Engine<C> {
         message: &Message<C>,
     ) {
         // A new member can get a message before the entry that names it, while its log has no cluster or that of an ancestor.
+        let is_contested = message.body.is_from_leader_or_candidate() && self.certain_claimant().is_some();
         if message.recipient.store == self.store
+            && !is_contested
             && self.log.membership().store(self.id) != Some(self.store)
             && !self.store.is_none()
         {
@@ -176,16 +197,16 @@ impl<C: TypeConfig> Engine<C> {
         (is_recent && !recipient.cluster.is_none()).then_some((id, recipient.cluster))
     }
 
-    /// Handles an unsolicited identity on the leader. A peer whose store is not the member's stops counting towards
-    /// commits.
-    pub(super) fn check_peer_identity(&mut self, from: C::NodeId, who: Introduction) {
+    /// Handles an unsolicited identity on the leader. A peer stops counting towards commits if its store is not the
+    /// member's, or if it `has_rejected` a message because another cluster has added it too.
+    pub(super) fn check_peer_identity(&mut self, from: C::NodeId, who: Introduction, has_rejected: bool) {
         let Some((leader, cx)) = self.leading() else { return };
         let membership = cx.log.membership();
         let Some(progress) = leader.peers.get_mut(&from) else { return };
-        if membership.store(from).unwrap_or_default() == who.store {
+        let cluster = Some(who.cluster).filter(|theirs| !theirs.is_none() && *theirs != membership.cluster());
+        if membership.store(from).unwrap_or_default() == who.store && !(has_rejected && cluster.is_some()) {
             return;
         }
-        let cluster = Some(who.cluster).filter(|theirs| !theirs.is_none() && *theirs != membership.cluster());
         let before = progress.on_wrong_store(WrongStore { cluster, round: leader.round });
         if before.is_some_and(|before| before.cluster == cluster) {
             return;

@@ -209,6 +209,7 @@ impl<C: TypeConfig> Engine<C> {
     /// addition to that same cluster, it reports no cluster, so that a leader of any version can repeat the addition.
     pub(in crate::engine::protocol) fn on_identity_request(
         &mut self,
+        now: Instant,
         from: C::NodeId,
         question: u64,
         recipient: Recipient,
@@ -217,6 +218,10 @@ impl<C: TypeConfig> Engine<C> {
         let inviter = recipient.cluster;
         if self.is_witness() && !has_support {
             return tracing::warn!(name: "raft.witness.unsupported", target: TARGET, node = %self.id, %from, "a release without witnesses cannot add this node");
+        }
+        self.expire_claim(now);
+        if self.defers_introduction(now, inviter) {
+            return;
         }
         // Of several nodes that bootstrap at once, the lowest id continues. This one gives up before it
         // responds, so to the sender it is like any other empty node.
@@ -232,6 +237,9 @@ impl<C: TypeConfig> Engine<C> {
             who.cluster = ClusterId::NONE;
             // The stores are needed again, so the application must not delete them.
             self.removal.revoke();
+        }
+        if who.cluster.is_none() && !who.is_founding && !inviter.is_none() {
+            self.try_claim(now, inviter);
         }
         let replaces_store = [recipient.store, self.store].iter().all(|store| !store.is_none())
             && recipient.store != self.store;
@@ -259,7 +267,8 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn introduction(&self) -> Introduction {
         let is_founding =
             matches!(self.joining.as_deref(), Some(Joining { purpose: Purpose::Bootstrap { .. }, .. }));
-        Introduction { store: self.store, cluster: self.log.membership().cluster(), is_founding }
+        let cluster = self.claimant().unwrap_or(self.log.membership().cluster());
+        Introduction { store: self.store, cluster, is_founding }
     }
 
     pub(in crate::engine::protocol) fn on_identity_response(
@@ -273,7 +282,7 @@ impl<C: TypeConfig> Engine<C> {
     ) {
         let is_match = |joining: &&mut Joining<C>| joining.id == question;
         let Some(joining) = self.joining.as_deref_mut().filter(is_match) else {
-            return self.check_peer_identity(from, who);
+            return self.check_peer_identity(from, who, question == 0);
         };
         if joining.pending.remove(&from).is_none() {
             return;
@@ -399,11 +408,14 @@ impl<C: TypeConfig> Engine<C> {
             return self.reply(request, Reply::InitializeFailed(error));
         }
         // A member that has lost its disk, and lists none of the others, would create a second cluster.
-        if let Some((id, cluster)) = self.calling_cluster(now) {
+        self.expire_claim(now);
+        let claimed = self.claimant().map(|cluster| (self.id, cluster));
+        if let Some((id, cluster)) = self.calling_cluster(now).or(claimed) {
             let error = JoinError::NotEmpty { id, cluster, ours: ClusterId::NONE };
             return self.reply(request, Reply::InitializeFailed(InitializeError::Join(error)));
         }
         self.is_loss_revealed = false;
+        self.claim = None;
         // No leader is ever elected in term 1, because this node campaigns in a later one. So no other entry has this
         // log id.
         if self.term == 0 {

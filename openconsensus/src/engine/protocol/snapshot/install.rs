@@ -41,7 +41,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         // Reject a snapshot that no leader of this cluster could have, or that is addressed to another store.
         let is_misplaced = !is_possible
-            || !self.is_recipient(snapshot.recipient, true)
+            || !self.accepts(now, snapshot.recipient, true)
             || self.log.contradicts_committed(last);
         if is_misplaced || snapshot.term < self.term || snapshot.leader == self.id {
             self.counters.snapshots_refused += u64::from(is_misplaced);
