@@ -50,6 +50,7 @@ use log::Log;
 use log::writes::{HeldReply, Writes};
 use membership::Removal;
 use membership::change::PendingChange;
+use membership::claim::Claim;
 use membership::former::FormerMembers;
 use membership::join::Joining;
 use membership::lossy::CodecGate;
@@ -90,6 +91,7 @@ pub struct Engine<C: TypeConfig> {
     former_members: FormerMembers<C>,
     /// The identity handshake with prospective members, if one is in progress.
     joining: Option<Box<Joining<C>>>,
+    claim: Option<Box<Claim>>,
     codecs: CodecGate<C>,
     /// The latest sender whose message was rejected as misaddressed or invalid, and when.
     rejected_sender: Option<Box<(Stranger<C>, Instant)>>,
@@ -142,7 +144,7 @@ fingerprint! { Engine<C> {
     node: id, voted_for;
     deadline: pause_yields_at;
     part: role, log, clock, writes, snapshots, compaction, timers, quiescence, policy;
-    parts: reads, promise, forwarded, changes, awaited_transfers, joining, held_replies, final_commit;
+    parts: reads, promise, forwarded, changes, awaited_transfers, joining, claim, held_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies.
     // A revealed loss is only reported. No model removes enough members for their order to matter.
@@ -202,7 +204,9 @@ fingerprint!(LeaderContact<C> { node: leader; past: at });
 
 impl<C: TypeConfig> Engine<C> {
     /// Starts a follower from the recovered state. The first leader of a [split-off](crate::AppliedState::split_off) group
-    /// instead leads as soon as its first write is durable.
+    /// instead leads as soon as its first write is durable. A sole voter campaigns at its first [`Input::Timeout`], which is due at once.
+    ///
+    /// Safety requires [a store id and a new seed](super::driving#store-id-and-seed) in `recovered`.
     ///
     /// # Errors
     ///
@@ -215,7 +219,7 @@ impl<C: TypeConfig> Engine<C> {
         let mut rng = Rng::new(recovered.seed);
         // Ids start at random, so that a response to a request from before a restart matches no new request.
         let last_id = rng.next_u64() >> 1;
-        let promise = Promise::after_start(&config, &recovered, now).map(Box::new);
+        let promise = Promise::after_start(&config, &recovered, &log, now).map(Box::new);
 
         let snapshots = Snapshots::new(recovered.snapshot, now);
         let mut engine = Self {
@@ -241,6 +245,7 @@ impl<C: TypeConfig> Engine<C> {
             removal: Removal::default(),
             former_members: FormerMembers::default(),
             joining: None,
+            claim: None,
             schemas: SchemaGate::default(),
             codecs: CodecGate::default(),
             rejected_sender: None,
@@ -267,7 +272,10 @@ impl<C: TypeConfig> Engine<C> {
         engine.restart_election_timer(now);
         if first_hard_state.is_some() {
             engine.start_first_term(now);
+        } else {
+            engine.hasten_sole_election(now);
         }
+        engine.recover_claim(now);
         engine.hold_recovered_log();
         engine.wake_others();
         engine.check_now();
