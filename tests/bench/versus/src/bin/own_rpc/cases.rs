@@ -10,6 +10,7 @@ pub(crate) struct Case {
     pub(crate) log: LogKind,
     pub(crate) round_trip_ms: u64,
     pub(crate) shape: Shape,
+    pub(crate) format: Format,
     pub(crate) payload_bytes: u64,
     pub(crate) load: Load,
     /// The clients call the leader over HTTP, from another process.
@@ -26,6 +27,14 @@ pub(crate) enum LogKind {
     Cloud,
 }
 
+/// How both libraries encode commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Format {
+    Postcard,
+    /// With the names of fields and variants.
+    MessagePack,
+}
+
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Load {
     /// Each has one write in flight.
@@ -38,14 +47,16 @@ const LOCAL: Case = Case {
     log: LogKind::Fsynced,
     round_trip_ms: 0,
     shape: Shape::Opaque,
+    format: Format::Postcard,
     payload_bytes: 100,
     load: Load::Writers(64),
     is_remote: false,
     warm_up_writes: 0,
 };
 const CLOUD: Case = Case { log: LogKind::Cloud, ..LOCAL };
+const STRUCT: Case = Case { shape: Shape::Struct, payload_bytes: 1 << 10, ..LOCAL };
 
-pub(crate) const CASES: [(&str, Case); 11] = [
+pub(crate) const CASES: [(&str, Case); 12] = [
     ("local-64", LOCAL),
     ("local-1", Case { load: Load::Writers(1), ..LOCAL }),
     ("cloud-1", Case { load: Load::Writers(1), ..CLOUD }),
@@ -55,6 +66,7 @@ pub(crate) const CASES: [(&str, Case); 11] = [
     ("offered", Case { load: Load::Offered(2000), ..CLOUD }),
     ("distant", Case { round_trip_ms: 10, ..CLOUD }),
     ("vec", Case { shape: Shape::Vec, payload_bytes: 1 << 10, ..LOCAL }),
-    ("struct", Case { shape: Shape::Struct, payload_bytes: 1 << 10, ..LOCAL }),
+    ("struct", STRUCT),
+    ("msgpack", Case { format: Format::MessagePack, ..STRUCT }),
     ("large", Case { payload_bytes: 64 << 10, warm_up_writes: 800, load: Load::Writers(8), ..LOCAL }),
 ];

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openconsensus::{
-    ByteForm, ByteNetwork, ByteTransport, Config, Entries, HardState, Index, LogId, LogState, PostcardCodec,
-    Raft, RaftLogStorage, RoleName, TokioRuntime, TypeConfig,
+    ByteForm, ByteNetwork, ByteTransport, Config, Entries, EntryCodec, HardState, Index, LogId, LogState,
+    MessagePackCodec, MessagePackOptions, PostcardCodec, Raft, RaftLogStorage, RoleName, TokioRuntime,
+    TypeConfig,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::{MemLog, MemLogReader};
@@ -19,11 +20,19 @@ use crate::load::Writer;
 use crate::node::{Applied, Node, Setup};
 use crate::tail::Tail;
 
+/// The types of a node for one [`Format`](crate::cases::Format).
+///
 /// Nodes have real addresses, because a caller's address counts towards the bytes of its calls.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Types;
+pub(crate) trait Types:
+    TypeConfig<Command = Command, Response = u64, NodeId = u64, Node = String> + Send + Sync
+{
+    type Codec: EntryCodec<Self>;
+}
 
-impl TypeConfig for Types {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Postcard;
+
+impl TypeConfig for Postcard {
     type Command = Command;
     type Response = u64;
     type NodeId = u64;
@@ -34,21 +43,44 @@ impl TypeConfig for Types {
     }
 }
 
-pub(crate) struct Ours {
-    raft: Raft<Types>,
-    network: ByteNetwork<Types, PostcardCodec>,
+impl Types for Postcard {
+    type Codec = PostcardCodec;
 }
 
-pub(crate) async fn start(
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MessagePack;
+
+impl TypeConfig for MessagePack {
+    type Command = Command;
+    type Response = u64;
+    type NodeId = u64;
+    type Node = String;
+
+    /// As the supplied stores do by default.
+    fn command_bytes(command: &Command) -> u64 {
+        MessagePackOptions::default().encoded_bytes(command).unwrap_or(0)
+    }
+}
+
+impl Types for MessagePack {
+    type Codec = MessagePackCodec;
+}
+
+pub(crate) struct Ours<C: Types> {
+    raft: Raft<C>,
+    network: ByteNetwork<C, C::Codec>,
+}
+
+pub(crate) async fn start<C: Types>(
     setup: &Setup,
     election_timeout_ms: Option<u64>,
     journal: Option<Journal>,
     applied: &Applied,
-) -> Result<Ours, Failure> {
+) -> Result<Ours<C>, Failure> {
     let defaults = Config::default();
     let election_timeout_ms = election_timeout_ms.unwrap_or(defaults.election_timeout_ms);
     let config = Config { election_timeout_ms, ..defaults };
-    let network: ByteNetwork<Types, PostcardCodec> = ByteNetwork::new(
+    let network: ByteNetwork<C, C::Codec> = ByteNetwork::new(
         TokioRuntime,
         Http::new(),
         "benchmark",
@@ -57,22 +89,22 @@ pub(crate) async fn start(
     );
     let log = Log { memory: MemLog::new(), tail: Tail::new(setup.case.payload_bytes), journal };
     // By default a state machine may block, so it applies in a task, as that of openraft does.
-    let counter = Counter::<Types>::adding_to(applied.count.clone())
+    let counter = Counter::<C>::adding_to(applied.count.clone())
         .with_checksum(applied.checksum.clone())
         .may_block(true);
-    let raft = Raft::<Types>::start(setup.id, config, TokioRuntime, network.clone(), log, counter).await?;
+    let raft = Raft::<C>::start(setup.id, config, TokioRuntime, network.clone(), log, counter).await?;
     network.attach(&raft);
     Ok(Ours { raft, network })
 }
 
-impl Writer for Ours {
+impl<C: Types> Writer for Ours<C> {
     async fn write(&self, command: Command) -> Result<(), Failure> {
         self.raft.write(command).await?;
         Ok(())
     }
 }
 
-impl Node for Ours {
+impl<C: Types> Node for Ours<C> {
     async fn initialize(&self, setup: &Setup, first: Command) -> Result<(), Failure> {
         self.raft.initialize(setup.addresses.clone()).await?;
         self.write(first).await?;
@@ -89,51 +121,49 @@ impl Node for Ours {
     }
 }
 
-impl ByteTransport<Types> for Http {
+impl<C: Types> ByteTransport<C> for Http {
     async fn call(&self, _peer: u64, address: &String, request: Vec<u8>) -> io::Result<Vec<u8>> {
         Ok(self.post(address, request).await?.into())
     }
 }
 
 /// A memory log whose writes also go to the journal, if there is one.
-struct Log {
-    memory: MemLog<Types>,
+struct Log<C: Types> {
+    memory: MemLog<C>,
     tail: Tail<LogId>,
     journal: Option<Journal>,
 }
 
-impl Log {
+impl<C: Types> Log<C> {
     async fn forget(&mut self, upto: Option<LogId>) -> io::Result<()> {
         let Some(upto) = upto else { return Ok(()) };
         self.memory.purge(upto).await
     }
 }
 
-impl RaftLogStorage<Types> for Log {
-    type Reader = MemLogReader<Types>;
+impl<C: Types> RaftLogStorage<C> for Log<C> {
+    type Reader = MemLogReader<C>;
 
     fn reader(&self) -> Self::Reader {
         self.memory.reader()
     }
 
-    async fn load(&mut self) -> io::Result<LogState<Types>> {
+    async fn load(&mut self) -> io::Result<LogState<C>> {
         self.memory.load().await
     }
 
-    async fn save_hard_state(&mut self, state: HardState<Types>) -> io::Result<()> {
+    async fn save_hard_state(&mut self, state: HardState<C>) -> io::Result<()> {
         if let Some(journal) = &self.journal {
-            journal.write(encode(&state)?).await?;
+            journal.write(encode::<C>(&state)?).await?;
         }
         self.memory.save_hard_state(state).await
     }
 
     /// The node merges the entries that arrive during an fsync into its next append.
-    async fn append(&mut self, entries: Entries<Types>, commit: Index) -> io::Result<()> {
+    async fn append(&mut self, entries: Entries<C>, commit: Index) -> io::Result<()> {
         if let Some(journal) = &self.journal {
             // Without the checksum of the byte form, since the log of openraft has none either.
-            journal
-                .write(entries.encoded::<PostcardCodec>().map_err(io::Error::other)?.parts().concat())
-                .await?;
+            journal.write(entries.encoded::<C::Codec>().map_err(io::Error::other)?.parts().concat()).await?;
         }
         let old = entries.last().and_then(|last| self.tail.append(last.index, last));
         self.memory.append(entries, commit).await?;
@@ -149,13 +179,13 @@ impl RaftLogStorage<Types> for Log {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         if let Some(journal) = &self.journal {
-            journal.write(encode(&upto)?).await?;
+            journal.write(encode::<C>(&upto)?).await?;
         }
         let old = self.tail.purge(upto.index);
         self.forget(old).await
     }
 }
 
-fn encode(value: &impl ByteForm<Types>) -> io::Result<Vec<u8>> {
-    value.to_bytes::<PostcardCodec>()
+fn encode<C: Types>(value: &impl ByteForm<C>) -> io::Result<Vec<u8>> {
+    value.to_bytes::<C::Codec>()
 }

@@ -1,5 +1,6 @@
 //! One round: starts three processes, measures them, and verifies their state.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -40,18 +41,27 @@ impl Row {
         Ok(Self { case, listen, addresses })
     }
 
-    pub(crate) fn round(&self, library: Library, duration: Duration) -> Result<Sample, Failure> {
+    /// Starts new nodes from `program`, which is a build of this one.
+    pub(crate) fn round(
+        &self,
+        program: &Path,
+        library: Library,
+        duration: Duration,
+    ) -> Result<Sample, Failure> {
         let directory = tempfile::tempdir()?;
         let mut nodes = Vec::new();
         for (id, listen) in (1_u64..).zip(&self.listen) {
-            nodes.push(start(&Setup {
-                id,
-                library,
-                listen: listen.clone(),
-                addresses: (1_u64..).zip(self.addresses.iter().cloned()).collect(),
-                case: self.case,
-                journal: directory.path().join(id.to_string()),
-            })?);
+            nodes.push(start(
+                program,
+                &Setup {
+                    id,
+                    library,
+                    listen: listen.clone(),
+                    addresses: (1_u64..).zip(self.addresses.iter().cloned()).collect(),
+                    case: self.case,
+                    journal: directory.path().join(id.to_string()),
+                },
+            )?);
         }
         let (term, mut acknowledged): (u64, Tally) = call(&mut nodes[0], Request::Initialize)?;
         let runtime = Runtime::new()?;
@@ -81,8 +91,8 @@ impl Row {
 }
 
 /// Returns once the node listens.
-fn start(setup: &Setup) -> Result<Child, Failure> {
-    let mut command = Command::new(std::env::current_exe()?);
+fn start(program: &Path, setup: &Setup) -> Result<Child, Failure> {
+    let mut command = Command::new(program);
     command.arg("--node").arg(serde_json::to_string(setup)?).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut node = Child::spawn(&mut command)?;
     call::<Status>(&mut node, Request::Status)?;
