@@ -41,6 +41,9 @@ pub(crate) enum Kind {
 /// A buffer of this size holds most values without entries, and spares them several reallocations.
 const SMALL_VALUE_BYTES: usize = 128;
 
+/// Below this size, another pass is cheaper than combining two checksums.
+const COMBINED_BYTES_MIN: usize = 16 << 10;
+
 impl Kind {
     /// The header, and the fields that `put` appends.
     pub(crate) fn encode(
@@ -57,16 +60,49 @@ impl Kind {
         out: &mut Vec<u8>,
         put: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
     ) -> Result<(), CodecError> {
+        self.append_around(out, |out| put(out).map(|()| 0))
+    }
+
+    /// As [`append`](Self::append), for a value that ends with another value. `put` returns the size of that one, whose checksum spares
+    /// a second pass over its bytes.
+    pub(crate) fn append_around(
+        self,
+        out: &mut Vec<u8>,
+        put: impl FnOnce(&mut Vec<u8>) -> Result<usize, CodecError>,
+    ) -> Result<(), CodecError> {
         let start = out.len();
         out.extend_from_slice(&[0, 0, 0, 0, VERSION, self as u8]);
-        put(out)?;
+        let inner_bytes = put(out)?;
         let (checksum, rest) = out[start..].split_at_mut(CHECKSUM_BYTES);
-        checksum.copy_from_slice(&crc32fast::hash(rest).to_le_bytes());
+        let mut sum = crc32fast::Hasher::new();
+        if COMBINED_BYTES_MIN <= inner_bytes {
+            let (head, covered) = rest.split_at(rest.len() - inner_bytes + CHECKSUM_BYTES);
+            let known = u32::from_le_bytes(*head.last_chunk().expect("the inner value has a checksum"));
+            sum.update(head);
+            sum.combine(&crc32fast::Hasher::new_with_initial_len(known, covered.len() as u64));
+        } else {
+            sum.update(rest);
+        }
+        checksum.copy_from_slice(&sum.finalize().to_le_bytes());
         Ok(())
     }
 
     /// Checks the header, and decodes all remaining bytes with `take`.
     pub(crate) fn decode<T>(
+        self,
+        bytes: Bytes,
+        take: fn(&mut Bytes) -> Result<T, CodecError>,
+    ) -> Result<T, Undecodable> {
+        match bytes.split_first_chunk() {
+            Some((sum, rest)) if u32::from_le_bytes(*sum) == crc32fast::hash(rest) => {
+                self.decode_intact(bytes, take)
+            }
+            _ => Err(Undecodable::Corrupt(self)),
+        }
+    }
+
+    /// The same for bytes that the checksum of an enclosing value has covered.
+    pub(crate) fn decode_intact<T>(
         self,
         mut bytes: Bytes,
         take: fn(&mut Bytes) -> Result<T, CodecError>,
@@ -80,9 +116,10 @@ impl Kind {
     }
 
     fn take_header(self, bytes: &mut Bytes) -> Result<(), Undecodable> {
-        if bytes.len() < HEADER_BYTES || bytes.get_u32_le() != crc32fast::hash(bytes) {
+        if bytes.len() < HEADER_BYTES {
             return Err(Undecodable::Corrupt(self));
         }
+        bytes.advance(CHECKSUM_BYTES);
         let reason = match (bytes.get_u8(), bytes.get_u8()) {
             (VERSION, kind) if kind == self as u8 => return Ok(()),
             (VERSION, kind) => format!("the bytes hold another type (tag {kind}, not {})", self as u8),

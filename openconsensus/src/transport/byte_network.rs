@@ -18,6 +18,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 
+use crate::codec::form::{Field, Kind};
 use crate::codec::{CommandGuard, EntryCodec};
 use crate::config::Config;
 use crate::host::Host;
@@ -231,7 +232,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
         let node = K::decode_node(header.node.to_vec().into()).map_err(CodecError::into_unsupported)?;
         let is_version_2 = VERSION_2_NUMBERS <= position.number;
         let whole = (piece.offset == 0 && piece.is_last).then(|| piece.data.clone());
-        let whole: Option<Vec<Message<C>>> = whole.map(ByteForm::from_bytes::<K>).transpose()?;
+        // The request's checksum covers a whole batch. One in pieces needs its own, which also covers their order.
+        let decode = |bytes| Kind::Messages.decode_intact(bytes, Field::<C, K, _>::take);
+        let whole: Option<Vec<Message<C>>> = whole.map(decode).transpose()?;
         let is_small = whole.as_ref().is_some_and(|messages| !messages.iter().any(Message::is_bulk));
         let election_timeout = receiver.election_timeout();
         let overtake_after = election_timeout.filter(|_| is_small).map(|timeout| timeout / OVERTAKE_DIVISOR);

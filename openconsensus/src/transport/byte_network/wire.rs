@@ -114,7 +114,7 @@ impl Request {
     ) -> Result<(Vec<u8>, usize), CodecError> {
         let mut request = Vec::with_capacity(header.overhead_bytes() + estimated_bytes);
         let mut batch_bytes = 0;
-        Kind::Request.append(&mut request, |out| {
+        Kind::Request.append_around(&mut request, |out| {
             header.put(out);
             // The last piece, at offset 0.
             put_numbers(&[1, lane, number, preceding, 0, 1].map(u128::from), out);
@@ -127,7 +127,7 @@ impl Request {
             let mut length = Vec::new();
             put_varint(batch_bytes as u128, &mut length);
             out.splice(length_at..start, length);
-            Ok(())
+            Ok(batch_bytes)
         })?;
         Ok((request, batch_bytes))
     }
@@ -268,7 +268,7 @@ mod tests {
         let [cluster, codec, schema, from, node, to] = ["a", "b", "c", "d", "e", "f"].map(Bytes::from);
         let header = Header { cluster, codec, schema, from, node, to };
         let position = Position { lane: 300, number: VERSION_2_NUMBERS, preceding: 2 };
-        let sizes = [0, 121, 122, 20_000];
+        let sizes = [0, 121, 122, 16_377, 16_378, 20_000];
         for (size, estimate) in sizes.into_iter().flat_map(|size| sizes.map(|estimate| (size, estimate))) {
             let put = |out: &mut Vec<u8>| {
                 out.extend((0..size).map(|byte| byte as u8));
@@ -279,6 +279,31 @@ mod tests {
             assert_eq!(request[request.len() - batch_bytes..], data);
             let piece = Piece { offset: 0, is_last: true, data };
             assert_eq!(request, Request::Messages(position, piece).encode(&header));
+        }
+    }
+
+    /// The receiver of a whole batch checks only the request's checksum.
+    #[test]
+    fn any_flipped_bit_of_a_request_is_rejected() {
+        let [cluster, codec, schema, from, node, to] = ["a", "b", "c", "d", "e", "f"].map(Bytes::from);
+        let header = Header { cluster, codec, schema, from, node, to };
+        let position = Position { lane: 1, number: VERSION_2_NUMBERS, preceding: 0 };
+        for size in [0, 100, 16_378] {
+            let put = |out: &mut Vec<u8>| {
+                out.extend((0..size).map(|byte| (byte * 31) as u8));
+                Ok(())
+            };
+            let (request, _) = Request::encode_batch(&header, position, size, put).unwrap();
+            assert!(Request::decode(request.clone().into()).is_ok());
+            for bit in 0..8 * request.len() {
+                let mut corrupt = request.clone();
+                corrupt[bit / 8] ^= 1 << (bit % 8);
+                assert_eq!(
+                    Request::decode(corrupt.into()).unwrap_err().kind(),
+                    io::ErrorKind::InvalidData,
+                    "bit {bit}"
+                );
+            }
         }
     }
 }
