@@ -3,6 +3,7 @@
 use serde::ser::{self, Error, Serialize, Serializer};
 
 use super::depth::TOO_DEEP;
+use super::equivalence::{collect_bytes, is_byte};
 use super::notes::Notes;
 
 /// The least limit of the supplied codecs. It is above the decoder's, which does not count `Some` and newtypes in buffered content.
@@ -14,6 +15,15 @@ where
     T: Serialize + ?Sized,
 {
     Limited { inner: value, levels, somes: 0, notes }
+}
+
+/// Most writes are a marker or a small number. Without LTO, `extend_from_slice` calls `memcpy` even for those.
+#[inline(always)]
+pub(super) fn extend(out: &mut Vec<u8>, bytes: &[u8]) {
+    match *bytes {
+        [only] => out.push(only),
+        _ => out.extend_from_slice(bytes),
+    }
 }
 
 /// A value, serializer or open compound, and how many levels it may still descend.
@@ -129,6 +139,20 @@ impl<'a, S: Serializer> Serializer for Limited<'a, S> {
     ) -> Result<S::Ok, S::Error> {
         let value = self.below(value, 0)?;
         self.inner.serialize_newtype_variant(name, index, variant, &value)
+    }
+
+    #[inline]
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<S::Ok, S::Error> {
+        let mut elements = elements.into_iter();
+        let (least, most) = elements.size_hint();
+        let length = most.filter(|most| *most == least);
+        // Of the two formats, only postcard is not human-readable. It writes a sequence of bytes exactly as a byte string.
+        if is_byte::<I::Item>() && !self.is_human_readable() && length.is_some() && 0 < self.levels {
+            return self.inner.serialize_bytes(&collect_bytes(elements));
+        }
+        let mut sequence = self.serialize_seq(length)?;
+        elements.try_for_each(|element| ser::SerializeSeq::serialize_element(&mut sequence, &element))?;
+        ser::SerializeSeq::end(sequence)
     }
 
     #[inline]

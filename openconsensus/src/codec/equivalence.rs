@@ -3,6 +3,9 @@
 //! Comparing their encodings would not do. A format may write the same bytes for different values, such as `None` and `Some(None)`,
 //! and different bytes for equal ones, such as two hash maps.
 
+mod digest;
+#[cfg(feature = "msgpack")]
+mod record;
 mod sinks;
 
 use std::any::type_name;
@@ -13,28 +16,51 @@ use serde::ser::{self, Serialize, Serializer};
 
 use crate::types::CodecError;
 
-use sinks::{Byte, Canonical, Comparison, Record, Sink};
+use digest::Digest;
+use sinks::{Byte, Canonical, Sink};
 
 /// How much of a value an error shows.
 const SHOWN_CHARS_MAX: usize = 200;
 
 /// Fails unless both values serialize the same variants, fields and scalars. The order within maps and sequences is ignored, because
-/// hash sets serialize as sequences.
+/// hash sets serialize as sequences. Each command passes through here, so equal [digests](Digest) count as proof.
 pub(super) fn check<T: Serialize + Debug>(original: &T, decoded: &T) -> Result<(), CodecError> {
     // Untagged variants of the same shape serialize alike. `Debug` tells them apart, and equates the variants of a `Cow`.
     let is_same_variant =
         discriminant(original) == discriminant(decoded) || shown(original) == shown(decoded);
-    if is_same_variant && serialize_alike(original, decoded)? {
+    if is_same_variant && (have_one_digest(original, decoded)? || sort_alike(original, decoded)?) {
         return Ok(());
     }
     Err(CodecError(format!("`{}` is read back as `{}`", shown(original), shown(decoded))))
 }
 
+/// The exact form of the comparison in [`check`].
+#[cfg(feature = "msgpack")]
 pub(super) fn serialize_alike<T: Serialize>(left: &T, right: &T) -> Result<bool, CodecError> {
-    let record = trace(left, Record::new())?;
+    let record = trace(left, record::Record::new())?;
     // Most values serialize in the same order, which needs neither a second buffer nor sorting.
-    Ok(trace(right, Comparison::with(&record))?.is_equal()
-        || trace(left, Canonical::default())? == trace(right, Canonical::default())?)
+    Ok(trace(right, record::Comparison::with(&record))?.is_equal() || sort_alike(left, right)?)
+}
+
+fn have_one_digest<T: Serialize>(left: &T, right: &T) -> Result<bool, CodecError> {
+    Ok(trace(left, Digest::default())? == trace(right, Digest::default())?)
+}
+
+#[cold]
+fn sort_alike<T: Serialize>(left: &T, right: &T) -> Result<bool, CodecError> {
+    Ok(trace(left, Canonical::default())? == trace(right, Canonical::default())?)
+}
+
+/// Whether these are the elements of a plain `Vec<u8>`, which serde visits one by one. Only the name reveals that type.
+#[inline(always)]
+pub(super) fn is_byte<T>() -> bool {
+    type_name::<T>() == type_name::<&u8>()
+}
+
+/// Gathers elements for which [`is_byte`] holds. This compiles to a copy.
+#[inline]
+pub(super) fn collect_bytes(elements: impl IntoIterator<Item: Serialize>) -> Vec<u8> {
+    elements.into_iter().map(|element| trace(&element, Byte(0)).expect("a byte serializes").0).collect()
 }
 
 #[inline]
@@ -94,8 +120,8 @@ impl<S: Sink> Trace<S> {
         if S::IS_CANONICAL {
             return self.sized(tag, name.as_bytes());
         }
-        // Static strings with the same address and length are equal.
-        self.fixed(tag, ((name.len() as u128) << 64 | name.as_ptr().addr() as u128).to_le_bytes())
+        self.0.write_name(tag, name);
+        Ok(())
     }
 
     #[inline]
@@ -259,10 +285,8 @@ impl<S: Sink> Serializer for &mut Trace<S> {
 
     #[inline]
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Done {
-        // serde visits each byte of a plain `Vec<u8>`, and only the name reveals that type. This compiles to a copy.
-        if !S::IS_CANONICAL && type_name::<I::Item>() == type_name::<&u8>() {
-            let byte = |element| trace(&element, Byte(0)).expect("a byte serializes").0;
-            return self.sized(b'B', &elements.into_iter().map(byte).collect::<Vec<u8>>());
+        if !S::IS_CANONICAL && is_byte::<I::Item>() {
+            return self.sized(b'B', &collect_bytes(elements));
         }
         self.open(b'[')?;
         elements.into_iter().try_for_each(|element| self.unordered(&element))?;
@@ -306,11 +330,54 @@ compounds! {
 }
 
 #[cfg(test)]
+#[cfg(feature = "msgpack")]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
+    /// Both comparisons must agree.
     fn alike<T: Serialize>(left: T, right: T) -> bool {
-        serialize_alike(&left, &right).unwrap()
+        let is_alike = serialize_alike(&left, &right).unwrap();
+        assert_eq!(have_one_digest(&left, &right).unwrap() || sort_alike(&left, &right).unwrap(), is_alike);
+        is_alike
+    }
+
+    /// A codec loses the same part of each element, and such regular differences cancel in a weak hash.
+    #[test]
+    fn repetitions_of_any_element_have_distinct_digests() {
+        let mut digests = BTreeSet::new();
+        for element in
+            [None, Some(None), Some(Some(None)), Some(Some(Some(0_u64))), Some(Some(Some(u64::MAX)))]
+        {
+            for count in 1..600 {
+                assert!(
+                    digests.insert(trace(&vec![element; count], Digest::default()).unwrap()),
+                    "{count} of {element:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn any_flipped_bit_of_a_string_changes_the_digest() {
+        for length in (1..20).chain(255..258) {
+            let zeroes = vec![0_u8; length];
+            for bit in 0..8 * length {
+                let mut changed = zeroes.clone();
+                changed[bit / 8] ^= 1 << (bit % 8);
+                assert!(!have_one_digest(&zeroes, &changed).unwrap(), "bit {bit} of {length} bytes");
+            }
+        }
+    }
+
+    #[test]
+    fn public_comparison_tells_apart_strings_with_one_checksum() {
+        // The polynomial of CRC-32, which leaves the checksum unchanged wherever it is added.
+        let zeroes = vec![0_u8; 300];
+        let changed = [&[0x41, 0x06, 0x71, 0xdb, 0x01], &zeroes[5..]].concat();
+        assert!(have_one_digest(&zeroes, &changed).unwrap());
+        assert!(!serialize_alike(&zeroes, &changed).unwrap());
     }
 
     #[test]

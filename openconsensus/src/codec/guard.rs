@@ -59,9 +59,9 @@ impl<C: TypeConfig> CommandGuard<C> {
         self.name
     }
 
-    /// Replaces `command` by its decoded encoding, and returns the encoded size.
-    pub(crate) fn round_trip(&self, command: &mut C::Command) -> Result<u64, CodecError> {
-        let capacity = C::command_bytes(command).saturating_add(SLACK_BYTES);
+    /// Replaces `command` by its decoded encoding, and returns the encoded size. `estimate` is its `command_bytes`.
+    pub(crate) fn round_trip(&self, command: &mut C::Command, estimate: u64) -> Result<u64, CodecError> {
+        let capacity = estimate.saturating_add(SLACK_BYTES);
         let mut bytes = Vec::with_capacity(usize::try_from(capacity).unwrap_or(0));
         (self.encode)(command, &mut bytes)?;
         let size = bytes.len() as u64;

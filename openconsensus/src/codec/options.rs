@@ -49,7 +49,7 @@ impl MessagePackOptions {
     /// Its `Serialize` implementation failed, or it is nested deeper than both `levels_max` and 512 levels. `out` is unchanged.
     pub fn encode<T: Serialize>(&self, value: &T, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let start = out.len();
-        self.write(value, &mut *out, None).inspect_err(|_| out.truncate(start))
+        self.write(value, Appended(out), None).inspect_err(|_| out.truncate(start))
     }
 
     /// The size of the encoding of `value`.
@@ -79,7 +79,7 @@ impl MessagePackOptions {
     /// As for `encode`.
     pub fn encode_exact<T: Serialize>(&self, value: &T, out: &mut Vec<u8>) -> Result<Vec<u8>, CodecError> {
         let (start, notes, mut supplement) = (out.len(), Notes::default(), Vec::new());
-        self.write(value, &mut *out, Some(&notes)).inspect_err(|_| out.truncate(start))?;
+        self.write(value, Appended(out), Some(&notes)).inspect_err(|_| out.truncate(start))?;
         if !notes.somes.borrow().is_empty() {
             self.encode_supplement(notes, &mut supplement)?;
         }
@@ -179,6 +179,26 @@ pub(super) fn read<T: DeserializeOwned>(
     match bool::deserialize(&mut deserializer) {
         Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
         Ok(_) | Err(_) => Err(CodecError("bytes are left over after the value".into())),
+    }
+}
+
+/// Appends to a vector.
+struct Appended<'a>(&'a mut Vec<u8>);
+
+impl io::Write for Appended<'_> {
+    #[inline(always)]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline(always)]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        encode_depth::extend(self.0, bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

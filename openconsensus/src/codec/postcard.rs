@@ -146,7 +146,7 @@ impl postcard::ser_flavors::Flavor for Appended<'_> {
 
     #[inline]
     fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(data);
+        encode_depth::extend(self.0, data);
         Ok(())
     }
 

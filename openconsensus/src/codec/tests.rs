@@ -1,6 +1,7 @@
 //! Property tests of both serde codecs, and their golden bytes.
 
 mod lossy_node;
+mod plain_bytes;
 mod type_changes;
 
 use std::borrow::Cow;
@@ -120,7 +121,7 @@ fn encoded<C: TypeConfig, K: EntryCodec<C>>(command: &C::Command) -> Result<Vec<
 }
 
 fn guarded<C: TypeConfig, K: EntryCodec<C>>(mut command: C::Command) -> Result<C::Command, CodecError> {
-    CommandGuard::<C>::of::<K>().round_trip(&mut command).map(|_| command)
+    CommandGuard::<C>::of::<K>().round_trip(&mut command, 0).map(|_| command)
 }
 
 /// The guard accepts exactly the values that survive, by `PartialEq`, and that includes all of the first `supported` shapes.
@@ -197,8 +198,8 @@ fn a_guard_for_a_plain_serde_format_compares_too() {
         |command, out| serde_json::to_writer(out, command).map_err(CodecError::new),
         |bytes| serde_json::from_slice(&bytes).map_err(CodecError::new),
     );
-    assert_eq!(guard.round_trip(&mut Shape::Unit), Ok(6));
-    assert!(guard.round_trip(&mut Shape::Nested(Some(None))).is_err());
+    assert_eq!(guard.round_trip(&mut Shape::Unit, 0), Ok(6));
+    assert!(guard.round_trip(&mut Shape::Nested(Some(None)), 0).is_err());
 }
 
 #[test]

@@ -84,13 +84,13 @@ impl<C: TypeConfig> Deref for List<C> {
 impl<C: TypeConfig> Batch<C> {
     pub(super) fn new(entries: Vec<Entry<C>>, encoded: encoded::Cache) -> Self {
         let mut batch = Self { entries: List::Many(Vec::new()), bytes: 0, has_membership: false, encoded };
-        entries.iter().for_each(|entry| batch.add_to_summary(entry));
+        entries.iter().for_each(|entry| batch.add_to_summary(entry, entry.size_bytes()));
         batch.entries = entries.into();
         batch
     }
 
-    fn add_to_summary(&mut self, entry: &Entry<C>) {
-        self.bytes += entry.size_bytes();
+    fn add_to_summary(&mut self, entry: &Entry<C>, bytes: u64) {
+        self.bytes += bytes;
         self.has_membership |= matches!(entry.payload, Payload::Membership(_));
     }
 }
@@ -118,10 +118,16 @@ impl<C: TypeConfig> NewEntries<C> {
 
     /// Adds an entry, which must follow the last one.
     pub(crate) fn push(&mut self, entry: Entry<C>) {
+        let bytes = entry.size_bytes();
+        self.push_sized(entry, bytes);
+    }
+
+    /// The same, given its [`Entry::size_bytes`], which may take a pass over the command.
+    pub(crate) fn push_sized(&mut self, entry: Entry<C>, bytes: u64) {
         if let Some(last) = self.batch.entries.last() {
             check_order(last.log_id, entry.log_id);
         }
-        self.batch.add_to_summary(&entry);
+        self.batch.add_to_summary(&entry, bytes);
         self.batch.entries.push(entry);
     }
 

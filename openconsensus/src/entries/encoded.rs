@@ -127,7 +127,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for Entry<C> {
     fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
         check_index(self.log_id.index)?;
         put_varint(self.log_id.index.into(), out);
-        out.extend_from_slice(&encode::<C, K>(std::slice::from_ref(self))?);
+        out.extend_from_slice(&encode::<C, K>(std::slice::from_ref(self), self.size_bytes())?);
         Ok(())
     }
 
@@ -145,10 +145,12 @@ impl<C: TypeConfig> Chunk<C> {
         let entries = &self.batch.entries;
         // The log store and the network ask at about the same time. The first caller encodes, and the others wait for
         // its result.
-        let records =
-            self.batch.encoded.get_or_init(|| Records { codec: K::NAME, bytes: encode::<C, K>(entries) });
+        let records = self
+            .batch
+            .encoded
+            .get_or_init(|| Records { codec: K::NAME, bytes: encode::<C, K>(entries, self.batch.bytes) });
         if records.codec != K::NAME {
-            return encode::<C, K>(self.as_slice());
+            return encode::<C, K>(self.as_slice(), self.size_bytes());
         }
         let records = records.bytes.as_ref().map_err(CodecError::clone)?;
         let start = records_end(records, 0, self.start);
@@ -172,8 +174,8 @@ fn read_length(bytes: &[u8]) -> Option<usize> {
     bytes.first_chunk::<LENGTH_BYTES>().map(|length| u32::from_le_bytes(*length) as usize)
 }
 
-fn encode<C: TypeConfig, K: EntryCodec<C>>(entries: &[Entry<C>]) -> Result<Bytes, CodecError> {
-    let size: u64 = entries.iter().map(Entry::size_bytes).sum();
+/// `size` is the sum of [`Entry::size_bytes`].
+fn encode<C: TypeConfig, K: EntryCodec<C>>(entries: &[Entry<C>], size: u64) -> Result<Bytes, CodecError> {
     let mut out = Vec::with_capacity(usize::try_from(size).unwrap_or(0));
     for entry in entries {
         let start = out.len();

@@ -34,7 +34,8 @@ impl<C: TypeConfig> Admission<C> {
     /// Checks a command, and replaces it by the value that followers will decode.
     pub(crate) fn admit(&self, command: &mut C::Command, bytes_max: u64) -> Result<(), WriteError<C>> {
         let network_bytes_max = self.network_bytes_max.unwrap_or(u64::MAX);
-        check_size(C::command_bytes(command), bytes_max.min(network_bytes_max))?;
+        let estimate = C::command_bytes(command);
+        check_size(estimate, bytes_max.min(network_bytes_max))?;
         let version = C::command_version(command);
         if C::SCHEMA.newest() < version {
             let reason = format!("this program has schema {}: extend TypeConfig::SCHEMA", C::SCHEMA);
@@ -42,8 +43,8 @@ impl<C: TypeConfig> Admission<C> {
         }
         if C::VERIFY_COMMANDS {
             for guard in &self.guards {
-                let encoded_bytes = guard.round_trip(command).map_err(|error| WriteError::Unencodable {
-                    reason: format!("{}: {error}", guard.name()),
+                let encoded_bytes = guard.round_trip(command, estimate).map_err(|error| {
+                    WriteError::Unencodable { reason: format!("{}: {error}", guard.name()) }
                 })?;
                 // `command_bytes` is only the application's estimate.
                 check_size(encoded_bytes, network_bytes_max)?;

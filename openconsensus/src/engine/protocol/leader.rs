@@ -169,12 +169,13 @@ impl<C: TypeConfig> Context<'_, C> {
         let mut batch = NewEntries::with_capacity(count);
         for (index, payload) in (first..).zip(payloads) {
             let entry = Entry { log_id: LogId { term, index }, time, payload };
-            if self.config.tuning.append_bytes_max < batch.bytes() + entry.size_bytes() && !batch.is_empty() {
+            let bytes = entry.size_bytes();
+            if self.config.tuning.append_bytes_max < batch.bytes() + bytes && !batch.is_empty() {
                 let left = count.saturating_sub((index - first) as usize);
                 let full = std::mem::replace(&mut batch, NewEntries::with_capacity(left));
                 self.log.0.append(full.into());
             }
-            batch.push(entry);
+            batch.push_sized(entry, bytes);
         }
         self.log.0.append(batch.into());
     }
