@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::oneshot;
 
 /// The file is filled in advance, so that an fsync writes no metadata. Writes wrap around at its end.
@@ -29,7 +30,7 @@ pub(crate) struct Journal {
 }
 
 struct Record {
-    bytes: Vec<u8>,
+    parts: Vec<Bytes>,
     done: Box<dyn FnOnce(io::Result<()>) + Send>,
 }
 
@@ -51,14 +52,22 @@ impl Journal {
         bytes: Vec<u8>,
         done: impl FnOnce(io::Result<()>) + Send + 'static,
     ) -> io::Result<()> {
-        let record = Record { bytes, done: Box::new(done) };
+        self.queue(Record { parts: vec![bytes.into()], done: Box::new(done) })
+    }
+
+    fn queue(&self, record: Record) -> io::Result<()> {
         self.records.send(record).map_err(|_| io::Error::other("the journal's thread has stopped"))
     }
 
     /// Queues a record, and waits for its fsync.
     pub(crate) async fn write(&self, bytes: Vec<u8>) -> io::Result<()> {
+        self.write_parts(vec![bytes.into()]).await
+    }
+
+    /// The same for a record in parts.
+    pub(crate) async fn write_parts(&self, parts: Vec<Bytes>) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel::<io::Result<()>>();
-        self.submit(bytes, move |result| drop(sender.send(result)))?;
+        self.queue(Record { parts, done: Box::new(move |result| drop(sender.send(result))) })?;
         receiver.await.map_err(io::Error::other)?
     }
 }
@@ -75,8 +84,8 @@ fn commit(file: &File, queue: &Receiver<Record>, is_cloud: bool) {
     while let Ok(first) = queue.recv() {
         let group: Vec<Record> = std::iter::once(first).chain(queue.try_iter()).collect();
         frame.clear();
-        for record in &group {
-            frame.extend_from_slice(&record.bytes);
+        for part in group.iter().flat_map(|record| &record.parts) {
+            frame.extend_from_slice(part);
         }
         if FILE_BYTES < offset + frame.len() {
             offset = 0;

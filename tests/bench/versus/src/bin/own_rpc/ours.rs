@@ -163,7 +163,9 @@ impl<C: Types> RaftLogStorage<C> for Log<C> {
     async fn append(&mut self, entries: Entries<C>, commit: Index) -> io::Result<()> {
         if let Some(journal) = &self.journal {
             // Without the checksum of the byte form, since the log of openraft has none either.
-            journal.write(entries.encoded::<C::Codec>().map_err(io::Error::other)?.parts().concat()).await?;
+            journal
+                .write_parts(entries.encoded::<C::Codec>().map_err(io::Error::other)?.into_parts())
+                .await?;
         }
         let old = entries.last().and_then(|last| self.tail.append(last.index, last));
         self.memory.append(entries, commit).await?;
