@@ -1,5 +1,6 @@
 //! Multi-Raft: many groups in one process.
 
+mod drain;
 mod failover;
 mod groups;
 mod heartbeat;
@@ -10,8 +11,9 @@ mod placement;
 mod receive;
 mod removal;
 mod stall;
+mod waiting;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -20,7 +22,8 @@ use std::time::Duration;
 use anyerror::AnyError;
 use futures::channel::oneshot;
 use futures::future::join_all;
-use futures::{StreamExt, stream};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 
 use crate::config::Config;
 use crate::driver::monitor::Monitor;
@@ -29,6 +32,7 @@ use crate::error::{OpenError, StartError};
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
 use crate::runtime::{AsyncRuntime, Binding};
+use crate::sync::clock::within;
 use crate::sync::lock;
 use crate::types::{GroupId, HostIdentity, TypeConfig};
 
@@ -38,9 +42,14 @@ pub use identity::DeploymentMismatch;
 use opener::{NodeOpener, Opener};
 pub use options::HostOptions;
 pub use placement::GroupChanges;
+use waiting::{STORES_ARE_BUSY, Waiting};
 
 /// How many groups a starting host opens concurrently, to overlap their disk I/O.
 const CONCURRENT_OPENS_MAX: usize = 64;
+
+/// For how many stall timeouts a starting host waits for the next group to open. An open may restore a whole state, so it gets more
+/// time than a write.
+const OPEN_STALL_TIMEOUTS: u32 = 6;
 
 /// More workers would make batches smaller.
 const DEFAULT_WORKERS_MAX: usize = 16;
@@ -54,7 +63,7 @@ const DEFAULT_WORKERS_MAX: usize = 16;
 /// A host is identified by a node id, and [`TypeConfig::host`] maps nodes to hosts.
 ///
 /// Cheap to clone and usable from [any task, thread or executor](crate::guide::network#calling-from-other-threads).
-/// Dropping the last clone stops all nodes that have no other handle. Every call is safe to
+/// Dropping the last clone stops all nodes that have no other handle, once no open or removal is in progress. Every call is safe to
 /// [cancel and to repeat](crate::guide::errors#cancelling-and-repeating-calls).
 ///
 /// See [the guide](crate::guide::groups), including its [known limitations](crate::guide::groups#known-limitations).
@@ -68,6 +77,8 @@ struct Inner<C: TypeConfig> {
     /// A node is removed only once its stores are closed, or while its group is in `opening`.
     nodes: RwLock<BTreeMap<GroupId, Raft<C>>>,
     stored: Mutex<BTreeMap<GroupId, Stored<C>>>,
+    /// The nodes whose [`Groups::open`] has failed, and may have left stores that `stored` lacks.
+    unopened: Mutex<BTreeSet<(GroupId, C::NodeId)>>,
     /// The latest invited node that found its group occupied, so that a repeated invitation is logged once.
     blocked: Mutex<BTreeMap<GroupId, C::NodeId>>,
     /// The groups that are being opened or removed, each with the callers that wait for that to finish.
@@ -79,6 +90,7 @@ struct Inner<C: TypeConfig> {
     election_timeout: Duration,
     /// The maximum election timeout.
     timeout: Duration,
+    waiting: Waiting<C>,
     state: Arc<HostState<C>>,
     workers: Workers<C>,
     opener: Arc<dyn Opener<C>>,
@@ -98,6 +110,10 @@ enum Stored<C: TypeConfig> {
 impl<C: TypeConfig> Host<C> {
     /// Starts host `id` and all nodes that have stores here. A node that fails to open is logged and skipped;
     /// [`open`](Self::open) retries it and returns the error.
+    ///
+    /// One hung store must not keep the other groups from serving. So if a node runs, and no further one has opened for six
+    /// [stall timeouts](crate::Tuning::write_stall_timeout_ms), the call returns. The remaining nodes start once their stores
+    /// respond, and `open` waits for that.
     ///
     /// All nodes use `config`. With thousands of groups, use an election timeout of 500 ms or more, since a host
     /// failure starts many elections at once.
@@ -143,7 +159,10 @@ impl<C: TypeConfig> Host<C> {
         let runtime = binding.bind(runtime);
         let failed =
             |error| StartError::LogStorage(AnyError::new(&error).add_context(|| "listing the groups"));
-        let listed = groups.load().await.map_err(failed)?;
+        let waiting = Waiting::new(id, Arc::new(runtime.clone()), config.stall_timeout());
+        let listing =
+            waiting.warn_if_slow("start", groups.load(), || "`Groups::load` has not returned".into());
+        let listed = listing.await.map_err(failed)?;
         crate::storage::owner::check_host::<C>(id, listed.iter().map(|(_, node)| *node))?;
         crate::storage::owner::warn_of_mismatches(
             id,
@@ -151,7 +170,9 @@ impl<C: TypeConfig> Host<C> {
         );
         let mut stored: BTreeMap<_, _> =
             listed.into_iter().map(|(group, id)| (group, Stored::Node(id))).collect();
-        let unfinished = groups.unfinished_removals().await.map_err(failed)?;
+        let cause = || "`Groups::unfinished_removals` has not returned".into();
+        let unfinished =
+            waiting.warn_if_slow("start", groups.unfinished_removals(), cause).await.map_err(failed)?;
         stored.extend(unfinished.into_iter().map(|group| (group, Stored::PartlyRemoved)));
         let timeout = Duration::from_millis(config.election_timeout_ms);
         let longest = Duration::from_millis(config.election_timeout_ms_max());
@@ -175,12 +196,14 @@ impl<C: TypeConfig> Host<C> {
             id,
             nodes: RwLock::default(),
             stored: Mutex::new(stored.clone()),
+            unopened: Mutex::default(),
             blocked: Mutex::default(),
             opening: Mutex::default(),
             is_closed: AtomicBool::new(false),
             interval,
             election_timeout: timeout,
             timeout: longest,
+            waiting,
             state,
             workers,
             opener: Arc::new(opener),
@@ -188,9 +211,26 @@ impl<C: TypeConfig> Host<C> {
         });
         runtime.spawn(heartbeat::run(Arc::downgrade(&inner), runtime.clone(), network));
         let host = Self { inner };
-        let recover = |(group, stored)| host.clone().recover(group, stored);
-        stream::iter(stored).for_each_concurrent(CONCURRENT_OPENS_MAX, recover).await;
+        host.recover_all(stored).await;
         Ok(host)
+    }
+
+    async fn recover_all(&self, mut stored: BTreeMap<GroupId, Stored<C>>) {
+        let Waiting { clock, stall_timeout, .. } = &self.inner.waiting;
+        let patience = stall_timeout.saturating_mul(OPEN_STALL_TIMEOUTS);
+        let mut pending = FuturesUnordered::new();
+        while !(stored.is_empty() && pending.is_empty()) {
+            while pending.len() < CONCURRENT_OPENS_MAX
+                && let Some((group, stored)) = stored.pop_first()
+            {
+                pending.push(self.clone().recover(group, stored));
+            }
+            let is_stalled = within(&**clock, patience, pending.next()).await.is_none();
+            // The stores may only be slow, so the host keeps waiting unless that delays another group.
+            if is_stalled && !(stored.is_empty() && self.inner.nodes().is_empty()) {
+                self.inner.opener.spawn(Box::pin(std::mem::take(&mut pending).collect()));
+            }
+        }
     }
 
     async fn recover(self, group: GroupId, stored: Stored<C>) {
@@ -201,7 +241,8 @@ impl<C: TypeConfig> Host<C> {
                 }
             }
             Stored::PartlyRemoved => {
-                if let Err(error) = self.remove_stored(group, None).await {
+                let removal = self.remove_stored(group, None);
+                if let Err(error) = self.inner.waiting.for_stores("start", group, removal).await {
                     tracing::error!(name: "raft.group.not_removed", group, %error, "an unfinished removal failed again");
                 }
             }
@@ -227,6 +268,8 @@ impl<C: TypeConfig> Host<C> {
     /// [initialized](Raft::initialize) or added. Nodes that a remote leader adds open automatically: see
     /// [`Groups::invited`].
     ///
+    /// It waits for as long as the stores take, and logs `raft.host.waiting` after the stall timeout.
+    ///
     /// # Errors
     ///
     /// The stores cannot be opened, or the group has another node here. Other groups are unaffected.
@@ -234,9 +277,15 @@ impl<C: TypeConfig> Host<C> {
         if C::host(id) != self.inner.id {
             return Err(OpenError::OtherHost { id, host: self.inner.id });
         }
-        let raft = loop {
+        let raft = self.inner.waiting.for_stores("open", group, self.find_or_open(group, id)).await?;
+        if raft.id() == id { Ok(raft) } else { Err(OpenError::OtherNode { id, present: raft.id() }) }
+    }
+
+    /// The running node of `group`, whatever its id. Opens node `id` if there is none.
+    async fn find_or_open(&self, group: GroupId, id: C::NodeId) -> Result<Raft<C>, OpenError<C>> {
+        loop {
             let receiver = match self.inner.find(group) {
-                Found::Running(raft) => break raft,
+                Found::Running(raft) => return Ok(raft),
                 Found::Busy(receiver) => receiver,
                 Found::Absent(receiver) => {
                     self.inner.opener.open(self.inner.clone(), group, id);
@@ -246,13 +295,12 @@ impl<C: TypeConfig> Host<C> {
             match receiver.await {
                 // The error concerns a concurrent attempt to open another node.
                 Ok(Err(OpenError::OtherNode { present, .. })) if present == id => {}
-                Ok(opened) => break opened?,
+                Ok(opened) => return opened,
                 Err(_) if self.inner.is_closed.load(Ordering::Relaxed) => return Err(OpenError::Stopped),
                 // The group was being removed, and the removal has ended. Try again.
                 Err(_) => {}
             }
-        };
-        if raft.id() == id { Ok(raft) } else { Err(OpenError::OtherNode { id, present: raft.id() }) }
+        }
     }
 
     /// Whether [`shutdown`](Self::shutdown) was called. Tasks that use the host should then exit.
@@ -271,14 +319,28 @@ impl<C: TypeConfig> Host<C> {
 
     /// Stops all nodes, like [`Raft::shutdown`], and waits until their stores are closed. The host cannot be used
     /// again.
+    ///
+    /// A hung store keeps the call from returning. It logs `raft.host.waiting` with the groups after the stall timeout.
     pub async fn shutdown(&self) {
         self.inner.is_closed.store(true, Ordering::Relaxed);
         self.inner.nodes().values().for_each(Raft::stop);
-        join_all(self.inner.all_busy()).await;
-        // The nodes stay listed meanwhile, so that a concurrent or repeated call waits for them too.
-        let nodes = self.nodes();
-        join_all(nodes.iter().map(|(_, raft)| raft.shutdown())).await;
+        let closed = async {
+            join_all(self.inner.all_busy()).await;
+            // The nodes stay listed meanwhile, so that a concurrent or repeated call waits for them too.
+            let nodes = self.nodes();
+            join_all(nodes.iter().map(|(_, raft)| raft.shutdown())).await;
+        };
+        let cause = || format!("groups {:?}: {STORES_ARE_BUSY}", self.unclosed_groups());
+        self.inner.waiting.warn_if_slow("shutdown", closed, cause).await;
         self.inner.nodes_mut().clear();
+    }
+
+    /// The groups whose stores a host that is shutting down still uses.
+    fn unclosed_groups(&self) -> BTreeSet<GroupId> {
+        let open = self.nodes().into_iter().filter(|(_, raft)| raft.shutdown().now_or_never().is_none());
+        let mut groups: BTreeSet<_> = open.map(|(group, _)| group).collect();
+        groups.extend(lock(&self.inner.opening).keys());
+        groups
     }
 }
 
@@ -319,24 +381,18 @@ impl<C: TypeConfig> Inner<C> {
         if let Some(raft) = running {
             return Found::Running(raft);
         }
-        let (waiter, receiver) = oneshot::channel();
         if self.is_closed.load(Ordering::Relaxed) {
             // Dropping the waiter tells the caller that the host has stopped.
-            return Found::Busy(receiver);
+            return Found::Busy(oneshot::channel().1);
         }
         let is_busy = opening.contains_key(&group);
-        opening.entry(group).or_default().push(waiter);
+        let receiver = add_waiter(opening.entry(group).or_default());
         if is_busy { Found::Busy(receiver) } else { Found::Absent(receiver) }
     }
 
     /// Returns a receiver for each open or removal in progress, which resolves when that ends.
     fn all_busy(&self) -> Vec<oneshot::Receiver<Result<Raft<C>, OpenError<C>>>> {
-        let wait = |waiters: &mut Vec<Waiter<C>>| {
-            let (waiter, receiver) = oneshot::channel();
-            waiters.push(waiter);
-            receiver
-        };
-        lock(&self.opening).values_mut().map(wait).collect()
+        lock(&self.opening).values_mut().map(add_waiter).collect()
     }
 
     /// Records the result of opening a group, and passes it to the waiters.
@@ -355,6 +411,14 @@ impl<C: TypeConfig> Inner<C> {
             let _ = waiter.send(result.clone());
         }
     }
+}
+
+/// Also forgets cancelled callers, which would pile up while a store hangs.
+fn add_waiter<T>(waiters: &mut Vec<oneshot::Sender<T>>) -> oneshot::Receiver<T> {
+    let (waiter, receiver) = oneshot::channel();
+    waiters.retain(|waiter| !waiter.is_canceled());
+    waiters.push(waiter);
+    receiver
 }
 
 impl<C: TypeConfig> Clone for Host<C> {

@@ -81,13 +81,15 @@ where
                 }
                 _ => {}
             }
-            // A stopped node holds its stores until its last task has ended.
-            let stopped = host.nodes_mut().remove(&group);
+            // A stopped node holds its stores until its last task has ended. It stays listed in case this attempt fails.
+            let stopped = host.nodes().get(&group).cloned();
             if let Some(stopped) = stopped {
                 stopped.shutdown().await;
             }
+            lock(&host.unopened).insert((group, id));
             let stores = groups.open(group, id).await.map_err(failed)?;
             lock(&host.stored).insert(group, Stored::Node(id));
+            host.forget_unopened(group);
             let context = HostContext { id, group, host_state: host.state.clone() };
             let shared = host.workers.start(context, config, start, &*network, stores).await;
             shared.map(|shared| Raft::new(shared, host.binding.clone())).map_err(OpenError::Start)

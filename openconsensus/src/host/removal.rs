@@ -14,15 +14,19 @@ use crate::raft::Raft;
 use crate::sync::lock;
 use crate::types::{ClusterId, GroupId, Term, TypeConfig};
 
-use super::{Host, Inner, Stored};
+use super::{Host, Inner, Stored, add_waiter};
 
 impl<C: TypeConfig> Host<C> {
     /// Stops node `id` and deletes the local stores of `group`. Does nothing if they belong to another node, running or not.
     ///
+    /// The host knows the owner of stores that it has found at its start, or has tried to [open](Self::open). It leaves any others
+    /// alone, such as those that a restore is filling.
+    ///
     /// **It does not check the membership**, so that it can also delete a whole group. Otherwise call it only once a node of the group
     /// reports the removal as [committed](crate::RaftMetrics::is_removed), as [`drain`](Self::drain) does.
     ///
-    /// If it is cancelled before the node has stopped, the stores are kept. A deletion that has begun runs to its end.
+    /// It waits for store calls in flight, and logs `raft.host.waiting` after the stall timeout. If it is cancelled before the node
+    /// has stopped, the stores are kept. A deletion that has begun runs to its end.
     ///
     /// It also deletes the stores if it is called after a completed [`shutdown`](Self::shutdown). The caller must then
     /// ensure that no other host is using them.
@@ -31,7 +35,7 @@ impl<C: TypeConfig> Host<C> {
     ///
     /// The stores could not be deleted, or a shutdown interrupted the call. Retry.
     pub async fn remove(&self, group: GroupId, id: C::NodeId) -> io::Result<()> {
-        self.remove_stored(group, Some(id)).await
+        self.inner.waiting.for_stores("remove", group, self.remove_stored(group, Some(id))).await
     }
 
     /// Without an `id`, it only waits for concurrent calls, and finishes an interrupted removal.
@@ -51,7 +55,7 @@ impl<C: TypeConfig> Host<C> {
         let should_delete = match lock(&self.inner.stored).get(&group) {
             Some(Stored::Node(present)) => id == Some(*present),
             Some(Stored::PartlyRemoved) => true,
-            None => id.is_some(),
+            None => id.is_some_and(|id| lock(&self.inner.unopened).contains(&(group, id))),
         };
         if !should_delete {
             return Ok(());
@@ -73,7 +77,7 @@ impl<C: TypeConfig> Host<C> {
             if reply.is_canceled() {
                 held.host.nodes_mut().extend(raft.map(|raft| (group, raft)));
             } else if let Some(raft) = raft.filter(|raft| !is_deletable(&raft.metrics().latest())) {
-                held.reopen(raft.id());
+                held.reopen(raft);
                 drop(
                     reply.send(Err(io::Error::other("a leader is adding the node again; drain again later"))),
                 );
@@ -94,7 +98,7 @@ impl<C: TypeConfig> Host<C> {
         raft.shutdown().await;
         // Check again: only the final metrics prove that it has acknowledged nothing.
         if !is_unused(&raft, inviter) {
-            held.reopen(id);
+            held.reopen(raft);
         } else if let Err(error) = held.delete().await {
             tracing::warn!(
                 name: "raft.host.no_room", host = %self.id(), group, node = %id, %error,
@@ -146,15 +150,20 @@ impl<C: TypeConfig> Inner<C> {
                     free.insert(Vec::new());
                     return Held { host: self.clone(), group, is_reopening: false };
                 }
-                Entry::Occupied(mut busy) => {
-                    let (waiter, released) = oneshot::channel();
-                    busy.get_mut().push(waiter);
-                    released
-                }
+                Entry::Occupied(mut busy) => add_waiter(busy.get_mut()),
             };
             // The result is that of another caller's open.
             let _ = released.await;
         }
+    }
+
+    /// Waits until no call is opening or removing the group.
+    pub(super) async fn released(self: &Arc<Self>, group: GroupId) {
+        drop(self.hold(group).await);
+    }
+
+    pub(super) fn forget_unopened(&self, group: GroupId) {
+        lock(&self.unopened).retain(|(other, _)| *other != group);
     }
 }
 
@@ -174,11 +183,14 @@ impl<C: TypeConfig> Held<C> {
         deleted.map_err(|panic| io::Error::other(format!("panicked: {}", panic_text(&*panic))))??;
         lock(&host.stored).remove(&group);
         lock(&host.blocked).remove(&group);
+        host.forget_unopened(group);
         Ok(())
     }
 
-    /// Restarts node `id` before any other call can delete it.
-    fn reopen(mut self, id: C::NodeId) {
+    /// Restarts the stopped node before any other call can delete it.
+    fn reopen(mut self, stopped: Raft<C>) {
+        let id = stopped.id();
+        self.host.nodes_mut().insert(self.group, stopped);
         self.is_reopening = true;
         self.host.opener.open(self.host.clone(), self.group, id);
     }

@@ -20,6 +20,8 @@ impl<C: TypeConfig> AppliedState<C> {
     /// so log ids stored in the state stay valid. The counterpart of `leader`, a voter of the parent group, leads
     /// without an election. Put the proposing node's id in the command for this.
     ///
+    /// Each node creates only the counterpart of its own id. Follow [the whole recipe](crate::guide::groups#splitting-a-group).
+    ///
     /// Before a new node is [opened](crate::Groups::open), its state machine must hold this state and
     /// [`begin_split_off`] must have initialized its log. One that stores sessions also needs
     /// [`ApplyBatch::split_off_rows`].

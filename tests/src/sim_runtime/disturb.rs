@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openconsensus::{AsyncRuntime, GroupId, MaybeSend, MaybeSync, Membership, MembershipChange, TypeConfig};
@@ -241,6 +242,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
 
     /// Sends a random membership change to a random node, which need not be the leader.
     fn change_membership(&mut self, group: &SimGroup<C, S>, host: u64) {
+        group.observed.has_random_changes.store(true, Ordering::SeqCst);
         let open = self.changes.entry(group.id()).or_default().clone();
         let is_many = self.hosts.shared.program.has_many_groups();
         if is_many && 2 < Arc::strong_count(&open) {

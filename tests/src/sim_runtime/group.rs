@@ -49,6 +49,8 @@ pub(super) struct Observed<C: TypeConfig> {
     /// Whether [`SimHosts::operate`] manages the group. It then shuts nodes down, and deleting a [needed](Self::needs) replica is a
     /// violation. Otherwise the application may be deleting the whole group.
     pub(super) is_operated: Arc<AtomicBool>,
+    /// Whether [`SimHosts::disturb`] has requested a membership change, which may cancel a replacement.
+    pub(super) has_random_changes: Arc<AtomicBool>,
     /// The id of the latest node on each host, and whether its stores still exist.
     ids: Arc<Mutex<BTreeMap<u64, (u64, bool)>>>,
 }
@@ -63,8 +65,8 @@ pub(super) struct Node<C: TypeConfig, S> {
 
 impl<C: TypeConfig> Default for Observed<C> {
     fn default() -> Self {
-        let (oracle, logs, uses, is_operated, ids) = Default::default();
-        Self { oracle, logs, uses, is_operated, ids }
+        let (oracle, logs, uses, is_operated, has_random_changes, ids) = Default::default();
+        Self { oracle, logs, uses, is_operated, has_random_changes, ids }
     }
 }
 

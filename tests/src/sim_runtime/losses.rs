@@ -61,6 +61,17 @@ impl<C: TypeConfig<NodeId = u64>> Logs<C> {
         found
     }
 
+    /// The memberships that have been applied, oldest first.
+    pub(super) fn applied_memberships(&self, oracle: &Oracle) -> Vec<Membership<C>> {
+        let is_applied = |log_id: &LogId| oracle.applied_at(log_id.index) == Some(*log_id);
+        self.lock()
+            .memberships
+            .iter()
+            .filter(|(log_id, _)| is_applied(log_id))
+            .map(|(_, it)| it.clone())
+            .collect()
+    }
+
     /// Whether a quorum has appended a membership that removes `node`, as it must have before that is committed.
     pub(super) fn has_replicated_removal(&self, node: u64) -> bool {
         let observed = self.lock();

@@ -231,8 +231,7 @@ where
     fn start(&self, start: Start<C>) -> (G, BoxFuture<'static, Result<Process<C>, StartError>>) {
         let Start { id, runtime, config, network, disks, groups } = start;
         let stores = (self.open)(id);
-        let watched =
-            ObservedGroups { host: id, inner: stores.clone(), disks, groups, runtime: runtime.clone() };
+        let watched = ObservedGroups::new(id, stores.clone(), disks, groups, runtime.clone());
         let options = HostOptions::default().workers(runtime.generator().usize(1..=3));
         let start = async move {
             Host::start_with(id, config, runtime, network, watched, options).await.map(Process::Host)
@@ -255,11 +254,25 @@ where
 
 /// Wraps a host's stores with fault injection and the oracles.
 pub(super) struct ObservedGroups<C: TypeConfig, G> {
-    pub(super) host: u64,
-    pub(super) inner: G,
-    pub(super) disks: Disks,
-    pub(super) groups: hosts::Groups<C>,
-    pub(super) runtime: SimRuntime,
+    host: u64,
+    inner: G,
+    disks: Disks,
+    groups: hosts::Groups<C>,
+    runtime: SimRuntime,
+    /// The groups that this process has been told of or has tried to open, and has not deleted since.
+    known: Mutex<BTreeSet<GroupId>>,
+}
+
+impl<C: TypeConfig, G> ObservedGroups<C, G> {
+    pub(super) fn new(
+        host: u64,
+        inner: G,
+        disks: Disks,
+        groups: hosts::Groups<C>,
+        runtime: SimRuntime,
+    ) -> Self {
+        Self { host, inner, disks, groups, runtime, known: Mutex::default() }
+    }
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -274,10 +287,13 @@ where
     type StateMachine = ObservedStateMachine<FaultyStateMachine<G::StateMachine>>;
 
     async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
-        self.inner.load().await
+        let listed = self.inner.load().await?;
+        lock(&self.known).extend(listed.iter().map(|(group, _)| *group));
+        Ok(listed)
     }
 
     async fn open(&self, group: GroupId, id: u64) -> io::Result<(Self::Log, Self::StateMachine)> {
+        lock(&self.known).insert(group);
         let (log, machine) = self.inner.open(group, id).await?;
         let observed = lock(&self.groups).entry(group).or_default().clone();
         observed.on_opened(id);
@@ -289,20 +305,28 @@ where
         let _in_use = observed.use_stores(self.host, "deleted");
         // Record this before deleting anything, so that the simulation never reopens the node.
         observed.on_deleted(self.host);
-        if !observed.is_operated.load(Ordering::SeqCst) {
-            return self.inner.remove(group).await;
+        if !lock(&self.known).contains(&group) {
+            observed.oracle.report(format!("host {} deletes stores whose node it does not know", self.host));
         }
-        if let Some(node) = observed.last_on(self.host).filter(|node| observed.needs(*node)) {
+        let is_operated = observed.is_operated.load(Ordering::SeqCst);
+        if let Some(node) = observed.last_on(self.host).filter(|node| is_operated && observed.needs(*node)) {
             observed.oracle.report(format!("node {node} is deleted, but its removal is not committed"));
         }
         let removed = self.inner.remove(group).await;
-        // Gives other calls time to overlap the deletion.
-        self.runtime.let_pass(POLL_INTERVAL).await;
+        if removed.is_ok() {
+            lock(&self.known).remove(&group);
+        }
+        if is_operated {
+            // Gives other calls time to overlap the deletion.
+            self.runtime.let_pass(POLL_INTERVAL).await;
+        }
         removed
     }
 
     async fn unfinished_removals(&self) -> io::Result<Vec<GroupId>> {
-        self.inner.unfinished_removals().await
+        let listed = self.inner.unfinished_removals().await?;
+        lock(&self.known).extend(&listed);
+        Ok(listed)
     }
 
     fn invited(&self, group: GroupId, id: u64) -> bool {

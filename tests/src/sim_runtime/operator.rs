@@ -16,15 +16,22 @@ use super::group::SimGroup;
 use super::hosts::SimHosts;
 use super::program::Process;
 
-/// The timeout of the calls that take one.
+/// The timeout of a drain, unless it is zero.
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a drain that leaves groups behind is called in a row.
+const DRAINS_MAX: usize = 3;
+
+/// How often the operator checks whether a host has restarted.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimHosts<C, S> {
     /// Drains hosts, adds learners, and stops, reopens and removes nodes, for `duration` of virtual time. Each call is cancelled at a
-    /// random point and repeated, also concurrently. Run it together with [`disturb`](Self::disturb), then [`repair`](Self::repair).
+    /// random point and repeated, also concurrently, after a timeout, and after a crash of its host. Run it together with
+    /// [`disturb`](Self::disturb), then [`repair`](Self::repair).
     ///
-    /// From now on, [`check`](Self::check) also reports a replica that is deleted before its removal is committed. Delete whole groups
-    /// only with [`end`](Self::end).
+    /// From now on, [`check`](Self::check) also reports a replica that is deleted before its removal is committed, and a drain that
+    /// turns a replacement into a removal. Delete whole groups only with [`end`](Self::end).
     pub async fn operate(&self, duration: Duration) {
         self.shared.repeats_shutdowns.store(true, Ordering::SeqCst);
         self.groups().iter().for_each(|group| group.observed.is_operated.store(true, Ordering::SeqCst));
@@ -40,33 +47,57 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             };
             select(pin!(running), pin!(world.let_pass(Duration::from_millis(random.u64(1..300))))).await;
         }
+        self.groups().iter().for_each(SimGroup::check_replacements);
     }
 
+    /// Makes one kind of call on host `id`. If the host crashes meanwhile, it repeats the call after the restart.
     async fn operate_host(&self, id: u64) {
-        let Some(running) = self.running_host(id) else { return };
-        let Process::Host(host) = running.process else { return };
-        let mut call = pin!(async {
-            let groups = self.groups();
-            match self.world().random() % 6 {
-                0 => cancel_and_repeat(self.world(), || self.drain(&host)).await,
-                1 => cancel_and_repeat(self.world(), || async { drop(host.hand_over(2).await) }).await,
-                _ if groups.is_empty() => {}
-                _ => groups[self.world().random() as usize % groups.len()].operate_node(&host).await,
+        let (world, groups) = (self.world(), self.groups());
+        let group = groups.get(world.random() as usize % groups.len().max(1));
+        let (kind, node_kind) = (world.random() % 6, world.random() % 4);
+        let Some(mut running) = self.running_host(id) else { return };
+        while let Process::Host(host) = running.process {
+            let mut call = pin!(async {
+                match (kind, group) {
+                    (0, _) => cancel_and_repeat(world, || self.drain_repeatedly(&host)).await,
+                    (1, _) => cancel_and_repeat(world, || async { drop(host.hand_over(2).await) }).await,
+                    (_, Some(group)) => group.operate_node(&host, node_kind).await,
+                    (_, None) => {}
+                }
+            });
+            // The caller dies with its process.
+            let is_killed = || running.runtime.is_killed();
+            poll_fn(|cx| if is_killed() { Poll::Ready(()) } else { call.as_mut().poll(cx) }).await;
+            if !is_killed() {
+                return;
             }
-        });
-        // The caller dies with its process.
-        poll_fn(|cx| if running.runtime.is_killed() { Poll::Ready(()) } else { call.as_mut().poll(cx) })
-            .await;
+            running = loop {
+                world.let_pass(POLL_INTERVAL).await;
+                if let Some(running) = self.running_host(id) {
+                    break running;
+                }
+            };
+        }
     }
 
-    async fn drain(&self, host: &Host<C>) {
+    async fn drain_repeatedly(&self, host: &Host<C>) {
+        for _ in 0..DRAINS_MAX {
+            if self.drain(host).await {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether the host is empty.
+    async fn drain(&self, host: &Host<C>) -> bool {
         self.world().note(format_args!("n{} is drained", host.id()));
         let stored = |group: &SimGroup<C, S>| Some((group.clone(), group.observed.stored_on(host.id())?));
         let before: Vec<_> = self.groups().iter().filter_map(stored).collect();
         let successor = |group: GroupId, membership: &Membership<C>| {
             self.group(group).newcomer(membership).filter(|_| !self.world().random().is_multiple_of(3))
         };
-        let left = host.drain(4, TIMEOUT, successor).await;
+        let timeout = TIMEOUT * (self.world().random() % 2) as u32;
+        let left = host.drain(4, timeout, successor).await;
         for (group, node) in before {
             if !left.contains_key(&group.id()) && group.observed.needs(node) {
                 group
@@ -75,20 +106,22 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
                     .report(format!("a drain has reported success, but node {node} is a member"));
             }
         }
+        left.is_empty()
     }
 }
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimGroup<C, S> {
-    async fn operate_node(&self, host: &Host<C>) {
+    async fn operate_node(&self, host: &Host<C>, kind: u64) {
         let (world, group) = (self.world(), self.id());
-        let Some(raft) = host.get(group) else { return };
-        let id = raft.id();
-        let membership = raft.metrics().latest().membership.membership.clone();
+        // Its stores may have been deleted long ago.
+        let Some(id) = self.observed.last_on(host.id()) else { return };
         if self.observed.logs.has_replicated_removal(id) && !self.observed.may_be_member(id) {
             self.observed.on_deleted(host.id());
             return cancel_and_repeat(world, || async { drop(host.remove(group, id).await) }).await;
         }
-        match (world.random() % 4, self.newcomer(&membership)) {
+        let Some(raft) = host.get(group).filter(|raft| raft.id() == id) else { return };
+        let membership = raft.metrics().latest().membership.membership.clone();
+        match (kind, self.newcomer(&membership)) {
             (0 | 1, Some((new, node))) => {
                 let add = || async { drop(raft.add_learner(new, node.clone(), None).await) };
                 cancel_and_repeat(world, add).await;
@@ -102,6 +135,22 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
                     }
                 };
                 cancel_and_repeat(world, reopen).await;
+            }
+        }
+    }
+
+    /// While a replacement is pending, no call of the operator may cost the group a voter.
+    fn check_replacements(&self) {
+        if self.observed.has_random_changes.load(Ordering::SeqCst) {
+            return;
+        }
+        for pair in self.observed.logs.applied_memberships(&self.observed.oracle).windows(2) {
+            let [before, after] = [&pair[0], &pair[1]];
+            let target = if after.goal().is_empty() { after.voters() } else { after.goal() };
+            if target.len() < before.goal().len().min(before.voters().len()) {
+                self.observed
+                    .oracle
+                    .report(format!("a replacement has shrunk the group: {before}, then {after}"));
             }
         }
     }

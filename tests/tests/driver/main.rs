@@ -14,6 +14,7 @@ mod liveness;
 mod lost_disks;
 mod many_groups;
 mod sessions;
+mod splitting;
 mod verdicts;
 mod witnesses;
 mod zones;

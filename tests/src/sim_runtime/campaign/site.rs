@@ -85,8 +85,7 @@ impl Program<RankedKv, Stores> for Site {
     ) -> (Stores, BoxFuture<'static, Result<Process<RankedKv>, StartError>>) {
         let Start { id, runtime, config, network, disks, groups } = start;
         let stores = Stores { site: self.clone(), host: id, readers: Arc::default() };
-        let watched =
-            ObservedGroups { host: id, inner: stores.clone(), disks, groups, runtime: runtime.clone() };
+        let watched = ObservedGroups::new(id, stores.clone(), disks, groups, runtime.clone());
         let links = Filtered {
             host: id,
             inner: network,

@@ -50,6 +50,8 @@ pub struct Contents<W: App> {
     pub device: Device,
     /// New replicas call it with the schema of their build, before they apply entries.
     pub on_apply: Option<OnApply<W>>,
+    /// Whether `Groups::open` fails, after it has created the stores.
+    pub interrupts_opens: bool,
     pub interrupts_removals: bool,
     pub removal_time: Duration,
 }
@@ -107,6 +109,9 @@ impl<W: App, C: App<Command = W::Command>> Groups<C> for Disk<W> {
 
     async fn open(&self, group: GroupId, id: u64) -> io::Result<(Self::Log, Self::StateMachine)> {
         let (replica, observed) = (self.replica(group, id), self.oracles.of(group));
+        if self.lock().interrupts_opens {
+            return Err(io::Error::other("injected failure"));
+        }
         let in_use = observed.use_stores(self.machine, "opened");
         let log =
             Log { inner: replica.log, device: replica.count.device.clone(), _in_use: Some(in_use.clone()) };
@@ -179,6 +184,8 @@ pub struct Count<W: App> {
     /// How long `current_snapshot` takes, and the clock for that.
     pub open_time: Arc<Mutex<Option<(Duration, AnyRuntime)>>>,
     pub panics_at_start: bool,
+    /// How long `applied_state` takes, and the clock for that.
+    pub start_time: Option<(Duration, AnyRuntime)>,
     /// The seconds that `apply` takes for each byte of its commands, and the clock for that.
     pub byte_seconds: Arc<Mutex<Option<(f64, AnyRuntime)>>>,
 }
@@ -206,6 +213,9 @@ impl<W: App> Count<W> {
 impl<W: App, C: App<Command = W::Command>> RaftStateMachine<C> for Count<W> {
     async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
         assert!(!self.panics_at_start, "injected panic");
+        if let Some((time, world)) = &self.start_time {
+            world.let_pass(*time).await;
+        }
         Ok(W::convert(self.state().applied))
     }
 
