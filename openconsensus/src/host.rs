@@ -157,23 +157,13 @@ impl<C: TypeConfig> Host<C> {
         let config = config.validate()?.with_options(options.nodes);
         let binding = Binding::current();
         let runtime = binding.bind(runtime);
-        let failed =
-            |error| StartError::LogStorage(AnyError::new(&error).add_context(|| "listing the groups"));
         let waiting = Waiting::new(id, Arc::new(runtime.clone()), config.stall_timeout());
-        let listing =
-            waiting.warn_if_slow("start", groups.load(), || "`Groups::load` has not returned".into());
-        let listed = listing.await.map_err(failed)?;
-        crate::storage::owner::check_host::<C>(id, listed.iter().map(|(_, node)| *node))?;
+        let cause = || "`Groups::load` or `Groups::unfinished_removals` has not returned".into();
+        let stored = waiting.warn_if_slow("start", list_stored(id, &groups), cause).await?;
         crate::storage::owner::warn_of_mismatches(
             id,
             &[("stores", groups.owner()), ("network", network.owner())],
         );
-        let mut stored: BTreeMap<_, _> =
-            listed.into_iter().map(|(group, id)| (group, Stored::Node(id))).collect();
-        let cause = || "`Groups::unfinished_removals` has not returned".into();
-        let unfinished =
-            waiting.warn_if_slow("start", groups.unfinished_removals(), cause).await.map_err(failed)?;
-        stored.extend(unfinished.into_iter().map(|group| (group, Stored::PartlyRemoved)));
         let timeout = Duration::from_millis(config.election_timeout_ms);
         let longest = Duration::from_millis(config.election_timeout_ms_max());
         let interval = Duration::from_millis(config.heartbeat_interval_ms());
@@ -411,6 +401,21 @@ impl<C: TypeConfig> Inner<C> {
             let _ = waiter.send(result.clone());
         }
     }
+}
+
+/// What each group has on the disk of host `id`.
+async fn list_stored<C: TypeConfig>(
+    id: C::NodeId,
+    groups: &impl Groups<C>,
+) -> Result<BTreeMap<GroupId, Stored<C>>, StartError> {
+    let failed = |error| StartError::LogStorage(AnyError::new(&error).add_context(|| "listing the groups"));
+    let listed = groups.load().await.map_err(failed)?;
+    crate::storage::owner::check_host::<C>(id, listed.iter().map(|(_, node)| *node))?;
+    let mut stored: BTreeMap<_, _> =
+        listed.into_iter().map(|(group, id)| (group, Stored::Node(id))).collect();
+    let unfinished = groups.unfinished_removals().await.map_err(failed)?;
+    stored.extend(unfinished.into_iter().map(|group| (group, Stored::PartlyRemoved)));
+    Ok(stored)
 }
 
 /// Also forgets cancelled callers, which would pile up while a store hangs.

@@ -77,6 +77,7 @@ impl<C: TypeConfig, S: Fn(GroupId, &Membership<C>) -> Option<Successor<C>>> Drai
     async fn run(&self, at_once: usize) -> BTreeMap<GroupId, AnyError> {
         // Ignore failed transfers: a group that this host still leads is moved anyway.
         self.host.hand_over(at_once).await;
+        #[allow(clippy::async_yields_async, reason = "the second buffer awaits what is left")]
         let move_group = |group: GroupId| async move {
             lock(&self.unfinished).insert(group);
             let proof = self.leave_group(group).await;
