@@ -15,6 +15,7 @@ mod liveness;
 mod lost_disks;
 mod many_groups;
 mod sessions;
+mod splitting;
 mod verdicts;
 mod waits;
 mod witnesses;
