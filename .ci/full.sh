@@ -3,7 +3,7 @@
 # These leave much of the CPU idle.
 readonly FULL_WAITING_GATES=(nemesis python_clients systemd kubernetes processes ignored)
 # These run beside the waiting gates at a low priority, so they must not build in target/debug.
-readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked package licences workflows)
+readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked minimum package licences workflows)
 # These run last, because they would starve a gate of low priority until it times out.
 readonly FULL_BUSY_GATES=(samples opt_in shards liveness scorecard_full slow_targets upgrade clusters benchmarks rocksdb lmdb single_threaded model simulation fresh demo breaks)
 
@@ -336,6 +336,12 @@ gate_unlocked() { # The workspace builds without Cargo.lock, with the newest dep
   seed_target target/unlocked
   cd "$tree"
   cargo build --workspace --lib --examples --target-dir ..
+}
+
+gate_minimum() { # The published crates compile with the oldest version that they allow of each direct dependency.
+  python3 .ci/minimum_versions.py target/minimum
+  need_rocksdb
+  cargo check --locked --manifest-path target/minimum/Cargo.toml
 }
 
 check_markdown_links() {

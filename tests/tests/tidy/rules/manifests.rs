@@ -101,40 +101,6 @@ fn every_crate_inherits_workspace_settings() {
     check(rule, &[(path, &file(path).text.replace("license.workspace = true", "license = 'MIT'"))], &[]);
 }
 
-/// A lower minimum would allow versions that no build has checked.
-#[test]
-fn the_minimum_version_of_each_dependency_is_the_locked_one() {
-    const TABLES: &[&str] =
-        &["dependencies", "dev-dependencies", "build-dependencies", "workspace.dependencies"];
-    fn locked_versions(name: &str) -> Vec<&'static str> {
-        let packages = file("Cargo.lock").manifest["package"].as_array().unwrap();
-        let named = packages.iter().filter(|package| package["name"].as_str() == Some(name));
-        named.filter_map(|package| package["version"].as_str()?.split('+').next()).collect()
-    }
-    fn rule(source: &Source, found: &mut Findings) {
-        let members = file("Cargo.toml").manifest["workspace"]["members"].as_array().unwrap();
-        let directory = source.path.strip_suffix("/Cargo.toml");
-        if directory.is_some_and(|directory| !members.contains(&directory.into())) {
-            return;
-        }
-        for (key, dependency) in dependencies(&source.manifest, TABLES) {
-            let Some(version) = dependency.get("version").unwrap_or(dependency).as_str() else { continue };
-            let locked = locked_versions(package(key, dependency));
-            if !locked.is_empty() && !locked.contains(&version.trim_start_matches('=')) {
-                found.add(1, format!("`{key}` requires {version}, but Cargo.lock has {locked:?}"));
-            }
-        }
-    }
-    check(
-        rule,
-        &[
-            ("Cargo.toml", "[workspace.dependencies]\nbytes = '1'\n"),
-            ("memstore/Cargo.toml", "[dev-dependencies]\na = { package = 'bytes', version = '1' }\n"),
-        ],
-        &[("tests/bench/versus/Cargo.toml", "[dependencies]\nbytes = '1'\n")],
-    );
-}
-
 /// With different profiles, the dependencies that both workspaces share are compiled twice.
 #[test]
 fn the_workspace_of_the_peers_is_built_like_this_one() {
