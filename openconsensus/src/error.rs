@@ -109,6 +109,16 @@ pub enum StartError {
     /// The stores or the network belong to another node or host. The data is intact: correct the id or the data directory.
     #[error("{0}: the data is intact; use the same id for the node, its stores and its network")]
     WrongId(String),
+    /// The log is empty, and the state machine has data that no cluster of this library wrote. The data is intact.
+    #[error(
+        "the state machine has data up to entry {applied}, which has not been imported: call `import_cluster` on one node. \
+         If another node has imported it, start this one with an empty state machine"
+    )]
+    #[non_exhaustive]
+    NotImported {
+        /// The last applied entry that the state machine reports.
+        applied: LogId,
+    },
 }
 
 /// An error from [`Host::open`](crate::Host::open). Other groups are unaffected.

@@ -60,10 +60,7 @@ where
         && let Some(contradiction) = state.stale_hard_state(applied.last_applied)
     {
         if is_new && applied.membership.membership.is_empty() {
-            return Err(StartError::Damaged(format!(
-                "{contradiction}. No cluster of this library wrote this state. If another node has imported it, \
-                 start this one empty; otherwise call `import_cluster` on one node"
-            )));
+            return Err(StartError::NotImported { applied: applied.last_applied });
         }
         return Err(corruption(contradiction));
     }
