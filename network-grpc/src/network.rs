@@ -32,6 +32,8 @@ use crate::wire::handshake::LocalNode;
 /// The sending side of the transport. [`service`](Self::service) creates the receiving side. Cheap to clone. Clones
 /// share the connections, which close when the last clone and the last [`GrpcService`] are dropped.
 ///
+/// Create one with [`with_codec`](Self::with_codec).
+///
 /// There are two connections to each peer, opened on demand: one for appends, and one for all other messages. A
 /// snapshot transfer opens a third.
 pub struct GrpcNetwork<C: TypeConfig, K = PostcardCodec> {
@@ -69,7 +71,7 @@ pub enum NewNetworkError {
     #[error("the id of this node cannot be encoded: {0}")]
     Codec(#[from] CodecError),
     /// The constructor was called outside a tokio runtime.
-    #[error("GrpcNetwork::new must be called inside a tokio runtime, or through with_tokio")]
+    #[error("a GrpcNetwork must be created inside a tokio runtime, or through with_tokio")]
     NoRuntime,
     /// Never returned: the constructor takes no address.
     #[deprecated(note = "the constructor takes no address")]
@@ -77,7 +79,12 @@ pub enum NewNetworkError {
     Address(#[from] AddressError),
 }
 
-impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
+impl<C, K> GrpcNetwork<C, K>
+where
+    C: TypeConfig,
+    // The compiler quotes the next line if it cannot infer the codec.
+    K: EntryCodec<C>, // Name the codec: `GrpcNetwork::with_codec(config, id, MessagePackCodec)`.
+{
     /// Creates the network of node `id`, with the codec of its stores: `MessagePackCodec` for a new application.
     ///
     /// Its tasks run on the current tokio runtime. On another runtime, call it through
@@ -90,7 +97,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcNetwork<C, K> {
         Self::new(config, id)
     }
 
-    /// Like [`with_codec`](Self::with_codec), but only the type names the codec. `GrpcNetwork<C>` uses postcard.
+    /// Like [`with_codec`](Self::with_codec), but only the type names the codec. `GrpcNetwork::<C>::new` uses postcard.
+    /// Without any type arguments, the compiler usually cannot infer the codec, and asks for type annotations.
     ///
     /// # Errors
     ///
