@@ -25,6 +25,7 @@ pub(crate) use recovery::repair;
 pub(crate) use start::{Workers, start_standalone};
 pub(crate) use state::event::{CompareCall, Event, Reader, Recall, Request, SchemaQuery, Schemas};
 pub(crate) use state::leadership::{Current, Leadership};
+pub(crate) use state::panic_streak::PanicStreak;
 pub(crate) use state::published::Published;
 pub(crate) use state::shared::Shared;
 pub(crate) use write::queue::{EnqueueError, EnqueueMode, write_bytes};

@@ -23,7 +23,8 @@ use crate::types::{Schema, TypeConfig};
 /// [`Raft::receive_snapshot`](crate::Raft::receive_snapshot). Report unreachable peers with
 /// [`Raft::report_unreachable`](crate::Raft::report_unreachable).
 ///
-/// Once the node runs, a panic in a method or future of the network fails only that call, and is logged.
+/// Once the node runs, a panic in a method or future of the network fails only that call, and is logged. If [every call
+/// panics](crate::guide::network#panics), the node stops.
 ///
 /// See [the guide](crate::guide::network).
 pub trait RaftNetwork<C: TypeConfig>: MaybeSend + MaybeSync + 'static {

@@ -145,7 +145,7 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().clock.clone()
     }
 
-    fn shared(&self) -> &Arc<Shared<C>> {
+    pub(crate) fn shared(&self) -> &Arc<Shared<C>> {
         &self.node.shared
     }
 

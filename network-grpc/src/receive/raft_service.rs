@@ -128,7 +128,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
         let of_this_cluster = hello.as_ref().filter(|hello| hello.cluster == shared.local.config.cluster);
         let recipient = of_this_cluster.map(|hello| hello.recipient_id.clone());
         let handshake = || {
-            let id = shared.local.check::<K>(hello, metadata, connection)?;
+            let id = shared.local.check::<K>(hello, metadata, connection).map_err(|status| {
+                let wrong_id = |wanted| self.inner.receiver().ok()?.wrong_network_id(shared.local.id, wanted);
+                recipient.as_deref().and_then(wrong_id).map_or(status, Status::failed_precondition)
+            })?;
             let checked = self.check.as_ref().map_or(Ok(()), |check| check(connection, id));
             checked.map_err(|reason| {
                 Status::unauthenticated(format!("node {} rejects node {id}: {reason}", shared.local.id))

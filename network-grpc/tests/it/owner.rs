@@ -1,11 +1,13 @@
 //! A node that is started on the network of another node id.
 
+use std::collections::BTreeMap;
+
 use openconsensus::{
     Config, Entry, Host, LogId, Membership, Payload, Raft, RaftLogStorage, StartError, TokioRuntime,
 };
 use openconsensus_memstore::kv::Kv;
 use openconsensus_memstore::{KvDisk, MemGroups, MemLog, MemStateMachine};
-use openconsensus_network_grpc::GrpcNetwork;
+use openconsensus_network_grpc::{GrpcNetwork, GrpcServer};
 
 use crate::common::config;
 
@@ -38,6 +40,23 @@ async fn mismatched_network_id_is_rejected_if_node_has_peers() {
     let error = start(2).await.unwrap_err();
     assert!(matches!(error, StartError::WrongId(_)), "{error}");
     assert!(error.to_string().contains("node 1 was given the network of node 2"), "{error}");
+}
+
+#[tokio::test]
+async fn bootstrap_names_the_network_that_was_given_the_wrong_id() {
+    let (mut nodes, mut addresses) = (Vec::new(), BTreeMap::new());
+    for id in 1..=2 {
+        let network = GrpcNetwork::<Kv>::new(config(), 1).unwrap();
+        let (log, machine) = (MemLog::new(), MemStateMachine::volatile(&KvDisk::new()));
+        let raft =
+            Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, machine).await.unwrap();
+        let server = GrpcServer::bind("127.0.0.1:0").await.unwrap();
+        addresses.insert(id, server.local_addr().to_string());
+        nodes.push((raft.clone(), server.serve(network.service(raft), None)));
+    }
+    let error = nodes[0].0.initialize(addresses).await.unwrap_err().to_string();
+    assert!(error.contains("node 2 is at this address, but was given the network of node 1"), "{error}");
+    assert!(!error.contains("correct the address"), "{error}");
 }
 
 #[tokio::test]

@@ -9,9 +9,11 @@ use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
 use crate::driver::state::event::Event;
+use crate::driver::state::panic_streak::PanicStreak;
 use crate::driver::state::task::guarded;
 use crate::driver::stores::offload::Yields;
 use crate::engine::Effects;
+use crate::error::Fatal;
 use crate::monitoring::metrics::{Histograms, Recorder};
 use crate::sync::Latest;
 use crate::types::prefetch::Gradual;
@@ -34,6 +36,7 @@ pub(crate) struct Round<C: TypeConfig> {
     pub(crate) clock_jumps: u64,
     pub(crate) environment: Box<dyn Environment<C>>,
     pub(crate) outbox: Outbox<C>,
+    pub(crate) panics: PanicStreak,
     pub(crate) effects: Effects<C>,
     pub(crate) events: Vec<Event<C>>,
     pub(crate) times: Recorder,
@@ -60,6 +63,7 @@ impl<C: TypeConfig> Round<C> {
             clock_jumps: 0,
             environment,
             outbox: Outbox::default(),
+            panics: PanicStreak::default(),
             effects: Effects::default(),
             events: Vec::new(),
             times: Recorder::default(),
@@ -95,13 +99,17 @@ impl<C: TypeConfig> Round<C> {
         })
     }
 
-    /// Sends the collected messages. A panic of the network loses one batch.
-    pub(crate) fn flush(&mut self) {
-        self.outbox.flush(|peer, node, messages| {
-            if let Err(reason) = guarded(|| self.environment.send(peer, node, messages)) {
+    /// Sends the collected messages. A panic of the network loses one batch. Returns the last panic.
+    pub(crate) fn flush(&mut self) -> Option<Box<Fatal>> {
+        let mut panic = None;
+        self.outbox.flush(|peer, node, messages| match guarded(|| self.environment.send(peer, node, messages)) {
+            Ok(()) => self.panics.end(),
+            Err(reason) => {
                 tracing::error!(name: "raft.network.panicked", host = %self.id, %peer, %reason, "dropped a batch of messages");
+                panic = Some(reason);
             }
         });
+        panic
     }
 
     pub(crate) fn publish_histograms(&mut self, metrics_interval: Duration, force: bool) {

@@ -16,6 +16,7 @@ use crate::driver::state::backlog::Counted;
 use crate::driver::state::shared::{Budgets, Resources};
 use crate::driver::state::task::guarded;
 use crate::driver::stores::offload::Yields;
+use crate::error::Fatal;
 use crate::message::Message;
 use crate::network::RaftNetwork;
 use crate::runtime::AsyncRuntime;
@@ -136,7 +137,9 @@ impl<C: TypeConfig> Worker<C> {
             if self.slots.due() == 0 {
                 self.counted.clear();
             }
-            self.round.flush();
+            if let Some(Fatal::Panicked(reason)) = self.round.flush().as_deref() {
+                self.round.panics.extend(self.round.now, reason, self.slots.nodes());
+            }
         }
         if !self.try_park(has_worked, cx) {
             cx.waker().wake_by_ref();

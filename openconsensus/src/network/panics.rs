@@ -15,6 +15,15 @@ use crate::runtime::{BoxFuture, MaybeSend};
 
 use super::NetworkError;
 
+/// How the text of the error begins.
+const PANICKED: &str = "the transport has panicked: ";
+
+/// The text of the panic, if one has caused `error`.
+pub(crate) fn panic_in(error: &NetworkError) -> Option<String> {
+    let NetworkError::Unreachable(cause) = error else { return None };
+    cause.to_string().strip_prefix(PANICKED).map(str::to_owned)
+}
+
 /// Makes a synchronous call that concerns `peer`.
 #[inline]
 pub(crate) fn contain<T>(peer: impl Display, call: impl FnOnce() -> T) -> Result<T, NetworkError> {
@@ -58,5 +67,5 @@ impl<I: Display, T> Drop for Contained<'_, I, T> {
 fn report(peer: &dyn Display, panic: &dyn Any) -> NetworkError {
     let reason = panic_text(panic);
     tracing::error!(name: "raft.network.panicked", %peer, reason, "the network has panicked, which fails one call");
-    NetworkError::Unreachable(AnyError::error(format!("the transport has panicked: {reason}")))
+    NetworkError::Unreachable(AnyError::error(format!("{PANICKED}{reason}")))
 }

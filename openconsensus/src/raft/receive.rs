@@ -74,4 +74,10 @@ impl<C: TypeConfig> Raft<C> {
     pub fn report_unreachable(&self, peer: C::NodeId) {
         let _ = self.push(Event::input(Input::Unreachable { peer }));
     }
+
+    /// This node's address in its membership, or else in the latest call of `initialize`.
+    pub(crate) fn own_address(&self) -> Option<C::Node> {
+        let listed = self.metrics().latest().membership.membership.node(self.id()).cloned();
+        listed.or_else(|| lock(&self.shared().bootstrap_address).as_deref().cloned())
+    }
 }

@@ -3,6 +3,7 @@
 mod chunks;
 mod client;
 mod inbound;
+mod own_address;
 mod replies;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use anyerror::AnyError;
 use bytes::Bytes;
 
 use crate::codec::{CommandGuard, EntryCodec};
@@ -35,6 +37,7 @@ use crate::wire::byte_form::ByteForm;
 use chunks::Chunks;
 use client::Client;
 use inbound::{BATCH_BYTES_MAX, Inbound};
+use own_address::OwnAddress;
 use replies::Replies;
 use uploads::Uploads;
 use wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS, VERSION_3_IDS};
@@ -42,9 +45,9 @@ use wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS, VERSION_3_IDS};
 /// For this long after a failed heartbeat, a query of the peer's schema fails without a call.
 const DOWN_FOR: Duration = Duration::from_millis(500);
 
-/// Responses carry replies only for this long after a successful call to the caller's address. Then the replies
+/// Responses carry replies only for this long after a successful call to the caller's address in the membership. Then the replies
 /// travel as calls, until one succeeds. So a leader that its followers cannot call, and that thus serves none of
-/// their clients, loses its quorum. And a node of another cluster gets no replies for the member with its id.
+/// their clients, loses its quorum.
 const CALLABLE_ELECTION_TIMEOUTS: u32 = 3;
 
 /// Small messages wait for an earlier call for at most the election timeout divided by this, which ends before
@@ -125,6 +128,9 @@ struct Inner<C: TypeConfig, K> {
 impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
     /// The network of node or host `id`, which peers reach at `node`. It rejects peers with another `cluster`
     /// name. Its tasks run on `runtime`, and end when the last clone is dropped.
+    ///
+    /// If the address is not known yet, pass a placeholder: peers then use [the one in the
+    /// membership](crate::guide::network#a-nodes-own-address).
     pub fn new(
         runtime: impl AsyncRuntime,
         transport: impl ByteTransport<C>,
@@ -144,7 +150,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
             names: (cluster.clone().into(), C::SCHEMA.to_string().into()),
             cluster,
             id,
-            node,
+            address: OwnAddress::new(node),
             codec: PhantomData,
         });
         let lanes = Lanes::new(executor.clone(), binding, client.clone(), limits);
@@ -198,7 +204,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
             return Err(not_connected("the node has stopped"));
         }
         if let Some(reason) = self.client.objection(&header).map_err(CodecError::into_unsupported)? {
-            return Ok(Response::Refused(reason));
+            let is_misdirected =
+                |to: &_| header.cluster == self.client.cluster && *to != C::host(self.client.id);
+            let wanted = K::decode_node_id(header.to.clone()).ok().filter(is_misdirected);
+            let wrong_id = wanted.and_then(|id| receiver.wrong_network_id(self.client.id, &id.to_string()));
+            return Ok(Response::Refused(wrong_id.unwrap_or(reason)));
         }
         Ok(match request {
             Request::Schema => Response::Done(C::SCHEMA.to_string().into()),
@@ -229,13 +239,14 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
         let from = K::decode_node_id(header.from).map_err(CodecError::into_unsupported)?;
         // A slice would keep the whole request in memory.
         let node = K::decode_node(header.node.to_vec().into()).map_err(CodecError::into_unsupported)?;
+        self.client.address.on_heard(from);
         let is_version_2 = VERSION_2_NUMBERS <= position.number;
         let whole = (piece.offset == 0 && piece.is_last).then(|| piece.data.clone());
         let whole: Option<Vec<Message<C>>> = whole.map(ByteForm::from_bytes::<K>).transpose()?;
         let is_small = whole.as_ref().is_some_and(|messages| !messages.iter().any(Message::is_bulk));
         let election_timeout = receiver.election_timeout();
         let overtake_after = election_timeout.filter(|_| is_small).map(|timeout| timeout / OVERTAKE_DIVISOR);
-        let batch = match self.inbound.accept(from, node.clone(), position, piece, overtake_after).await {
+        let batch = match self.inbound.accept(from, node, position, piece, overtake_after).await {
             Ok(Some(batch)) => batch,
             Ok(None) => return Ok(if is_version_2 { Response::Stored } else { Response::Ready }),
             Err(reason) => return Ok(Response::Failed(reason)),
@@ -244,7 +255,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
         // The time ends first for heartbeats, so one heartbeat's reply is usually the only extra call.
         let callable_for = election_timeout.unwrap_or_else(default_election_timeout)
             * (CALLABLE_ELECTION_TIMEOUTS + u32::from(!is_small));
-        let awaited = if is_version_2 && self.lanes.has_reached(from, &node, callable_for) {
+        let awaited = if is_version_2 && self.lanes.has_reached(from, callable_for) {
             self.replies.expect(from, &messages, position.preceding)
         } else {
             None
@@ -289,7 +300,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftNetwork<C> for ByteNetwork<C, K> {
         let lanes = &self.inner.lanes;
         let detached =
             || client::aborted("this node is not attached to its network, so it receives no responses");
-        lanes.failure(peer).or_else(|| lanes.receiver().is_none().then(detached))
+        let silent =
+            || Some(NetworkError::Unreachable(AnyError::error(self.inner.client.address.diagnosis(peer)?)));
+        lanes.failure(peer).or_else(|| lanes.receiver().is_none().then(detached)).or_else(silent)
     }
 
     fn command_guard(&self) -> Option<CommandGuard<C>> {

@@ -8,7 +8,7 @@ use crate::host::{Host, WeakHost};
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::raft::{Raft, WeakRaft};
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
-use crate::types::TypeConfig;
+use crate::types::{GroupId, TypeConfig};
 
 /// The destination of a network's incoming traffic. Implemented by [`Raft`], [`Host`] and [`WeakRaft`], and by tests or
 /// proxies.
@@ -40,6 +40,24 @@ pub trait Receiver<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     fn has_stopped(&self) -> bool {
         false
     }
+
+    /// The nodes that this delivers to, with their groups, for the provided networks. A node without a host has group 0.
+    #[doc(hidden)]
+    fn local_nodes(&self) -> Vec<(GroupId, Raft<C>)> {
+        Vec::new()
+    }
+
+    /// The error for a call to `wanted`, if that node is here although its network has another id, `network`.
+    #[doc(hidden)]
+    fn wrong_network_id(&self, network: C::NodeId, wanted: &str) -> Option<String> {
+        let host = C::host(self.local_nodes().first()?.1.id());
+        (host != network && host.to_string() == wanted).then(|| {
+            format!(
+                "node {host} is at this address, but was given the network of node {network}; create its network with \
+                 the id {host}"
+            )
+        })
+    }
 }
 
 impl<C: TypeConfig> Receiver<C> for Raft<C> {
@@ -65,6 +83,10 @@ impl<C: TypeConfig> Receiver<C> for Raft<C> {
 
     fn has_stopped(&self) -> bool {
         Self::has_stopped(self)
+    }
+
+    fn local_nodes(&self) -> Vec<(GroupId, Self)> {
+        vec![(0, self.clone())]
     }
 }
 
@@ -96,6 +118,10 @@ impl<C: TypeConfig> Receiver<C> for WeakRaft<C> {
     fn has_stopped(&self) -> bool {
         self.upgrade().is_none_or(|raft| raft.has_stopped())
     }
+
+    fn local_nodes(&self) -> Vec<(GroupId, Raft<C>)> {
+        Vec::from_iter(self.upgrade().map(|raft| (0, raft)))
+    }
 }
 
 /// Routes each message to the node of its group.
@@ -125,6 +151,10 @@ impl<C: TypeConfig> Receiver<C> for Host<C> {
 
     fn has_stopped(&self) -> bool {
         Self::has_stopped(self)
+    }
+
+    fn local_nodes(&self) -> Vec<(GroupId, Raft<C>)> {
+        self.nodes()
     }
 }
 
@@ -156,6 +186,10 @@ impl<C: TypeConfig> Receiver<C> for WeakHost<C> {
     fn has_stopped(&self) -> bool {
         self.upgrade().is_none_or(|host| host.has_stopped())
     }
+
+    fn local_nodes(&self) -> Vec<(GroupId, Raft<C>)> {
+        self.upgrade().map_or_else(Vec::new, |host| host.nodes())
+    }
 }
 
 impl<C: TypeConfig, R: Receiver<C> + ?Sized> Receiver<C> for Arc<R> {
@@ -181,5 +215,9 @@ impl<C: TypeConfig, R: Receiver<C> + ?Sized> Receiver<C> for Arc<R> {
 
     fn has_stopped(&self) -> bool {
         (**self).has_stopped()
+    }
+
+    fn local_nodes(&self) -> Vec<(GroupId, Raft<C>)> {
+        (**self).local_nodes()
     }
 }

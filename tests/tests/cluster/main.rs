@@ -20,6 +20,7 @@ mod linearizability;
 mod membership;
 mod membership_rejected;
 mod names;
+mod own_address;
 mod partition;
 mod reads;
 mod register_load;

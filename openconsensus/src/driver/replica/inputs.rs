@@ -13,7 +13,7 @@ use crate::error::{Fatal, WriteError};
 use crate::load::Overload;
 use crate::message::{Body, Message, Rest};
 use crate::monitoring::metrics::record;
-use crate::sync::Reasons;
+use crate::sync::{Reasons, lock};
 use crate::types::TypeConfig;
 
 use super::Replica;
@@ -170,7 +170,9 @@ impl<C: TypeConfig> Replica<C> {
                 }
                 Event::Request(request) => {
                     let input = self.requests.input(*request);
-                    if let Input::Initialize { .. } = input {
+                    if let Input::Initialize { nodes, .. } = &input {
+                        *lock(&self.shared.bootstrap_address) =
+                            nodes.get(&self.shared.id).cloned().map(Box::new);
                         self.read_wall_clock(round);
                     }
                     self.engine.step(now, input);

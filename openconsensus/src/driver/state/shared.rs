@@ -84,6 +84,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) throttle: Arc<Throttle<C>>,
     /// The start time and index of the latest confirmed read, which `Freshness::Within` reuses.
     pub(crate) confirmed: Mutex<Option<(Instant, Index)>>,
+    /// This node's address in the latest call of `initialize`.
+    pub(crate) bootstrap_address: Mutex<Option<Box<C::Node>>>,
     pub(crate) tasks: Tasks,
     /// Covers all tasks of the node. Entering it on every poll costs 2% of throughput, so its level is `DEBUG`.
     pub(crate) span: tracing::Span,
@@ -136,6 +138,7 @@ impl<C: TypeConfig> Shared<C> {
             leadership: Latest::new(Leadership::default()),
             clock,
             confirmed: Mutex::new(None),
+            bootstrap_address: Mutex::new(None),
             tasks,
             span: tracing::debug_span!("raft.node", node = %id),
             fatal: OnceLock::new(),

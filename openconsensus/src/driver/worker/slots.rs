@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::driver::replica::{Replica, earliest};
 use crate::driver::round::Round;
+use crate::driver::state::shared::Shared;
 use crate::driver::state::task::guarded;
 use crate::error::Fatal;
 use crate::message::{Body, Message};
@@ -76,6 +77,10 @@ struct Envelope<C: TypeConfig> {
 impl<C: TypeConfig> Slots<C> {
     pub(super) fn is_empty(&self) -> bool {
         self.slots.len() == self.free.len()
+    }
+
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &Shared<C>> {
+        self.slots.iter().filter_map(|slot| Some(&**slot.replica.as_ref()?.shared()))
     }
 
     /// The visits left in this round.

@@ -24,6 +24,7 @@ use crate::types::{CodecError, Schema, TypeConfig};
 use crate::wire::byte_form::ByteForm;
 
 use super::ByteTransport;
+use super::own_address::{OwnAddress, request_in};
 use super::wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS};
 
 /// The most calls in flight per lane. Under load a message waits for this fraction of a round trip.
@@ -75,7 +76,7 @@ pub(super) struct Client<C: TypeConfig, K> {
     /// The cluster name and the schema, as a [`Header`] has them.
     pub(super) names: (Bytes, Bytes),
     pub(super) id: C::NodeId,
-    pub(super) node: C::Node,
+    pub(super) address: OwnAddress<C>,
     pub(super) codec: PhantomData<K>,
 }
 
@@ -92,7 +93,7 @@ pub(super) struct Target<C: TypeConfig> {
 impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
     pub(super) fn target(&self, peer: C::NodeId, node: C::Node) -> Result<Target<C>, NetworkError> {
         let mut address = Vec::new();
-        K::encode_node(&self.node, &mut address).map_err(refused)?;
+        self.address.with(peer, |own| K::encode_node(own, &mut address)).map_err(refused)?;
         let header = Header { node: address.into(), ..self.header(peer).map_err(refused)? };
         let overhead = header.overhead_bytes();
         match self.call_bytes_max.saturating_sub(overhead) {
@@ -266,10 +267,16 @@ impl<C: TypeConfig, K: EntryCodec<C>> Carrier<C> for Client<C, K> {
     fn carry(self: Arc<Self>, batch: Batch<C>) -> BoxFuture<'static, Result<(), NetworkError>> {
         Box::pin(async move {
             let target = self.target(batch.peer, batch.node)?;
+            let request = request_in(&batch.messages);
             match self.call_in_pieces(&target, batch.position, batch.messages, &batch.progress).await? {
-                Response::Ready => {}
+                Response::Ready => {
+                    if let Some((group, receiver)) = request.zip(batch.receiver) {
+                        self.address.on_delivered(self.executor.now(), batch.peer, group, &*receiver);
+                    }
+                }
                 Response::Replies(header, replies) => {
                     let from = self.check_replies(batch.peer, &header)?;
+                    self.address.on_heard(batch.peer);
                     let replies = ByteForm::from_bytes::<K>(replies).map_err(aborted)?;
                     if let Some(receiver) = batch.receiver {
                         self.deliver(receiver, from, replies).await;
@@ -282,6 +289,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Carrier<C> for Client<C, K> {
     }
 
     fn forget(&self, peer: C::NodeId, node: &C::Node) {
+        self.address.forget(peer);
         self.transport.forget(peer, node);
     }
 }

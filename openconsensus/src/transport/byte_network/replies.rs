@@ -13,7 +13,7 @@ use crate::message::{AppendResult, Body, Message};
 use crate::sync::clock::within;
 use crate::sync::lock;
 use crate::transport::request_network::lanes::Executor;
-use crate::types::{GroupId, Index, TypeConfig};
+use crate::types::{ClusterId, GroupId, Index, TypeConfig};
 
 /// The longest wait.
 const WAIT_MAX: Duration = Duration::from_millis(5);
@@ -47,6 +47,8 @@ struct Unanswered<C: TypeConfig> {
 #[derive(Clone, Copy)]
 struct Reply {
     class: Class,
+    /// A caller of another cluster may have a member's id.
+    cluster: ClusterId,
     group: GroupId,
     /// A reply also answers the requests with a lower number.
     number: u64,
@@ -139,7 +141,7 @@ impl Reply {
             Body::Heartbeat { round, .. } => (Class::Heartbeat, *round),
             _ => return None,
         };
-        Some(Self { class, group: request.recipient.group, number })
+        Some(Self { class, cluster: request.recipient.cluster, group: request.recipient.group, number })
     }
 
     fn of<C: TypeConfig>(message: &Message<C>) -> Option<Self> {
@@ -149,11 +151,12 @@ impl Reply {
             Body::HeartbeatResponse { round, .. } => (Class::Heartbeat, round),
             _ => return None,
         };
-        Some(Self { class, group: message.recipient.group, number })
+        Some(Self { class, cluster: message.recipient.cluster, group: message.recipient.group, number })
     }
 
     fn answers(self, expected: Self) -> bool {
-        (self.class, self.group) == (expected.class, expected.group) && expected.number <= self.number
+        (self.class, self.cluster, self.group) == (expected.class, expected.cluster, expected.group)
+            && expected.number <= self.number
     }
 }
 

@@ -14,7 +14,7 @@ use crate::message::Body;
 use crate::message::SnapshotMeta;
 use crate::sync::lock;
 use crate::testing::{Plain, U64};
-use crate::types::LogId;
+use crate::types::{ClusterId, LogId};
 
 /// `Plain`, with addresses and memberships.
 struct Codec;
@@ -399,6 +399,20 @@ fn only_a_callable_caller_of_version_2_gets_replies_in_the_response() {
     assert_eq!(fixture.runtime.run_until(waiting).unwrap().unwrap(), expected.encode());
     fixture.advance(1);
     assert_eq!(fixture.call(batch(4, VERSION_2_NUMBERS, 0)), Some(Response::Ready));
+}
+
+#[test]
+fn a_caller_gets_no_replies_for_the_member_of_another_cluster_with_its_id() {
+    let fixture = Fixture::with(Fixed(Response::Ready, Arc::default()));
+    let mut replies: Vec<Message<U64>> = ByteForm::from_bytes::<Codec>(reply()).unwrap();
+    replies.iter_mut().for_each(|reply| reply.recipient.cluster = ClusterId::new(7));
+    fixture.network.send(1, Some(&()), replies.clone());
+    fixture.runtime.run();
+    let mut waiting = fixture.network.handle(batch(2, VERSION_2_NUMBERS, 0).encode(&header()));
+    assert!(fixture.runtime.run_until(&mut waiting).is_none());
+    fixture.network.send(1, Some(&()), replies);
+    fixture.advance(1);
+    assert_eq!(fixture.runtime.run_until(waiting).unwrap().unwrap(), Response::Ready.encode());
 }
 
 #[test]

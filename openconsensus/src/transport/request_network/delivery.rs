@@ -213,6 +213,7 @@ impl<C: TypeConfig> Delivery<C> {
         self.update_lane(|lane| lane.on_response(now, &call.node, call.elapsed));
         self.shared.connect_time.get_or_init(|| call.elapsed);
         self.late.on_return(true);
+        self.shared.on_return(now, None);
         // Batches of small messages differ in size only by chance.
         let bytes = if self.kind == Kind::Bulk { call.bytes } else { call.bytes.max(BYTES_MIN) };
         self.window.on_response(bytes, call.load_bytes, call.elapsed, self.request_timeout());
@@ -227,6 +228,7 @@ impl<C: TypeConfig> Delivery<C> {
     }
 
     fn on_error(&mut self, now: Instant, error: NetworkError) {
+        self.shared.on_return(now, Some(&error));
         let is_stray = self.note_failure(now, error, self.calls[0].bytes);
         // The later calls wait for this one at the peer.
         self.calls.clear();
@@ -313,6 +315,10 @@ impl<C: TypeConfig> Delivery<C> {
     }
 
     fn report(&self) {
+        // A report would cause more copies for the return address, and so keep a healthy member unreachable for good.
+        if self.kind == Kind::Response && self.shared.better_address(self.peer).is_some() {
+            return;
+        }
         if let Some(receiver) = self.shared.receiver() {
             self.update_lane(Lane::discard_appends);
             let _ = contain(self.peer, || receiver.report_unreachable(self.peer));

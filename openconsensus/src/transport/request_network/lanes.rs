@@ -5,8 +5,10 @@ use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use crate::driver::PanicStreak;
 use crate::message::{Body, Message, WriteAnswer};
 use crate::network::NetworkError;
+use crate::network::panics::panic_in;
 use crate::runtime::{AsyncRuntime, Binding, BoxFuture, MaybeSend, MaybeSync};
 use crate::sync::clock::Clock;
 use crate::sync::lock;
@@ -105,6 +107,7 @@ pub(super) struct Shared<C: TypeConfig> {
     /// How long the first successful call took, which had to connect.
     pub(super) connect_time: OnceLock<Duration>,
     receiver: Mutex<Option<Arc<dyn Receiver<C>>>>,
+    panics: Mutex<PanicStreak>,
 }
 
 impl<C: TypeConfig> Lanes<C> {
@@ -123,6 +126,7 @@ impl<C: TypeConfig> Lanes<C> {
             lanes: Mutex::default(),
             connect_time: OnceLock::new(),
             receiver: Mutex::default(),
+            panics: Mutex::default(),
         }))
     }
 
@@ -168,6 +172,10 @@ impl<C: TypeConfig> Lanes<C> {
         if lock(&self.0.lanes).get(&(peer, Kind::Bulk)).is_some_and(has_backlog) {
             messages.retain(|message| !matches!(message.body, Body::Append { .. }));
         }
+        // A peer may have sent an address at which it cannot be called. What has no other route then goes to the member too.
+        if let Some(member) = self.0.better_address(peer) {
+            self.send(peer, &member, messages.iter().filter(|it| it.needs_return_route()).cloned().collect());
+        }
         self.queue(peer, &node, Kind::Response, messages);
     }
 
@@ -194,11 +202,11 @@ impl<C: TypeConfig> Lanes<C> {
         (now < at + age).then_some(error)
     }
 
-    /// Whether a small call to `peer` at `node` has succeeded less than `age` ago.
-    pub(crate) fn has_reached(&self, peer: C::NodeId, node: &C::Node, age: Duration) -> bool {
+    /// Whether a small call to the member `peer` has succeeded less than `age` ago.
+    pub(crate) fn has_reached(&self, peer: C::NodeId, age: Duration) -> bool {
         let now = self.0.executor.now();
         let lanes = lock(&self.0.lanes);
-        let lane = lanes.get(&(peer, Kind::Small)).filter(|lane| lane.node == *node);
+        let lane = lanes.get(&(peer, Kind::Small));
         lane.and_then(|lane| lane.reached).is_some_and(|at| now < at + age)
     }
 
@@ -233,6 +241,22 @@ impl<C: TypeConfig> Drop for Lanes<C> {
 impl<C: TypeConfig> Shared<C> {
     pub(super) fn receiver(&self) -> Option<Arc<dyn Receiver<C>>> {
         lock(&self.receiver).clone()
+    }
+
+    /// The address of the member `peer`, if calls succeed there, and fail at another return address.
+    pub(super) fn better_address(&self, peer: C::NodeId) -> Option<C::Node> {
+        let lanes = lock(&self.lanes);
+        let (member, response) = (lanes.get(&(peer, Kind::Small))?, lanes.get(&(peer, Kind::Response))?);
+        let is_callable = member.reached.is_some() && member.failure.is_none();
+        (is_callable && response.failure.is_some() && member.node != response.node)
+            .then(|| member.node.clone())
+    }
+
+    /// Notes how a call has ended, and stops the local nodes if the transport only panics.
+    pub(super) fn on_return(&self, now: Instant, error: Option<&NetworkError>) {
+        let Some(reason) = error.and_then(panic_in) else { return lock(&self.panics).end() };
+        let nodes = self.receiver().map_or_else(Vec::new, |receiver| receiver.local_nodes());
+        lock(&self.panics).extend(now, &reason, nodes.iter().map(|(_, node)| &**node.shared()));
     }
 
     /// Tells all lanes to `peer` that an outage has ended.

@@ -1,14 +1,21 @@
-//! A panic in a transport fails one call, and is reported.
+//! A panic in a transport fails one call, and is reported. A network that only panics stops its node.
 
 use std::future::pending;
+use std::io;
 use std::panic::resume_unwind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
-use openconsensus::Config;
+use openconsensus::{
+    ByteTransport, Config, Fatal, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, Raft,
+    RaftNetwork, SnapshotStream, TokioRuntime,
+};
+use openconsensus_memstore::kv::Kv;
+use openconsensus_memstore::{KvDisk, MemLog, MemStateMachine};
 use openconsensus_tests::{eventually, put};
 
-use super::{Response, Servers, TIMEOUT, addresses, compact, wait_for_install};
+use super::{Network, Response, Servers, TIMEOUT, Transport, addresses, compact, wait_for_install};
 use crate::names::count_events;
 use crate::run_for_ms;
 
@@ -90,5 +97,103 @@ async fn leader_names_the_panic_as_the_failure_of_its_peer() {
     let failure = eventually("a failure", || leader.metrics().network_failure(2).ok_or("none")).await;
     for error in [schema.unwrap_err(), failure] {
         assert!(error.to_string().contains("panicked: a bug in the transport"), "{error}");
+    }
+}
+
+/// A transport or network that panics whenever the function says so.
+struct Panicking<T>(T, Arc<dyn Fn() -> bool + Send + Sync>);
+
+impl ByteTransport<Kv> for Panicking<Transport> {
+    async fn call(&self, peer: u64, node: &String, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        if self.1() { fail() } else { self.0.call(peer, node, request).await }
+    }
+}
+
+impl RaftNetwork<Kv> for Panicking<Network> {
+    fn send(&self, peer: u64, node: Option<&String>, messages: Vec<Message<Kv>>) {
+        if self.1() { fail() } else { self.0.send(peer, node, messages) }
+    }
+
+    fn send_snapshot(
+        &self,
+        peer: u64,
+        node: &String,
+        request: InstallSnapshot<Kv>,
+        data: SnapshotStream,
+    ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + 'static {
+        self.0.send_snapshot(peer, node, request, data)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Layer {
+    Transport,
+    Network,
+}
+
+/// Runs node 1 of `voters` for 15 s, in which `layer` panics in all calls but every `period`th. Node 2 is a learner if it is no voter.
+/// Returns why node 1 has stopped.
+async fn run_with_panics(layer: Layer, voters: u64, period: usize) -> Option<Fatal> {
+    let (servers, is_broken, calls) =
+        (Servers::plain(), Arc::new(AtomicBool::new(false)), AtomicUsize::new(1));
+    let switch = is_broken.clone();
+    let panics: Arc<dyn Fn() -> bool + Send + Sync> = Arc::new(move || {
+        switch.load(Ordering::Relaxed) && calls.fetch_add(1, Ordering::Relaxed) % period != 0
+    });
+    let panics_in = |place| if place == layer { panics.clone() } else { Arc::new(|| false) };
+    let transport = Panicking(Transport(servers.clone()), panics_in(Layer::Transport));
+    let network = Network::new(TokioRuntime, transport, "test", 1, "1".into());
+    servers.networks.lock().unwrap().insert(1, network.clone());
+    let (wrapper, machine) =
+        (Panicking(network.clone(), panics_in(Layer::Network)), MemStateMachine::volatile(&KvDisk::new()));
+    let node =
+        Raft::start(1, Config::default(), TokioRuntime, wrapper, MemLog::new(), machine).await.unwrap();
+    network.attach(&node);
+    let others = [servers.start(2).await, servers.start(3).await];
+    node.initialize(addresses(1..=voters)).await.unwrap();
+    if voters == 1 {
+        node.add_learner(2, 2.to_string(), Some(TIMEOUT)).await.unwrap();
+    }
+    is_broken.store(true, Ordering::Relaxed);
+    for _ in 0..15 {
+        // A learner sends nothing unasked.
+        let _ = tokio::time::timeout(Duration::from_millis(1), others[0].read()).await;
+        run_for_ms(1000).await;
+    }
+    node.metrics().latest().fatal.clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_stops_if_every_call_panics() {
+    for layer in [Layer::Transport, Layer::Network] {
+        let fatal = run_with_panics(layer, 3, usize::MAX).await.map(|fatal| fatal.to_string());
+        let expected =
+            "the node panicked: every call of its network has panicked for 10 s: a bug in the transport";
+        assert_eq!(fatal.as_deref(), Some(expected), "{layer:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_keeps_running_if_some_calls_succeed_or_it_is_the_sole_voter() {
+    for layer in [Layer::Transport, Layer::Network] {
+        assert_eq!(run_with_panics(layer, 3, 20).await, None, "{layer:?}");
+        assert_eq!(run_with_panics(layer, 1, usize::MAX).await, None, "{layer:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_survives_a_partition_in_which_every_call_panics() {
+    let is_cut = Arc::new(AtomicBool::new(false));
+    let switch = is_cut.clone();
+    let servers = Servers::new(Config::default(), move |network, request| {
+        if switch.load(Ordering::Relaxed) { fail() } else { network.handle(request) }
+    });
+    let nodes = [servers.start(1).await, servers.start(2).await, servers.start(3).await];
+    nodes[0].initialize(addresses(1..=3)).await.unwrap();
+    is_cut.store(true, Ordering::Relaxed);
+    run_for_ms(15_000).await;
+    is_cut.store(false, Ordering::Relaxed);
+    for node in &nodes {
+        node.session().write(&put("key", "value")).await.unwrap();
     }
 }
