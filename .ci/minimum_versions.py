@@ -1,4 +1,4 @@
-"""Writes an application that uses the published crates, with each of their direct dependencies at its minimum.
+"""Writes an application that uses the published crates, with each direct dependency at its minimum.
 
 Usage: minimum_versions.py DIRECTORY. Stable Cargo cannot select minimums, so the application pins them.
 Cargo selects the indirect dependencies. Fails unless each published crate then gets the versions it names.
@@ -18,7 +18,9 @@ WORKSPACES = ["Cargo.toml", "stores/rocksdb/Cargo.toml"]
 OMITTED_FEATURES = {"single-threaded", "default", "compression"}
 # The crates that hold a dependency's code, share its version, and could otherwise be newer.
 PARTS = {
-    "futures": [f"futures-{part}" for part in "channel core executor io macro sink task util".split(" ")],
+    "futures": [
+        f"futures-{part}" for part in ["channel", "core", "executor", "io", "macro", "sink", "task", "util"]
+    ],
     "prost": ["prost-derive", "prost-types"],
 }
 
