@@ -86,6 +86,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) confirmed: Mutex<Option<(Instant, Index)>>,
     /// When the node last logged why a read or write waits.
     pub(super) explained_at: Mutex<Option<Instant>>,
+    /// This node's address in the latest call of `initialize`.
+    pub(crate) bootstrap_address: Mutex<Option<Box<C::Node>>>,
     pub(crate) tasks: Tasks,
     /// Covers all tasks of the node. Entering it on every poll costs 2% of throughput, so its level is `DEBUG`.
     pub(crate) span: tracing::Span,
@@ -139,6 +141,7 @@ impl<C: TypeConfig> Shared<C> {
             clock,
             confirmed: Mutex::new(None),
             explained_at: Mutex::new(None),
+            bootstrap_address: Mutex::new(None),
             tasks,
             span: tracing::debug_span!("raft.node", node = %id),
             fatal: OnceLock::new(),
