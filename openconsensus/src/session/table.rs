@@ -323,9 +323,42 @@ impl<C: TypeConfig> Sessions<C> {
 
 impl<C: TypeConfig<Response: PartialEq>> PartialEq for Sessions<C> {
     fn eq(&self, other: &Self) -> bool {
+        self.eq_by(other, C::Response::eq)
+    }
+}
+
+impl<C: TypeConfig> Sessions<C> {
+    /// As `==`, with `same` for the responses. For the conformance suites.
+    #[doc(hidden)]
+    pub fn eq_by(&self, other: &Self, same: impl Fn(&C::Response, &C::Response) -> bool) -> bool {
+        let same_slot = |one: &Slot<_>, other: &Slot<_>| match (one, other) {
+            (Slot::Known(one), Slot::Known(other)) => same(one, other),
+            (Slot::Pending(one), Slot::Pending(other)) => one == other,
+            (Slot::Unreadable(one), Slot::Unreadable(other)) => one == other,
+            (Slot::Known(_) | Slot::Pending(_) | Slot::Unreadable(_), _) => false,
+        };
+        let same_block = |one: &Block<_>, Block { last_used, oldest_open, slots }: &Block<_>| {
+            (one.last_used, one.oldest_open, one.slots.len()) == (*last_used, *oldest_open, slots.len())
+                && one
+                    .slots
+                    .iter()
+                    .zip(slots)
+                    .all(|(one, other)| one.0 == other.0 && same_slot(&one.1, &other.1))
+        };
+        let same_session =
+            |one: &Session<_>, Session { last_used, oldest_open, slots, blocks }: &Session<_>| {
+                (one.last_used, one.oldest_open, one.slots) == (*last_used, *oldest_open, *slots)
+                    && one.blocks.keys().eq(blocks.keys())
+                    && one.blocks.values().zip(blocks.values()).all(|(one, other)| same_block(one, other))
+            };
         (self.expired_below, &self.by_last_use) == (other.expired_below, &other.by_last_use)
             && self.schema_version == other.schema_version
-            && self.sessions == other.sessions
+            && self.sessions.keys().eq(other.sessions.keys())
+            && self
+                .sessions
+                .values()
+                .zip(other.sessions.values())
+                .all(|(one, other)| same_session(one, other))
     }
 }
 
