@@ -16,8 +16,11 @@
 //!
 //! A suite runs all its checks and returns a [`Report`]. Each failure states the requirement, the observed behaviour
 //! and the expected one. Checks that need a fault the factory cannot inject are reported as skipped, and the report
-//! [says what it has not tested](Report::untested). A call that hangs fails its check. On Linux, a part that crashes the
-//! process still leaves the report so far on standard error.
+//! [says what it has not tested](Report::untested).
+//!
+//! A suite prints the name of each check before it runs, and a check that hangs fails. [`excluding`] leaves checks out, and
+//! `CONFORMANCE_CHECKS` selects some: see [the manual](openconsensus::guide::testing#running-a-suite). For types without
+//! `PartialEq`, use the suites in [`by_codec`].
 //!
 //! The samples set every field and variant that a part must carry. Terms and indexes in stores reach `i64::MAX`, and ids use all their
 //! bits. If a value comes back changed, the failure names the field and what its loss does to a cluster.
@@ -64,24 +67,26 @@
 //! ```
 
 mod address;
+pub mod by_codec;
 mod cluster;
 mod codec;
 mod each_call;
-#[cfg(target_os = "linux")]
-mod fatal;
+mod equality;
 mod faults;
 mod fields;
 mod groups;
 mod log_storage;
 mod network;
 mod on_disk;
-mod progress;
 mod report;
 mod runtime;
 mod samples;
+mod selection;
 mod silence;
 mod state_machine;
+mod timer;
 mod verdict;
+mod watchdog;
 mod witness;
 
 pub use address::{address_to_bind, unused_address};
@@ -92,8 +97,9 @@ pub use log_storage::{LogStorageFactory, check_log_storage, check_log_storage_on
 pub use network::{NetworkFactory, NetworkLimits, Started, check_network};
 pub use on_disk::{OnDisk, OpenLog, OpenStateMachine};
 pub use openconsensus::Receiver;
-pub use report::{Outcome, Report, Verdict};
+pub use report::{Outcome, Report, Verdict, hide_check_names};
 pub use runtime::{RuntimeLimits, check_runtime, check_runtime_within};
 pub use samples::{KvSamples, Samples};
+pub use selection::excluding;
 pub use state_machine::{StateMachineFactory, check_state_machine, check_state_machine_only};
 pub use witness::{WitnessStorageFactory, check_witness_storage};

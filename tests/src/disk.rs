@@ -20,7 +20,8 @@ mod intercept;
 pub mod mounted;
 mod notes;
 #[cfg(target_os = "linux")]
-mod raw_calls;
+#[doc(hidden)]
+pub mod stdio;
 #[cfg(target_os = "linux")]
 mod target;
 #[cfg(target_os = "linux")]

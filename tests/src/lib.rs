@@ -8,7 +8,7 @@
 //! - [`Cluster`] combines these with `openconsensus-memstore`. [`Client`] and [`Load`] write to it; [`Writes`] and
 //!   [`Register`] check the outcomes.
 //! - [`sim_runtime`] runs whole nodes reproducibly, on one thread in virtual time. It tests the driver, and an
-//!   application's own state machine and store.
+//!   application's own state machine and store. It needs the default feature `simulators`.
 //! - [`everywhere`] is a cluster test that runs on any runtime.
 //! - [`linearizability`] checks client histories against a sequential model.
 //! - [`disk`] simulates power loss and I/O errors under any store on real files.
@@ -22,32 +22,41 @@ mod cluster;
 pub mod conformance;
 pub mod directory;
 pub mod disk;
+#[cfg(feature = "simulators")]
 #[doc(hidden)]
 pub mod engines;
 mod eventually;
 pub mod everywhere;
 mod faulty_log;
 mod faulty_state_machine;
+#[cfg(feature = "simulators")]
 mod feature_pairs;
 #[cfg(doctest)]
 mod guide;
 pub mod linearizability;
 mod load;
+#[cfg(feature = "simulators")]
 mod lost_stores;
 mod network;
 pub mod panics;
 mod register;
 mod runtime;
+#[cfg(feature = "simulators")]
 #[doc(hidden)]
 pub mod scenario;
+mod scoped;
+#[cfg(feature = "simulators")]
 #[doc(hidden)]
 pub mod signal;
+#[cfg(feature = "simulators")]
 pub mod sim_runtime;
+#[cfg(feature = "simulators")]
 #[doc(hidden)]
 pub mod simulation;
 #[doc(hidden)]
 pub mod snapshot_isolation;
 mod store_faults;
+#[cfg(feature = "simulators")]
 #[doc(hidden)]
 pub mod verdict;
 mod writes;
@@ -58,6 +67,7 @@ pub use cluster::{Cluster, ClusterOptions, StateKind};
 pub use eventually::{eventually, eventually_blocking, eventually_within, poll, poll_blocking};
 pub use faulty_log::{FaultyLog, FaultyLogReader};
 pub use faulty_state_machine::FaultyStateMachine;
+#[cfg(feature = "simulators")]
 pub use feature_pairs::FeaturePairs;
 pub use load::Load;
 pub use network::{LinkFaults, MemNetwork, MemNetworkNode, SnapshotFaults, Traffic};

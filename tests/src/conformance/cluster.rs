@@ -12,6 +12,7 @@ mod waiting;
 use futures::FutureExt;
 use openconsensus::TypeConfig;
 
+use super::equality::Equality;
 use super::report::Report;
 use super::verdict::CheckError;
 use super::{LogStorageFactory, NetworkFactory, StateMachineFactory};
@@ -32,7 +33,8 @@ use nodes::Cluster;
 /// If both stores are [`OnDisk`](super::OnDisk), each node has one directory for the two, which loses power when the
 /// node stops. They can then [share a database](Disk::shared).
 ///
-/// The checks share the cluster, so those after a failure are skipped. The commands come from `machines`, and the node ids from `network`.
+/// The checks share the cluster, so those after a failed or excluded one are skipped, and those before a selected one run too.
+/// The commands come from `machines`, and the node ids from `network`.
 ///
 /// Call it inside the network's runtime, and pause that runtime's clock only if no part uses threads or sockets. Each wait is bounded
 /// by [`NetworkLimits::patience`](super::NetworkLimits::patience), and the election timeout is a fortieth of that.
@@ -43,23 +45,34 @@ where
     M: StateMachineFactory<C>,
     N: NetworkFactory<C>,
 {
+    Equality::of_both::<C>().during_polls(run(logs, machines, network)).await
+}
+
+pub(super) async fn run<C: TypeConfig>(
+    logs: &impl LogStorageFactory<C>,
+    machines: &impl StateMachineFactory<C>,
+    network: &impl NetworkFactory<C>,
+) -> Report {
     let mut cluster = Cluster::new(logs, machines, network);
     let is_on_disk = cluster.both_on(&Disk::new()).is_some();
     let mut report = if is_on_disk { Report::on_disk("cluster") } else { Report::new("cluster") };
     // The name of a stage appears in reports and is passed to `assert_passed_except`, so it is public API.
     macro_rules! stages {
-        ($($stage:ident: $contract:literal,)+) => {$(
-            let unfinished = report.first_unfinished;
-            let checking = async {
-                if let Some(earlier) = unfinished {
-                    return Err(CheckError::Skip { why: format!("{earlier} did not pass") });
-                }
-                let result = cluster.$stage().await;
-                // A violation is the cause of whatever else went wrong.
-                cluster.history.verdict().and(result)
-            };
-            report.check(stringify!($stage), &[$contract], checking.boxed_local()).await;
-        )+};
+        ($($stage:ident: $contract:literal,)+) => {
+            report.selection.add_predecessors(&[$(stringify!($stage)),+]);
+            $(
+                let unfinished = report.first_unfinished;
+                let checking = async {
+                    if let Some(earlier) = unfinished {
+                        return Err(CheckError::Skip { why: format!("{earlier} did not pass") });
+                    }
+                    let result = cluster.$stage().await;
+                    // A violation is the cause of whatever else went wrong.
+                    cluster.history.verdict().and(result)
+                };
+                report.check(stringify!($stage), &[$contract], checking.boxed_local()).await;
+            )+
+        };
     }
     stages! {
         a_cluster_forms_and_serves_clients: "Three new nodes form a cluster, and each accepts writes and reads.",
@@ -74,11 +87,6 @@ where
         writes_resume_after_unanswered_calls: "Writes resume after an outage in which calls get no response.",
         a_follower_catches_up_on_megabytes: "A follower that lacks megabytes of entries gets them from the leader's log.",
     }
-    cluster.close().await;
-    report
+    report.clean_up("the_cluster_stops", &["Each part can be dropped."], cluster.close().boxed_local()).await;
+    report.finish()
 }
-
-/// Types whose values a suite can compare.
-pub(super) trait Comparable: TypeConfig<Command: PartialEq, Response: PartialEq> {}
-
-impl<C: TypeConfig<Command: PartialEq, Response: PartialEq>> Comparable for C {}

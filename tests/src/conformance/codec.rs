@@ -98,7 +98,7 @@ where
             .and(nodes.corrupt(1))
             .and(memberships.corrupt(1))
     });
-    report
+    report.finish()
 }
 
 /// Every shape, the empty membership of a new node, and one without voters, in which a network may carry a list of nodes.

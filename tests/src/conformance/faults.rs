@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 
-use super::report::watchdog;
+use super::timer::timer;
 use super::verdict::CheckError;
 use crate::disk::{Disk, Failure};
 
@@ -38,7 +38,7 @@ impl Backoff {
         if self.attempts == 14 {
             return false;
         }
-        let (elapsed, _running) = watchdog(Duration::from_millis(1 << self.attempts));
+        let (elapsed, _running) = timer(Duration::from_millis(1 << self.attempts));
         self.attempts += 1;
         elapsed.await.is_ok()
     }
@@ -46,14 +46,14 @@ impl Backoff {
 
 /// Runs `call` alone, until it ends or has been polled `polls` times. Returns even if it waits for a call that is paused.
 pub(super) async fn advance(mut call: Pin<&mut impl Future<Output = ()>>, mut polls: u32) {
-    let mut timer = None;
+    let mut patience = None;
     let mut is_late = false;
     poll_fn(|cx| {
         if polls == 0 || call.as_mut().poll(cx).is_ready() || polls == 1 {
             return Poll::Ready(());
         }
         polls -= 1;
-        is_late = is_late || timer.get_or_insert_with(|| watchdog(PATIENCE)).0.poll_unpin(cx).is_ready();
+        is_late = is_late || patience.get_or_insert_with(|| timer(PATIENCE)).0.poll_unpin(cx).is_ready();
         if is_late {
             // A call that only yields gets all its polls, however slow the machine is.
             cx.waker().wake_by_ref();

@@ -11,6 +11,7 @@ use openconsensus::{
     TransferAnswer, TransferRefusal, TypeConfig, WriteAnswer,
 };
 
+use super::equality::same_command;
 use super::verdict::{CheckError, abbreviate, describe, fail};
 
 /// Fails unless the values are equal. The failure names the first field that differs, and the harm.
@@ -64,22 +65,32 @@ impl Difference {
 }
 
 /// An observed and an expected value. Method resolution prefers the inherent `check`, so a type with [`Fields`] is compared by them,
-/// and any other, such as the application's, as a [`Whole`].
+/// any other with `PartialEq` as a [`Whole`], and the only one that is left as a [`Command`].
 struct Pair<'a, T>(&'a T, &'a T);
 
 impl<T: Fields> Pair<'_, T> {
-    fn check(&self) -> Result<(), Difference> {
+    fn check(self) -> Result<(), Difference> {
         self.0.compare(self.1)
     }
 }
 
 trait Whole {
-    fn check(&self) -> Result<(), Difference>;
+    fn check(self) -> Result<(), Difference>;
 }
 
 impl<T: PartialEq + Debug> Whole for Pair<'_, T> {
-    fn check(&self) -> Result<(), Difference> {
+    fn check(self) -> Result<(), Difference> {
         if self.0 == self.1 { Ok(()) } else { Err(Difference::of(self.0, self.1)) }
+    }
+}
+
+trait Command {
+    fn check(&self) -> Result<(), Difference>;
+}
+
+impl<T: Debug + 'static> Command for Pair<'_, T> {
+    fn check(&self) -> Result<(), Difference> {
+        if same_command(self.0, self.1) { Ok(()) } else { Err(Difference::of(self.0, self.1)) }
     }
 }
 
@@ -161,12 +172,12 @@ structs! {
         zones: "a write is acknowledged in too few zones, and is lost with them",
     }
     MembershipAt<C> where C: TypeConfig { log_id: OLD_MEMBERSHIP, membership }
-    Entry<C> where C: TypeConfig<Command: PartialEq> {
+    Entry<C> where C: TypeConfig {
         log_id: "different logs appear to match, and committed entries are overwritten",
         time: TIME,
         payload,
     }
-    SessionCommand<C> where C: TypeConfig<Command: PartialEq> { write, command: DIVERGES }
+    SessionCommand<C> where C: TypeConfig { write, command: DIVERGES }
     SessionWrite { session, number, oldest_open }
     SessionId { after, random }
     AppliedState<C> where C: TypeConfig { last_applied: POSITION, time: TIME, membership }
@@ -176,7 +187,7 @@ structs! {
         membership,
         size_bytes: "the receiver expects a snapshot of another size",
     }
-    Message<C> where C: TypeConfig<Command: PartialEq> {
+    Message<C> where C: TypeConfig {
         body,
         term: STALE_LEADER,
         recipient,
@@ -206,13 +217,13 @@ structs! {
 }
 
 enums! {
-    Payload<C> where C: TypeConfig<Command: PartialEq> {
+    Payload<C> where C: TypeConfig {
         Blank {}: DIVERGES,
         Command { 0 }: DIVERGES,
         InSession { 0 }: "a retried write is applied twice, or a new one is dropped as a retry",
         Membership { 0 }: OLD_MEMBERSHIP,
     };
-    Body<C> where C: TypeConfig<Command: PartialEq> {
+    Body<C> where C: TypeConfig {
         VoteRequest { kind, campaign, last }: ELECTION,
         VoteResponse { kind, campaign, granted }: ELECTION,
         Append { prev, entries, commit }: UNCOMMITTED,
@@ -275,7 +286,7 @@ impl<C: TypeConfig> Fields for Membership<C> {
     }
 }
 
-impl<C: TypeConfig<Command: PartialEq>> Fields for Entries<C> {
+impl<C: TypeConfig> Fields for Entries<C> {
     fn compare(&self, expected: &Self) -> Result<(), Difference> {
         for (one, other) in self.iter().zip(expected.iter()) {
             one.compare(other).map_err(|found| found.within(&format!("[{}]", other.log_id.index), &[]))?;

@@ -7,6 +7,7 @@ use std::io;
 
 use openconsensus::{Groups, TypeConfig};
 
+use super::equality::Equality;
 use super::report::{Report, checks};
 use super::samples::Samples;
 
@@ -57,13 +58,17 @@ where
     C: TypeConfig<Command: PartialEq, Response: PartialEq>,
     F: GroupsFactory<C>,
 {
+    Equality::of_both::<C>().during_polls(run(factory)).await
+}
+
+pub(super) async fn run<C: TypeConfig, F: GroupsFactory<C>>(factory: &F) -> Report {
     let mut report = Report::of_store("group storage", factory.loses_unsynced_data());
     run_checks(&mut report, factory).await;
-    report
+    report.finish()
 }
 
 checks! {
-    run_checks where [C: TypeConfig<Command: PartialEq, Response: PartialEq>, F: GroupsFactory<C>];
+    run_checks where [C: TypeConfig, F: GroupsFactory<C>];
     lifecycle::opened_groups_are_listed: [
         "Once `open` returns, `load` lists the group and its node id after a restart.",
     ];

@@ -18,6 +18,7 @@ use std::io;
 
 use openconsensus::{RaftLogStorage, TypeConfig};
 
+use super::equality::Equality;
 use super::report::{Report, checks};
 use super::samples::Samples;
 use crate::disk::Disk;
@@ -113,6 +114,10 @@ where
     C: TypeConfig<Command: PartialEq>,
     F: LogStorageFactory<C>,
 {
+    Equality::of_commands::<C>().during_polls(run(factory, filter)).await
+}
+
+pub(super) async fn run<C: TypeConfig, F: LogStorageFactory<C>>(factory: &F, filter: &'static str) -> Report {
     let is_on_disk = factory.wrap_supplied_disk(&Disk::new()).is_some();
     let mut report = match is_on_disk {
         true => Report::on_disk("log storage"),
@@ -127,11 +132,11 @@ where
             run_disk_checks(&mut report, factory).await;
         }
     }
-    report
+    report.finish()
 }
 
 checks! {
-    run_checks where [C: TypeConfig<Command: PartialEq>, F: LogStorageFactory<C>];
+    run_checks where [C: TypeConfig, F: LogStorageFactory<C>];
     fidelity::every_field_of_the_hard_state_is_stored: [
         "`load` returns the last saved hard state.",
     ];
@@ -231,7 +236,7 @@ checks! {
 }
 
 checks! {
-    run_long_checks where [C: TypeConfig<Command: PartialEq>, F: LogStorageFactory<C>];
+    run_long_checks where [C: TypeConfig, F: LogStorageFactory<C>];
     realistic::long_writes_are_complete_and_leave_no_gap: [
         "Each write is complete and durable when its future resolves, however many entries it has.",
         "A crash never leaves a gap.",
@@ -239,7 +244,7 @@ checks! {
 }
 
 checks! {
-    run_disk_checks where [C: TypeConfig<Command: PartialEq>, F: LogStorageFactory<C>];
+    run_disk_checks where [C: TypeConfig, F: LogStorageFactory<C>];
     restarting::a_restart_after_an_io_error_finds_only_what_is_durable: [
         "A failed write returns an error, which stops the node. A short write is continued, or returns an error.",
         "What `load` returns is durable, even if an fsync of the previous process has failed.",

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use openconsensus::{AsyncRuntime, RaftNetwork, Receiver, TypeConfig};
 
+use super::equality::Equality;
 use super::report::{Report, checks};
 use super::samples::Samples;
 use impatient::Impatient;
@@ -173,14 +174,18 @@ where
     C: TypeConfig<Command: PartialEq>,
     F: NetworkFactory<C>,
 {
+    Equality::of_commands::<C>().during_polls(run(factory)).await
+}
+
+pub(super) async fn run<C: TypeConfig, F: NetworkFactory<C>>(factory: &F) -> Report {
     let mut report = Report::new("network");
     let factory = Impatient { factory, has_failed: report.failure_flag() };
     run_checks(&mut report, &factory).await;
-    report
+    report.finish()
 }
 
 checks! {
-    run_checks where [C: TypeConfig<Command: PartialEq>, F: NetworkFactory<C>];
+    run_checks where [C: TypeConfig, F: NetworkFactory<C>];
     fidelity::every_message_arrives_as_it_was_sent: [
         "The network delivers every field and variant of a message unchanged.",
     ];

@@ -1,30 +1,41 @@
 //! The results of a suite.
 
-use std::fmt;
+use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use std::{fmt, process, thread};
 
 use futures::FutureExt;
-use futures::channel::oneshot;
 
 use crate::disk::{Disk, Notes};
 use crate::panics::text_of;
 
-use super::progress::take_step;
-use super::verdict::CheckError;
+use super::selection::{Choice, Selection};
+use super::verdict::{CheckError, fail};
+use super::watchdog::{Watchdog, hang_limit};
+
+thread_local! {
+    static SHOWS_NAMES: Cell<bool> = const { Cell::new(true) };
+}
+
+/// Keeps the suites on this thread from printing the names of their checks. For the tests that run thousands of suites.
+#[doc(hidden)]
+pub fn hide_check_names() {
+    SHOWS_NAMES.set(false);
+}
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The requirement is met.
     Passed,
-    /// The factory lacks a capability that the check needs, or the supplied disk cannot see what the store does.
+    /// The factory lacks a capability that the check needs, or the test [excludes](super::excluding) the check.
     Skipped {
         /// The missing capability.
         why: String,
@@ -60,14 +71,15 @@ pub struct Report {
     gaps: Vec<&'static str>,
     has_failed: Arc<AtomicBool>,
     notes: Notes,
-    /// The first check that has failed, or that has ended early because of what the disk cannot see.
+    /// The first check that has failed, or was excluded.
     pub(super) first_unfinished: Option<&'static str>,
     /// Only the checks whose names contain this are run.
     pub(super) filter: &'static str,
+    pub(super) selection: Selection,
+    hang_limit: Duration,
 }
 
-/// A check that makes no progress for this long is considered hung.
-const CHECK_LIMIT: Duration = Duration::from_secs(120);
+const NOT_SELECTED: &str = "the checks that `CONFORMANCE_CHECKS` does not select";
 
 impl Report {
     pub(super) fn new(suite: &'static str) -> Self {
@@ -79,6 +91,8 @@ impl Report {
             notes: Notes::default(),
             first_unfinished: None,
             filter: "",
+            selection: Selection::current(),
+            hang_limit: hang_limit(),
         }
     }
 
@@ -146,10 +160,8 @@ impl Report {
     pub fn assert_passed(&self) {
         let failed = self.failed();
         assert!(failed.is_empty(), "{} of {} checks failed\n{self}", failed.len(), self.outcomes.len());
-        let mut stderr = io::stderr().lock();
         for line in self.untested() {
-            // The test harness would capture `eprintln!`.
-            let _ = writeln!(stderr, "the {} suite has NOT TESTED {line}", self.suite);
+            print(&format!("the {} suite has NOT TESTED {line}\n", self.suite));
         }
     }
 
@@ -162,40 +174,118 @@ impl Report {
     #[track_caller]
     pub fn assert_passed_except(&self, skipped: &[&str]) {
         self.assert_passed();
+        let skipped: Vec<_> = skipped.iter().copied().filter(|check| !self.selection.omits(check)).collect();
         assert!(self.skipped() == skipped, "skipped {:?}, expected {skipped:?}\n{self}", self.skipped());
     }
 
-    /// Runs one check, and records its outcome. A panic or a hang is a failure.
+    /// Runs one check if it is selected, and records its outcome. A panic or a hang is a failure.
     pub(super) async fn check(
         &mut self,
         check: &'static str,
         contract: &'static [&'static str],
         checking: impl Future<Output = Result<(), CheckError>>,
     ) {
-        if !check.contains(self.filter) {
-            return;
+        if self.admits(check, contract) {
+            let result = self.watch(check, contract, checking).await;
+            self.record(check, contract, result);
         }
-        let mut checking = pin!(checking);
-        let mut watch = Watch::new(CHECK_LIMIT);
-        #[cfg(target_os = "linux")]
-        let _running = super::fatal::Running::new(self, check, contract, &self.notes);
-        let verdict =
-            poll_fn(|cx| self.notes.during(|| poll_check(checking.as_mut(), &mut watch, &mut self.gaps, cx)))
-                .await;
-        self.record(check, contract, verdict);
     }
 
-    fn record(&mut self, check: &'static str, contract: &'static [&'static str], mut verdict: Verdict) {
-        let noted = std::mem::take(&mut *self.notes.lock());
-        self.gaps.extend(noted.unseen.filter(|unseen| !self.gaps.contains(unseen)));
-        if let Verdict::Failed { seen, .. } = &mut verdict {
-            self.first_unfinished.get_or_insert(check);
-            match noted.unseen.filter(|_| noted.has_faults) {
-                Some(unseen) => verdict = Verdict::Skipped { why: format!("it needs {unseen}") },
-                None => *seen += &noted.to_string(),
+    /// As [`check`](Self::check), but it always runs, and only a failure is recorded.
+    pub(super) async fn clean_up(
+        &mut self,
+        step: &'static str,
+        contract: &'static [&'static str],
+        work: impl Future<Output = ()>,
+    ) {
+        if let failure @ Err(_) = self.watch(step, contract, work.map(Ok)).await {
+            self.record(step, contract, failure);
+        }
+    }
+
+    /// Ends the suite.
+    pub(super) fn finish(mut self) -> Self {
+        // After a failure, a suite may not come to all its checks.
+        if self.failed().is_empty()
+            && let failure @ Err(_) = self.selection.verify()
+        {
+            self.record(
+                "the_named_checks_exist",
+                &["A selection or an exclusion names checks of its suite."],
+                failure,
+            );
+        }
+        self
+    }
+
+    fn admits(&mut self, check: &'static str, contract: &'static [&'static str]) -> bool {
+        match self.selection.choose(check) {
+            _ if !check.contains(self.filter) => {}
+            Choice::Selected => return true,
+            Choice::NotSelected => {
+                self.gaps.extend((!self.gaps.contains(&NOT_SELECTED)).then_some(NOT_SELECTED))
+            }
+            Choice::Excluded => {
+                self.first_unfinished.get_or_insert(check);
+                self.record(check, contract, Err(CheckError::Skip { why: "the test excludes it".into() }));
             }
         }
-        self.has_failed.fetch_or(matches!(verdict, Verdict::Failed { .. }), Ordering::Relaxed);
+        false
+    }
+
+    async fn watch(
+        &self,
+        check: &'static str,
+        contract: &'static [&'static str],
+        checking: impl Future<Output = Result<(), CheckError>>,
+    ) -> Result<(), CheckError> {
+        let watchdog = self.begin(check, contract);
+        let mut checking = pin!(Some(checking));
+        let result = poll_fn(|cx| poll_check(checking.as_mut().as_pin_mut().unwrap(), &watchdog, cx)).await;
+        // A check that hangs still has its stores.
+        let _ = watchdog.run(|| catch_unwind(AssertUnwindSafe(|| checking.set(None))));
+        result
+    }
+
+    fn begin(&self, check: &'static str, contract: &'static [&'static str]) -> Arc<Watchdog> {
+        let test = thread::current().name().unwrap_or("a thread").to_owned();
+        if SHOWS_NAMES.get() {
+            print(&format!("{test}: the {} suite checks {check}\n", self.suite));
+        }
+        let so_far = self.clone();
+        Watchdog::start(self.hang_limit, self.notes.clone(), move || {
+            let mut report = so_far.clone();
+            report.record(
+                check,
+                contract,
+                hung(report.hang_limit, "a call or a `drop` that blocks its thread"),
+            );
+            print(&format!("{test}: {report}The suite cannot return, so it aborts the process.\n"));
+            // `exit` would run the store's destructors, which may block too.
+            process::abort()
+        })
+    }
+
+    fn record(
+        &mut self,
+        check: &'static str,
+        contract: &'static [&'static str],
+        result: Result<(), CheckError>,
+    ) {
+        let noted = std::mem::take(&mut *self.notes.lock());
+        let verdict = match result {
+            Ok(()) => Verdict::Passed,
+            Err(CheckError::Incomplete { untested }) => {
+                self.gaps.push(untested);
+                Verdict::Passed
+            }
+            Err(CheckError::Skip { why }) => Verdict::Skipped { why },
+            Err(CheckError::Failed { observed, expected }) => {
+                self.first_unfinished.get_or_insert(check);
+                self.has_failed.store(true, Ordering::Relaxed);
+                Verdict::Failed { seen: format!("{observed}{noted}"), right: expected }
+            }
+        };
         self.outcomes.push(Outcome { check, contract, verdict });
     }
 }
@@ -203,75 +293,32 @@ impl Report {
 /// Not generic, so that it is not compiled again for each check of each factory.
 fn poll_check(
     checking: Pin<&mut (dyn Future<Output = Result<(), CheckError>> + '_)>,
-    watch: &mut Watch,
-    gaps: &mut Vec<&'static str>,
+    watchdog: &Watchdog,
     cx: &mut Context<'_>,
-) -> Poll<Verdict> {
-    let polled = catch_unwind(AssertUnwindSafe(|| checking.poll(cx)));
-    watch.has_advanced |= take_step();
-    let verdict = match polled {
-        Ok(Poll::Ready(Ok(()))) => Verdict::Passed,
-        Ok(Poll::Ready(Err(CheckError::Incomplete { untested }))) => {
-            gaps.push(untested);
-            Verdict::Passed
-        }
-        Ok(Poll::Ready(Err(CheckError::Skip { why }))) => Verdict::Skipped { why },
-        Ok(Poll::Ready(Err(CheckError::Failed { observed, expected }))) => {
-            Verdict::Failed { seen: observed, right: expected }
-        }
-        Err(panic) => {
-            Verdict::Failed { seen: format!("a panic: {}", text_of(&*panic)), right: "no panic".into() }
-        }
+) -> Poll<Result<(), CheckError>> {
+    Poll::Ready(match watchdog.run(|| catch_unwind(AssertUnwindSafe(|| checking.poll(cx)))) {
+        Ok(Poll::Ready(result)) => result,
         Ok(Poll::Pending) => {
-            ready!(watch.poll_hung(cx));
-            Verdict::Failed {
-                seen: format!("a call that has not returned within {CHECK_LIMIT:?}"),
-                right: "every call returns".into(),
-            }
+            ready!(watchdog.poll_hung(cx));
+            hung(watchdog.limit, "a call that has not returned")
         }
-    };
-    Poll::Ready(verdict)
+        Err(panic) => Err(CheckError::Failed {
+            observed: format!("a panic: {}", text_of(&*panic)),
+            expected: "no panic".into(),
+        }),
+    })
 }
 
-/// Tells a check that hangs from one that is slow, as on a busy machine.
-struct Watch {
-    limit: Duration,
-    /// A check that never waits needs no timer thread.
-    timer: Option<(oneshot::Receiver<()>, mpsc::Sender<()>)>,
-    has_advanced: bool,
+fn hung(limit: Duration, place: &str) -> Result<(), CheckError> {
+    fail(
+        format!("no progress for {limit:?}, in {place}"),
+        "every call returns; `CONFORMANCE_HANG_SECONDS` sets the limit",
+    )
 }
 
-impl Watch {
-    fn new(limit: Duration) -> Self {
-        Self { limit, timer: None, has_advanced: false }
-    }
-
-    fn poll_hung(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let _ = ready!(self.timer.get_or_insert_with(|| watchdog(self.limit)).0.poll_unpin(cx));
-        if !std::mem::take(&mut self.has_advanced) {
-            return Poll::Ready(());
-        }
-        // The next poll starts another timer.
-        self.timer = None;
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    }
-}
-
-/// A real-time timer that works on any executor. Dropping the second value cancels it.
-pub(super) fn watchdog(limit: Duration) -> (oneshot::Receiver<()>, mpsc::Sender<()>) {
-    let (fire, fired) = oneshot::channel();
-    let (running, stopped) = mpsc::channel();
-    std::thread::spawn(move || {
-        if stopped.recv_timeout(limit) == Err(mpsc::RecvTimeoutError::Timeout) {
-            // The check may have finished at this very moment.
-            let _ = fire.send(());
-        } else {
-            // The timer was cancelled.
-            drop(fire);
-        }
-    });
-    (fired, running)
+/// The test harness would capture `eprintln!`, and lose it in a crash.
+fn print(text: &str) {
+    let _ = io::stderr().write_all(text.as_bytes());
 }
 
 impl fmt::Display for Report {
@@ -344,37 +391,10 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_check_hangs_only_if_it_makes_no_progress() {
-        let run = |step: fn()| {
-            let mut watch = Watch::new(Duration::from_millis(10));
-            // Only the timer wakes it, so it outlasts the limit.
-            let mut polls = 0;
-            let mut checking = pin!(poll_fn(|_| {
-                step();
-                polls += 1;
-                if polls < 4 { Poll::Pending } else { Poll::Ready(Ok(())) }
-            }));
-            block_on(poll_fn(|cx| poll_check(checking.as_mut(), &mut watch, &mut Vec::new(), cx)))
-        };
-        assert_eq!(run(super::super::progress::note_step), Verdict::Passed);
-        assert_ne!(run(|| ()), Verdict::Passed);
-    }
-
-    #[test]
     fn without_interception_a_crash_is_a_kill_and_the_report_says_so() {
         let disk = Disk::new();
         std::fs::write(disk.path().join("unsynced"), "").unwrap();
         assert!(disk.crashed().path().join("unsynced").exists() && !disk.fail_once(0));
         assert!(Report::on_disk("part").untested()[0].contains("only kills"));
-    }
-
-    #[test]
-    fn watchdog_fires_unless_cancelled() {
-        let (fired, running) = watchdog(Duration::from_millis(1));
-        assert_eq!(block_on(fired), Ok(()));
-        drop(running);
-        let (fired, running) = watchdog(Duration::from_secs(1000));
-        drop(running);
-        assert!(block_on(fired).is_err());
     }
 }

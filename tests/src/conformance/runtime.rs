@@ -11,7 +11,8 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use openconsensus::AsyncRuntime;
 
-use super::report::{Report, checks, watchdog};
+use super::report::{Report, checks};
+use super::timer::timer;
 use super::verdict::{CheckError, fail};
 
 /// Time limits for [`check_runtime`].
@@ -59,7 +60,7 @@ where
     S: Subject<R>,
 {
     let patience = subject.limits().patience;
-    let (too_late, _running) = watchdog(patience);
+    let (too_late, _running) = timer(patience);
     match select(std::pin::pin!(future), too_late).await {
         Either::Left((result, _)) => Ok(result),
         Either::Right(_) => fail(format!("not after {patience:?} of real time"), what),
@@ -78,7 +79,7 @@ pub async fn check_runtime<R: AsyncRuntime>(factory: impl Fn() -> R) -> Report {
 pub async fn check_runtime_within<R: AsyncRuntime>(factory: impl Fn() -> R, limits: RuntimeLimits) -> Report {
     let mut report = Report::new("runtime");
     run_checks(&mut report, &Limited { factory, limits }).await;
-    report
+    report.finish()
 }
 
 checks! {

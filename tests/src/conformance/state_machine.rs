@@ -23,6 +23,7 @@ use std::io;
 
 use openconsensus::{RaftStateMachine, TypeConfig};
 
+use super::equality::Equality;
 use super::report::{Report, checks};
 use super::samples::Samples;
 use crate::disk::Disk;
@@ -174,6 +175,13 @@ where
     C: TypeConfig<Response: PartialEq>,
     F: StateMachineFactory<C>,
 {
+    Equality::of_responses::<C>().during_polls(run(factory, filter)).await
+}
+
+pub(super) async fn run<C: TypeConfig, F: StateMachineFactory<C>>(
+    factory: &F,
+    filter: &'static str,
+) -> Report {
     let is_on_disk = factory.wrap_supplied_disk(&Disk::new()).is_some();
     let mut report = match is_on_disk {
         true => Report::on_disk("state machine"),
@@ -188,11 +196,11 @@ where
             run_disk_checks(&mut report, factory).await;
         }
     }
-    report
+    report.finish()
 }
 
 checks! {
-    run_checks where [C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>];
+    run_checks where [C: TypeConfig, F: StateMachineFactory<C>];
     fidelity::every_field_survives_restarts_and_snapshots: [
         "The applied state, snapshot metadata and session rows come back unchanged. Terms and indexes have up to 63 bits.",
     ];
@@ -291,7 +299,7 @@ checks! {
 }
 
 checks! {
-    run_long_checks where [C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>];
+    run_long_checks where [C: TypeConfig, F: StateMachineFactory<C>];
     realistic::a_long_batch_is_applied_whole: [
         "`apply` applies all commands of a batch or, on error, none.",
         "A persistent one stores the applied state in the same transaction as the effects.",
@@ -299,7 +307,7 @@ checks! {
 }
 
 checks! {
-    run_disk_checks where [C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>];
+    run_disk_checks where [C: TypeConfig, F: StateMachineFactory<C>];
     realistic::writes_during_a_build_do_not_spoil_it: [
         "`build_snapshot` writes out a consistent view of any applied entry, concurrently with `apply`.",
         "The metadata, the data and the session rows all come from that view, which never holds half a batch.",

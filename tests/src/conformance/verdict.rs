@@ -7,7 +7,9 @@ use std::task::{Context, Poll};
 
 use openconsensus::{Entries, TypeConfig};
 
+use super::equality::same_entries;
 use super::fields::ensure_same;
+use super::watchdog::note_step;
 
 /// Why a check did not pass in full.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,8 +81,17 @@ pub(super) fn ensure(
     if condition { Ok(()) } else { fail(observed, expected) }
 }
 
-/// Fails if `result` is an error.
+/// Fails if `result` is an error. The call that has returned it counts as progress.
 pub(super) fn ensure_ok<T>(what: impl Display, result: io::Result<T>) -> Result<T, CheckError> {
+    note_step();
+    ensure_ok_without_progress(what, result)
+}
+
+/// For a call that is repeated until another one returns.
+pub(super) fn ensure_ok_without_progress<T>(
+    what: impl Display,
+    result: io::Result<T>,
+) -> Result<T, CheckError> {
     result.or_else(|error| fail(format!("{what}: the error {:?}: {error}", error.kind()), "success"))
 }
 
@@ -96,9 +107,9 @@ pub(super) fn ensure_entries_eq<C>(
     expected: &Entries<C>,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
 {
-    if observed == expected {
+    if same_entries(observed, expected) {
         return Ok(());
     }
     if observed.len() == expected.len() {

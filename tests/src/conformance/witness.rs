@@ -46,7 +46,7 @@ pub trait WitnessStorageFactory<C: TypeConfig>: Samples<C> {
 pub async fn check_witness_storage<C: TypeConfig, F: WitnessStorageFactory<C>>(factory: &F) -> Report {
     let mut report = Report::of_store("witness storage", factory.loses_unsynced_data());
     run_checks(&mut report, factory).await;
-    report
+    report.finish()
 }
 
 checks! {

@@ -12,7 +12,6 @@ use super::device::Device;
 use super::faults::Faults;
 use super::image::Image;
 use super::mounted::Inode;
-use super::raw_calls;
 
 static DEVICES: RwLock<Vec<(PathBuf, Shared)>> = RwLock::new(Vec::new());
 /// The number of devices that must see reads. Without one, a read costs nothing extra.
@@ -35,7 +34,6 @@ impl Attached {
     }
 
     pub(super) fn new(image: &Image, root: &Path) -> io::Result<Self> {
-        raw_calls::watch_this_thread();
         let device = inside(|| Device::new(image, root))?;
         let root = root.canonicalize()?;
         WATCHING_READS.fetch_add(device.needs_reads().into(), SeqCst);

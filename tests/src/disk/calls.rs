@@ -19,8 +19,6 @@ pub const SYS_FADVISE: c_long = libc::SYS_fadvise64;
 #[cfg(not(any(target_arch = "x86_64", target_arch = "s390x")))]
 pub const SYS_FADVISE: c_long = if cfg!(target_arch = "powerpc64") { 233 } else { 223 };
 
-/// The position of an argument that the kernel ignores, and the value which shows there that a call has been routed.
-pub(super) const ROUTED: (usize, u32) = (4, 0x6f63_6473);
 /// A copy proceeds in steps of this size, so that it can pause or fail halfway.
 const COPY_BYTES_MAX: u64 = 1 << 20;
 
@@ -36,9 +34,9 @@ pub(super) type Returned = Result<u64, i32>;
 /// The arguments must be valid for that call.
 pub unsafe fn call(number: c_long, given: &[i64]) -> Returned {
     IS_INTERCEPTING.store(true, SeqCst);
-    // SAFETY: the caller's promise.
-    let call = unsafe { SystemCall::new(number, given) };
-    // A signal handler that reports a crash has little stack.
+    let mut call = SystemCall { number, arguments: [0; 6] };
+    call.arguments[..given.len()].copy_from_slice(given);
+    // Rust reports a stack overflow from a signal handler, which has little stack.
     if number == libc::SYS_write && given[0] as i32 == libc::STDERR_FILENO {
         return call.execute();
     }
@@ -58,23 +56,14 @@ pub fn to_c(result: Returned) -> i64 {
 
 /// A call with valid arguments.
 #[derive(Clone, Copy)]
-pub(super) struct SystemCall {
+struct SystemCall {
     number: c_long,
     arguments: [i64; 6],
 }
 
 impl SystemCall {
-    /// # Safety
-    ///
-    /// The arguments must stay valid for that call while the result is used.
-    pub(super) unsafe fn new(number: c_long, given: &[i64]) -> Self {
-        let mut arguments = [0; 6];
-        arguments[..given.len()].copy_from_slice(given);
-        Self { number, arguments }
-    }
-
     /// Returns `None` if the kernel has yet to execute the call.
-    pub(super) fn simulate(self) -> Option<Returned> {
+    fn simulate(self) -> Option<Returned> {
         if attached::is_inside() {
             return None;
         }
@@ -109,10 +98,7 @@ impl SystemCall {
         }
     }
 
-    fn execute(mut self) -> Returned {
-        if self.number != libc::SYS_copy_file_range {
-            self.arguments[ROUTED.0] = ROUTED.1.into();
-        }
+    fn execute(self) -> Returned {
         let [a, b, c, d, e, f] = self.arguments;
         // SAFETY: the arguments are valid.
         let result = unsafe { libc::syscall(self.number, a, b, c, d, e, f) };

@@ -15,9 +15,6 @@ use super::notes::Notes;
 use super::target::mappings;
 use super::tree::{Id, Loss, Tree};
 
-const MAPPED: &str = "a restart after a failed fsync: the disk cannot see whether the store writes the lost pages \
-    again through its writable memory map";
-
 /// Gets the files before each fsync, and its path.
 type Observer = Box<dyn FnMut(&Tree, PathBuf) + Send>;
 
@@ -110,6 +107,9 @@ impl Device {
                 device.mounted.tree.fail_fsync(id, &bytes);
                 return Ok(());
             }
+            if device.mounted.tree.is_dirty(id) {
+                device.notes.note_progress();
+            }
             if let Some(observer) = &mut device.observer {
                 device.mounted.scan()?;
                 observer(&device.mounted.tree, device.mounted.tree.path(id));
@@ -123,7 +123,7 @@ impl Device {
                 && device.mounted.tree.lost_pages.contains_key(&id)
                 && mappings().iter().any(|mapping| mapping.inode == inode && mapping.is_writable)
             {
-                device.notes.lock().unseen = Some(MAPPED);
+                device.notes.lock().has_mapped_lost_pages = true;
             }
             Ok(())
         });
@@ -172,6 +172,7 @@ impl Device {
 
     /// Records a write of `bytes` to a file that had the length `file_len`.
     pub(super) fn after_write(&mut self, inode: Inode, bytes: Range<u64>, file_len: u64) {
+        self.notes.note_progress();
         self.simulate(|device| {
             if let Some(id) = device.mounted.find(inode)? {
                 device.mounted.tree.record_write(id, &bytes, file_len);

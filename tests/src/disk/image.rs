@@ -8,8 +8,6 @@ use super::tree::{Loss, Tree};
 /// A description lists this many files of each kind.
 const PATHS_SHOWN: usize = 8;
 
-const NEVER_FSYNCED: &str = ". If the store relies on a file that was never fsynced, then it lacks an fsync, \
-    unless it syncs in a way that this disk cannot see or detect; the manual lists those under \"The supplied disk\"";
 const FAILED_FSYNC: &str = ". After a failed fsync, Linux serves the pages from its cache, and no later fsync writes \
     them. So never retry an fsync, and call `openconsensus_store_state::sync_and_evict` before you open the database";
 
@@ -56,11 +54,7 @@ impl Image {
                 tree.lost_pages.keys().map(|id| tree.path(*id)).collect(),
             ),
         ];
-        let hint = match self.loss {
-            Some(_) if !tree.lost_pages.is_empty() => FAILED_FSYNC,
-            Some(_) if kinds[0].1.is_empty() && !kinds[1].1.is_empty() => NEVER_FSYNCED,
-            Some(_) | None => "",
-        };
+        let hint = if self.loss.is_some() && !tree.lost_pages.is_empty() { FAILED_FSYNC } else { "" };
         let lost = kinds.iter().filter(|(_, paths)| !paths.is_empty()).map(|(kind, paths)| {
             let shown: Vec<_> =
                 paths.iter().take(PATHS_SHOWN).map(|path| path.display().to_string()).collect();

@@ -3,7 +3,7 @@
 /// Lets a [`Disk`](crate::disk::Disk) simulate power loss and I/O errors. Write it once, at the top level of a
 /// test program.
 ///
-/// It defines `fsync`, `msync`, `write`, `read` and their relatives, so the linker binds all Rust, C and C++
+/// It defines `fsync`, `msync`, `write`, `read`, `fopen` and their relatives, so the linker binds all Rust, C and C++
 /// code of that program to them, also in shared libraries. Calls on other files go to the kernel. It does
 /// nothing except on 64-bit Linux with glibc.
 #[macro_export]
@@ -11,7 +11,7 @@ macro_rules! intercept_io {
     () => {
         #[cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
         const _: () = {
-            use $crate::disk::calls::{self, libc, libc::c_void, libc::iovec};
+            use $crate::disk::calls::{self, libc, libc::c_char, libc::c_void, libc::iovec};
             $crate::intercept_io! {
                 @define
                 SYS_fsync: fsync(fd: i32) -> i32;
@@ -34,6 +34,12 @@ macro_rules! intercept_io {
                 ) -> isize;
             }
             $crate::intercept_io!(@fadvise posix_fadvise, posix_fadvise64);
+            $crate::intercept_io!(@pwritev2 pwritev2, pwritev64v2);
+            $crate::intercept_io!(@stdio fopen(*const c_char) c"fopen", fopen64(*const c_char) c"fopen64", fdopen(i32) c"fdopen");
+            #[unsafe(no_mangle)]
+            unsafe extern "C" fn sync() {
+                let _ = unsafe { calls::call(libc::SYS_sync, &[]) };
+            }
         };
     };
     (@define $($number:ident: $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)+) => {$(
@@ -46,6 +52,19 @@ macro_rules! intercept_io {
         #[unsafe(no_mangle)]
         unsafe extern "C" fn $name(fd: i32, at: i64, len: i64, advice: i32) -> i32 {
             unsafe { calls::call(calls::SYS_FADVISE, &[fd.into(), at, len, advice.into()]) }.err().unwrap_or(0)
+        }
+    )+};
+    (@pwritev2 $($name:ident),+) => {$(
+        #[unsafe(no_mangle)]
+        unsafe extern "C" fn $name(fd: i32, parts: *const iovec, count: i32, at: i64, flags: i32) -> isize {
+            let arguments = [fd.into(), parts as i64, count.into(), at, 0, flags.into()];
+            calls::to_c(unsafe { calls::call(libc::SYS_pwritev2, &arguments) }) as isize
+        }
+    )+};
+    (@stdio $($name:ident($file:ty) $symbol:literal),+) => {$(
+        #[unsafe(no_mangle)]
+        unsafe extern "C" fn $name(file: $file, mode: *const c_char) -> *mut libc::FILE {
+            unsafe { $crate::disk::stdio::open($symbol, file, mode) }
         }
     )+};
 }

@@ -3,6 +3,12 @@
 use std::cell::RefCell;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+const UNSEEN: &str = "the disk sees only this process's calls of the C library. It misses inline system calls, \
+    io_uring and other processes, so it cannot judge a store that writes or syncs by those: see \"The supplied disk\" in the manual";
+const MAPPED: &str = "the store has a writable memory map of pages that a failed fsync has lost. The disk cannot see \
+    whether it writes the same bytes there again";
 
 thread_local! {
     static CURRENT: RefCell<Option<Notes>> = const { RefCell::new(None) };
@@ -19,8 +25,9 @@ pub(crate) struct Noted {
     pub(crate) last_failure: Option<String>,
     /// Whether the check has cut the power, or has set up an I/O error.
     pub(crate) has_faults: bool,
-    /// What the disk cannot test with this store, and why.
-    pub(crate) unseen: Option<&'static str>,
+    pub(crate) has_mapped_lost_pages: bool,
+    /// The time since the check's last progress, as its watchdog counts it.
+    pub(crate) idle: Duration,
 }
 
 impl Notes {
@@ -29,12 +36,13 @@ impl Notes {
         CURRENT.with_borrow(Clone::clone).unwrap_or_default()
     }
 
-    /// Makes these the current notes during `work`, which must not panic.
+    /// Makes these the current notes during `work`.
     pub(crate) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
-        let outer = CURRENT.replace(Some(self.clone()));
-        let result = work();
-        CURRENT.set(outer);
-        result
+        crate::scoped::during(&CURRENT, Some(self.clone()), work)
+    }
+
+    pub(crate) fn note_progress(&self) {
+        self.lock().idle = Duration::ZERO;
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Noted> {
@@ -42,12 +50,17 @@ impl Notes {
     }
 }
 
-/// The lines that follow the observation of a failed check. It does not allocate.
+/// The lines that follow the observation of a failed check.
 impl fmt::Display for Noted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.last_failure
+        let lines = [
+            ("the last injected error", self.last_failure.as_deref()),
+            ("the last crash image", self.last_crash.as_deref()),
+            ("note", self.has_faults.then_some(UNSEEN)),
+            ("note", self.has_mapped_lost_pages.then_some(MAPPED)),
+        ];
+        lines
             .iter()
-            .try_for_each(|failure| write!(f, "\n    the last injected error: {failure}"))?;
-        self.last_crash.iter().try_for_each(|crash| write!(f, "\n    the last crash image: {crash}"))
+            .try_for_each(|(label, text)| text.map_or(Ok(()), |text| write!(f, "\n    {label}: {text}")))
     }
 }

@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex};
 
 use futures::executor::block_on;
 use openconsensus::{
-    Entries, Entry, HardState, Index, LogId, LogState, MembershipAt, Payload, RaftLogReader, RaftLogStorage,
+    Entries, Entry, HardState, Index, LogId, LogState, MembershipAt, Payload, PostcardCodec, RaftLogReader,
+    RaftLogStorage,
 };
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{MemLog, MemLogReader};
 use openconsensus_tests::conformance::{
-    KvSamples, LogStorageFactory, Report, Samples, check_log_storage, check_log_storage_only,
+    KvSamples, LogStorageFactory, Report, Samples, by_codec, check_log_storage, check_log_storage_only,
 };
 
 use crate::memstore::{copy_of, kv_samples};
@@ -34,6 +35,8 @@ enum Fault {
     HintAhead,
     /// A membership is stored as a blank entry.
     MembershipLost,
+    /// Every plain command is stored as the same one.
+    CommandReplaced,
     /// The timestamp of an entry is not stored.
     TimeLost,
     /// Truncated entries reappear after reopening.
@@ -246,6 +249,15 @@ impl RaftLogStorage<Kv> for BrokenLog {
         if self.fault == Fault::MembershipLost {
             entries = entries.iter().map(without_membership).collect::<Vec<_>>().into();
         }
+        if self.fault == Fault::CommandReplaced {
+            let replaced = |entry: &Entry<Kv>| match entry.payload {
+                Payload::Command(_) => {
+                    Entry { payload: Payload::Command(KvSamples.command(0, 0)), ..entry.clone() }
+                }
+                _ => entry.clone(),
+            };
+            entries = entries.iter().map(replaced).collect::<Vec<_>>().into();
+        }
         if self.fault == Fault::TimeLost {
             let without_time = |entry: &Entry<Kv>| Entry::new(entry.log_id, entry.payload.clone());
             entries = entries.iter().map(without_time).collect::<Vec<_>>().into();
@@ -381,6 +393,7 @@ pub(crate) async fn run_suite() -> Report {
 }
 
 fn assert_caught(fault: Fault, check: &str) {
+    openconsensus_tests::conformance::hide_check_names();
     let report = block_on(check_log_storage(&Logs(fault)));
     crate::assert_report_blames(&report, fault, check);
 }
@@ -408,6 +421,14 @@ fn catches_wrong_truncate_and_purge() {
 }
 
 #[test]
+fn the_codec_can_compare_commands() {
+    let check = "entries_of_every_kind_are_kept";
+    assert_caught(Fault::CommandReplaced, check);
+    let report = block_on(by_codec::check_log_storage::<Kv, PostcardCodec>(&Logs(Fault::CommandReplaced)));
+    assert!(crate::assert_report_blames(&report, "by codec", check).contains("payload.Command"));
+}
+
+#[test]
 fn catches_a_limit_on_truncations() {
     let report = block_on(check_log_storage_only(&Logs(Fault::TruncationIsLimited), "long_writes"));
     assert_eq!(report.failed().len(), 1, "{report}");
@@ -420,7 +441,13 @@ fn failure_blames_the_broken_method() {
     let text = report.to_string();
     assert!(text.contains("after truncating from 999999") && !text.contains("sort as numbers"), "{text}");
     let text = block_on(check_log_storage(&Logs(Fault::LastByText))).to_string();
-    assert!(text.contains("sort as numbers"), "{text}");
+    assert!(text.contains("but a reader returns entry") && text.contains("sort as numbers"), "{text}");
+}
+
+#[test]
+fn a_lost_write_is_not_blamed_on_the_order_of_keys() {
+    let text = block_on(check_log_storage_only(&Logs(Fault::AcknowledgedTooEarly), "crash")).to_string();
+    assert!(text.contains("`last.index` is") && !text.contains("sort as numbers"), "{text}");
 }
 
 #[test]

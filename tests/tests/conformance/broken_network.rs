@@ -276,6 +276,7 @@ pub(crate) async fn run_suite() -> Report {
 }
 
 async fn assert_caught(fault: Fault, check: &str) -> String {
+    openconsensus_tests::conformance::hide_check_names();
     let report = check_network(&Nodes { fault, network: MemNetwork::new(1) }).await;
     crate::assert_report_blames(&report, fault, check)
 }
@@ -344,6 +345,15 @@ async fn catches_mishandled_snapshots() {
     assert_caught(Fault::Buffers, "a_receiver_that_takes_nothing_holds_the_sender_back").await;
     assert_caught(Fault::ForgesResponse, "a_refusal_arrives").await;
     assert_caught(Fault::NotUnreachable, "a_snapshot_to_a_peer_that_is_down_is_unreachable").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_codec_can_compare_commands() {
+    let nodes = Nodes { fault: Fault::Planted, network: MemNetwork::new(1) };
+    let report =
+        openconsensus_tests::conformance::by_codec::check_network::<Kv, openconsensus::PostcardCodec>(&nodes)
+            .await;
+    assert_eq!(report.passed(), run_suite().await.passed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,7 +15,7 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Command, Kv, KvMap, Response, apply_command};
 use openconsensus_tests::conformance::{
-    KvSamples, Report, Samples, StateMachineFactory, check_state_machine, check_state_machine_only,
+    KvSamples, Report, Samples, StateMachineFactory, by_codec, check_state_machine, check_state_machine_only,
 };
 
 use crate::planted::{self, carry};
@@ -559,8 +559,17 @@ pub(crate) async fn run_suite() -> Report {
 }
 
 fn assert_caught(fault: Fault, check: &str) -> String {
+    openconsensus_tests::conformance::hide_check_names();
     let report = block_on(check_state_machine(&Machines { fault, instances: AtomicU64::new(0) }));
     crate::assert_report_blames(&report, fault, check)
+}
+
+#[test]
+fn the_codec_can_compare_responses() {
+    let machines = Machines { fault: Fault::ResponsesReversed, instances: AtomicU64::new(0) };
+    let report = block_on(by_codec::check_state_machine::<Kv, PostcardCodec>(&machines));
+    assert!(!report.failed().is_empty(), "{report}");
+    assert_eq!(report.failed(), block_on(check_state_machine(&machines)).failed());
 }
 
 #[test]

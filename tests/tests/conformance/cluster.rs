@@ -4,10 +4,10 @@ mod parts;
 
 use std::time::Duration;
 
-use openconsensus::{ClusterId, Membership, MembershipFields, Payload};
+use openconsensus::{ClusterId, Membership, MembershipFields, Payload, PostcardCodec};
 use openconsensus_memstore::MemStateMachine;
 use openconsensus_memstore::kv::Kv;
-use openconsensus_tests::conformance::{Report, Verdict, check_cluster};
+use openconsensus_tests::conformance::{Report, Verdict, by_codec, check_cluster, excluding};
 use openconsensus_tests::sim_runtime::Sim;
 use openconsensus_tests::{LinkFaults, MemNetwork, StoreFaults};
 
@@ -77,12 +77,17 @@ impl Loss {
 }
 
 fn run(seed: u64, bug: Bug, prepare: fn(&mut Parts)) -> Report {
+    let (sim, mut parts) = parts(seed, bug);
+    prepare(&mut parts);
+    sim.run(check_cluster(&parts, &parts, &parts))
+}
+
+fn parts(seed: u64, bug: Bug) -> (Sim, Parts) {
+    openconsensus_tests::conformance::hide_check_names();
     let sim = Sim::new(seed);
     let runtime = sim.world();
     let (network, disk) = (MemNetwork::on(runtime.any(), seed), StoreFaults::on(runtime.any(), "log", seed));
-    let mut parts = Parts { bug, runtime, network, disk, machine: MemStateMachine::persistent };
-    prepare(&mut parts);
-    sim.run(check_cluster(&parts, &parts, &parts))
+    (sim, Parts { bug, runtime, network, disk, machine: MemStateMachine::persistent })
 }
 
 /// Delays of the order of the election timeout, as on a busy machine.
@@ -113,6 +118,23 @@ fn slow_disks_and_a_lossy_network_conform_with_many_seeds() {
         let report = run(seed, Bug::None, slow_and_lossy);
         assert!(report.failed().is_empty(), "seed {seed}: {report}");
     }
+}
+
+#[test]
+fn the_codec_can_compare_commands_and_responses() {
+    for bug in [Bug::None, Bug::ForwardingLosesCommand, Bug::StateReversesResponses] {
+        let (sim, parts) = parts(1, bug);
+        let report = sim.run(by_codec::check_cluster::<Kv, PostcardCodec>(&parts, &parts, &parts));
+        assert_eq!(report.outcomes(), run(1, bug, |_| {}).outcomes());
+    }
+}
+
+#[test]
+fn an_excluded_stage_skips_those_that_build_on_it() {
+    let (sim, parts) = parts(1, Bug::None);
+    let report =
+        sim.run(excluding(&["a_lagging_node_serves_no_stale_read"], check_cluster(&parts, &parts, &parts)));
+    assert_eq!((report.passed(), report.failed()), (vec!["a_cluster_forms_and_serves_clients"], vec![]));
 }
 
 fn assert_caught(bug: Bug, words: &[&str]) {

@@ -5,10 +5,10 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use futures::executor::block_on;
-use openconsensus::{GroupId, Groups};
+use openconsensus::{GroupId, Groups, PostcardCodec};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{KvDisk, MemGroups, MemLog, MemStateMachine};
-use openconsensus_tests::conformance::{GroupsFactory, KvSamples, Samples, check_groups};
+use openconsensus_tests::conformance::{GroupsFactory, KvSamples, Samples, by_codec, check_groups};
 
 use crate::memstore::{contents, kv_samples};
 
@@ -43,6 +43,7 @@ impl GroupsFactory<Kv> for Memory {
 #[test]
 fn mem_groups_conform() {
     block_on(check_groups(&Memory)).assert_passed_except(&[DURABLE, ATOMIC]);
+    block_on(by_codec::check_groups::<Kv, PostcardCodec>(&Memory)).assert_passed_except(&[DURABLE, ATOMIC]);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -188,6 +189,7 @@ impl Groups<Kv> for Broken {
 
 #[test]
 fn groups_suite_catches_every_planted_bug() {
+    openconsensus_tests::conformance::hide_check_names();
     block_on(check_groups(&Bug::None)).assert_passed_except(&[]);
     for (bug, check) in [
         (Bug::ListsOnlyWrittenLogs, LISTED),

@@ -13,6 +13,7 @@ mod networks;
 mod on_disk;
 mod planted;
 mod requests;
+mod running;
 mod witness;
 mod wrappers;
 

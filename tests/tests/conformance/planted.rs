@@ -70,6 +70,7 @@ fn variant_without_a_sample_is_noticed() {
 ///
 /// These checks come first in their suite, and create `parts` disks or nodes. The later ones get none, which saves their time.
 fn measure(checks: &[&str], parts: usize, suite: &dyn Fn() -> Report) -> usize {
+    openconsensus_tests::conformance::hide_check_names();
     let run = |bug| {
         RUN.set(Some(Run { bug, parts, ..Run::default() }));
         (suite(), RUN.take().unwrap())

@@ -127,6 +127,7 @@ impl WitnessStorage<Kv> for Broken {
 
 #[test]
 fn witness_suite_catches_every_planted_bug() {
+    openconsensus_tests::conformance::hide_check_names();
     block_on(check_witness_storage(&Bug::None)).assert_passed_except(&[]);
     let bugs = [
         (Bug::Alters(|meta| meta.last.term &= 0xffff_ffff), FIELDS),

@@ -3,23 +3,23 @@
 use std::cell::Cell;
 
 use futures::future::try_join_all;
-use openconsensus::{Index, MembershipChange, Raft, RoleName, SessionWrite, WriteError};
+use openconsensus::{Index, MembershipChange, Raft, RoleName, SessionWrite, TypeConfig, WriteError};
 
-use super::Comparable;
 use super::history::Write;
 use super::waiting::Running;
 use crate::conformance::Samples;
+use crate::conformance::equality::same_command;
 use crate::conformance::verdict::{CheckError, ensure, fail};
 
 /// How many samples in a row may repeat earlier commands.
 const REPEATED_SAMPLES_MAX: u64 = 1000;
 
-pub(super) struct Clients<'a, C: Comparable> {
+pub(super) struct Clients<'a, C: TypeConfig> {
     pub(super) running: &'a Running<C>,
     pub(super) samples: &'a dyn Samples<C>,
 }
 
-impl<C: Comparable> Clients<'_, C> {
+impl<C: TypeConfig> Clients<'_, C> {
     /// Writes concurrently through all nodes, retries the latest session write on each, and then reads on each.
     pub(super) async fn use_all_nodes(&self) -> Result<(), CheckError> {
         let ids = self.running.ids();
@@ -37,7 +37,7 @@ impl<C: Comparable> Clients<'_, C> {
         let first = writes.last().map_or(1, |write| write.sample.0 + 1);
         for number in first..first + REPEATED_SAMPLES_MAX {
             let command = self.samples.command(number, bytes);
-            if writes.iter().all(|write| write.command != command) {
+            if writes.iter().all(|write| !same_command(&write.command, &command)) {
                 writes.push(Write { sample: (number, bytes), command, session, applied: None });
                 return Ok(writes.len() - 1);
             }

@@ -12,7 +12,6 @@ use openconsensus::{
     SnapshotStream, TypeConfig, WeakRaft,
 };
 
-use super::Comparable;
 use super::history::History;
 use crate::conformance::silence::Silence;
 
@@ -36,7 +35,7 @@ impl<C: TypeConfig> SharedFault<C> {
     }
 }
 
-pub(super) struct Gate<C: Comparable> {
+pub(super) struct Gate<C: TypeConfig> {
     pub(super) node: C::NodeId,
     /// Resolves once the node has started, which needs the network first.
     pub(super) raft: Shared<oneshot::Receiver<WeakRaft<C>>>,
@@ -45,7 +44,7 @@ pub(super) struct Gate<C: Comparable> {
     pub(super) silence: Silence,
 }
 
-impl<C: Comparable> Gate<C> {
+impl<C: TypeConfig> Gate<C> {
     async fn raft(&self) -> Result<WeakRaft<C>, Fatal> {
         self.raft.clone().await.map_err(|_never_started| Fatal::Stopped)
     }
@@ -70,7 +69,7 @@ impl<C: Comparable> Gate<C> {
     }
 }
 
-impl<C: Comparable> Receiver<C> for Gate<C> {
+impl<C: TypeConfig> Receiver<C> for Gate<C> {
     fn receive(&self, from: C::NodeId, mut messages: Vec<Message<C>>) -> BoxFuture<'_, Result<(), Fatal>> {
         if let Some(unanswered) = self.silence.swallow() {
             return unanswered;

@@ -8,24 +8,32 @@ use openconsensus::{
     SessionWrite, TypeConfig,
 };
 
-use super::Comparable;
+use crate::conformance::equality::{Equality, Response, same_command};
 use crate::conformance::fields::ensure_same;
 use crate::conformance::verdict::{CheckError, ensure, ensure_eq, fail};
 
 /// Shared by all nodes and clients.
-#[derive(Clone, Default)]
-pub(super) struct History<C: Comparable>(Arc<Mutex<Events<C>>>);
+#[derive(Clone)]
+pub(super) struct History<C: TypeConfig> {
+    events: Arc<Mutex<Events<C>>>,
+    /// That of the suite, which the tasks of the nodes lack.
+    equality: Equality,
+}
 
-impl<C: Comparable> History<C> {
+impl<C: TypeConfig> History<C> {
+    pub(super) fn new() -> Self {
+        Self { events: Arc::default(), equality: Equality::current() }
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, Events<C>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs a check on behalf of a node, and keeps the first violation.
     pub(super) fn check(&self, check: impl FnOnce(&mut Events<C>) -> Result<(), CheckError>) {
         let mut events = self.lock();
         if events.violation.is_none() {
-            events.violation = check(&mut events).err();
+            events.violation = self.equality.during(|| check(&mut events)).err();
         }
     }
 
@@ -37,7 +45,7 @@ impl<C: Comparable> History<C> {
 
 /// Commands need not be `Clone`, so a single entry is kept as a slice of its batch.
 #[derive(Default)]
-pub(super) struct Events<C: Comparable> {
+pub(super) struct Events<C: TypeConfig> {
     violation: Option<CheckError>,
     /// Every entry that a leader has created.
     created: BTreeMap<LogId, Entries<C>>,
@@ -67,7 +75,7 @@ pub(super) struct Stored<C: TypeConfig> {
     pub(super) applied: Index,
 }
 
-impl<C: Comparable> Events<C> {
+impl<C: TypeConfig> Events<C> {
     pub(super) fn node(&mut self, node: C::NodeId) -> &mut Stored<C> {
         self.nodes.entry(node).or_default()
     }
@@ -142,7 +150,10 @@ impl<C: Comparable> Events<C> {
         response: &C::Response,
     ) -> Result<(), CheckError> {
         let payload = &only(&self.committed[&index]).payload;
-        let Some(write) = self.writes.iter_mut().find(|write| payload.command() == Some(&write.command))
+        let Some(write) = self
+            .writes
+            .iter_mut()
+            .find(|write| payload.command().is_some_and(|command| same_command(command, &write.command)))
         else {
             let observed = format!("no client wrote the command of entry {index}: {payload:?}");
             return fail(observed, "the codec and the network leave commands unchanged");
@@ -158,8 +169,8 @@ impl<C: Comparable> Events<C> {
         )?;
         ensure_eq(
             format!("the state machine of node {node} responded to entry {index}"),
-            response,
-            first_response,
+            Response(response),
+            Response(first_response),
         )
     }
 
@@ -170,7 +181,7 @@ impl<C: Comparable> Events<C> {
             return fail(format!("an acknowledged write is lost: {command:?}"), "a node has applied it");
         };
         self.acknowledged = self.acknowledged.max(*index);
-        ensure_eq(format!("the client's response to entry {index}"), response, applied)
+        ensure_eq(format!("the client's response to entry {index}"), Response(response), Response(applied))
     }
 
     /// Fails unless `state` is the result of applying a prefix of the committed entries.

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::channel::oneshot;
-use openconsensus::{Config, Index, Raft, Tuning, restore_cluster};
+use openconsensus::{Config, Index, Raft, Tuning, TypeConfig, restore_cluster};
 
-use super::Comparable;
 use super::clients::Clients;
 use super::gate::{Gate, SharedFault};
 use super::history::History;
@@ -22,7 +21,7 @@ use crate::disk::Disk;
 
 pub(super) struct Cluster<'a, C, L, M, N>
 where
-    C: Comparable,
+    C: TypeConfig,
     L: LogStorageFactory<C>,
     M: StateMachineFactory<C>,
     N: NetworkFactory<C>,
@@ -44,13 +43,13 @@ where
 
 impl<'a, C, L, M, N> Cluster<'a, C, L, M, N>
 where
-    C: Comparable,
+    C: TypeConfig,
     L: LogStorageFactory<C>,
     M: StateMachineFactory<C>,
     N: NetworkFactory<C>,
 {
     pub(super) fn new(logs: &'a L, machines: &'a M, network: &'a N) -> Self {
-        let history = History::default();
+        let history = History::new();
         let (runtime, patience) = (AnyRuntime::new(network.runtime()), network.limits().patience);
         Self {
             logs,

@@ -7,22 +7,21 @@ use futures::channel::oneshot;
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, CommandGuard, Entries, FreeSpace, HardState, Index, LogId, LogState,
     MembershipAt, Owner, RaftLogReader, RaftLogStorage, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
-    StateDigest,
+    StateDigest, TypeConfig,
 };
 
-use super::Comparable;
 use super::history::History;
 
 /// A log storage, a log reader or a [`Lent`] state machine.
 #[derive(Clone)]
-pub(super) struct Observed<C: Comparable, T> {
+pub(super) struct Observed<C: TypeConfig, T> {
     pub(super) node: C::NodeId,
     pub(super) history: History<C>,
     pub(super) inner: T,
 }
 
 #[deny(clippy::missing_trait_methods)]
-impl<C: Comparable, L: RaftLogStorage<C>> RaftLogStorage<C> for Observed<C, L> {
+impl<C: TypeConfig, L: RaftLogStorage<C>> RaftLogStorage<C> for Observed<C, L> {
     type Reader = Observed<C, L::Reader>;
 
     fn reader(&self) -> Self::Reader {
@@ -72,7 +71,7 @@ impl<C: Comparable, L: RaftLogStorage<C>> RaftLogStorage<C> for Observed<C, L> {
 }
 
 #[deny(clippy::missing_trait_methods)]
-impl<C: Comparable, R: RaftLogReader<C>> RaftLogReader<C> for Observed<C, R> {
+impl<C: TypeConfig, R: RaftLogReader<C>> RaftLogReader<C> for Observed<C, R> {
     async fn read(&mut self, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<C>> {
         let entries = self.inner.read(range, bytes_max).await?;
         self.history.check(|events| entries.iter().try_for_each(|entry| events.on_read(self.node, entry)));
@@ -116,7 +115,7 @@ impl<S> Drop for Lent<S> {
 }
 
 #[deny(clippy::missing_trait_methods)]
-impl<C: Comparable, S: RaftStateMachine<C>> RaftStateMachine<C> for Observed<C, Lent<S>> {
+impl<C: TypeConfig, S: RaftStateMachine<C>> RaftStateMachine<C> for Observed<C, Lent<S>> {
     async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
         let state = self.inner.machine_mut().applied_state().await?;
         let what = format!("the state machine of node {} loaded its applied state", self.node);

@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 
 use openconsensus::{
     AppliedState, ApplyBatch, Entries, Entry, Index, LogId, Payload, RaftStateMachine, Sessions, Snapshot,
+    TypeConfig,
 };
 
-use super::Comparable;
 use super::history::History;
 use crate::conformance::StateMachineFactory;
+use crate::conformance::equality::Response;
 use crate::conformance::verdict::{CheckError, ensure_eq, ensure_ok, fail};
 
 /// The most blank entries in one batch.
 const BATCH_ENTRIES_MAX: u64 = 1 << 16;
 
-pub(super) struct Reference<'a, C: Comparable, M: StateMachineFactory<C>> {
+pub(super) struct Reference<'a, C: TypeConfig, M: StateMachineFactory<C>> {
     factory: &'a M,
     /// Declared before the disk, so that it is dropped first.
     machine: M::Machine,
@@ -26,7 +27,7 @@ pub(super) struct Reference<'a, C: Comparable, M: StateMachineFactory<C>> {
     contents: BTreeMap<Index, Vec<u8>>,
 }
 
-impl<'a, C: Comparable, M: StateMachineFactory<C>> Reference<'a, C, M> {
+impl<'a, C: TypeConfig, M: StateMachineFactory<C>> Reference<'a, C, M> {
     pub(super) async fn open(factory: &'a M, history: History<C>) -> Result<Self, CheckError> {
         let (what, disk) = ("opening a new state machine", factory.disk());
         let mut machine = ensure_ok(what, factory.open(&disk).await)?;
@@ -92,7 +93,7 @@ impl<'a, C: Comparable, M: StateMachineFactory<C>> Reference<'a, C, M> {
             let observed = applied.find(|(at, _)| *at == index).map(|(_, response)| response);
             let what =
                 format!("the state machines have diverged from their log: the response to entry {index}");
-            ensure_eq(what, observed, expected.as_ref())?;
+            ensure_eq(what, observed.map(Response), expected.as_ref().map(Response))?;
         }
     }
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{Either, join, select};
-use openconsensus::{Index, InitializeError, Membership, MembershipChange, RoleName, SessionWrite};
+use openconsensus::{
+    Index, InitializeError, Membership, MembershipChange, RoleName, SessionWrite, TypeConfig,
+};
 
-use super::Comparable;
 use super::gate::Fault;
 use super::nodes::Cluster;
 use crate::conformance::verdict::{CheckError, skip_without_sessions};
@@ -28,7 +29,7 @@ const BACKUP_INDEX: Index = 999_992;
 
 impl<C, L, M, N> Cluster<'_, C, L, M, N>
 where
-    C: Comparable,
+    C: TypeConfig,
     L: LogStorageFactory<C>,
     M: StateMachineFactory<C>,
     N: NetworkFactory<C>,

@@ -9,23 +9,23 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{Either, select};
-use openconsensus::{Raft, RaftMetrics, RoleName};
+use openconsensus::{Raft, RaftMetrics, RoleName, TypeConfig};
 
-use super::Comparable;
 use super::history::History;
 use crate::AnyRuntime;
 use crate::conformance::verdict::{CheckError, fail};
+use crate::conformance::watchdog::note_step;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(super) struct Running<C: Comparable> {
+pub(super) struct Running<C: TypeConfig> {
     pub(super) runtime: AnyRuntime,
     pub(super) patience: Duration,
     pub(super) history: History<C>,
     pub(super) nodes: BTreeMap<C::NodeId, Raft<C>>,
 }
 
-impl<C: Comparable> Running<C> {
+impl<C: TypeConfig> Running<C> {
     pub(super) fn ids(&self) -> Vec<C::NodeId> {
         self.nodes.keys().copied().collect()
     }
@@ -105,6 +105,7 @@ impl<C: Comparable> Running<C> {
     async fn watch(&self) -> Result<(), CheckError> {
         for _ in 0..=self.patience.as_millis() / POLL_INTERVAL.as_millis() {
             self.runtime.let_pass(POLL_INTERVAL).await;
+            note_step();
             self.check()?;
         }
         Ok(())
@@ -117,7 +118,7 @@ impl<C: Comparable> Running<C> {
     }
 }
 
-fn describe<C: Comparable>(metrics: &RaftMetrics<C>) -> String {
+fn describe<C: TypeConfig>(metrics: &RaftMetrics<C>) -> String {
     let RaftMetrics { id, role, term, last, applied, membership, counters, .. } = metrics;
     format!(
         "node {id} is {role} in term {term}, last {last}, applied {applied}, {}, {} messages rejected",

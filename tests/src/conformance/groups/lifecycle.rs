@@ -4,9 +4,9 @@ use openconsensus::{GroupId, Groups};
 
 use super::GroupsFactory;
 use super::subject::Subject;
-use crate::conformance::cluster::Comparable;
 use crate::conformance::samples::{Scale, Values};
 use crate::conformance::verdict::{CheckError, ensure, skip};
+use openconsensus::TypeConfig;
 
 /// The group that the checks remove.
 const REMOVED: GroupId = 1;
@@ -14,7 +14,7 @@ const REMOVED: GroupId = 1;
 /// Ids that collide if they are narrowed, or if a key's prefix is taken for the id.
 const GROUPS: [GroupId; 6] = [REMOVED, 0, 11, (1 << 32) + 1, u64::MAX - 1, u64::MAX];
 
-pub(super) async fn opened_groups_are_listed<C: Comparable>(
+pub(super) async fn opened_groups_are_listed<C: TypeConfig>(
     factory: &impl GroupsFactory<C>,
 ) -> Result<(), CheckError> {
     let mut subject = Subject::new(factory).await?;
@@ -25,7 +25,7 @@ pub(super) async fn opened_groups_are_listed<C: Comparable>(
     subject.restart().await.map(drop)
 }
 
-pub(super) async fn groups_keep_their_own_data<C: Comparable>(
+pub(super) async fn groups_keep_their_own_data<C: TypeConfig>(
     factory: &impl GroupsFactory<C>,
 ) -> Result<(), CheckError> {
     let mut subject = filled(factory, &GROUPS).await?;
@@ -35,7 +35,7 @@ pub(super) async fn groups_keep_their_own_data<C: Comparable>(
     subject.restart().await.map(drop)
 }
 
-pub(super) async fn a_removal_deletes_one_whole_group<C: Comparable>(
+pub(super) async fn a_removal_deletes_one_whole_group<C: TypeConfig>(
     factory: &impl GroupsFactory<C>,
 ) -> Result<(), CheckError> {
     let mut subject = filled(factory, &GROUPS).await?;
@@ -49,7 +49,7 @@ pub(super) async fn a_removal_deletes_one_whole_group<C: Comparable>(
     subject.restart().await.map(drop)
 }
 
-pub(super) async fn a_removed_node_is_not_invited_again<C: Comparable>(
+pub(super) async fn a_removed_node_is_not_invited_again<C: TypeConfig>(
     factory: &impl GroupsFactory<C>,
 ) -> Result<(), CheckError> {
     let mut subject = Subject::new(factory).await?;
@@ -64,7 +64,7 @@ pub(super) async fn a_removed_node_is_not_invited_again<C: Comparable>(
         .try_for_each(|number| ensure_rejected("after a restart", &subject.groups, factory.node_id(number)))
 }
 
-pub(super) async fn a_crash_undoes_no_open_or_removal<C: Comparable>(
+pub(super) async fn a_crash_undoes_no_open_or_removal<C: TypeConfig>(
     factory: &impl GroupsFactory<C>,
 ) -> Result<(), CheckError> {
     let mut subject = filled(factory, &[REMOVED]).await?;
@@ -80,7 +80,7 @@ pub(super) async fn a_crash_undoes_no_open_or_removal<C: Comparable>(
     ensure_rejected("after a crash", &crashed.groups, factory.node_id(1))
 }
 
-pub(super) async fn a_crash_leaves_no_group_half_removed<C: Comparable>(
+pub(super) async fn a_crash_leaves_no_group_half_removed<C: TypeConfig>(
     factory: &impl GroupsFactory<C>,
 ) -> Result<(), CheckError> {
     let mut subject = filled(factory, &[REMOVED, 11]).await?;
@@ -107,7 +107,7 @@ pub(super) async fn a_crash_leaves_no_group_half_removed<C: Comparable>(
 }
 
 /// A host with data in `groups`, whose nodes are numbered from 1. All were open at once, and are now closed.
-async fn filled<'a, C: Comparable, F: GroupsFactory<C>>(
+async fn filled<'a, C: TypeConfig, F: GroupsFactory<C>>(
     factory: &'a F,
     groups: &[GroupId],
 ) -> Result<Subject<'a, C, F>, CheckError> {
@@ -119,7 +119,7 @@ async fn filled<'a, C: Comparable, F: GroupsFactory<C>>(
     Ok(subject)
 }
 
-fn ensure_rejected<C: Comparable>(
+fn ensure_rejected<C: TypeConfig>(
     when: &str,
     groups: &impl Groups<C>,
     id: C::NodeId,

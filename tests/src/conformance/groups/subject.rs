@@ -9,10 +9,10 @@ use openconsensus::{
 };
 
 use super::GroupsFactory;
-use crate::conformance::cluster::Comparable;
+use crate::conformance::equality::same_sessions;
 use crate::conformance::fields::ensure_same;
 use crate::conformance::samples::{Samples, time};
-use crate::conformance::verdict::{CheckError, ensure, ensure_entries_eq, ensure_eq, ensure_ok};
+use crate::conformance::verdict::{CheckError, ensure, ensure_entries_eq, ensure_eq, ensure_ok, fail};
 
 /// How many entries each group appends.
 const ENTRIES: u64 = 20;
@@ -44,7 +44,7 @@ pub(super) struct Data<C: TypeConfig> {
     contents: Option<Vec<u8>>,
 }
 
-impl<'a, C: Comparable, F: GroupsFactory<C>> Subject<'a, C, F> {
+impl<'a, C: TypeConfig, F: GroupsFactory<C>> Subject<'a, C, F> {
     pub(super) async fn new(factory: &'a F) -> Result<Self, CheckError> {
         let (subject, listed) = Self::recover(factory, factory.disk(), Expected::default()).await?;
         ensure_eq("the groups of a new host", listed, Vec::new())?;
@@ -168,7 +168,10 @@ impl<'a, C: Comparable, F: GroupsFactory<C>> Subject<'a, C, F> {
             None => ensure_same(what("applied state"), &applied, &data.applied)?,
         }
         let sessions = ensure_ok(what("sessions"), machine.sessions().await)?;
-        ensure_eq(what("sessions"), &sessions.unwrap_or_default(), &data.sessions)?;
+        let sessions = sessions.unwrap_or_default();
+        if !same_sessions(Some(&sessions), Some(&data.sessions)) {
+            return fail(format!("{}: {sessions:?}", what("sessions")), format!("{:?}", data.sessions));
+        }
         let contents = ensure_ok(what("contents"), self.factory.contents(&mut machine).await)?;
         let empty = self.expected.empty.get_or_insert_with(|| contents.clone());
         let is_own = contents == *data.contents.as_ref().unwrap_or(empty);

@@ -10,7 +10,7 @@ use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_eq, ensu
 
 pub(super) async fn a_new_log_is_empty<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
@@ -21,7 +21,7 @@ where
 
 pub(super) async fn the_hard_state_is_replaced_as_a_whole<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     // No vote, a vote, a new term that clears the vote, and a different vote in the next term.
@@ -49,7 +49,7 @@ pub(super) async fn the_commit_hint_is_kept_or_dropped_and_never_ahead<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
@@ -68,7 +68,7 @@ where
 
 pub(super) async fn entries_of_every_kind_are_kept<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
@@ -89,7 +89,7 @@ where
 
 pub(super) async fn large_entries_and_large_batches_are_kept<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
@@ -109,7 +109,7 @@ where
 
 pub(super) async fn a_reader_sees_what_was_written<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;

@@ -10,14 +10,17 @@ use super::LogStorageFactory;
 use super::model::Model;
 use super::random::Workload;
 use super::subject::Subject;
-use crate::conformance::verdict::{CheckError, describe, ensure_ok, fail, seeded, seeds, yield_now};
+use crate::conformance::equality::{same_entries, same_entry};
+use crate::conformance::verdict::{
+    CheckError, describe, ensure_ok_without_progress, fail, seeded, seeds, yield_now,
+};
 
 /// The number of writes that run concurrently with the readers.
 const WRITES: usize = 120;
 
 pub(super) async fn readers_see_the_log_of_one_moment<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     for seed in seeds(0..2) {
@@ -62,7 +65,7 @@ struct Progress {
     is_done: Cell<bool>,
 }
 
-async fn read_concurrently<C: TypeConfig<Command: PartialEq>>(
+async fn read_concurrently<C: TypeConfig>(
     mut reader: impl RaftLogReader<C>,
     history: &RefCell<Vec<Model<C>>>,
     progress: &Progress,
@@ -78,12 +81,12 @@ async fn read_concurrently<C: TypeConfig<Command: PartialEq>>(
         let range = start..start + random.u64(1..60);
         let bytes_max = if random.bool() { u64::MAX } else { random.u64(0..5000) };
         let what = seeded(&format!("reading {range:?} with at most {bytes_max} bytes during writes"), seed);
-        let seen = ensure_ok(&what, reader.read(range.clone(), bytes_max).await)?;
+        let seen = ensure_ok_without_progress(&what, reader.read(range.clone(), bytes_max).await)?;
         let is_consistent = {
             let history = history.borrow();
             let expected: Vec<_> =
                 history[first..].iter().map(|model| model.read(range.clone(), bytes_max)).collect();
-            expected.contains(&seen)
+            expected.iter().any(|state| same_entries(state, &seen))
                 || expected.windows(2).any(|states| is_between(&states[0], &seen, &states[1]))
         };
         if !is_consistent {
@@ -103,10 +106,11 @@ async fn read_concurrently<C: TypeConfig<Command: PartialEq>>(
 /// Whether a read during an append may return `seen`: all the earlier entries, and a prefix of the appended ones.
 fn is_between<C>(before: &Entries<C>, seen: &Entries<C>, after: &Entries<C>) -> bool
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
 {
     let is_prefix = |short: &Entries<C>, long: &Entries<C>| {
-        short.len() <= long.len() && short.iter().zip(long.iter()).all(|(short, long)| short == long)
+        short.len() <= long.len()
+            && short.iter().zip(long.iter()).all(|(short, long)| same_entry(short, long))
     };
     is_prefix(before, seen) && is_prefix(seen, after)
 }
@@ -117,11 +121,15 @@ mod tests {
 
     use super::super::model::Write;
     use super::*;
+    use crate::conformance::equality::Equality;
     use crate::conformance::samples::{KvSamples, commands};
 
     #[test]
     fn read_during_append_may_see_only_a_prefix() {
         let all = |end| commands::<Kv>(&KvSamples, 1, 1..end);
+        let is_between = |before: &_, seen: &_, after: &_| {
+            Equality::of_commands::<Kv>().during(|| is_between::<Kv>(before, seen, after))
+        };
         assert!(is_between(&all(3), &all(5), &all(7)));
         assert!(is_between(&all(3), &all(3), &all(7)));
         assert!(!is_between(&all(3), &all(2), &all(7)));

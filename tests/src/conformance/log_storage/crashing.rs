@@ -20,7 +20,7 @@ const CORRUPTIONS: u64 = 24;
 
 pub(super) async fn everything_is_found_after_every_write<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
@@ -36,7 +36,7 @@ where
 
 pub(super) async fn a_crash_loses_nothing_that_was_acknowledged<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     for seed in seeds(0..2) {
@@ -60,7 +60,7 @@ pub(super) async fn a_crash_in_the_middle_leaves_the_old_or_the_new<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut points = 0;
@@ -90,7 +90,7 @@ where
 
 pub(super) async fn a_write_that_fails_is_reported<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut failures = 0;
@@ -130,7 +130,7 @@ async fn check_after_failure<C, F>(
     what: &str,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     // A node never writes after a failure. If the store acknowledges such a write anyway, it must be durable.
@@ -148,7 +148,7 @@ where
 
 pub(super) async fn damage_is_an_error_and_never_an_empty_log<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;

@@ -78,7 +78,7 @@ const LARGE: &[Kind] =
 /// Crashes after each kind of write: in one process, and as the first write after a restart or a crash.
 pub(super) async fn crash_after_each_kind<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut running = Subject::new(factory).await?;
@@ -103,7 +103,7 @@ pub(super) async fn write_and_crash<'a, C, F>(
     before: &str,
 ) -> Result<Option<Subject<'a, C, F>>, CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let write = kind.write(subject.factory, &subject.model);
@@ -115,7 +115,7 @@ where
 /// Abandons a write and its log, as a killed process does. If `load` finds the write, a power loss must not undo it.
 pub(super) async fn kill_then_crash<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     for (kind, polls) in [Campaign, Append(1)].into_iter().flat_map(|kind| [(kind, 1), (kind, 2), (kind, 3)])
@@ -141,7 +141,7 @@ where
 /// Crashes inside each kind of write, and again during and after each recovery.
 pub(super) async fn crash_inside_each_kind<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let (mut subject, mut random) = (Subject::new(factory).await?, Rng::with_seed(0));
@@ -182,7 +182,7 @@ where
 /// Fails each disk operation of each method. The write must return an error, or be durable.
 pub(super) async fn fail_inside_each_kind<C, F>(factory: &F, outage: Outage) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     for kind in [Campaign, Append(3), Truncate(2), Purge(2), Purge(9)] {

@@ -11,7 +11,7 @@ use crate::conformance::verdict::CheckError;
 
 pub(super) async fn every_field_of_the_hard_state_is_stored<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
@@ -26,7 +26,7 @@ pub(super) async fn every_field_of_an_entry_is_stored_at_any_index<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;

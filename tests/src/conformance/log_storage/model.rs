@@ -6,7 +6,7 @@ use std::ops::Range;
 use openconsensus::{Entries, HardState, Index, LogId, LogState, TypeConfig};
 
 use crate::conformance::fields::ensure_same;
-use crate::conformance::verdict::{CheckError, describe, fail};
+use crate::conformance::verdict::{CheckError, describe};
 
 /// The contents of a correct log storage.
 #[derive(Clone, Debug)]
@@ -100,19 +100,6 @@ impl<C: TypeConfig> Model<C> {
 
     /// Fails unless a store with these contents may return `state` from `load`.
     pub(super) fn check_state(&self, what: &str, state: &LogState<C>) -> Result<(), CheckError> {
-        let (found, last) = (state.last.index, self.last().index);
-        let sorts_later = last.to_string() < found.to_string() || last.to_le_bytes() < found.to_le_bytes();
-        if sorts_later && self.entries.at(found).is_some() {
-            return fail(
-                format!(
-                    "{what}: `last.index` is {found}, which comes after {last} as text or as little-endian bytes"
-                ),
-                format!(
-                    "{last}; otherwise a restarted node forgets acknowledged entries. Index keys must sort as numbers; \
-                     if they do, the later entries were lost"
-                ),
-            );
-        }
         // Any commit index from the saved one to the highest hint is correct.
         let saved = self.hard_state;
         let commit = state.hard_state.commit.clamp(saved.commit, saved.commit.max(self.hint));

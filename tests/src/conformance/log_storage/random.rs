@@ -60,7 +60,7 @@ impl Workload {
 
 pub(super) async fn a_random_workload_does_as_the_model<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     for seed in seeds(100..103) {

@@ -13,7 +13,7 @@ use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_ok};
 
 pub(super) async fn every_range_is_read_exactly<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     // Batches of different lengths. The purge ends inside the first one.
@@ -41,7 +41,7 @@ pub(super) async fn a_limit_in_bytes_is_kept_but_for_the_first_entry<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
@@ -70,7 +70,7 @@ pub(super) async fn memberships_that_are_known_are_those_of_the_entries<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;

@@ -16,7 +16,7 @@ const IMAGES: usize = 8;
 
 pub(super) async fn long_writes_are_complete_and_leave_no_gap<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
@@ -57,7 +57,7 @@ async fn check_between<C, F>(
     what: &str,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let (log, state) = open(factory, disk, what).await?;
@@ -72,7 +72,7 @@ where
 
 pub(super) async fn a_failed_open_loses_nothing<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::with_entries(factory, 8).await?;
@@ -104,7 +104,7 @@ where
 /// Fails a write in the middle of a batch that exceeds a database's cache, and each read after a start.
 pub(super) async fn an_io_error_never_shortens_the_log<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     for failure in [Failure::Write, Failure::FullOnce] {

@@ -9,7 +9,7 @@ use crate::conformance::verdict::CheckError;
 
 pub(super) async fn truncation_removes_the_end_wherever_it_begins<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     for from in 1..=12 {
@@ -25,7 +25,7 @@ where
 
 pub(super) async fn truncated_entries_do_not_come_back<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     // Replace the suffix with fewer, as many, and more entries of another term.
@@ -49,7 +49,7 @@ pub(super) async fn truncation_to_the_purged_entry_empties_the_log<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     for purged in [0, 5, 12] {
@@ -66,7 +66,7 @@ where
 
 pub(super) async fn truncation_behind_the_end_changes_nothing<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
@@ -83,7 +83,7 @@ where
 
 pub(super) async fn a_purge_removes_the_start_and_is_remembered<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     for upto in 1..12 {
@@ -100,7 +100,7 @@ where
 
 pub(super) async fn a_purge_of_nothing_changes_nothing<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
@@ -118,7 +118,7 @@ where
 
 pub(super) async fn a_purge_to_the_last_entry_empties_the_log<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::with_entries(factory, 13).await?;
@@ -132,7 +132,7 @@ where
 
 pub(super) async fn a_purge_behind_the_end_begins_the_log_anew<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     // The log is new, has entries, is partly purged, or is fully purged.
@@ -154,7 +154,7 @@ where
 
 pub(super) async fn a_large_purge_is_complete_at_once<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;

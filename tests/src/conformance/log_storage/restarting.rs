@@ -23,7 +23,7 @@ pub(super) async fn a_restart_after_an_io_error_finds_only_what_is_durable<C, F>
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut has_refused = false;
@@ -72,7 +72,7 @@ where
 /// A log may take such an image for a corrupt one, as some databases do. It must not return what it was never given.
 pub(super) async fn reordered_writes_never_become_entries<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let (mut subject, disk) = used(factory).await?;
@@ -104,7 +104,7 @@ where
 
 async fn used<C, F>(factory: &F) -> Result<(Subject<'_, C, F>, Disk), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
@@ -117,7 +117,7 @@ where
 /// Starts the log, and cuts the power at once and after an append. Returns `false` if it starts only after a reboot.
 async fn restart<C, F>(factory: &F, disk: &Disk, allowed: &[Model<C>], what: &str) -> Result<bool, CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     match Subject::recover(factory, wrap(factory, disk), allowed, what).await {

@@ -9,9 +9,9 @@ use openconsensus::{
 use super::LogStorageFactory;
 use super::model::{Model, Write};
 use super::reading::check_memberships;
-use crate::conformance::progress::note_step;
 use crate::conformance::samples::mixed;
-use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_ok};
+use crate::conformance::verdict::{CheckError, ensure_entries_eq, ensure_ok, fail};
+use crate::conformance::watchdog::note_step;
 
 /// A log storage on its own disk, and the model of its expected contents.
 pub(super) struct Subject<'a, C: TypeConfig, F: LogStorageFactory<C>> {
@@ -24,7 +24,7 @@ pub(super) struct Subject<'a, C: TypeConfig, F: LogStorageFactory<C>> {
 
 impl<'a, C, F> Subject<'a, C, F>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     /// Opens and loads a new log.
@@ -61,7 +61,7 @@ where
         let matches =
             |model: &&Model<C>| model.last() == state.last && model.check_state(what, &state).is_ok();
         let model = allowed.iter().find(matches).unwrap_or(&allowed[0]).clone();
-        model.check_state(what, &state)?;
+        check_loaded(&log, &state, &model, what).await?;
         check_entries(&mut log.reader(), &model, what).await?;
         check_memberships(&mut log.reader(), &model, 0..state.last.index + 30, what).await?;
         Ok(Self { factory, log: Some(log), disk, model })
@@ -146,8 +146,7 @@ where
         self.close();
         let what = format!("{what}, reopened");
         let (log, state) = open(self.factory, &self.disk, &what).await?;
-        self.log = Some(log);
-        self.model.check_state(&what, &state)?;
+        check_loaded(self.log.insert(log), &state, &self.model, &what).await?;
         // A store may drop the hint, but a dropped hint must not reappear.
         self.model.hint = state.hard_state.commit;
         self.check(&what).await
@@ -185,6 +184,42 @@ pub(super) async fn open<C: TypeConfig, F: LogStorageFactory<C>>(
     Ok((log, state))
 }
 
+/// Fails unless `state`, which `log` has loaded, matches the model. If it ends early, a read tells whether the entries are lost.
+fn check_loaded<C: TypeConfig>(
+    log: &impl RaftLogStorage<C>,
+    state: &LogState<C>,
+    model: &Model<C>,
+    what: &str,
+) -> impl Future<Output = Result<(), CheckError>> {
+    let (found, last, checked) = (state.last.index, model.last(), model.check_state(what, state));
+    let reader =
+        (checked.is_err() && model.entries.at(found).is_some() && found < last.index).then(|| log.reader());
+    async move {
+        let Some(mut reader) = reader else { return checked };
+        let read = reader.read(last.index..last.index + 1, u64::MAX).await;
+        if read.is_ok_and(|entries| entries.last() == Some(last)) {
+            return fail(
+                format!("{what}: `last.index` is {found}, but a reader returns entry {last}"),
+                format!(
+                    "{}; otherwise a restarted node forgets acknowledged entries{}",
+                    last.index,
+                    order_hint(found, last.index)
+                ),
+            );
+        }
+        checked
+    }
+}
+
+fn order_hint(found: Index, last: Index) -> &'static str {
+    let sorts_later = last.to_string() < found.to_string() || last.to_le_bytes() < found.to_le_bytes();
+    if sorts_later {
+        ". `load` would find that entry if the index keys sort as text or little-endian bytes; they must sort as numbers"
+    } else {
+        ""
+    }
+}
+
 /// Fails unless the log on `disk` matches one of the `allowed` states.
 pub(super) async fn check_recovered<C, F>(
     factory: &F,
@@ -193,13 +228,13 @@ pub(super) async fn check_recovered<C, F>(
     what: &str,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: LogStorageFactory<C>,
 {
     Subject::recover(factory, disk, allowed, what).await.map(drop)
 }
 
-pub(super) async fn check_entries<C: TypeConfig<Command: PartialEq>>(
+pub(super) async fn check_entries<C: TypeConfig>(
     reader: &mut impl RaftLogReader<C>,
     model: &Model<C>,
     what: &str,

@@ -20,7 +20,7 @@ const BATCH_MAX: u64 = 16;
 
 pub(super) async fn every_message_arrives_as_it_was_sent<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: NetworkFactory<C>,
 {
     let (a, b, route) = start_pair(factory).await;
@@ -95,7 +95,7 @@ async fn check_batch<C, F>(
     batch: &[Message<C>],
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: NetworkFactory<C>,
 {
     let deliver = async |what: &str, messages: &[Message<C>]| {

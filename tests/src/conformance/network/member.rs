@@ -9,6 +9,7 @@ use super::NetworkFactory;
 use super::recorder::{Received, Recorder};
 use crate::conformance::samples::commands_of;
 use crate::conformance::verdict::{CheckError, fail};
+use crate::conformance::watchdog::note_step;
 
 /// The interval at which conditions are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -86,6 +87,7 @@ impl<C: TypeConfig, F: NetworkFactory<C>> Member<C, F> {
             }
             self.network.send(peer, Some(node), vec![heartbeat(round)]);
             round += 1;
+            note_step();
             runtime.sleep_until(runtime.now() + 2 * POLL_INTERVAL).await; // paces the heartbeats
         }
         Ok(round)
@@ -125,6 +127,7 @@ pub(super) async fn eventually<C: TypeConfig>(
         if deadline <= runtime.now() {
             return fail(format!("{seen}: not within {patience:?}"), expectation);
         }
+        note_step();
         runtime.sleep_until(runtime.now() + POLL_INTERVAL).await; // paces the polling
     }
     Ok(())

@@ -18,7 +18,7 @@ const PROBE_BYTES_MAX: u64 = 9 << 20;
 
 pub(super) async fn messages_to_one_peer_keep_their_order<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: NetworkFactory<C>,
 {
     const MESSAGES: u64 = 2000;
@@ -79,7 +79,7 @@ fn first_mismatch(what: &str, seen: &[u64]) -> String {
 
 pub(super) async fn large_messages_arrive<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: NetworkFactory<C>,
 {
     let (a, b) = (Member::start(factory, 1).await, Member::start(factory, 2).await);
@@ -114,7 +114,7 @@ async fn check_advertised_limit<C, F>(
     b: &Member<C, F>,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: NetworkFactory<C>,
 {
     let Some(limit) = a.network.message_bytes_max() else { return Ok(()) };
@@ -134,7 +134,7 @@ where
 
 pub(super) async fn nodes_that_speak_at_once_are_told_apart<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: NetworkFactory<C>,
 {
     let mut members = Vec::new();
@@ -177,7 +177,7 @@ where
 
 pub(super) async fn small_messages_pass_bulk_data<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: NetworkFactory<C>,
 {
     if !factory.limits().passes_bulk {
@@ -208,7 +208,7 @@ where
 
 pub(super) async fn sending_does_not_wait<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Command: PartialEq>,
+    C: TypeConfig,
     F: NetworkFactory<C>,
 {
     let (a, b) = (Member::start(factory, 1).await, Member::start(factory, 2).await);

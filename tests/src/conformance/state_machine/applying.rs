@@ -12,7 +12,7 @@ use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, seed
 
 pub(super) async fn a_new_state_machine_has_applied_nothing<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let disk = factory.disk();
@@ -28,7 +28,7 @@ where
 
 pub(super) async fn each_command_has_its_response_in_order<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     // The scenario was recorded one entry at a time. Batching must not change the results.
@@ -50,7 +50,7 @@ where
 
 pub(super) async fn entries_without_a_command_are_applied_too<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     // Entry 1 is blank, entry 4 is a membership, and so on. The snapshot's metadata shows what was applied.
@@ -67,7 +67,7 @@ where
 
 pub(super) async fn two_instances_do_the_same<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 2).await?;
@@ -100,7 +100,7 @@ pub(super) async fn a_restart_finds_state_and_applied_state_of_one_moment<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -122,7 +122,7 @@ where
 
 pub(super) async fn who_works_does_not_say_that_it_has_failed<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -144,7 +144,7 @@ where
 
 pub(super) async fn a_random_workload_does_as_the_story<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;

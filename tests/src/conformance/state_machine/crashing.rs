@@ -19,7 +19,7 @@ const OPERATIONS_MAX: u64 = 24;
 
 pub(super) async fn a_crash_loses_no_snapshot<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -58,7 +58,7 @@ pub(super) async fn a_crash_at_any_point_leaves_the_state_of_one_moment<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -115,7 +115,7 @@ async fn check_crash<C, F>(
     what: &str,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let mut found = Subject::recover_from(factory, scenario, disk, upto, what).await?;
@@ -133,7 +133,7 @@ pub(super) async fn a_crash_while_a_snapshot_arrives_leaves_all_as_before<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let (scenario, other) = (Scenario::record(factory, 1).await?, Scenario::record(factory, 2).await?);
@@ -175,7 +175,7 @@ where
 
 pub(super) async fn a_call_that_fails_leaves_nothing_half_done<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;

@@ -13,7 +13,7 @@ use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok};
 /// the callers of `assert_passed_except`.
 pub(super) async fn check_digests<C, F>(factory: &F, scenario: &Scenario<C>) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     const EARLY: u64 = 30;

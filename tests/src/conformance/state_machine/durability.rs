@@ -19,7 +19,7 @@ pub(super) async fn crash_after_each<C, F>(
     steps: &[Step],
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let peers = &mut Peers::new(factory, scenario);
@@ -43,7 +43,7 @@ where
 /// Continues on the crash image after each call that promises durability.
 pub(super) async fn crash_repeatedly<C, F>(factory: &F, scenario: &Scenario<C>) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let peers = &mut Peers::new(factory, scenario);
@@ -76,7 +76,7 @@ where
 /// Crashes inside each kind of call, and again during and after each recovery.
 pub(super) async fn crash_inside_each<C, F>(factory: &F, scenario: &Scenario<C>) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let (peers, mut random) = (&mut Peers::new(factory, scenario), Rng::with_seed(0));
@@ -127,7 +127,7 @@ where
 /// Crashes inside a batch so large that a store may be tempted to commit it in parts.
 pub(super) async fn crash_inside_a_large_batch<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     const COMMANDS: u64 = 1100;
@@ -150,7 +150,7 @@ where
 /// Whether `crashed` also works on a crash image. No state machine opens the first image, so only the factory can spoil the second.
 async fn images_can_crash<C, F>(peers: &mut Peers<'_, C, F>) -> Result<bool, CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let (factory, mut run) = (peers.factory, Run::new(peers).await?);

@@ -22,7 +22,7 @@ pub(super) async fn fail_inside_each<C, F>(
     outage: Outage,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let peers = &mut Peers::new(factory, scenario);
@@ -88,7 +88,7 @@ where
 /// Fails one operation of many batches, which reaches a periodic fsync. If the node would continue, a flush must cover them all.
 pub(super) async fn fail_between_flushes<C, F>(factory: &F, scenario: &Scenario<C>) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let peers = &mut Peers::new(factory, scenario);
@@ -113,7 +113,7 @@ where
 /// Whether `current_snapshot` and its stream return no error.
 async fn can_read_snapshot<C, F>(run: &mut Run<'_, C, F>) -> bool
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     match run.subject.machine().current_snapshot().await {
@@ -135,7 +135,7 @@ pub(super) fn stops_node(step: Step, error: ErrorKind) -> bool {
 /// Returns whether the contents are readable. If so, they must be those of one of the `allowed` entries.
 async fn check_contents<C, F>(run: &mut Run<'_, C, F>, allowed: &[Index]) -> Result<bool, CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let (factory, scenario) = (run.subject.factory, run.subject.scenario);

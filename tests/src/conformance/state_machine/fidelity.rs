@@ -17,7 +17,7 @@ const STAGE: u64 = 9;
 
 pub(super) async fn every_field_survives_restarts_and_snapshots<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let has_gaps = factory.may_skip_indexes() && accepts_gaps(factory).await;
@@ -48,7 +48,7 @@ where
 
 /// Whether it tolerates skipped indexes, which is the only way to reach a high one: snapshots are opaque. A node never skips any,
 /// so a state machine may reject that. The gap here is small, so that a failure on a high index does not pass for such a rejection.
-async fn accepts_gaps<C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>>(factory: &F) -> bool {
+async fn accepts_gaps<C: TypeConfig, F: StateMachineFactory<C>>(factory: &F) -> bool {
     let probe = async {
         let blanks = |_| [5, 9].map(|index| Entry::new(LogId::new(1, index), Payload::Blank)).into();
         let scenario = Scenario::of(factory, blanks).await?;

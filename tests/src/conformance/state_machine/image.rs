@@ -7,6 +7,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use openconsensus::{Snapshot, SnapshotMeta, TypeConfig, snapshot_stream};
 
 use crate::conformance::verdict::{CheckError, ensure_eq, ensure_ok};
+use crate::conformance::watchdog::note_step;
+use crate::disk::Notes;
 
 /// The metadata and data of a snapshot.
 #[derive(Clone)]
@@ -19,6 +21,11 @@ impl<C: TypeConfig> Image<C> {
     /// Reads a snapshot to its end.
     pub(super) async fn of(what: &str, snapshot: Snapshot<C>) -> Result<Self, CheckError> {
         let Snapshot { meta, data } = snapshot;
+        let data = data.inspect_ok(|chunk| {
+            if !chunk.is_empty() {
+                note_step();
+            }
+        });
         let chunks: Vec<Bytes> = ensure_ok(format!("{what}, reading it"), data.try_collect().await)?;
         let bytes = Bytes::from(chunks.concat());
         if let Some(announced) = meta.size_bytes {
@@ -41,6 +48,9 @@ impl<C: TypeConfig> Image<C> {
                 empty.into_iter().chain([piece])
             }
         });
+        // The store may take them on another thread.
+        let notes = Notes::current();
+        let pieces = pieces.inspect(move |_| notes.note_progress());
         Snapshot { meta: self.meta.clone(), data: snapshot_stream(stream::iter(pieces).map(Ok)) }
     }
 

@@ -14,7 +14,7 @@ use crate::conformance::verdict::{CheckError, ensure, ensure_eq, fail, skip};
 
 pub(super) async fn a_snapshot_replaces_everything<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     // The previous state comes from another scenario, so any remnant of it would show.
@@ -61,7 +61,7 @@ where
 
 pub(super) async fn a_snapshot_may_come_in_chunks_of_any_size<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -88,7 +88,7 @@ async fn check_failed_install<C, F>(
     attempt: impl AsyncFn(&mut F::Machine, &Image<C>) -> Result<(), CheckError>,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let (scenario, other) = (Scenario::record(factory, 1).await?, Scenario::record(factory, 2).await?);
@@ -113,7 +113,7 @@ where
 
 pub(super) async fn a_stream_that_breaks_leaves_all_as_before<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     check_failed_install(factory, async |machine: &mut F::Machine, image: &Image<C>| {
@@ -133,7 +133,7 @@ where
 
 pub(super) async fn wrong_bytes_are_refused_as_a_whole<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     if !factory.detects_damage() {

@@ -53,7 +53,7 @@ pub(super) struct Peers<'a, C: TypeConfig, F> {
 
 impl<'a, C, F> Peers<'a, C, F>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     pub(super) fn new(factory: &'a F, scenario: &'a Scenario<C>) -> Self {

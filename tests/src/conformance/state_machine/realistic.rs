@@ -12,6 +12,7 @@ use super::promises::ensure_covers;
 use super::scenario::{LENGTH, Scenario};
 use super::sessions::{accepts_long_log, entry};
 use super::subject::Subject;
+use crate::conformance::equality::{Response, same_sessions};
 use crate::conformance::faults::{LONG_BATCH, OPEN_FAILURES, OPERATIONS_MAX, try_open};
 use crate::conformance::fields::ensure_same;
 use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, fail, outcome};
@@ -27,7 +28,7 @@ const BLOCKED_MAX: u32 = 10;
 
 pub(super) async fn a_long_batch_is_applied_whole<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     if !accepts_long_log(factory, LONG_BATCH).await {
@@ -51,7 +52,7 @@ where
 
 pub(super) async fn writes_during_a_build_do_not_spoil_it<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -70,7 +71,7 @@ pub(super) async fn a_state_of_megabytes_survives_builds_and_installs<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = record(factory, &[LIGHT, HEAVY, LIGHT, LIGHT, HEAVY, LIGHT]).await?;
@@ -103,7 +104,7 @@ where
 
 pub(super) async fn a_failed_open_loses_nothing<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = record(factory, &[LIGHT]).await?;
@@ -137,7 +138,7 @@ where
 /// A database does I/O inside a command only if its cache is full or cold.
 pub(super) async fn an_io_error_never_becomes_a_response<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = record(factory, &[LIGHT, (20, 200_000)]).await?;
@@ -174,7 +175,7 @@ where
 
 impl<C, F> Subject<'_, C, F>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     async fn flush_and_crash(&mut self, what: &str) -> Result<(), CheckError> {
@@ -271,7 +272,7 @@ where
         ensure_covers(&format!("{what}, and `applied_state` succeeds"), applied.last_applied.index, at)?;
         let at = applied.last_applied.index;
         let Ok(sessions) = machine.sessions().await else { return Ok(true) };
-        let is_complete = sessions == scenario.sessions[at as usize];
+        let is_complete = same_sessions(sessions.as_ref(), scenario.sessions[at as usize].as_ref());
         ensure(is_complete, format!("{what}, and `sessions` returns other rows"), "an error, or all rows")?;
         Box::pin(check_apply(factory, scenario, &mut machine, &disk, [at, 54], &what)).await?;
         Ok(disk.faults(Faults::repair) == Some(true))
@@ -288,15 +289,15 @@ async fn check_apply<C, F>(
     what: &str,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let result = machine.apply(scenario.batch(before, upto).0).await;
     let what = format!("{what}, `apply` returns {}", outcome(&result));
     if let Ok(responses) = result {
         let expected: Vec<_> =
-            scenario.responses[before as usize + 1..=upto as usize].iter().flatten().collect();
-        ensure_eq(format!("{what}, the responses"), responses.iter().collect(), expected)?;
+            scenario.responses[before as usize + 1..=upto as usize].iter().flatten().map(Response).collect();
+        ensure_eq(format!("{what}, the responses"), responses.iter().map(Response).collect(), expected)?;
     }
     let Some(image) = factory.wrap_supplied_disk(&disk.killed()) else { return Ok(()) };
     Subject::recover_from(factory, scenario, image, upto, &format!("{what}, then a kill")).await.map(drop)

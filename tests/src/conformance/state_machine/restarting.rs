@@ -22,7 +22,7 @@ pub(super) async fn a_restart_after_an_io_error_finds_only_what_is_durable<C, F>
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -78,7 +78,7 @@ async fn attempt<'a, C, F>(
     step: Step,
 ) -> Result<io::Result<()>, CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let mut backoff = Backoff::default();
@@ -98,7 +98,7 @@ async fn used<'a, C, F>(
     applied: u64,
 ) -> Result<(Run<'a, C, F>, Disk), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let mut run = Run::new(peers).await?;
@@ -117,7 +117,7 @@ async fn restart<C, F>(
     what: String,
 ) -> Result<bool, CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let factory = peers.factory;

@@ -95,7 +95,7 @@ pub(super) struct Run<'a, C: TypeConfig, F: StateMachineFactory<C>> {
 
 impl<'a, C, F> Run<'a, C, F>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     pub(super) async fn new(peers: &Peers<'a, C, F>) -> Result<Self, CheckError> {

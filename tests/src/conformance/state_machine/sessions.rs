@@ -12,6 +12,7 @@ use openconsensus::{
 use super::StateMachineFactory;
 use super::scenario::{LENGTH, Scenario};
 use super::subject::Subject;
+use crate::conformance::equality::Response;
 use crate::conformance::samples::{membership, time};
 use crate::conformance::verdict::{CheckError, abbreviate, ensure, ensure_ok, skip_without_sessions};
 
@@ -22,7 +23,7 @@ pub(super) async fn what_it_stores_of_sessions_is_part_of_its_state<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -52,7 +53,7 @@ where
 /// Stores many sessions. Then a late retry expires them all, and is itself rejected, so that its batch has rows but no commands.
 async fn check_many_sessions<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let count = if accepts_long_log(factory, MANY + 2).await { MANY } else { LENGTH - 2 };
@@ -81,7 +82,7 @@ where
 }
 
 /// Whether it restarts after `length` blank entries. A factory may pair its state machines with a short log, and then rejects that.
-pub(super) async fn accepts_long_log<C: TypeConfig<Response: PartialEq>, F: StateMachineFactory<C>>(
+pub(super) async fn accepts_long_log<C: TypeConfig, F: StateMachineFactory<C>>(
     factory: &F,
     length: u64,
 ) -> bool {
@@ -106,14 +107,19 @@ pub(super) fn entry<C: TypeConfig>(index: Index, payload: Payload<C>) -> Entry<C
 }
 
 /// Describes one difference between two session tables, for each of them. `writes` are the candidates.
-pub(super) fn difference<C: TypeConfig<Response: PartialEq>>(
+pub(super) fn difference<C: TypeConfig>(
     tables: [&Option<Sessions<C>>; 2],
     mut writes: impl Iterator<Item = SessionWrite>,
 ) -> [String; 2] {
     let [Some(one), Some(other)] = tables else {
         return tables.map(|table| if table.is_some() { "a table" } else { "`None`" }.into());
     };
-    if let Some(write) = writes.find(|write| one.recall(write).ok() != other.recall(write).ok()) {
+    let differs = |write: &SessionWrite| {
+        let recalled = [one, other].map(|table| table.recall(write).ok());
+        let [one, other] = recalled.each_ref().map(|it| it.as_ref().map(|it| it.as_ref().map(Response)));
+        one != other
+    };
+    if let Some(write) = writes.find(differs) {
         let name = format!("write {} of {:?}", write.number, write.session);
         return [one, other].map(|table| match table.recall(&write) {
             Ok(Some(response)) => {

@@ -20,7 +20,7 @@ pub(super) async fn a_snapshot_is_of_the_moment_when_it_was_asked_for<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -74,7 +74,7 @@ where
 
 pub(super) async fn a_snapshot_that_was_built_is_current<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -99,7 +99,7 @@ pub(super) async fn a_build_that_is_dropped_leaves_the_snapshot_before_it<C, F>(
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -146,7 +146,7 @@ pub(super) async fn a_build_that_ends_late_does_not_replace_a_later_snapshot<C, 
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -176,7 +176,7 @@ where
 
 pub(super) async fn a_stream_outlives_its_snapshot<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -215,7 +215,7 @@ pub(super) async fn a_damaged_snapshot_is_an_error_and_is_replaced_by_the_next<C
     factory: &F,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;

@@ -17,7 +17,7 @@ use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok, fail
 
 pub(super) async fn a_durable_state_needs_no_snapshot<C, F>(factory: &F) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let scenario = Scenario::record(factory, 1).await?;
@@ -117,7 +117,7 @@ fn builds_on_demand() -> Vec<Step> {
 /// Makes the applied entries durable, and meanwhile applies those up to `upto`.
 async fn make_durable<C, F>(subject: &mut Subject<'_, C, F>, upto: Index) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let Some(flushing) = subject.machine().make_durable() else {
@@ -135,7 +135,7 @@ where
 /// Removes the snapshot of the last applied entry, as a node does.
 async fn remove_snapshot<C, F>(subject: &mut Subject<'_, C, F>, origin: &str) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let (at, what) = (subject.at, format!("`remove_snapshot` of a snapshot that was {origin}"));
@@ -167,7 +167,7 @@ async fn check_losses<C, F>(
     what: &str,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     if let Some(disk) = subject.factory.crashed(&subject.disk) {
@@ -184,7 +184,7 @@ async fn check_recovery<C, F>(
     what: &str,
 ) -> Result<(), CheckError>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     let mut found = Subject::recover_from(subject.factory, subject.scenario, disk, subject.at, what).await?;

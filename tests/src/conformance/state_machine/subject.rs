@@ -8,10 +8,11 @@ use super::StateMachineFactory;
 use super::image::Image;
 use super::scenario::Scenario;
 use super::sessions::difference;
+use crate::conformance::equality::{Response, same_sessions};
 use crate::conformance::faults::Backoff;
 use crate::conformance::fields::ensure_same;
-use crate::conformance::progress::note_step;
 use crate::conformance::verdict::{CheckError, ensure_eq, ensure_ok, fail};
+use crate::conformance::watchdog::note_step;
 
 /// A state machine on its own disk, which has applied a prefix of a scenario.
 pub(super) struct Subject<'a, C: TypeConfig, F: StateMachineFactory<C>> {
@@ -28,7 +29,7 @@ pub(super) struct Subject<'a, C: TypeConfig, F: StateMachineFactory<C>> {
 
 impl<'a, C, F> Subject<'a, C, F>
 where
-    C: TypeConfig<Response: PartialEq>,
+    C: TypeConfig,
     F: StateMachineFactory<C>,
 {
     /// Opens a new state machine.
@@ -67,8 +68,8 @@ where
             format!("applying the entries after {} up to {}", scenario.log_id(before), scenario.log_id(upto));
         let responses = ensure_ok(&what, self.machine().apply(scenario.batch(before, upto).0).await)?;
         let expected = &scenario.responses[before as usize + 1..=upto as usize];
-        let expected: Vec<_> = expected.iter().flatten().collect();
-        ensure_eq(format!("{what}, the responses"), responses.iter().collect(), expected)?;
+        let expected: Vec<_> = expected.iter().flatten().map(Response).collect();
+        ensure_eq(format!("{what}, the responses"), responses.iter().map(Response).collect(), expected)?;
         self.at = upto;
         Ok(())
     }
@@ -77,7 +78,7 @@ where
     pub(super) async fn check(&mut self, what: &str) -> Result<(), CheckError> {
         let sessions = ensure_ok(format!("{what}, reading the sessions"), self.machine().sessions().await)?;
         let expected = &self.scenario.sessions[self.at as usize];
-        if sessions != *expected {
+        if !same_sessions(sessions.as_ref(), expected.as_ref()) {
             let [observed, expected] =
                 difference([&sessions, expected], self.scenario.session_writes(self.at));
             let expected = format!(

@@ -52,6 +52,7 @@ fn read_that_always_fails_is_no_detected_corruption_and_its_range_is_named() {
 }
 
 fn run_suite(bug: Bug) -> Report {
+    openconsensus_tests::conformance::hide_check_names();
     block_on(check_log_storage(&bug))
 }
 

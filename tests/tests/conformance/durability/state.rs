@@ -69,6 +69,7 @@ catches! {
 }
 
 fn run_suite(bug: Bug) -> Report {
+    openconsensus_tests::conformance::hide_check_names();
     block_on(check_state_machine(&bug))
 }
 

@@ -3,6 +3,7 @@
 #![expect(unsafe_code, reason = "the standard library lacks these calls")]
 
 use std::collections::BTreeSet;
+use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -96,6 +97,43 @@ fn syncfs_covers_everything_and_sync_file_range_nothing() {
     assert_eq!(letters(&disk.crashed()), "o");
     rustix::fs::syncfs(file).unwrap();
     assert_eq!(["a", "b"].map(|name| read(&disk.crashed(), name).unwrap()), ["new", "new"]);
+}
+
+#[test]
+fn pwritev2_can_sync_its_own_write() {
+    let disk = with_durable_file(&pages("oo"));
+    let (file, part) =
+        (open(&disk, 0), libc::iovec { iov_base: c"n".as_ptr().cast_mut().cast(), iov_len: 1 });
+    for (at, flags) in [(0, 0), (PAGE as i64, libc::RWF_DSYNC)] {
+        // SAFETY: the descriptor is open, and the call only reads the part.
+        assert_eq!(unsafe { libc::pwritev2(file.as_raw_fd(), &raw const part, 1, at, flags) }, 1);
+    }
+    assert_eq!([&disk, &disk.crashed()].map(letters), ["nn", "on"]);
+}
+
+#[test]
+fn a_stream_of_stdio_reads_seeks_appends_fails_and_syncs() {
+    let disk = with_durable_file("old");
+    let path = CString::new(disk.path().join("a").to_str().unwrap()).unwrap();
+    // SAFETY: the strings end with zeros, and each stream is open until its `fclose`.
+    unsafe {
+        let put = |text: &CStr, stream| libc::fputs(text.as_ptr(), stream).min(libc::fflush(stream));
+        let stream = libc::fopen(path.as_ptr(), c"re+".as_ptr());
+        assert_eq!((libc::fgetc(stream), libc::ftell(stream)), (b'o'.into(), 1));
+        assert_eq!((libc::fseek(stream, -1, libc::SEEK_END), put(c"io", stream)), (0, 0));
+        assert_eq!(read(&disk.crashed(), "a").unwrap(), "old");
+        assert_eq!((libc::fsync(libc::fileno(stream)), libc::fclose(stream)), (0, 0));
+        assert_eq!(read(&disk.crashed(), "a").unwrap(), "olio");
+
+        let stream = libc::fopen(path.as_ptr(), c"a".as_ptr());
+        assert_eq!((libc::ftell(stream), put(c"s", stream), libc::ftell(stream)), (4, 0, 5));
+        disk.fail_after(0);
+        assert_eq!(put(c"!", stream), libc::EOF);
+        assert_eq!(std::io::Error::last_os_error().raw_os_error(), Some(libc::ENOSPC));
+        libc::fclose(stream);
+        assert_eq!(read(&disk, "a").unwrap(), "olios");
+        assert!(libc::fopen(c"/no/such/file".as_ptr(), c"w".as_ptr()).is_null());
+    }
 }
 
 #[test]

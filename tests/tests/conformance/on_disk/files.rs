@@ -88,22 +88,30 @@ fn a_failed_fsync_loses_its_data_until_that_is_written_again() {
 }
 
 #[test]
-fn a_file_without_an_fsync_gets_both_explanations() {
+fn an_image_names_the_files_without_an_fsync() {
     let disk = Disk::new();
     write(&disk, "a", "1");
     let text = format!("{:?}", disk.crashed());
-    for part in ["never fsynced, of ./a", "lacks an fsync", "cannot see"] {
-        assert!(text.contains(part), "{text}");
-    }
+    assert!(text.contains("never fsynced, of ./a"), "{text}");
 }
 
 /// The dynamic linker binds the calls of a shared library by this same lookup.
 #[test]
 #[expect(unsafe_code, reason = "it calls the dynamic linker")]
 fn shared_libraries_get_the_intercepted_functions() {
-    for name in
-        [c"fsync", c"fdatasync", c"write", c"pwrite", c"pwrite64", c"pread", c"msync", c"posix_fadvise"]
-    {
+    for name in [
+        c"fsync",
+        c"fdatasync",
+        c"write",
+        c"pwrite",
+        c"pwrite64",
+        c"pread",
+        c"msync",
+        c"posix_fadvise",
+        c"fopen",
+        c"fdopen",
+        c"sync",
+    ] {
         // SAFETY: the name ends with a zero, and the addresses are only compared.
         let [bound, of_libc] =
             [libc::RTLD_DEFAULT, libc::RTLD_NEXT].map(|from| unsafe { libc::dlsym(from, name.as_ptr()) });

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, IntoRawFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -121,20 +121,29 @@ impl Journal {
         match self.variant {
             Variant::IgnoresSecondWrite => self.file.write_all_at(body, at).or(Ok(())),
             Variant::IgnoresShortWrite => self.file.write_at(body, at).map(drop),
-            Variant::RawCalls | Variant::RawCallsIgnoringErrors => {
-                // SAFETY: the pointer and the length are those of `body`.
-                let written = unsafe {
-                    libc::syscall(libc::SYS_pwrite64, self.file.as_raw_fd(), body.as_ptr(), body.len(), at)
-                };
-                check(written == body.len() as i64 || self.variant == Variant::RawCallsIgnoringErrors)
-            }
+            Variant::Stdio | Variant::StdioWithoutFsync => self.write_by_stdio(body, at),
+            Variant::StdioIgnoringErrors => self.write_by_stdio(body, at).or(Ok(())),
             _ => self.file.write_all_at(body, at),
+        }
+    }
+
+    fn write_by_stdio(&self, body: &[u8], at: u64) -> io::Result<()> {
+        // SAFETY: the stream owns its descriptor, and the pointer and the length are those of `body`.
+        unsafe {
+            let stream = libc::fdopen(self.file.try_clone()?.into_raw_fd(), c"r+".as_ptr());
+            libc::fseek(stream, at as i64, libc::SEEK_SET);
+            let written = libc::fwrite(body.as_ptr().cast(), 1, body.len(), stream);
+            check(libc::fclose(stream) == 0 && written == body.len())
         }
     }
 
     fn sync(&self) -> io::Result<()> {
         match self.variant {
-            Variant::SynchronousWrites => Ok(()),
+            Variant::SynchronousWrites | Variant::StdioWithoutFsync => Ok(()),
+            // SAFETY: the call submits nothing, as when an executor polls its ring.
+            Variant::PollsWithoutFsync => {
+                check(unsafe { libc::syscall(libc::SYS_io_uring_enter, -1, 0, 0, 0, 0, 0) } == -1)
+            }
             // SAFETY: the descriptor is open.
             Variant::RawCalls => {
                 check(unsafe { libc::syscall(libc::SYS_fdatasync, self.file.as_raw_fd()) } == 0)

@@ -8,7 +8,6 @@ use anyhow::Result;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Env, EnvFlags, EnvOpenOptions, RoTxn, RwTxn};
 use openconsensus::ByteForm;
-use openconsensus_store_state::sync_and_evict;
 
 use crate::{App, Codec};
 
@@ -21,7 +20,6 @@ pub(crate) struct Database {
 impl Database {
     #[expect(unsafe_code, reason = "LMDB maps its file")]
     pub(crate) fn open(dir: &Path, flags: EnvFlags) -> Result<Self> {
-        sync_and_evict(dir.join("data.mdb"))?;
         // SAFETY: only LMDB changes the file while it is open.
         let env = unsafe { EnvOpenOptions::new().map_size(1 << 28).flags(flags).open(dir)? };
         let rows = env.create_databases_and_commit(env.write_txn()?, |opener, transaction| {

@@ -11,7 +11,7 @@ use std::io;
 use futures::executor::block_on;
 use heed::EnvFlags;
 use openconsensus::TypeConfig;
-use openconsensus_store_state::FileSnapshots;
+use openconsensus_store_state::{FileSnapshots, sync_and_evict};
 use openconsensus_tests::conformance::{
     OnDisk, OpenLog, OpenStateMachine, Samples, check_log_storage, check_log_storage_only,
     check_state_machine,
@@ -41,7 +41,15 @@ impl TypeConfig for App {
     }
 }
 
-struct Parts(EnvFlags);
+struct Parts {
+    flags: EnvFlags,
+    /// Whether it drops what a failed fsync has left in the page cache.
+    evicts: bool,
+}
+
+fn on_disk(flags: EnvFlags) -> OnDisk<Parts> {
+    OnDisk(Parts { flags, evicts: true })
+}
 
 impl Samples<App> for Parts {
     fn command(&self, number: u64, bytes: usize) -> (u8, String) {
@@ -61,7 +69,10 @@ impl OpenLog<App> for Parts {
     type Log = Database;
 
     async fn open(&self, disk: &Disk) -> io::Result<Database> {
-        Database::open(disk.path(), self.0).map_err(io::Error::other)
+        if self.evicts {
+            sync_and_evict(disk.path().join("data.mdb"))?;
+        }
+        Database::open(disk.path(), self.flags).map_err(io::Error::other)
     }
 }
 
@@ -81,7 +92,7 @@ impl OpenStateMachine<App> for Parts {
 #[test]
 fn the_log_conforms_with_default_flags_and_with_a_writable_map() {
     for flags in [EnvFlags::empty(), EnvFlags::WRITE_MAP] {
-        let report = block_on(check_log_storage(&OnDisk(Parts(flags))));
+        let report = block_on(check_log_storage(&on_disk(flags)));
         // LMDB has no checksums.
         report.assert_passed_except(&["damage_is_an_error_and_never_an_empty_log"]);
         assert_eq!(report.untested().len(), 1, "{report}");
@@ -90,12 +101,21 @@ fn the_log_conforms_with_default_flags_and_with_a_writable_map() {
 
 #[test]
 fn the_state_conforms_with_default_flags() {
-    block_on(check_state_machine(&OnDisk(Parts(EnvFlags::empty())))).assert_passed_except(&[]);
+    block_on(check_state_machine(&on_disk(EnvFlags::empty()))).assert_passed_except(&[]);
 }
 
 #[test]
 fn a_log_that_does_not_sync_its_meta_page_fails() {
     let check = "a_crash_loses_nothing_that_was_acknowledged";
-    let report = block_on(check_log_storage_only(&OnDisk(Parts(EnvFlags::NO_META_SYNC)), check));
+    let report = block_on(check_log_storage_only(&on_disk(EnvFlags::NO_META_SYNC), check));
     assert_eq!(report.failed(), [check], "{report}");
+}
+
+#[test]
+fn a_log_with_a_writable_map_that_trusts_the_page_cache_fails() {
+    let check = "a_restart_after_an_io_error_finds_only_what_is_durable";
+    let factory = OnDisk(Parts { flags: EnvFlags::WRITE_MAP, evicts: false });
+    let report = block_on(check_log_storage_only(&factory, check));
+    assert_eq!(report.failed(), [check], "{report}");
+    assert!(report.to_string().contains("writable memory map"), "{report}");
 }
