@@ -14,6 +14,11 @@
 //! - [`disk`] simulates power loss and I/O errors under any store on real files.
 //! - [`directory`] reads and copies the files of a store.
 
+#![cfg_attr(
+    not(feature = "simulators"),
+    allow(dead_code, unused_imports, reason = "only the simulators use some faults")
+)]
+
 // The hidden modules test the library itself. What they have released keeps working, and what they add may
 // change.
 mod any_runtime;

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
@@ -186,7 +186,7 @@ impl Report {
         checking: impl Future<Output = Result<(), CheckError>>,
     ) {
         if self.admits(check, contract) {
-            let result = self.watch(check, contract, checking).await;
+            let result = self.watch(check, contract, Box::pin(checking)).await;
             self.record(check, contract, result);
         }
     }
@@ -198,7 +198,7 @@ impl Report {
         contract: &'static [&'static str],
         work: impl Future<Output = ()>,
     ) {
-        if let failure @ Err(_) = self.watch(step, contract, work.map(Ok)).await {
+        if let failure @ Err(_) = self.watch(step, contract, Box::pin(work.map(Ok))).await {
             self.record(step, contract, failure);
         }
     }
@@ -237,13 +237,12 @@ impl Report {
         &self,
         check: &'static str,
         contract: &'static [&'static str],
-        checking: impl Future<Output = Result<(), CheckError>>,
+        mut checking: Pin<Box<impl Future<Output = Result<(), CheckError>>>>,
     ) -> Result<(), CheckError> {
         let watchdog = self.begin(check, contract);
-        let mut checking = pin!(Some(checking));
-        let result = poll_fn(|cx| poll_check(checking.as_mut().as_pin_mut().unwrap(), &watchdog, cx)).await;
+        let result = poll_fn(|cx| poll_check(checking.as_mut(), &watchdog, cx)).await;
         // A check that hangs still has its stores.
-        let _ = watchdog.run(|| catch_unwind(AssertUnwindSafe(|| checking.set(None))));
+        let _ = watchdog.run(|| catch_unwind(AssertUnwindSafe(|| drop(checking))));
         result
     }
 

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 const UNSEEN: &str = "the disk sees only this process's calls of the C library. It misses inline system calls, \
-    io_uring and other processes, so it cannot judge a store that writes or syncs by those: see \"The supplied disk\" in the manual";
+    io_uring and other processes, so it cannot judge a store that writes or syncs by those. \
+    For such a store, leave this check out with `conformance::excluding`";
 const MAPPED: &str = "the store has a writable memory map of pages that a failed fsync has lost. The disk cannot see \
     whether it writes the same bytes there again";
 
