@@ -234,7 +234,21 @@ END
   done
 }
 
-gate_rocksdb() { # The RocksDB crate passes its lints, its tests and small benchmarks, and works from a git URL and from its package.
+# Links a program in the directory $1 that turns on every feature of `rocksdb` but `bindgen-static`, which excludes the `bindgen-runtime` of the crate.
+use_rocksdb_features() {
+  mkdir -p "$1/src" && cp stores/rocksdb/Cargo.lock "$1"
+  echo 'fn main() { openconsensus_rocksdb::rocksdb::Options::default(); }' >"$1/src/main.rs"
+  cat >"$1/Cargo.toml" <<END
+package = { name = "rocksdb-features", edition = "2024" }
+profile.dev = { debug = false, incremental = false, package.crc32fast.opt-level = 2 }
+[dependencies]
+openconsensus-rocksdb = { path = "$PWD/stores/rocksdb" }
+rocksdb = { version = "*", features = ["io-uring", "jemalloc", "lto", "mt_static", "multi-threaded-cf", "rtti", "serde1", "valgrind"] }
+END
+  cargo run --manifest-path "$1/Cargo.toml"
+}
+
+gate_rocksdb() { # The RocksDB crate passes its lints, its tests and small benchmarks, and works with the features of `rocksdb`, from a git URL and from its package.
   local scratch crate=(--manifest-path stores/rocksdb/Cargo.toml --workspace --no-default-features --locked)
   need_rocksdb
   # Outside the repository, whose workspace would claim the user's project.
@@ -247,15 +261,19 @@ gate_rocksdb() { # The RocksDB crate passes its lints, its tests and small bench
   RUSTDOCFLAGS="-D warnings" step cargo doc "${crate[@]}" --no-deps
   # The suites open thousands of databases, for each of which glibc would map 40 MiB afresh.
   MALLOC_MMAP_MAX_=0 MALLOC_TRIM_THRESHOLD_=1000000000 MALLOC_ARENA_MAX=1 step cargo test "${crate[@]}" --test it -- --include-ignored
+  step cargo test "${crate[@]}" --lib
   SEED=$CI_SEED step cargo test "${crate[@]}" --test it programs::
+  # Another crate of the program may turn on any feature of `rocksdb`. Only this one changes its types.
+  step cargo test "${crate[@]}" --features rocksdb/multi-threaded-cf --test it -- --skip conformance::
   step cargo build "${crate[@]}" --bins --examples
   step target/debug/rocksdb-batches "$scratch/batches" 10
   step target/debug/rocksdb-replace 200 "$scratch/replace"
+  step use_rocksdb_features "$scratch/features"
   step use_rocksdb_crate "$scratch"
   rm -rf "$scratch"
 }
 
-gate_lmdb() { # The suites pass a correct log and state on LMDB.
+gate_lmdb() { # The suites pass a correct log and state on LMDB, and fail logs that lose data.
   cd tests/tools/lmdb
   export CARGO_TARGET_DIR=../../../target
   step cargo fmt --check
@@ -263,13 +281,14 @@ gate_lmdb() { # The suites pass a correct log and state on LMDB.
   step cargo test --locked
 }
 
-gate_core() { # The core builds without features, and with each feature alone.
+gate_core() { # The core builds without features, and with each feature alone. The suites build without the simulators.
   use_lint_target
   local feature
   step cargo check -p openconsensus --no-default-features
   for feature in serde postcard msgpack tokio smol metrics; do
     step cargo check -p openconsensus --features "$feature"
   done
+  step cargo clippy -p openconsensus-tests --lib --no-default-features -- -D warnings
   # Its links must also resolve without features, and in single-threaded mode.
   RUSTDOCFLAGS="-D warnings" step cargo doc -p openconsensus --no-deps
   RUSTDOCFLAGS="-D warnings" step cargo doc -p openconsensus --no-deps --features single-threaded,smol,tokio

@@ -2,12 +2,15 @@
 
 #![expect(unsafe_code)]
 
+use std::any::{Any, TypeId};
 use std::ffi::{CStr, c_char};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{ptr, slice};
 
 use librocksdb_sys as sys;
 use rocksdb::{AsColumnFamilyRef, AsRawPtr, ColumnFamily, DB, Options};
+
+use crate::application::Db;
 
 /// Calls `DB::VerifyChecksum`, which reads the tables one at a time. Returns RocksDB's status as the error.
 pub(crate) fn verify_tables(db: &DB) -> Result<(), String> {
@@ -24,8 +27,38 @@ pub(crate) fn max_open_files(options: &Options) -> i32 {
     unsafe { sys::rocksdb_options_get_max_open_files(options.as_raw_ptr()) }
 }
 
-/// Changes the bound of an open database, which closes the unused tables above it. `count` must exceed 10.
-pub(crate) fn set_max_open_files(db: &DB, count: i32) -> Result<(), String> {
+/// The options of a family for which the C interface has getters.
+pub(crate) struct FamilyValues {
+    pub(crate) compaction_style: i32,
+    pub(crate) disable_auto_compactions: bool,
+    pub(crate) enable_blob_gc: bool,
+    pub(crate) scan_flush_trigger: u32,
+    pub(crate) target_file_size_base: u64,
+}
+
+pub(crate) fn family_values(options: &Options) -> FamilyValues {
+    // SAFETY: the calls only read `options`.
+    unsafe {
+        let options = options.as_raw_ptr();
+        FamilyValues {
+            compaction_style: sys::rocksdb_options_get_compaction_style(options),
+            disable_auto_compactions: sys::rocksdb_options_get_disable_auto_compactions(options) != 0,
+            enable_blob_gc: sys::rocksdb_options_get_enable_blob_gc(options) != 0,
+            scan_flush_trigger: sys::rocksdb_options_get_memtable_op_scan_flush_trigger(options),
+            target_file_size_base: sys::rocksdb_options_get_target_file_size_base(options),
+        }
+    }
+}
+
+/// `rocksdb` reveals the pointer of only its type `DB`, which its feature `multi-threaded-cf` makes another type than [`Db`].
+pub(crate) fn can_set_max_open_files() -> bool {
+    TypeId::of::<Db>() == TypeId::of::<DB>()
+}
+
+/// Changes the bound of an open database if it [can](can_set_max_open_files), which closes the unused tables above it.
+/// `count` must exceed 10.
+pub(crate) fn set_max_open_files(db: &Db, count: i32) -> Result<(), String> {
+    let Some(db) = (db as &dyn Any).downcast_ref::<DB>() else { return Ok(()) };
     let digits = format!("{count}\0");
     let (key, value) = (c"max_open_files".as_ptr(), digits.as_ptr().cast());
     let mut error = ptr::null_mut();

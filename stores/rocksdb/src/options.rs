@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use openconsensus_store_state::misuse;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BlockBasedOptions, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, InfoLogger, LogLevel, Options, SliceTransform,
+    BlockBasedOptions, DBCompactionStyle, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, InfoLogger, LogLevel,
+    Options, SliceTransform,
 };
 
 use crate::comparator::Comparator;
 use crate::error::into_io;
-use crate::ffi::max_open_files;
+use crate::ffi::{can_set_max_open_files, family_values, max_open_files};
 use crate::scratch::open_in_memory;
 
 /// RocksDB compacts a table that has that many tombstones among [`TOMBSTONE_WINDOW`] consecutive entries. A seek over them
@@ -53,8 +54,9 @@ impl FamilySettings {
         if let Some(reason) = trial.rejection() {
             return Err(about(&reason));
         }
-        let is_levelled = trial.get("compaction_style") == "kCompactionStyleLevel"
-            && trial.get("disable_auto_compactions") == "0";
+        let values = family_values(&options);
+        let is_levelled =
+            values.compaction_style == DBCompactionStyle::Level as i32 && !values.disable_auto_compactions;
         let has_comparator = trial.get("comparator") != "leveldb.BytewiseComparator";
         Ok(Self {
             comparator: has_comparator
@@ -63,19 +65,20 @@ impl FamilySettings {
                 .map_err(into_io)?,
             options,
             has_merge_operator: trial.get("merge_operator") != "None",
-            has_blob_gc: trial.get("enable_blob_garbage_collection") == "true",
-            scan_flush_trigger: match trial.get("memtable_op_scan_flush_trigger").parse() {
-                Ok(0) | Err(_) if is_levelled => SCAN_FLUSH_TRIGGER,
-                given => given.unwrap_or(0),
+            has_blob_gc: values.enable_blob_gc,
+            scan_flush_trigger: match values.scan_flush_trigger {
+                0 if is_levelled => SCAN_FLUSH_TRIGGER,
+                given => given,
             },
-            table_bytes: trial.get("target_file_size_base").parse().ok().filter(|_| is_levelled),
+            table_bytes: is_levelled.then_some(values.target_file_size_base),
         })
     }
 }
 
-/// What opening a family in memory has shown. RocksDB has no getters for most options, but it logs them.
+/// What opening a family in memory has shown. RocksDB has no getters for the callbacks, but it logs their names.
 struct Trial {
     log: Vec<String>,
+    is_fifo: bool,
     is_block_based: bool,
     has_timestamps: bool,
     has_paths: bool,
@@ -90,6 +93,7 @@ impl Trial {
             lines.lock().unwrap_or_else(PoisonError::into_inner).push(line.trim().to_owned());
         }));
         let is_block_based = options.clone().get_options_from_string("block_based_table_factory={}").is_ok();
+        let is_fifo = family_values(options).compaction_style == DBCompactionStyle::Fifo as i32;
         // A block cache keeps a pointer to the clock of its first database, and would outlive this one.
         let mut options = options.clone();
         options.set_block_based_table_factory(&BlockBasedOptions::default());
@@ -101,6 +105,7 @@ impl Trial {
         let log = log.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut trial = Self {
             log,
+            is_fifo,
             is_block_based,
             has_timestamps: db.raw_iterator().status().is_err(),
             has_paths: false,
@@ -126,7 +131,7 @@ impl Trial {
         let rules = [
             (self.get("compaction_filter") != "None", "`compaction_filter`", EXPIRES),
             (self.get("compaction_filter_factory") != "None", "`compaction_filter_factory`", EXPIRES),
-            (self.get("compaction_style") == "kCompactionStyleFIFO", "the `compaction_style` FIFO", EXPIRES),
+            (self.is_fifo, "the `compaction_style` FIFO", EXPIRES),
             (
                 !self.is_block_based,
                 "a plain or cuckoo `table_factory`",
@@ -176,6 +181,11 @@ pub(crate) fn for_database(given: &Options) -> io::Result<Options> {
     {
         options.set_max_open_files(limit / DESCRIPTORS_PER_TABLE);
         options.set_table_cache_num_shard_bits(TABLE_CACHE_SHARD_BITS);
+    }
+    let bound = max_open_files(&options);
+    if 0 < bound && !can_set_max_open_files() {
+        // A replaced database will keep its bound, so it and its successor each get half of what the two may use.
+        options.set_max_open_files(bound.midpoint(bound / REPLACED_OPEN_FILES_DIVISOR));
     }
     Ok(options)
 }

@@ -66,6 +66,9 @@ pub(crate) fn open_in_memory(mut options: Options, families: [(&str, Options); 2
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_max_file_opening_threads(1);
+    // Periodic statistics would grow its log in memory for ever.
+    options.set_stats_dump_period_sec(0);
+    options.set_stats_persist_period_sec(0);
     // Only the default memtable supports that.
     options.set_allow_concurrent_memtable_write(false);
     // The `rocksdb` crate creates the directory on the real disk, and RocksDB mishandles a bare "/" in memory.
@@ -74,4 +77,29 @@ pub(crate) fn open_in_memory(mut options: Options, families: [(&str, Options); 2
         "/.",
         families.map(|(name, options)| ColumnFamilyDescriptor::new(name, options)),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use rocksdb::{InfoLogger, LogLevel};
+
+    use super::*;
+
+    #[test]
+    fn a_database_in_memory_records_no_periodic_statistics() {
+        let (sender, lines) = mpsc::channel();
+        let mut options = Options::default();
+        options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Header, move |_, line| {
+            drop(sender.send(line.trim().to_owned()));
+        }));
+        open_in_memory(options, [DEFAULT_COLUMN_FAMILY_NAME, ECHO].map(|name| (name, Options::default())))
+            .unwrap();
+        let periods: Vec<_> = lines
+            .try_iter()
+            .filter(|line| line.starts_with("Options.stats_") && line.contains("_period_"))
+            .collect();
+        assert_eq!(periods, ["Options.stats_dump_period_sec: 0", "Options.stats_persist_period_sec: 0"]);
+    }
 }

@@ -3,9 +3,8 @@
 use std::io::ErrorKind::{InvalidData, InvalidInput, ResourceBusy, Unsupported};
 
 use openconsensus::{PostcardCodec, RaftLogStorage};
-use openconsensus_rocksdb::{import_database, open};
+use openconsensus_rocksdb::{Db, import_database, open};
 use openconsensus_tests::directory;
-use rocksdb::DB;
 
 use crate::*;
 
@@ -76,7 +75,7 @@ fn a_family_that_the_program_or_the_database_lacks_is_named() {
     for name in names {
         let dir = used(1);
         let families = names.map(|name| (name, App::default().options));
-        DB::open_cf_with_opts(&Options::default(), first_database(&dir), families)
+        Db::open_cf_with_opts(&Options::default(), first_database(&dir), families)
             .unwrap()
             .drop_cf(name)
             .unwrap();
@@ -109,7 +108,7 @@ fn an_import_needs_a_closed_database_and_a_new_directory() {
     let [existing, dir] = [temp(), temp()];
     let app = App::with(|options| options.create_if_missing(true));
     assert_fails(import_database(&existing, &dir, &app), InvalidData, "CURRENT");
-    let mut db = DB::open(&app.options, &existing).unwrap();
+    let mut db = Db::open(&app.options, &existing).unwrap();
     db.create_cf("marks", &app.options).unwrap();
     assert_fails(import_database(&existing, &dir, &app), ErrorKind::Other, "LOCK");
     drop(db);
@@ -135,7 +134,7 @@ fn an_import_drops_no_write_of_the_old_wal() {
     let mut options = App::default().options;
     options.create_if_missing(true);
     options.set_wal_dir(&wal);
-    let db = DB::open(&options, &existing).unwrap();
+    let db = Db::open(&options, &existing).unwrap();
     db.merge("a", "1").and_then(|()| db.put("b", "2")).unwrap();
     drop(db);
     assert_fails(import_database(&existing, &dir, &App::default()), InvalidInput, "wal_dir");
@@ -154,7 +153,7 @@ fn an_import_drops_no_write_of_the_old_wal() {
 #[test]
 fn an_import_rejects_a_truncated_manifest_and_keeps_its_tables() {
     let [existing, dir] = [temp(), temp()];
-    let db = DB::open_default(&existing).unwrap();
+    let db = Db::open_default(&existing).unwrap();
     let manifest = existing.path().join(fs::read_to_string(existing.path().join("CURRENT")).unwrap().trim());
     let truncated = fs::read(&manifest).unwrap();
     db.put("a", "1").and_then(|()| db.flush()).unwrap();

@@ -176,7 +176,7 @@ fn a_family_opens_without_its_paths_once_its_tables_are_moved() {
     let database = first_database(&dir);
     let options = App::with(|options| options.set_cf_paths(&[DBPath::new(&cold, 1 << 40).unwrap()])).options;
     let families = [("marks", options), ("openconsensus", Options::default())];
-    let db = rocksdb::DB::open_cf_with_opts(&Options::default(), &database, families).unwrap();
+    let db = openconsensus_rocksdb::Db::open_cf_with_opts(&Options::default(), &database, families).unwrap();
     let marks = db.cf_handle("marks").unwrap();
     db.merge_cf(marks, "a", "+").and_then(|()| db.flush_cf(marks)).unwrap();
     drop(db);

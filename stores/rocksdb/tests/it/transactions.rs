@@ -3,7 +3,8 @@
 use std::io::ErrorKind::{InvalidData, InvalidInput};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rocksdb::{DB, ReadOptions, WriteBatchWithTransaction};
+use openconsensus_rocksdb::Db;
+use rocksdb::{ReadOptions, WriteBatchWithTransaction};
 
 use crate::*;
 
@@ -65,7 +66,7 @@ fn a_call_whose_result_would_differ_between_nodes_stops_the_node() {
         (
             |db| {
                 let dir = temp();
-                let mut other = DB::open_default(&dir).unwrap();
+                let mut other = Db::open_default(&dir).unwrap();
                 other.create_cf("marks", &Options::default()).unwrap();
                 let foreign = other.cf_handle("marks").unwrap();
                 assert!(db.put_cf(foreign, "a", "").is_err() && db.get_cf(foreign, "a").is_err());
@@ -116,7 +117,7 @@ fn a_released_snapshot_in_the_options_is_not_used() {
     let app = App::default().running(|db, _| {
         let dir = temp();
         let mut options = ReadOptions::default();
-        options.set_snapshot(&DB::open_default(&dir)?.snapshot());
+        options.set_snapshot(&Db::open_default(&dir)?.snapshot());
         assert_eq!(db.get_opt("a", &options)?.unwrap(), b"1");
         list(db.iterator_opt(IteratorMode::Start, options))
     });
