@@ -14,7 +14,7 @@ use crate::application::Db;
 use crate::compaction::Compactions;
 use crate::error::{SPACE_REMEDY, into_io};
 use crate::ffi::{max_open_files, set_max_open_files};
-use crate::options::{OPEN_FILES_MIN, REPLACED_OPEN_FILES_DIVISOR};
+use crate::options::replaced_open_files;
 use crate::scan::full_scan;
 use crate::schema::{APPLIED, FAMILY_PREFIX, FORMAT, RECORDS, Schema, decode_applied};
 
@@ -64,7 +64,7 @@ impl Database {
     /// Lowers the bound on open files, because the database that replaces this one needs the descriptors.
     pub(crate) fn release_descriptors(&self) {
         let bound = max_open_files(&self.schema.options);
-        let kept = (bound / REPLACED_OPEN_FILES_DIVISOR).max(OPEN_FILES_MIN);
+        let kept = replaced_open_files(bound);
         if kept < bound
             && let Err(error) = set_max_open_files(&self.db, kept)
         {

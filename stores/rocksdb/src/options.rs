@@ -28,7 +28,7 @@ const AMPLE_OPEN_FILES: i32 = 16_384;
 /// Under a lower limit, tables get one in that many descriptors.
 const DESCRIPTORS_PER_TABLE: i32 = 2;
 /// A database that an install has replaced keeps its bound on open files divided by this.
-pub(crate) const REPLACED_OPEN_FILES_DIVISOR: i32 = 4;
+const REPLACED_OPEN_FILES_DIVISOR: i32 = 4;
 /// Each shard rounds its share of the open files up, so many shards would exceed the bound.
 const TABLE_CACHE_SHARD_BITS: i32 = 4;
 
@@ -185,7 +185,11 @@ pub(crate) fn for_database(given: &Options) -> io::Result<Options> {
     let bound = max_open_files(&options);
     if 0 < bound && !can_set_max_open_files() {
         // A replaced database will keep its bound, so it and its successor each get half of what the two may use.
-        options.set_max_open_files(bound.midpoint(bound / REPLACED_OPEN_FILES_DIVISOR));
+        let share = bound.midpoint(replaced_open_files(bound));
+        options.set_max_open_files(share);
+        // Small shards would evict tables although the cache has room.
+        let shards = (share / OPEN_FILES_MIN).max(1);
+        options.set_table_cache_num_shard_bits(TABLE_CACHE_SHARD_BITS.min(shards.ilog2() as i32));
     }
     Ok(options)
 }
@@ -207,6 +211,11 @@ pub(crate) fn for_family(settings: Option<&FamilySettings>) -> Options {
     options.set_max_write_buffer_size_to_maintain(0);
     options.add_compact_on_deletion_collector_factory(TOMBSTONE_WINDOW, TOMBSTONE_TRIGGER, 0.0);
     options
+}
+
+/// The bound on open files of a database that an install has replaced.
+pub(crate) fn replaced_open_files(bound: i32) -> i32 {
+    (bound / REPLACED_OPEN_FILES_DIVISOR).max(OPEN_FILES_MIN)
 }
 
 /// The process's soft limit on open files, if it has one.
