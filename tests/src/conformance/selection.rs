@@ -14,7 +14,7 @@ thread_local! {
 /// Runs `suite` without the checks that have these names. They count as skipped, so the report lists them as
 /// [untested](Report::untested). If the suite lacks one of them, it fails.
 ///
-/// ```
+/// ```no_run
 /// use openconsensus::TokioRuntime;
 /// use openconsensus_tests::conformance::{check_runtime, excluding};
 ///
