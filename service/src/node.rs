@@ -15,6 +15,7 @@ mod initialize;
 mod leader;
 mod limits;
 mod moved;
+mod pin;
 pub(crate) mod plan;
 mod ports;
 mod priorities;

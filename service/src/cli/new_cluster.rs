@@ -47,10 +47,11 @@ impl FenceArgs {
 
     pub(super) fn warning(&self) -> Option<&'static str> {
         (!self.no_fence).then_some(if self.replace_live {
-            "Once started, the new cluster stops every old node that it reaches, even if the old cluster is serving."
+            "Once started, the new cluster stops the old nodes in its --peers, and after a recovery at their old addresses, \
+             even if the old cluster is serving."
         } else {
-            "The new cluster starts only if the old one has no quorum, and then stops every old node that it reaches. For a \
-             rehearsal, pass --no-fence."
+            "The new cluster starts only if the old one has no quorum, and then stops the old nodes in its --peers, and after a \
+             recovery at their old addresses. For a rehearsal, pass --no-fence."
         })
     }
 }
@@ -78,5 +79,9 @@ pub(super) fn print_next_steps(program: &Profile, new: &NewCluster, target: &Tar
     say!("  {name} serve {flags} --peers {address},HOST:PORT,...")?;
     say!("Empty nodes with the same --peers join by themselves. Or, if you assign the ids:")?;
     say!("  {name} serve --id {id} {flags}")?;
-    say!("  {name} member add ID=HOST:PORT --endpoints {address} --wait 60, then {name} member promote ID")
+    say!("  {name} member add ID=HOST:PORT --endpoints {address} --wait 60, then {name} member promote ID")?;
+    say!(
+        "The cluster id has changed, so --require-cluster-id must change too. Set this on every node before its start:"
+    )?;
+    say!("  {}_REQUIRE_CLUSTER_ID={}", program.prefix().to_uppercase(), format_id(new.cluster_id))
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{BoolishValueParser, PossibleValuesParser, StringValueParser, TypedValueParser};
-use openconsensus::{NodeOptions, SnapshotPolicy};
+use openconsensus::{ClusterId, NodeOptions, SnapshotPolicy};
+use openconsensus_network_grpc::cluster::parse_id;
 use tokio::runtime::Runtime;
 
 use super::values::{Variable, trimmed};
@@ -36,6 +37,10 @@ pub struct ServeArgs<P: Service> {
     /// Never bootstrap a cluster. Set it once the cluster exists, so that nodes whose volumes are missing wait for them
     #[arg(long, env = env_name::<P>("NO_BOOTSTRAP"), value_parser = Variable(BoolishValueParser::new()))]
     no_bootstrap: bool,
+    /// Run only in the cluster with this id, which `status` prints: exit on another cluster's directory, join no other
+    /// cluster, and never bootstrap. Set it once the cluster exists. Restore and recovery change the id
+    #[arg(long, env = env_name::<P>("REQUIRE_CLUSTER_ID"), value_name = "ID", value_parser = trimmed(parse_id))]
+    require_cluster_id: Option<ClusterId>,
     /// The node id: a number that this cluster has never used for another node. Default: that of the data directory, or
     /// a generated one
     #[arg(long)]
@@ -185,6 +190,7 @@ impl<P: Service> ServeArgs<P> {
         }
         let plan = &mut builder.plan;
         plan.forbids_bootstrap = self.no_bootstrap;
+        plan.required_cluster = self.require_cluster_id;
         plan.keeps_slow_leader = self.no_slow_leader_transfer;
         plan.advertise.clone_from(&self.advertise);
         plan.log_segment_bytes = self.log_segment_bytes;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use openconsensus::{Config, NodeOptions};
+use openconsensus::{ClusterId, Config, NodeOptions};
 use openconsensus_network_grpc::Services;
 
 use super::leader::LeaderTask;
@@ -74,6 +74,14 @@ impl<P: Service> NodeBuilder<P> {
     /// instead of forming an empty cluster. An empty node still joins a cluster that has a leader.
     pub fn no_bootstrap(mut self) -> Self {
         self.plan.forbids_bootstrap = true;
+        self
+    }
+
+    /// [Pins](openconsensus::guide::deploying#pin-the-cluster-id) the node to the cluster `id`. It then does not start
+    /// on another cluster's directory. An empty node joins only that cluster, and never bootstraps. Set it once the cluster exists,
+    /// and change it after a restore or recovery.
+    pub fn require_cluster_id(mut self, id: ClusterId) -> Self {
+        self.plan.required_cluster = Some(id);
         self
     }
 
@@ -247,8 +255,9 @@ impl<P: Service> NodeBuilder<P> {
     ///
     /// # Errors
     ///
-    /// A setting is invalid, a port is in use, or the data directory is foreign, corrupt, locked or fenced. Or it was
-    /// restored or recovered, and another cluster serves where the new one would take its place.
+    /// A setting is invalid, a port is in use, or the data directory is foreign, corrupt, locked, fenced or not of the
+    /// [required cluster](Self::require_cluster_id). Or it was restored or recovered, and another cluster serves where the
+    /// new one would take its place.
     pub async fn start(&self) -> Result<Node<P>> {
         start::start(self).await
     }

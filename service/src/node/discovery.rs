@@ -4,6 +4,8 @@ mod calls;
 mod conflict;
 mod facts;
 mod guards;
+pub(crate) mod last_peers;
+mod pinned;
 mod ready;
 mod restored;
 mod rivals;
@@ -47,6 +49,7 @@ use crate::store::Untyped;
 
 pub(super) use conflict::check_no_conflict;
 pub(crate) use conflict::has_conflict;
+pub(super) use pinned::check_directory;
 pub(super) use restored::check_restored;
 pub(super) use task::Task;
 
@@ -66,6 +69,10 @@ pub(super) struct Discovery {
     raft: AnyRaft,
     /// The fields of the report that do not change while the node runs.
     constant: Report,
+    /// The id of the cluster to which the node is pinned.
+    required_cluster: Option<String>,
+    /// See [`Plan::sibling_addresses`].
+    sibling_addresses: Vec<String>,
     /// Only forked, so that a settled node keeps no connections.
     caller: Caller,
     transport: Box<dyn Transport>,
@@ -119,7 +126,7 @@ impl Discovery {
     ) -> Self {
         let peers = plan.peers();
         let gate = Gate::undecided();
-        if peers.is_empty() {
+        if peers.is_empty() && plan.sibling_addresses.is_empty() {
             gate.set(None);
         }
         let is_unlisted = !peers.is_empty() && !peers.contains(&address);
@@ -129,7 +136,7 @@ impl Discovery {
             address,
             peers,
             abandoned,
-            forbids_bootstrap: plan.forbids_bootstrap,
+            forbids_bootstrap: plan.forbids_bootstrap || plan.required_cluster.is_some(),
             voters_target: plan.voters_target,
             run_id: id_file::generate(),
             ..Report::default()
@@ -137,6 +144,8 @@ impl Discovery {
         Self {
             raft,
             constant,
+            required_cluster: plan.required_cluster.map(format_id),
+            sibling_addresses: plan.sibling_addresses.clone(),
             caller: Caller::new(plan),
             transport,
             gate,
@@ -157,6 +166,11 @@ impl Discovery {
     /// Whether the node has expected addresses.
     pub(super) fn is_enabled(&self) -> bool {
         !self.constant.peers.is_empty()
+    }
+
+    /// Whether another cluster can keep the node from serving clients.
+    pub(super) fn has_gate(&self) -> bool {
+        self.is_enabled() || !self.sibling_addresses.is_empty()
     }
 
     /// The gRPC service for other nodes.

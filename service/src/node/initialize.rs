@@ -25,6 +25,9 @@ pub(super) fn members_to_bootstrap(raft: &AnyRaft, address: &str, plan: &Plan) -
         Origin::First(_) if plan.forbids_bootstrap => {
             tracing::warn!("the log is empty, and --no-bootstrap overrides --init: check the volume")
         }
+        Origin::First(_) if plan.required_cluster.is_some() => {
+            tracing::warn!("the log is empty, and --require-cluster-id overrides --init: check the volume")
+        }
         Origin::First(list) => return check_own_entry(id, Some(address), list).map(|()| Some(list.clone())),
         Origin::Peers(_) => {}
         Origin::Joins => {

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use openconsensus::{Config, NodeOptions, check_zone_name};
+use openconsensus::{ClusterId, Config, NodeOptions, check_zone_name};
 use openconsensus_wal::WalOptions;
 
+use super::discovery::last_peers;
 use super::{fencing, id_file, retired, witness};
 use crate::Profile;
 use crate::address::{
@@ -31,6 +32,7 @@ const FIRST_FILES: &[&str] = &[
     fencing::TARGETS,
     fencing::check_file::NAME,
     fencing::history_file::NAME,
+    last_peers::NAME,
     "reserve",
     "snapshots",
     "log",
@@ -69,6 +71,9 @@ pub(crate) struct Plan {
     pub(super) disk_reserve_bytes: u64,
     pub(super) origin: Origin,
     pub(crate) forbids_bootstrap: bool,
+    pub(crate) required_cluster: Option<ClusterId>,
+    /// Where a restored sole voter without a list looks for other restores of the same cluster. Its start sets them.
+    pub(super) sibling_addresses: Vec<String>,
     /// That of its autopilot, or 0. Without autopilot, a leader makes a voter of each joining node that replaces no member.
     pub(crate) voters_target: u64,
     pub(super) peer_via: NodeList,
@@ -105,6 +110,8 @@ impl Plan {
             disk_reserve_bytes: DISK_RESERVE_BYTES,
             origin: Origin::Restarts,
             forbids_bootstrap: false,
+            required_cluster: None,
+            sibling_addresses: Vec::new(),
             voters_target: 0,
             peer_via: NodeList::default(),
             config: ConfigArgs::default().config(),
@@ -152,6 +159,11 @@ impl Plan {
         self.config.clone().validate().map_err(|error| Failure::usage(format!("configuration: {error}")))?;
         if self.cluster.is_empty() {
             return Err(Failure::usage("--cluster is empty: give the cluster a name"));
+        }
+        if self.required_cluster.is_some_and(ClusterId::is_none) {
+            return Err(Failure::usage(
+                "the required cluster id is all zero: pass the id that `status` prints",
+            ));
         }
         self.zone.as_deref().map_or(Ok(()), check_zone_name).map_err(Failure::usage)?;
         if self.compresses {

@@ -17,6 +17,7 @@ use super::exposition::Exposition;
 use super::fencing::check_file::CheckFile;
 use super::handle::{Frontend, Parts};
 use super::limits::Limits;
+use super::pin::{HeldRuntime, PinnedReceiver};
 use super::plan::Plan;
 use super::ports::{self, Ports};
 use super::readiness::Health;
@@ -47,11 +48,13 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let transport = limits.transport(&plan.cluster);
     let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;
     let lost_files = stores.watch();
-    let raft = stores.start(id, plan, network.clone()).await.map_err(start_failure)?;
+    let runtime = HeldRuntime::new(plan);
+    let raft = stores.start(id, plan, runtime.clone(), network.clone()).await.map_err(start_failure)?;
     let network = ports::skip_replaced_peers(network, plan, raft.metrics());
     let untyped: AnyRaft = Arc::new(raft.clone());
-    let ports = match ports {
-        Some(ports) => ports,
+    runtime.admit(&untyped, plan).await?;
+    let (ports, ref plan) = match ports {
+        Some(ports) => (ports, plan.clone()),
         None => bind_after_check(plan, advertise.as_deref(), &targets, &untyped, bind()).await?,
     };
     let address = advertise.unwrap_or_else(|| ports.address().to_owned());
@@ -73,7 +76,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let mut tasks = Tasks::default();
     tasks.spawn_boxed(lost_files);
     let services = client_services(builder, &handle, &untyped, discovery.clone(), &mut tasks);
-    let serving = ports.serve(&transport, network.service(raft.clone()), services);
+    let serving = ports.serve(&transport, network.service(PinnedReceiver::new(&raft, plan)), services);
     let must_restart = spawn_discovery(plan, &discovery, &mut tasks);
     let guard = ClusterGuard::for_node(&raft);
     let pages = (|| {
@@ -116,21 +119,23 @@ fn is_restored(plan: &Plan, targets: &fencing::Targets) -> Result<bool> {
 }
 
 /// Checks a node of a restored or recovered cluster, and then opens its ports. Stops `raft` if either fails.
+/// Also returns the plan with which the node runs.
 fn bind_after_check<'a>(
     plan: &'a Plan,
     advertise: Option<&'a str>,
     targets: &'a fencing::Targets,
     raft: &'a AnyRaft,
     bind: BoxFuture<'a, Result<Ports>>,
-) -> BoxFuture<'a, Result<Ports>> {
+) -> BoxFuture<'a, Result<(Ports, Plan)>> {
     let address = advertise.unwrap_or(&plan.listen);
     let cluster = raft.latest_metrics().membership.membership.cluster();
     let attempt = async move {
         fencing::add_missing_check(&plan.data_dir, cluster, address, targets)?;
-        let record = discovery::check_restored(plan, address, targets, raft).await?;
+        let mut plan = plan.clone();
+        let record = discovery::check_restored(&mut plan, address, targets, raft).await?;
         let ports = bind.await?;
         record.map_or(Ok(()), |record| record.save_in(&plan.data_dir))?;
-        Ok(ports)
+        Ok((ports, plan))
     };
     Box::pin(async move {
         let result = attempt.await;
@@ -192,7 +197,7 @@ fn client_services<P: Service>(
     let own = builder.services.iter().map(|services| services(node));
     let mut services = own.fold(P::services(node).merge(admin), Services::merge);
     let (names, gate) = (services.names().collect(), discovery.gate().clone());
-    if discovery.is_enabled() {
+    if discovery.has_gate() {
         let gate = gate.clone();
         services = services.intercept(move |request, next| {
             let is_exempt = access::is_for_operators(&P::PROFILE, request.uri().path());

@@ -6,11 +6,12 @@ use std::{fs, io};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
-use openconsensus::{Raft, StartError, TokioRuntime};
+use openconsensus::{Raft, StartError};
 use openconsensus_network_grpc::GrpcNetwork;
 use openconsensus_store_common::files;
 use openconsensus_store_common::reserve::Reserve;
 
+use super::pin::HeldRuntime;
 use super::plan::{FIRST_START, Plan};
 use super::{id_file, retired, witness};
 use crate::Store;
@@ -35,15 +36,16 @@ impl<S: Store> Stores<S> {
         self,
         id: u64,
         plan: &Plan,
+        runtime: HeldRuntime,
         network: GrpcNetwork<S::Types, S::Codec>,
     ) -> Result<Raft<S::Types>, StartError> {
         let (config, options) = (plan.config.clone(), plan.raft_options());
         match self {
             Self::Full(log, state) => {
-                Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
+                Raft::start_with(id, config, runtime, network, log, state, options).await
             }
             Self::Witness(witness::Stores { log, state, .. }) => {
-                Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
+                Raft::start_with(id, config, runtime, network, log, state, options).await
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The table that decides whether a node serves, waits or exits.
 //!
-//! `openconsensus/guide/recovery.md` shows the same table, and this directory's README gives the reasons.
+//! This directory's README shows the same table, and gives the reasons. The table is frozen: add no finding and no row. An
+//! operator resolves a history that it cannot tell apart by pinning the cluster id.
 //! The models in `tests/it/discovery` compile this file too, so it imports only its siblings.
 
 use super::proto::Report;
@@ -9,7 +10,7 @@ use super::rules::{self, Members, Probes};
 /// What a node has found at other addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Finding {
-    /// Before the first start of a restored node, another cluster serves in its list or at its targets.
+    /// Before the first start of a restored node, another cluster serves in its list, or a sibling at an old member's address.
     Occupied,
     /// A cluster that serves has a member at the address of this restored node.
     AddressTaken,
@@ -27,7 +28,7 @@ pub(super) enum Finding {
     Copy,
     /// The cluster that this one is fencing, with a leader.
     Ancestor,
-    /// A rival that has the same list, and could serve.
+    /// A rival that has the same list, and could serve. Two siblings without lists have the same.
     SharedList,
     /// A cluster that lists this one, which lacks a majority of its own list.
     Rival,
@@ -35,6 +36,13 @@ pub(super) enum Finding {
     ForeignList,
     /// Any other cluster.
     Separate,
+}
+
+impl Finding {
+    /// Whether a running node infers it from lists alone. A pinned node has its operator's word instead.
+    pub(super) fn is_about_lists(self) -> bool {
+        matches!(self, Self::SharedList | Self::Rival | Self::ForeignList)
+    }
 }
 
 /// Whether a node's own cluster vouches for it.
@@ -107,6 +115,15 @@ pub(super) fn other_members<'a>(node: &Report, probes: &'a Probes) -> impl Itera
 /// The cluster id of an outsider may be that of an ancestor whose log it is replaying.
 pub(super) fn is_member(report: &Report) -> bool {
     !report.is_empty && !report.is_outsider
+}
+
+/// Whether `other` was restored or recovered from the same cluster as `own`, for the same purpose. A rehearsal differs
+/// from a replacement in that it does not fence, or else in its list.
+pub(super) fn is_sibling(own: &Report, other: &Report) -> bool {
+    let both_fence = own.ancestors.iter().any(|old| fences(other, &old.cluster_id));
+    let have_no_lists = own.peers.is_empty() && other.peers.is_empty();
+    let is_alike = both_fence || have_no_lists && own.sources.iter().any(|old| other.sources.contains(old));
+    is_alike && is_member(other) && other.cluster_id != own.cluster_id && !fences(own, &other.cluster_id)
 }
 
 pub(super) fn fences(node: &Report, cluster: &str) -> bool {

@@ -1,5 +1,6 @@
 //! Checks a restored or recovered node before it opens its ports.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openconsensus_network_grpc::cluster::format_id;
@@ -14,7 +15,7 @@ use super::{ancestors, members};
 use crate::node::fencing::check_file::{self, Check, CheckFile};
 use crate::node::fencing::history_file::HistoryFile;
 use crate::node::fencing::{NO_ADDRESS, Targets};
-use crate::node::plan::Plan;
+use crate::node::plan::{Origin, Plan};
 use crate::process::outcome::{Failure, Result};
 use crate::server::AnyRaft;
 
@@ -23,14 +24,22 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const LEADER_TIMEOUTS: u64 = 4;
 
 /// Fails if the node must not start. Otherwise returns the record to save once it has its ports, if that is new.
+/// It sets the addresses that the running node probes in `plan`.
 pub(in crate::node) async fn check_restored(
-    plan: &Plan,
+    plan: &mut Plan,
     address: &str,
     targets: &Targets,
     raft: &AnyRaft,
 ) -> Result<Option<CheckFile>> {
-    let Some(mut file) = CheckFile::load(&plan.data_dir)? else { return Ok(None) };
-    let (mut history, metrics) = (HistoryFile::load(&plan.data_dir)?, raft.latest_metrics());
+    let (file, metrics) = (CheckFile::load(&plan.data_dir)?, raft.latest_metrics());
+    let former_members = former_members(plan, file.as_ref());
+    let is_sole_voter = metrics.membership.membership.voters().iter().eq([&metrics.id]);
+    let has_replaced_member = is_sole_voter && former_members.iter().any(|at| at == address);
+    if has_replaced_member && plan.peers().is_empty() && plan.required_cluster.is_none() {
+        plan.sibling_addresses = former_members.iter().filter(|at| *at != address).cloned().collect();
+    }
+    let Some(mut file) = file else { return Ok(None) };
+    let mut history = HistoryFile::load(&plan.data_dir)?;
     let checked = [vec![address.to_owned()], plan.peers()].concat();
     // A node that rejoins is empty at first, and may then replay an ancestor's log.
     let is_member = format_id(metrics.membership.membership.cluster()) == file.cluster_id;
@@ -47,8 +56,8 @@ pub(in crate::node) async fn check_restored(
     };
     let refused = Check::Refused(checked.clone());
     let was_refused = history.refused.contains(&checked) || file.last_check == refused;
-    let (passed, former_members) = (file.passed(), file.former_members.clone());
-    let startup = Startup { own, members, passed, was_refused, former_members };
+    let (passed, is_pinned) = (file.passed(), plan.required_cluster.is_some());
+    let startup = Startup { own, members, passed, was_refused, former_members, is_pinned };
     let (verdict, probes) = probe(plan, &startup).await;
     let Some(Verdict { finding, detail, .. }) = verdict else {
         return Ok(file.pass(is_conclusive(&startup, &probes).then_some(checked), targets));
@@ -60,7 +69,26 @@ pub(in crate::node) async fn check_restored(
         file.last_check = refused;
         file.save_in(&plan.data_dir)?;
     }
-    Err(refusal(plan, &history, &detail))
+    let list = startup.list_despite_verdict(&probes).ok_or_else(|| refusal(plan, &history, &detail))?;
+    if list != startup.own.peers {
+        tracing::warn!(
+            "this node ignores the new addresses in --peers, so that it does not fence them: {detail}. It runs with {}. \
+             To fence them, delete {}, and restart the node",
+            list.join(","),
+            plan.data_dir.join(check_file::NAME).display()
+        );
+        plan.origin = Origin::Peers(list);
+    }
+    Ok(None)
+}
+
+/// The addresses of the old members, and those of `--init`, which names the machines after a restore onto other ones.
+fn former_members(plan: &Plan, file: Option<&CheckFile>) -> Vec<String> {
+    let mut addresses = BTreeSet::from_iter(file.iter().flat_map(|file| &file.former_members));
+    if let Origin::First(list) = &plan.origin {
+        addresses.extend(list.0.values());
+    }
+    addresses.into_iter().cloned().collect()
 }
 
 async fn probe(plan: &Plan, startup: &Startup) -> (Option<Verdict>, Probes) {

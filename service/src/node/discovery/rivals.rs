@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::guards::{self, Finding, Support, Verdict, fences, is_member, other_members};
+use super::guards::{self, Finding, Support, Verdict, fences, is_member, is_sibling, other_members};
 use super::proto::Report;
 use super::rules::{self, Members, Probe, Probes, responses};
 
@@ -16,6 +16,9 @@ pub(super) struct Rivals {
     /// The entries of a foreign list, which outlast a restart.
     pub(super) foreign: BTreeMap<String, String>,
     pub(super) has_served: bool,
+    /// Whether the list has an address that the node did not list when it last served.
+    pub(super) is_list_new: bool,
+    pub(super) is_pinned: bool,
     /// An election does not end a confirmation.
     pub(super) is_confirmed: bool,
 }
@@ -32,20 +35,52 @@ impl Rivals {
     pub(super) fn judge(&mut self, own: &Report, members: &Members, probes: &Probes) -> Option<Verdict> {
         // A rival that has gone must not stop the last node of a cluster that shrinks later.
         self.seen.retain(|_, (_, finding)| !self.is_confirmed || *finding != Finding::Rival);
-        let support = guards::support(own, members, probes);
+        let support = self.support(own, members, probes);
         self.is_confirmed = support == Support::Confirmed || self.is_confirmed && support != Support::Alone;
         let support = if self.is_confirmed { Support::Confirmed } else { support };
         let mut found = Vec::from_iter(responses(probes).filter_map(|(at, it)| find_copy(own, it, at)));
-        if is_member(own) {
+        if own.peers.is_empty() {
+            found.extend(self.find_sibling(own, probes).map(|why| (Finding::SharedList, why)));
+        } else if is_member(own) {
             found.extend(self.find_clusters(own, members, probes));
             found.extend(self.find_foreign_list(own, members, probes).map(|why| (Finding::ForeignList, why)));
         }
+        found.retain(|(finding, _)| !(self.is_pinned && finding.is_about_lists()));
         let verdict = Verdict::strictest(found.into_iter().map(|(it, why)| Verdict::new(it, support, why)));
         if verdict.is_none() {
             self.has_served = true;
             self.foreign.clear();
         }
         verdict
+    }
+
+    /// A stale list is no reason to stop a confirmed node. But a new list without any running member of the node's
+    /// cluster shows that the operator has given the machine to another.
+    fn support(&self, own: &Report, members: &Members, probes: &Probes) -> Support {
+        let is_given_away =
+            self.is_list_new && !self.has_served && other_members(own, probes).next().is_none();
+        match guards::support(own, members, probes) {
+            Support::Confirmed if is_given_away => Support::Unconfirmed,
+            support => support,
+        }
+    }
+
+    /// For a sole voter without a list, which probes the addresses of the old members instead.
+    fn find_sibling(&mut self, own: &Report, probes: &Probes) -> Option<String> {
+        for (address, other) in responses(probes) {
+            self.seen.remove(address);
+            if other.peers.is_empty() && is_sibling(own, other) {
+                self.seen.insert(address.to_owned(), (other.cluster_id.clone(), Finding::SharedList));
+            }
+        }
+        self.seen.retain(|_, _| own.voters == [own.id]);
+        let (address, (cluster, _)) = self.seen.first_key_value()?;
+        Some(format!(
+            "this node serves no clients: its cluster {} and cluster {cluster}, at {address}, were both restored or \
+             recovered from the same cluster. Either may have writes that the other lacks, so back up both. Then choose \
+             one, and restart the nodes of the other with new, empty directories",
+            own.cluster_id
+        ))
     }
 
     fn find_clusters(&mut self, own: &Report, members: &Members, probes: &Probes) -> Vec<(Finding, String)> {
@@ -98,15 +133,20 @@ impl Rivals {
         let addresses = |id: &str| Vec::from_iter(ids.clone().filter(|(_, it)| it == id).map(|(at, _)| at));
         let (_, cluster) = ids.clone().find(|(_, id)| listed.len() < 2 * addresses(id).len())?;
         let reason = format!(
-            "this node serves no clients: its directory belongs to cluster {}, but no other member responds, and \
-             its --peers leads to cluster {cluster}, at {}. To serve this directory's data, start the other members, or \
+            "this node serves no clients: its directory belongs to cluster {}, but its --peers leads to no other member, \
+             and to cluster {cluster}, at {}. To serve this directory's data, start and list the other members, or \
              restart the node without those addresses in --peers. To join that cluster instead, move the directory \
              aside, and restart the node with an empty one",
             own.cluster_id,
             addresses(&cluster).join(", ")
         );
-        // At a member's address, that member may be about to return.
-        self.foreign = ids.filter(|(at, _)| members.nodes.values().all(|member| member != at)).collect();
+        // Two single nodes that list each other both wait. Once the operator has stopped one, the other must restart.
+        let is_single_rival =
+            matches!(&addresses(&cluster)[..], [at] if self.seen[at].1 != Finding::Separate);
+        if !is_single_rival {
+            // At a member's address, that member may be about to return.
+            self.foreign = ids.filter(|(at, _)| members.nodes.values().all(|member| member != at)).collect();
+        }
         Some(reason)
     }
 }

@@ -92,8 +92,8 @@ fn missing(own: &Report, probes: &Probes) -> Vec<String> {
 fn bootstrap_step(own: &Report, reports: &BTreeMap<&str, &Report>, probes: &Probes) -> Step {
     if let Some((address, _)) = reports.iter().find(|(_, report)| report.forbids_bootstrap) {
         return Step::Blocked(format!(
-            "no expected address that responds has data, and {address} runs with --no-bootstrap: check the volumes and --peers. \
-             For a new cluster, omit that flag"
+            "no expected address that responds has data, and {address} runs with --no-bootstrap or --require-cluster-id: \
+             check the volumes and --peers. For a new cluster, omit those flags"
         ));
     }
     if let Some(problem) = find_misconfiguration(own, reports) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::guards::{self, Action, Finding, Verdict, fences, is_member, other_members};
+use super::guards::{self, Action, Finding, Verdict, fences, is_member, is_sibling, other_members};
 use super::proto::Report;
 use super::rivals::competes;
 use super::rules::{Members, Probes, responses};
@@ -15,8 +15,9 @@ pub(super) struct Startup {
     pub(super) passed: Option<Vec<String>>,
     /// Whether a start with this address and list has been refused.
     pub(super) was_refused: bool,
-    /// The old members to ask whether their cluster has a member at this node's address.
+    /// The old members to ask whether their cluster has a member at this node's address, and the nodes of `--init`.
     pub(super) former_members: Vec<String>,
+    pub(super) is_pinned: bool,
 }
 
 impl Startup {
@@ -55,13 +56,16 @@ impl Startup {
         let (own, new) = (&self.own, self.new_addresses(probes));
         let support = guards::support(own, &self.members, probes);
         let others = responses(probes).filter(|(_, it)| is_member(it) && it.cluster_id != own.cluster_id);
-        let suspects = Vec::from_iter(others.filter(|(at, _)| new.contains(*at) || claimants.contains(at)));
+        let suspects =
+            Vec::from_iter(others.filter(|(at, it)| {
+                new.contains(*at) || claimants.contains(at) || self.is_preceded_by(at, it)
+            }));
         let found = suspects.iter().filter_map(|(at, node)| {
             let cluster = &node.cluster_id;
             let responds = |id| suspects.iter().any(|(_, it)| it.id == id && it.cluster_id == *cluster);
             let has_quorum = node.voters.len() < 2 * node.voters.iter().filter(|id| responds(**id)).count();
             let is_listed = new.contains(*at) && own.peers.iter().any(|peer| peer == at);
-            let finding = if is_listed && self.passed.is_none() {
+            let finding = if is_listed && self.passed.is_none() || self.is_preceded_by(at, node) {
                 Finding::Occupied
             } else if new.contains(*at) && fences(own, cluster) {
                 Finding::NewAncestor
@@ -87,11 +91,30 @@ impl Startup {
         Verdict::strictest(earlier.into_iter().chain(found))
     }
 
+    /// The list with which the node starts in spite of a verdict. A pinned node that has served exits for no list. But
+    /// its pin is no permission to stop a cluster that serves, so it omits the new addresses, which it would fence.
+    pub(super) fn list_despite_verdict(&self, probes: &Probes) -> Option<Vec<String>> {
+        let (own, new) = (&self.own, self.new_addresses(probes));
+        let is_harmless =
+            |at: &&String| own.ancestors.is_empty() || **at == own.address || !new.contains(*at);
+        let has_passed = self.passed.as_ref().is_some_and(|passed| !passed.is_empty());
+        (self.is_pinned && has_passed).then(|| own.peers.iter().filter(is_harmless).cloned().collect())
+    }
+
     /// Whether a refusal for `finding` holds even while the other cluster is down.
     pub(super) fn is_final(&self, finding: Finding) -> bool {
         let has_served_here = self.passed.iter().any(|passed| passed.first() == Some(&self.own.address));
         let is_unchanged = has_served_here && self.new_addresses(&Probes::new()).is_empty();
         finding != Finding::NewRival && !is_unchanged
+    }
+
+    /// Whether the operator has restored each old member, and has started `other` first.
+    fn is_preceded_by(&self, address: &str, other: &Report) -> bool {
+        let was_member = |at: &str| self.former_members.iter().any(|member| member == at);
+        self.passed.is_none()
+            && was_member(&self.own.address)
+            && was_member(address)
+            && is_sibling(&self.own, other)
     }
 
     /// Only a sole voter can serve unconfirmed. One that fences has replaced the old cluster at its first check.

@@ -12,7 +12,7 @@ use tonic::Code;
 use super::calls::Caller;
 use super::proto::{JoinRequest, Outcome, Report};
 use super::rules::{self, Probes, Step};
-use super::{Discovery, bootstrap, has_joined, is_settled};
+use super::{Discovery, bootstrap, has_joined, is_settled, pinned};
 use crate::Exit;
 use crate::client::describe;
 use crate::node::plan::Plan;
@@ -65,7 +65,10 @@ impl Task {
         while !self.is_settled().await {
             let (probes, metrics) = self.probe().await;
             let own = self.node.report(&metrics);
-            let step = rules::decide(&own, bootstrap(&metrics).as_ref(), &probes);
+            let step = match &self.node.required_cluster {
+                Some(required) => pinned::decide(&own, required, bootstrap(&metrics).as_ref(), &probes),
+                None => rules::decide(&own, bootstrap(&metrics).as_ref(), &probes),
+            };
             // In the first round, a member may have responded before the loss of another, and have taken a write since.
             let is_confirmed = std::mem::replace(&mut would_abandon, step == Step::Abandon);
             match step {

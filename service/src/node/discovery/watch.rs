@@ -10,7 +10,7 @@ use super::guards::{Action, Finding, Verdict, other_members};
 use super::proto::Report;
 use super::rivals::{Rivals, find_copy, quorums_are_majorities};
 use super::rules::{Probe, Probes, responses};
-use super::{Discovery, members};
+use super::{Discovery, last_peers, members};
 use crate::node::fencing;
 use crate::node::fencing::history_file::HistoryFile;
 use crate::node::readiness::is_current;
@@ -25,17 +25,25 @@ impl Discovery {
     /// probing its former address, because the original may start later.
     pub(in crate::node) async fn watch_rivals(self: Arc<Self>) -> Result<()> {
         let peers = &self.constant.peers;
-        let mut rivals = Rivals::resume(HistoryFile::load(&self.data_dir)?.foreign, peers);
+        let mut last_peers = last_peers::load(&self.data_dir);
+        let mut rivals = Rivals {
+            is_list_new: peers.iter().any(|peer| !last_peers.contains(peer)),
+            is_pinned: self.required_cluster.is_some(),
+            ..Rivals::resume(HistoryFile::load(&self.data_dir)?.foreign, peers)
+        };
         let mut reported = BTreeSet::new();
         loop {
             let known = members(&self.raft.latest_metrics());
             let former = known.nodes.get(&self.constant.id).filter(|at| **at != self.constant.address);
-            if former.is_none() && peers.is_empty() {
+            let listed =
+                if peers.is_empty() && known.voters.len() == 1 { &self.sibling_addresses } else { peers };
+            if former.is_none() && listed.is_empty() {
+                self.enforce(None)?;
                 return Ok(());
             }
             if former.is_some() || self.gate.check().is_err() || !quorums_are_majorities(&known, peers) {
                 let saved = rivals.foreign.clone();
-                let (own, probes) = self.probe_round(peers.iter().chain(former).cloned().collect()).await;
+                let (own, probes) = self.probe_round(listed.iter().chain(former).cloned().collect()).await;
                 let verdict = rivals.judge(&own, &members(&self.raft.latest_metrics()), &probes);
                 if rivals.foreign != saved {
                     HistoryFile::save_foreign(&self.data_dir, &rivals.foreign);
@@ -49,7 +57,20 @@ impl Discovery {
                         );
                     }
                 }
+                let is_misplaced = verdict
+                    .as_ref()
+                    .is_some_and(|it| matches!(it.finding, Finding::Rival | Finding::ForeignList));
                 self.enforce(verdict)?;
+                if is_misplaced && own.is_leader && 1 < own.voters.len() {
+                    // The other members send their clients to the leader. The next round repeats a failed transfer.
+                    drop(self.raft.transfer_leadership(None).await);
+                }
+                if rivals.has_served && last_peers != *peers {
+                    last_peers.clone_from(peers);
+                    if let Err(error) = last_peers::save(&self.data_dir, peers) {
+                        tracing::warn!("cannot record --peers in {}: {error}", self.data_dir.display());
+                    }
+                }
             }
             tokio::time::sleep(INTERVAL).await;
         }

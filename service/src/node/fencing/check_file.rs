@@ -56,8 +56,8 @@ impl CheckFile {
 
     /// The record of a node that starts, if it differs. `checked` is `None` after an inconclusive probe.
     pub(crate) fn pass(mut self, checked: Option<Vec<String>>, targets: &Targets) -> Option<Self> {
-        if checked.is_some() && !targets.nodes.is_empty() {
-            // This node no longer asks them. After a rollback, they could keep it from starting with another list.
+        if checked.as_ref().is_some_and(|checked| 1 < checked.len()) && !targets.nodes.is_empty() {
+            // A node with a list no longer asks them. After a rollback, they could keep it from starting with another list.
             self.former_members.retain(|at| at == NO_ADDRESS);
         }
         let last_check = Check::Passed(checked.or_else(|| self.passed()).unwrap_or_default());
@@ -82,7 +82,7 @@ impl CheckFile {
 }
 
 /// Parses a JSON object whose `version` must be the `supported` one.
-pub(super) fn parse_versioned<T: DeserializeOwned>(text: &str, supported: u32) -> Result<T, String> {
+pub(crate) fn parse_versioned<T: DeserializeOwned>(text: &str, supported: u32) -> Result<T, String> {
     let corrupt = |error| format!("it is corrupt ({error})");
     let fields: serde_json::Value =
         serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(corrupt)?;

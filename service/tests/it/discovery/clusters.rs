@@ -1,6 +1,8 @@
 //! Several clusters at one list of addresses: after restores, recoveries, and volumes that mount late or return.
 
+mod pins;
 mod rehearsals;
+mod siblings;
 mod stale_lists;
 
 use std::fs;
@@ -42,6 +44,23 @@ async fn restore_with(pods: &Pods, pod: usize, address: usize, flags: &[&str]) {
     let (backup, dir) = (pods.dir(BACKUP), pods.dir(pod));
     let line = ["restore", text(&backup), "--address", &pods.addresses[address], "--data-dir", text(&dir)];
     run(&[&line, flags].concat()).await.unwrap();
+}
+
+async fn recover(pods: &Pods, survivor: usize, pod: usize, flags: &[&str]) {
+    let (from, to) = (pods.dir(survivor), pods.dir(pod));
+    let line = ["recover", text(&from), "--data-dir", text(&to), "--address", &pods.addresses[pod], "--yes"];
+    run(&[&line, flags].concat()).await.unwrap();
+}
+
+async fn restart(pods: &mut Pods, pod: usize, list: &[usize]) {
+    pods.stop([pod]).await;
+    pods.spawn(pod, pods.builder(pod).peers(list.iter().map(|peer| &pods.addresses[*peer])));
+}
+
+/// Starts a node, and waits until it serves as a voter.
+async fn serve(pods: &mut Pods, pod: usize, list: &[usize]) {
+    restart(pods, pod, list).await;
+    pods.await_status(pod, "/readyz", 200).await;
 }
 
 /// Rehearses a restore as the runbook says.
@@ -328,24 +347,6 @@ async fn new_cluster_on_most_listed_machines_stops_a_single_node_only_at_its_res
     pods.expected = 1;
     pods.start([0]).await;
     assert_eq!(client(&pods, 0).write(&add("n", 1)).await.unwrap(), 9);
-    pods.stop(0..3).await;
-}
-
-#[tokio::test]
-#[ignore = "needs some seconds"]
-async fn member_with_the_list_of_another_cluster_serves_once_its_own_confirms_it() {
-    let mut pods = backed_up(4).await;
-    rehearse(&mut pods, 3).await;
-    let stale = |pods: &Pods| pods.builder(0).peers([&pods.addresses[0], &pods.addresses[3]]);
-    pods.stop(0..3).await;
-    pods.spawn(0, stale(&pods));
-    assert_member_rejects_clients(&pods, 0).await;
-    pods.start(1..3).await;
-    pods.await_status(0, "/readyz", 200).await;
-
-    pods.stop([0, 3]).await;
-    pods.spawn(0, stale(&pods));
-    pods.await_status(0, "/readyz", 200).await;
     pods.stop(0..3).await;
 }
 

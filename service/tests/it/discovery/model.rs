@@ -9,6 +9,8 @@ mod proto {
 }
 #[path = "../../../src/node/discovery/guards.rs"]
 mod guards;
+#[path = "../../../src/node/discovery/pinned.rs"]
+mod pinned;
 #[path = "../../../src/node/discovery/ready.rs"]
 mod ready;
 #[path = "../../../src/node/discovery/rivals.rs"]

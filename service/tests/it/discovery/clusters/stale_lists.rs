@@ -1,13 +1,13 @@
 //! Nodes whose lists say little about their clusters.
 
 use openconsensus::MembershipChange::Remove;
+use openconsensus_harness::poll;
 
 use super::{
-    Pods, assert_does_not_start, assert_rejects_clients, await_targets, backed_up, client, rehearse, restore,
-    restore_with,
+    Pods, assert_does_not_start, assert_member_rejects_clients, assert_rejects_clients, await_targets,
+    backed_up, client, recover, rehearse, restart, restore, restore_with, serve,
 };
-use crate::common::add;
-use crate::repair::{run, text};
+use crate::common::{INTERVAL, TIMEOUT, add};
 use crate::warnings::await_warning;
 
 #[tokio::test]
@@ -115,21 +115,51 @@ async fn used_machine_does_not_stop_a_cluster_whose_list_is_half_stale() {
     pods.stop(0..4).await;
 }
 
-async fn recover(pods: &Pods, survivor: usize, pod: usize, flags: &[&str]) {
-    let (from, to) = (pods.dir(survivor), pods.dir(pod));
-    let line = ["recover", text(&from), "--data-dir", text(&to), "--address", &pods.addresses[pod], "--yes"];
-    run(&[&line, flags].concat()).await.unwrap();
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn voter_with_another_clusters_list_serves_only_if_it_has_served_with_that_list() {
+    let mut pods = backed_up(4).await;
+    serve(&mut pods, 3, &[3]).await;
+    restart(&mut pods, 0, &[0, 3]).await;
+    assert_member_rejects_clients(&pods, 0).await;
+    // It must not keep leading, or the other members would send their clients to it.
+    let (id, raft) = (pods.node(0).id(), pods.node(1).raft().clone());
+    poll(TIMEOUT, INTERVAL, async || raft.transfer_leadership(Some(id)).await).await.unwrap();
+    assert_eq!(client(&pods, 1).write(&add("n", 1)).await.unwrap(), 8);
+    assert_member_rejects_clients(&pods, 0).await;
+
+    // The list becomes merely stale: the other cluster starts after the node has served with it.
+    pods.stop([3]).await;
+    serve(&mut pods, 0, &[0, 1, 2]).await;
+    serve(&mut pods, 0, &[0, 3]).await;
+    serve(&mut pods, 3, &[3]).await;
+    pods.stop(0..3).await;
+    restart(&mut pods, 0, &[0, 3]).await;
+    assert_member_rejects_clients(&pods, 0).await;
+    pods.start(1..3).await;
+    pods.await_status(0, "/readyz", 200).await;
+    pods.stop(0..4).await;
 }
 
-async fn restart(pods: &mut Pods, pod: usize, list: &[usize]) {
-    pods.stop([pod]).await;
-    pods.spawn(pod, pods.builder(pod).peers(list.iter().map(|peer| &pods.addresses[*peer])));
-}
+#[tokio::test]
+#[ignore = "needs some seconds"]
+async fn single_node_restarts_once_the_used_machine_that_listed_it_is_gone() {
+    let mut pods = Pods::new(2);
+    for pod in 0..2 {
+        serve(&mut pods, pod, &[pod]).await;
+    }
+    for pod in [1, 0] {
+        restart(&mut pods, pod, &[0, 1]).await;
+        assert_rejects_clients(&pods, pod).await;
+    }
+    pods.stop([1]).await;
+    serve(&mut pods, 0, &[0, 1]).await;
 
-/// Starts a node, and waits until it serves as a voter.
-async fn serve(pods: &mut Pods, pod: usize, list: &[usize]) {
-    restart(pods, pod, list).await;
-    pods.await_status(pod, "/readyz", 200).await;
+    // The used machine has found the other cluster first, and remembers that.
+    pods.stop([0]).await;
+    restart(&mut pods, 1, &[0, 1]).await;
+    assert_rejects_clients(&pods, 1).await;
+    pods.stop([1]).await;
 }
 
 async fn await_fenced(pods: &mut Pods) {

@@ -70,6 +70,18 @@ fn cluster_counts_after_a_restart_unless_its_addresses_are_unlisted_or_those_of_
     }
 }
 
+#[test]
+fn confirmation_outranks_a_new_list_only_if_that_has_a_running_member() {
+    for (is_list_new, list, serves) in [(false, "abcd", true), (true, "abcd", false), (true, "abcde", true)] {
+        let own = Report { leader: Some("e".into()), ..cluster("own", "d", list).remove(0) };
+        let nodes = [cluster("live", "abc", "abc"), cluster("own", "e", "def")].concat();
+        let listed = nodes.into_iter().filter(|node| list.contains(&node.address));
+        let probes = listed.map(|node| (node.address.clone(), Probe::Up(node))).collect();
+        let verdict = Rivals { is_list_new, ..Rivals::default() }.judge(&own, &members("def"), &probes);
+        assert_eq!(verdict.is_none(), serves, "{list}, new: {is_list_new}");
+    }
+}
+
 fn members(voters: &str) -> Members {
     Members {
         nodes: voters.chars().map(|at| (at.into(), at.into())).collect(),

@@ -1,8 +1,8 @@
-//! Compares each cell of the guards' table with the manual.
+//! Compares each cell of the guards' table with the README beside it.
 
 use super::guards::{Finding, Support, decide};
 
-/// The rows of the manual, each with words from its first cell.
+/// The rows of the README, each with words from its first cell.
 const ROWS: [(Finding, &str); 13] = [
     (Finding::Occupied, "first start"),
     (Finding::AddressTaken, "a member at this node's address"),
@@ -20,8 +20,8 @@ const ROWS: [(Finding, &str); 13] = [
 ];
 
 #[test]
-fn manual_shows_every_decision() {
-    let page = include_str!("../../../../../openconsensus/guide/recovery.md");
+fn readme_shows_every_decision() {
+    let page = include_str!("../../../../src/node/discovery/README.md");
     let table = page.lines().skip_while(|line| !line.starts_with("| the node finds |")).skip(2);
     let rows =
         Vec::from_iter(table.take_while(|line| !line.is_empty()).filter(|row| !row.starts_with("| **")));

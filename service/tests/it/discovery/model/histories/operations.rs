@@ -1,10 +1,11 @@
 //! The runbook's operations, and an operator's mistakes with them.
 
+use super::super::pinned;
 use super::super::proto::Report;
 use super::super::rules::{self, Step};
 use super::oracle::Limit;
 use super::process::Files;
-use super::world::{Cluster, List, MACHINES, Node, World, addresses};
+use super::world::{Cluster, List, MACHINES, Node, Pins, World, addresses};
 
 /// An error is a violation of a property.
 pub(super) type Outcome = Result<(), String>;
@@ -30,7 +31,7 @@ impl World {
         let wanted = Vec::from_iter((0..self.clusters.len()).filter(|id| self.clusters[*id].is_wanted));
         let Some(cluster) = self.rng.choice(wanted.clone()) else { return self.bootstrap(3) };
         let has_stray = self.nodes.values().any(|node| node.mistaken_for == Some(cluster));
-        match self.rng.u32(0..32) {
+        match self.rng.u32(0..34) {
             0..3 => self.lose_power(),
             3..6 => self.restart_some(cluster),
             6..8 => self.add_used_machine(cluster),
@@ -45,6 +46,7 @@ impl World {
             27 => self.rehearse(cluster),
             28 | 29 if wanted.len() < 3 => self.clone_cluster(cluster),
             30 if wanted.len() < 3 => self.bootstrap(1),
+            32 | 33 => self.lend_member(cluster),
             _ if 1 < wanted.len() => self.shut_down(cluster),
             _ => Ok(()),
         }?;
@@ -61,14 +63,18 @@ impl World {
         let node = self.node(at);
         node.limit = node.limit.filter(|_| node.list == list);
         (node.list, node.process, node.is_enabled) = (list, None, true);
-        self.note_limit_of_start(at);
+        if self.pins == Pins::None {
+            self.note_limit_of_start(at);
+        }
         self.spawn(at);
         self.check_started(at)?;
         self.settle()
     }
 
     fn settle(&mut self) -> Outcome {
-        self.note_limits_of_lists();
+        if self.pins == Pins::None {
+            self.note_limits_of_lists();
+        }
         for _ in 0..10 {
             let mut has_changed = false;
             for at in self.shuffled(self.machines(|node| node.process.is_some())) {
@@ -94,14 +100,20 @@ impl World {
         self.check_availability()
     }
 
-    /// Starts an empty node. If its list leads to two clusters, the operator corrects it, as the node asks.
+    /// Starts an empty node. If it is not pinned and its list leads to two clusters, the operator corrects the list.
     fn join(&mut self, cluster: usize, at: char) -> Outcome {
         self.log.push(format!("add {at} to {cluster}"));
         self.nodes.remove(&at);
         let mut list = &self.clusters[cluster].list | &[at].into();
         self.clusters[cluster].list = list.clone();
         let empty = Report { address: at.into(), is_empty: true, is_outsider: true, ..Report::default() };
-        if !matches!(rules::decide(&empty, None, &self.probe(addresses(&list))), Step::Join(_)) {
+        let probes = self.probe(addresses(&list));
+        if self.pins == Pins::All {
+            let step = pinned::decide(&empty, &cluster.to_string(), None, &probes);
+            if step != Step::Join(self.leader(cluster).ok_or("no leader")?.into()) {
+                return Err(format!("the empty {at} does not join {cluster}: {step:?}"));
+            }
+        } else if !matches!(rules::decide(&empty, None, &probes), Step::Join(_)) {
             list = &self.voters(cluster) | &[at].into();
         }
         let Files { targets, source, .. } =
@@ -218,6 +230,7 @@ impl World {
         let list = self.rng.choice([List::new(), [*at].into(), self.nodes[at].list.clone()]).unwrap();
         self.restore(cluster, *at, fences);
         self.node(*at).mistaken_for = Some(cluster);
+        self.node(*at).has_own_pin = self.rng.bool();
         self.start(*at, list)
     }
 
@@ -228,6 +241,24 @@ impl World {
         self.clusters[cluster].list.insert(at);
         self.node(at).mistaken_for = Some(cluster);
         self.start(at, self.clusters[cluster].list.clone())
+    }
+
+    /// A mistake: the operator gives a running voter of another cluster this one's list, and later undoes that.
+    fn lend_member(&mut self, cluster: usize) -> Outcome {
+        let is_spare_voter = |node: &Node| {
+            let own = &self.clusters[node.cluster];
+            node.cluster != cluster && own.is_wanted && 2 < own.voters.len()
+        };
+        let Some(at) = self.rng.choice(self.machines(is_spare_voter)) else { return Ok(()) };
+        let (before, list) = (self.nodes[&at].list.clone(), &self.clusters[cluster].list | &[at].into());
+        if list.is_subset(&before) {
+            return Ok(());
+        }
+        self.log.push(format!("mistake: give the voter {at} to {cluster}"));
+        self.node(at).mistaken_for = Some(cluster);
+        self.start(at, list)?;
+        self.node(at).mistaken_for = None;
+        self.start(at, before)
     }
 
     fn remove_strays(&mut self, cluster: usize) -> Outcome {

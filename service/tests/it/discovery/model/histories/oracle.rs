@@ -1,17 +1,17 @@
 //! The two properties, and their limits. It judges by what runs where, and never asks a guard.
 
 use super::operations::Outcome;
-use super::world::{List, World};
+use super::world::{List, Pins, World};
 
-/// A history that looks the same to a node as another, in which the opposite decision is right. The manual's
-/// table "What no guard can tell apart" has each pair.
+/// A history that looks the same to a node as another, in which the opposite decision is right. The table
+/// "What no guard can tell apart", in the README of the guards, has each pair. None excuses a pinned node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Limit {
     /// A restored node knows no address of a present member, and serves.
     UnknownMembers,
     /// A used machine finds the live cluster at no more than half of its other addresses, and serves.
     MostlyStaleList,
-    /// Used machines confirm each other, and serve.
+    /// A used machine lists a running member of its old cluster, and serves.
     UsedQuorum,
     /// A single node stops, because it lists another cluster that lists it too, or that has most of its list.
     /// Of two single nodes that list each other, the first to boot serves until it sees the other.
@@ -31,8 +31,13 @@ impl World {
     pub(super) fn check_clients(&mut self) -> Outcome {
         for (at, node) in &self.nodes {
             let Some(cluster) = node.mistaken_for.filter(|_| self.serves(*at)) else { continue };
+            if self.pin(*at).is_some_and(|pin| pin != cluster) {
+                // A client with the id of `cluster` rejects it.
+                continue;
+            }
+            let lists_member = self.running(node.cluster).iter().any(|it| it != at && node.list.contains(it));
             let limit =
-                if 1 < self.running(node.cluster).len() { Some(Limit::UsedQuorum) } else { node.limit };
+                if lists_member && self.pins == Pins::None { Some(Limit::UsedQuorum) } else { node.limit };
             self.limits
                 .insert(limit.ok_or_else(|| format!("the stray {at} serves the clients of {cluster}"))?);
         }
@@ -52,7 +57,8 @@ impl World {
         }
         for at in &members {
             let node = &self.nodes[at];
-            let has_exited_alone = node.process.is_none() && self.voters(node.cluster).len() == 1;
+            let has_exited_alone =
+                node.process.is_none() && self.voters(node.cluster).len() == 1 && self.pins == Pins::None;
             if let Some(old) =
                 node.files.source.filter(|old| has_exited_alone && self.voters(*old).contains(at))
             {
@@ -67,10 +73,13 @@ impl World {
         stopped.map_or(Ok(()), |at| Err(format!("the member {at} does not serve")))
     }
 
-    /// A member of a cluster of several must not even exit once, since no service manager restarts it then.
+    /// A pinned member that has served, or one of a cluster of several, must not even exit once, since no service manager restarts it then.
     pub(super) fn check_started(&self, at: char) -> Outcome {
         let (node, cluster) = (&self.nodes[&at], &self.clusters[self.nodes[&at].cluster]);
-        let must_run = cluster.is_wanted && 1 < cluster.voters.len() && node.limit.is_none();
+        let is_unchecked = cluster.origin.is_some() && node.files.passed.is_none();
+        let may_exit =
+            cluster.voters.len() == 1 && (self.pins == Pins::None || is_unchecked) || node.limit.is_some();
+        let must_run = cluster.is_wanted && node.mistaken_for.is_none() && !may_exit;
         if must_run && node.process.is_none() { Err(format!("the member {at} exits")) } else { Ok(()) }
     }
 

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::guards::{Action, Finding};
+use super::super::pinned::check_directory;
 use super::super::rivals::{Rivals, quorums_are_majorities};
 use super::super::rules::responses;
 use super::super::startup::Startup;
 use super::oracle::Limit;
-use super::world::{List, World, addresses};
+use super::world::{List, Pins, World, addresses};
 
 #[derive(Clone, Default)]
 pub(super) struct Files {
@@ -17,27 +18,41 @@ pub(super) struct Files {
     pub(super) passed: Option<Vec<String>>,
     pub(super) refused: BTreeSet<Vec<String>>,
     pub(super) foreign: BTreeMap<String, String>,
+    pub(super) last_peers: List,
     pub(super) is_fenced: bool,
 }
 
 pub(super) struct Process {
     rivals: Rivals,
+    pub(super) list: List,
     pub(super) is_open: bool,
 }
 
 impl World {
     pub(super) fn spawn(&mut self, at: char) {
         let node = &self.nodes[&at];
-        if node.files.is_fenced || self.clusters[node.cluster].origin.is_some() && !self.passes_check(at) {
+        let (cluster, pin) = (node.cluster.to_string(), self.pin(at).map(|id| id.to_string()));
+        if node.files.is_fenced
+            || pin.as_ref().is_some_and(|pin| check_directory(Some(&cluster), pin).is_err())
+        {
             return;
         }
+        let is_restored = self.clusters[node.cluster].origin.is_some();
+        let Some(list) = (if is_restored { self.check_restored(at) } else { Some(node.list.clone()) }) else {
+            return;
+        };
         let node = self.node(at);
-        let rivals = Rivals::resume(node.files.foreign.clone(), &addresses(&node.list));
-        node.process = Some(Process { rivals, is_open: node.list.is_empty() });
+        let rivals = Rivals {
+            is_list_new: !list.is_subset(&node.files.last_peers),
+            is_pinned: pin.is_some(),
+            ..Rivals::resume(node.files.foreign.clone(), &addresses(&list))
+        };
+        node.process = Some(Process { rivals, is_open: list.is_empty(), list });
         node.last_list = node.list.clone();
     }
 
-    fn passes_check(&mut self, at: char) -> bool {
+    /// Returns the list with which the node starts, if it does.
+    fn check_restored(&mut self, at: char) -> Option<List> {
         let (own, files) = (self.report(at), &self.nodes[&at].files);
         let checked = [vec![own.address.clone()], own.peers.clone()].concat();
         let startup = Startup {
@@ -46,17 +61,18 @@ impl World {
             passed: files.passed.clone(),
             was_refused: files.refused.contains(&checked),
             former_members: addresses(&files.former_members),
+            is_pinned: self.pin(at).is_some(),
         };
         let probes = self.probe(startup.addresses_to_probe());
         let claimants =
             responses(&probes).filter(|(_, it)| self.voters(it.cluster_id.parse().unwrap()).contains(&at));
         let Some(verdict) = startup.judge(&probes, &Vec::from_iter(claimants.map(|(at, _)| at)), true) else {
             self.node(at).files.passed = Some(checked);
-            return true;
+            return Some(self.nodes[&at].list.clone());
         };
-        self.log.push(format!("    {at} exits for {:?}: {}", verdict.finding, verdict.detail));
+        self.log.push(format!("    {at} is refused for {:?}: {}", verdict.finding, verdict.detail));
         self.node(at).files.refused.extend(startup.is_final(verdict.finding).then_some(checked));
-        false
+        Some(startup.list_despite_verdict(&probes)?.concat().chars().collect())
     }
 
     /// Runs a round of probes. Returns whether the node has opened or closed its gate, or has exited.
@@ -70,6 +86,9 @@ impl World {
         let Some(process) = &mut node.process else { return false };
         let verdict = process.rivals.judge(&own, &members, &probes);
         node.files.foreign.clone_from(&process.rivals.foreign);
+        if process.rivals.has_served {
+            node.files.last_peers.clone_from(&process.list);
+        }
         process.is_open = verdict.is_none();
         let Some(verdict) = verdict else { return own.is_suspended };
         if verdict.action == Action::Exit {
@@ -85,14 +104,16 @@ impl World {
         let mut reached = List::new();
         for (cluster, target) in node.files.targets.iter().filter(|_| node.process.is_some()) {
             reached.extend(
-                self.running(*cluster).iter().filter(|old| *old == target || node.list.contains(old)),
+                self.running(*cluster)
+                    .iter()
+                    .filter(|old| *old == target || node.running_list().contains(old)),
             );
         }
         for old in &reached {
             self.log.push(format!("    {at} fences {old}"));
             let source = self.nodes[old].cluster;
-            if self.clusters[source].is_wanted && self.nodes[&at].mistaken_for.is_some_and(|it| it != source)
-            {
+            let is_rehearsal = self.nodes[&at].mistaken_for.is_some_and(|it| it != source);
+            if self.clusters[source].is_wanted && is_rehearsal && self.pins == Pins::None {
                 self.limits.insert(Limit::FencingRehearsal);
             }
             let old = self.node(*old);

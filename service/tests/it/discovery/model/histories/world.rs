@@ -14,7 +14,15 @@ pub(super) const MACHINES: &str = "abcdefgh";
 /// A letter stands for a machine and its address.
 pub(super) type List = BTreeSet<char>;
 
+/// Which nodes and clients the operator has pinned to the cluster that they are meant for.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Pins {
+    None,
+    All,
+}
+
 pub(super) struct World {
+    pub(super) pins: Pins,
     pub(super) rng: Rng,
     /// A cluster's id is its index.
     pub(super) clusters: Vec<Cluster>,
@@ -48,20 +56,36 @@ pub(super) struct Node {
     pub(super) is_enabled: bool,
     /// For a stray: the cluster whose clients have this machine among their endpoints.
     pub(super) mistaken_for: Option<usize>,
+    /// Whether the operator has pinned a stray to the id that `restore` has printed, instead of that cluster's.
+    pub(super) has_own_pin: bool,
     /// The limit that the node has reached with its present list.
     pub(super) limit: Option<Limit>,
     /// The lists with which it has reached [`Limit::ListGainsOldCluster`].
     pub(super) gaining_lists: BTreeSet<List>,
 }
 
+impl Node {
+    /// The list of its process, which may omit addresses.
+    pub(super) fn running_list(&self) -> &List {
+        self.process.as_ref().map_or(&self.list, |process| &process.list)
+    }
+}
+
 impl World {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64, pins: Pins) -> Self {
         let (clusters, nodes, log, limits) = Default::default();
-        Self { rng: Rng::with_seed(seed), clusters, nodes, log, limits }
+        Self { pins, rng: Rng::with_seed(seed), clusters, nodes, log, limits }
     }
 
     pub(super) fn node(&mut self, at: char) -> &mut Node {
         self.nodes.get_mut(&at).unwrap()
+    }
+
+    /// The node's `--require-cluster-id`.
+    pub(super) fn pin(&self, at: char) -> Option<usize> {
+        let node = &self.nodes[&at];
+        (self.pins == Pins::All)
+            .then(|| node.mistaken_for.filter(|_| !node.has_own_pin).unwrap_or(node.cluster))
     }
 
     pub(super) fn machines(&self, select: impl Fn(&Node) -> bool) -> List {
@@ -94,7 +118,7 @@ impl World {
         Report {
             id: node.id,
             address: at.into(),
-            peers: addresses(&node.list),
+            peers: addresses(node.running_list()),
             cluster_id: node.cluster.to_string(),
             is_leader: leader == Some(at),
             leader: leader.map(String::from),
