@@ -4,7 +4,7 @@ kind: ConfigMap
 metadata:
   name: lease
 data:
-  # A container reads these at each start. Add LEASE_NO_BOOTSTRAP once the cluster exists.
+  # A container reads these at each start. Add LEASE_REQUIRE_CLUSTER_ID once the cluster exists, as "First start" does.
   LEASE_PEERS: lease-0.lease:7000,lease-1.lease:7000,lease-2.lease:7000
 ---
 apiVersion: v1

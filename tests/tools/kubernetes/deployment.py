@@ -114,6 +114,9 @@ class Deployment:
     def pods(self) -> dict[str, Json]:
         return {pod["metadata"]["name"]: pod for pod in self.kubelet.get("pods")["items"]}
 
+    def pin(self) -> str:
+        return str(self.kubelet.get("configmaps/lease")["data"]["LEASE_REQUIRE_CLUSTER_ID"])
+
     def images(self) -> list[str]:
         return sorted(pod["spec"]["containers"][0]["image"] for pod in self.pods().values())
 

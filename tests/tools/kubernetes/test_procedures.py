@@ -200,6 +200,7 @@ class Procedures(unittest.TestCase):
     def test_backup_is_restored_over_old_data_and_after_all_volumes_are_lost(self) -> None:
         lease = self.lease
         lease.follow("First start")
+        self.assertEqual(lease.pin(), lease.client("status", "--json")["cluster_id"])
         saved = lease.grant("saved")
         lease.follow("Backup")
         lease.shell("mv lease-*.backup lease.backup")
@@ -209,7 +210,9 @@ class Procedures(unittest.TestCase):
                 with lease.machines_down(range(3)):
                     lease.lose_volumes(range(3))
                 lease.assert_none_becomes_ready()
+            old_pin = lease.pin()
             lease.follow("Stop the nodes", "Restore a backup", "Start the new cluster")
+            self.assertNotEqual(lease.pin(), old_pin)
             lease.voters(3)
             self.assertEqual((lease.query("saved"), lease.query("late")), (saved, None))
             self.assertLess(lost["token"], lease.grant("next")["token"])

@@ -68,6 +68,11 @@ fn id_of(ready: &str) -> Option<&str> {
     ready.strip_prefix("ready: node ")?.split(' ').next().filter(|id| id.parse::<u64>().is_ok())
 }
 
+/// The first cluster id in `text`.
+fn cluster_id_in(text: &str) -> Option<&str> {
+    text.split(|c: char| !c.is_ascii_hexdigit()).find(|word| word.len() == 32)
+}
+
 /// The machines that the page speaks of.
 struct Machines {
     /// By the number in their names: `node1` and `new1` are the first.
@@ -173,17 +178,27 @@ impl Machines {
             } else if ["kv status", "kv transfer", "kv member list"].contains(&&*line) {
                 // An operator tries again, too. Members are listed in the order of their random ids.
                 let fits = if line == "kv member list" { fits_in_any_order } else { fits };
-                let expected = self.here(&prints);
-                until(&format!("{line:?} of {heading:?} to print {expected}"), || {
+                until(&format!("{line:?} of {heading:?} to print {}", self.here(&prints)), || {
                     let printed = self.shell(&command);
-                    if fits(&expected, &printed) { Ok(()) } else { Err(printed) }
+                    self.learn_cluster_id(&prints, &printed);
+                    if fits(&self.here(&prints), &printed) { Ok(()) } else { Err(printed) }
                 });
                 continue;
             } else {
                 self.shell(&command)
             };
+            self.learn_cluster_id(&prints, &printed);
             let expected = self.here(&prints);
             assert!(fits(&expected, &printed), "{heading}: {line}\nprints\n{printed}\nand not\n{expected}");
+        }
+    }
+
+    /// A cluster id that the page shows for the first time stands for the one that the command has printed.
+    fn learn_cluster_id(&mut self, prints: &str, printed: &str) {
+        if let (Some(page), Some(here)) = (cluster_id_in(prints), cluster_id_in(printed))
+            && self.here(page) == page
+        {
+            self.names.push((page.to_owned(), here.to_owned()));
         }
     }
 
@@ -247,7 +262,8 @@ sections! {
     a_full_disk_gets_room: "A disk is full", |machines| {
         (1..=3).for_each(|id| machines.lose(id));
         machines.node(1).mount_small_disk(160);
-        machines.export(&machines.here("KV_PEERS=node1:7001 KV_NO_BOOTSTRAP=false"));
+        machines.export(&machines.here("KV_PEERS=node1:7001"));
+        machines.variables.remove("KV_REQUIRE_CLUSTER_ID");
         machines.serve("--listen node1:7001 --data-dir /var/lib/kv/1 --disk-reserve-bytes 41943040");
         let value = "x".repeat(1 << 18);
         fs::write(machines.here("/backup/values"), format!("key\t{value}\n").repeat(16)).unwrap();
@@ -267,6 +283,20 @@ sections! {
         });
     };
     slow_writes_are_explained: "Writes are slow";
+}
+
+#[test]
+#[ignore = "needs some seconds"]
+fn a_node_with_the_variable_of_another_cluster_exits_with_5() {
+    let mut machines = Machines::new();
+    machines.run(FIRST);
+    machines.node(3).kill();
+    machines.export(&format!("KV_REQUIRE_CLUSTER_ID={}", "7".repeat(32)));
+    let serve = "KV_TLS_CERT=/etc/kv/node.pem KV_TLS_KEY=/etc/kv/node-key.pem timeout 60 kv serve --listen node3:7001 \
+                 --data-dir /var/lib/kv/3 --disk-reserve-bytes 0; echo exit $?";
+    let printed = machines.shell(&machines.here(serve));
+    assert!(fits("… has the data of cluster … move the directory aside… exit 5", &printed), "{printed}");
+    assert!(!printed.contains("ready:"), "{printed}");
 }
 
 #[test]
