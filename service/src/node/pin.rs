@@ -30,7 +30,7 @@ impl HeldRuntime {
     }
 
     /// Lets `raft` run, or closes its stores if they are those of another cluster.
-    pub(super) async fn admit(self, raft: &AnyRaft, plan: &Plan) -> Result<()> {
+    pub(super) async fn admit(self, raft: AnyRaft, plan: &Plan) -> Result<()> {
         let held = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         let (Some(tasks), Some(required)) = (held, plan.required_cluster) else { return Ok(()) };
         let metrics = raft.latest_metrics();

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use openconsensus::{Raft, StartError};
+use openconsensus::Raft;
 use openconsensus_network_grpc::Services;
 use openconsensus_network_grpc::cluster::{ClusterGuard, format_id};
 use openconsensus_store_common::reserve::Reserve;
@@ -17,7 +17,7 @@ use super::exposition::Exposition;
 use super::fencing::check_file::CheckFile;
 use super::handle::{Frontend, Parts};
 use super::limits::Limits;
-use super::pin::{HeldRuntime, PinnedReceiver};
+use super::pin::PinnedReceiver;
 use super::plan::Plan;
 use super::ports::{self, Ports};
 use super::readiness::Health;
@@ -48,11 +48,9 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let transport = limits.transport(&plan.cluster);
     let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;
     let lost_files = stores.watch();
-    let runtime = HeldRuntime::new(plan);
-    let raft = stores.start(id, plan, runtime.clone(), network.clone()).await.map_err(start_failure)?;
+    let raft = stores.start(id, plan, network.clone()).await?;
     let network = ports::skip_replaced_peers(network, plan, raft.metrics());
     let untyped: AnyRaft = Arc::new(raft.clone());
-    runtime.admit(&untyped, plan).await?;
     let (ports, ref plan) = match ports {
         Some(ports) => (ports, plan.clone()),
         None => bind_after_check(plan, advertise.as_deref(), &targets, &untyped, bind()).await?,
@@ -174,13 +172,6 @@ fn node_info(plan: &Plan, address: String, reserve: Reserve) -> NodeInfo {
         log: if redb_log.exists() { redb_log } else { witness::wal_dir(&plan.data_dir) },
         reserve: Arc::new(reserve),
         started: Instant::now(),
-    }
-}
-
-fn start_failure(error: StartError) -> Failure {
-    match error {
-        StartError::Config(error) => Failure::usage(format!("configuration: {error}")),
-        error => Failure::refused(error),
     }
 }
 

@@ -36,18 +36,27 @@ impl<S: Store> Stores<S> {
         self,
         id: u64,
         plan: &Plan,
-        runtime: HeldRuntime,
         network: GrpcNetwork<S::Types, S::Codec>,
-    ) -> Result<Raft<S::Types>, StartError> {
-        let (config, options) = (plan.config.clone(), plan.raft_options());
-        match self {
+    ) -> Result<Raft<S::Types>> {
+        let (config, options, runtime) = (plan.config.clone(), plan.raft_options(), HeldRuntime::new(plan));
+        let started = match self {
             Self::Full(log, state) => {
-                Raft::start_with(id, config, runtime, network, log, state, options).await
+                Raft::start_with(id, config, runtime.clone(), network, log, state, options).await
             }
             Self::Witness(witness::Stores { log, state, .. }) => {
-                Raft::start_with(id, config, runtime, network, log, state, options).await
+                Raft::start_with(id, config, runtime.clone(), network, log, state, options).await
             }
-        }
+        };
+        let raft = started.map_err(start_failure)?;
+        runtime.admit(Arc::new(raft.clone()), plan).await?;
+        Ok(raft)
+    }
+}
+
+fn start_failure(error: StartError) -> Failure {
+    match error {
+        StartError::Config(error) => Failure::usage(format!("configuration: {error}")),
+        error => Failure::refused(error),
     }
 }
 

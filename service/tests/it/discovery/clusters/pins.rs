@@ -16,7 +16,7 @@ const OTHER: ClusterId = ClusterId::new(7);
 
 #[tokio::test]
 async fn directory_of_another_cluster_is_rejected_before_its_sole_voter_campaigns() {
-    let mut pods = Pods::new(1);
+    let mut pods = Pods::new(3);
     serve(&mut pods, 0, &[0]).await;
     let (own, before) = (pods.membership(0).cluster(), pods.node(0).raft().metrics().latest());
     pods.stop([0]).await;
@@ -34,8 +34,8 @@ async fn directory_of_another_cluster_is_rejected_before_its_sole_voter_campaign
 
 #[tokio::test]
 async fn empty_node_is_part_of_no_bootstrap() {
-    let mut pods = Pods::new(2);
-    pods.spawn(0, pods.builder(0).peers(&pods.addresses).id(1));
+    let mut pods = Pods::new(3);
+    pods.spawn(0, pods.builder(0).peers(&pods.addresses[..2]).id(1));
     pods.spawn(1, pinned(&pods, 1, &[0, 1], OTHER).id(2));
     for pod in 0..2 {
         pods.await_text(pod, "/readyz", "or --require-cluster-id").await;

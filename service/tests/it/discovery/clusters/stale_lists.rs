@@ -144,7 +144,7 @@ async fn voter_with_another_clusters_list_serves_only_if_it_has_served_with_that
 #[tokio::test]
 #[ignore = "needs some seconds"]
 async fn single_node_restarts_once_the_used_machine_that_listed_it_is_gone() {
-    let mut pods = Pods::new(2);
+    let mut pods = Pods::new(3);
     for pod in 0..2 {
         serve(&mut pods, pod, &[pod]).await;
     }

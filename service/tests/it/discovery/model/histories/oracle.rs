@@ -11,7 +11,7 @@ pub(super) enum Limit {
     UnknownMembers,
     /// A used machine finds the live cluster at no more than half of its other addresses, and serves.
     MostlyStaleList,
-    /// A used machine lists a running member of its old cluster, and serves.
+    /// A used machine lists a member of its old cluster, which confirms it, and serves.
     UsedQuorum,
     /// A single node stops, because it lists another cluster that lists it too, or that has most of its list.
     /// Of two single nodes that list each other, the first to boot serves until it sees the other.
@@ -35,7 +35,8 @@ impl World {
                 // A client with the id of `cluster` rejects it.
                 continue;
             }
-            let lists_member = self.running(node.cluster).iter().any(|it| it != at && node.list.contains(it));
+            let lists_member = 1 < self.running(node.cluster).len()
+                && self.voters(node.cluster).iter().any(|it| it != at && node.list.contains(it));
             let limit =
                 if lists_member && self.pins == Pins::None { Some(Limit::UsedQuorum) } else { node.limit };
             self.limits
