@@ -29,7 +29,7 @@ use super::{
 use crate::grpc::add_standard_services;
 use crate::http::{Port, Telling};
 use crate::process::lease_promise;
-use crate::process::outcome::{Failure, Result};
+use crate::process::outcome::Result;
 use crate::server::{AdminCalls, AdminService, AnyRaft, Findings, NodeInfo};
 use crate::{NodeTypes, Store, proto};
 
