@@ -19,7 +19,7 @@ struct LastPeers {
     peers: Vec<String>,
 }
 
-/// Empty if the file is missing or unusable. The whole list then counts as new, which only makes the guards stricter.
+/// Empty if the file is missing or unusable. The list then counts as changed, which only makes the guards stricter.
 pub(super) fn load(data_dir: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(data_dir.join(NAME)).unwrap_or_default();
     parse_versioned(&text, VERSION).map(|file: LastPeers| file.peers).unwrap_or_default()

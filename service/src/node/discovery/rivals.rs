@@ -16,7 +16,7 @@ pub(super) struct Rivals {
     /// The entries of a foreign list, which outlast a restart.
     pub(super) foreign: BTreeMap<String, String>,
     pub(super) has_served: bool,
-    /// Whether the list has an address that the node did not list when it last served.
+    /// Whether the node had another list when it last served.
     pub(super) is_list_new: bool,
     pub(super) is_pinned: bool,
     /// An election does not end a confirmation.

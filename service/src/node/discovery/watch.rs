@@ -27,7 +27,7 @@ impl Discovery {
         let peers = &self.constant.peers;
         let mut last_peers = last_peers::load(&self.data_dir);
         let mut rivals = Rivals {
-            is_list_new: peers.iter().any(|peer| !last_peers.contains(peer)),
+            is_list_new: *peers != last_peers,
             is_pinned: self.required_cluster.is_some(),
             ..Rivals::resume(HistoryFile::load(&self.data_dir)?.foreign, peers)
         };

@@ -251,7 +251,7 @@ impl World {
         };
         let Some(at) = self.rng.choice(self.machines(is_spare_voter)) else { return Ok(()) };
         let (before, list) = (self.nodes[&at].list.clone(), &self.clusters[cluster].list | &[at].into());
-        if list.is_subset(&before) {
+        if list == before {
             return Ok(());
         }
         self.log.push(format!("mistake: give the voter {at} to {cluster}"));

@@ -43,7 +43,7 @@ impl World {
         };
         let node = self.node(at);
         let rivals = Rivals {
-            is_list_new: !list.is_subset(&node.files.last_peers),
+            is_list_new: list != node.files.last_peers,
             is_pinned: pin.is_some(),
             ..Rivals::resume(node.files.foreign.clone(), &addresses(&list))
         };
