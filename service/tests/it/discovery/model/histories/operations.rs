@@ -296,6 +296,17 @@ impl World {
     fn start_cluster(&mut self, at: char, list: List) -> Outcome {
         let cluster = &mut self.clusters[self.nodes[&at].cluster];
         (cluster.is_wanted, cluster.list) = (true, list.clone());
+        self.start(at, list.clone())?;
+        // A lost cluster has returned, and has a member at this address. The operator stops it, and restores again.
+        let has_returned = |id: &usize| {
+            !self.clusters[*id].is_wanted && self.leader(*id).is_some() && self.voters(*id).contains(&at)
+        };
+        let returned = Vec::from_iter((0..self.clusters.len()).filter(has_returned));
+        if self.nodes[&at].process.is_some() || returned.is_empty() {
+            return Ok(());
+        }
+        returned.into_iter().try_for_each(|old| self.shut_down(old))?;
+        self.node(at).files.refused.clear();
         self.start(at, list)
     }
 
