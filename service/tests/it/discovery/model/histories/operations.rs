@@ -243,7 +243,7 @@ impl World {
         self.start(at, self.clusters[cluster].list.clone())
     }
 
-    /// A mistake: the operator gives a running voter of another cluster this one's list, and later undoes that.
+    /// A mistake: the operator gives a running voter of another cluster this one's list, and later its own cluster's.
     fn lend_member(&mut self, cluster: usize) -> Outcome {
         let is_spare_voter = |node: &Node| {
             let own = &self.clusters[node.cluster];
@@ -258,7 +258,7 @@ impl World {
         self.node(at).mistaken_for = Some(cluster);
         self.start(at, list)?;
         self.node(at).mistaken_for = None;
-        self.start(at, before)
+        self.start(at, self.clusters[self.nodes[&at].cluster].list.clone())
     }
 
     fn remove_strays(&mut self, cluster: usize) -> Outcome {
