@@ -6,11 +6,12 @@ use std::{fs, io};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
-use openconsensus::{Raft, StartError, TokioRuntime};
+use openconsensus::{Raft, StartError};
 use openconsensus_network_grpc::GrpcNetwork;
 use openconsensus_store_common::files;
 use openconsensus_store_common::reserve::Reserve;
 
+use super::pin::HeldRuntime;
 use super::plan::{FIRST_START, Plan};
 use super::{id_file, retired, witness};
 use crate::Store;
@@ -36,16 +37,27 @@ impl<S: Store> Stores<S> {
         id: u64,
         plan: &Plan,
         network: GrpcNetwork<S::Types, S::Codec>,
-    ) -> Result<Raft<S::Types>, StartError> {
+    ) -> Result<Raft<S::Types>> {
         let (config, options) = (plan.config.clone(), plan.raft_options().without_immediate_election());
-        match self {
+        let runtime = HeldRuntime::new(plan);
+        let started = match self {
             Self::Full(log, state) => {
-                Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
+                Raft::start_with(id, config, runtime.clone(), network, log, state, options).await
             }
             Self::Witness(witness::Stores { log, state, .. }) => {
-                Raft::start_with(id, config, TokioRuntime, network, log, state, options).await
+                Raft::start_with(id, config, runtime.clone(), network, log, state, options).await
             }
-        }
+        };
+        let raft = started.map_err(start_failure)?;
+        runtime.admit(Arc::new(raft.clone()), plan).await?;
+        Ok(raft)
+    }
+}
+
+fn start_failure(error: StartError) -> Failure {
+    match error {
+        StartError::Config(error) => Failure::usage(format!("configuration: {error}")),
+        error => Failure::refused(error),
     }
 }
 
