@@ -6,7 +6,9 @@ use std::time::{Duration, Instant, SystemTime};
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use openconsensus::wire::{InstallSnapshot, InstallSnapshotResponse, Message};
-use openconsensus::{AsyncRuntime, ClusterId, Fatal, Raft, Receiver, SnapshotStream, Standing, TokioRuntime};
+use openconsensus::{
+    AsyncRuntime, ClusterId, Fatal, GroupId, Raft, Receiver, SnapshotStream, Standing, TokioRuntime,
+};
 use openconsensus_network_grpc::cluster::{ClusterGuard, format_id};
 
 use super::discovery::check_directory;
@@ -155,5 +157,13 @@ impl<C: NodeTypes> Receiver<C> for PinnedReceiver<C> {
 
     fn has_stopped(&self) -> bool {
         Receiver::has_stopped(&self.raft)
+    }
+
+    fn local_nodes(&self) -> Vec<(GroupId, Raft<C>)> {
+        self.raft.local_nodes()
+    }
+
+    fn wrong_network_id(&self, network: u64, wanted: &str) -> Option<String> {
+        self.raft.wrong_network_id(network, wanted)
     }
 }
