@@ -11,12 +11,13 @@ use super::shared::Shared;
 const DURATION_MIN: Duration = Duration::from_secs(10);
 const PANICS_MIN: u32 = 10;
 
-/// The calls that have panicked since one last ended otherwise.
+/// The calls of a network that has never done anything but panic.
 ///
-/// A transport may also panic on each connection error, and then works again after a partition. So a panic counts only if a
-/// message has arrived since the previous one.
+/// A transport may also panic on each connection error, and then works again after the outage. So one call without a panic ends the
+/// streak for good, and a panic counts only if a message has arrived since the previous one.
 #[derive(Default)]
 pub(crate) struct PanicStreak {
+    has_ended: bool,
     began: Option<Instant>,
     panics: u32,
     /// What the nodes had received at the previous panic.
@@ -27,7 +28,7 @@ impl PanicStreak {
     /// A call has ended without a panic.
     #[inline]
     pub(crate) fn end(&mut self) {
-        *self = Self::default();
+        self.has_ended = true;
     }
 
     /// A call has panicked. A node that leads is spared, because a sole voter serves without a network.
@@ -38,6 +39,9 @@ impl PanicStreak {
         reason: &str,
         nodes: impl Iterator<Item = &'a Shared<C>>,
     ) {
+        if self.has_ended {
+            return;
+        }
         let nodes = Vec::from_iter(nodes.map(|node| (node, node.watch.latest().metrics.clone())));
         let received = nodes.iter().map(|(_, metrics)| metrics.counters.received.bytes).sum();
         if self.received_bytes.replace(received).is_none_or(|before| before == received) {

@@ -131,15 +131,19 @@ enum Layer {
     Network,
 }
 
-/// Runs node 1 of `voters` for 15 s, in which `layer` panics in all calls but every `period`th. Node 2 is a learner if it is no voter.
-/// Returns why node 1 has stopped.
-async fn run_with_panics(layer: Layer, voters: u64, period: usize) -> Option<Fatal> {
-    let (servers, is_broken, calls) =
-        (Servers::plain(), Arc::new(AtomicBool::new(false)), AtomicUsize::new(1));
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Case {
+    CalledByPeer,
+    NeverCalled,
+    SoleVoter,
+    WorkedBefore,
+}
+
+/// Runs node 1 for 15 s, in which `layer` panics in every call. Returns why that node has stopped.
+async fn run_with_panics(layer: Layer, case: Case) -> Option<Fatal> {
+    let (servers, is_broken) = (Servers::plain(), Arc::new(AtomicBool::new(false)));
     let switch = is_broken.clone();
-    let panics: Arc<dyn Fn() -> bool + Send + Sync> = Arc::new(move || {
-        switch.load(Ordering::Relaxed) && calls.fetch_add(1, Ordering::Relaxed) % period != 0
-    });
+    let panics: Arc<dyn Fn() -> bool + Send + Sync> = Arc::new(move || switch.load(Ordering::Relaxed));
     let panics_in = |place| if place == layer { panics.clone() } else { Arc::new(|| false) };
     let transport = Panicking(Transport(servers.clone()), panics_in(Layer::Transport));
     let network = Network::new(TokioRuntime, transport, "test", 1, "1".into());
@@ -150,23 +154,28 @@ async fn run_with_panics(layer: Layer, voters: u64, period: usize) -> Option<Fat
         Raft::start(1, Config::default(), TokioRuntime, wrapper, MemLog::new(), machine).await.unwrap();
     network.attach(&node);
     let others = [servers.start(2).await, servers.start(3).await];
-    node.initialize(addresses(1..=voters)).await.unwrap();
-    if voters == 1 {
-        node.add_learner(2, 2.to_string(), Some(TIMEOUT)).await.unwrap();
+    match case {
+        Case::CalledByPeer | Case::NeverCalled => {}
+        Case::SoleVoter => node.initialize(addresses(1..=1)).await.unwrap(),
+        Case::WorkedBefore => node.initialize(addresses(1..=3)).await.unwrap(),
     }
     is_broken.store(true, Ordering::Relaxed);
-    for _ in 0..15 {
-        // A learner sends nothing unasked.
-        let _ = tokio::time::timeout(Duration::from_millis(1), others[0].read()).await;
-        run_for_ms(1000).await;
-    }
+    // Each attempt to bootstrap asks the other nodes for their identities.
+    let caller = if case == Case::NeverCalled { &node } else { &others[0] };
+    let calls = async {
+        loop {
+            let _ = caller.initialize(addresses(1..=3)).await;
+            run_for_ms(10).await;
+        }
+    };
+    let _: Result<(), _> = tokio::time::timeout(Duration::from_secs(15), calls).await;
     node.metrics().latest().fatal.clone()
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_stops_if_every_call_panics() {
     for layer in [Layer::Transport, Layer::Network] {
-        let fatal = run_with_panics(layer, 3, usize::MAX).await.map(|fatal| fatal.to_string());
+        let fatal = run_with_panics(layer, Case::CalledByPeer).await.map(|fatal| fatal.to_string());
         let expected =
             "the node panicked: every call of its network has panicked for 10 s: a bug in the transport";
         assert_eq!(fatal.as_deref(), Some(expected), "{layer:?}");
@@ -174,10 +183,11 @@ async fn node_stops_if_every_call_panics() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_keeps_running_if_some_calls_succeed_or_it_is_the_sole_voter() {
+async fn node_keeps_running_if_its_network_may_work_or_it_is_the_sole_voter() {
     for layer in [Layer::Transport, Layer::Network] {
-        assert_eq!(run_with_panics(layer, 3, 20).await, None, "{layer:?}");
-        assert_eq!(run_with_panics(layer, 1, usize::MAX).await, None, "{layer:?}");
+        for case in [Case::NeverCalled, Case::SoleVoter, Case::WorkedBefore] {
+            assert_eq!(run_with_panics(layer, case).await, None, "{layer:?}, {case:?}");
+        }
     }
 }
 
