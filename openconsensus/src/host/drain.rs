@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{pending, ready};
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -42,14 +43,20 @@ impl<C: TypeConfig> Host<C> {
     /// it again.
     ///
     /// A replacement takes at most `timeout` and four maximum election timeouts. Closing and deleting the stores gets as long again,
-    /// but delays the next group by at most one maximum election timeout.
+    /// and more while other deletions end. It delays the next group by at most one maximum election timeout.
     pub async fn drain(
         &self,
         at_once: usize,
         timeout: Duration,
         successor: impl Fn(GroupId, &Membership<C>) -> Option<(C::NodeId, C::Node)>,
     ) -> BTreeMap<GroupId, AnyError> {
-        let drain = Drain { host: self, timeout, successor, unfinished: Mutex::default() };
+        let drain = Drain {
+            host: self,
+            timeout,
+            successor,
+            unfinished: Mutex::default(),
+            deletions: AtomicU64::new(0),
+        };
         let mut errors = self.inner.waiting.warn_if_slow("drain", drain.run(at_once), || drain.cause()).await;
         // Other calls and invitations may have deleted or created stores meanwhile.
         let arrived = || AnyError::error("the node was opened during the drain; drain again");
@@ -71,6 +78,8 @@ struct Drain<'a, C: TypeConfig, S> {
     successor: S,
     /// The groups that it has begun to move, and has not finished with.
     unfinished: Mutex<BTreeSet<GroupId>>,
+    /// How many deletions have ended.
+    deletions: AtomicU64,
 }
 
 impl<C: TypeConfig, S: Fn(GroupId, &Membership<C>) -> Option<Successor<C>>> Drain<'_, C, S> {
@@ -237,7 +246,16 @@ impl<C: TypeConfig, S: Fn(GroupId, &Membership<C>) -> Option<Successor<C>>> Drai
         let still_holds: fn(&RaftMetrics<C>) -> bool =
             if proof.is_some_and(|metrics| metrics.is_removed(metrics.id)) { |_| true } else { is_discarded };
         let timeout = self.timeout.saturating_add(2 * self.grace());
-        let deleted = self.within(timeout, self.host.remove_if(group, id, still_holds)).await;
+        let mut deletion = pin!(self.host.remove_if(group, id, still_holds));
+        // Deletions may queue on one disk, which is slow but not hung for as long as some of them end.
+        let deleted = loop {
+            let before = self.deletions.load(Ordering::Relaxed);
+            let deleted = self.within(timeout, deletion.as_mut()).await;
+            if deleted.is_some() || before == self.deletions.load(Ordering::Relaxed) {
+                break deleted;
+            }
+        };
+        self.deletions.fetch_add(deleted.is_some().into(), Ordering::Relaxed);
         match (deleted, id) {
             (Some(Err(error)), _) => Err(AnyError::error(error)),
             (Some(Ok(())), None) if self.host.get(group).is_none() => Err(AnyError::error(format!(

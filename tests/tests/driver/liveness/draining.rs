@@ -176,6 +176,20 @@ fn drain_waits_for_a_slow_deletion() {
     });
 }
 
+/// As on a disk that deletes one store at a time, each deletion ends later than the previous one.
+#[test]
+fn drain_waits_for_as_long_as_deletions_keep_ending() {
+    on_hosts(async |fleet| {
+        join_all([1, 2, 3, 4].map(|group| fleet.bootstrap(group, &[2, 1, 3]))).await;
+        let successor = |group: u64, _: &Membership<Counter>| {
+            fleet.disks[&1].lock().removal_time = TIMEOUT * 7 * group as u32;
+            Some((4, 0))
+        };
+        let left = fleet.host(1).drain(1, TIMEOUT * 8, successor).await;
+        assert!(left.is_empty(), "{left:?}");
+    });
+}
+
 #[test]
 fn drain_names_the_way_out_for_a_node_whose_peers_have_all_moved() {
     on_hosts(async |fleet| {
