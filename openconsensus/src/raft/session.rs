@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::driver::EnqueueMode;
 use crate::error::WriteError;
+use crate::health::HealthFault;
 use crate::session::{NumberedWrite, SessionNumbers};
 use crate::sync::clock::reached;
 use crate::sync::lock;
@@ -93,7 +94,7 @@ impl<C: TypeConfig> Session<C> {
     /// # Errors
     ///
     /// As for [`write`](Raft::write), except `Busy`, `Transferring` and `Dropped`. [`WriteError::WrongNode`] on a
-    /// witness, and on a node that was removed or has lost its data. [`WriteError::Unknown`] means that
+    /// witness, on a removed node, and after the stall timeout on one that has lost its data. [`WriteError::Unknown`] means that
     /// an attempt may have committed and no retry can tell: this node has stopped or is no longer a member, the session expired, or its
     /// stored response is discarded or unreadable. With [`forward_writes`](crate::Config::forward_writes) off,
     /// another node taking over also causes `Unknown` or `NotLeader`.
@@ -140,20 +141,24 @@ impl<C: TypeConfig> Session<C> {
                 // This error does not rule out that an earlier attempt was applied.
                 error => return Err(unknown.unwrap_or(error)),
             }
-            if let Some(error) = self.wrong_node() {
+            let now = shared.clock.now();
+            shared.explain_wait("a write", began, now);
+            if let Some(error) = self.wrong_node(now.saturating_duration_since(began)) {
                 return Err(unknown.unwrap_or(error));
             }
-            shared.explain_wait("a write", began, shared.clock.now());
             reached(&*shared.clock, shared.clock.now() + pause).await;
         }
     }
 
     /// Why no retry on this node can succeed.
     #[cold]
-    fn wrong_node(&self) -> Option<WriteError<C>> {
+    fn wrong_node(&self, waited: Duration) -> Option<WriteError<C>> {
         let published = self.raft.shared().watch.latest();
+        // A node that is being healed, or takes the id of a removed member, reports a loss until it is added.
+        let may_be_added = published.health.own.fault == Some(HealthFault::DataLost)
+            && waited < self.raft.shared().config().stall_timeout();
         let witness = self.raft.is_witness().then_some("this node is a witness, which has no state");
-        let reason = published.exclusion().or(witness)?.to_owned();
+        let reason = witness.or(published.exclusion().filter(|_| !may_be_added))?.to_owned();
         let leader = published.metrics.leader_hint().filter(|leader| leader.id != self.raft.id());
         Some(WriteError::WrongNode { reason, leader })
     }

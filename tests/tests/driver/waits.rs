@@ -83,7 +83,7 @@ impl Place {
 /// The outcome of each call in each [`Place`]. `!` marks those that follow a warning, and `-` is a call that keeps waiting.
 const TABLE: &str = "
 call                   Uninitialized Removed            Wiped         Witness            Learner            CutOff
-Session::write         -!            WrongNode          WrongNode     WrongNode          Ok                 -!
+Session::write         -!            WrongNode          WrongNode!    WrongNode          Ok                 -!
 write                  NotLeader     NotLeader          NotLeader     NotLeader          Ok                 NotLeader
 write_until_committed  NotLeader     NotLeader          NotLeader     NotLeader          Ok                 NotLeader
 try_write              NotLeader     NotLeader          NotLeader     NotLeader          Ok                 NotLeader
@@ -296,6 +296,21 @@ fn session_waits_until_its_node_is_added() {
         let (outcome, warnings) = observe(cluster, join(session.write(&command), addition)).await;
         assert!(matches!(outcome, Some((Ok(_), ()))), "{outcome:?}");
         assert_one(&warnings, Place::Uninitialized.cause());
+    });
+}
+
+#[test]
+fn session_waits_while_its_node_is_healed() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let cluster = Place::Wiped.arrange(&sim).await;
+        let (leader, session, command) = (cluster.raft(1), cluster.raft(3).session(), put("k", "w"));
+        let healing = async {
+            cluster.world().let_pass(Duration::from_secs(1)).await;
+            leader.change_membership(MembershipChange::Remove([3].into()), None).await.unwrap();
+            leader.add_learner(3, address(3), None).await.unwrap();
+        };
+        join(session.write(&command), healing).await.0.unwrap();
     });
 }
 

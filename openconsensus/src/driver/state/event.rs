@@ -123,6 +123,8 @@ pub(crate) enum Awaited<C: TypeConfig> {
     Cluster,
     /// The catch-up of this new member.
     Learner(C::NodeId),
+    /// The responses of the nodes of a new cluster.
+    Handshake,
     /// The state digests of the members.
     Digests,
     /// A call of this node's own stores.

@@ -64,11 +64,14 @@ impl<C: TypeConfig> Published<C> {
                 Some(leader) if leader != self.metrics.id => {
                     format!("the leader, node {leader}, has not completed it")
                 }
-                _ => (self.unhealthy_peer(|_| true))
-                    .unwrap_or_else(|| "earlier requests are still being replicated or applied".into()),
+                _ => (self.unhealthy_peer(|_| true)).unwrap_or_else(|| {
+                    "this node leads, but its disk, its peers or its state machine have not completed it"
+                        .into()
+                }),
             }),
             Awaited::Learner(id) => (self.obstacle().or_else(|| self.unhealthy_peer(|peer| peer == id)))
                 .unwrap_or_else(|| format!("node {id} has not caught up")),
+            Awaited::Handshake => "a listed node has not responded: check that all of them run".into(),
             Awaited::Digests => "a member has not sent the digest of its state".into(),
             Awaited::Stores => self
                 .own_fault()
