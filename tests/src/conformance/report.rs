@@ -243,6 +243,12 @@ impl Report {
         let result = poll_fn(|cx| poll_check(checking.as_mut(), &watchdog, cx)).await;
         // A check that hangs still has its stores.
         let _ = watchdog.run(|| catch_unwind(AssertUnwindSafe(|| drop(checking))));
+        // A store that hangs in many checks may run into a CI's timeout before the report.
+        if let Err(CheckError::Failed { observed, .. }) = &result
+            && SHOWS_NAMES.get()
+        {
+            print(&format!("{check} has failed: {observed}\n"));
+        }
         result
     }
 

@@ -35,7 +35,9 @@ pub(super) fn note_step() {
 
 /// The limit that the environment asks for.
 pub(super) fn hang_limit() -> Duration {
-    let Some(text) = env::var_os("CONFORMANCE_HANG_SECONDS") else { return LIMIT_DEFAULT };
+    let Some(text) = env::var_os("CONFORMANCE_HANG_SECONDS").filter(|text| !text.is_empty()) else {
+        return LIMIT_DEFAULT;
+    };
     let seconds = text.to_string_lossy().parse::<NonZero<u64>>();
     Duration::from_secs(seconds.expect("CONFORMANCE_HANG_SECONDS must be a positive number").get())
 }
