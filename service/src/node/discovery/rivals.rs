@@ -78,7 +78,8 @@ impl Rivals {
         Some(format!(
             "this node serves no clients: its cluster {} and cluster {cluster}, at {address}, were both restored or \
              recovered from the same cluster. Either may have writes that the other lacks, so back up both. Then choose \
-             one, and restart the nodes of the other with new, empty directories",
+             one, and restart the nodes of the other with new, empty directories. If both are meant to serve, or the other \
+             is gone, restart this node with --require-cluster-id",
             own.cluster_id
         ))
     }
@@ -135,7 +136,7 @@ impl Rivals {
         let reason = format!(
             "this node serves no clients: its directory belongs to cluster {}, but its --peers leads to no other member, \
              and to cluster {cluster}, at {}. To serve this directory's data, start and list the other members, or \
-             restart the node without those addresses in --peers. To join that cluster instead, move the directory \
+             restart the node with --require-cluster-id or without those addresses in --peers. To join that cluster instead, move the directory \
              aside, and restart the node with an empty one",
             own.cluster_id,
             addresses(&cluster).join(", ")
