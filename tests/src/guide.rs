@@ -16,7 +16,7 @@ macro_rules! listings {
     )*};
 }
 
-listings! { alerts backup bootstrap healing idempotency joining locks own_parts stock visits }
+listings! { alerts backup bootstrap healing idempotency joining leader_job locks own_parts stock visits }
 
 chapters! {
     choosing openraft
