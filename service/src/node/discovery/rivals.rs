@@ -134,9 +134,9 @@ impl Rivals {
         let addresses = |id: &str| Vec::from_iter(ids.clone().filter(|(_, it)| it == id).map(|(at, _)| at));
         let (_, cluster) = ids.clone().find(|(_, id)| listed.len() < 2 * addresses(id).len())?;
         let reason = format!(
-            "this node serves no clients: its directory belongs to cluster {}, but its --peers leads to no other member, \
-             and to cluster {cluster}, at {}. To serve this directory's data, start and list the other members, or \
-             restart the node with --require-cluster-id or without those addresses in --peers. To join that cluster instead, move the directory \
+            "this node serves no clients: its directory belongs to cluster {}, but its --peers leads to cluster {cluster}, \
+             at {}, and to no other member. To serve this directory's data, start and list the other members, or restart the \
+             node with --require-cluster-id or without those addresses in --peers. To join that cluster instead, move the directory \
              aside, and restart the node with an empty one",
             own.cluster_id,
             addresses(&cluster).join(", ")
