@@ -433,6 +433,23 @@ fn set_does_not_revive_a_member_that_is_removed_during_its_handshake() {
     }
 }
 
+#[test]
+fn addition_whose_handshake_ends_during_a_joint_change_is_rejected() {
+    let mut cluster = bootstrapped();
+    let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes(4..=4)));
+    cluster.step(1, Input::ChangeMembership { request, change, expected: None });
+    cluster.lose_all();
+    let (other, change) = (cluster.request(), MembershipChange::Demote(BTreeSet::from([2, 3])));
+    cluster.step(1, Input::ChangeMembership { request: other, change, expected: None });
+    place_store(&mut cluster, 4, 40);
+    cluster.run_but(ELECTION_TIMEOUT_MS, |letter| letter.is_append());
+    let reply = cluster.reply(request);
+    assert!(
+        matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::InProgress { .. }))),
+        "{reply:?}"
+    );
+}
+
 /// Node 3 has heard from the founder, but lacks the entry that lists node 2. It must not look like a node of another cluster.
 #[test]
 fn late_bootstrap_is_told_of_the_founder() {

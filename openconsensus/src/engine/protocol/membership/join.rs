@@ -381,8 +381,9 @@ impl<C: TypeConfig> Engine<C> {
             }
             Purpose::Change { requester, change, expected } => {
                 // Another change may have removed a member meanwhile, which this one would add again.
-                let newcomers =
-                    self.leading().and_then(|(leader, cx)| leader.newcomers(&cx, now, &change).ok());
+                let newcomers = self.leading().and_then(|(leader, cx)| {
+                    leader.may_change(&cx, expected).and_then(|()| leader.newcomers(&cx, now, &change)).ok()
+                });
                 if newcomers.is_some_and(|nodes| nodes.keys().any(|id| !stores.contains_key(id))) {
                     return self.validate_change(now, requester, change, expected);
                 }
