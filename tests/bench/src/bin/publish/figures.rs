@@ -125,7 +125,10 @@ fn own_rpc() -> Vec<Figure> {
         Figure { mode_metric: None, ..figure("offered", "p50_us", offered).cost() },
         writes("vec", "a plain `Vec<u8>` of 1 KiB, 64 clients"),
         writes("struct", "a struct of 1 KiB, 64 clients"),
+        writes("struct", "a struct of 1 KiB, 64 clients").against("control"),
+        writes("msgpack", "the same struct in MessagePack, 64 clients"),
         writes("large", "commands of 64 KiB, 8 clients"),
+        writes("large", "commands of 64 KiB, 8 clients").against("control"),
         figure("large", "cpu_us", "CPU µs per write of 64 KiB, 8 clients (lower is better)").cost(),
     ]
 }
