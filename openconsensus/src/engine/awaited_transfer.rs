@@ -95,7 +95,7 @@ impl<C: TypeConfig> Engine<C> {
         let is_reachable = |target: &C::NodeId| {
             self.as_leader()
                 .and_then(|leader| leader.peers.get(target))
-                .is_none_or(|peer| !peer.is_unreachable)
+                .is_none_or(|peer| !peer.liveness.is_unreachable)
         };
         let target = self.transfer_target().filter(is_reachable);
         let id = target.or(self.leader()).or_else(|| self.expected_successor())?;

@@ -117,15 +117,15 @@ impl<C: TypeConfig> View<'_, C> {
 
     fn reach(self, peer: &Progress) -> Reach {
         let (now, timeout) = (self.now, millis(self.config.election_timeout_ms_max()));
-        if let Some(wrong_store) = peer.wrong_store() {
+        if let Some(wrong_store) = peer.liveness.wrong_store() {
             return wrong_store.cluster.map_or(Reach::DataLost, |_| Reach::WrongAddress);
         }
         // A host gives up on a peer sooner, and its quiesced leader has no later tick at which to publish that.
-        if peer.presence.is_absent() || peer.silent_since(now, self.leader.since) + timeout <= now {
+        if peer.quiescence.is_absent() || peer.silent_since(now, self.leader.since) + timeout <= now {
             let report = peer.report.filter(|received| now < received.at + timeout * REPORT_TIMEOUTS);
             let fault = report.and_then(|received| received.report.health.fault);
             if fault == Some(HealthFault::DiskStalled) { Reach::DiskStalled } else { Reach::Silent }
-        } else if peer.is_unreachable && !peer.is_quiesced() {
+        } else if peer.liveness.is_unreachable && !peer.quiescence.is_quiesced() {
             // Only a heartbeat response clears the error, and a quiesced peer sends none. Its host's heartbeats vouch for it instead.
             Reach::Failing
         } else {
@@ -153,7 +153,8 @@ impl<C: TypeConfig> View<'_, C> {
 
     fn applies(self, peer: &Progress) -> Applies {
         // A new member may acknowledge the whole log before its first heartbeat. A node of release 0.1.2 never reports.
-        let awaits_report = peer.added_at.is_some() && peer.acked_round() == 0 && peer.report.is_none();
+        let awaits_report =
+            peer.liveness.added_at.is_some() && peer.liveness.acked_round() == 0 && peer.report.is_none();
         match peer.catch_up {
             Some(catch_up) if catch_up.is_gaining() => Applies::CatchingUp,
             Some(_) => Applies::Trailing,

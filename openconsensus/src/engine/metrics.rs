@@ -70,11 +70,14 @@ impl<C: TypeConfig> Engine<C> {
                 lag_bytes: self.log().recent_bytes_after(progress.matched()),
                 inflight_appends: progress.inflight_appends(),
                 inflight_bytes: progress.inflight_bytes(),
-                contact_ms: progress.contact.map(|contact| ms_since(contact, now)),
-                unreachable: progress.is_unreachable,
-                replaced: progress.wrong_store().is_some_and(|wrong_store| wrong_store.cluster.is_none()),
-                other_cluster: progress.wrong_store().and_then(|wrong_store| wrong_store.cluster),
-                active: !progress.presence.is_absent()
+                contact_ms: progress.liveness.contact.map(|contact| ms_since(contact, now)),
+                unreachable: progress.liveness.is_unreachable,
+                replaced: progress
+                    .liveness
+                    .wrong_store()
+                    .is_some_and(|wrong_store| wrong_store.cluster.is_none()),
+                other_cluster: progress.liveness.wrong_store().and_then(|wrong_store| wrong_store.cluster),
+                active: !progress.quiescence.is_absent()
                     && progress.is_alive_within(self.config().election_timeout_ms_max(), now),
             };
             (*id, metrics)

@@ -111,7 +111,7 @@ pub struct Engine<C: TypeConfig> {
     /// At the last full collection, nothing but replication was pending.
     is_steady: bool,
     /// See [`Recovered::is_watched`].
-    is_watched: bool,
+    is_on_host: bool,
     /// See [`delay_commits`](Self::delay_commits).
     commit_delay: Duration,
     /// See [`defer_applies`](Self::defer_applies).
@@ -140,7 +140,7 @@ pub struct Engine<C: TypeConfig> {
 }
 
 fingerprint! { Engine<C> {
-    value: store, term, last_id, is_watched, removal, elections_paused, heartbeats_paused, failed;
+    value: store, term, last_id, is_on_host, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     deadline: pause_yields_at;
     part: role, log, clock, writes, snapshots, compaction, timers, quiescence, policy;
@@ -260,7 +260,7 @@ impl<C: TypeConfig> Engine<C> {
             effects: Outbox::new(),
             dirty: Dirty::All,
             is_steady: false,
-            is_watched: recovered.is_watched,
+            is_on_host: recovered.is_watched,
             quiescence: Quiescence::new(recovered.is_watched, now),
             commit_delay: Duration::ZERO,
             defers_applies: false,

@@ -35,7 +35,7 @@ pub(super) use leader::Ack;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Quiescence {
     /// The driver monitors the hosts of the peers.
-    is_watched: bool,
+    is_on_host: bool,
     is_quiesced: bool,
     /// The time of the last request, from a client or a peer.
     last: Instant,
@@ -47,11 +47,11 @@ pub(super) struct Quiescence {
     epoch: u64,
 }
 
-fingerprint!(Quiescence { value: is_watched, is_quiesced, awaits_leader; past: last, last_local; nothing: epoch });
+fingerprint!(Quiescence { value: is_on_host, is_quiesced, awaits_leader; past: last, last_local; nothing: epoch });
 
 impl Quiescence {
-    pub(super) fn new(is_watched: bool, now: Instant) -> Self {
-        Self { is_watched, is_quiesced: false, last: now, last_local: now, awaits_leader: false, epoch: 0 }
+    pub(super) fn new(is_on_host: bool, now: Instant) -> Self {
+        Self { is_on_host, is_quiesced: false, last: now, last_local: now, awaits_leader: false, epoch: 0 }
     }
 
     #[inline]
@@ -77,7 +77,7 @@ impl Quiescence {
         now: Instant,
         input: &Input<C>,
     ) -> Option<Wake> {
-        if !self.is_watched || !is_request(input) {
+        if !self.is_on_host || !is_request(input) {
             return None;
         }
         let is_local = match input {

@@ -12,7 +12,7 @@ use crate::monitoring::metrics::RoleName;
 use crate::types::TypeConfig;
 
 use super::protocol::boundary::Quiescing;
-use super::protocol::progress::Presence;
+use super::protocol::progress::quiescence::Presence;
 use super::quiesce::{Duty, Wake};
 use super::{Engine, Input};
 
@@ -56,7 +56,7 @@ impl<C: TypeConfig> Engine<C> {
 
     fn peers_with(&self, predicate: impl Fn(Presence) -> bool) -> Vec<C::NodeId> {
         let peers = self.as_leader().into_iter().flat_map(|leader| leader.peers.iter());
-        peers.filter(|(_, peer)| predicate(peer.presence)).map(|(id, _)| *id).collect()
+        peers.filter(|(_, peer)| predicate(peer.quiescence.presence)).map(|(id, _)| *id).collect()
     }
 
     pub(super) fn note_activity(&mut self, now: Instant, input: &Input<C>) {

@@ -25,7 +25,8 @@ pub enum Rest {
         /// As in the request.
         last: LogId,
     },
-    /// The sender has woken, and the receiver should too.
+    /// The sender has woken, and the receiver should too. A node that never campaigns also sends it, with or without a host, to ask
+    /// whether it was removed. If so, the receiver responds with [`Removed`](crate::Body::Removed).
     #[doc(alias = "Wake")]
     Over,
     /// A host heartbeat, sent at the heartbeat interval on behalf of all groups. The [`Message`](crate::Message)'s
@@ -35,4 +36,9 @@ pub enum Rest {
         /// A random id for this run of the host. A new one means that none of its nodes still leads or is quiesced.
         process: u64,
     },
+}
+
+impl Rest {
+    /// Asks whether the sender was removed. On the wire, it is the same as a wake-up.
+    pub(crate) const REMOVAL_QUERY: Self = Self::Over;
 }

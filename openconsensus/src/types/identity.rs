@@ -189,4 +189,14 @@ impl Introduction {
     pub(crate) fn of_returning(store: StoreId, cluster: ClusterId) -> Self {
         Self { store, cluster, is_founding: true }
     }
+
+    /// The first meaning of `is_founding`. [`of_returning`](Self::of_returning) builds the second.
+    pub(crate) fn is_bootstrapping(self) -> bool {
+        self.is_founding && self.cluster.is_none()
+    }
+
+    /// Whether the node belongs to no cluster, and is not bootstrapping one.
+    pub(crate) fn is_free(self) -> bool {
+        self.cluster.is_none() && !self.is_founding
+    }
 }

@@ -72,10 +72,10 @@ impl<C: TypeConfig> Replica<C> {
     #[inline]
     pub(super) fn batch_applies(&mut self, now: Instant) {
         // The metrics of a plain node always count as wanted.
-        let is_watched = self.hosted.is_some() && self.publisher.is_wanted;
+        let are_metrics_wanted = self.hosted.is_some() && self.publisher.is_wanted;
         self.batching.defers = now < self.batching.apply_at
             && self.engine.leading_term().is_none()
-            && !is_watched
+            && !are_metrics_wanted
             && !self.pending.has_orphans()
             && self.is_unobserved()
             && self.engine.has_small_backlog(ENTRIES_MAX, BYTES_MAX);

@@ -76,7 +76,7 @@ impl<C: TypeConfig> Replica<C> {
                 *lock(&self.shared.incoming) = Some(incoming.clone());
                 Work::InstallSnapshot { id, snapshot, incoming, installing, cancel: self.cancel(id) }
             }
-            SnapshotEffect::Discard { id } if self.engine.is_removal(id) => Work::RemoveSnapshot,
+            SnapshotEffect::Discard { id } if self.engine.deletes_stored_snapshot(id) => Work::RemoveSnapshot,
             SnapshotEffect::Discard { id } => {
                 self.cancels.retain(|(other, _)| *other != id);
                 return;

@@ -153,7 +153,7 @@ impl<C: TypeConfig> Engine<C> {
                 && self.config().tuning.snapshot_install_timeout_ms <= health.apply_delay_ms
         });
         peer.is_alive_within(2 * self.config().election_timeout_ms_max(), now)
-            && !(hangs && self.is_watched())
+            && !(hangs && self.is_on_host())
     }
 
     /// Whether this node may hold entries beyond those that it always retains.
@@ -217,7 +217,7 @@ impl<C: TypeConfig> Engine<C> {
         let report = Report { health: self.own_health(now), purged, ..Report::default() };
         let membership = self.membership();
         let peers = self.as_leader().into_iter().flat_map(|leader| leader.peers.iter());
-        let present = peers.filter(|(_, peer)| !peer.presence.is_absent()).map(|(id, _)| *id);
+        let present = peers.filter(|(_, peer)| !peer.quiescence.is_absent()).map(|(id, _)| *id);
         let voters: Vec<_> =
             present.filter(|id| membership.is_voter(*id) && !membership.is_witness(*id)).collect();
         for voter in voters {

@@ -143,8 +143,8 @@ impl<C: TypeConfig> Engine<C> {
         let gap = millis(self.config.election_timeout_ms_max() + self.config.election_timeout_ms);
         let has_returned = match peer.report {
             Some(previous) if report.health.applied < previous.report.health.applied => true,
-            Some(previous) => !peer.is_quiesced() && previous.at + gap <= now,
-            None => peer.added_at.is_some() || leader.since + gap <= now,
+            Some(previous) => !peer.quiescence.is_quiesced() && previous.at + gap <= now,
+            None => peer.liveness.added_at.is_some() || leader.since + gap <= now,
         };
         let baseline = Baseline {
             applied: self.log.applied().index,

@@ -93,21 +93,29 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
+    /// A node that has not heard from a leader for an election timeout campaigns (Raft paper, 5.2). The other branches only withhold that.
     pub(super) fn on_election_timeout(&mut self, now: Instant) {
         if self.is_resting() {
-            return self.wake(now, true);
-        }
-        let is_paused = self.elections_paused && self.pause_yields_at.is_none_or(|at| now < at);
-        let is_allowed = !is_paused && !self.is_bound_against(self.id, now);
-        // The write in flight of a sole voter that has not voted belongs to no election that it could spoil.
-        let starts_alone = self.voted_for.is_none() && self.log.membership().is_quorum(|id| id == self.id);
-        if !is_allowed || !self.is_electable(now) {
+            self.wake(now, true);
+        } else if !self.may_campaign_at_timeout(now) {
             self.skip_election(now);
-        } else if self.is_saving_vote() && !starts_alone {
+        } else if self.would_spoil_election() {
             self.restart_election_timer(now);
         } else {
             self.campaign(now);
         }
+    }
+
+    /// Whether this node is electable, and neither the operator's pause nor a lease promise holds it back.
+    fn may_campaign_at_timeout(&self, now: Instant) -> bool {
+        let is_paused = self.elections_paused && self.pause_yields_at.is_none_or(|at| now < at);
+        !is_paused && !self.is_bound_against(self.id, now) && self.is_electable(now)
+    }
+
+    /// Whether an election still waits for this node's disk. The write in flight of a sole voter that has not voted belongs to none.
+    fn would_spoil_election(&self) -> bool {
+        let starts_alone = self.voted_for.is_none() && self.log.membership().is_quorum(|id| id == self.id);
+        self.is_saving_vote() && !starts_alone
     }
 
     /// Whether the current term or vote is not durable yet. Such a node neither starts a pre-vote nor grants

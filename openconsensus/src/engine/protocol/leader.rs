@@ -295,7 +295,7 @@ impl<C: TypeConfig> Engine<C> {
             leader.sync_peers(&mut cx, now);
             // A vote proves that the voter was alive when the campaign started.
             for (_, progress) in leader.peers.iter_mut().filter(|(id, _)| voters.contains(id)) {
-                progress.contact = Some(started_at);
+                progress.liveness.contact = Some(started_at);
             }
             // Committing a no-op entry of this term commits the inherited entries (Raft paper, section 8; thesis 6.4).
             cx.append_one(Payload::Blank);

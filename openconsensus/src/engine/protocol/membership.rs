@@ -260,7 +260,7 @@ impl<C: TypeConfig> Leader<C> {
     fn is_unresponsive(&self, config: &ValidConfig, now: Instant, id: C::NodeId) -> bool {
         let Some(progress) = self.peers.get(&id) else { return false };
         let timeout = millis(2 * config.election_timeout_ms_max());
-        progress.contact.unwrap_or(self.since) + timeout <= now
+        progress.liveness.contact.unwrap_or(self.since) + timeout <= now
     }
 
     fn check_role(
@@ -279,7 +279,8 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Reports a member that has lost its data or whose address is wrong, so that it is not mistaken for a slow one.
     fn check_store(&self, cx: &Context<'_, C>, id: C::NodeId) -> Result<(), ChangeMembershipError<C>> {
-        let Some(wrong_store) = self.peers.get(&id).and_then(|progress| progress.wrong_store()) else {
+        let Some(wrong_store) = self.peers.get(&id).and_then(|progress| progress.liveness.wrong_store())
+        else {
             return Ok(());
         };
         let ours = cx.log.membership().cluster();
@@ -324,7 +325,7 @@ impl<C: TypeConfig> Leader<C> {
         let peer = view.condition(id).expect("a peer has a condition");
         let behind = cx.log.last().index - progress.matched();
         // A host's heartbeats are not enough: the replica on it may have failed.
-        if !progress.has_responded_within(2 * cx.config.election_timeout_ms_max(), now) {
+        if !progress.liveness.has_responded_within(2 * cx.config.election_timeout_ms_max(), now) {
             Err(ChangeMembershipError::NotActive { id })
         } else if progress.proven() == 0 || !peer.has_log() {
             // Only the first condition is for safety: a voter's match index must not stem from a former member.
@@ -494,14 +495,14 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Called at an election timeout without a campaign. The leader may be silent because it has removed this node, in
-    /// which case a member responds to the wake-up message with `Removed`.
+    /// which case a member responds with `Removed`.
     pub(super) fn ask_if_removed(&mut self) {
         // On a host, `wake_others` has already sent the same message.
-        let has_asked = self.is_watched && self.log.membership().is_member(self.id);
+        let has_asked = self.is_on_host && self.log.membership().is_member(self.id);
         if self.never_campaigns() && !has_asked {
             let others: Vec<_> =
                 self.log.membership().nodes().keys().copied().filter(|id| *id != self.id).collect();
-            others.into_iter().for_each(|peer| self.send(peer, Body::Rest(Rest::Over)));
+            others.into_iter().for_each(|peer| self.send(peer, Body::Rest(Rest::REMOVAL_QUERY)));
         }
     }
 

@@ -8,10 +8,10 @@ impl<C: TypeConfig> Engine<C> {
     /// Evicts entries beyond the cache limit and, on a host, those that the state machine and all present peers have.
     #[inline(always)]
     pub(super) fn trim_log(&mut self) {
-        if self.is_watched {
+        if self.is_on_host {
             let mut unneeded = self.log.dispatched();
             if let Role::Leader(leader) = &self.role {
-                let present = leader.peers.values().filter(|peer| !peer.presence.is_absent());
+                let present = leader.peers.values().filter(|peer| !peer.quiescence.is_absent());
                 unneeded = present.fold(unneeded, |unneeded, peer| unneeded.min(peer.matched()));
             }
             self.log.release_to(unneeded, self.snapshots.last.index);

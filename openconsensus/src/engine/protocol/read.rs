@@ -86,7 +86,7 @@ impl<C: TypeConfig> Leader<C> {
     fn confirmed_round(&self, cx: &Context<'_, C>) -> u64 {
         cx.log.membership().quorum_value(|id| match self.peers.get(&id) {
             _ if id == cx.id => self.round,
-            Some(progress) => progress.acked_round(),
+            Some(progress) => progress.liveness.acked_round(),
             None => 0,
         })
     }

@@ -49,8 +49,8 @@ impl<C: TypeConfig> Engine<C> {
         if let Body::Removed { campaign, membership } = message.body {
             return self.on_removed(now, from, campaign, membership);
         }
-        // A learner never campaigns, so its wake-up message is the only occasion to notify it of its removal.
-        if let Body::Rest(Rest::Over) = message.body {
+        // A learner never campaigns, so this is the only occasion to notify it of its removal.
+        if let Body::Rest(Rest::REMOVAL_QUERY) = message.body {
             self.notify_if_removed(from, NO_CAMPAIGN);
         }
         if message.term < self.term {

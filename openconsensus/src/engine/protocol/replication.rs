@@ -3,3 +3,4 @@
 mod commit;
 mod follower;
 mod send;
+mod tracking;

@@ -126,8 +126,8 @@ impl<C: TypeConfig> Engine<C> {
         &self.effects
     }
 
-    pub(in crate::engine) fn is_watched(&self) -> bool {
-        self.is_watched
+    pub(in crate::engine) fn is_on_host(&self) -> bool {
+        self.is_on_host
     }
 
     pub(in crate::engine) fn is_joining(&self) -> bool {

@@ -22,7 +22,8 @@ use std::time::{Duration, Instant};
 use crate::config::ValidConfig;
 use crate::engine::condition::View;
 use crate::engine::policy::ApplyDelay;
-use crate::engine::protocol::progress::{Presence, Progress};
+use crate::engine::protocol::progress::Progress;
+use crate::engine::protocol::progress::quiescence::Presence;
 use crate::engine::{fingerprint, millis};
 use crate::types::{Index, TypeConfig};
 
@@ -94,16 +95,16 @@ impl Duty {
     #[inline(always)]
     fn to<C: TypeConfig>(peer: &Progress, view: View<'_, C>, last: Index) -> Self {
         let View { leader, config, now, .. } = view;
-        match peer.presence {
+        match peer.quiescence.presence {
             _ if peer.removal_deadline.is_some() => Self::Work,
             Presence::HostDown => Self::Nothing,
             Presence::Absent => Self::Probe,
             Presence::Awake | Presence::Accepted if may_quiesce_without(config, leader.since, now, peer) => {
                 Self::Probe
             }
-            Presence::Quiesced if peer.acked_round() < leader.round => Self::Work,
-            _ if peer.matched() < last || peer.wrong_store().is_some() => Self::Work,
-            _ if peer.commit_acked < last => Self::Commit,
+            Presence::Quiesced if peer.liveness.acked_round() < leader.round => Self::Work,
+            _ if peer.matched() < last || peer.liveness.wrong_store().is_some() => Self::Work,
+            _ if peer.quiescence.commit_acked < last => Self::Commit,
             _ => Self::Nothing,
         }
     }
@@ -120,7 +121,7 @@ impl Quiescence {
     ) -> Schedule {
         let View { leader, config, log, now, .. } = view;
         let checkpoint = Checkpoint { at: now, last: log.last().index, round: leader.round };
-        let probes = leader.peers.values().any(|peer| peer.presence == Presence::Absent);
+        let probes = leader.peers.values().any(|peer| peer.quiescence.presence == Presence::Absent);
         let confirms_at = self.confirms_at(config);
         // Also with work pending, so that steady writes do not starve the probes.
         let settle_at = if duty == Duty::Nothing {
@@ -147,10 +148,10 @@ impl QuiescedTick {
         let is_open = |checkpoint: &Checkpoint| {
             let lags = |peer: &Progress| {
                 peer.matched() < checkpoint.last
-                    || peer.acked_round() < checkpoint.round
-                    || peer.wrong_store().is_some()
+                    || peer.liveness.acked_round() < checkpoint.round
+                    || peer.liveness.wrong_store().is_some()
             };
-            leader.peers.values().any(|peer| peer.presence == Presence::Quiesced && lags(peer))
+            leader.peers.values().any(|peer| peer.quiescence.presence == Presence::Quiesced && lags(peer))
         };
         let open = leader.checkpoint.filter(is_open);
         let is_overdue = open.is_some_and(|open| open.at + millis(config.election_timeout_ms) <= now);

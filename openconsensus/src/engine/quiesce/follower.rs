@@ -32,7 +32,7 @@ impl Quiescence {
         let Readiness { is_idle, is_disk_stalled, probation_end } = *readiness;
         // The driver may still hold writes for which it woke this node.
         let is_quiet = self.last_local + millis(heartbeat_ms) <= now;
-        let accepts = self.is_quiesced || self.is_watched && is_quiet && is_idle;
+        let accepts = self.is_quiesced || self.is_on_host && is_quiet && is_idle;
         if !accepts || is_disk_stalled || probation_end.is_some_and(|end| end <= now) {
             return None;
         }

@@ -5,7 +5,8 @@ use std::time::Instant;
 use crate::config::ValidConfig;
 use crate::engine::millis;
 use crate::engine::protocol::leader::presence::Presences;
-use crate::engine::protocol::progress::{Presence, Progress};
+use crate::engine::protocol::progress::Progress;
+use crate::engine::protocol::progress::quiescence::Presence;
 use crate::types::{Index, Membership, TypeConfig};
 
 use super::Quiescence;
@@ -26,7 +27,7 @@ impl Quiescence {
     /// an election timeout after the last request, which keeps its lease valid.
     pub(in crate::engine) fn is_quiet(&self, now: Instant, config: &ValidConfig) -> bool {
         let keeps_lease_ms = config.lease_clock_drift_ppm_max.map_or(0, |_| config.election_timeout_ms);
-        self.is_watched && self.last + millis(keeps_lease_ms) <= now
+        self.is_on_host && self.last + millis(keeps_lease_ms) <= now
     }
 
     pub(in crate::engine) fn forget_acceptances<C: TypeConfig>(
@@ -35,7 +36,7 @@ impl Quiescence {
         is_void: impl Fn(C::NodeId, &Progress) -> bool,
     ) {
         for (id, mut peer) in leader.peers_mut() {
-            if peer.presence == Presence::Accepted && is_void(id, &peer) {
+            if peer.quiescence.presence == Presence::Accepted && is_void(id, &peer) {
                 peer.set_presence(Presence::Awake);
                 self.epoch += 1;
             }
@@ -52,10 +53,11 @@ impl Quiescence {
     ) -> Ack {
         // Not only the latest round counts: a round trip may take longer than the heartbeat interval.
         let is_current = leader.woken_in < round;
-        let sender = leader.peers_mut().find(|(id, peer)| *id == from && peer.acked_round() == round);
+        let sender =
+            leader.peers_mut().find(|(id, peer)| *id == from && peer.liveness.acked_round() == round);
         let Some((_, mut peer)) = sender else { return Ack::Ignore };
         peer.note_commit_acked(last);
-        match peer.presence {
+        match peer.quiescence.presence {
             Presence::Absent | Presence::HostDown => Ack::Wake,
             Presence::Awake if is_current => {
                 peer.set_presence(Presence::Accepted);
@@ -76,7 +78,9 @@ impl Quiescence {
         config: &ValidConfig,
         last: Index,
     ) -> bool {
-        let has_accepted = |peer: &Progress| peer.presence == Presence::Accepted && peer.commit_acked == last;
+        let has_accepted = |peer: &Progress| {
+            peer.quiescence.presence == Presence::Accepted && peer.quiescence.commit_acked == last
+        };
         let quiesces = leader
             .peers
             .values()
@@ -97,7 +101,7 @@ impl Quiescence {
         leader: &mut Presences<'_, C>,
         now: Instant,
     ) -> bool {
-        if !self.is_watched {
+        if !self.is_on_host {
             return false;
         }
         self.forget_acceptances(leader, |_, _| true);
@@ -106,7 +110,7 @@ impl Quiescence {
             return false;
         }
         for (_, mut peer) in leader.peers_mut() {
-            if peer.presence == Presence::Quiesced {
+            if peer.quiescence.presence == Presence::Quiesced {
                 peer.set_host_alive_until(now);
             }
             peer.set_presence(Presence::Awake);
@@ -127,19 +131,19 @@ impl Quiescence {
     ) -> bool {
         self.forget_acceptances(leader, |id, _| C::host(id) == host);
         for (id, mut peer) in leader.peers_mut() {
-            if C::host(id) == host && peer.presence == Presence::Quiesced {
+            if C::host(id) == host && peer.quiescence.presence == Presence::Quiesced {
                 peer.set_presence(Presence::Absent);
                 peer.set_host_alive_until(heard_at);
                 self.epoch += 1;
             }
         }
-        let is_present = |id| leader.peers.get(&id).is_none_or(|peer| !peer.presence.is_absent());
+        let is_present = |id| leader.peers.get(&id).is_none_or(|peer| !peer.quiescence.is_absent());
         !membership.is_quorum(is_present)
     }
 
     pub(in crate::engine) fn on_host_down<C: TypeConfig>(leader: &mut Presences<'_, C>, host: C::NodeId) {
         for (id, mut peer) in leader.peers_mut() {
-            if C::host(id) == host && peer.presence == Presence::Absent {
+            if C::host(id) == host && peer.quiescence.presence == Presence::Absent {
                 peer.set_presence(Presence::HostDown);
             }
         }

@@ -69,7 +69,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Wakes all other members. The leader responds with a heartbeat.
     pub(in crate::engine) fn wake_others(&mut self) {
         let is_member = self.log().membership().is_member(self.id()) && !self.has_removal_notice();
-        if self.is_watched() && is_member {
+        if self.is_on_host() && is_member {
             let mut members: Vec<_> = self.log().membership().nodes().keys().copied().collect();
             members.retain(|member| *member != self.id());
             members.into_iter().for_each(|peer| self.send_notice(peer, Notice::Awake));

@@ -19,7 +19,9 @@ impl<C: TypeConfig> Engine<C> {
         if !offers {
             self.wake_leader(now);
         } else if let Some(Quiescing { quiescence, mut leader, .. }) = self.lend_presences() {
-            quiescence.forget_acceptances(&mut leader, |_, peer| !peer.has_responded_within(timeout_ms, now));
+            quiescence.forget_acceptances(&mut leader, |_, peer| {
+                !peer.liveness.has_responded_within(timeout_ms, now)
+            });
         }
         offers
     }
@@ -43,7 +45,7 @@ impl<C: TypeConfig> Engine<C> {
     /// A heartbeat response shows that its sender is awake, unless a response to a later round has overtaken it.
     pub(in crate::engine) fn note_awake(&mut self, now: Instant, from: C::NodeId, round: u64) {
         let Some(Quiescing { quiescence, mut leader, .. }) = self.lend_presences() else { return };
-        if leader.peers.get(&from).is_some_and(|peer| peer.acked_round() == round) {
+        if leader.peers.get(&from).is_some_and(|peer| peer.liveness.acked_round() == round) {
             quiescence.forget_acceptances(&mut leader, |id, _| id == from);
             if self.is_resting() {
                 self.wake_leader(now);

@@ -6,7 +6,8 @@
 use std::ops::Deref;
 use std::time::Instant;
 
-use crate::engine::protocol::progress::{Presence, Progress};
+use crate::engine::protocol::progress::Progress;
+use crate::engine::protocol::progress::quiescence::Presence;
 use crate::engine::quiesce::Checkpoint;
 use crate::types::{Index, TypeConfig};
 
@@ -41,17 +42,17 @@ impl<C: TypeConfig> Presences<'_, C> {
 impl PeerPresence<'_> {
     #[inline]
     pub(in crate::engine) fn set_presence(&mut self, presence: Presence) {
-        self.0.presence = presence;
+        self.0.quiescence.presence = presence;
     }
 
     #[inline]
     pub(in crate::engine) fn set_host_alive_until(&mut self, at: Instant) {
-        self.0.host_alive_until = Some(at);
+        self.0.quiescence.host_alive_until = Some(at);
     }
 
     #[inline]
     pub(in crate::engine) fn note_commit_acked(&mut self, index: Index) {
-        self.0.commit_acked = self.0.commit_acked.max(index);
+        self.0.quiescence.commit_acked = self.0.quiescence.commit_acked.max(index);
     }
 }
 

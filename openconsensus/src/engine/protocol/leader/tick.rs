@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::engine::protocol::progress::{Presence, Progress};
+use crate::engine::protocol::progress::Progress;
+use crate::engine::protocol::progress::quiescence::Presence;
 use crate::engine::protocol::read::lease::guaranteed_duration;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, millis};
@@ -75,7 +76,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn tick_interval(&self) -> Duration {
         let (interval, own) = (self.config.heartbeat_interval_ms(), self.config.election_timeout_ms);
         let peers = self.as_leader().into_iter().flat_map(|leader| leader.peers.values());
-        let shortest = peers.filter_map(|peer| peer.election_timeout_ms).min().unwrap_or(own);
+        let shortest = peers.filter_map(|peer| peer.liveness.election_timeout_ms).min().unwrap_or(own);
         millis((interval * shortest.min(own) / own).max(1))
     }
 }
@@ -97,7 +98,7 @@ impl<C: TypeConfig> Leader<C> {
             let body = if may_quiesce && commit.index <= matched.index {
                 progress.commit_sent = commit.index;
                 Body::Rest(Rest::Offered { round, last: commit })
-            } else if progress.presence == Presence::Quiesced && matched.index < commit.index {
+            } else if progress.quiescence.presence == Presence::Quiesced && matched.index < commit.index {
                 // A heartbeat would wake the group whenever a read overlaps a write. The peer commits `matched`.
                 Body::Rest(Rest::Offered { round, last: matched })
             } else {
@@ -109,7 +110,7 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Sends the heartbeat of the current round to the members without which this leader has quiesced.
     fn probe_absent_peers(&self, cx: &mut Context<'_, C>) {
-        for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.presence == Presence::Absent) {
+        for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.quiescence.presence == Presence::Absent) {
             let matched = peer.proven_entry(cx, self.term_start);
             cx.send(*id, Body::Heartbeat { round: self.round, commit: cx.commit(), matched });
         }
@@ -125,6 +126,11 @@ impl<C: TypeConfig> Leader<C> {
     ) {
         let Some(progress) = self.peers.get_mut(&from).filter(|_| round <= self.round) else { return };
         let lease = guaranteed_duration(cx.config, promise_ms);
-        progress.on_heartbeat_response(round, self.rounds.sent_at(round), lease, election_timeout_ms);
+        progress.liveness.on_heartbeat_response(
+            round,
+            self.rounds.sent_at(round),
+            lease,
+            election_timeout_ms,
+        );
     }
 }

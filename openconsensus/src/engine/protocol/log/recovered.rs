@@ -34,7 +34,7 @@ pub struct Recovered<C: TypeConfig> {
     pub applied: AppliedState<C>,
     /// The last entry of the current snapshot, or [`LogId::ZERO`] if there is none.
     pub snapshot: LogId,
-    /// Whether the driver monitors the hosts of the peers, so that the node may [quiesce](crate::engine::Engine::is_resting).
+    /// Whether the node runs on a host: its driver monitors the hosts of the peers, so that the node may [quiesce](crate::engine::Engine::is_resting).
     pub is_watched: bool,
 }
 

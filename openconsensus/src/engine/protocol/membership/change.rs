@@ -77,7 +77,7 @@ impl<C: TypeConfig> Engine<C> {
         let Role::Leader(leader) = &mut self.role else { return };
         let is_unverified = |peer: &Progress| {
             let timeout_ms = self.config.election_timeout_ms_max();
-            peer.is_alive_within(timeout_ms, now) && !peer.has_responded_within(timeout_ms, now)
+            peer.is_alive_within(timeout_ms, now) && !peer.liveness.has_responded_within(timeout_ms, now)
         };
         if leader.deferred_changes.is_empty() || leader.peers.values().any(is_unverified) {
             return;

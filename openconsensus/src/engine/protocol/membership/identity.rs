@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 use crate::engine::protocol::membership::Removal;
-use crate::engine::protocol::progress::WrongStore;
+use crate::engine::protocol::progress::liveness::WrongStore;
 use crate::engine::{Engine, millis};
 use crate::health::HealthFault;
 use crate::message::{Body, Message};
@@ -207,7 +207,7 @@ impl<C: TypeConfig> Engine<C> {
         if membership.store(from).unwrap_or_default() == who.store && !(has_rejected && cluster.is_some()) {
             return;
         }
-        let before = progress.on_wrong_store(WrongStore { cluster, round: leader.round });
+        let before = progress.liveness.on_wrong_store(WrongStore { cluster, round: leader.round });
         if before.is_some_and(|before| before.cluster == cluster) {
             return;
         }

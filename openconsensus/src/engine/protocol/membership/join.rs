@@ -159,7 +159,7 @@ impl<C: TypeConfig> Engine<C> {
     fn is_spent(&self, id: C::NodeId) -> bool {
         let membership = self.log.membership();
         let is_first_leader = |store: StoreId| store.bits() == membership.cluster().bits();
-        membership.store(id).is_some_and(|store| self.is_watched || is_first_leader(store))
+        membership.store(id).is_some_and(|store| self.is_on_host || is_first_leader(store))
     }
 
     /// The address of a member, or of a node that is about to join.
@@ -238,13 +238,13 @@ impl<C: TypeConfig> Engine<C> {
             // The stores are needed again, so the application must not delete them.
             self.removal.revoke();
         }
-        if who.cluster.is_none() && !who.is_founding && !inviter.is_none() {
+        if who.is_free() && !inviter.is_none() {
             self.try_claim(now, inviter);
         }
         let replaces_store = [recipient.store, self.store].iter().all(|store| !store.is_none())
             && recipient.store != self.store;
         // The invitation of a host names its deployment instead of a store.
-        if replaces_store && !self.is_watched && who.cluster.is_none() && !who.is_founding {
+        if replaces_store && !self.is_on_host && who.is_free() {
             who = Introduction::of_returning(self.store, inviter);
         }
         // The store id may go into a membership, so it must survive a crash.
@@ -265,10 +265,10 @@ impl<C: TypeConfig> Engine<C> {
 
     /// This node's identity.
     pub(in crate::engine) fn introduction(&self) -> Introduction {
-        let is_founding =
+        let is_bootstrapping =
             matches!(self.joining.as_deref(), Some(Joining { purpose: Purpose::Bootstrap { .. }, .. }));
         let cluster = self.claimant().unwrap_or(self.log.membership().cluster());
-        Introduction { store: self.store, cluster, is_founding }
+        Introduction { store: self.store, cluster, is_founding: is_bootstrapping }
     }
 
     pub(in crate::engine::protocol) fn on_identity_response(
@@ -314,7 +314,7 @@ impl<C: TypeConfig> Engine<C> {
             self.reject_join(JoinError::NotEmpty { id: from, cluster: who.cluster, ours });
         } else if is_recorded {
             self.reject_join(JoinError::NotEmpty { id: from, cluster: ours, ours });
-        } else if who.is_founding {
+        } else if who.is_bootstrapping() {
             self.reject_join(JoinError::Founding { id: from });
         } else {
             joining.stores.insert(from, who.store);

@@ -147,7 +147,7 @@ impl<C: TypeConfig> Engine<C> {
         if let Role::Leader(leader) = &mut self.role {
             leader.rounds.forget();
             for progress in leader.peers.values_mut() {
-                progress.forget_promise();
+                progress.liveness.forget_promise();
             }
         }
     }
@@ -175,7 +175,7 @@ impl<C: TypeConfig> Leader<C> {
         let longest = now + millis(config.election_timeout_ms);
         let end = log.membership().quorum_value(|voter| match self.peers.get(&voter) {
             _ if voter == id => Some(longest),
-            Some(progress) => progress.lease_until(),
+            Some(progress) => progress.liveness.lease_until(),
             None => None,
         })?;
         (now < end).then(|| end.min(longest) - now)

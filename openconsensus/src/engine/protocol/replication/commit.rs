@@ -50,7 +50,7 @@ impl<C: TypeConfig> Leader<C> {
         match self.peers.get(&id) {
             _ if id == own => log.stable(),
             // The store that acknowledged those entries is lost or unreachable.
-            Some(progress) if progress.wrong_store().is_some() => 0,
+            Some(progress) if progress.liveness.wrong_store().is_some() => 0,
             Some(progress) => matched(progress),
             None => 0,
         }

@@ -3,10 +3,9 @@
 use std::time::{Duration, Instant};
 
 use crate::engine::protocol::leader::{Context, Leader};
-use crate::engine::protocol::membership::former::may_have_forgotten;
 use crate::engine::protocol::membership::identity::address;
 use crate::engine::protocol::progress::{Matched, PendingLogRead, Progress, ProgressState};
-use crate::engine::{LogRead, LogReadId, SnapshotEffect, SnapshotId, millis};
+use crate::engine::{LogRead, LogReadId, SnapshotEffect, SnapshotId};
 use crate::entries::Entries;
 use crate::message::{AppendResult, Body};
 use crate::types::{LogId, TypeConfig};
@@ -18,82 +17,13 @@ const TARGET: &str = "openconsensus::engine::replication::send";
 /// repeats of that one, and each further repeat would delay the next read.
 const READ_TIME_FACTOR: u32 = 4;
 
-/// Up to this many nodes, a leader also deduplicates the forwarded requests of forgotten ones, whose ids may return.
-const FORWARDERS_MAX: usize = 256;
-
 impl<C: TypeConfig> Leader<C> {
-    /// Updates `peers` to the effective membership. A node that remains a member keeps its progress.
-    pub(in crate::engine::protocol) fn sync_peers(&mut self, cx: &mut Context<'_, C>, now: Instant) {
-        let at = cx.log.membership_at();
-        if self.peers_membership == at.log_id && !self.peers.is_empty() {
-            return;
-        }
-        self.peers_membership = at.log_id;
-        for id in at.membership.nodes().keys().filter(|id| **id != cx.id) {
-            // A node that was removed and added again may be another machine, or have lost its log. Its earlier
-            // acknowledgements are void.
-            let is_readded = self.peers.get(id).is_some_and(|progress| progress.removal_deadline.is_some());
-            if is_readded {
-                discard_snapshot(cx.effects, self.peers.take(|peer, _| peer == id));
-            }
-            // Responses to appends for the node's earlier incarnation, or from earlier leaders, may still arrive.
-            let last = cx.log.last().index;
-            let sent = if is_readded { last } else { self.term_start() - 1 };
-            let former_store = cx.log.committed_membership().membership.store(*id);
-            let is_own_change = self.term_start() <= at.log_id.index;
-            let has_returned =
-                is_own_change && former_store.is_some_and(|store| Some(store) != at.membership.store(*id));
-            let may_have_returned = is_own_change
-                && may_have_forgotten(cx.config, &cx.log.committed_membership().membership, *id);
-            let mut progress = if has_returned || may_have_returned {
-                // These were meant for the former member, but would be addressed to the new store.
-                cx.effects.messages.retain(|(peer, _)| peer != id);
-                Progress::of_returned(at.log_id.index, last, self.round)
-            } else {
-                Progress::new(last, sent)
-            };
-            progress.added_at = is_own_change.then_some(now);
-            self.peers.insert_if_new(*id, progress);
-        }
-        // A forgotten node must not receive this membership: its own record of its store keeps it from joining again.
-        let is_forgotten = |id: &C::NodeId| may_have_forgotten(cx.config, &at.membership, *id);
-        while let Some(progress) = self.peers.take(|id, _| is_forgotten(id)) {
-            discard_snapshot(cx.effects, Some(progress));
-        }
-        if FORWARDERS_MAX < self.forwarded_seen.len() {
-            self.forwarded_seen.retain(|id, _| !is_forgotten(id));
-        }
-        self.rejected_transfers.retain(|id, _| !is_forgotten(id));
-        // Keep replicating to a removed node for a while, so that it learns of its removal.
-        let removal_deadline = now + 4 * millis(cx.config.election_timeout_ms_max());
-        for (id, progress) in self.peers.iter_mut() {
-            if !at.membership.is_member(*id) {
-                progress.removal_deadline.get_or_insert(removal_deadline);
-            }
-        }
-    }
-
-    /// Stops tracking removed nodes that have been sent their committed removal, or whose grace period has expired.
-    pub(in crate::engine::protocol) fn drop_removed_peers(&mut self, cx: &mut Context<'_, C>, now: Instant) {
-        let (committed, removed_at) = (cx.log.committed(), cx.log.membership_at().log_id.index);
-        if committed < removed_at {
-            return;
-        }
-        let is_expired = |progress: &Progress| {
-            let is_informed = removed_at <= progress.commit_sent.min(progress.matched());
-            progress.removal_deadline.is_some_and(|removal_deadline| is_informed || removal_deadline <= now)
-        };
-        while let Some(progress) = self.peers.take(|_, progress| is_expired(progress)) {
-            discard_snapshot(cx.effects, Some(progress));
-        }
-    }
-
     /// Sends each peer the entries that it lacks, as far as flow control allows.
     pub(in crate::engine::protocol) fn replicate(&mut self, cx: &mut Context<'_, C>, now: Instant) {
         // A learner with a later term in its log than all remaining voters could block elections: it never campaigns,
         // and would deny its vote to a candidate whose uncommitted membership promotes it.
         let serves_learners = self.has_term_on_quorum(cx.id, &cx.log);
-        for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.presence.is_absent()) {
+        for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.quiescence.is_absent()) {
             if serves_learners || cx.log.membership().is_voter(*peer) {
                 while cx.send_next(now, self.round, *peer, progress) {}
             }
@@ -103,7 +33,7 @@ impl<C: TypeConfig> Leader<C> {
     /// Sends an empty append to each peer with an overdue append. The response shows whether the entries must be
     /// resent.
     pub(in crate::engine::protocol) fn probe_overdue_appends(&mut self, cx: &mut Context<'_, C>) {
-        for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.presence.is_absent()) {
+        for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.quiescence.is_absent()) {
             if progress.is_overdue() {
                 match cx.log.log_id_at(progress.next() - 1) {
                     Some(prev) => cx.append_to(self.round, *peer, progress, prev, Entries::empty()),
@@ -127,8 +57,10 @@ impl<C: TypeConfig> Leader<C> {
             AppendResult::Matched { matched } => {
                 // `contradicts_role` has dropped acknowledgements beyond the end of the log.
                 let Matched { obsolete, acked_in_round } = progress.on_matched(matched, purged);
-                progress.contact =
-                    progress.contact.max(acked_in_round.and_then(|round| self.rounds.sent_at(round)));
+                progress.liveness.contact = progress
+                    .liveness
+                    .contact
+                    .max(acked_in_round.and_then(|round| self.rounds.sent_at(round)));
                 cx.effects.snapshots.extend(obsolete.map(|id| SnapshotEffect::Discard { id }));
             }
             AppendResult::Conflict { rejected, hint } => {
@@ -159,7 +91,7 @@ impl<C: TypeConfig> Leader<C> {
 
     pub(in crate::engine::protocol) fn on_unreachable(&mut self, peer: C::NodeId) {
         let Some(progress) = self.peers.get_mut(&peer) else { return };
-        progress.is_unreachable = true;
+        progress.liveness.is_unreachable = true;
         match progress.state() {
             // The appends in flight are probably lost. Stop pipelining until the peer responds.
             ProgressState::Replicate => progress.probe(),
@@ -280,12 +212,5 @@ impl<C: TypeConfig> Context<'_, C> {
             let recipient = address(self.log.membership(), peer);
             self.effects.snapshots.push(SnapshotEffect::Send { id, peer, term: self.term, recipient });
         }
-    }
-}
-
-/// Cancels the snapshot transfer to a peer that is no longer tracked.
-fn discard_snapshot<C: TypeConfig>(effects: &mut crate::engine::Outbox<C>, progress: Option<Progress>) {
-    if let Some(ProgressState::Snapshot { id, .. }) = progress.as_ref().map(Progress::state) {
-        effects.snapshots.push(SnapshotEffect::Discard { id: *id });
     }
 }

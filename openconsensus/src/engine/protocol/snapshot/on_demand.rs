@@ -144,7 +144,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Whether the effect that discards `id` stands for the removal of the current snapshot.
-    pub(crate) fn is_removal(&self, id: SnapshotId) -> bool {
+    pub(crate) fn deletes_stored_snapshot(&self, id: SnapshotId) -> bool {
         self.snapshots.on_demand.as_ref().is_some_and(|on_demand| on_demand.removal == Some(id))
     }
 
