@@ -4,7 +4,7 @@ mod admin;
 mod compare;
 mod deprecated;
 mod leadership;
-mod members;
+pub(crate) mod members;
 mod read;
 mod receive;
 mod schema;

@@ -15,6 +15,7 @@ use crate::error::{ChangeMembershipError, JoinError, ReadError};
 use crate::health::HealthFault;
 use crate::monitoring::metrics::{RaftMetrics, Standing};
 use crate::raft::Raft;
+use crate::raft::members::replacement;
 use crate::sync::clock::within;
 use crate::sync::lock;
 use crate::types::{GroupId, Membership, MembershipAt, MembershipChange, TypeConfig};
@@ -182,9 +183,9 @@ impl<C: TypeConfig, S: Fn(GroupId, &Membership<C>) -> Option<Successor<C>>> Drai
                      drain again with another successor"
                 ))
             })?;
-            (replacement(membership, failed, (new, node))?, Some(new))
+            (replacement(membership, failed, new, node).map_err(AnyError::error)?, Some(new))
         } else if let Some((new, node)) = (self.successor)(group, membership) {
-            (replacement(membership, id, (new, node))?, Some(new))
+            (replacement(membership, id, new, node).map_err(AnyError::error)?, Some(new))
         } else if !membership.goal().is_empty() && !successors(membership).contains(&id) {
             // A removal would cancel the other change, and leave its new node as a learner.
             return Err(self.after_grace(InProgress::<C> { pending: *log_id }).await);
@@ -273,28 +274,6 @@ impl<C: TypeConfig, S: Fn(GroupId, &Membership<C>) -> Option<Successor<C>>> Drai
 /// The learners that become voters once they have caught up.
 fn successors<C: TypeConfig>(membership: &Membership<C>) -> BTreeSet<C::NodeId> {
     membership.goal() - membership.voters()
-}
-
-/// The change that gives the role of `old` to a new node, and keeps any other replacement going.
-fn replacement<C: TypeConfig>(
-    membership: &Membership<C>,
-    old: C::NodeId,
-    (new, node): Successor<C>,
-) -> Result<MembershipChange<C>, AnyError> {
-    let goal = membership.goal();
-    let mut voters = if goal.is_empty() { membership.voters() } else { goal }.clone();
-    let mut nodes = membership.nodes().clone();
-    nodes.retain(|id, _| !membership.retiring().contains(id));
-    let votes = voters.contains(&old);
-    // A node cannot replace another whose role it already has: the group would shrink.
-    if if votes { voters.contains(&new) } else { nodes.contains_key(&new) } {
-        return Err(AnyError::error(ChangeMembershipError::<C>::AlreadyMember { id: new }));
-    }
-    voters.remove(&old);
-    voters.extend(votes.then_some(new));
-    nodes.remove(&old);
-    nodes.insert(new, node);
-    Ok(MembershipChange::Set { voters, nodes })
 }
 
 /// The error for a `successor` whose host has another member.

@@ -240,24 +240,9 @@ impl<C: TypeConfig> Raft<C> {
         if stays(new) && !stays(old) && was_member {
             return Ok(at.log_id);
         }
-        let goal = membership.goal();
-        let mut voters = if goal.is_empty() { membership.voters() } else { goal }.clone();
-        let mut nodes = membership.nodes().clone();
-        nodes.retain(|id, _| stays(*id));
         check_member(membership, old)?;
         let leaving = if stays(old) { old } else { successor(at, old)? };
-        let votes = voters.remove(&leaving);
-        // A node cannot replace another whose role it already has: the cluster would shrink.
-        let has_role = if votes { voters.contains(&new) } else { nodes.contains_key(&new) };
-        if has_role || new == leaving {
-            return Err(ChangeMembershipError::AlreadyMember { id: new });
-        }
-        nodes.remove(&leaving);
-        nodes.insert(new, node);
-        if votes {
-            voters.insert(new);
-        }
-        self.change_membership(MembershipChange::Set { voters, nodes }, Some(at.log_id)).await
+        self.change_membership(replacement(membership, leaving, new, node)?, Some(at.log_id)).await
     }
 
     /// Returns the index of a linearizable read, and the metrics after it. They include every committed
@@ -324,4 +309,27 @@ fn successor<C: TypeConfig>(
         // With several replacements in progress, the membership does not record which node replaces which.
         _ => Err(ChangeMembershipError::BeingReplaced { id: old }),
     }
+}
+
+/// The change that gives the role of `old` to `new`, and keeps any other replacement going.
+pub(crate) fn replacement<C: TypeConfig>(
+    membership: &Membership<C>,
+    old: C::NodeId,
+    new: C::NodeId,
+    node: C::Node,
+) -> Result<MembershipChange<C>, ChangeMembershipError<C>> {
+    let goal = membership.goal();
+    let mut voters = if goal.is_empty() { membership.voters() } else { goal }.clone();
+    let mut nodes = membership.nodes().clone();
+    nodes.retain(|id, _| !membership.retiring().contains(id));
+    let votes = voters.remove(&old);
+    // A node cannot replace another whose role it already has: the cluster would shrink.
+    let has_role = if votes { voters.contains(&new) } else { nodes.contains_key(&new) };
+    if has_role || new == old {
+        return Err(ChangeMembershipError::AlreadyMember { id: new });
+    }
+    voters.extend(votes.then_some(new));
+    nodes.remove(&old);
+    nodes.insert(new, node);
+    Ok(MembershipChange::Set { voters, nodes })
 }
