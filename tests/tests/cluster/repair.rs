@@ -133,6 +133,36 @@ async fn new_node_replicates_log_from_before_recovery() {
     cluster.wait_equal(&[1, 2]).await;
 }
 
+/// After the restart, the node's log shows only the old cluster.
+#[tokio::test(start_paused = true)]
+async fn node_that_restarts_while_it_joins_a_recovered_cluster_resumes_at_once() {
+    let one_by_one = options(|config| {
+        (config.tuning.append_bytes_max, config.tuning.inflight_appends_max) = (1024, 1);
+    });
+    let cluster = Cluster::of_voters(1, one_by_one).await;
+    write_bulk(&cluster, 1, "k", 500).await;
+    cluster.stop(1).await;
+    recover(&cluster, 1).await;
+    cluster.start(1).await;
+    cluster.elect_among(&[1]).await;
+    cluster.start(2).await;
+    cluster.network().set_faults(LinkFaults {
+        delay: Duration::from_millis(1)..Duration::from_millis(2),
+        ..LinkFaults::default()
+    });
+    let change = MembershipChange::AddLearners([(2, Cluster::address(2))].into());
+    cluster.raft(1).change_membership(change, None).await.unwrap();
+    let wait = cluster.raft(2).wait(Duration::from_secs(1));
+    wait.until("some of the old entries", |metrics| 50 < metrics.last.index).await.unwrap();
+    cluster.stop(2).await;
+    let restarted = cluster.start(2).await.metrics().latest();
+    let old = restarted.membership.membership.cluster();
+    assert!(!old.is_none() && old != cluster.metrics(1).membership.membership.cluster());
+    let last = cluster.metrics(1).last;
+    let wait = cluster.raft(2).wait(Duration::from_secs(1));
+    wait.until("the whole log", |metrics| metrics.last == last).await.unwrap();
+}
+
 /// Two of five nodes survive, and one of them missed the last write.
 #[tokio::test(start_paused = true)]
 async fn latest_log_finds_most_up_to_date_survivor() {

@@ -6,6 +6,7 @@
 use std::time::Instant;
 
 use crate::engine::{Engine, fingerprint, millis};
+use crate::message::{Body, Message};
 use crate::types::{ClusterId, LogId, TypeConfig};
 
 use super::identity::CALLING_TIMEOUTS;
@@ -44,6 +45,16 @@ impl<C: TypeConfig> Engine<C> {
     #[inline]
     pub(in crate::engine::protocol) fn try_claim(&mut self, now: Instant, cluster: ClusterId) -> bool {
         self.claim.is_none() && cluster == self.log.membership().cluster() || self.renew_claim(now, cluster)
+    }
+
+    /// Replaces an inferred claim if a rejected `message` proves it wrong. A leader that names an entry as acknowledged is the one
+    /// whose data this node has: its responses name the cluster that has claimed it, so no other has counted them.
+    pub(super) fn corrects_claim(&mut self, now: Instant, message: &Message<C>) -> bool {
+        let is_proof = matches!(message.body, Body::Heartbeat { matched, .. } if matched != LogId::ZERO);
+        is_proof
+            && self.is_recipient(message.recipient, true)
+            && self.claim.take_if(|claim| !claim.is_certain).is_some()
+            && self.renew_claim(now, message.recipient.cluster)
     }
 
     #[cold]

@@ -92,6 +92,9 @@ impl<C: TypeConfig> Engine<C> {
         from: C::NodeId,
         message: &Message<C>,
     ) {
+        if self.corrects_claim(now, message) {
+            return;
+        }
         // A new member can get a message before the entry that names it, while its log has no cluster or that of an ancestor.
         let is_contested = message.body.is_from_leader_or_candidate() && self.certain_claimant().is_some();
         if message.recipient.store == self.store
