@@ -22,9 +22,9 @@ chapters! {
     getting_started own_state_machine own_log own_transport existing_data
     state_machine large_state rocksdb serialization writes reads time groups log_storage network testing
     supplied_disk embedding
-    first_service service clients python service_testing changing
-    deploying operating membership autopilot zones tls stores disk upgrades failures recovery health observing
-    comparing costs
+    membership zones disk upgrades failures recovery health observing comparing costs
+    first_service service stores clients python service_testing changing
+    deploying operating service_membership autopilot tls service_recovery service_monitoring
     commands settings limits errors names faq glossary
     engine driver durability identity sessions multi_raft discovery compatibility verification benchmarks
 }

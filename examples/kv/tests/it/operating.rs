@@ -18,8 +18,8 @@ const RUNBOOK: &str = include_str!("../../../../openconsensus/guide/operating.md
 /// The pages with `console` blocks or tables of messages.
 const PAGES: [&str; 4] = [
     RUNBOOK,
-    include_str!("../../../../openconsensus/guide/membership.md"),
-    include_str!("../../../../openconsensus/guide/recovery.md"),
+    include_str!("../../../../openconsensus/guide/service_membership.md"),
+    include_str!("../../../../openconsensus/guide/service_recovery.md"),
     include_str!("../../../../openconsensus/guide/tls.md"),
 ];
 
