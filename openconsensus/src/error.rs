@@ -17,7 +17,7 @@ pub use compare::CompareError;
 pub use join::JoinError;
 pub(crate) use panic::panic_text;
 
-/// The node has stopped and must be restarted. Every later call returns the same value.
+/// The node has stopped and must be restarted. Later calls that reach the node return the same value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]

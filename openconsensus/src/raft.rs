@@ -163,8 +163,8 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().inbox.push(event).map_err(|_event| self.shared().reason())
     }
 
-    /// Watches this node's [metrics](crate::guide::observing). Changes of role, term and leader are published at once,
-    /// others at most every [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). After the node stops,
+    /// Watches this node's [metrics](crate::guide::observing). Changes of role, term, leader, membership, standing and snapshot are
+    /// published at once, others at most every [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). After the node stops,
     /// [`fatal`](crate::RaftMetrics::fatal) gives the reason.
     pub fn metrics(&self) -> MetricsWatch<C> {
         MetricsWatch::new(self.shared())

@@ -1,5 +1,5 @@
 //! Group commit: on a slow log, a leader holds new writes until the callers of its previous batch have written
-//! again, but lets the log idle for at most the time of one fsync. Callers are only counted, not identified.
+//! again, which usually lets the log idle for less than one fsync. Callers are only counted, not identified.
 //!
 //! Otherwise the first caller to return would begin an fsync alone, and all others would wait for two. Writes that
 //! arrive at other times, such as independent ones, only lose by a hold. If they are common, the leader backs off.
